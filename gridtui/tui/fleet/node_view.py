@@ -86,7 +86,7 @@ class NodeView:
     @property
     def selected_nodes(self) -> list[str]:
         if (name := self.pane.node) is not None:
-            return [name]
+            return [name] if name in self.context.fleet.nodes else []
         header = self.header
         return list(header.members) if header is not None else []
 
@@ -98,6 +98,17 @@ class NodeView:
         other = names[(names.index(name) + step) % len(names)]
         self.pane.seek(other)
         return other
+
+    def reload(self) -> None:
+        """Drop everything that was derived from the previous set of nodes."""
+        nodes = self.context.fleet.nodes
+        self._groups, self._paths = group_keys(nodes.values()), group_paths(nodes)
+        if self.grouping not in self._groups:
+            self.grouping = ""
+        for pane in (self.table, *self._metric_panes.values()):
+            if pane is not self.pane:
+                pane.show(())
+        self.order()
 
     # ---- filter ----
 

@@ -113,6 +113,12 @@ class FleetScreen(Page):
         self.update_summary()
         self.update_detail()
 
+    def reload_nodes(self) -> None:
+        """Follow a changed `fleet.nodes`. Call it before anything is drawn, and after the feed knows the new nodes."""
+        vars(self.context).pop("selection_index", None)
+        self.nodes.reload()
+        self.update_totals()
+
     def _update_bars(self) -> None:
         self.filter.show_status()
         self.update_summary()
@@ -184,7 +190,7 @@ class FleetScreen(Page):
             line.show(([((text.strip(), role),) for text, role in format_error(self.nodes.filter_error)], ()))
             return
         now, status = self.context.clock(), self.context.feed.status
-        if (name := self.nodes.pane.node) is not None:
+        if (name := self.nodes.pane.node) is not None and name in self.context.fleet.nodes:
             line.show((summary.describe_node(status(name), now), ()))
         elif (header := self.nodes.header) is not None:
             worst = status(header.worst) if header.worst is not None else None
