@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import os
 import signal
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -62,7 +62,8 @@ class Shells:
         """Set while the dashboard has the terminal."""
         self._has_terminal.set()
         self._unwatch: list[Callable[[], None]] = []
-        self.run_foreground: Callable[[ShellSession, Sequence[str], str], Awaitable[int | None]] = self._run_foreground
+        self._foreground: ForegroundProgram | None = None
+        self.run_shell: Callable[[ShellSession, Sequence[str], str], Awaitable[int | None]] = self._run_shell
         """Runs a shell in the foreground. Tests without a terminal replace it."""
 
     def open(self, names: Sequence[str]) -> None:
@@ -169,7 +170,7 @@ class Shells:
             progress = f" ({at + 1} of {len(names)})" if len(names) > 1 else ""
             shell.stopped = False
             try:
-                status = await self.run_foreground(shell, argv, f"gridtui: shell on {text.plain(name)}{progress}")
+                status = await self.run_shell(shell, argv, f"gridtui: shell on {text.plain(name)}{progress}")
             except UsageError as error:
                 self._end(shell)
                 self._notify(str(error), "warning")
@@ -184,18 +185,36 @@ class Shells:
             if status == -signal.SIGINT:
                 return  # Ctrl-C while connecting also skips the remaining nodes
 
-    async def _run_foreground(self, shell: ShellSession, argv: Sequence[str], banner: str) -> int | None:
+    async def _run_shell(self, shell: ShellSession, argv: Sequence[str], banner: str) -> int | None:
+        shell.program = shell.program or ForegroundProgram(argv)
+        with self._release_terminal(shell.program):
+            os.write(2, f"{banner}; exit to return to the dashboard\r\n".encode())
+            return await shell.program.run()
+
+    async def run_foreground(self, argv: Sequence[str]) -> int:
+        """Hand the terminal to a local program and return its exit status, or -n after signal n. Call it from a worker.
+
+        Cancellation terminates the program. Raises UsageError if it cannot start.
+        """
+        program = ForegroundProgram(argv)
+        with self._release_terminal(program):
+            while (status := await program.run()) is None:
+                pass  # undo Ctrl-Z: no key could resume the program
+        return status
+
+    @contextlib.contextmanager
+    def _release_terminal(self, program: ForegroundProgram) -> Iterator[None]:
         if not self._app.can_suspend:
-            raise UsageError("cannot open a shell in this terminal")
-        program = shell.program = shell.program or ForegroundProgram(argv)
-        status: int | None = None
+            raise UsageError("cannot run a program in this terminal")
+        if self._foreground is not None:
+            raise UsageError("another program is using the terminal")
+        self._foreground = program
         failure: Exception | None = None
         self._has_terminal.clear()
         try:
             with self._app.suspend():
                 try:
-                    os.write(2, f"{banner}; exit to return to the dashboard\r\n".encode())
-                    status = await program.run()
+                    yield
                 except Exception as error:  # restore the dashboard before raising
                     failure = error
                 if program.orphaned:
@@ -203,17 +222,19 @@ class Shells:
                 if self._app.exiting:
                     raise asyncio.CancelledError  # leave `suspend` without repainting
         finally:
+            self._foreground = None
             self._has_terminal.set()
         if failure is not None:
             raise failure
-        return status
 
     # ---- shutdown ----
 
     def hang_up(self) -> None:
         """Send SIGHUP to foreground and suspended shells and reclaim the terminal. tmux windows stay open."""
+        if self._foreground is not None:
+            self._foreground.hang_up()
         for shell in self.opened:
-            if shell.open and shell.program is not None:
+            if shell.stopped and shell.program is not None:
                 shell.program.hang_up()
 
     async def close(self) -> None:

@@ -53,7 +53,7 @@ class ForegroundProgram:
         try:
             before, own_group = termios.tcgetattr(self._keys), os.tcgetpgrp(self._keys)
         except (OSError, termios.error):
-            raise UsageError("cannot open a shell: not on the controlling terminal") from None
+            raise UsageError(f"cannot run {self._argv[0]}: not on the controlling terminal") from None
         status: int | None = -signal.SIGHUP
         try:
             process = self._start()
