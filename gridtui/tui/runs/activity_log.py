@@ -7,7 +7,7 @@ import contextlib
 import os
 import time
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -41,23 +41,13 @@ POLL_BACKOFF = 20
 """Wait at least this many times a poll's duration before the next one."""
 
 
-@dataclass(frozen=True, slots=True)
-class ManualChange:
-    """A manual change, such as a signal or a drain."""
-
-    time: float
-    description: str
-    names: tuple[str, ...]
-    error: str = ""
-
-
 class ActivityLog:
     """One per dashboard."""
 
     def __init__(self, feed: StatusFeed, shells: Shells, storage: DashboardStorage) -> None:
         self._feed, self._shells, self._storage = feed, shells, storage
         self._operations: list[Operation] = []
-        self._changes: list[ManualChange] = []
+        self._changes: list[Activity] = []
         self._logged: Sequence[joblog.LoggedRun] = ()
         self._jobs: Sequence[SubmissionProgress] = ()
         self._logged_entries: Sequence[tuple[Path, Activity]] = ()
@@ -93,9 +83,21 @@ class ActivityLog:
                     operation.results.discard_output()
                     operation.output_missing = True
 
-    def record_change(self, description: str, names: Iterable[str] = (), error: str = "") -> None:
-        """Record a manual change, or a failed attempt."""
-        self._changes.append(ManualChange(self._feed.now(), description, tuple(names), error))
+    def record_change(self, description: str, names: Iterable[str] = (), error: str | Mapping[str, str] = "") -> None:
+        """Record a change on the nodes `names`, such as "restart nginx". The description is stored: no secrets.
+
+        `error` is the reason why the whole change failed, or maps each node on which it failed to the reason.
+        """
+        names = tuple(names)
+        if isinstance(error, str):
+            failed, note, status = names if error else (), error, "refused" if error else "done"
+            counts = count_statuses([status] * max(1, len(names)))
+        else:
+            names = tuple(dict.fromkeys((*names, *error)))
+            failed, note = tuple(error), "; ".join(list(dict.fromkeys(error.values()))[:3])
+            counts = count_statuses("failed" if name in error else "done" for name in names)
+        entry = Activity(object(), ActivityKind.CHANGE, description, self._feed.now(), names, len(names))
+        self._changes.append(replace(entry, status_counts=counts, failed=failed, note=note))
         del self._changes[:-MAX_ENTRIES]
         self.save()
 
@@ -196,7 +198,7 @@ class ActivityLog:
     def _own_entries(self) -> list[Activity]:
         entries = [operation.to_activity() for operation in self._operations]
         entries += map(_shell_entry, self._shells.opened[-MAX_ENTRIES:])
-        return entries + [_change_entry(item) for item in self._changes]
+        return entries + self._changes
 
     def _is_running_here(self, entry: Activity) -> bool:
         """Whether a stored run is the one in progress here, whose directory is unknown until it ends."""
@@ -218,6 +220,8 @@ class ActivityLog:
             statuses = {item.node: str(item.status) for item in source.outcomes}
         elif entry.kind is ActivityKind.PLAYBOOK and (outcomes := getattr(source, "outcomes", None)):
             statuses = outcomes
+        elif entry.kind is ActivityKind.CHANGE and len(entry.status_counts) > 1:
+            statuses = dict.fromkeys(entry.names, "done") | dict.fromkeys(entry.failed, "failed")
         found: dict[str, list[str]] = {}
         for name, status in statuses.items():
             found.setdefault(status, []).append(name)
@@ -317,21 +321,6 @@ def _shell_entry(shell: ShellSession) -> Activity:
         failed=(shell.node,) if shell.lost else (),
         note=f"status {shell.status}" if shell.lost else "",
         source=shell,
-    )
-
-
-def _change_entry(change: ManualChange) -> Activity:
-    return Activity(
-        id(change),
-        ActivityKind.CHANGE,
-        change.description,
-        change.time,
-        change.names,
-        len(change.names),
-        status_counts=(("refused" if change.error else "done", 1),),
-        failed=change.names if change.error else (),
-        note=change.error,
-        source=change,
     )
 
 
