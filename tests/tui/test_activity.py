@@ -375,7 +375,7 @@ class FakeTerminal:
         self.opened: list[str] = []
         self.banners: list[str] = []
         self._statuses = list(statuses)
-        app.context.shells.run_foreground = self.run
+        app.context.shells.run_shell = self.run
 
     async def run(self, shell: ShellSession, words: Sequence[str], content: str) -> int | None:
         self.opened.append(shell.node)
