@@ -38,6 +38,7 @@ from .kit.dialogs import confirm
 from .kit.driver import TerminalDriver
 from .kit.exit_guard import ExitGuard
 from .kit.gc_scheduler import CHECK_INTERVAL, GcScheduler
+from .menus import RowMenus
 from .navigation import Navigator, preload_screens
 from .page import Page
 
@@ -76,18 +77,24 @@ class Dashboard(BaseApp):
                 f"dashboard.theme: unknown theme `{settings.theme}`",
                 hint="use one of " + ", ".join((*themes.CYCLE, "nord", "gruvbox", "dracula", "...")),
             )
-        self.theme = themes.initial_theme(settings.theme, no_colour=self.no_color)
         self.failure: BaseException | None = None
         self.initial_replay: Replay | None = None
         """Set by `gridtui replay`, which shows a recording without a live fleet."""
         self._is_started = False
         self.gc = GcScheduler()
         self.context = context = DashboardContext(self, fleet, banner, clock)
+        # The last choice holds until the user changes the setting or NO_COLOR.
+        self._default_theme = themes.initial_theme(settings.theme, no_colour=self.no_color)
+        stored = context.storage.get("theme")
+        restore = stored.get("default") == self._default_theme and stored.get("name") in self.theme_names
+        self.theme = stored["name"] if restore else self._default_theme
         self.fleet_screen = FleetScreen(context)
         self.mutes = MuteControls(context)
         self.history = ReplayControls(context, self.fleet_screen)
         self.navigator = context.navigator = Navigator(context, self.fleet_screen)
-        self.commands = context.commands = CommandRunner(context, self.navigator, self.mutes, self.history, self)
+        self.commands = context.commands = CommandRunner(
+            context, self.navigator, self.mutes, self.history, RowMenus(context), self
+        )
         if fleet.ask is None:
             fleet.ask = context.prompter.ask_secret
 
@@ -212,7 +219,7 @@ class Dashboard(BaseApp):
 
     def action_next_theme(self) -> None:
         at = themes.CYCLE.index(self.theme) if self.theme in themes.CYCLE else -1
-        self.theme = themes.CYCLE[(at + 1) % len(themes.CYCLE)]
+        self.command_theme(themes.CYCLE[(at + 1) % len(themes.CYCLE)])
         self.notify(f"theme {self.theme}", timeout=2)
 
     def action_suspend(self) -> None:
@@ -234,6 +241,7 @@ class Dashboard(BaseApp):
 
     def command_theme(self, name: str) -> None:
         self.theme = name
+        self.context.storage.put("theme", {"name": name, "default": self._default_theme})
 
     async def action_quit(self) -> None:
         if running := self.navigator.running().items():

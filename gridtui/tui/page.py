@@ -2,23 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from functools import cached_property
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Generic, cast
 
+from textual import events, on
 from textual.app import ComposeResult
 from textual.containers import Horizontal
+from textual.keys import key_to_character
 from textual.screen import Screen
 from textual.widget import Widget
-from textual.widgets import Static
+from textual.widgets import Input, Static
 
 from ..errors import CommandError, GridtuiError, SelectionError
-from .actions import Handlers
+from .actions import LIVE_ONLY, TITLES, Action, Handlers, Scope, bindings
 from .context import DashboardContext, get_context
 from .fleet import summary
-from .kit.bars import TextLine
+from .kit.bars import KeyBar, TextLine, key_bar_actions
 from .kit.breadcrumbs import Breadcrumbs
+from .kit.completion import has_words, search_words
 from .kit.inputs import Candidates, CompletingInput
+from .kit.lines import RIGHT_BUTTON, Lines
+from .kit.storage import InputHistory
+from .kit.table import RowT, Table, TableColumn
 from .kit.text import StyledText, plain
 
 if TYPE_CHECKING:
@@ -112,6 +118,41 @@ class Page(Screen[None]):
         """Objects that implement more actions and commands for this page."""
         return ()
 
+    @cached_property
+    def scope(self) -> Scope:
+        """The scope whose bindings the page has."""
+        return next(scope for scope in TITLES if bindings(scope) == self.BINDINGS)
+
+    def applies(self, action: str) -> bool:
+        """Whether an action would do anything now. The key bar and the menu hide the others. Called after every key, so keep it cheap."""
+        return True
+
+    def offers(self, action: Action) -> bool:
+        """Whether an action applies, is allowed, and has a key that no prompt would take."""
+        context = self.context
+        if (action.changes and context.read_only) or (action.name in LIVE_ONLY and context.feed.replay is not None):
+            return False
+        if isinstance(self.focused, Input):
+            key = context.keys.get(action.name, action.key).split(",")[0]
+            if key in ("enter", "backspace") or self.focused.check_consume_key(key, key_to_character(key)):
+                return False
+        return self.applies(action.name)
+
+    @on(Lines.Moved)
+    @on(events.DescendantFocus)
+    def show_keys(self) -> None:
+        for child in self.children:
+            if isinstance(child, KeyBar):
+                child.update_keys()
+
+    def copy_choices(self) -> Sequence[tuple[str, str | Callable[[], str]]]:
+        """More (label, text) pairs for the clipboard, such as ("output", ...). A function builds long text on demand."""
+        return ()
+
+    def on_click(self, event: events.Click) -> None:
+        if event.button == RIGHT_BUTTON:
+            self.app.call_later(self.app.run_action, "menu")
+
     def update_view(self, changed: bool) -> None:
         """Show new data. `changed` is true if states or facts changed, and not only numbers."""
 
@@ -159,6 +200,7 @@ class Page(Screen[None]):
     def show_breadcrumbs(self) -> None:
         for crumbs in self.query("#crumbs").results(Breadcrumbs):  # absent while the page opens or closes
             crumbs.show(*self.context.navigator.breadcrumbs())
+        self.show_keys()
 
     def status_chunks(self) -> list[StyledText]:
         """Show banner, alert count and clock beside the breadcrumbs. If those are hidden, return the chunks for the page's first line."""
@@ -289,3 +331,89 @@ class DetailPage(Page):
         self.set_message(message, role)
         if self.is_mounted:
             self.show()
+
+
+class TablePage(DetailPage, Generic[RowT]):
+    """A summary line, a table with a `/` filter, a detail line and the key bar. Its scope needs `back` and `filter_lines`."""
+
+    def __init__(self, columns: Sequence[TableColumn[RowT]], key: Callable[[RowT], Hashable]) -> None:
+        super().__init__()
+        self.table = Table(columns, key, id="list")
+        self.rows: Sequence[RowT] = ()
+        """All rows, including those that the filter hides."""
+        self.filter = ""
+        self._empty = ""
+
+    def summary(self) -> list[StyledText]:
+        """The chunks of the first line."""
+        raise NotImplementedError
+
+    def search_text(self, row: RowT) -> str:
+        """The text that the filter searches."""
+        return " ".join(column.cell(row)[0] for column in self.table.columns)
+
+    def compose(self) -> ComposeResult:
+        history = InputHistory()
+        yield TextLine("raised", cut=True, id="summary")
+        yield self.table
+        yield CompletingInput(
+            lambda text: (), self._close_filter, self.close_subview, lambda: history, "filter by words", id="search"
+        )
+        yield TextLine("raised", cut=True, id="detail")
+        yield KeyBar(key_bar_actions(self.scope), self.context.keys, id="keys")
+
+    def on_mount(self) -> None:
+        self.set_focus(self.table)
+        self.show()
+
+    def set_rows(self, rows: Sequence[RowT], empty: str = "", cursor: int | None = None) -> None:
+        """Show new rows, or the text `empty` if there are none."""
+        self.rows, self._empty = rows, empty
+        self.table.placeholder = ((plain(f"nothing matches `{self.filter}`" if rows else empty), "dim"),)
+        if words := search_words(self.filter):
+            rows = [row for row in rows if has_words(self.search_text(row), words)]
+        self.table.set_rows(rows, cursor)
+        self.show()
+
+    def show(self) -> None:
+        self.query_one("#summary", TextLine).show((self.summary(), self.status_chunks()))
+        self.show_detail()
+        self.show_keys()
+
+    @on(Lines.Moved)
+    def _clear_message(self) -> None:
+        self.show_message("")
+
+    @property
+    def subview(self) -> str:
+        return self.filter
+
+    def close_subview(self) -> None:
+        self._close_filter("")
+
+    def action_filter_lines(self) -> None:
+        box = self.query_one("#search", CompletingInput)
+        box.display = True
+        self.set_focus(box)
+        box.start(self.filter)
+
+    @on(Input.Changed, "#search")
+    def _filter_typed(self, event: Input.Changed) -> None:
+        if event.input.display:
+            self._set_filter(event.input.value)
+
+    def _set_filter(self, words: str) -> None:
+        if words != self.filter:
+            self.filter = words
+            self.set_rows(self.rows, self._empty)
+
+    def _close_filter(self, words: str) -> None:
+        self.query_one("#search").display = False
+        self.set_focus(self.table)
+        self._set_filter(words.strip())
+
+    def action_back(self) -> None:
+        if self.subview:
+            self.close_subview()
+        elif self.is_active:  # the key may repeat before the screen closes
+            self.dismiss(None)

@@ -31,6 +31,7 @@ from gridtui.tui.jobs.job_list import JobLines
 from gridtui.tui.jobs.job_screen import JobScreen
 from gridtui.tui.jobs.screen import JobsScreen
 from gridtui.tui.kit.dialogs import ConfirmScreen, SecretScreen
+from gridtui.tui.kit.forms import FormField, FormScreen, MenuScreen
 from gridtui.tui.kit.inputs import Prompt
 from gridtui.tui.kit.lines import Lines
 from gridtui.tui.kit.output import OutputLines
@@ -466,6 +467,16 @@ async def _jobs_narrowed(app: Dashboard, pilot: Pilot[int]) -> None:
     assert isinstance(app.screen, Page) and app.screen.subview == "ada"
 
 
+async def _menu(app: Dashboard, pilot: Pilot[int]) -> None:
+    await act(pilot, "menu")
+
+
+async def _form(app: Dashboard, pilot: Pilot[int]) -> None:
+    name = list(app.context.fleet.nodes)[-1]
+    app.push_screen(FormScreen(name, [FormField("level", "low", choices=("low", name)), FormField(name, hint=name)]))
+    await until(pilot, lambda: "← →" in screen_text(app))
+
+
 SCENES: dict[str, Scene] = {
     "fleet": _fleet,
     "fleet-grouped": _grouped,
@@ -511,10 +522,24 @@ SCENES: dict[str, Scene] = {
     "activity": _activity,
     "replay": _replay,
     "replay-node": _replay_alarm,
+    "menu": _menu,
+    "form": _form,
 }
 """Scenes by name."""
 
-DIALOG_SCENES = ("columns", "views", "node-signal", "alerts-silence", "help", "palette", "confirm", "secret", "cancel")
+DIALOG_SCENES = (
+    "columns",
+    "views",
+    "node-signal",
+    "alerts-silence",
+    "help",
+    "palette",
+    "confirm",
+    "secret",
+    "cancel",
+    "menu",
+    "form",
+)
 """Scenes that show a dialog."""
 
 SCREEN_CLASSES: dict[str, type[Screen[Any]]] = {
@@ -540,5 +565,7 @@ SCREEN_CLASSES: dict[str, type[Screen[Any]]] = {
     "posture": PostureScreen,
     "jobs": JobsScreen,
     "job": JobScreen,
+    "menu": MenuScreen,
+    "form": FormScreen,
 }
 """One scene for each screen class."""

@@ -28,8 +28,10 @@ from gridtui.tui.jobs.job_screen import JobScreen
 from gridtui.tui.jobs.screen import JobsScreen
 from gridtui.tui.kit import keys as keys_
 from gridtui.tui.kit.dialogs import ConfirmScreen, SecretScreen
+from gridtui.tui.kit.forms import FormScreen, MenuScreen
 from gridtui.tui.kit.inputs import CompletingInput, Prompt
 from gridtui.tui.kit.lines import Lines
+from gridtui.tui.menus import RowMenus
 from gridtui.tui.navigation import Navigator
 from gridtui.tui.node.processes import SignalScreen
 from gridtui.tui.node.screen import NodeScreen
@@ -73,9 +75,11 @@ OWNERS = {
     "secret": SecretScreen,
     "signals": SignalScreen,
     "replay": Dashboard,
+    "form": FormScreen,
+    "menu": MenuScreen,
 }
 CONTROLLERS = {
-    "app": [Navigator, CommandRunner, ReplayControls, MuteControls],
+    "app": [Navigator, CommandRunner, ReplayControls, MuteControls, RowMenus],
     "replay": [ReplayControls],
     "fleet": [NodeView, FilterControls, MarkControls, ViewControls, NodeActions],
     "alerts": [MuteControls, NodeActions],

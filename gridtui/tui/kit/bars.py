@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, cast
 
 from rich.segment import Segment
 from rich.style import Style
@@ -16,10 +15,7 @@ from .keys import format_key
 from .text import Span, StyledText, fit, total_width, width
 from .themes import palette, strip
 
-if TYPE_CHECKING:
-    from .base_app import BaseApp
-
-PINNED_ACTIONS = ("back", "background", "help")
+PINNED_ACTIONS = ("back", "background", "menu", "help")
 """Shown last and dropped last: with "back" and "help", a user can find every other key."""
 
 _KEY_ORDER: dict[Scope, tuple[str, ...]] = {
@@ -54,14 +50,22 @@ def key_bar_actions(scope: Scope, among: Sequence[Action] | None = None) -> list
     known = [
         action for action in ([*actions_for(scope), *actions_for("app")] if among is None else among) if action.footer
     ]
+    return sort_actions(scope, known)
+
+
+def sort_actions(scope: Scope, among: Sequence[Action] | None = None) -> list[Action]:
+    """A screen's actions, most important first."""
     first = {name: number for number, name in enumerate(_KEY_ORDER.get(scope, ()))}
-    return sorted(known, key=lambda action: (action.name in PINNED_ACTIONS, first.get(action.name, len(first))))
+    return sorted(
+        actions_for(scope) if among is None else among,
+        key=lambda action: (action.name in PINNED_ACTIONS, first.get(action.name, len(first))),
+    )
 
 
 def fit_actions(needs: Sequence[tuple[Action, int]], space: int) -> list[Action]:
     """The actions that fit, given the width of each. Pinned actions get space first."""
     chosen: dict[str, Action] = {}
-    for action, need in reversed(needs):
+    for action, need in sorted(needs[::-1], key=lambda item: item[0].name == "menu"):
         if action.name in PINNED_ACTIONS and need <= space:
             chosen[action.name] = action
             space -= need
@@ -143,7 +147,7 @@ def fit_right(right: Sequence[StyledText], space: int, wanted: int) -> list[Span
 
 
 class KeyBar(Widget):
-    """The clickable keys of a screen. Omits actions that read-only mode would refuse."""
+    """The clickable keys of a screen. On a page, only those that currently work."""
 
     ALLOW_SELECT = False
 
@@ -151,18 +155,25 @@ class KeyBar(Widget):
         super().__init__(id=id)
         self._keys = keys
         self._actions = actions
+        self._shown: list[Action] = []
 
     def set_actions(self, actions: Sequence[Action]) -> None:
         self._actions = actions
         self.refresh()
+
+    def _list_offered(self) -> list[Action]:
+        return list(filter(getattr(self.screen, "offers", None), self._actions))
+
+    def update_keys(self) -> None:
+        if self._list_offered() != self._shown:
+            self.refresh()
 
     def render_line(self, y: int) -> Strip:
         colours = palette(self.app)
         cells = self.size.width
         segments = [Segment(" ", colours.style("dim", "raised"))]
         space = cells - 1
-        read_only = cast("BaseApp", self.app).read_only
-        actions = [action for action in self._actions if not (read_only and action.changes)]
+        actions = self._shown = self._list_offered()
         keys = {action.name: format_key(self._keys.get(action.name, action.key).split(",")[0]) for action in actions}
         needs = [(action, width(keys[action.name]) + 1 + width(action.text) + GAP) for action in actions]
         for action in fit_actions(needs, space + GAP - 1):  # the last one needs only one trailing space

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import os
 import unicodedata
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
@@ -96,3 +97,19 @@ def inline_suggestion(typed: str, completions: Sequence[Completion]) -> str:
         ),
         "",
     )
+
+
+def complete_path(typed: str) -> list[Completion]:
+    """The local paths that start with the typed one. Directories end in `/`. Blocks on slow file systems."""
+    head = typed[: typed.rfind("/") + 1]
+    start = typed[len(head) :]
+    try:
+        with os.scandir(os.path.expanduser(head or ".")) as entries:
+            names = [
+                entry.name + "/" * entry.is_dir()
+                for entry in entries
+                if entry.name.startswith(start) and (start or entry.name[0] != ".") and entry.name.isprintable()
+            ]
+    except (OSError, ValueError):
+        return []
+    return [Completion(head + name, name, final=not name.endswith("/")) for name in sorted(names)]

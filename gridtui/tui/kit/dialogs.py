@@ -27,15 +27,21 @@ MAX_WRAPPED_LINES = 8
 
 
 class Dialog(ModalScreen[AnswerT]):
-    """A dialog that can be withdrawn even while another screen covers it."""
+    """A dialog that can be closed even while another screen covers it."""
 
     def __init__(self) -> None:
         super().__init__()
         self._withdrawn = False
+        self._answers: list[AnswerT | None] = []
+
+    def answer(self, result: AnswerT) -> None:
+        """Close as soon as this dialog is on top."""
+        self._answers = [result]
+        self._leave()
 
     def withdraw(self) -> None:
-        """Close without an answer as soon as this dialog is on top."""
-        self._withdrawn = True
+        """Close without an answer, and ignore what the user is still typing."""
+        self._withdrawn, self._answers = True, [None]
         if self.is_running:
             self.call_later(self._leave)
 
@@ -43,10 +49,10 @@ class Dialog(ModalScreen[AnswerT]):
         self._leave()
 
     def _leave(self) -> None:
-        if self._withdrawn and self.is_active:
-            self._withdrawn = False
-            cast("BaseApp", self.app).drop_typing()
-            self.dismiss(None)
+        if self._answers and self.is_active:
+            if self._withdrawn:
+                cast("BaseApp", self.app).drop_typing()
+            self.dismiss(self._answers.pop())
 
 
 class SecretInput(Input):

@@ -44,6 +44,8 @@ _SCREENS = frozenset(get_args(Scope)) - {
     "muting",
     "secret",
     "confirm",
+    "form",
+    "menu",
 }
 """The screens on which the global keys and the keys of lists are active."""
 

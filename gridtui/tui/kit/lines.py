@@ -6,6 +6,7 @@ width, the cursor or the theme changes.
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable, Collection, Hashable, Iterable
 from typing import ClassVar
@@ -29,6 +30,7 @@ IDLE_TIMEOUT = 60.0
 FRAME_INTERVAL = 0.04
 """Seconds between frames of a background repaint."""
 MARK = "*"
+RIGHT_BUTTON = 3
 
 
 class Lines(ScrollView, can_focus=True, inherit_bindings=False):
@@ -78,6 +80,10 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
     def parts(self, index: int) -> StyledText:
         """The text of a line, without cursor and marker."""
         raise NotImplementedError
+
+    def cells(self, index: int) -> list[tuple[str, str]]:
+        """The (title, value) pairs of a line, for the clipboard. By default, the visible text split at its gaps."""
+        return [("", value) for value in re.split(r" {2,}", "".join(span for span, _ in self.parts(index)).strip())]
 
     def line_key(self, index: int) -> Hashable:
         """The identity of a line, such as a node name, or None. The cursor follows it when lines are reordered."""
@@ -221,7 +227,7 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
     def render_line(self, y: int) -> Strip:
         colours = palette(self.app)
         index = y - self.HEADER_LINES + self.scroll_offset.y
-        cells = self.size.width
+        cells = self.scrollable_content_region.width
         if y < self.HEADER_LINES:
             return strip(self.heading(y), colours, cells, "raised")
         if index >= self._count:
@@ -310,7 +316,11 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
 
     def on_click(self, event: events.Click) -> None:
         # A separate method that subclasses can override: Textual calls the `on_` handlers of all base classes.
-        self.clicked(event)
+        if event.button == RIGHT_BUTTON:  # only selects; the page then opens the menu
+            with self.prevent(self.Chosen, self.Marked):
+                self.clicked(event)
+        else:
+            self.clicked(event)
 
     def clicked(self, event: events.Click) -> None:
         """A click selects a line, a second click opens it, and a click with a modifier marks it."""

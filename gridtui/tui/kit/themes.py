@@ -277,7 +277,7 @@ def palette(app: App[Any]) -> Palette:
 
 
 def strip(parts: Iterable[Span], palette: Palette, cells: int, surface: str = "base") -> Strip:
-    """Render styled text as a line of exactly `cells` cells."""
+    """Render styled text as a line of exactly `cells` cells. Truncated text ends in `…`."""
     segments = []
     have = 0
     for text, role in parts:
@@ -287,4 +287,8 @@ def strip(parts: Iterable[Span], palette: Palette, cells: int, surface: str = "b
         segments.append(Segment(" " * (cells - have), palette.style("text", surface)))
         have = cells
     line = Strip(segments, have)
-    return line if have == cells else line.crop(0, cells)
+    if have == cells:
+        return line
+    if cells < 1 or not line.crop(cells).text.strip():
+        return line.crop(0, cells)
+    return Strip([*line.crop(0, cells - 1), Segment("…", palette.style("dim", surface))], cells)

@@ -1,0 +1,247 @@
+"""Dialogs for filling in fields and for choosing from a menu."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from os.path import commonprefix
+from typing import TYPE_CHECKING, ClassVar, cast
+
+from textual import events, on
+from textual.app import ComposeResult
+from textual.binding import BindingType
+from textual.containers import Horizontal, Vertical
+from textual.content import Content
+from textual.widgets import Input, Static
+
+from ...errors import GridtuiError, UsageError
+from ..actions import actions_for, bindings
+from .bars import KeyBar
+from .completion import Completion
+from .dialogs import Dialog, wrap_styled
+from .inputs import PrintableInput
+from .keys import format_key
+from .lines import Lines
+from .panel import Panel
+from .text import Span, StyledText, fit, plain, width
+
+if TYPE_CHECKING:
+    from .base_app import BaseApp
+
+FormValues = Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class FormField:
+    name: str
+    """The label, and the key of the value."""
+    value: str = ""
+    hint: str = ""
+    """Shown while the field is empty."""
+    choices: Sequence[str] = ()
+    """The only valid values, if any."""
+    complete: Callable[[str], Sequence[Completion]] | None = None
+    """Runs in a thread."""
+
+
+class FieldInput(PrintableInput):
+    """In a field with choices, the left and right keys cycle through them."""
+
+    def __init__(self, field: FormField) -> None:
+        super().__init__(field.value, plain(field.hint), select_on_focus=bool(field.choices))
+        self.field = field
+
+    def on_key(self, event: events.Key) -> None:
+        if (choices := self.field.choices) and event.key in ("left", "right"):
+            event.stop()
+            step = 1 if event.key == "right" else -1
+            self.value = choices[(choices.index(self.value) + step) % len(choices) if self.value in choices else 0]
+            self.select_all()
+
+    async def list_completions(self) -> list[Completion]:
+        typed, field = self.value, self.field
+        found = [Completion(choice, choice) for choice in field.choices]
+        if field.complete is not None:
+            found += await asyncio.to_thread(field.complete, typed)
+        return [one for one in found if one.text.startswith(typed)]
+
+
+class FormScreen(Dialog[FormValues | None]):
+    """Returns the stripped values by field name, or None if cancelled.
+
+    Enter awaits `submit`; if it raises GridtuiError, the form stays open and shows the error. `submit` must not wait for another dialog.
+    `preview` describes the effect after every edit, and may raise GridtuiError too.
+    """
+
+    BINDINGS: ClassVar[list[BindingType]] = [*bindings("form")]
+
+    def __init__(
+        self,
+        title: str,
+        fields: Sequence[FormField],
+        submit: Callable[[FormValues], Awaitable[object]] | None = None,
+        preview: Callable[[FormValues], Awaitable[Sequence[Span]]] | None = None,
+    ) -> None:
+        super().__init__()
+        self._title, self._submit, self._preview = title, submit, preview
+        self._fields = fields
+        self._submitting = False
+
+    @property
+    def values(self) -> FormValues:
+        return {box.field.name: box.value.strip() for box in self.query(FieldInput)}
+
+    def compose(self) -> ComposeResult:
+        cells = min(24, max(width(field.name) for field in self._fields))
+        with Vertical(id="box") as box:
+            box.border_title = Content(plain(self._title))
+            with Vertical(id="fields"):
+                for field in self._fields:
+                    yield Horizontal(Static(fit(field.name, cells), markup=False), FieldInput(field))
+                yield Panel("", id="note")
+            yield KeyBar(actions_for("form")[1:], cast("BaseApp", self.app).keys, id="keys")
+
+    def on_mount(self) -> None:
+        self.set_focus(self.query(FieldInput).first())
+
+    @on(Input.Changed)
+    @on(events.DescendantFocus)
+    def _changed(self) -> None:
+        if not self._submitting:
+            self.run_worker(self._describe, group="form", exclusive=True)  # type: ignore[arg-type]
+
+    async def _describe(self) -> None:
+        lines: list[Span] = []
+        if isinstance(box := self.focused, FieldInput):
+            if box.field.choices:
+                lines.append(("← → " + "  ".join(box.field.choices), "accent"))
+            elif words := [one.word for one in await box.list_completions() if one.text != box.value]:
+                lines.append((fit("  ".join(words), max(20, box.size.width)), "accent"))
+        try:
+            lines += await self._preview(self.values) if self._preview else ()
+        except GridtuiError as error:
+            lines.append((str(error), "dim"))
+        self._show_note(*lines)
+
+    def _show_note(self, *lines: Span) -> None:
+        self.query_one(Panel).show(
+            lambda cells: [line for content, role in lines for line in wrap_styled(plain(content), cells, role)] or [()]
+        )
+
+    async def action_complete_field(self) -> None:
+        """Complete the text as far as it is unambiguous. If that adds nothing, go to the next field."""
+        if isinstance(box := self.focused, FieldInput) and box.value:
+            common = commonprefix([one.text for one in await box.list_completions()])  # noqa: RUF071 - by character
+            if len(common) > len(box.value):
+                box.value, box.cursor_position = common, len(common)
+                return
+        self.focus_next()
+
+    def action_next_field(self) -> None:
+        self.focus_next()
+
+    def action_previous_field(self) -> None:
+        self.focus_previous()
+
+    @on(Input.Submitted)
+    def action_submit_form(self) -> None:
+        if not self._submitting:
+            self._submitting = True
+            self.run_worker(self._finish(self.values), group="form", exclusive=True)
+
+    async def _finish(self, values: FormValues) -> None:
+        try:
+            for field in self._fields:
+                if field.choices and values[field.name] not in field.choices:
+                    raise UsageError(
+                        f"invalid {field.name} `{values[field.name]}`", hint="use one of " + ", ".join(field.choices)
+                    )
+            if self._submit is not None:
+                self._show_note(("working…", "dim"))
+                await self._submit(values)
+        except GridtuiError as error:
+            self._submitting = False
+            self._show_note((str(error), "critical"))
+        else:
+            self.answer(values)
+
+    def action_cancel_form(self) -> None:
+        if not self._submitting:  # otherwise the user would not learn whether it took effect
+            self.answer(None)
+
+
+@dataclass(frozen=True, slots=True)
+class MenuEntry:
+    label: str
+    run: Callable[[], object]
+    """Called after the menu has closed; may be asynchronous."""
+    detail: str = ""
+    key: str = ""
+    """A key that chooses the entry, unless it moves the cursor or closes the menu."""
+
+
+class MenuLines(Lines):
+    def __init__(self, entries: Sequence[MenuEntry]) -> None:
+        super().__init__()
+        self._entries = entries
+        self._key_width = max((width(format_key(entry.key)) + 2 for entry in entries if entry.key), default=0)
+        self._label_width = min(40, max((width(entry.label) for entry in entries), default=0))
+
+    def on_mount(self) -> None:
+        self.reload_lines(len(self._entries))
+
+    def parts(self, index: int) -> StyledText:
+        entry = self._entries[index]
+        return (
+            (fit(format_key(entry.key), self._key_width), "key"),
+            (fit(entry.label, self._label_width) + "  ", "text"),
+            (plain(entry.detail), "dim"),
+        )
+
+    def clicked(self, event: events.Click) -> None:
+        if (index := event.y + self.scroll_offset.y) < self.count:
+            self.move_cursor(index)
+            self.post_message(self.Chosen())
+
+
+class MenuScreen(Dialog[None]):
+    """Runs the entry that is chosen with Enter, its key or a click."""
+
+    BINDINGS: ClassVar[list[BindingType]] = [*bindings("menu")]
+
+    def __init__(self, title: str, entries: Sequence[MenuEntry]) -> None:
+        super().__init__()
+        self._title, self.entries = title, entries
+
+    def compose(self) -> ComposeResult:
+        with Vertical(id="box") as box:
+            box.border_title = Content(plain(self._title))
+            box.styles.height = len(self.entries) + 3
+            yield MenuLines(self.entries)
+            yield KeyBar(actions_for("menu"), cast("BaseApp", self.app).keys, id="keys")
+
+    def on_mount(self) -> None:
+        self.set_focus(self.query_one(MenuLines))
+
+    def on_key(self, event: events.Key) -> None:
+        if event.key not in self.active_bindings and (found := [one for one in self.entries if one.key == event.key]):
+            event.stop()
+            self._choose(found[0])
+
+    def on_click(self, event: events.Click) -> None:
+        if event.widget is self:
+            self.action_close_menu()
+
+    @on(Lines.Chosen)
+    def action_choose(self) -> None:
+        if self.entries:
+            self._choose(self.entries[self.query_one(MenuLines).cursor])
+
+    def _choose(self, entry: MenuEntry) -> None:
+        if self.is_active:
+            self.dismiss(None)
+            self.app.call_later(entry.run)
+
+    def action_close_menu(self) -> None:
+        self.answer(None)
