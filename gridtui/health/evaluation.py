@@ -8,7 +8,7 @@ counts immediately.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from types import MappingProxyType
@@ -73,6 +73,8 @@ class Observation:
     """Seconds since the epoch; 0 means `reach.time`."""
     setup: bool = False
     """Whether `reach` failed with a setup error (host key, login, name). One success clears such an error."""
+    rechecked: Container[str] = ()
+    """Metrics that were measured again after an action on the node. One good value clears their rules; margins still apply."""
 
 
 def evaluate(health: HealthState, observation: Observation, rules: Rules) -> HealthState:
@@ -267,6 +269,8 @@ def _update_metrics(
             levels[name] = INACTIVE
         elif value is not None and math.isfinite(value) and not (name == "loss" and value >= 100):
             rule = rules.metrics[name]
+            if name in observation.rechecked:
+                rule = replace(rule, clear_after=1)
             levels[name] = _update_metric(old, rule, value, observation, now)
         elif old is not None:
             # No value. This includes 100 % loss on a reachable node, which means that ICMP is filtered.

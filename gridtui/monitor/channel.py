@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Container
 from typing import TYPE_CHECKING, Protocol
 
 from .. import probes
@@ -22,6 +23,8 @@ MAX_SAMPLE_DELAY = 30.0
 """Maximum seconds that sampling pauses while other nodes wait to log in."""
 SKIP_DURATION = 600.0
 """Seconds for which a hung probe is skipped."""
+REFRESH_GAP = 0.5
+"""Minimum seconds between a refresh and other samples. Rates over a shorter time are mostly noise."""
 
 
 class SampleListener(Protocol):
@@ -31,8 +34,8 @@ class SampleListener(Protocol):
     def logins_pending(self) -> bool:
         """Whether other nodes are waiting to log in, which takes priority over fresh samples."""
 
-    def on_sample(self, sample: Sample, rtt: float) -> None:
-        """Handle a sample that arrived `rtt` seconds after its request."""
+    def on_sample(self, sample: Sample, rtt: float, rechecked: Container[str] = ()) -> None:
+        """Handle a sample that arrived `rtt` seconds after its request. `rechecked`: see `health.Observation`."""
 
     def verify_reach(self) -> None:
         """Check whether a silent node is still reachable."""
@@ -58,6 +61,8 @@ class ProbeChannel:
         self._pending: tuple[probes.Tier, float, float] | None = None
         self._slow_at = self._gpu_at = -1e9
         self._gpus = False
+        self._refresh_timer: asyncio.TimerHandle | None = None
+        self._refresh_wanted = self._refresh_sent = False
         self._opened_at = self._loop.time()
 
     async def follow(self, connection: Connection) -> None:
@@ -72,8 +77,9 @@ class ProbeChannel:
 
     def close(self) -> None:
         """End the loop on the node by closing its input."""
-        if self._timer:
-            self._timer.cancel()
+        for timer in (self._timer, self._refresh_timer):
+            if timer:
+                timer.cancel()
         if self._channel:
             self._channel.close()
             self._channel = None
@@ -84,6 +90,20 @@ class ProbeChannel:
         """Request a sample unless one is pending."""
         if self._pending is None:
             self._request(probes.Tier.FAST)
+
+    def refresh(self) -> None:
+        """Request a full sample within a second. A pending request does not count: the node may have answered it already."""
+        self._refresh_wanted = True
+        if self._timer and not self._pending and not self._refresh_timer:
+            at = max(self._loop.time(), self.answered_at + REFRESH_GAP)
+            if at + REFRESH_GAP < self._timer.when():
+                self._refresh_timer = self._loop.call_at(at, self.request_now)
+
+    def reschedule(self) -> None:
+        """Apply a new sampling interval without waiting for the end of the old one."""
+        if self._timer:
+            self._timer.cancel()
+            self._timer = self._loop.call_later(REFRESH_GAP, self._on_timer)
 
     def reset_timeout(self) -> None:
         """Restart the timeout of the pending request, or request a sample."""
@@ -125,7 +145,7 @@ class ProbeChannel:
                 self.hung_probes = find_hung_probes(self._decoder) - self._skip
                 self._end(ProbeError(f"no sample received for {duration(now - requested_at)}"))
             return
-        if now - self.answered_at < MAX_SAMPLE_DELAY and watch.logins_pending:
+        if now - self.answered_at < MAX_SAMPLE_DELAY and watch.logins_pending and not self._refresh_wanted:
             return
         if self._skip and now - self._opened_at > SKIP_DURATION and not self._ended.done():
             self._ended.set_result(None)
@@ -141,7 +161,13 @@ class ProbeChannel:
             self._request(probes.Tier.FAST)
 
     def _request(self, tier: probes.Tier) -> None:
+        if self._refresh_timer:
+            self._refresh_timer.cancel()
+            self._refresh_timer = None
         if self._channel:
+            self._refresh_sent, self._refresh_wanted = self._refresh_wanted, False
+            if self._refresh_sent:
+                tier = probes.Tier.SLOW
             self._pending = tier, self._loop.time(), time.time()
             self._channel.write(self._decoder.tick(tier))
 
@@ -155,7 +181,9 @@ class ProbeChannel:
         sample = self._reading.sample(block, wall, pending[2] if pending else wall)
         if block.tier is probes.Tier.SLOW:
             self._gpus = sample.metrics.get("gpu.count", 0) > 0
-        self._watch.on_sample(sample, seconds)
+        self._watch.on_sample(sample, seconds, self._reading.slow_metrics if self._refresh_sent else ())
+        if self._refresh_wanted:
+            self.refresh()
 
     def _end(self, error: SshError | ProbeError) -> None:
         if not self._ended.done():

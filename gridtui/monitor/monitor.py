@@ -221,6 +221,11 @@ class Monitor:
     def watch(self, name: str) -> NodeWatcher:
         return self._watchers[name]
 
+    def refresh(self, names: Iterable[str]) -> None:
+        for name in names:
+            if watch := self._watchers.get(name):
+                watch.refresh()
+
     def history(self, name: str, metric: str) -> Sequence[float]:
         """Return recent values, oldest first, with NaN for gaps. In `echoes`, a lost ping is infinite. Raises KeyError."""
         watch = self._watchers[name]

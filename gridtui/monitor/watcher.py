@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from .. import health, ping, probes
@@ -236,6 +236,11 @@ class NodeWatcher:
         self._host.pool.wake(self.node)
         self._retry.set()
 
+    def refresh(self) -> None:
+        """Take a full sample soon, if the node is connected."""
+        if self._channel:
+            self._channel.refresh()
+
     def on_resume(self) -> None:
         """After a suspend of the controller, test the connection instead of timing it out."""
         self._pings_lost = 0
@@ -403,7 +408,7 @@ class NodeWatcher:
         """Whether the open channel delivered a sample after `since`."""
         return self._channel is not None and self._channel.answered_at >= since
 
-    def on_sample(self, sample: Sample, rtt: float) -> None:
+    def on_sample(self, sample: Sample, rtt: float, rechecked: Container[str] = ()) -> None:
         previous = self.sample
         if previous and previous.boot_id and sample.boot_id and previous.boot_id != sample.boot_id:
             self._host.emit(NodeRebooted(sample.time, self.node.name))
@@ -424,7 +429,7 @@ class NodeWatcher:
         if self._host.skew and "clock" in sample.metrics:
             ping_metrics["clock"] = sample.metrics["clock"] - self._host.skew
         metrics = _MergedMetrics(ping_metrics, sample.metrics)
-        self._evaluate(health.Observation(reach=self.reach, metrics=metrics, parts=sample.parts, time=sample.time))
+        self._evaluate(health.Observation(self.reach, metrics, sample.parts, sample.time, rechecked=rechecked))
 
     def _mark_down(self, layer: Layer, error: str) -> None:
         now = time.time()

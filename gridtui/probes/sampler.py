@@ -6,7 +6,7 @@ controller, so details such as single cores are parsed on first access.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from types import MappingProxyType
@@ -149,6 +149,11 @@ class Sampler:
     def counters(self) -> dict[str, Any]:
         """Return the latest counters as JSON data; {} before the first sample."""
         return self._before.to_json() if self._before is not None else {}
+
+    @property
+    def slow_metrics(self) -> Container[str]:
+        """The metrics that fast samples repeat instead of measuring them."""
+        return self._slow
 
     def sample(self, block: Block, now: float, sent: float) -> Sample:
         """Build the sample for time `now`. `sent` is when the tick was sent; both are the controller's wall clock.
