@@ -55,6 +55,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 R = TypeVar("R")
+_Result = TypeVar("_Result", bound="execs.ExecResult | pushes.TransferResult | books.PlaybookOutcome")
 
 SecretPrompt = Callable[[str], Awaitable["str | None"]]
 """Prompts the user for a secret, such as a passphrase. Returns None if no user is present."""
@@ -259,6 +260,19 @@ class Fleet:
             async for event in self._monitor.events():
                 yield event
 
+    def refresh(self, names: Iterable[str]) -> None:
+        """Request a full sample of these nodes, so that a repair shows within two seconds. Skips nodes that are not connected."""
+        if self._monitor:
+            self._monitor.refresh(names)
+
+    def _with_refresh(self, ended: Callable[[_Result], None] | None) -> Callable[[_Result], None]:
+        def refresh(result: _Result) -> None:
+            self.refresh([result.node])
+            if ended:
+                ended(result)
+
+        return refresh
+
     def retry(self, name: str) -> None:
         """Reconnect to a node now, even after a rejected login."""
         if self._monitor:
@@ -455,6 +469,7 @@ class Fleet:
 
         task = execs.Task(task) if isinstance(task, str) else task
         self.require_writable()
+        ended = self._with_refresh(ended)
         nodes = await self._resolve_nodes(names, where, leave)
         async with self.hold_connections() as pool:
             run = execs.ExecRun(
@@ -509,6 +524,7 @@ class Fleet:
 
         if plan.direction is pushes.Direction.PUSH and not plan.options.dry_run:
             self.require_writable()
+            ended = self._with_refresh(ended)
         nodes = await self._resolve_nodes(names, where, leave)
         if via_peers:
             from .push.peers import broadcast
@@ -587,6 +603,7 @@ class Fleet:
 
         if not plan.check:
             self.require_writable()
+            ended = self._with_refresh(ended)
         nodes = await self._resolve_nodes(names, where, leave)
         run = books.PlaybookRun(
             plan,
@@ -638,7 +655,9 @@ class Fleet:
     ) -> dict[str, GuardResult]:
         """Roll back a run's guarded changes, even if they were confirmed. Raises like `confirm_playbook`."""
         self.require_writable()
-        return await self._decide("rollback", run, where, leave, password, told)
+        results = await self._decide("rollback", run, where, leave, password, told)
+        self.refresh(results)
+        return results
 
     async def _decide(
         self,

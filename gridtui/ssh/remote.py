@@ -77,6 +77,11 @@ class RemoteConnection:
         return not self._closing and not self._client.ended.done() and not self._ssh.is_closed()
 
     @property
+    def is_busy(self) -> bool:
+        """Whether a command is running."""
+        return self.is_open and bool(self._used or (self._other and self._other.is_busy))
+
+    @property
     def closing(self) -> bool:
         """Whether the connection was closed from this side."""
         return self._closing

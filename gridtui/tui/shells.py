@@ -122,6 +122,7 @@ class Shells:
 
     def _end(self, shell: ShellSession, status: int | None = None) -> None:
         shell.status, shell.ended = status, self._feed.now()
+        self._feed.fleet.refresh([shell.node])
         self._on_end()
 
     # ---- tmux windows ----

@@ -306,6 +306,7 @@ class FakeFleet:
         self.controller: Verdict | None = None
         self.live = live
         self.now = time.time() if live else START
+        self.refreshed: list[str] = []
         self.retried: list[str] = []
         self.closed = self.started = False
         self.start_error: Exception | None = None
@@ -423,6 +424,9 @@ class FakeFleet:
         self.closed = True
         if self._task:
             self._task.cancel()
+
+    def refresh(self, names: Iterable[str]) -> None:
+        self.refreshed += names
 
     def retry(self, name: str) -> None:
         self.retried.append(name)

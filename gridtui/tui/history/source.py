@@ -179,6 +179,9 @@ class Replay:
     def select(self, text: str) -> list[str]:
         return inventories.select(text, self.inventory).resolve(self.inventory, self.status)
 
+    def refresh(self, names: Iterable[str]) -> None:
+        """A recording has no new samples."""
+
     def fold(self, names: Iterable[str]) -> str:
         return inventories.fold(names)
 
