@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from . import provision as provisions
     from . import push as pushes
     from .exec.signals import SignalResult
+    from .forwards import Forwards
     from .health import CheckReport, Range, ReasonDetail
     from .inventory import Inventory
     from .inventory.selections import Selection
@@ -91,6 +92,7 @@ class Fleet:
         self._jobs: Jobs | None = None
         self._calls: FunctionCalls | None = None
         self._alerts: FleetAlerts | None = None
+        self._forwards: Forwards | None = None
         self._recorder: Recorder | None = None
 
     @classmethod
@@ -129,6 +131,8 @@ class Fleet:
 
     async def close(self) -> None:
         """Stop dispatching and monitoring, and close all connections."""
+        if self._forwards:
+            await self._forwards.close()
         if self._calls:
             await self._calls.close()
             self._calls = None
@@ -570,6 +574,15 @@ class Fleet:
         if command and node.local:
             return system.command_argv(node, settings, command)
         return [*system.shell_argv(node, settings), *([command] if command else [])]
+
+    @property
+    def forwards(self) -> Forwards:
+        """Local ports that are forwarded to nodes."""
+        if self._forwards is None:
+            from .forwards import Forwards
+
+            self._forwards = Forwards(lambda: self.nodes, self.hold_connections, self.require_writable)
+        return self._forwards
 
     def playbooks(self) -> books.Catalogue:
         """Return the bundled playbooks and those in `playbooks.paths`."""

@@ -90,6 +90,7 @@ _WITH_ARGUMENTS: tuple[CommandSpec, ...] = (
     CommandSpec("push", "Send files to the target nodes: SOURCE... DESTINATION", ("text",), changes=True),
     CommandSpec("playbooks", "Choose a playbook for the target nodes", ("playbook",)),
     CommandSpec("shell", "Open a shell on each node (default: the target nodes)", ("selection",), changes=True),
+    CommandSpec("forwards", "Forward a port to the target nodes: [LOCAL:][HOST:]PORT", ("text",)),
     CommandSpec("acknowledge", "Acknowledge the alerts of the target nodes", ("reason",), changes=True),
     CommandSpec("silence", "Silence the target nodes for a duration such as 1h", ("duration", "reason"), changes=True),
     CommandSpec("maintenance", "Put the target nodes in maintenance", ("duration", "reason"), changes=True),

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from .. import push as pushes
     from ..exec.signals import SignalResult
     from ..fanout import Stop
+    from ..forwards import Forwards
     from ..health import ReasonDetail
     from ..jobs.jobs import JobDetails
     from ..jobs.model import Job, JobId, JobState, SubmissionStage
@@ -100,6 +101,8 @@ class FleetSource(Protocol):
     def ping_method(self) -> PingMethod: ...
     @property
     def jobs(self) -> JobSource: ...
+    @property
+    def forwards(self) -> Forwards: ...
     @property
     def recording(self) -> Path | None: ...
     @property

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 LAZY_SCREENS = (
     *("node.screen", "help_screen", "palette", "alerts.screen", "alerts.events_screen", "alerts.mute_dialog"),
-    *("fleet.compare", "fleet.dialogs", "jobs.screen", "jobs.job_screen", "posture.screen"),
+    *("fleet.compare", "fleet.dialogs", "jobs.screen", "jobs.job_screen", "posture.screen", "forwards.screen"),
     *("runs.activity_log", "runs.activity_screen", "runs.catalog_screen", "runs.history_screen"),
 )
 
@@ -166,6 +166,11 @@ class Navigator:
         from .alerts.events_screen import EventsScreen
 
         self._app.push_screen(EventsScreen())
+
+    def open_forwards(self, nodes: Sequence[str], spec: str = "") -> None:
+        from .forwards.screen import ForwardsScreen
+
+        self._app.push_screen(ForwardsScreen(nodes, spec))
 
     def open_jobs(self) -> None:
         from .jobs.screen import JobsScreen

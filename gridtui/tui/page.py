@@ -296,6 +296,12 @@ class NodeActions:
     def command_exec(self, command: str) -> None:
         self._context.navigator.run_command(command, self._targets())
 
+    def action_forwards(self) -> None:
+        self.command_forwards("")
+
+    def command_forwards(self, spec: str) -> None:
+        self._context.navigator.open_forwards(self._targets(), spec)
+
     def action_push(self) -> None:
         self._context.navigator.open_run("push", self._targets())
 

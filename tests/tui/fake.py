@@ -249,6 +249,11 @@ def answer(name: str, task: Task) -> ExecResult:
     return ExecResult(name, ExecStatus.OK, 0, b"one\ntwo\nthree\n", b"", 0.1)
 
 
+class ForwardList(list):
+    async def remove(self, forward):
+        super().remove(forward)
+
+
 class FakeFleet:
     """The interface of `Fleet`; `extra` nodes come first."""
 
@@ -416,6 +421,7 @@ class FakeFleet:
     async def start(self) -> None:
         if self.start_error:
             raise self.start_error
+        self.forwards = ForwardList()
         self.started = True
         if self.live:
             self._task = asyncio.create_task(self._run())

@@ -13,6 +13,7 @@ from textual.pilot import Pilot
 from textual.screen import Screen
 from textual.widgets import Input
 
+from gridtui.forwards import PortForward
 from gridtui.model import MuteKind
 from gridtui.playbooks.artefacts import StoredRun
 from gridtui.settings import GuardSettings, Settings
@@ -25,6 +26,7 @@ from gridtui.tui.app import Dashboard
 from gridtui.tui.fleet.compare import CompareScreen
 from gridtui.tui.fleet.dialogs import ColumnsScreen, ViewsScreen
 from gridtui.tui.fleet.screen import FleetScreen
+from gridtui.tui.forwards.screen import ForwardsScreen
 from gridtui.tui.help_screen import HelpScreen
 from gridtui.tui.history.controls import Playhead
 from gridtui.tui.jobs.job_list import JobLines
@@ -467,6 +469,15 @@ async def _jobs_narrowed(app: Dashboard, pilot: Pilot[int]) -> None:
     assert isinstance(app.screen, Page) and app.screen.subview == "ada"
 
 
+async def _forwards(app: Dashboard, pilot: Pilot[int]) -> None:
+    *_, first, second = app.context.fleet.nodes
+    app.context.fleet.forwards += [
+        PortForward(first, "localhost", 8888, 8888, True, "", 2, 81_000, 5_400_000),
+        PortForward(second, "::1", 80, 40123, False, f"{second}: connection refused"),
+    ]
+    await act(pilot, "forwards")
+
+
 async def _menu(app: Dashboard, pilot: Pilot[int]) -> None:
     await act(pilot, "menu")
 
@@ -522,6 +533,7 @@ SCENES: dict[str, Scene] = {
     "activity": _activity,
     "replay": _replay,
     "replay-node": _replay_alarm,
+    "forwards": _forwards,
     "menu": _menu,
     "form": _form,
 }
@@ -565,6 +577,7 @@ SCREEN_CLASSES: dict[str, type[Screen[Any]]] = {
     "posture": PostureScreen,
     "jobs": JobsScreen,
     "job": JobScreen,
+    "forwards": ForwardsScreen,
     "menu": MenuScreen,
     "form": FormScreen,
 }

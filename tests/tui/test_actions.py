@@ -22,6 +22,7 @@ from gridtui.tui.fleet.dialogs import ColumnsScreen, ViewsScreen
 from gridtui.tui.fleet.heat_map import HeatMap
 from gridtui.tui.fleet.node_view import NodeView
 from gridtui.tui.fleet.screen import FleetScreen
+from gridtui.tui.forwards.screen import ForwardsScreen
 from gridtui.tui.help_screen import HelpScreen
 from gridtui.tui.history.controls import ReplayControls
 from gridtui.tui.jobs.job_screen import JobScreen
@@ -75,6 +76,7 @@ OWNERS = {
     "secret": SecretScreen,
     "signals": SignalScreen,
     "replay": Dashboard,
+    "forwards": ForwardsScreen,
     "form": FormScreen,
     "menu": MenuScreen,
 }

@@ -222,6 +222,8 @@ class Replay:
     def jobs(self) -> Any:
         return self.require_writable()
 
+    forwards = jobs
+
     def retry(self, name: str) -> None:
         self.require_writable()
 

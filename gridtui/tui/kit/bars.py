@@ -65,7 +65,7 @@ def sort_actions(scope: Scope, among: Sequence[Action] | None = None) -> list[Ac
 def fit_actions(needs: Sequence[tuple[Action, int]], space: int) -> list[Action]:
     """The actions that fit, given the width of each. Pinned actions get space first."""
     chosen: dict[str, Action] = {}
-    for action, need in sorted(needs[::-1], key=lambda item: item[0].name == "menu"):
+    for action, need in sorted(needs, key=lambda item: (item[0].name == "menu", item[0].name != "help")):
         if action.name in PINNED_ACTIONS and need <= space:
             chosen[action.name] = action
             space -= need

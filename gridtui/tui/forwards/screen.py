@@ -1,0 +1,122 @@
+"""List, add and stop port forwards."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import ClassVar
+
+from textual.binding import BindingType
+
+from ...errors import GridtuiError, UsageError
+from ...forwards import PortForward
+from ..actions import bindings
+from ..kit import text
+from ..kit.dialogs import confirm
+from ..kit.forms import FormField, FormScreen, FormValues
+from ..kit.table import TableColumn
+from ..kit.text import Span, StyledText
+from ..page import TablePage
+
+MAX_NODES = 64
+"""The most forwards that one request creates."""
+
+
+def _format_state(forward: PortForward) -> Span:
+    if forward.connected:
+        return ("▲ failing", "warning") if forward.error else ("● listening", "ok")
+    return ("✖ reconnecting", "critical") if forward.error else ("○ connecting", "dim")
+
+
+_COLUMNS: tuple[TableColumn[PortForward], ...] = (
+    TableColumn("STATE", _format_state),
+    TableColumn("LOCAL", lambda one: (one.address, "accent")),
+    TableColumn("NODE", lambda one: (one.node, "strong"), min_width=10),
+    TableColumn("TARGET", lambda one: (one.target, "text")),
+    TableColumn("CLIENTS", lambda one: (str(one.clients), "text"), right=True, optional=True),
+    TableColumn("SENT", lambda one: (text.amount(one.sent), "dim"), right=True, optional=True),
+    TableColumn("RECEIVED", lambda one: (text.amount(one.received), "dim"), right=True, optional=True),
+    TableColumn("ERROR", lambda one: (text.strip_address(one.error), "warning"), optional=True),
+)
+
+
+class ForwardsScreen(TablePage[PortForward]):
+    """New forwards go to `nodes` by default. With `spec`, they are added at once."""
+
+    BINDINGS: ClassVar[list[BindingType]] = [*bindings("forwards")]
+
+    def __init__(self, nodes: Sequence[str], spec: str = "") -> None:
+        super().__init__(_COLUMNS, lambda forward: forward)
+        self._default_nodes, self._spec = nodes, spec
+
+    @property
+    def breadcrumb(self) -> str:
+        return "forwards"
+
+    def on_mount(self) -> None:
+        if self._spec:
+            self.run_worker(self._add_requested())
+
+    def on_screen_resume(self) -> None:
+        self.update_view(False)
+
+    def update_view(self, changed: bool) -> None:
+        hint = "" if self.context.read_only else f": press {self.context.key('add_forward')} to add one"
+        self.set_rows(list(self.context.feed.fleet.forwards), f"no forwards{hint}")
+
+    def summary(self) -> list[StyledText]:
+        return [((text.plural(len(self.rows), "forward"), "title"),), (("kept alive until you quit", "dim"),)]
+
+    def default_detail(self) -> list[StyledText]:
+        if (forward := self.table.selected) is None:
+            return []
+        return [((text.plain(forward.error), "warning") if forward.error else (f"http://{forward.address}/", "dim"),)]
+
+    def copy_choices(self) -> list[tuple[str, str]]:
+        return [("URL", f"http://{forward.address}/")] if (forward := self.table.selected) else []
+
+    def applies(self, action: str) -> bool:
+        return action not in ("stop_forward", "filter_lines") or bool(self.table.rows)
+
+    async def _add(self, nodes: Sequence[str], spec: str) -> None:
+        """Add a forward to every node, or to none."""
+        if not 0 < len(nodes) <= MAX_NODES:
+            raise UsageError(f"cannot forward to {len(nodes)} nodes", hint=f"select 1 to {MAX_NODES}")
+        forwards, added = self.context.fleet.forwards, []
+        try:
+            for node in nodes:
+                added.append(await forwards.add(node, spec))  # noqa: PERF401 - the partial list is needed below
+        except GridtuiError:
+            for forward in added:
+                await forwards.remove(forward)
+            raise
+        self.update_view(False)
+        self.table.action_last()
+
+    async def _add_requested(self) -> None:
+        try:
+            await self._add(self._default_nodes, self._spec)
+        except GridtuiError as error:
+            self.show_message(str(error))
+
+    def action_add_forward(self) -> None:
+        async def submit(values: FormValues) -> None:
+            await self._add(self.context.fleet.select(values["nodes"]) if values["nodes"] else (), values["port"])
+
+        fields = (
+            FormField("port", hint="PORT, LOCAL:PORT or LOCAL:HOST:PORT"),
+            FormField("nodes", self.context.fleet.fold(self._default_nodes)),
+        )
+        self.app.push_screen(FormScreen("Forward a local port", fields, submit))
+
+    def action_stop_forward(self) -> None:
+        if (forward := self.table.selected) is None:
+            return
+        if forward.clients:
+            lines = [(f"This disconnects {text.plural(forward.clients, 'client')}.", "text")]
+            confirm(self.context.app, f"Stop {forward.address}?", lines, lambda: self.call_next(self._stop, forward))
+        else:
+            self.call_next(self._stop, forward)
+
+    async def _stop(self, forward: PortForward) -> None:
+        await self.context.feed.fleet.forwards.remove(forward)
+        self.update_view(False)
