@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Generic, cast
 from textual import events, on
 from textual.app import ComposeResult
 from textual.containers import Horizontal
-from textual.keys import key_to_character
 from textual.screen import Screen
 from textual.widget import Widget
 from textual.widgets import Input, Static
@@ -22,6 +21,7 @@ from .kit.bars import KeyBar, TextLine, key_bar_actions
 from .kit.breadcrumbs import Breadcrumbs
 from .kit.completion import has_words, search_words
 from .kit.inputs import Candidates, CompletingInput
+from .kit.keys import format_key
 from .kit.lines import RIGHT_BUTTON, Lines
 from .kit.storage import InputHistory
 from .kit.table import RowT, Table, TableColumn
@@ -134,7 +134,7 @@ class Page(Screen[None]):
             return False
         if isinstance(self.focused, Input):
             key = context.keys.get(action.name, action.key).split(",")[0]
-            if key in ("enter", "backspace") or self.focused.check_consume_key(key, key_to_character(key)):
+            if key in ("enter", "backspace", "space") or len(format_key(key)) == 1:
                 return False
         return self.applies(action.name)
 
