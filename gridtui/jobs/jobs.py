@@ -14,7 +14,7 @@ import asyncio
 import contextlib
 import os
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, replace
 from shlex import quote
@@ -397,8 +397,6 @@ class Jobs:
 
     async def explain(self, id: JobId) -> Sequence[placement.NodeExplanation]:
         """Explain why each node can or cannot run the job now. Raises SelectionError."""
-        from . import placement
-
         job, spec = self._queue.job(id), self._queue.spec(id.number)
         async with self._open_scheduler(id) as scheduler:
             # Only the dispatcher knows which inputs are cached and which nodes are reserved.
@@ -408,14 +406,27 @@ class Jobs:
             (progress,) = self._queue.progress(numbers=[id.number])
             running = sum(count for state, count in progress.counts.items() if state in PLACED) - (job.state in PLACED)
             lot = ReadyJobs(id.number, job.user, job.priority, spec, job.submitted, (id.index,), running, avoid)
-            offers = scheduler.offers(self._fleet.nodes, self._queue.node_restrictions(), now)
-            if reason := placement.limit_obstacle(lot, scheduler.licences()):
-                return [placement.NodeExplanation(offer.node, "no", 0.0, reason) for offer in offers]
-            held = self._dispatcher.reserved_nodes if self._dispatcher else {}
-            kept = {
-                node: placement.NodeReservation(number, self._queue.spec(number).needs) for number, node in held.items()
-            }
-            return placement.explain(lot, offers, scheduler.match(), now, id.index, inputs, kept)
+            return self._explain(scheduler, lot, inputs)
+
+    async def preview(self, spec: Spec) -> Sequence[placement.NodeExplanation]:
+        """Like `explain`, for a job that is not submitted yet."""
+        async with self._open_scheduler() as scheduler:
+            return self._explain(scheduler, ReadyJobs(0, "", spec.priority, spec, time.time(), (None,)), {})
+
+    def _explain(
+        self, scheduler: Scheduler, lot: ReadyJobs, inputs: Mapping[str, int]
+    ) -> Sequence[placement.NodeExplanation]:
+        from . import placement
+
+        now = time.time()
+        offers = scheduler.offers(self._fleet.nodes, self._queue.node_restrictions(), now)
+        if reason := placement.limit_obstacle(lot, scheduler.licences()):
+            return [placement.NodeExplanation(offer.node, "no", 0.0, reason) for offer in offers]
+        held = self._dispatcher.reserved_nodes if self._dispatcher else {}
+        kept = {
+            node: placement.NodeReservation(number, self._queue.spec(number).needs) for number, node in held.items()
+        }
+        return placement.explain(lot, offers, scheduler.match(), now, lot.ready[0], inputs, kept)
 
     async def logs(
         self, id: JobId, attempt: int | None = None, follow: bool = False, silent: Callable[[str], None] | None = None
@@ -506,9 +517,11 @@ class Jobs:
                 await asyncio.sleep(0.05)
 
         tasks = [asyncio.create_task(one(name)) for name in self._fleet.nodes]
-        if tasks:
-            _, left = await asyncio.wait(tasks, timeout=NODE_TIMEOUT)
-            for task in left:
+        try:
+            if tasks:
+                await asyncio.wait(tasks, timeout=NODE_TIMEOUT)
+        finally:
+            for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 

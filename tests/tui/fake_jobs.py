@@ -13,9 +13,11 @@ from typing import Unpack
 
 from gridtui.errors import GridtuiError, LockedError
 from gridtui.fanout import Stop
+from gridtui.jobs.collector import CollectionResult
 from gridtui.jobs.jobs import JobDetails
 from gridtui.jobs.model import (
     After,
+    Attempt,
     AttemptKey,
     AttemptReport,
     Cause,
@@ -33,6 +35,8 @@ from gridtui.jobs.model import (
 )
 from gridtui.jobs.placement import NodeExplanation
 from gridtui.jobs.queue import DispatcherInfo, NodeRestriction, Queue, SubmissionProgress, SubmissionQuery
+from gridtui.jobs.results import find_leftovers
+from gridtui.jobs.spec import Submission
 
 
 class FakeJobs:
@@ -144,12 +148,26 @@ class FakeJobs:
         self.asked.append(id)
         return self.explanations
 
+    async def preview(self, spec: Spec) -> Sequence[NodeExplanation]:
+        return self.explanations
+
+    async def submit_all(self, submissions: Sequence[Submission]) -> Sequence[int]:
+        self._changes()
+        return self.queue.submit_all(submissions, user="ada", now=self._now())
+
+    def leftovers(self, ids: Sequence[JobId]) -> Sequence[Attempt]:
+        return find_leftovers(self.queue, ids)
+
+    async def fetch(self, ids: Sequence[JobId], *, into: str) -> Sequence[CollectionResult]:
+        self._changes()
+        return []
+
     async def logs(self, id: JobId, attempt: int | None = None, follow: bool = False) -> AsyncIterator[bytes]:
         if self.output_error is not None:
             raise self.output_error
-        for piece in self.output.get(f"{id}/{attempt}", ()):
+        for piece in self.output.get(f"{id}/{attempt or self.queue.job(id).attempt}", ()):
             yield piece
-        if self.queue.job(id).state in (JobState.STARTING, JobState.RUNNING):
+        if follow and self.queue.job(id).state in (JobState.STARTING, JobState.RUNNING):
             await self.more.wait()
             yield b"the last line\n"
 

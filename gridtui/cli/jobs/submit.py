@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
 import signal
 import sys
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
@@ -18,7 +17,7 @@ from ...errors import SelectionError, SpecError, UsageError
 from ...jobs.model import JobId
 from ...jobs.spec import arrays, document, headers, parsers, script
 from ...jobs.spec.fields import FIELDS, IDLE, FieldShape, JobField
-from ...jobs.spec.submission import Submission, build_idle, build_submission, decode_items
+from ...jobs.spec.submission import Submission, build_idle, build_submission, decode_items, find_mistakes
 from .. import exits, output
 from ..base import CliContext, as_json, run, verb
 
@@ -277,21 +276,9 @@ def _build_from_options(
             raise UsageError(f"the parameter {name} is given twice", hint=f"write --grid {name}=VALUE,VALUE")
         given["grid"][name] = choices
     found = build_submission(command, given, Path.cwd())
-    _warn_of_mistakes(args, found)
+    for mistake in find_mistakes(found.spec, Path.cwd()):
+        output.warning(mistake)
     return found
-
-
-def _warn_of_mistakes(args: Sequence[str], found: Submission) -> None:
-    """Warn if the command is a local file that is not sent, or if `--output` looks like a log file."""
-    first = args[1].split()[:1] if args[0] == _COMMAND_MARKER else []
-    for word in first:
-        name = word.removeprefix("./")
-        sent = any(name == one.name or name.startswith(f"{one.name}/") for one in found.spec.inputs)
-        if word.startswith("./") and os.path.isfile(name) and not sent:
-            output.warning(f"{word} is not sent to the node; add --input {name}")
-    for pattern in found.spec.outputs:
-        if re.search(r"%[0-9]*[jAx]", pattern):  # placeholders of sbatch
-            output.warning(f"--output {pattern} fetches a file of that name; use --log FILE to save the job's log")
 
 
 def _read_command(args: Sequence[str]) -> tuple[str, str, Sequence[str]]:

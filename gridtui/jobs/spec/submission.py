@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import difflib
 import os
-from collections.abc import Collection, Iterable, Mapping, Sequence
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Any
@@ -13,7 +14,7 @@ from ...errors import SpecError, UsageError
 from ...model import clean
 from ..model import After, AfterCondition, Idle, Input, JobId, Needs, Sandbox, SandboxLevel, Spec
 from . import arrays, parsers, script
-from .fields import FIELDS, FieldShape
+from .fields import FIELDS, FieldShape, JobField
 
 MAX_ITEM_BYTES = 32 << 10
 """An item becomes an environment variable, which Linux limits to 128 kB."""
@@ -117,18 +118,34 @@ def parse_header_values(fields: Iterable[tuple[int, str, str]], source: str, fol
     """Parse translated script headers (line, key, text) into values for `build_submission`. Raises SpecError."""
     found: dict[str, Any] = {}
     for line, key, text in fields:
-        field = FIELDS[key]
         try:
-            value: Any = True if field.shape is FieldShape.FLAG else field.read(text, folder)
+            store_value(found, FIELDS[key], text, folder)
         except UsageError as error:
             raise SpecError(error.message, file=source, line=line, hint=error.hint) from None
-        if field.shape is FieldShape.PAIRS:
-            found.setdefault(field.value, {}).update([value])
-        elif field.shape is FieldShape.MANY:  # only `after`, whose parser returns a tuple
-            found[field.value] = (*found.get(field.value, ()), *value)
-        else:
-            found[field.value] = value
     return found
+
+
+def store_value(values: dict[str, Any], field: JobField, text: str, folder: Path) -> None:
+    """Parse one occurrence of a field into the values for `build_submission`. Raises UsageError."""
+    value: Any = True if field.shape is FieldShape.FLAG else field.read(text, folder)
+    if field.shape is FieldShape.PAIRS:
+        values.setdefault(field.value, {}).update([value])
+    elif field.shape is FieldShape.MANY:
+        values[field.value] = (*values.get(field.value, ()), *(value if field.key == "after" else [value]))
+    else:
+        values[field.value] = value
+
+
+def find_mistakes(spec: Spec, folder: Path) -> Iterator[str]:
+    """Yield a warning if the command is a local file that is not sent, or if an output looks like a log file."""
+    word = spec.command.split(maxsplit=1)[0]
+    name = word.removeprefix("./")
+    sent = any(name == one.name or name.startswith(f"{one.name}/") for one in spec.inputs)
+    if word.startswith("./") and os.path.isfile(folder / name) and not sent:
+        yield f"{word} is not sent to the node; add --input {name}"
+    for pattern in spec.outputs:
+        if re.search(r"%[0-9]*[jAx]", pattern):  # placeholders of sbatch
+            yield f"--output {pattern} fetches a file of that name; use --log FILE to save the job's log"
 
 
 def _build_needs(known: Mapping[str, Any]) -> Needs:

@@ -1,0 +1,85 @@
+"""Build submissions from the texts of a form, with the parsers and checks of the command line."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from ...errors import UsageError
+from . import document, parsers
+from .fields import FIELDS, FieldShape, JobField
+from .submission import Submission, build_submission, find_mistakes, store_value
+
+_OPTIONS = {field.flag: field for field in FIELDS.values()} | {"-w": FIELDS["where"]}
+
+
+def parse_form(texts: Mapping[str, str], folder: Path, warning: Callable[[str], None]) -> list[Submission]:
+    """The keys are `command`, `options`, `file` and those of `FIELDS`. Empty texts are ignored. Blocks. Raises GridtuiError."""
+    given = {key: text for key, text in texts.items() if text.strip()}
+    if "file" in given:
+        return _read_file(given, folder, warning)
+    command = given.pop("command", "")
+    values: dict[str, Any] = {}
+    for key, text in given.items():
+        try:
+            for field, word in _split_text(key, text):
+                if field.shape is FieldShape.ONE and field.value in values:
+                    raise UsageError(f"`{field.key}` is given twice")
+                store_value(values, field, word, folder)
+        except UsageError as error:
+            raise UsageError(f"{key}: {error.message}", hint=error.hint) from None
+    if not command:
+        raise UsageError("a job needs a command or a job file")
+    values.setdefault("name", parsers.suggest_name(command.split()[0]))
+    found = build_submission(command, values, folder)
+    for mistake in find_mistakes(found.spec, folder):
+        warning(mistake)
+    return [found]
+
+
+def _split_text(key: str, text: str) -> Iterator[tuple[JobField, str]]:
+    if key != "options" and FIELDS[key].shape is FieldShape.ONE:
+        yield FIELDS[key], text
+        return
+    try:
+        words = iter(shlex.split(text))
+    except ValueError as error:
+        raise UsageError(str(error).lower()) from None
+    for word in words:
+        yield _parse_option(word, words) if key == "options" else (FIELDS[key], word)
+
+
+def _parse_option(word: str, following: Iterator[str]) -> tuple[JobField, str]:
+    flag, equals, attached = word.partition("=")
+    if (field := _OPTIONS.get(flag)) is None:
+        if flag.startswith(("--each", "--grid", "--idle")):
+            raise UsageError(f"cannot use {parsers.quote_input(flag)} here", hint="set it in a job file")
+        raise UsageError(f"unknown option {parsers.quote_input(flag)}", hint="see `gridtui job submit --help`")
+    if field.shape is FieldShape.FLAG:
+        if equals:
+            raise UsageError(f"{flag} takes no value")
+        return field, ""
+    if (value := attached if equals else next(following, None)) is None:
+        raise UsageError(f"{flag} needs a value", hint=f"{flag} {field.metavar}")
+    return field, value
+
+
+def _read_file(given: Mapping[str, str], folder: Path, warning: Callable[[str], None]) -> list[Submission]:
+    """Read a job file. `where` further restricts each of its jobs."""
+    if others := [key for key in given if key not in ("file", "where")]:
+        raise UsageError(f"cannot combine `{others[0]}` with a job file", hint="set it in the file")
+    path = parsers.make_absolute(given["file"], folder)
+    if not os.path.isfile(path):  # reading a pipe or the terminal would never end
+        raise UsageError(f"cannot find job file {parsers.quote_input(given['file'])}")
+    found = document.read_yaml(path, warning)
+    if "where" not in given:
+        return found
+    where = FIELDS["where"].read(given["where"], folder)
+    return [
+        replace(one, spec=replace(one.spec, where=f"({one.spec.where}) & ({where})" if one.spec.where else where))
+        for one in found
+    ]
