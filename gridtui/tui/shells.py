@@ -1,4 +1,4 @@
-"""Interactive shells on nodes: the system's ssh, in the dashboard's terminal or in tmux windows. Monitoring continues meanwhile."""
+"""Interactive shells on nodes: the system's ssh, in the dashboard's terminal or in tmux windows and panes. Monitoring continues meanwhile."""
 
 from __future__ import annotations
 
@@ -82,6 +82,25 @@ class Shells:
         lines = [(f"on {len(names)} nodes: {self._feed.source.fold(names)}", "strong"), (how, "text")]
         confirm(self._app, "Open a shell on each node?", lines, lambda: self._begin(names))
 
+    def open_panes(self, names: Sequence[str]) -> None:
+        """Open shells side by side with synchronised input, after confirmation if some nodes are unreachable."""
+        fleet = self._feed.source
+        down = [name for name in names if fleet.status(name).reach.failed is not None]
+        up = [name for name in names if name not in down]
+        limit = tmux.count_fitting_panes(*self._app.size)
+        if not up:
+            self._notify(
+                f"cannot open panes: {fleet.fold(down)} unreachable" if down else "no nodes selected", "warning"
+            )
+        elif len(up) > limit:
+            fix = "mark fewer nodes" + ", enlarge the terminal" * (len(up) <= tmux.MAX_PANES)
+            self._notify(f"too many panes: {len(up)}, at most {limit} fit; {fix} or use exec", "warning")
+        elif down:
+            lines = [(f"unreachable: {fleet.fold(down)}", "warning"), (f"panes on {fleet.fold(up)}", "strong")]
+            confirm(self._app, "Open panes without the unreachable nodes?", lines, lambda: self._begin(up, panes=True))
+        else:
+            self._begin(up, panes=True)
+
     def reopen(self, shell: ShellSession) -> None:
         """Switch to a shell that is still open, or open a new one on its node."""
         if shell.open and shell.window is not None:
@@ -96,15 +115,20 @@ class Shells:
         mode = self._feed.source.settings.dashboard.shell
         return mode == "tmux" or (mode == "auto" and tmux.in_tmux())
 
-    def _begin(self, names: Sequence[str]) -> None:
+    def _begin(self, names: Sequence[str], panes: bool = False) -> None:
         if not self._busy:
             self._busy = True
-            self._app.run_worker(self._open(tuple(names)), group="shells")
+            self._app.run_worker(self._open(tuple(names), panes), group="shells")
 
-    async def _open(self, names: Sequence[str]) -> None:
+    async def _open(self, names: Sequence[str], panes: bool) -> None:
         try:
             stopped = len(names) == 1 and self._stopped(names[0]) is not None
-            await (self._open_windows(names) if self._in_windows and not stopped else self._open_in_turn(names))
+            if panes:
+                await self._open_panes(names)
+            elif self._in_windows and not stopped:
+                await self._open_windows(names)
+            else:
+                await self._open_in_turn(names)
         finally:
             self._busy = False
             self._app.drop_typing(False)
@@ -115,7 +139,9 @@ class Shells:
             return await asyncio.to_thread(self._feed.source.shell, name)
         except GridtuiError as error:
             self._notify(f"{name}: {error}", "warning")
-            return None
+        except KeyError:
+            self._notify(f"{name} is no longer in the inventory", "warning")
+        return None
 
     def _notify(self, message: str, severity: SeverityLevel = "information") -> None:
         self._app.notify(text.plain(message), severity=severity, timeout=6)
@@ -128,30 +154,61 @@ class Shells:
     # ---- tmux windows ----
 
     async def _open_windows(self, names: Sequence[str]) -> None:
-        variables = {name: os.environ[name] for name in TMUX_VARIABLES if name in os.environ}
         for at, name in enumerate(names):
             if (argv := await self._command(name)) is None:
                 continue
             try:
-                window = await tmux.new_window(argv, name, variables, behind=at > 0)
+                window = await tmux.new_window(argv, name, _tmux_variables(), behind=at > 0)
             except UsageError as error:
                 self._notify(str(error), "warning")
                 if self._feed.source.settings.dashboard.shell == "auto":
                     await self._open_in_turn(names[at:])
                 return
-            shell = ShellSession(name, self._feed.now(), "tmux", window=window)
-            self.opened.append(shell)
-            try:
-                self._unwatch.append(tmux.watch_window(window, partial(self._end, shell)))
-            except OSError:
-                self._end(shell)  # already exited, or the kernel has no pidfd
+            self._track_window(name, window)
         self._notify(f"{plural(len(names), 'shell')} in tmux")
+
+    def _track_window(self, name: str, window: tmux.TmuxWindow) -> None:
+        shell = ShellSession(name, self._feed.now(), "tmux", window=window)
+        self.opened.append(shell)
+        try:
+            self._unwatch.append(tmux.watch_window(window, partial(self._end, shell)))
+        except OSError:
+            self._end(shell)  # already exited, or the kernel has no pidfd
 
     async def _select(self, window: tmux.TmuxWindow) -> None:
         try:
             await tmux.select_window(window)
         except UsageError as error:
             self._notify(str(error), "warning")
+
+    # ---- panes ----
+
+    async def _open_panes(self, names: Sequence[str]) -> None:
+        commands = {}
+        for name in names:
+            if (argv := await self._command(name)) is None:
+                return  # the panes would hide the message that a node is missing
+            commands[name] = argv
+        session, window = tmux.PaneSession(), None
+        shells: list[ShellSession] = []
+        try:
+            show = await session.create(commands, _tmux_variables())
+            if self._in_windows:
+                window = await tmux.new_window(show, "panes", _tmux_variables(), behind=False)
+                for name in names:
+                    self._track_window(name, window)
+            else:
+                shells = [ShellSession(name, self._feed.now(), "here") for name in names]
+                self.opened += shells
+                if status := await self.run_foreground(show):
+                    self._notify(f"tmux exited with status {status}", "warning")
+        except UsageError as error:
+            self._notify(str(error), "warning")
+        finally:
+            for shell in shells:
+                self._end(shell)
+            if window is None:
+                await session.close()
 
     # ---- foreground ----
 
@@ -251,6 +308,10 @@ class Shells:
                 await shell.program.reap()
             if shell.open and shell.window is None:
                 shell.stopped, shell.ended = False, self._feed.now()
+
+
+def _tmux_variables() -> dict[str, str]:
+    return {name: os.environ[name] for name in TMUX_VARIABLES if name in os.environ}
 
 
 def describe_exit(name: str, status: int) -> str | None:
