@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 from ...errors import GridtuiError
-from ...jobs.model import Job, JobId
+from ...jobs.model import ENDED, PLACED, Job, JobId, JobState
 from ..context import DashboardContext
 from ..kit import text
 from ..kit.dialogs import confirm
@@ -14,6 +14,20 @@ from ..page import DetailPage
 
 PRIORITY_STEP = 10
 MAX_PRIORITY = 1000
+_LIVE = frozenset(JobState) - ENDED
+_NEEDED_STATES: Mapping[str, Collection[JobState]] = {
+    "cancel": _LIVE,
+    "retry_job": ENDED - {JobState.SUCCEEDED},
+    "hold": _LIVE - {JobState.HELD},
+    "release": {JobState.HELD, JobState.FROZEN},
+    "raise_priority": _LIVE,
+    "lower_priority": _LIVE,
+    "download_job": PLACED | ENDED,
+    "mark_failed": {JobState.FAILED, JobState.LOST},
+    "open_job": frozenset(JobState),
+    "why": _LIVE,
+}
+"""An action applies if a selected job is in one of these states."""
 
 MessageCallback = Callable[[str, str], None]
 """Receives a message and its style role."""
@@ -86,7 +100,39 @@ class JobPage(DetailPage):
         """The selected job; None for a whole array."""
         raise NotImplementedError
 
+    def selected_states(self) -> Collection[JobState]:
+        job = self.selected_job()
+        return () if job is None else (job.state,)
+
+    def selected_node(self) -> str:
+        job = self.selected_job()
+        return "" if job is None else job.node
+
+    selected_attempt: int | None = None
+    """The attempt that the user selected; None for the newest."""
+
     # ---- actions ----
+
+    def applies(self, action: str) -> bool:
+        job = self.selected_job()
+        if action in ("show_node", "shell", "drain", "mark"):
+            return self.selected_node() in self.context.fleet.nodes
+        if job is not None and (action == "download_job" or (action == "retry_job" and job.state is JobState.QUEUED)):
+            return job.attempt > 0  # a retry skips the delay after a failed attempt
+        return action not in _NEEDED_STATES or any(state in _NEEDED_STATES[action] for state in self.selected_states())
+
+    def action_download_job(self) -> None:
+        from .forms import DownloadForm
+
+        if (subject := self.selected_subject()) is None:
+            return
+        if not self.applies("download_job"):
+            self.show_message("nothing to download: the job has not started", "text")
+            return
+        try:
+            DownloadForm(self.context, subject[0], self.selected_attempt).open()
+        except GridtuiError as error:
+            self.show_message(str(error))
 
     def _change(
         self, title: str, lines: Sequence[str], apply: Callable[[list[JobId]], Sequence[JobId]], done: str
@@ -151,21 +197,20 @@ class JobPage(DetailPage):
         confirm_change(self.context, "Change the priority?", lines, change, self.show_message)
 
     def action_drain(self) -> None:
-        job = self.selected_job()
-        if job is None or not job.node:
-            self.show_message("this job has no node", "text")
+        if node := self.selected_node():
+            toggle_drain(self.context, node, self.show_message)
         else:
-            toggle_drain(self.context, job.node, self.show_message)
+            self.show_message("this job has no node", "text")
 
     def _node(self) -> str | None:
         """The selected job's node. If there is none, show the reason."""
-        job = self.selected_job()
-        if job is None or not job.node:
+        node = self.selected_node()
+        if not node:
             self.show_message("this job has no node", "text")
-        elif job.node not in self.context.fleet.nodes:
-            self.show_message(f"{text.plain(job.node)} is not in this inventory")
+        elif node not in self.context.fleet.nodes:
+            self.show_message(f"{text.plain(node)} is not in this inventory")
         else:
-            return job.node
+            return node
         return None
 
     def action_show_node(self) -> None:

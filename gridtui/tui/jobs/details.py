@@ -1,32 +1,24 @@
-"""Format the panels of the job screen: attempts, placement, requirements, dependencies and outputs."""
+"""Format the panels of the job screen: attempts, requirements, dependencies and outputs."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from ...jobs.model import ENDED, AfterCondition, Attempt, Idle, Job, SandboxLevel, Spec
+from ...jobs.results import format_files
 from ...model import size as in_bytes
 from ..kit import text
 from ..kit.text import Span, StyledText, format_elapsed
 from . import text as job_text
+from .placement import MAX_CLAUSES
 
 if TYPE_CHECKING:
     from ...jobs.jobs import JobDetails
-    from ...jobs.placement import NodeExplanation
-
-Fold = Callable[[Iterable[str]], str]
 
 LABEL_WIDTH = 11
 MAX_LINES = 12
 """Lines per section; the rest is only counted."""
-PLACEMENT_STYLES: Mapping[str, tuple[str, str, str]] = {
-    "chosen": ("●", "ok", "chosen"),
-    "could": ("○", "text", "eligible"),
-    "no": ("✖", "dim", "ineligible"),
-}
-"""Glyph, style role and label for each placement answer."""
-
 DEPENDENCY_LABELS = {
     AfterCondition.OK: "must have succeeded",
     AfterCondition.ANY: "must have ended",
@@ -57,13 +49,13 @@ def format_state(job: Job, now: float) -> list[StyledText]:
     chunks: list[StyledText] = [((content, job_text.ROLES[job.state]),)]
     if job.node:
         chunks.append((("on ", "dim"), (text.plain(job.node), "strong")))
-    if job.attempt:
+    if job.attempt > 1:
         chunks.append((("attempt ", "dim"), (str(job.attempt), "text")))
     if (seconds := job_text.run_time(job, now)) is not None:
         chunks.append((("for ", "dim"), (format_elapsed(seconds), "text")))
     if job.exit is not None:
         chunks.append((("exit ", "dim"), (str(job.exit), "critical" if job.exit else "ok")))
-    if job.why:
+    if job.why and job.state not in job_text.WAITING:
         chunks.append(((text.plain(job.why), "critical" if job.state in job_text.FAILED_STATES else "text"),))
     return chunks
 
@@ -74,7 +66,7 @@ def format_state(job: Job, now: float) -> list[StyledText]:
 def format_attempts(found: Sequence[Attempt], chosen: int, now: float, cells: int) -> list[StyledText]:
     """One line per attempt, newest first: node, sandbox level, duration, result and resource usage."""
     lines: list[StyledText] = []
-    node = max(8, min(24, cells - 51))
+    node = min(max(8, cells - 32), 24, max((text.width(attempt.node) for attempt in found), default=0))
     for attempt in sorted(found, key=lambda attempt: -attempt.key.attempt)[: MAX_LINES - 2]:
         label, role = format_result(attempt)
         seconds = (
@@ -89,9 +81,10 @@ def format_attempts(found: Sequence[Attempt], chosen: int, now: float, cells: in
                 (text.fit(attempt.level.word if attempt.level is not None else "", 10), "dim"),
                 (text.fit(format_elapsed(seconds) if seconds is not None else "", 7, right=True) + " ", "dim"),
                 (text.fit(label, 10), role),
-                (text.fit(_format_usage(attempt), max(0, cells - node - 33)), "dim"),
             )
         )
+        if attempt.key.attempt == chosen and (usage := _format_usage(attempt)):
+            lines.append(((f"    used {usage}", "dim"),))
         if attempt.why:
             lines += [
                 ((" " * 4, "dim"), (line, role)) for line in text.wrap(text.plain(attempt.why), max(8, cells - 4))
@@ -114,57 +107,16 @@ def format_result(attempt: Attempt) -> Span:
 
 def _format_usage(attempt: Attempt) -> str:
     cpu = "" if attempt.cpu is None else f"{format_elapsed(attempt.cpu)} CPU"
-    memory = "" if attempt.memory is None else in_bytes(attempt.memory)
-    return " ".join(part for part in (cpu, memory) if part)
+    memory = "" if attempt.memory is None else f"{in_bytes(attempt.memory)} of memory"
+    return ", ".join(part for part in (cpu, memory) if part)
 
 
-# ---- placement ----
-
-
-def format_placement(
-    found: Sequence[NodeExplanation], fold: Fold, cells: int, placed: bool = False
-) -> list[StyledText]:
-    """Group the nodes by placement answer and reason, best score first. `placed` is true if the job is already on a node."""
-    lines: list[StyledText] = []
-    groups: dict[tuple[str, str], list[NodeExplanation]] = {}
-    for one in found:
-        groups.setdefault((str(one.answer), one.reason), []).append(one)
-    order = list(PLACEMENT_STYLES)
-    ranked = sorted(
-        groups.items(), key=lambda item: (order.index(item[0][0]), -max(one.score for one in item[1]), -len(item[1]))
-    )
-    for (choice, reason), members in ranked:
-        glyph, role, label = PLACEMENT_STYLES[choice]
-        scores = [one.score for one in members]
-        count = f"{len(members)} {label}" if len(members) > 1 else label
-        score = f", {_scores(scores)}" if choice != "no" else ""
-        node_set = text.plain(fold(one.node for one in members))
-        lines.append(((f"{glyph} ", role), (f"{count}{score}: ", role), (node_set, "accent")))
-        lines[-1:] = _wrap(lines[-1], cells)
-        if reason:
-            lines += [((" " * 4, "dim"), (line, "text")) for line in text.wrap(text.plain(reason), max(8, cells - 4))]
-    lines = _truncate(lines, 3 * MAX_LINES) or [(("no nodes", "dim"),)]
-    # A placed job already counts against its own node's capacity.
-    return [(("for another such job, now:", "faint"),), *lines] if placed else lines
-
-
-def _scores(scores: Sequence[float]) -> str:
-    low, high = min(scores), max(scores)
-    return f"score {high:.2f}" if f"{low:.2f}" == f"{high:.2f}" else f"scores {low:.2f} to {high:.2f}"
-
-
-def _wrap(parts: StyledText, cells: int) -> list[StyledText]:
-    """Wrap the last span of a line onto at most three more lines."""
-    *head, (content, role) = parts
-    used = sum(text.width(span) for span, _ in head)
-    if used + text.width(content) <= cells:
-        return [parts]
-    space = max(8, cells - 4)
-    return [tuple(head), *(((" " * 4, "dim"), (line, role)) for line in _short(text.wrap(content, space)))]
-
-
-def _short(lines: list[str]) -> list[str]:
-    return lines if len(lines) <= 3 else [*lines[:2], lines[2] + " …"]
+def format_reasons(job: Job, cells: int) -> list[StyledText]:
+    """The job's whole reason, if the top of the screen may show only its start."""
+    clauses = text.plain(job.why).split("; ")
+    if len(clauses) <= MAX_CLAUSES if job.state in job_text.WAITING else job.attempt or not job.why:
+        return []
+    return [((line, "text"),) for clause in clauses for line in text.wrap(clause, max(8, cells))]
 
 
 # ---- requirements ----
@@ -192,9 +144,8 @@ def format_requirements(spec: Spec, cells: int) -> list[StyledText]:
     lines += _labelled_lines("sandbox", ", ".join(sandbox), cells)
     if spec.idle is not None:
         lines += _labelled_lines("idle only", _idle(spec.idle), cells)
-    lines += _labelled_lines(
-        "placement", "fills one node before the next" if spec.pack else "spreads over nodes", cells
-    )
+    if spec.pack:
+        lines += _labelled_lines("placement", "fills one node before the next", cells)
     if spec.retries:
         lines += _labelled_lines("retries", str(spec.retries), cells)
     if spec.labels:
@@ -258,4 +209,6 @@ def format_outputs(shown: JobDetails, chosen: Attempt | None, cells: int) -> lis
         lines += _labelled_lines("fetched", chosen.fetched, cells, "strong")
     elif spec.outputs and shown.job.state in ENDED:
         lines += _labelled_lines("fetched", "nothing", cells, "dim")
+    if chosen is not None and chosen.kept:
+        lines += _labelled_lines("on node", format_files(chosen.kept), cells, "warning")
     return lines

@@ -259,32 +259,37 @@ class JobLines(NodeLines):
         def can_replace(self, message: Message) -> bool:
             return isinstance(message, JobLines.Wanted)
 
-    def __init__(
-        self,
-        pages: PagedRows[Any, Any],
-        draw: Callable[[Any, int], StyledText],
-        node: Callable[[Any], str],
-        id_of: Callable[[Any], JobId],
-        *,
-        id: str | None = None,
-    ) -> None:
+    def __init__(self, pages: PagedRows[Any, Any], source: JobListSource, *, id: str | None = None) -> None:
         super().__init__(id=id)
-        self._pages = pages
-        self._draw_row = draw
-        self._node = node
-        self._id_of = id_of
+        self._pages, self._source = pages, source
+
+    def cells(self, index: int) -> list[tuple[str, str]]:
+        if (row := self._pages.row(index)) is None:
+            return []
+        job = self._source.job(row)
+        about = job or row.progress
+        values = {
+            "state": job.state if job else job_text.overall_state(row.progress.counts),
+            "job": str(self._source.id(row)),
+            "name": about.name,
+            "user": about.user,
+            "node": self._source.node(row),
+            "item": job.item if job else "",
+            "reason": about.why,
+        }
+        return [(title, text.plain(value)) for title, value in values.items()]
 
     def line_key(self, index: int) -> Hashable:
         row = self._pages.row(index)
-        return None if row is None else self._id_of(row)
+        return None if row is None else self._source.id(row)
 
     def find(self, subject: Hashable) -> int | None:
         """Searches only the loaded rows."""
-        return self._pages.find(lambda row: self._id_of(row) == subject)
+        return self._pages.find(lambda row: self._source.id(row) == subject)
 
     def nodes(self, index: int) -> Collection[str]:
         row = self._pages.row(index)
-        name = "" if row is None else self._node(row)
+        name = "" if row is None else self._source.node(row)
         return (name,) if name else ()
 
     def prefetch_range(self) -> tuple[int, int]:
@@ -299,7 +304,7 @@ class JobLines(NodeLines):
 
     def parts(self, index: int) -> StyledText:
         row = self._pages.row(index)
-        return PENDING if row is None else self._draw_row(row, max(1, self.scrollable_content_region.width - 2))
+        return PENDING if row is None else self._source.row(row, max(1, self.scrollable_content_region.width - 2))
 
     def watch_scroll_y(self, old_value: float, new_value: float) -> None:
         super().watch_scroll_y(old_value, new_value)

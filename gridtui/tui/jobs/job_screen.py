@@ -3,40 +3,46 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+import os
+import time
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, ClassVar
 
 from textual import events, on
 from textual.app import ComposeResult
 from textual.binding import BindingType
 from textual.containers import Horizontal, Vertical, VerticalScroll
-from textual.widgets import Input
+from textual.widgets import Input, Static
 
 from ...errors import GridtuiError
-from ...jobs.model import ENDED, PLACED, Attempt, Job, JobId
+from ...jobs.model import ENDED, Attempt, Job, JobId
 from ..actions import bindings
 from ..kit import text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.lines import Lines
 from ..kit.output import OutputLines, OutputTail
 from ..kit.panel import Panel
+from ..kit.table import Table
 from ..kit.text import StyledText
 from ..page import SearchablePage
-from . import details
+from . import details, placement
 from .controls import JobPage
+from .text import WAITING
 
 if TYPE_CHECKING:
     from ...jobs.jobs import JobDetails
-    from ...jobs.placement import NodeExplanation
 
 REDRAW_INTERVAL = 0.2
 """Seconds between redraws of growing output."""
 OUTPUT_RETRY_DELAY = 5.0
 """Seconds before a failed read of the output is retried."""
+PLACEMENT_INTERVAL, POLLED_PLACEMENT_INTERVAL = 3.0, 30.0
+"""Seconds between updates of the table of nodes: from this dashboard's dispatcher, or by asking every node."""
+_OUTPUT_ACTIONS = frozenset({"search", "next_match", "previous_match", "shift_left", "shift_right"})
 
 
 class JobScreen(SearchablePage, JobPage):
-    """Shows the newest attempt until the user selects another."""
+    """Shows the table of nodes while the job waits, otherwise the output of the newest or the selected attempt."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("job")]
 
@@ -44,17 +50,14 @@ class JobScreen(SearchablePage, JobPage):
         super().__init__()
         self.job_id = id
         self._details: JobDetails | None = None
-        self._selected_attempt: int | None = None
-        """The attempt that the user selected; None for the newest."""
         self._streamed_attempt: int | None = None
         """The attempt whose output is read."""
         self._tail = OutputTail()
         self._drawn = -1
         self._following = True
-        self._placement: Sequence[NodeExplanation] | None = None
+        self._table = Table(placement.COLUMNS, lambda row: row.nodes[0], id="nodes")
         self._explaining = False
-        self._explained_state = ""
-        """The job's state at the last placement query."""
+        self._next_explanation = 0.0
         self._placement_error = ""
 
     @property
@@ -64,17 +67,20 @@ class JobScreen(SearchablePage, JobPage):
     def compose(self) -> ComposeResult:
         yield TextLine("raised", cut=True, id="summary")
         with Horizontal(id="body"):
-            with VerticalScroll(id="left"):
-                yield Panel("Attempts", id="attempts")
-                yield Panel("Dependencies", id="after")
-                yield Panel("Placement", id="why")
-                yield Panel("Command", id="command")
-                yield Panel("Requirements", id="asks")
-                yield Panel("Outputs", id="outputs")
-            with Vertical(id="right"):
-                yield TextLine("raised", cut=True, id="head")
+            with Vertical(id="placement"):
+                yield Static(markup=False, id="sentence")
+                yield self._table
+            with Vertical(id="log"):
+                yield TextLine(cut=True, id="head")
                 yield OutputLines(id="output")
                 yield self.search_box()
+            with VerticalScroll(id="facts"):
+                yield Panel("Dependencies", id="after")
+                yield Panel("Command", id="command")
+                yield Panel("Attempts", id="attempts")
+                yield Panel("Outputs", id="outputs")
+                yield Panel("Requirements", id="asks")
+                yield Panel("Reasons", id="why")
         yield TextLine("raised", cut=True, id="detail")
         yield KeyBar(key_bar_actions("job"), self.context.keys, id="keys")
 
@@ -91,18 +97,21 @@ class JobScreen(SearchablePage, JobPage):
     def update_view(self, changed: bool) -> None:
         queue = self.context.queue
         if queue.read():
+            before = self.selected_states()
             with queue.reading():
                 self._details = queue.jobs.show(self.job_id)
             queue.schedule_next_read()
             self._select_output()
-            self._update_placement()
+            if (states := self.selected_states()) != before:
+                self._switch_view(not WAITING.isdisjoint(states))
+        self._update_placement()
         self.show()
 
     def _attempt(self) -> Attempt | None:
         """The attempt that is shown."""
         if self._details is None:
             return None
-        number = self._details.job.attempt if self._selected_attempt is None else self._selected_attempt
+        number = self._details.job.attempt if self.selected_attempt is None else self.selected_attempt
         return next((attempt for attempt in self._details.attempts if attempt.key.attempt == number), None)
 
     def show(self) -> None:
@@ -115,37 +124,33 @@ class JobScreen(SearchablePage, JobPage):
             first = [details.format_headline(job), *details.format_state(job, now)]
             second = [
                 (("by ", "dim"), (text.plain(job.user), "text")),
-                (("priority ", "dim"), (str(job.priority), "text")),
                 (("submitted ", "dim"), (f"{text.age(now - job.submitted)} ago", "text")),
             ]
+            if job.priority:
+                second.append((("priority ", "dim"), (str(job.priority), "text")))
             if job.item:
                 second.append((("item ", "dim"), (text.plain(job.item), "accent")))
         self.query_one("#summary", TextLine).show((first, self.status_chunks()), (second, ()))
         if shown is not None:
             self._show_panels(shown, now)
+            self._show_sentence(shown)
         self._show_head()
         self.show_detail()
+        self.show_keys()
 
     def default_detail(self) -> list[StyledText]:
         error = self._placement_error or self.context.queue.error
-        return [((text.plain(error), "critical"),)] if error else []
+        if error:
+            return [((text.plain(error), "critical"),)]
+        row = self._table.selected if self._shows_nodes else None
+        return [((text.plain(row.reason), "text"),), ((text.plain(row.folded), "dim"),)] if row else []
 
     def _show_panels(self, shown: JobDetails, now: float) -> None:
         attempt = self._attempt()
         chosen = attempt.key.attempt if attempt is not None else 0
-        fold = self.context.fleet.fold
-        placement = self._placement
         self._panel("attempts").show(lambda cells: details.format_attempts(shown.attempts, chosen, now, cells))
         self._panel("after").show(lambda cells: details.format_dependencies(shown, cells))
-        self._panel("why").show(
-            lambda cells: (
-                details.format_placement(placement, fold, cells, shown.job.state in PLACED)
-                if placement is not None
-                else [(("loading ...", "faint"),)]
-                if self._explaining
-                else []
-            )
-        )
+        self._panel("why").show(lambda cells: details.format_reasons(shown.job, cells))
         self._panel("command").show(lambda cells: details.format_command(shown.spec, shown.job.item, cells))
         self._panel("asks").show(lambda cells: details.format_requirements(shown.spec, cells))
         self._panel("outputs").show(lambda cells: details.format_outputs(shown, attempt, cells))
@@ -155,16 +160,14 @@ class JobScreen(SearchablePage, JobPage):
 
     def _show_head(self) -> None:
         attempt = self._attempt()
+        chunks: list[StyledText] = [(("Output", "title"),)]
         if attempt is None:
-            self.query_one("#head", TextLine).show(([(("output", "strong"),), (("not started yet", "dim"),)], ()))
-            return
-        word, role = details.format_result(attempt)
-        chunks: list[StyledText] = [
-            (("output ", "strong"), (f"of attempt {attempt.key.attempt}", "text")),
-            ((word, role),),
-            ((text.plain(attempt.node), "accent"),),
-            (("following" if self._following else "paused", "dim"),),
-        ]
+            chunks.append((("none: the job has not started", "dim"),))
+        elif self.applies("older_attempt") or self.applies("newer_attempt"):
+            chunks[0] += ((f" of attempt {attempt.key.attempt} on {text.plain(attempt.node)}", "text"),)
+            chunks.append((details.format_result(attempt),))
+        if self.applies("follow"):
+            chunks.append((("following", "dim") if self._following else ("paused", "warning"),))
         self.query_one("#head", TextLine).show((chunks, ()))
 
     # ---- output ----
@@ -202,7 +205,7 @@ class JobScreen(SearchablePage, JobPage):
         return any(attempt.key.attempt == number and attempt.ended is not None for attempt in found)
 
     def _tick(self) -> None:
-        if not self.is_active:
+        if not self.is_active or self._streamed_attempt is None:
             return
         output = self._output
         # A key may have moved the cursor before `_moved` got the message.
@@ -218,8 +221,27 @@ class JobScreen(SearchablePage, JobPage):
         output = self._output
         self._following = output.cursor >= output.count - 1
         self._show_head()
+        if self._shows_nodes:
+            self.show_message("")
+
+    def copy_choices(self) -> Sequence[tuple[str, str | Callable[[], str]]]:
+        if self._details is None:
+            return ()
+        return [
+            ("output", self._tail.page().to_text if self._attempt() else ""),
+            ("command", self._details.spec.command),
+            ("reason", text.plain(self._details.job.why)),
+            ("job", str(self.job_id)),
+        ]
 
     # ---- search ----
+
+    def action_search(self) -> None:
+        if self._attempt() is None:
+            self.show_message("no output to search: the job has not started", "text")
+        else:
+            self._switch_view(False)
+            super().action_search()
 
     def _find(self, step: int, including: bool = False) -> None:
         """Go to the next match, wrapping around."""
@@ -247,42 +269,75 @@ class JobScreen(SearchablePage, JobPage):
         if isinstance(event.widget, Input):
             return  # the search box belongs to the output pane
         # The focused pane gets more space.
-        self.set_class(not isinstance(event.widget, OutputLines), "-reading")
+        self.set_class(not isinstance(event.widget, Lines), "-reading")
 
     # ---- placement ----
 
+    @property
+    def _shows_nodes(self) -> bool:
+        return self.has_class("-nodes")
+
+    def _switch_view(self, nodes: bool) -> None:
+        self._next_explanation, self._placement_error = 0.0, ""
+        if nodes != self._shows_nodes:
+            self.set_class(nodes, "-nodes")
+            if self.focused is self._search_box:
+                self._close_search()
+                self.context.app.drop_typing()
+            if not isinstance(self.focused, Input):
+                self.set_focus(self._table if nodes else self._output)
+
+    def _show_sentence(self, shown: JobDetails) -> None:
+        context, widget = self.context, self.query_one("#sentence", Static)
+        key = "" if context.read_only else context.key("release")
+        sentence = text.plain(placement.describe_wait(shown, context.queue.holder is not None, key))
+        if sentence != widget.content:
+            widget.update(sentence)
+
     def _update_placement(self) -> None:
-        """Query the placement again if the job's state has changed."""
-        if self._details is not None and self._explained_state != self._details.job.state:
-            self._query_placement()
-
-    def _query_placement(self) -> None:
-        if not self._explaining and self._details is not None:
-            self._explained_state = self._details.job.state
-            if self._details.job.state in ENDED:
-                self._placement = None
-                return
+        if self._details and self._shows_nodes and not self._explaining and time.monotonic() >= self._next_explanation:
             self._explaining = True
-            self.run_worker(self._explain(), group="placement")
+            self._table.placeholder = (("asking the nodes…", "dim"),)
+            self.run_worker(self._explain(self._details.spec.where), group="placement")
 
-    async def _explain(self) -> None:
-        self._placement_error = ""
+    async def _explain(self, where: str) -> None:
+        queue, rows = self.context.queue, []
         try:
-            self._placement = await self.context.queue.jobs.explain(self.job_id)
+            rows = placement.group_nodes(await queue.jobs.explain(self.job_id), where, self.context.fleet.fold)
+            self._placement_error = ""
         except GridtuiError as error:
             self._placement_error = str(error)
         finally:
             self._explaining = False
+        own = queue.holder is not None and queue.holder.pid == os.getpid()
+        self._next_explanation = time.monotonic() + (PLACEMENT_INTERVAL if own else POLLED_PLACEMENT_INTERVAL)
         if self.is_mounted:
+            self._table.placeholder = (("no nodes", "dim"),)
+            self._table.set_rows(rows)
+            # Room for the sentence and the titles; the panels get the rest.
+            self.query_one("#placement").styles.max_height = len(rows) + 7
             self.show()
 
     # ---- keys ----
+
+    def applies(self, action: str) -> bool:
+        attempt = self._attempt()
+        if action in _OUTPUT_ACTIONS:
+            return attempt is not None and not self._shows_nodes
+        if action == "follow":
+            return attempt is not None and attempt.ended is None and not self._shows_nodes
+        if action == "older_attempt":
+            return attempt is not None and attempt.key.attempt > 1
+        if action == "newer_attempt":
+            return self.selected_attempt is not None
+        return super().applies(action)
 
     def action_why(self) -> None:
         if self._details is not None and self._details.job.state in ENDED:
             self.show_message("no placement: the job has ended", "text")
             return
-        self._query_placement()
+        self._switch_view(not self._shows_nodes or self._attempt() is None)
+        self._update_placement()
         self.show()
 
     def action_follow(self) -> None:
@@ -304,13 +359,18 @@ class JobScreen(SearchablePage, JobPage):
         numbers = sorted(other.key.attempt for other in self._details.attempts)
         at = numbers.index(attempt.key.attempt) + step
         if 0 <= at < len(numbers):
-            self._selected_attempt = numbers[at] if at < len(numbers) - 1 else None
+            self.selected_attempt = numbers[at] if at < len(numbers) - 1 else None
+            self._switch_view(False)
             self._select_output()
             self.show()
 
     def selected_subject(self) -> tuple[JobId, str, int] | None:
         job = self.selected_job()
         return (job.id, job.name, job.priority) if job is not None else None
+
+    def selected_node(self) -> str:
+        row = self._table.selected if self._shows_nodes else None
+        return row.nodes[0] if row is not None else super().selected_node()
 
     def selected_job(self) -> Job | None:
         return self._details.job if self._details is not None else None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Collection
 from typing import TYPE_CHECKING, ClassVar
 
 from textual import on
@@ -10,7 +11,7 @@ from textual.app import ComposeResult
 from textual.binding import BindingType
 from textual.widgets import Input
 
-from ...jobs.model import Job, JobId
+from ...jobs.model import Job, JobId, JobState
 from ..actions import bindings
 from ..context import DashboardContext
 from ..fleet.controls import FILTER_DELAY
@@ -20,9 +21,8 @@ from ..kit.breadcrumbs import ForwardStep
 from ..kit.completion import Word
 from ..kit.inputs import CompletingInput
 from ..kit.lines import ColumnTitles, Lines
-from ..kit.plot import Curve, Plot
+from ..kit.plot import LABEL_WIDTH, Curve, Plot
 from ..kit.text import StyledText
-from . import state
 from . import text as job_text
 from .controls import JobPage
 from .job_list import (
@@ -71,6 +71,7 @@ class JobsScreen(JobPage):
             SubmissionSource(queue, clock) if number is None else ElementSource(queue, clock, number)
         )
         self._pages = PagedRows(self._list.load)
+        self._lines = JobLines(self._pages, self._list, id="list")
 
     @property
     def breadcrumb(self) -> str:
@@ -89,7 +90,7 @@ class JobsScreen(JobPage):
             yield Plot("CPUs", _format_cpus, id="use")
         yield TextLine(cut=True, id="tabs")
         yield ColumnTitles(self._list.titles)
-        yield JobLines(self._pages, self._list.row, self._list.node, self._list.id, id="list")
+        yield self._lines
         yield TextLine("raised", cut=True, id="detail")
         context = self.context
         yield CompletingInput(
@@ -109,10 +110,6 @@ class JobsScreen(JobPage):
     def on_screen_resume(self) -> None:
         self.context.queue.invalidate()
         self.call_after_refresh(self.update_view, True)  # the first paint does not wait for the queue
-
-    @property
-    def _lines(self) -> JobLines:
-        return self.query_one(JobLines)
 
     # ---- display ----
 
@@ -160,10 +157,15 @@ class JobsScreen(JobPage):
             ([*before, *job_text.format_tabs(self._list.views, self._tab, sizes)], ())
         )
         if self.number is None:
-            held, free = queue.usage.curves(now)
-            curves = [Curve("free", free, "second"), Curve("used by jobs", held)]
-            self.query_one("#use", Plot).show(curves, state.USAGE_STEP)
+            used, free, step = queue.usage.chart(now, 2 * max(1, self.size.width - LABEL_WIDTH - 2))
+            plot = self.query_one("#use", Plot)
+            plot.set_class(not any(queue.counts.values()), "-unused")
+            plot.show([Curve("free", free, "second"), Curve("used by jobs", used)], step)
+        if (placeholder := ((self._empty_message(), "dim"),)) != self._lines.placeholder:
+            self._lines.placeholder = placeholder
+            self._lines.refresh()
         self.show_detail()
+        self.show_keys()
 
     def _queue_summary(self, now: float) -> tuple[list[StyledText], list[StyledText]]:
         queue = self.context.queue
@@ -196,7 +198,7 @@ class JobsScreen(JobPage):
             second.append(((f"about {text.age(left)} left", "text"),))
         second += [
             (("by ", "dim"), (text.plain(progress.user), "text")),
-            (("priority ", "dim"), (str(progress.priority), "text")),
+            *([(("priority ", "dim"), (str(progress.priority), "text"))] if progress.priority else []),
             ((f"{text.age(now - progress.submitted)} ago", "dim"),),
             ((array.command, "dim"),),
         ]
@@ -208,7 +210,7 @@ class JobsScreen(JobPage):
             return [((text.plain(error), "critical"),)]
         row = self._lines.row
         if row is None:
-            return [] if self._pages.count else [((self._empty_message(), "dim"),)]
+            return []
         if isinstance(row, SubmissionRow):
             return self._describe_submission(row.progress, row.job)
         words, role = job_text.describe_job(row)
@@ -227,7 +229,7 @@ class JobsScreen(JobPage):
             return f"no job in `{word}` matches: {self._filter_text}"
         if word != "all":
             return f"no jobs in `{word}`"
-        return "no jobs yet: submit one with `gridtui job submit -- COMMAND`"
+        return "no jobs yet" + ("" if self.context.read_only else f": press {self.context.key('submit')} to submit one")
 
     def _describe_submission(self, progress: SubmissionProgress, job: Job | None) -> list[StyledText]:
         state = job_text.overall_state(progress.counts)
@@ -237,8 +239,8 @@ class JobsScreen(JobPage):
             words, role = job_text.describe_job(job)
             return [*chunks, ((str(job.state), job_text.ROLES[job.state]),), ((words, role),)]
         chunks += job_text.format_counts(progress.counts)
-        if progress.waits:
-            chunks.append((("has dependencies", "dim"),))
+        if progress.why:
+            chunks.append(((text.plain(progress.why), "dim"),))
         return chunks
 
     # ---- filter ----
@@ -303,6 +305,17 @@ class JobsScreen(JobPage):
             super().action_back()
 
     # ---- keys ----
+
+    def applies(self, action: str) -> bool:
+        if action == "filter_lines" and self.number is not None:
+            return False
+        if action in ("filter_lines", "next_tab", "previous_tab"):
+            return any(self.context.queue.counts.values())
+        return super().applies(action)
+
+    def selected_states(self) -> Collection[JobState]:
+        row = self._lines.row
+        return row.progress.counts if isinstance(row, SubmissionRow) else super().selected_states()
 
     @on(Lines.Moved)
     def _moved(self) -> None:

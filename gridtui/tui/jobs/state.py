@@ -12,6 +12,7 @@ import math
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from itertools import pairwise
 from typing import TYPE_CHECKING
 
 from ...errors import GridtuiError, LockedError
@@ -27,6 +28,7 @@ USAGE_STEP = 10
 """Seconds per step of the usage history."""
 USAGE_STEPS = 360
 """One hour."""
+CHART_MINUTES = (2, 3, 5, 10, 15, 20, 30, 45, 60)
 MAX_QUERY_STEPS = 30
 FAST_QUERY, SLOW_QUERY = 0.0015, 0.005
 """Query times in seconds below which the next query covers twice as many steps, and above which it covers fewer."""
@@ -113,6 +115,20 @@ class CpuUsageHistory:
             [self._used.get(step, math.nan) for step in steps],
             [self._free.get(step, math.nan) for step in steps],
         )
+
+    def chart(self, now: float, points: int) -> tuple[list[float], list[float], float]:
+        """Like `curves`, but from the first use by jobs and resampled to `points` values. Also returns the seconds per value."""
+        used, free = self.curves(now)
+        age = next((USAGE_STEPS - at for at, value in enumerate(used) if value > 0), 0) * USAGE_STEP
+        seconds = next(60 * minutes for minutes in CHART_MINUTES if 60 * minutes >= age)
+        steps = seconds // USAGE_STEP
+        return _resample(used[-steps:], points), _resample(free[-steps:], points), seconds / points
+
+
+def _resample(values: Sequence[float], points: int) -> list[float]:
+    """Stretch or shrink a curve. Peaks and the last value are preserved."""
+    edges = [at * len(values) // points for at in range(points)]
+    return [*(max(values[first : max(first + 1, end)]) for first, end in pairwise(edges)), values[-1]]
 
 
 def _store_steps(history: dict[int, float], now: float, values: Iterable[tuple[int, float]]) -> None:

@@ -44,7 +44,7 @@ WAITING = frozenset({JobState.QUEUED, JobState.HELD})
 STALE_HEARTBEAT = 15.0
 """Seconds without a heartbeat after which the dispatcher is shown with a warning."""
 
-_COUNTS = (("RUN", PLACED), ("WAIT", WAITING), ("BAD", FAILED_STATES), ("DONE", frozenset({JobState.SUCCEEDED})))
+_COUNTS = (("RUN", PLACED), ("WAIT", WAITING), ("FAIL", FAILED_STATES), ("DONE", frozenset({JobState.SUCCEEDED})))
 PENDING: StyledText = ((text.UNKNOWN, "faint"),)
 """The placeholder for a row that is not loaded."""
 
@@ -143,16 +143,17 @@ class SubmissionLayout:
 
 
 def submission_layout(cells: int) -> SubmissionLayout:
+    """The reason gets the space that is left, and the counts yield to it."""
     state = 12 if cells >= 70 else 2
     job = 8 if cells >= 50 else 6
+    name = 28 if cells >= 150 else 16 if cells >= 100 else 12
     user = 9 if cells >= 110 else 0
-    bar = 22 if cells >= 130 else 16 if cells >= 100 else 10 if cells >= 60 else 6
-    counts = 7 if cells >= 78 else 0
+    bar = 22 if cells >= 180 else 12 if cells >= 100 else 6
+    counts = 7 if cells >= 150 else 0
     priority = 6 if cells >= 100 else 0
-    age = 8 if cells >= 60 else 0
-    space = cells - state - job - user - bar - 5 - counts * len(_COUNTS) - priority - age
-    note = min(60, space - (28 if space >= 60 else 16)) if space >= 30 else 0
-    return SubmissionLayout(state, job, max(4, space - note), user, bar, counts, priority, age, note)
+    age = 9 if cells >= 60 else 0
+    note = cells - state - job - name - user - bar - 6 - counts * len(_COUNTS) - priority - age
+    return SubmissionLayout(state, job, name, user, bar, counts, priority, age, max(0, note))
 
 
 def submission_titles(layout: SubmissionLayout) -> StyledText:
@@ -161,18 +162,18 @@ def submission_titles(layout: SubmissionLayout) -> StyledText:
         (text.fit("JOB", layout.job), "header"),
         (text.fit("NAME", layout.name), "header"),
         (text.fit("USER", layout.user), "header"),
-        (text.fit("PROGRESS", layout.bar + 5), "header"),
+        (text.fit("PROGRESS", layout.bar + 6), "header"),
         *((text.fit(title, layout.counts - 1, right=True) + " ", "header") for title, _ in _COUNTS if layout.counts),
         (text.fit("PRIO ", layout.priority, right=True), "header"),
-        (text.fit("AGE ", layout.age, right=True), "header"),
-        (text.fit("", layout.note), "header"),
+        (text.fit("AGE  ", layout.age, right=True), "header"),
+        (text.fit("DETAIL", layout.note), "header"),
     )
 
 
 def format_submission(
     progress: SubmissionProgress, job: Job | None, now: float, layout: SubmissionLayout
 ) -> StyledText:
-    """`job` is None for an array."""
+    """`job` is None for an array. A single job has its run time in place of the bar and the counts."""
     counts = progress.counts
     state = overall_state(counts)
     label = f"{progress.number}[]" if progress.array else str(progress.number)
@@ -183,29 +184,34 @@ def format_submission(
     ]
     if layout.user:
         parts.append((text.fit(progress.user, layout.user - 1) + " ", "dim"))
-    parts += [
-        *progress_bar(counts, layout.bar),
-        (text.fit(text.percent(percent_ended(counts)), 4, right=True) + " ", "text"),
-    ]
-    for title, states in _COUNTS if layout.counts else ():
-        number = count_states(counts, states)
-        role = "critical" if title == "BAD" and number else "text" if number else "faint"
-        parts.append((text.fit(str(number), layout.counts - 1, right=True) + " ", role))
+    if job is None:
+        parts += progress_bar(counts, layout.bar)
+        parts.append((text.fit(text.percent(percent_ended(counts)), 5, right=True) + " ", "text"))
+    else:
+        seconds = run_time(job, now)
+        ran = "" if seconds is None else f"{'for' if state in PLACED else 'took'} {text.age(seconds)}"
+        parts.append((text.fit(ran, layout.bar + 6), "dim"))
+    for _, states in _COUNTS if layout.counts else ():
+        number = count_states(counts, states) if job is None else 0
+        role = "critical" if states is FAILED_STATES else "text"
+        parts.append((text.fit(str(number or ""), layout.counts - 1, right=True) + " ", role))
     if layout.priority:
-        parts.append((text.fit(str(progress.priority), layout.priority - 1, right=True) + " ", "dim"))
+        parts.append((text.fit(str(progress.priority or ""), layout.priority - 1, right=True) + " ", "dim"))
     if layout.age:
-        parts.append((text.fit(text.age(now - progress.submitted), layout.age - 1, right=True) + " ", "dim"))
+        parts.append((text.fit(text.age(now - progress.submitted), layout.age - 2, right=True) + "  ", "dim"))
     if layout.note:
-        content, role = _note(progress, job, now)
+        content, role = describe_job(job) if job else (_describe_array(progress, now, not layout.counts), "dim")
         parts.append((text.fit(content, layout.note), role))
     return tuple(parts)
 
 
-def _note(progress: SubmissionProgress, job: Job | None, now: float) -> Span:
-    if job is not None:
-        return describe_job(job)
+def _describe_array(progress: SubmissionProgress, now: float, with_counts: bool) -> str:
+    if progress.why and progress.group is SubmissionStage.WAITING:
+        return progress.why
     rest = estimate_remaining(progress, now)
-    return (f"{text.age(rest)} left", "dim") if rest is not None else ("", "dim")
+    parts = [] if rest is None else [f"{text.age(rest)} left"]
+    parts += [f"{progress.counts[state]:,} {state}" for state in GLYPHS if with_counts and progress.counts.get(state)]
+    return ", ".join(parts)
 
 
 def describe_job(job: Job) -> Span:
@@ -310,16 +316,12 @@ def format_tabs(views: Sequence[JobTab], chosen: int, sizes: Sequence[int]) -> l
 def format_dispatcher(
     found: DispatcherInfo | None, own_pid: int, now: float, error: str, disabled: str
 ) -> list[StyledText]:
-    """The dispatcher and the age of its heartbeat. `disabled` is the reason why this dashboard does not dispatch."""
+    """The dispatcher and a warning if its heartbeat is late. `disabled` is the reason why this dashboard does not dispatch."""
     if found is not None:
         age = now - found.beat
         process = "this dashboard" if found.pid == own_pid else f"process {found.pid} on {text.plain(found.host)}"
-        beat = (f"heartbeat {text.age(age)} ago", "warning" if age > STALE_HEARTBEAT else "dim")
-        return [
-            (("dispatched by ", "dim"), (process, "accent" if found.pid == own_pid else "text")),
-            ((f"for {text.age(now - found.since)}", "dim"),),
-            (beat,),
-        ]
+        late: list[StyledText] = [((f"no heartbeat for {text.age(age)}", "warning"),)] if age > STALE_HEARTBEAT else []
+        return [(("dispatched by ", "dim"), (process, "text")), *late]
     reason = error or disabled
     return [((f"no dispatcher{': ' if reason else ''}{text.plain(reason)}", "warning"),)]
 

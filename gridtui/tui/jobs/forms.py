@@ -1,0 +1,209 @@
+"""The dialogs that submit jobs and download their results."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+import time
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from ...errors import GridtuiError, UsageError
+from ...jobs.download import JobDownload, download
+from ...jobs.model import ENDED, JobId, Spec
+from ...jobs.spec import FIELDS, Submission
+from ...jobs.spec.form import parse_form
+from ..context import DashboardContext
+from ..fleet import completion
+from ..kit.completion import Completion, complete_path
+from ..kit.forms import FormField, FormScreen, FormValues
+from ..kit.text import Span, fit, plain, plural
+from . import placement
+
+MAX_JOBS = 100_000
+"""Per submission from the form: the queue's transaction holds up the screen."""
+PREVIEW_DELAY = 0.15
+"""Seconds without typing before the preview reads files and asks nodes."""
+PREVIEW_LIFETIME = 10.0
+"""Seconds for which the eligible nodes are reused while the requirements stay the same."""
+EVERYTHING, LOGS_ONLY = "logs and files", "only logs"
+
+
+def _current_directory() -> Path:
+    try:
+        return Path.cwd()
+    except OSError:
+        raise UsageError("the current directory no longer exists", hint="start gridtui in another one") from None
+
+
+def _complete_inputs(typed: str) -> list[Completion]:
+    head, blank, last = typed.rpartition(" ")
+    return [replace(one, text=head + blank + one.text.replace(" ", "\\ ")) for one in complete_path(last)]
+
+
+def _complete_options(typed: str) -> list[Completion]:
+    head, blank, last = typed.rpartition(" ")
+    return [Completion(head + blank + field.flag, field.flag) for field in FIELDS.values() if last]
+
+
+class SubmitForm:
+    def __init__(self, context: DashboardContext) -> None:
+        self._context = context
+        self._submitted: list[tuple[int, Submission]] = []
+        self._previewed: tuple[Spec | None, float, list[Span]] = (None, 0.0, [])
+
+    def open(self, arguments: str = "") -> None:
+        """`arguments` is a command, or `-f FILE`."""
+        context = self._context
+        index = context.selection_index
+        command, file = ("", arguments[3:].strip()) if arguments.startswith("-f ") else (arguments, "")
+        fields = (
+            FormField("command", command, "shell command"),
+            FormField(
+                "where",
+                context.fleet.fold(context.marks.names),
+                "any node; or a selection such as @render & cpus>=8",
+                complete=lambda typed: completion.complete(typed, index),
+            ),
+            FormField("name", hint="the command's name"),
+            FormField("cpus", hint="1"),
+            FormField("memory", hint="no limit; or a size such as 8G"),
+            FormField("gpus", hint="0"),
+            FormField("wall", hint="no time limit; or a duration such as 2h30m"),
+            FormField("array", hint="one job; or indices for $GRIDTUI_INDEX such as 1-100"),
+            FormField("inputs", hint="local files and directories to send", complete=_complete_inputs),
+            FormField("outputs", hint="files to fetch at the end, such as *.png"),
+            FormField("options", hint="others, such as --retries 2 --after 12 --network", complete=_complete_options),
+            FormField("file", file, "a YAML job file instead of a command", complete=complete_path),
+        )
+        context.app.push_screen(FormScreen("Submit a job", fields, self._submit, self._preview), self._closed)
+
+    async def _parse(self, values: FormValues, warnings: list[str]) -> list[Submission]:
+        found = await asyncio.to_thread(parse_form, values, _current_directory(), warnings.append)
+        if (count := sum(one.count for one in found)) > MAX_JOBS:
+            raise UsageError(f"too many jobs: {count:,}, the limit is {MAX_JOBS:,}", hint="use `gridtui job submit`")
+        return found
+
+    async def _preview(self, values: FormValues) -> Sequence[Span]:
+        await asyncio.sleep(PREVIEW_DELAY)
+        warnings: list[str] = []
+        if not values["command"] and not values["file"]:
+            values = {**values, "command": "true"}
+        found = await self._parse(values, warnings)
+        first = found[0].spec
+        lines = [(warning, "warning") for warning in warnings[:2]]
+        if (count := sum(one.count for one in found)) > 1:
+            lines.append((f"{count:,} jobs" + (f"; the first is {first.name}" if found[1:] else ""), "text"))
+        # Only these fields decide the placement.
+        spec = Spec("true", where=first.where, needs=first.needs, sandbox=first.sandbox, idle=first.idle)
+        spec = replace(spec, licences=first.licences)
+        if spec != self._previewed[0] or time.monotonic() > self._previewed[1] + PREVIEW_LIFETIME:
+            described = await self._describe_nodes(spec)
+            self._previewed = spec, time.monotonic(), described
+        return [*lines, *self._previewed[2]]
+
+    async def _describe_nodes(self, spec: Spec) -> list[Span]:
+        fleet = self._context.fleet
+        if spec.where and not fleet.select(spec.where):
+            return [(f"no node matches `{spec.where}` now: the job would wait", "warning")]
+        rows = placement.group_nodes(await self._context.queue.jobs.preview(spec), spec.where, fleet.fold)
+        first = ("no node can start it now: the job would wait", "warning")
+        if names := placement.list_eligible(rows):
+            first = (f"{plural(len(names), 'node')} can start it now: {fleet.fold(names)}", "ok")
+        others = [(f"✖ {fit(row.folded, 24).rstrip()}: {row.reason}", "dim") for row in rows if row.answer == "no"]
+        return [(fit(line, 74).rstrip(), role) for line, role in (first, *others[:2])]
+
+    async def _submit(self, values: FormValues) -> None:
+        context = self._context
+        found: Sequence[Submission] = await self._parse(values, [])
+        if any(one.requirements for one in found):  # takes minutes, and may ask for a passphrase
+            command = f"gridtui job submit -f {shlex.quote(values['file'])}" if values["file"] else "gridtui job submit"
+            raise UsageError("cannot install `requirements` from the dashboard", hint=f"use `{command}`")
+        self._submitted = list(zip(await context.queue.jobs.submit_all(found), found, strict=True))
+        context.queue.invalidate()
+
+    def _closed(self, values: FormValues | None) -> None:
+        if not self._submitted:
+            return
+        (number, first), *others = self._submitted
+        navigator = self._context.navigator
+        self._context.app.notify(
+            f"submitted jobs {number} to {others[-1][0]}" if others else f"submitted job {number}", timeout=3
+        )
+        if others:
+            navigator.open_jobs()
+        elif first.array or first.each:
+            navigator.open_array(number)
+        else:
+            navigator.open_job(JobId(number))
+
+
+class DownloadForm:
+    """Asks for a directory, then downloads in the background."""
+
+    def __init__(self, context: DashboardContext, id: JobId, attempt: int | None) -> None:
+        """`attempt` selects the log; None is the newest. Raises GridtuiError."""
+        self._context, self._id, self._attempt = context, id, attempt
+        jobs = self._jobs = context.queue.jobs
+        some = jobs.list(numbers=[id.number], limit=1) if id.index is None else ()
+        self._details = jobs.show(some[0].id if some else id)
+        self._left = [one for one in jobs.leftovers([id]) if one.kept]
+
+    def open(self) -> None:
+        job, spec = self._details.job, self._details.spec
+        into = (spec.into or "job-{number}/{index}").replace("{number}", str(job.id.number))
+        if job.id == self._id:
+            into = os.path.normpath(into.replace("{index}", "" if job.id.index is None else str(job.id.index)))
+        fields = [FormField("into", into, "a local directory", complete=complete_path)]
+        if self._left and not self._context.read_only:
+            fields.append(FormField("content", EVERYTHING, choices=(EVERYTHING, LOGS_ONLY)))
+        self._context.app.push_screen(FormScreen(f"Download job {self._id}", fields, self._start, self._preview))
+
+    async def _preview(self, values: FormValues) -> Sequence[Span]:
+        job, spec = self._details.job, self._details.spec
+        if job.id == self._id:
+            lines = [(f"Saves the log{'' if job.state in ENDED else ' so far'} as job-{job.id}.log.", "text")]
+        else:
+            lines = [(f"Saves the log of each started job as job-{self._id}.INDEX.log.", "text")]
+        files = plural(sum(one.kept.files for one in self._left if one.kept), "file")
+        nodes = self._context.fleet.fold({one.node for one in self._left})
+        if values.get("content") == EVERYTHING:
+            lines.append((f"Moves {files} from {nodes} to this machine.", "text"))
+        elif self._left:
+            lines.append((f"Leaves {files} on {nodes}{': read-only mode' * self._context.read_only}.", "warning"))
+        if spec.outputs:
+            lines.append((f"The outputs {' '.join(spec.outputs)} go to {spec.into} when a job ends.", "text"))
+        return [*lines, ("Local files are never replaced.", "dim")]
+
+    async def _start(self, values: FormValues) -> None:
+        into = FIELDS["into"].read(values["into"], _current_directory())
+        self._context.app.run_worker(self._download(into, values.get("content") == EVERYTHING), group="job-download")
+
+    async def _download(self, into: str, files: bool) -> None:
+        context, title = self._context, f"download job {self._id}"
+        slow = context.app.set_timer(1, lambda: context.app.notify(f"downloading job {self._id} in the background"))
+        try:
+            result = await download(self._jobs, self._id, into, files, self._attempt)
+        except GridtuiError as error:
+            context.activity.record_change(title, (), str(error))
+            context.app.warn(error)
+        else:
+            context.activity.record_change(f"{title} to {into}", sorted(result.nodes), result.errors)
+            message = plain(_describe_download(self._id, result))
+            context.app.notify(message, severity="warning" if result.errors else "information", timeout=8)
+        slow.stop()
+        context.queue.invalidate()
+
+
+def _describe_download(id: JobId, result: JobDownload) -> str:
+    parts = ["nothing downloaded"]
+    if result.directories:
+        what = " and ".join(plural(n, noun) for n, noun in ((result.logs, "log"), (result.files, "file")) if n)
+        parts = [f"downloaded {what} to {os.path.commonpath(list(result.directories))}"]
+    if result.renamed:
+        parts.append(f"{result.renamed} renamed because the name was taken")
+    if result.errors:
+        parts.append(f"failed for {plural(len(result.errors), 'node')}: {next(iter(result.errors.values()))}")
+    return f"job {id}: {'; '.join(parts)}"
