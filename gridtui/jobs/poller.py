@@ -98,6 +98,7 @@ class NodePoller:
 
     def _take_responsive(self) -> set[str]:
         """Return the nodes that responded since the last check."""
+        self.up.intersection_update(self._fleet.nodes)  # the inventory may have been reloaded
         found, self._tracker.responded = self._tracker.responded, set()
         return found | self.up if self._engine.places else found
 

@@ -55,7 +55,9 @@ class Scheduler:
         """Reservations for waiting jobs, by node."""
 
     def offers(self, names: Iterable[str], restrictions: Mapping[str, NodeRestriction], now: float) -> list[NodeOffer]:
-        return [self._offer(name, restrictions.get(name), now) for name in names]
+        """Return the offers of those nodes that are still in the inventory."""
+        known = self._fleet.nodes
+        return [self._offer(name, restrictions.get(name), now) for name in names if name in known]
 
     def _offer(self, name: str, restrictions: NodeRestriction | None, now: float) -> NodeOffer:
         status, capabilities, record = self._fleet.status(name), self._engine.ground(name), self._tracker.node(name)

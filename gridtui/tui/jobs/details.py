@@ -130,8 +130,9 @@ def format_requirements(spec: Spec, cells: int) -> list[StyledText]:
         each = f" with {in_bytes(needs.gpu_memory)} free" if needs.gpu_memory else ""
         resources.append(f"{needs.gpus} GPU{'' if needs.gpus == 1 else 's'}{each}")
     resources += [f"{in_bytes(needs.disk)} of disk"] if needs.disk else []
-    resources += [f"{text.age(needs.wall)} at most"] if needs.wall is not None else []
     lines = _labelled_lines("resources", ", ".join(resources), cells)
+    if needs.wall is not None:
+        lines += _labelled_lines("time limit", text.age(needs.wall), cells)
     if spec.where:
         lines += _labelled_lines("where", spec.where, cells, "accent")
     levels = box.least.word if box.least == box.most else f"{box.least.word} to {box.most.word}"

@@ -315,7 +315,7 @@ class JobScreen(SearchablePage, JobPage):
             self._table.placeholder = (("no nodes", "dim"),)
             self._table.set_rows(rows)
             # Room for the sentence and the titles; the panels get the rest.
-            self.query_one("#placement").styles.max_height = len(rows) + 7
+            self.query_one("#placement").styles.max_height = len(rows) + 6
             self.show()
 
     # ---- keys ----
@@ -324,6 +324,8 @@ class JobScreen(SearchablePage, JobPage):
         attempt = self._attempt()
         if action in _OUTPUT_ACTIONS:
             return attempt is not None and not self._shows_nodes
+        if action == "why" and attempt is None:
+            return False  # there is no output to switch to
         if action == "follow":
             return attempt is not None and attempt.ended is None and not self._shows_nodes
         if action == "older_attempt":
