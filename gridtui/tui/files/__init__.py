@@ -1,0 +1,1 @@
+"""Files on nodes: the browser, the viewer, editing, comparison across nodes and downloads."""

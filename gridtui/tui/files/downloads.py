@@ -1,0 +1,123 @@
+"""Ask where to download a path, and show the progress of each node."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import posixpath
+from collections.abc import Sequence
+from typing import ClassVar
+
+from textual.binding import BindingType
+
+from ...errors import UsageError
+from ...files.download import DownloadRun, NodeDownload
+from ..actions import bindings
+from ..context import DashboardContext
+from ..kit import text
+from ..kit.completion import complete_path
+from ..kit.dialogs import confirm
+from ..kit.forms import FormField, FormScreen, FormValues
+from ..kit.table import TableColumn
+from ..kit.text import Span, StyledText
+from ..page import TablePage
+from .pages import SudoSwitch, format_location, format_name
+
+
+def ask_destination(context: DashboardContext, node: str, marked: Sequence[str], path: str, sudo: SudoSwitch) -> None:
+    """`marked` includes `node`."""
+
+    def create_run(values: FormValues) -> DownloadRun:
+        nodes = marked if values.get("from") == "marked" else [node]
+        destination, fleet = os.path.abspath(os.path.expanduser(values["to"])), context.feed.fleet
+        return DownloadRun(fleet.files, fleet.push, nodes, path, destination, sudo.session)
+
+    async def preview(values: FormValues) -> list[Span]:
+        run = create_run(values)
+        if await asyncio.to_thread(os.path.isfile, run.destination):
+            raise UsageError("invalid destination: it is a file", hint="name a directory")
+        nodes = context.fleet.fold(download.node for download in run.downloads)
+        target = os.path.join(run.destination, nodes, posixpath.basename(path))
+        return [(format_name(target), "text"), ("Nothing is overwritten: a name that exists gets a number.", "dim")]
+
+    def answered(values: FormValues | None) -> None:
+        if values is not None:
+            context.app.push_screen(DownloadScreen(create_run(values)))
+
+    fields = [FormField("to", hint="local directory (default: the current one)", complete=complete_path)]
+    if len(marked) > 1:
+        fields.append(FormField("from", "marked", choices=("marked", "this node")))
+    context.app.push_screen(FormScreen(f"Download {format_name(path)}", fields, preview, preview), answered)
+
+
+def _state_cell(download: NodeDownload) -> Span:
+    if download.error:
+        return ("▲ incomplete", "warning") if download.saved else ("✖ failed", "critical")
+    return ("● saved", "ok") if download.saved else ("▸ running", "accent")
+
+
+def _result_cell(download: NodeDownload) -> Span:
+    if download.error:
+        return text.strip_address(download.error), "critical"
+    return format_name("/".join(download.saved.parts[-2:]) if download.saved else ""), "text"
+
+
+_COLUMNS: Sequence[TableColumn[NodeDownload]] = (
+    TableColumn("STATE", _state_cell),
+    TableColumn("NODE", lambda download: (download.node, "strong")),
+    TableColumn("SIZE", lambda download: (text.amount(download.bytes) if download.bytes else "", "text"), right=True),
+    TableColumn("RESULT", _result_cell),
+)
+
+
+class DownloadScreen(TablePage[NodeDownload]):
+    """Leaving the screen stops the download, so that none runs unseen."""
+
+    BINDINGS: ClassVar[list[BindingType]] = [*bindings("download")]
+
+    def __init__(self, run: DownloadRun) -> None:
+        super().__init__(_COLUMNS, lambda download: download.node)
+        self._run, self._finished = run, False
+
+    @property
+    def breadcrumb(self) -> str:
+        return "download"
+
+    def summary(self) -> list[StyledText]:
+        saved, total = sum(bool(one.saved and not one.error) for one in self.rows), len(self.rows)
+        result = f"saved from {saved} of {text.plural(total, 'node')}", "ok" if saved == total else "text"
+        return [format_location("", self._run.path, self.size.width), (result,)]
+
+    def default_detail(self) -> list[StyledText]:
+        if (row := self.table.selected) is None:
+            return []
+        return [((format_name(str(row.saved)), "text") if row.saved else _result_cell(row),)]
+
+    def copy_choices(self) -> Sequence[tuple[str, str]]:
+        return [("local path", format_name(str(row.saved)))] if (row := self.table.selected) and row.saved else []
+
+    def on_mount(self) -> None:
+        self.run_worker(self._download)  # type: ignore[arg-type]
+
+    async def _download(self) -> None:
+        self.update_view(False)
+        try:
+            await self._run.finish()
+        finally:
+            self._finished = True
+        self.update_view(False)
+
+    def update_view(self, changed: bool) -> None:
+        self.set_rows(self._run.downloads)
+
+    def on_screen_suspend(self) -> None:
+        if self not in self.app.screen_stack and not self._finished:
+            self.workers.cancel_node(self)
+            self.context.app.warn("download stopped")
+
+    def action_back(self) -> None:
+        if self._finished or self.subview:
+            super().action_back()
+        else:
+            lines = [("Finished downloads are kept.", "text")]
+            confirm(self.context.app, "Stop the download?", lines, lambda: self.workers.cancel_node(self))

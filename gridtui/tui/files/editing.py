@@ -1,0 +1,208 @@
+"""Edit a file in the user's editor, review the diff and write it back. An undo takes the same path, without the editor."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Awaitable, Callable
+from typing import ClassVar
+
+from textual.binding import BindingType
+
+from ...errors import GridtuiError, UsageError
+from ...files.access import SavedEdit
+from ...files.content import diff_contents
+from ...files.drafts import Draft, open_draft
+from ...files.model import FileContent, FileError, short_hash
+from ..actions import bindings
+from ..context import DashboardContext
+from ..kit.dialogs import confirm
+from ..kit.text import StyledText, plain
+from .pages import SudoSwitch, TextPage, count_changes, explain_error, format_location, format_name
+
+_NOT_EXECUTED = (126, 127)
+
+
+async def run_editor(context: DashboardContext, draft: Draft) -> bytes:
+    """Return the edited content. As in git, the variable is shell text, such as `code --wait`."""
+    editor = os.environ.get("VISUAL", "").strip() or os.environ.get("EDITOR", "").strip() or "vi"
+    if (
+        await context.shells.run_foreground(["/bin/sh", "-c", f'exec {editor} "$1"', "sh", str(draft.path)])
+        in _NOT_EXECUTED
+    ):
+        raise UsageError(f"the editor `{editor}` did not start", hint="set VISUAL or EDITOR")
+    return await asyncio.to_thread(draft.read)
+
+
+async def edit_file(
+    context: DashboardContext, content: FileContent, sudo: SudoSwitch, on_saved: Callable[[], None]
+) -> None:
+    """Open the editor and then the review. An unsaved draft goes straight to the review."""
+    content.require_editable()
+    draft, screen = await asyncio.to_thread(open_draft, content), None
+    try:
+        if (data := await asyncio.to_thread(draft.read)) != content.data:
+            context.app.notify("restored your unsaved edit")
+        else:
+            draft.base = short_hash(data)
+            data = await run_editor(context, draft)
+        if data == content.data:
+            await asyncio.to_thread(draft.discard)
+            context.app.notify("no changes")
+        else:
+            context.app.push_screen(screen := FileReviewScreen(content, data, draft, sudo, on_saved))
+    finally:
+        if screen is None:
+            draft.release()
+
+
+def undo_edit(context: DashboardContext, content: FileContent, sudo: SudoSwitch, on_saved: Callable[[], None]) -> None:
+    """Open the review of the content before the file's latest edit."""
+    for edit in reversed(context.fleet.files.edits):
+        if (edit.before.node, edit.before.path) == (content.node, content.path) and edit.before.data != content.data:
+            content.require_editable()
+            context.app.push_screen(FileReviewScreen(content, edit.before.data, edit, sudo, on_saved))
+            return
+    raise UsageError("this dashboard has no earlier version of the file")
+
+
+class FileReviewScreen(TextPage):
+    """Shows exactly what saving would change. `source` is where the new content comes from."""
+
+    BINDINGS: ClassVar[list[BindingType]] = [*bindings("file_review")]
+
+    def __init__(
+        self,
+        content: FileContent,
+        data: bytes,
+        source: Draft | SavedEdit,
+        sudo: SudoSwitch,
+        on_saved: Callable[[], None],
+    ) -> None:
+        super().__init__()
+        self._current, self._data, self._source, self._sudo, self._on_saved = content, data, source, sudo, on_saved
+        self._draft = source if isinstance(source, Draft) else None
+        self._counts: StyledText = ()
+        self._conflict = self._busy = self._ended = False
+
+    @property
+    def breadcrumb(self) -> str:
+        return "edit" if self._draft else "undo"
+
+    def summary(self) -> list[StyledText]:
+        location = format_location(self._current.node, self._current.path, self.size.width)
+        return [location, *self._sudo.chunks(), self._counts, (("" if self._ended else "not saved yet", "warning"),)]
+
+    def default_detail(self) -> list[StyledText]:
+        if self._ended:
+            return [(("this review is closed", "dim"),)]
+        if self._conflict:
+            return [(("the file has changed on the node: saving overwrites that change", "critical"),)]
+        return [(("keeps ", "dim"), (plain(self._current.entry.permissions), "text"))]
+
+    def applies(self, action: str) -> bool:
+        if action in ("save_file", "edit_file", "discard_edit", "sudo"):
+            return not (self._busy or self._ended) and (self._draft is not None or action in ("save_file", "sudo"))
+        return super().applies(action)
+
+    def on_mount(self) -> None:
+        self._start("compare", self._show_diff)
+
+    def on_screen_suspend(self) -> None:
+        if self not in self.app.screen_stack and not self._ended:
+            self._ended = True
+            if self._draft and not self._busy:
+                self._draft.release()
+                self.notify(f"not saved: {self.context.key('edit_file')} on the file resumes your edit")
+
+    def on_unmount(self) -> None:
+        if self._draft:
+            self._draft.release()
+
+    def _start(self, verb: str, work: Callable[[], Awaitable[None]]) -> None:
+        """The app owns the worker, so that leaving the screen does not interrupt a write."""
+        context = self.context
+
+        async def run() -> None:
+            try:
+                await work()
+                self.set_message("")
+            except GridtuiError as error:
+                self.set_message(message := f"cannot {verb}: {explain_error(context, error, self._sudo)}")
+                context.app.warn(message + (f"\nyour edit is kept in {self._draft.path}" if self._draft else ""))
+            self._busy = False
+            if not self._ended:
+                self.show()
+            elif self._draft:
+                self._draft.release()
+
+        self._busy = True
+        self.show_message("working…", "dim")
+        context.app.run_worker(run, group="files")  # type: ignore[arg-type]
+
+    async def _show_diff(self) -> None:
+        diff = await asyncio.to_thread(diff_contents, self._current.data, self._data)
+        self._conflict, self._counts = short_hash(self._current.data) != self._source.base, count_changes(diff)
+        if not self._ended:
+            self.set_lines(diff, "diff", "no changes")
+
+    def action_save_file(self) -> None:
+        if not self.applies("save_file"):
+            return
+        if self._conflict:
+            lines = [("The file has changed on the node. The diff shows what will be replaced.", "text")]
+            confirm(self.context.app, "Overwrite the other change?", lines, lambda: self._start("save", self._save))
+        else:
+            self._start("save", self._save)
+
+    async def _save(self) -> None:
+        context, before, sudo = self.context, self._current, self._sudo.session
+        files, path = context.fleet.files, format_name(before.path)
+        if self._draft and (data := await asyncio.to_thread(self._draft.read)) != self._data:
+            self._data = data  # an editor in another window is still open
+            await self._show_diff()
+            raise UsageError("the editor has saved more changes", hint="review the new diff")
+        description = f"{'edit' if self._draft else 'undo edit of'} {path}{' with sudo' if sudo else ''}"
+        try:
+            how = "" if await files.write(before, self._data, sudo) else " in place"
+        except FileError as error:
+            context.activity.record_change(description, [before.node], str(error))
+            if error.code != "changed":
+                raise
+            self._current = await files.read(before.node, before.path, sudo)
+            if self._current.data != self._data:
+                await self._show_diff()
+                raise UsageError(error.message, hint="review the new diff") from None
+            context.app.notify("the node already has this content")
+        else:
+            if isinstance(self._source, SavedEdit) and not self._conflict and self._source in files.edits:
+                files.edits.pop()  # the next undo goes further back
+                files.edits.remove(self._source)
+            context.activity.record_change(description, [before.node])
+            context.app.notify(plain(f"saved {before.node}:{path}{how}"))
+        self._on_saved()
+        await self._finish()
+
+    async def _finish(self) -> None:
+        if self._draft:
+            await asyncio.to_thread(self._draft.discard)
+        self._ended = True
+        self.action_back()
+
+    def action_edit_file(self) -> None:
+        async def edit() -> None:
+            assert self._draft is not None
+            self._data = await run_editor(self.context, self._draft)
+            await self._show_diff()
+
+        if self.applies("edit_file"):
+            self._start("edit", edit)
+
+    def action_discard_edit(self) -> None:
+        if self.applies("discard_edit"):
+            lines = [("The file on the node stays as it is.", "text")]
+            confirm(self.context.app, "Discard your edit?", lines, lambda: self._start("discard", self._finish))
+
+    def action_sudo(self) -> None:
+        self._sudo.toggle(self.context)
+        self.show_message("")

@@ -1,0 +1,170 @@
+"""What the file screens share: requests to nodes, the sudo switch, and a page of searchable text."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import ClassVar
+
+from textual import on
+from textual.app import ComposeResult
+from textual.binding import BindingType
+
+from ...errors import GridtuiError
+from ...exec import sanitise_line, sanitise_lines
+from ...files.access import SudoSession
+from ...files.content import escape_text
+from ...files.model import FileError
+from ..actions import bindings
+from ..context import DashboardContext
+from ..kit import text
+from ..kit.bars import KeyBar, TextLine, key_bar_actions
+from ..kit.lines import Lines
+from ..kit.output import OutputLines, OutputText
+from ..kit.text import StyledText
+from ..page import DetailPage, SearchablePage
+
+
+class SudoSwitch:
+    """Shared by a browser and the screens that it opens. Switching it off forgets the password."""
+
+    session: SudoSession | None = None
+
+    def toggle(self, context: DashboardContext) -> None:
+        self.session = None if self.session else SudoSession(lambda _: context.prompter.ask_secret("[sudo] password"))
+
+    def chunks(self) -> list[StyledText]:
+        return [(("sudo", "warning"),)] if self.session else []
+
+
+def format_name(name: str) -> str:
+    return text.plain(escape_text(name))
+
+
+def format_location(node: str, path: str, cells: int) -> StyledText:
+    """`node:/path` in about half of the width. A long path loses its start."""
+    shown, space = format_name(path), max(12, cells // 2)
+    if (excess := text.width(shown) - space) > 0:
+        shown = "…" + text.window(shown, excess + 1, space)
+    return ((f"{text.plain(node)}:" if node else "", "accent"), (shown, "strong"))
+
+
+def explain_error(context: DashboardContext, error: GridtuiError, sudo: SudoSwitch) -> str:
+    denied = isinstance(error, FileError) and error.code == "denied" and not sudo.session
+    return text.strip_address(str(error)) + (f"; press {context.key('sudo')} for sudo" if denied else "")
+
+
+def start_request(page: DetailPage, sudo: SudoSwitch, verb: str, work: Callable[[], Awaitable[object]]) -> None:
+    """Run a request that replaces the page's previous one. The detail line shows the wait, and then any error."""
+
+    async def run() -> None:
+        try:
+            await work()
+        except GridtuiError as error:
+            page.show_message(f"cannot {verb}: {explain_error(page.context, error, sudo)}")
+        else:
+            page.show_message("")
+
+    if not page.context.refuses("files"):
+        page.show_message("waiting for the node…", "dim")
+        page.run_worker(run, group="request", exclusive=True)  # type: ignore[arg-type]
+
+
+class FileLines(OutputLines):
+    """Text with optional line numbers."""
+
+    numbered = False
+    lines: Sequence[bytes | str] = ()
+
+    def parts(self, index: int) -> StyledText:
+        number = ((f"{index + 1:{len(str(self.count))}}  ", "faint"),) if self.numbered else ()
+        return (*number, *super().parts(index))
+
+    def cells(self, index: int) -> list[tuple[str, str]]:
+        line = self.lines[index]
+        return [("line", line if isinstance(line, str) else sanitise_line(line))]
+
+
+class TextPage(SearchablePage, DetailPage):
+    """A summary line, searchable text, a detail line and the key bar."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.view = FileLines(id="list")
+
+    def summary(self) -> list[StyledText]:
+        raise NotImplementedError
+
+    def compose(self) -> ComposeResult:
+        yield TextLine("raised", cut=True, id="summary")
+        yield self.view
+        yield self.search_box()
+        yield TextLine("raised", cut=True, id="detail")
+        yield KeyBar(key_bar_actions(self.scope), self.context.keys, id="keys")
+
+    def on_mount(self) -> None:
+        self.set_focus(self.view)
+
+    def set_lines(self, lines: Sequence[bytes | str], role: str, empty: str, rewind: bool = True) -> None:
+        self.view.lines, self.view.placeholder = lines, ((empty, "dim"),)
+        self.view.set_output(OutputText([(role, lines)]), rewind)
+        self.view.refresh()
+        self.show()
+
+    def show(self) -> None:
+        self.query_one("#summary", TextLine).show((self.summary(), self.status_chunks()))
+        self.show_detail()
+        self.show_keys()
+
+    def applies(self, action: str) -> bool:
+        return bool(self.view.needle) if action in ("next_match", "previous_match") else True
+
+    def copy_choices(self) -> Sequence[tuple[str, Callable[[], str]]]:
+        lines = self.view.lines
+        return [("text", lambda: sanitise_lines([one.encode() if isinstance(one, str) else one for one in lines]))]
+
+    @on(Lines.Moved)
+    def _clear_message(self) -> None:
+        self.show_message("")
+
+    def _find(self, step: int, including: bool = False) -> None:
+        view = self.view
+        if not view.needle:
+            return
+        found = view.page.find(view.needle, view.cursor, step, including)
+        if found is None:
+            found = view.page.find(view.needle, 0 if step > 0 else view.count - 1, step, including=True)
+        self.show_message(f"no match for `{view.needle}`" if found is None else "", "warning")
+        if found is not None:
+            view.move_cursor(found)
+
+    def action_back(self) -> None:
+        if self.is_active:
+            self.dismiss(None)
+
+
+class FileDiffScreen(TextPage):
+    """The difference between one file on two nodes."""
+
+    BINDINGS: ClassVar[list[BindingType]] = [*bindings("file_diff")]
+
+    def __init__(self, path: str, common: str, other: str, diff: Sequence[str]) -> None:
+        super().__init__()
+        self._path, self._common, self._other, self._diff = path, common, other, diff
+
+    @property
+    def breadcrumb(self) -> str:
+        return "diff"
+
+    def on_mount(self) -> None:
+        self.set_lines(self._diff, "diff", "the files are identical now")
+
+    def summary(self) -> list[StyledText]:
+        return [format_location("", self._path, self.size.width), count_changes(self._diff)]
+
+    def default_detail(self) -> list[StyledText]:
+        return [((text.plain(f"+ {self._other}"), "ok"),), ((text.plain(f"- {self._common}"), "critical"),)]
+
+
+def count_changes(diff: Sequence[str]) -> StyledText:
+    signs = [line[0] for line in diff]
+    return ((f"+{signs.count('+')} ", "ok"), (f"-{signs.count('-')}", "critical"))

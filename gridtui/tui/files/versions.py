@@ -1,0 +1,160 @@
+"""One file on many nodes, grouped by content."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import ClassVar, NamedTuple
+
+from textual import on
+from textual.binding import BindingType
+
+from ...files.content import diff_contents
+from ...files.model import PART_SIZE, FileContent, FileError, FileVersion, group_versions, hash_content
+from ...model import size
+from ..actions import bindings
+from ..kit import text
+from ..kit.lines import Lines
+from ..kit.table import TableColumn
+from ..kit.text import Span, StyledText
+from ..page import TablePage
+from .pages import FileDiffScreen, SudoSwitch, format_location, start_request
+
+_STATES = {
+    "missing": ("✖ missing", "critical"),
+    "unreadable": ("? unreadable", "warning"),
+    "unreachable": ("✖ unreachable", "dim"),
+    "waiting": ("○ waiting", "dim"),
+}
+_BATCH_SECONDS = 0.1
+
+
+class VersionRow(NamedTuple):
+    state: Span
+    first: FileVersion
+    names: Sequence[str]
+    folded: str
+    detail: Span
+
+
+_COLUMNS: Sequence[TableColumn[VersionRow]] = (
+    TableColumn("CONTENT", lambda row: row.state),
+    TableColumn("COUNT", lambda row: (str(len(row.names)), "text"), right=True),
+    TableColumn("NODES", lambda row: (row.folded, "strong"), min_width=22),
+    TableColumn("SIZE", lambda row: (text.amount(row.first.entry.size) if row.first.entry else "", "text"), right=True),
+    TableColumn("DETAIL", lambda row: row.detail, min_width=22, optional=True),
+    TableColumn("SHA-256", lambda row: (row.first.digest[:12], "faint"), optional=True),
+)
+
+
+class FileVersionsScreen(TablePage[VersionRow]):
+    """`view` opens the viewer."""
+
+    BINDINGS: ClassVar[list[BindingType]] = [*bindings("file_versions")]
+
+    def __init__(self, nodes: Sequence[str], path: str, sudo: SudoSwitch, view: Callable[[FileContent], None]) -> None:
+        super().__init__(_COLUMNS, lambda row: (row.first.digest, row.first.state, row.first.reason))
+        self._names, self._path, self._sudo, self._view = nodes, path, sudo, view
+        self._versions: dict[str, FileVersion] = {}
+        self._stale = False
+
+    @property
+    def breadcrumb(self) -> str:
+        return "compare"
+
+    @property
+    def selected_nodes(self) -> Sequence[str]:
+        return row.names if (row := self.table.selected) else ()
+
+    def summary(self) -> list[StyledText]:
+        found = [len(row.names) for row in self.rows if row.first.digest]
+        result = f"{text.plural(len(found), 'version')} on {sum(found)} of {text.plural(len(self._names), 'node')}"
+        role = "ok" if found == [len(self._names)] else "text"
+        return [format_location("", self._path, self.size.width), *self._sudo.chunks(), ((result, role),)]
+
+    def default_detail(self) -> list[StyledText]:
+        row = self.table.selected
+        return [((text.plain(row.folded), "text"),), (row.detail,)] if row else []
+
+    def search_text(self, row: VersionRow) -> str:
+        return " ".join((super().search_text(row), *row.names))
+
+    def applies(self, action: str) -> bool:
+        row = self.table.selected
+        if action in ("open_file", "diff_file"):
+            return row is not None and bool(row.first.digest) and (action == "open_file" or row is not self.rows[0])
+        return True
+
+    def on_mount(self) -> None:
+        self.table.marked = lambda row: all(name in self.context.marks for name in row.names)
+        self.action_reload_file()
+
+    def action_reload_file(self) -> None:
+        async def run() -> None:
+            self._versions = {name: FileVersion(name, state="waiting") for name in self._names}
+            self._show_groups()
+            await self.context.feed.fleet.files.compare(self._names, self._path, self._add, self._sudo.session)
+            self._show_groups()
+
+        self.run_worker(run, group="compare", exclusive=True)  # type: ignore[arg-type]
+
+    def _add(self, version: FileVersion) -> None:
+        self._versions[version.node] = version
+        if not self._stale:
+            self._stale = True
+            self.set_timer(_BATCH_SECONDS, self._show_groups)
+
+    def _show_groups(self) -> None:
+        self._stale = False
+        groups = group_versions(self._versions.values())
+        counts = [len(group) for group in groups if group[0].digest]
+        common = "identical" if len(counts) < 2 else "most common" if counts[0] > counts[1] else "reference"
+        rows: list[VersionRow] = []
+        for group in groups:
+            names = [version.node for version in group]
+            state = _STATES.get(group[0].state) or (("▲ differs", "warning") if rows else (f"● {common}", "ok"))
+            details = dict.fromkeys(
+                one.entry.permissions if one.entry else text.strip_address(one.reason) for one in group
+            )
+            role = "warning" if len(details) > 1 and group[0].digest else "dim"
+            detail = text.plain(", ".join(details)), role
+            rows.append(VersionRow(state, group[0], names, self.context.fleet.fold(names), detail))
+        self.table.set_columns(_COLUMNS)
+        self.set_rows(rows, "no nodes")
+
+    async def _read(self, row: VersionRow) -> FileContent:
+        return await self.context.fleet.files.read(row.first.node, self._path, self._sudo.session)
+
+    @on(Lines.Chosen)
+    def action_open_file(self) -> None:
+        async def run(row: VersionRow) -> None:
+            content = await self._read(row)
+            if self.is_active:
+                self._view(content)
+
+        if (row := self.table.selected) and self.applies("open_file"):
+            start_request(self, self._sudo, "open", lambda: run(row))
+
+    def action_diff_file(self) -> None:
+        async def run(*rows: VersionRow) -> None:
+            common, other = contents = await asyncio.gather(*map(self._read, rows))
+            if common.more or other.more:
+                raise FileError("large", f"larger than {size(PART_SIZE)}")
+            if [hash_content(one.data) for one in contents] == [row.first.digest for row in rows]:
+                labels = rows[0].folded, rows[1].folded
+            else:  # changed since the comparison, so these no longer represent their groups
+                labels = common.node, other.node
+            diff = await asyncio.to_thread(diff_contents, common.data, other.data)
+            if self.is_active:
+                self.app.push_screen(FileDiffScreen(self._path, *labels, diff))
+
+        if (row := self.table.selected) and self.applies("diff_file"):
+            start_request(self, self._sudo, "show the diff", lambda: run(self.rows[0], row))
+
+    def action_mark(self) -> None:
+        self.context.marks.toggle([name for name in self.selected_nodes if name in self.context.fleet.nodes])
+        self.table.refresh()
+
+    def action_sudo(self) -> None:
+        self._sudo.toggle(self.context)
+        self.action_reload_file()

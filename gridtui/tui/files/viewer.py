@@ -1,0 +1,171 @@
+"""The viewer, and the actions on a file that it shares with the browser."""
+
+from __future__ import annotations
+
+import asyncio
+import posixpath
+from collections.abc import Callable, Sequence
+from typing import ClassVar
+
+from textual.binding import BindingType
+
+from ...files import model
+from ...files.content import ENCODINGS, HEX, decode_lines, detect_encoding
+from ...files.model import FileContent
+from ...model import size
+from ..actions import bindings
+from ..kit.text import StyledText, plain
+from ..page import DetailPage
+from .downloads import ask_destination
+from .editing import edit_file, undo_edit
+from .pages import SudoSwitch, TextPage, format_location, format_name, start_request
+from .versions import FileVersionsScreen
+
+
+class FileActions:
+    """`path(action)` is the file that an action applies to, or empty."""
+
+    def __init__(
+        self, page: DetailPage, node: str, sudo: SudoSwitch, path: Callable[[str], str], reload: Callable[[], None]
+    ) -> None:
+        self._page, self._node, self._sudo, self._path, self._reload = page, node, sudo, path, reload
+
+    def applies(self, action: str) -> bool:
+        if action == "undo_edit":
+            edits = self._page.context.feed.fleet.files.edits
+            return bool(self._path(action)) and any(edit.before.node == self._node for edit in edits)
+        return action not in ("edit_file", "follow_file", "download", "compare_file") or bool(self._path(action))
+
+    def _with_marked(self) -> list[str]:
+        """This node and the marked ones."""
+        context = self._page.context
+        wanted = {self._node, *context.marks.targets(())}
+        return [name for name in context.fleet.nodes if name in wanted] or [self._node]
+
+    def _on_saved(self) -> None:
+        if self._page.is_attached:
+            self._reload()
+
+    def _change(self, action: str, verb: str) -> None:
+        page, context, path = self._page, self._page.context, self._path(action)
+
+        async def run() -> None:
+            content = await context.fleet.files.read(self._node, path, self._sudo.session)
+            if page.is_active and action == "edit_file":
+                await edit_file(context, content, self._sudo, self._on_saved)
+            elif page.is_active:
+                undo_edit(context, content, self._sudo, self._on_saved)
+
+        if path:
+            start_request(page, self._sudo, verb, run)
+
+    def action_edit_file(self) -> None:
+        self._change("edit_file", "edit")
+
+    def action_undo_edit(self) -> None:
+        self._change("undo_edit", "undo")
+
+    def action_follow_file(self) -> None:
+        if path := self._path("follow_file"):
+            self._page.context.navigator.open_logs(self._with_marked(), file=path)
+
+    def action_download(self) -> None:
+        if path := self._path("download"):
+            ask_destination(self._page.context, self._node, self._with_marked(), path, self._sudo)
+
+    def action_compare_file(self) -> None:
+        def view(content: FileContent) -> None:
+            app.push_screen(FileScreen(content, path, self._sudo))
+
+        app, nodes = self._page.app, self._with_marked()
+        if path := self._path("compare_file"):
+            nodes = nodes if len(nodes) > 1 else list(self._page.context.fleet.nodes)
+            app.push_screen(FileVersionsScreen(nodes, path, self._sudo, view))
+
+    def action_reload_file(self) -> None:
+        self._reload()
+
+    def action_sudo(self) -> None:
+        self._sudo.toggle(self._page.context)
+        self._reload()
+
+
+class FileScreen(TextPage):
+    """One file, or a part of it. `path` is the name that the user opened, which may be a symbolic link."""
+
+    BINDINGS: ClassVar[list[BindingType]] = [*bindings("file")]
+
+    def __init__(self, content: FileContent, path: str, sudo: SudoSwitch) -> None:
+        super().__init__()
+        self._file, self._path, self._sudo = content, path, sudo
+        self._encoding = detect_encoding(content.data)
+        self._actions = FileActions(self, content.node, sudo, lambda _: path, lambda: self._load(self._file.part))
+
+    def controllers(self) -> Sequence[object]:
+        return (self._actions,)
+
+    @property
+    def breadcrumb(self) -> str:
+        return format_name(posixpath.basename(self._path))
+
+    @property
+    def selected_nodes(self) -> Sequence[str]:
+        return (self._file.node,)
+
+    @property
+    def _parts(self) -> int:
+        file = self._file  # sizes in /proc are wrong
+        return max(-(-file.entry.size // model.PART_SIZE), file.part + 2) if file.more else file.part + 1
+
+    def summary(self) -> list[StyledText]:
+        file = self._file
+        part: list[StyledText] = [((f"part {file.part + 1} of {self._parts:,}", "warning"),)] if self._parts > 1 else []
+        return [
+            format_location(file.node, file.path, self.size.width),
+            *self._sudo.chunks(),
+            *part,
+            ((size(file.entry.size if part else len(file.data)), "text"),),
+            ((self._encoding, "dim"),),
+        ]
+
+    def default_detail(self) -> list[StyledText]:
+        line = f"line {min(self.view.cursor + 1, self.view.count):,} of {self.view.count:,}"
+        return [
+            ((line + " in this part" * (self._parts > 1), "text"),),
+            ((plain(self._file.entry.permissions), "dim"),),
+        ]
+
+    def applies(self, action: str) -> bool:
+        if action in ("next_file_part", "previous_file_part", "edit_file"):
+            return (self._parts == 1) == (action == "edit_file")
+        return self._actions.applies(action) and super().applies(action)
+
+    def on_mount(self) -> None:
+        self._decode(rewind=True)
+
+    def _decode(self, rewind: bool) -> None:
+        async def run() -> None:
+            file = self._file
+            lines = await asyncio.to_thread(decode_lines, file.data, self._encoding, file.part * model.PART_SIZE)
+            self.view.numbered = self._encoding != HEX and not file.part
+            self.set_lines(lines, "text", "past the end of the file" if file.part else "empty file", rewind)
+
+        self.run_worker(run, group="decode", exclusive=True)  # type: ignore[arg-type]
+
+    def _load(self, part: int) -> None:
+        async def run() -> None:
+            rewind = part != self._file.part
+            self._file = await self.context.fleet.files.read(self._file.node, self._path, self._sudo.session, part)
+            self._decode(rewind)
+
+        start_request(self, self._sudo, "read", run)
+
+    def action_next_file_part(self) -> None:
+        self._load((self._file.part + 1) % self._parts)
+
+    def action_previous_file_part(self) -> None:
+        self._load((self._file.part - 1) % self._parts)
+
+    def action_encoding(self) -> None:
+        self._encoding = ENCODINGS[(ENCODINGS.index(self._encoding) + 1) % len(ENCODINGS)]
+        self._decode(rewind=False)
