@@ -86,7 +86,7 @@ class FileVersionsScreen(TablePage[VersionRow]):
         return True
 
     def on_mount(self) -> None:
-        self.table.marked = lambda row: all(name in self.context.marks for name in row.names)
+        self.table.marked = lambda row: self.context.marks.all(row.names)
         self.action_reload_file()
 
     def action_reload_file(self) -> None:
@@ -152,7 +152,7 @@ class FileVersionsScreen(TablePage[VersionRow]):
             start_request(self, self._sudo, "show the diff", lambda: run(self.rows[0], row))
 
     def action_mark(self) -> None:
-        self.context.marks.toggle([name for name in self.selected_nodes if name in self.context.fleet.nodes])
+        self.context.marks.toggle_all([name for name in self.selected_nodes if name in self.context.fleet.nodes])
         self.table.refresh()
 
     def action_sudo(self) -> None:

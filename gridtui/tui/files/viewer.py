@@ -34,12 +34,12 @@ class FileActions:
         if action == "undo_edit":
             edits = self._page.context.feed.fleet.files.edits
             return bool(self._path(action)) and any(edit.before.node == self._node for edit in edits)
-        return action not in ("edit_file", "follow_file", "download", "compare_file") or bool(self._path(action))
+        return action not in ("edit_file", "follow_file", "download_file", "compare_file") or bool(self._path(action))
 
     def _with_marked(self) -> list[str]:
         """This node and the marked ones."""
         context = self._page.context
-        wanted = {self._node, *context.marks.targets(())}
+        wanted = {self._node, *context.marks.names}
         return [name for name in context.fleet.nodes if name in wanted] or [self._node]
 
     def _on_saved(self) -> None:
@@ -69,8 +69,8 @@ class FileActions:
         if path := self._path("follow_file"):
             self._page.context.navigator.open_logs(self._with_marked(), file=path)
 
-    def action_download(self) -> None:
-        if path := self._path("download"):
+    def action_download_file(self) -> None:
+        if path := self._path("download_file"):
             ask_destination(self._page.context, self._node, self._with_marked(), path, self._sudo)
 
     def action_compare_file(self) -> None:

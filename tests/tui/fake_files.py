@@ -1,0 +1,40 @@
+"""Files in memory behind the real `NodeFiles`."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import Any
+
+from gridtui.exec import ExecResult, ExecStatus, Task
+from gridtui.exec.sudo import NoPasswordError, SudoPassword
+from gridtui.files.access import NodeFiles
+from gridtui.model import Node
+from gridtui.sim.file_tree import HOME, answer_request, parse_request
+
+CONFIG = f"{HOME}/app.conf"
+SECRET = "/etc/shadow"
+
+
+class FakeFiles(NodeFiles):
+    """Names and contents include the names of the nodes, so they are hostile in a hostile fleet."""
+
+    @cached_property
+    def trees(self) -> dict[str, dict[str, bytes]]:
+        names = list(self._fleet.nodes)[:26]
+        common = {f"{HOME}/host-{name.replace('/', '').replace(chr(0), '')}": name.encode() for name in names}
+        common |= {f"{HOME}/logs/app.log": b"started\n", SECRET: b"root:*\n"}
+        peers = "".join(f"peer = {name}\n" for name in names)
+        configs = [{CONFIG: f"workers = {count}\n{peers}".encode()} for count in (4, 4, 4, 8, 4, 4)]
+        return {name: common | [*configs, {}][at % 7] for at, name in enumerate(self._fleet.nodes)}
+
+    async def _execute(self, node: Node, task: Task, password: SudoPassword | None) -> ExecResult:
+        arguments: Any = parse_request(task.command)
+        if password:
+            try:
+                await password.get(node.name)
+            except NoPasswordError as error:
+                return ExecResult(node.name, ExecStatus.FAILED, error=str(error))
+            password.mark_accepted()
+        elif arguments[1] == SECRET:
+            return ExecResult(node.name, ExecStatus.OK, 0, b"error\0denied\0")
+        return ExecResult(node.name, ExecStatus.OK, 0, answer_request(self.trees[node.name], arguments, task.stdin))
