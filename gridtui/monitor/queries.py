@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from ..probes import Containers, Journal, Process
     from ..ssh import Connection
 
-TOP_TIMEOUT = 10.0
+TOP_TIMEOUT = 30.0
 QUERY_TIMEOUT = 25.0
 """Seconds; the program on the node is limited to 10 s."""
 
