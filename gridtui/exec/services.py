@@ -12,7 +12,7 @@ from ..model import Node, clean
 from ..probes import services
 from ..probes.services import VERBS, Service, unit_name
 from ..ssh import Connection, portable
-from .model import ExecResult, Task
+from .model import ExecResult, ExecStatus, Task
 from .sudo import Ask
 
 READ_TIMEOUT = 30.0
@@ -27,7 +27,6 @@ class ServiceFleet(Protocol):
     @property
     def nodes(self) -> Mapping[str, Node]: ...
     def require_writable(self) -> None: ...
-    def refresh(self, names: Sequence[str], /) -> object: ...
     async def exec(
         self, task: Task, *, names: Iterable[str], ended: Callable[[ExecResult], None], ask: Ask | None
     ) -> object: ...
@@ -120,12 +119,12 @@ class Services:
 
         def record(outcome: ExecResult) -> None:
             result = change.results[outcome.node] = _parse_result(verb, outcome)
-            self._fleet.refresh([outcome.node])
             ended(outcome.node, result)
 
         async def run(task: Task, nodes: Sequence[str]) -> None:
             known = [node for node in nodes if node in self._fleet.nodes]
-            change.results.update(dict.fromkeys({*nodes} - {*known}, ServiceResult(error="no longer in the inventory")))
+            for node in {*nodes} - {*known}:
+                record(ExecResult(node, ExecStatus.SKIPPED, error="no longer in the inventory"))
             await self._fleet.exec(task, names=known, ended=record, ask=ask)
 
         await asyncio.gather(*(run(task, nodes) for task, nodes in groups.items()))

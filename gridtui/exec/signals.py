@@ -82,6 +82,7 @@ _REPLIES = {
     "other": (SignalStatus.GONE, "not sent: the process has exited, and its PID was reused"),
     "rebooted": (SignalStatus.GONE, "not sent: the node has rebooted since the last sample"),
     "denied": (SignalStatus.DENIED, "not sent: permission denied"),
+    "simulated": (SignalStatus.DENIED, "not sent: simulated nodes accept no signals"),
 }
 
 
@@ -90,6 +91,5 @@ def parse_result(outcome: ExecResult) -> SignalResult:
     last = outcome.stdout[-100:].strip().rpartition(b"\n")[2].decode("ascii", "replace")
     if outcome.status is ExecStatus.OK and last in _REPLIES:
         return SignalResult(*_REPLIES[last])
-    return SignalResult(
-        SignalStatus.FAILED, f"not sent: {outcome.error or clean(outcome.stderr, 200) or 'the node did not answer'}"
-    )
+    reason = outcome.error or clean(outcome.stderr, 200) or "the node did not answer"
+    return SignalResult(SignalStatus.FAILED, f"{'result unknown' if outcome.left else 'not sent'}: {reason}")

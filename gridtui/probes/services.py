@@ -37,7 +37,7 @@ s() { systemctl --no-pager --no-ask-password --no-legend --full "$@"; }
 show() {
   s show -p Id,Description,LoadState,ActiveState,SubState,UnitFileState,MainPID,MemoryCurrent,NRestarts,Result \
     -p ExecMainStatus,StateChangeTimestamp,RequiredBy,BoundBy,ConsistsOf,TriggeredBy -- "$1" || exit
-  echo "Now=$(date +%s)"; echo "Uid=$(id -u)"; echo "Link=$(readlink "/etc/systemd/system/$1")"
+  echo "Now=$(date +%s)"; echo "Uid=$(id -u)"; [ -L "/etc/systemd/system/$1" ] && echo "Link=$1"
 }
 case $1 in
 list)
@@ -175,7 +175,7 @@ def _parse_properties(text: str) -> Service:
         restarts=number("NRestarts"),
         dependants=dependants,
         triggers=tuple(get("TriggeredBy").split()),
-        linked=get("Link").endswith(f"/{name}"),
+        linked=get("Link") == name,
         affects_access=any(_ACCESS.fullmatch(unit) or f"Carrier={unit}" in lines for unit in (name, *dependants)),
         needs_sudo=get("Uid") != "0",
     )

@@ -76,7 +76,7 @@ def command_line(program: str) -> str:
     return _DAEMONS[program][1] if program in _DAEMONS else f"/usr/bin/{program}"
 
 
-def reply(command: str, units: dict[str, SimUnit], now: float) -> str | None:
+def simulate_systemctl(command: str, units: dict[str, SimUnit], now: float) -> str | None:
     """Simulate `probes.services.SCRIPT`. Return None for other commands."""
     match = _ARGUMENTS.search(command)
     if not match or command != f"exec {portable(SCRIPT, *match[1].split())}":

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from ...model import Sample, Status, Unsupported
@@ -29,6 +30,8 @@ class PanelRow:
 
     parts: StyledText
     key: str = ""
+    item: Any = field(default=None, compare=False)
+    """The value that the row shows, for actions."""
 
 
 class LazyRows(Sequence[PanelRow]):
@@ -51,7 +54,7 @@ class LazyRows(Sequence[PanelRow]):
         return [self._make(item) for item in found] if isinstance(index, slice) else self._make(found)
 
     def _make(self, item: Any) -> PanelRow:
-        return PanelRow(self._parts(item), self._key(item))
+        return PanelRow(self._parts(item), self._key(item), item)
 
     def find(self, key: str) -> int | None:
         return next((at for at, item in enumerate(self._items) if self._key(item) == key), None)
@@ -104,6 +107,9 @@ class PanelData:
     """Whether the panel fills the screen."""
     order: tuple[str, bool] = ("cpu", False)
     """The sort column of the process list, and whether the order is reversed."""
+    tree: bool = False
+    shift: int = 0
+    """Cells by which command lines are scrolled."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,16 +170,20 @@ def format_pair(name: str, value: str, role: str = "text", label: int = 10) -> S
     return ((text.fit(name, label), "dim"), (value, role))
 
 
+def bar_role(percent: float | None) -> str:
+    return f"heat{2 + bisect((50, 70, 85, 95), percent or 0)}"
+
+
 def format_gauge(
-    name: str, value: float | None, cells: int, more: str = "", role: str = "bar", label: int = 10
+    name: str, value: float | None, cells: int, more: str = "", label: int = 10, reserve: int = 12
 ) -> StyledText:
-    """A name, a bar and a percentage, followed by `more`."""
-    space = max(4, min(24, cells - label - 6 - (text.width(more) + 1 if more else 0)))
+    """A name, a bar and a percentage, followed by `more`, which gets `reserve` cells so that all bars have one length."""
+    space = max(4, min(24, cells - label - 6 - reserve))
     filled, rest = text.bar(value, space)
     number = text.fit(text.percent(value), 5, right=True)
     return (
         (text.fit(name, label - 1) + " ", "dim"),
-        (filled, role),
+        (filled, bar_role(value)),
         (rest, "track"),
         (number, "text" if value is not None else "faint"),
         (f" {more}" if more else "", "dim"),

@@ -69,7 +69,7 @@ PANELS: tuple[PanelSpec, ...] = (
         "processes",
         "Processes",
         processes.process_rows,
-        lambda view: (view.processes, view.order),
+        lambda view: (view.processes, view.order, view.tree, view.shift),
         max_lines=10,
         show_count=True,
         header=processes.process_titles,

@@ -1,8 +1,8 @@
-"""The process panel: its columns, sort orders and signal dialogs."""
+"""The process panel: its columns, sort orders, tree and signal dialogs."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from textual import on
@@ -10,7 +10,7 @@ from textual.app import ComposeResult
 from textual.binding import BindingType
 from textual.containers import Vertical
 
-from ...errors import GridtuiError
+from ...errors import GridtuiError, UsageError
 from ...exec.signals import SIGNALS
 from ..actions import bindings
 from ..context import DashboardContext
@@ -29,9 +29,27 @@ SORT_ORDERS: Mapping[str, tuple[Callable[[Process], Any], bool]] = {
     "mem": (lambda one: (one.memory, one.cpu), True),
     "time": (lambda one: (one.seconds, one.cpu), True),
     "pid": (lambda one: one.pid, False),
-    "name": (lambda one: (one.name.lower(), one.pid), False),
+    "name": (lambda one: ((one.command or one.name).lower(), one.pid), False),
 }
 """The sort key of each column, and whether it sorts in descending order."""
+CELLS: Mapping[str, Callable[[Process], Span]] = {
+    "PID": lambda one: (str(one.pid), "dim"),
+    "USER": lambda one: (one.user, "dim"),
+    "S": lambda one: (one.state, "ok" if one.state == "R" else "warning" if one.state in "DTZ" else "dim"),
+    "CPU": lambda one: (text.percent(one.cpu), "faint" if one.cpu < 0.5 else "text" if one.cpu < 90 else "warning"),
+    "MEM": lambda one: (text.amount(one.memory), "text" if one.memory else "faint"),
+    "TIME": lambda one: (text.age(one.seconds), "dim"),
+    "THR": lambda one: (str(one.threads), "dim"),
+    "NI": lambda one: (str(one.nice or ""), "dim"),
+    "COMMAND": lambda one: (one.command, "text") if one.command else (one.name, "dim"),
+}
+_COLUMNS = (
+    *(("PID", 7, 0), ("USER", 10, 60), ("S", 1, 60), ("CPU", 5, 0), ("MEM", 6, 0)),
+    *(("TIME", 7, 52), ("THR", 4, 100), ("NI", 3, 100)),
+)
+"""The columns before the command: title, width, and the panel width from which they are shown."""
+MAX_INDENT = 48
+"""Cells of tree lines. Deeper processes are not indented further."""
 
 
 def sort_processes(found: Sequence[Process], order: str, reverse: bool) -> list[Process]:
@@ -39,19 +57,58 @@ def sort_processes(found: Sequence[Process], order: str, reverse: bool) -> list[
     return sorted(found, key=key, reverse=largest != reverse)
 
 
+def next_order(order: tuple[str, bool], step: int) -> tuple[str, bool]:
+    names = list(SORT_ORDERS)
+    return names[(names.index(order[0]) + step) % len(names)], False
+
+
+def sort_arrow(title: str, order: tuple[str, bool]) -> str:
+    """The direction of the order if this is the sort column, otherwise ''."""
+    name, reverse = order
+    if title != ("COMMAND" if name == "name" else name.upper()):
+        return ""
+    return "▼" if SORT_ORDERS[name][1] != reverse else "▲"
+
+
+def search_text(process: Process) -> str:
+    return f"{process.pid} {process.user} {process.state} {process.name} {process.command}"
+
+
+def process_key(process: Process) -> str:
+    """The PID and the start time, because PIDs are reused."""
+    return f"{process.pid}.{process.started}"
+
+
+def build_tree(found: Sequence[Process]) -> list[tuple[Process, str]]:
+    """Put each process below its parent, with the lines that lead to it. Siblings keep their order."""
+    children: dict[int, list[Process]] = {}
+    for process in found:
+        children.setdefault(process.parent, []).append(process)
+    pids = {process.pid for process in found}
+    rows: dict[int, tuple[Process, str]] = {}
+    # Every process is tried as a root in the end: PID reuse during a reading can produce a cycle.
+    stack = [(root, "", "") for root in reversed([*(one for one in found if one.parent not in pids), *found])]
+    while stack:
+        process, branch, indent = stack.pop()
+        if process.pid not in rows:
+            rows[process.pid] = process, branch
+            for at, child in enumerate(reversed(children.get(process.pid, ()))):
+                stack.append(
+                    (child, indent + ("├─ " if at else "└─ "), (indent + ("│  " if at else "   "))[:MAX_INDENT])
+                )
+    return list(rows.values())
+
+
 def process_titles(data: PanelData, cells: int) -> StyledText:
     """The column titles, with an arrow on the sort column; empty if there is no list."""
     if data.processes is None or data.processes.message:
         return ()
-    order, reverse = data.order
-    arrow = "▼" if SORT_ORDERS[order][1] != reverse else "▲"
-    parts: list[Span] = []
-    for name, title, width, right in _columns(cells):
-        selected = name == order
-        content = f"{arrow}{title}" if selected else title
-        fitted = text.fit(content, width, right) if width else content
-        parts.append((fitted + " ", "header-sort" if selected else "header"))
-    return tuple(parts)
+
+    def heading(title: str) -> Span:
+        arrow = sort_arrow(title, data.order)
+        return arrow + title, "header-sort" if arrow else "header"
+
+    return (*_fit_columns(heading, cells), heading("COMMAND"))
 
 
 def process_rows(data: PanelData, cells: int) -> Sequence[PanelRow]:
@@ -60,50 +117,26 @@ def process_rows(data: PanelData, cells: int) -> Sequence[PanelRow]:
         return []
     if result.message:
         return [PanelRow(((result.message, result.role),))]
-    columns = _columns(cells)
+    found = sort_processes(result.value or (), *data.order)
     return LazyRows(
-        sort_processes(result.value or (), *data.order),
-        lambda process: _line(process, columns),
-        lambda process: f"{process.pid} {process.user} {process.state} {process.name}",
-        process_key,
+        build_tree(found) if data.tree and data.expanded else [(process, "") for process in found],
+        lambda row: _line(row[0], row[1], cells, data.shift),
+        lambda row: search_text(row[0]),
+        lambda row: process_key(row[0]),
     )
 
 
-def process_key(process: Process) -> str:
-    """The PID and the start time, because PIDs are reused."""
-    return f"{process.pid}.{process.started}"
+def _fit_columns(cell: Callable[[str], Span], cells: int) -> Iterator[Span]:
+    for title, width, needed in _COLUMNS:
+        if cells >= needed:
+            content, role = cell(title)
+            yield text.fit(content, width, right=title != "USER") + " ", role
 
 
-def _columns(cells: int) -> list[tuple[str, str, int, bool]]:
-    """(order or '', title, cells, right-aligned) of the columns that fit; the last one takes the rest."""
-    columns = [("pid", "PID", 8, True)]
-    if cells >= 60:
-        columns += [("", "USER", 12, False), ("", "S", 1, False)]
-    columns += [("cpu", "CPU", 6, True), ("mem", "MEM", 7, True)]
-    if cells >= 52:
-        columns.append(("time", "TIME", 8, True))
-    if cells >= 60:
-        columns += [("", "THR", 5, True), ("", "NI", 4, True)]
-    return [*columns, ("name", "COMMAND", 0, False)]
-
-
-def _line(process: Process, columns: Sequence[tuple[str, str, int, bool]]) -> StyledText:
-    values = {
-        "PID": (str(process.pid), "dim"),
-        "USER": (process.user, "dim"),
-        "S": (process.state, "dim"),
-        "CPU": (text.percent(process.cpu), "text"),
-        "MEM": (text.amount(process.memory), "text"),
-        "TIME": (text.age(process.seconds), "text"),
-        "THR": (str(process.threads), "dim"),
-        "NI": (str(process.nice), "dim"),
-        "COMMAND": (process.name, "strong"),
-    }
-    parts: list[Span] = []
-    for _, title, width, right in columns:
-        content, role = values[title]
-        parts.append(((text.fit(content, width, right) if width else text.plain(content)) + " ", role))
-    return tuple(parts)
+def _line(process: Process, branch: str, cells: int, shift: int) -> StyledText:
+    command, role = CELLS["COMMAND"](process)
+    command = ("…" if shift else "") + text.window(text.plain(command), shift, cells)
+    return (*_fit_columns(lambda title: CELLS[title](process), cells), (branch, "faint"), (command, role))
 
 
 class SignalLines(Lines):
@@ -157,6 +190,8 @@ def ask_signal(context: DashboardContext, node: str, process: Process, on_sent: 
         if signal is None:
             return
         lines = [(target, "strong"), (f"on {text.plain(node)}", "text"), (f"{signal}: {SIGNALS[signal]}.", "text")]
+        if process.command:  # shown here, but never part of the stored `target`
+            lines.insert(1, (process.command, "dim"))
         if warning:
             lines.append((warning, "warning"))
         confirm(
@@ -169,6 +204,8 @@ def ask_signal(context: DashboardContext, node: str, process: Process, on_sent: 
 
     async def send(signal: str) -> None:
         try:
+            if node not in context.fleet.nodes:
+                raise UsageError("not sent: the node is no longer in the inventory")
             done = await context.fleet.signal(
                 node, process, signal, sudo=not process.ours, ask=None if process.ours else context.prompter.ask_secret
             )

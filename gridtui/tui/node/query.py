@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
@@ -12,6 +13,8 @@ from ..kit import text
 
 QUERY_TIMEOUT = 60.0
 """A fallback limit in seconds; each query has its own shorter timeout."""
+REST_FACTOR = 3
+"""A repeated query rests this many times as long as it took, which limits the load on large nodes and slow links."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,7 +26,7 @@ class QueryResult:
     role: str = "warning"
 
 
-LOADING = QueryResult(message="loading ...", role="faint")
+LOADING = QueryResult(message="loading …", role="faint")
 
 
 class NodeQuery:
@@ -32,6 +35,8 @@ class NodeQuery:
     def __init__(self, on_change: Callable[[], None]) -> None:
         self._on_change = on_change
         self.result: QueryResult | None = None
+        self.rested_at = 0.0
+        """The earliest monotonic time for an automatic repeat."""
         self._generation = 0
         self._in_progress = False
 
@@ -49,7 +54,7 @@ class NodeQuery:
         """Run the query unless it is in progress. An error becomes the result's message, as does `if_empty` for an empty value."""
         if self._in_progress:
             return
-        generation = self._generation
+        generation, started = self._generation, time.monotonic()
         self._in_progress = True
         if self.result is None:
             self.result = LOADING
@@ -65,5 +70,6 @@ class NodeQuery:
             if generation == self._generation:
                 self._in_progress = False
         if generation == self._generation:
-            self.result = found
+            now = time.monotonic()
+            self.result, self.rested_at = found, now + REST_FACTOR * (now - started)
             self._on_change()

@@ -10,7 +10,7 @@ from ...model import size as in_bytes
 from ..fleet.summary import METHODS
 from ..kit import text
 from ..kit.text import Span, StyledText
-from .panel_text import MAX_LINES, PanelData, PanelRow, format_gauge, format_missing, format_pair, probe_value
+from .panel_text import MAX_LINES, PanelData, PanelRow, bar_role, format_gauge, format_missing, format_pair, probe_value
 
 MAX_BAR_LINES = 8
 """If bars would need more lines than this in the overview, each core gets one glyph instead."""
@@ -26,7 +26,8 @@ def format_cpu(status: Status, cells: int, expanded: bool = False) -> list[Style
     kinds = (("user", value.user), ("sys", value.system), ("wait", value.iowait), ("steal", value.steal))
     summary: list[Span] = []
     for name, percent in kinds:
-        summary += [(f"{name} ", "dim"), (f"{text.percent(percent)} ", "text")]
+        if name in ("user", "sys") or (percent or 0) >= 0.5:
+            summary += [(f"{name} ", "dim"), (f"{text.percent(percent)} ", "text")]
     lines = [tuple(summary)]
     metrics = status.sample.metrics if status.sample else {}
     loads = "  ".join(text.number(metrics.get(name)) for name in ("load", "load5", "load15"))
@@ -48,7 +49,7 @@ def format_cores(found: Sequence[Any], cells: int, expanded: bool = False) -> li
         parts: list[Span] = []
         for core in found[row::rows]:
             filled, rest = text.bar(core.share, max(3, cell - 11))
-            parts += [(f"{core.number:>3} ", "dim"), (filled, "bar"), (rest, "track")]
+            parts += [(f"{core.number:>3} ", "dim"), (filled, bar_role(core.share)), (rest, "track")]
             parts.append((text.fit(text.percent(core.share), 5, right=True) + "  ", "text"))
         lines.append(tuple(parts))
     return lines
@@ -60,8 +61,8 @@ def _core_blocks(found: Sequence[Any], cells: int) -> list[StyledText]:
     lines: list[StyledText] = []
     for start in range(0, len(found), each):
         line = found[start : start + each]
-        blocks = ["".join(map(_core_glyph, line[at : at + 8])) for at in range(0, len(line), 8)]
-        lines.append(((f"{line[0].number:>4} ", "dim"), (" ".join(blocks), "bar")))
+        glyphs = [(("" if at % 8 else " ") + _core_glyph(core), bar_role(core.share)) for at, core in enumerate(line)]
+        lines.append(((f"{line[0].number:>4}", "dim"), *glyphs))
     return lines
 
 
@@ -96,7 +97,7 @@ def format_pressure(status: Status, cells: int) -> list[StyledText]:
         return lines
     kinds = (("cpu", value.cpu, None), ("memory", value.memory, value.memory_full), ("io", value.io, value.io_full))
     return [
-        format_gauge(name, some, cells, f"all {text.percent(full)}" if full is not None else "")
+        format_gauge(name, some, cells, f"all {text.percent(full)}" if (full or 0) >= 0.5 else "")
         for name, some, full in kinds
         if some is not None
     ]
@@ -112,7 +113,7 @@ def format_network(status: Status, cells: int) -> list[StyledText]:
     for interface in value:
         parts: list[Span] = [
             (text.fit(interface.name, longest), "dim"),
-            (f" ↓{text.amount(interface.received):>6} ↑{text.amount(interface.sent):>6}", "text"),
+            (f" {text.amount(interface.received):>5} ↓ {text.amount(interface.sent):>5} ↑", "text"),
         ]
         if interface.errors:
             parts.append((f"  {interface.errors:.1f} errors/s", "warning"))
@@ -128,12 +129,11 @@ def format_connection(status: Status, cells: int) -> list[StyledText]:
         lines.append((("this machine, nothing to measure", "dim"),))
     elif trips.sent:
         lines.append(format_pair("measured", f"by {METHODS[trips.method][0]}, {trips.sent} sent"))
-        spread = " / ".join(text.seconds(value) for value in (trips.min, trips.avg, trips.max))
-        lines += [
-            format_pair("min/avg/max" if not at else "", part, label=12)
-            for at, part in enumerate(text.wrap(spread, max(12, cells - 12)))
-        ]
-        lines.append(format_pair("jitter", f"{text.seconds(trips.jitter)}, loss {text.percent(trips.loss)}"))
+        lines.append(format_pair("average", text.seconds(trips.avg)))
+        lines.append(format_pair("range", f"{text.seconds(trips.min)} to {text.seconds(trips.max)}"))
+        lines.append(format_pair("jitter", text.seconds(trips.jitter)))
+        if trips.loss:
+            lines.append(format_pair("loss", text.percent(trips.loss), "warning"))
     sample = status.sample
     if sample is not None:
         cost = sample.cost
@@ -195,8 +195,8 @@ def format_disks(status: Status, cells: int) -> list[StyledText]:
     return [
         (
             (text.fit(disk.name, name), "dim"),
-            (f" r {text.amount(disk.read):>6} w {text.amount(disk.written):>6}", "text"),
-            (f"  busy {text.percent(disk.busy):>4}", "dim"),
+            (f" {text.amount(disk.read):>5} r {text.amount(disk.written):>5} w", "text"),
+            (f"  {text.percent(disk.busy):>4} busy", "dim"),
         )
         for disk in value
     ]
@@ -216,10 +216,13 @@ def filesystem_rows(data: PanelData, cells: int) -> list[PanelRow]:
         if cells >= 80:
             more += f" of {in_bytes(filesystem.size)}, {filesystem.type}"
         if filesystem.read_only:
-            more += ", read-only"
+            more = f"read-only, {more}"
         if filesystem.inodes_percent is not None and filesystem.inodes_percent > max(50.0, filesystem.percent):
-            more += f", inodes {text.percent(filesystem.inodes_percent)}"
+            more = f"inodes {text.percent(filesystem.inodes_percent)}, {more}"
         found.append(
-            PanelRow(format_gauge(filesystem.mount, filesystem.percent, cells, more, label=label), filesystem.mount)
+            PanelRow(
+                format_gauge(filesystem.mount, filesystem.percent, cells, more, label, max(12, cells // 3)),
+                filesystem.mount,
+            )
         )
     return found

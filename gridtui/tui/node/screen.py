@@ -5,17 +5,20 @@ The focused panel can be expanded to fill the screen. It then becomes a list wit
 
 from __future__ import annotations
 
+import time
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, ClassVar
+from typing import ClassVar
 
 from textual import on
 from textual.app import ComposeResult
 from textual.binding import BindingType
 from textual.widgets import Input
 
+from ...errors import UsageError
 from ...events import Event
 from ...model import Status
-from ..actions import actions_for, bindings
+from ...probes.top import MAX_PROCESSES, Process
+from ..actions import bindings
 from ..alerts import event_text
 from ..jobs.controls import toggle_drain
 from ..kit import text
@@ -26,29 +29,17 @@ from ..kit.states import STATE_ROLES, display_state
 from ..kit.text import StyledText
 from ..page import NodeActions, Page
 from . import panels, processes
-from .panel_text import PanelData
+from .panel_text import PanelData, probe_value
 from .processes import ask_signal
 from .query import NodeQuery
 from .widgets import ExpandedPanel, NodeOverview, NodePanel
 
-if TYPE_CHECKING:
-    from ...probes import Process
-
 PROCESS_INTERVAL = 3.0
 """Seconds between refreshes of the process list."""
-MAX_PROCESSES = 5000
-"""High, because the largest process is not always among the busiest."""
+SHIFT_STEP = 24
 _BY_NAME = {spec.name: spec for spec in (*panels.PANELS, panels.JOURNAL)}
 
-_EXPANDED_ONLY = {"filter_lines", "signal", "column_right"}
-"""Actions that apply only to an expanded panel."""
-_OVERVIEW_KEYS = key_bar_actions(
-    "node", [action for action in (*actions_for("node"), *actions_for("app")) if action.name not in _EXPANDED_ONLY]
-)
-_EXPANDED_KEYS = key_bar_actions(
-    "node",
-    [action for action in (*actions_for("node"), *actions_for("app")) if action.name not in ("signal", "column_right")],
-)
+_PROCESS_ACTIONS = ("signal", "process_tree", "column_left", "column_right", "reverse", "shift_left", "shift_right")
 
 
 class NodeScreen(Page):
@@ -63,6 +54,7 @@ class NodeScreen(Page):
         self._journal = NodeQuery(self._query_changed)
         self._unit = ""
         self._order = ("cpu", False)
+        self._tree, self._shift = False, 0
         self._expanded: list[str] = []
         """The stack of expanded panels; the last one is visible."""
         self._events: tuple[Event, ...] = ()
@@ -91,11 +83,27 @@ class NodeScreen(Page):
     def close_subview(self) -> None:
         self._leave()
 
+    def applies(self, action: str) -> bool:
+        if action in _PROCESS_ACTIONS:
+            return self._process() is not None
+        if action == "expand" and self._expanded:
+            return self._expanded[-1] == "units" and bool(self._selected_unit())
+        if action == "filter_lines":
+            return bool(self._expanded) or isinstance(self.focused, NodePanel)
+        if action in ("next_node", "previous_node"):
+            return len(self.context.fleet.nodes) > 1
+        return action not in ("processes", "containers") or action not in self._expanded
+
+    def copy_choices(self) -> Sequence[tuple[str, str]]:
+        if process := self._process():
+            return [("command line", process.command), ("pid", str(process.pid))]
+        return [("unit", self._selected_unit())]
+
     def compose(self) -> ComposeResult:
         yield TextLine("raised", cut=True, id="summary")
         yield NodeOverview(id="body")
         yield ExpandedPanel(lambda: self.context.storage.history("narrow"), id="expanded")
-        yield KeyBar(_OVERVIEW_KEYS, self.context.keys, id="keys")
+        yield KeyBar(key_bar_actions("node"), self.context.keys, id="keys")
 
     def on_mount(self) -> None:
         self.set_focus(self.query_one("#body"))
@@ -144,6 +152,8 @@ class NodeScreen(Page):
             self._journal.result,
             bool(self._expanded),
             self._order,
+            self._tree,
+            self._shift,
         )
 
     def _query_changed(self) -> None:
@@ -157,10 +167,11 @@ class NodeScreen(Page):
         style, verdict, sample, facts = display_state(status), status.verdict, status.sample, status.facts
         first: list[StyledText] = [
             ((f"{style.glyph} ", style.role), (text.plain(self.node), "strong")),
-            ((style.label, style.role),),
             ((text.plain(status.node.public("address")), "dim"),),
         ]
-        if sample is not None and (up := sample.metrics.get("uptime")) is not None:
+        if sample is not None and not status.reach.up:
+            first.append(((f"last sample {text.age(now - sample.time)} ago", "warning"),))
+        elif sample is not None and (up := sample.metrics.get("uptime")) is not None:
             first.append((("up ", "dim"), (text.age(up), "text")))
         if facts is not None:
             about = (facts.os_name, facts.kernel, f"{facts.cpus} CPUs" if facts.cpus else "")
@@ -174,8 +185,7 @@ class NodeScreen(Page):
             if error and text.plain(error) in text.plain(reason.text):
                 continue  # the connection error is already shown
             soft = " (pending)" if reason.soft else ""
-            since = f" for {text.age(now - reason.since)}" if reason.since else ""
-            second.append(((text.plain(reason.text), STATE_ROLES[reason.state]), (f"{since}{soft}", "dim")))
+            second.append(((text.plain(reason.text), STATE_ROLES[reason.state]), (soft, "dim")))
         if not verdict.reasons and status.reach.up:
             second.append((("no problems", "dim"),))
         self.query_one("#summary", TextLine).show((first, self.status_chunks()), (second, ()))
@@ -188,6 +198,8 @@ class NodeScreen(Page):
             self._enter()
         elif isinstance(panel := self.focused, NodePanel):
             self._expand(panel.spec.name)
+        else:
+            self.focus_next(NodePanel)
 
     @on(NodePanel.Chosen)
     def _chosen(self, event: NodePanel.Chosen) -> None:
@@ -213,10 +225,7 @@ class NodeScreen(Page):
     def _show_expanded(self) -> None:
         self.set_class(bool(self._expanded), "-expanded")
         self.show_breadcrumbs()
-        listed = "processes" in self._expanded[-1:]
-        self.query_one(KeyBar).set_actions(
-            key_bar_actions("node") if listed else _EXPANDED_KEYS if self._expanded else _OVERVIEW_KEYS
-        )
+        self._shift = 0
         if self._expanded:
             data = self._panel_data(self.context.feed.fresh_status(self.node))
             self.query_one(ExpandedPanel).open(_BY_NAME[self._expanded[-1]], data)
@@ -285,7 +294,7 @@ class NodeScreen(Page):
             self._expand("processes")
 
     def _refresh_processes(self) -> None:
-        if self._processes.active and self.is_current:
+        if self._processes.active and self.is_current and time.monotonic() >= self._processes.rested_at:
             self._query_processes()
 
     def _query_processes(self) -> None:
@@ -324,21 +333,36 @@ class NodeScreen(Page):
         if not self._processes.active:
             self._toast(f"nothing to sort: press {self.context.key('processes')} to list processes")
             return
-        orders = list(processes.SORT_ORDERS)
-        self._order = orders[(orders.index(self._order[0]) + step) % len(orders)], False
-        self.update_view(False)
+        self._set_order(processes.next_order(self._order, step))
 
     def action_reverse(self) -> None:
-        self._order = self._order[0], not self._order[1]
+        self._set_order((self._order[0], not self._order[1]))
+
+    def _set_order(self, order: tuple[str, bool]) -> None:
+        self._order = order
+        self.update_view(False)
+        if self._process():
+            self.query_one(ExpandedPanel).lines.move_cursor(0)
+
+    def action_process_tree(self) -> None:
+        listed = self._expanded[-1:] == ["processes"]
+        self._tree = not (listed and self._tree)
+        if listed:
+            self.update_view(False)
+        else:
+            self.action_processes()
+
+    def action_shift_left(self) -> None:
+        self._shift = max(0, self._shift - SHIFT_STEP)
         self.update_view(False)
 
+    def action_shift_right(self) -> None:
+        if (process := self._process()) and self._shift + SHIFT_STEP < text.width(process.command):
+            self._shift += SHIFT_STEP
+            self.update_view(False)
+
     def _process(self) -> Process | None:
-        """The process under the cursor."""
-        if not self._expanded or self._expanded[-1] != "processes" or self._processes.result is None:
-            return None
-        key = self.query_one(ExpandedPanel).lines.key
-        found: tuple[Process, ...] = self._processes.result.value or ()
-        return next((process for process in found if processes.process_key(process) == key), None)
+        return self.query_one(ExpandedPanel).process if self._expanded else None
 
     def action_signal(self) -> None:
         process = self._process()
@@ -348,6 +372,33 @@ class NodeScreen(Page):
             ask_signal(self.context, self.node, process, self._query_processes)
 
     # ---- keys ----
+
+    def _selected_unit(self) -> str:
+        """The unit under the cursor or of the open journal, or the only one in the focused panel."""
+        if self._expanded[-1:] == ["units"]:
+            return self.query_one(ExpandedPanel).lines.key
+        if self.focused is not None and self.focused.id == "panel-units":
+            units = probe_value(self.context.feed.status(self.node), "units")
+            return units[0].name if isinstance(units, tuple) and len(units) == 1 else ""
+        return self._unit if "journal" in self._expanded else ""
+
+    def action_logs(self) -> None:
+        container = self.query_one(ExpandedPanel).lines.item if "containers" in self._expanded else None
+        self.context.navigator.open_logs(
+            [self.node], unit=self._selected_unit(), container=container.name if container else ""
+        )
+
+    def action_services(self) -> None:
+        try:
+            self.command_services(self._selected_unit())
+        except UsageError as error:
+            self.context.app.warn(error)
+
+    def command_services(self, unit: str) -> None:
+        self.context.navigator.open_services([self.node], unit)
+
+    def command_processes(self, search: str) -> None:
+        self.context.navigator.open_processes([self.node], search)
 
     def action_retry(self) -> None:
         self.context.retry(self.node)

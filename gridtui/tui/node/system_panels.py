@@ -100,17 +100,18 @@ def containers_rows(data: PanelData, cells: int) -> list[PanelRow]:
         return [PanelRow(((result.message, result.role),))]
     value = result.value
     found: list[PanelRow] = []
-    name = max(12, min(40, cells // 3))
+    name = min(cells // 3, max((text.width(one.name) + 1 for one in value.found), default=0))
+    image = min(cells // 3, max((text.width(one.image) + 1 for one in value.found), default=0))
     for container in value.found:
         glyph, role = ("●", "ok") if container.running else ("○", "dim")
         parts = [(f"{glyph} ", role), (text.fit(container.name, name) + " ", "strong" if container.running else "dim")]
         if cells >= 60:
-            parts.append((text.fit(container.image, max(12, min(40, cells // 4))) + " ", "text"))
+            parts.append((text.fit(container.image, image) + " ", "text"))
         parts.append((text.plain(container.status), "text" if container.running else "dim"))
         if cells >= 60:
             parts.append((f"  {text.plain(container.ports)}" if container.ports else "", "faint"))
             parts.append((f"  {container.engine}" if len(value.engines) > 1 else "", "faint"))
-        found.append(PanelRow(tuple(parts), container.id))
+        found.append(PanelRow(tuple(parts), container.id, container))
     found += [PanelRow(((text.plain(error), "warning"),)) for error in value.errors]
     if not found:
         words = (

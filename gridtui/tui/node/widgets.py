@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Hashable, Sequence
-from typing import ClassVar, cast
+from typing import Any, ClassVar, cast
 
 from textual import events, on
 from textual.app import ComposeResult
@@ -14,6 +14,7 @@ from textual.message import Message
 from textual.strip import Strip
 from textual.widgets import Input
 
+from ...probes import Process
 from ..actions import bindings
 from ..kit import text
 from ..kit.bars import TextLine
@@ -34,8 +35,9 @@ BOXES: tuple[tuple[tuple[str, ...], tuple[str, ...]], ...] = (
     (("cpu",), ("cpu",)),
     (("mem",), ("memory", "pressure")),
     ((), ("units",)),
+    ((), ("filesystems",)),
     (("net",), ("network",)),
-    (("disk",), ("disks", "filesystems")),
+    (("disk",), ("disks",)),
     (("gpu",), ("gpus",)),
     ((), ("processes",)),
     (("rtt",), ("reach",)),
@@ -221,6 +223,11 @@ class ExpandedLines(Lines):
         """The key of the row under the cursor."""
         return self.rows[self.cursor].key if self.cursor < len(self.rows) else ""
 
+    @property
+    def item(self) -> Any:
+        """The value under the cursor, or None."""
+        return self.rows[self.cursor].item if self.cursor < len(self.rows) else None
+
     def on_resize(self, event: events.Resize) -> None:
         super().on_resize(event)
         self.post_message(self.Resized())
@@ -242,6 +249,7 @@ class ExpandedPanel(Vertical):
         yield TextLine("base", id="expanded-title")
         yield TextLine("base", id="expanded-head")
         yield ExpandedLines(id="expanded-lines")
+        yield TextLine("raised", id="expanded-detail")
         yield CompletingInput(
             lambda text: (),
             self._filter_submitted,
@@ -269,7 +277,7 @@ class ExpandedPanel(Vertical):
 
     def set_data(self, data: PanelData) -> None:
         self._data = data
-        spec, cells = self.spec, self.lines.size.width - 2
+        spec, cells = self.spec, self.lines.size.width - 3
         if spec is None or cells <= 0:
             return
         cache_key = spec.cache_key(data), data.status.node.name, cells, self._words
@@ -293,7 +301,25 @@ class ExpandedPanel(Vertical):
         # A journal starts at its end and follows new lines.
         follow = spec.name == "journal" and (self._fresh or self.lines.cursor >= self.lines.count - 1)
         self._fresh = self._fresh and not (data.journal and data.journal.value)
+        empty = f"nothing matches `{' '.join(self._words)}`" if all_rows else "none"
+        self.lines.placeholder = ((text.plain(empty), "dim"),)
         self.lines.set_rows(shown, follow)
+        self._show_command()
+
+    @property
+    def process(self) -> Process | None:
+        """The process under the cursor."""
+        item = self.lines.item if self.spec and self.spec.name == "processes" else None
+        return item[0] if item else None
+
+    @on(Lines.Moved)
+    def _show_command(self) -> None:
+        line, cells = self.query_one("#expanded-detail", TextLine), max(8, self.size.width - 2)
+        line.set_class(self.process is not None, "-shown")
+        if process := self.process:
+            command = text.plain(process.command) or "no command line"
+            first = text.window(command, 0, cells)
+            line.show(*(([((part, "text"),)], ()) for part in (first, fit(command[len(first) :], cells))))
 
     @on(ExpandedLines.Resized)
     def _resized(self) -> None:

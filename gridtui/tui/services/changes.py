@@ -1,0 +1,125 @@
+"""The keys that change a unit, the preview of a change, and its entry in the activity log."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+
+from ...errors import GridtuiError
+from ...exec.services import ServiceResult
+from ...probes.services import MISSING, Service
+from ..context import DashboardContext
+from ..kit.text import Span, plural
+from ..node.survey import group_nodes
+
+ACTION_VERBS = {
+    **{f"{verb}_unit": verb for verb in ("start", "stop", "restart", "reload", "enable", "disable")},
+    "reset_failed": "reset-failed",
+}
+
+
+class ServiceKeys:
+    """Calls `request` with the verb of systemctl."""
+
+    def __init__(self, request: Callable[[str], None]) -> None:
+        self._request = request
+
+    def action_start_unit(self) -> None:
+        self._request("start")
+
+    def action_stop_unit(self) -> None:
+        self._request("stop")
+
+    def action_restart_unit(self) -> None:
+        self._request("restart")
+
+    def action_reload_unit(self) -> None:
+        self._request("reload")
+
+    def action_enable_unit(self) -> None:
+        self._request("enable")
+
+    def action_disable_unit(self) -> None:
+        self._request("disable")
+
+    def action_reset_failed(self) -> None:
+        self._request("reset-failed")
+
+
+def describe_effect(verb: str, service: Service) -> str:
+    """The expected transition, such as `failed → active`; '' if the verb does not apply."""
+    state, boot = service.state, service.boot
+    if state == MISSING:
+        return ""
+    match verb:
+        case "restart" | "reload" if service.running:
+            return f"{state} → {verb}ed"
+        case "start" | "restart" if not service.running and not boot.startswith("masked"):
+            return f"{state} → active"
+        case "stop" if service.running:
+            return f"{state} → inactive"
+        case "reset-failed" if state == "failed":
+            return "failed → inactive"
+        case "enable" | "disable" if boot not in (f"{verb}d", "static", "transient", "masked", "masked-runtime"):
+            return f"{boot or 'unknown'} → {verb}d"
+    return ""
+
+
+def explain_skip(verb: str, service: Service) -> str:
+    by_boot = verb in ("enable", "disable") or service.boot.startswith("masked")
+    return (by_boot and service.boot) or service.state
+
+
+def preview_change(
+    verb: str, targets: Mapping[str, Service], skipped: Mapping[str, str], fold: Callable[[Iterable[str]], str]
+) -> list[Span]:
+    """The lines of the confirmation. Warnings come before node lists, which a small terminal may cut off."""
+    services = targets.values()
+
+    def join(names: Iterable[str]) -> str:
+        found = sorted({*names})
+        return ", ".join(found[:3]) + (f" and {len(found) - 3} more" if found[3:] else "")
+
+    sudo = "sudo " if any(service.needs_sudo for service in services) else ""
+    lines = [(f"{sudo}systemctl {verb} {join(service.name for service in services)}", "accent")]
+    if verb != "reset-failed" and any(service.affects_access for service in services):
+        lines.append(("▲ This may cut SSH access. Without SSH, it cannot be undone.", "critical"))
+    if verb in ("stop", "restart") and (units := join(unit for one in services for unit in one.dependants)):
+        undo = " Undo does not start them." if verb == "stop" else ""
+        lines.append((f"Also {verb}s dependent units: {units}.{undo}", "warning"))
+    if verb == "stop" and (units := join(unit for one in services for unit in one.triggers)):
+        lines.append((f"{units} can start it again.", "warning"))
+    if verb == "disable" and any(service.linked for service in services):
+        lines.append(("This removes the link to the unit file and cannot be undone.", "warning"))
+    effects = {node: describe_effect(verb, service) for node, service in targets.items()}
+    lines += [("", "text"), *((line, "text") for line in group_nodes(effects, fold, 4))]
+    lines += [(f"skipped, {line}", "dim") for line in group_nodes(skipped, fold, 3)]
+    if verb in ("reload", "reset-failed") or (verb == "restart" and any(service.running for service in services)):
+        lines.append((f"A {verb} cannot be undone.", "dim"))
+    return lines
+
+
+async def apply_change(
+    context: DashboardContext,
+    verb: str,
+    unit: str,
+    targets: Mapping[str, Service],
+    on_result: Callable[[str, ServiceResult], None],
+) -> None:
+    """Make a change and report it, even if its screen has been closed."""
+    errors = dict.fromkeys(targets, "result unknown: the dashboard was closed")
+
+    def ended(node: str, result: ServiceResult) -> None:
+        errors[node] = result.error
+        on_result(node, result)
+
+    try:
+        await context.fleet.services.change(verb, unit, targets, ask=context.prompter.ask_secret, ended=ended)
+    except GridtuiError as error:
+        errors = dict.fromkeys(targets, str(error))
+    finally:
+        errors = {node: error for node, error in errors.items() if error}
+        context.activity.record_change(f"{verb} {unit}", targets, errors)
+    outcome = f"failed on {len(errors)} of" if errors else "done on"
+    context.app.notify(
+        f"{verb} {unit}: {outcome} {plural(len(targets), 'node')}", severity="error" if errors else "information"
+    )
