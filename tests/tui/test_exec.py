@@ -69,7 +69,7 @@ async def test_identical_output_is_folded_and_shown() -> None:
         first = groups(app)[0]
         assert first.startswith("● ") and "[" in first
         assert shown(app) == ["one", "two", "three"]
-        assert any(line.endswith("exit 3") and line.startswith("✖") for line in groups(app))
+        assert any(line.endswith("exit 3 no such file") and line.startswith("✖") for line in groups(app))
         assert "failed" in screen_text(app) and "differ or failed" in screen_text(app)
         await pilot.press("end")
         assert any("no such file" in line for line in shown(app))
@@ -104,7 +104,7 @@ async def test_the_prompt_starts_empty_and_options_end_with_their_target() -> No
         await wait_for_start(app, pilot)
         one, two, *_ = app.fleet_screen.nodes.table.names
         await pilot.press("x", "f2", "f3", *"uptime")
-        assert f"{one} ❯ uptime" in screen_text(app) and "as root" in screen_text(app)
+        await until(pilot, lambda: f"{one} ❯ uptime" in screen_text(app) and "as root" in screen_text(app))
         await pilot.press("escape", "down", "x", *"id")
         assert f"{two} ❯ id" in screen_text(app)
         assert "as root" not in screen_text(app) and "timeout 10s" not in screen_text(app)
@@ -198,7 +198,7 @@ async def test_the_sudo_password_is_requested_and_not_retained() -> None:
     async with app.run_test(size=WIDE) as pilot:
         screen = await opened(fleet, pilot, app)
         await pilot.press("f2", "f3")
-        assert "as root" in screen_text(app) and "timeout 10s" in screen_text(app)
+        await until(pilot, lambda: "as root  timeout 10s" in screen_text(app))
         await pilot.press(*"id", "enter")
         await until(pilot, lambda: isinstance(app.screen, SecretScreen) and "[sudo] password" in screen_text(app))
         await pilot.press(*"pssst", "enter")
@@ -207,9 +207,7 @@ async def test_the_sudo_password_is_requested_and_not_retained() -> None:
         assert fleet.ran[-1][0] == Task("id", sudo=True, timeout=10.0)
         assert "pssst" not in repr(vars(screen)) and "pssst" not in repr(vars(app.context.prompter))
         await pilot.press("f2", "f3", "f3", "f3", "f3", "f3")
-        assert (
-            "as root" not in screen_text(app).splitlines()[3] and "timeout 10s" not in screen_text(app).splitlines()[3]
-        )
+        await until(pilot, lambda: "as root" not in screen_text(app) and "timeout" not in screen_text(app))
 
 
 async def test_history() -> None:

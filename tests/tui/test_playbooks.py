@@ -236,7 +236,7 @@ async def test_inspecting_a_task_and_a_node() -> None:
         await pilot.press("enter")
         name = grid.node
         await until(
-            pilot, lambda: pane(app)[0].startswith("● ok") and "■ changed     motd : Write the rules" in pane(app)
+            pilot, lambda: pane(app)[0].startswith("● ok") and "■ would change motd : Write the rules" in pane(app)
         )
         assert f" {name}  task 3 of 5 motd : Write the rules" in screen_text(app)
         await pilot.press("right")  # below, lines move sideways

@@ -13,8 +13,9 @@ from gridtui.tui.app import Dashboard
 from gridtui.tui.kit.dialogs import ConfirmScreen
 from gridtui.tui.kit.inputs import Prompt
 from gridtui.tui.kit.text import width
-from gridtui.tui.runs import push_screen
-from gridtui.tui.runs.push_screen import PushScreen, TransferLines
+from gridtui.tui.runs import transfers
+from gridtui.tui.runs.push_screen import PushScreen
+from gridtui.tui.runs.transfers import TransferLines
 
 from .fake import FakeFleet
 from .screens import WIDE, make_dashboard, notices, screen_text, until, wait_for_start
@@ -48,7 +49,7 @@ async def test_progress_sum_and_summary(tmp_path: Path) -> None:
     async with app.run_test(size=WIDE) as pilot:
         screen = await opened(pilot, app)
         await pilot.press("f2")
-        assert "via peers" in screen_text(app)
+        await until(pilot, lambda: "via peers" in screen_text(app))
         await fill(pilot, app, f"'{tmp_path}/a file'", "/srv/x y")
         await until(pilot, lambda: "▸ 2 running" in screen_text(app) and "7%" in screen_text(app))
         plan, names, peers = fleet.pushed[0]
@@ -136,8 +137,8 @@ async def test_read_only_mode_refuses_push() -> None:
     ],
 )
 def test_rows_fit_their_columns(progress: TransferProgress | None, done: TransferResult | None, cells: int) -> None:
-    built = "".join(words for words, _ in push_screen.format_row("データ[b]\x1b", progress, done, cells))
+    built = "".join(words for words, _ in transfers.format_row("データ[b]\x1b", progress, done, cells))
     assert "\x1b" not in built
     assert width(built) <= max(cells + 1, 62)
     if done is None or done.ok:
-        assert width(built) == width("".join(words for words, _ in push_screen.format_titles(cells)))
+        assert width(built) == width("".join(words for words, _ in transfers.format_titles(cells)))

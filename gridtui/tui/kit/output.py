@@ -17,7 +17,7 @@ Line = bytes | str
 TAB = 8
 _MAX_BYTES_PER_CELL = 4
 """In UTF-8. Lines with many combining characters are cut short."""
-_DIFF_ROLES = {"+": "ok", "-": "critical", "@": "accent"}
+_DIFF_ROLES = {"+": "ok", "-": "critical", "@": "accent", "~": "warning"}
 SHIFT_CELLS = 16
 """Cells per step of horizontal scrolling."""
 MAX_TAIL_LINES = 20_000
@@ -41,6 +41,14 @@ class OutputText:
         role, lines = self._runs[run]
         return role, lines[index - self._starts[run]]
 
+    def line(self, index: int) -> str:
+        """A whole line, sanitised, with its tabs."""
+        line = self._at(index)[1]
+        return sanitise_line(line if isinstance(line, bytes) else line.encode(errors="replace"))
+
+    def to_text(self) -> str:
+        return "\n".join(map(self.line, range(self.count)))
+
     def heading(self, start: int, step: int) -> int | None:
         """The next section start in direction `step`: the first line of a run that is neither indented nor a diff."""
         places = [
@@ -56,8 +64,10 @@ class OutputText:
         role, line = self._at(index)
         if role == "diff":
             role = _DIFF_ROLES.get(str(line[:1]), "text")
-        content = _sanitise(line, (start + cells) * _MAX_BYTES_PER_CELL)
+        content = _sanitise(line, (start + cells + 1) * _MAX_BYTES_PER_CELL)
         shown = text.window(content, start, cells)
+        if text.width(content.rstrip()) > start + cells:
+            shown = text.window(content, start, cells - 1) + "…"
         if not needle or not shown:
             return ((shown, role),)
         return tuple(_highlight(shown, needle, role))
@@ -160,6 +170,9 @@ class OutputLines(Lines):
     def parts(self, index: int) -> StyledText:
         cells = max(1, self.scrollable_content_region.width - 2)
         return self.page.parts(index, self._start, cells, self.needle)
+
+    def cells(self, index: int) -> list[tuple[str, str]]:
+        return [("line", self.page.line(index))]
 
     def shift(self, step: int) -> None:
         """Scroll horizontally."""

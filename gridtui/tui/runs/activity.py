@@ -1,6 +1,6 @@
 """Activity entries: their model, formatting and storage.
 
-Pushes, shells and manual changes have no other log, so they are stored in `deeds.json` in the state directory, which all dashboards share.
+Pushes, shells, custom commands and manual changes have no other log, so they are stored in `deeds.json` in the state directory, which all dashboards share.
 The storage functions block and belong in a thread. Damaged entries are skipped.
 """
 
@@ -30,6 +30,7 @@ STATUS_STYLES: Mapping[str, tuple[str, str]] = {
     **{str(one): (job_text.GLYPHS[one], job_text.ROLES[one]) for one in job_text.GLYPHS},
     **{str(one): (playbook_text.GLYPHS[one], playbook_text.ROLES[one]) for one in playbook_text.GLYPHS},
     **{str(one): (results.GLYPHS[one], results.ROLES[one]) for one in results.GLYPHS},
+    playbook_text.WOULD_CHANGE: ("■", "warning"),
     "open": (RUNNING, "accent"),
     "stopped": ("‖", "warning"),
     "closed": ("●", "ok"),
@@ -38,9 +39,11 @@ STATUS_STYLES: Mapping[str, tuple[str, str]] = {
     "refused": ("✖", "critical"),
 }
 """The glyph and style role for the statuses of all activity kinds."""
-OK_STATUSES = frozenset({"ok", "changed", "matching", "succeeded", "closed", "done", "open", "stopped"})
+OK_STATUSES = frozenset(
+    {"ok", "changed", playbook_text.WOULD_CHANGE, "matching", "succeeded", "closed", "done", "open", "stopped"}
+)
 """Statuses that need no retry."""
-_TIME_WIDTH, _KIND_WIDTH, _COUNT_WIDTH, _DURATION_WIDTH = 14, 9, 10, 7
+_TIME_WIDTH, _KIND_WIDTH, _COUNT_WIDTH, _DURATION_WIDTH = 9, 9, 10, 7
 MAX_STORED = 200
 MAX_FILE_BYTES = 1 << 20
 """With pushes to thousands of nodes, this limit is reached before `MAX_STORED`."""
@@ -55,6 +58,7 @@ class ActivityKind(StrEnum):
     PLAYBOOK = "playbook"
     JOB = "job"
     SHELL = "shell"
+    CUSTOM = "custom"
     CHANGE = "change"
     """A manual change, such as a signal, a drain or a cancelled job."""
 
@@ -86,6 +90,8 @@ class Activity:
     """An error or other detail about the result."""
     source: object = field(default=None, compare=False, repr=False)
     """The object that the entry was built from, used to open or repeat it."""
+    waiting: bool = False
+    """Jobs are queued or held, and none is running."""
 
     @property
     def ok(self) -> bool:
@@ -97,9 +103,9 @@ TABS = ("all", "running", *map(str, ActivityKind))
 
 
 def select_entries(entries: Iterable[Activity], tab: str) -> list[Activity]:
-    """The entries of a tab: running ones first, then the newest."""
+    """The entries of a tab: running, waiting, then ended ones, each newest first."""
     found = [item for item in entries if tab == "all" or (item.running if tab == "running" else item.kind == tab)]
-    return sorted(found, key=lambda item: (not item.running, -item.started))
+    return sorted(found, key=lambda item: (not item.running, not item.waiting, -item.started))
 
 
 def count_statuses(content: Iterable[str]) -> tuple[tuple[str, int], ...]:
@@ -114,18 +120,18 @@ def count_statuses(content: Iterable[str]) -> tuple[tuple[str, int], ...]:
 def format_titles(cells: int) -> StyledText:
     """The titles of the columns that fit."""
     started, what, ended = _layout(cells)
-    content = "  " + text.fit("SINCE", started) + " "
+    content = "  " + text.fit("TIME" if started == _TIME_WIDTH else "AGE", started) + " "
     content += text.fit("KIND", _KIND_WIDTH) + text.fit("WHAT", what) + " "
     if cells >= 60:
-        content += text.fit("ON", _COUNT_WIDTH) + text.fit("TOOK", _DURATION_WIDTH, True) + " "
+        content += text.fit("ON", _COUNT_WIDTH) + text.fit("TOOK", _DURATION_WIDTH, True) + "  "
     return ((content + text.fit("RESULT", ended), "header"),)
 
 
 def _layout(cells: int) -> tuple[int, int, int]:
     """The widths of the time, description and result columns."""
     started = _TIME_WIDTH if cells >= 90 else 5
-    space = cells - 2 - started - 1 - _KIND_WIDTH - 1 - (_COUNT_WIDTH + _DURATION_WIDTH + 1 if cells >= 60 else 0)
-    what = max(4, space * 3 // 5)
+    space = cells - 2 - started - 1 - _KIND_WIDTH - 1 - (_COUNT_WIDTH + _DURATION_WIDTH + 2 if cells >= 60 else 0)
+    what = max(4, min(64, space // 2))
     return started, what, max(0, space - what)
 
 
@@ -140,19 +146,34 @@ def format_entry(entry: Activity, now: float, cells: int) -> StyledText:
     ]
     if cells >= 60:
         parts.append((text.fit(_format_targets(entry), _COUNT_WIDTH), "text"))
-        parts.append((text.fit(_format_duration(entry, now), _DURATION_WIDTH, True) + " ", "dim"))
-    for content, part in _format_result(entry):
-        shown = text.fit(content, min(space, text.width(content)))
-        if space > 0:
-            parts.append((shown, part))
-        space -= text.width(shown)
+        parts.append((text.fit(_format_duration(entry, now), _DURATION_WIDTH, True) + "  ", "dim"))
+    result = _format_result(entry)
+    for at, (content, part) in enumerate(result, 1):
+        if text.width(content) >= space:
+            parts.append((text.fit(content + "…" if at < len(result) else content.rstrip(), space), part))
+            break
+        parts.append((content, part))
+        space -= text.width(content)
     return tuple(parts)
+
+
+def entry_cells(entry: Activity) -> list[tuple[str, str]]:
+    """The untruncated row, for the clipboard."""
+    return [
+        ("time", time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(entry.started))),
+        ("kind", entry.kind),
+        ("what", entry.description),
+        ("result", ", ".join(f"{count} {status}" for status, count in entry.status_counts)),
+        ("note", entry.note),
+    ]
 
 
 def entry_glyph(entry: Activity) -> Span:
     """The glyph and style role of an entry: running, otherwise its worst status."""
     if entry.running:
         return RUNNING, "accent"
+    if entry.waiting:
+        return playbook_text.WAITING, "dim"
     for status, _ in entry.status_counts:
         if status not in OK_STATUSES:
             return STATUS_STYLES.get(status, ("✖", "critical"))
@@ -160,12 +181,10 @@ def entry_glyph(entry: Activity) -> Span:
 
 
 def _format_start(entry: Activity, now: float, cells: int) -> str:
-    age = text.age(max(0.0, now - entry.started))
     if cells < _TIME_WIDTH:
-        return age
+        return text.age(max(0.0, now - entry.started)).split()[0]
     start = time.localtime(entry.started)
-    same = time.localtime(now)[:3] == start[:3]
-    return f"{time.strftime('%H:%M:%S' if same else '%m-%d %H:%M', start)} {age}"[:cells]
+    return time.strftime("%H:%M:%S" if time.localtime(now)[:3] == start[:3] else "%b %d", start)
 
 
 def _format_targets(entry: Activity) -> str:
@@ -184,14 +203,20 @@ def _format_duration(entry: Activity, now: float) -> str:
     return f"{seconds:.1f}s" if seconds < 60 else text.age(seconds)
 
 
-def _format_result(entry: Activity) -> list[Span]:
+def format_counts(entry: Activity) -> list[Span]:
     parts: list[Span] = []
-    if entry.running and entry.percent is not None:
-        filled, rest = text.bar(entry.percent, 8)
-        parts += [(filled, "bar"), (rest, "track"), (f" {text.percent(entry.percent)}  ", "strong")]
     for status, count in entry.status_counts:
         glyph, role = STATUS_STYLES.get(status, ("✖", "critical"))
         parts.append((f"{glyph} {f'{count:,} ' if entry.count > 1 else ''}{status}  ", role))
+    return parts
+
+
+def _format_result(entry: Activity) -> list[Span]:
+    parts: list[Span] = []
+    if entry.running and entry.percent:
+        filled, rest = text.bar(entry.percent, 8)
+        parts += [(filled, "bar"), (rest, "track"), (f" {text.percent(entry.percent)}  ", "strong")]
+    parts += format_counts(entry)
     if entry.note:
         parts.append((text.plain(entry.note), "dim" if entry.ok else "warning"))
     return parts
@@ -206,8 +231,12 @@ def format_details(
     """The description, time, user and results of an entry. `groups` maps each status to its nodes."""
     lines: list[StyledText] = [((item, "strong"),) for item in text.wrap(text.plain(entry.description), cells)[:4]]
     stamp = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(entry.started))
-    when = f"{entry.kind}, {'since' if entry.running else 'at'} {stamp}{f', by {text.plain(entry.user)}' if entry.user else ''}"
+    when = f"{entry.kind}, {'since' if entry.running or entry.waiting else 'at'} {stamp}{f', by {text.plain(entry.user)}' if entry.user else ''}"
     lines.append(((text.fit(when, min(cells, text.width(when))), "dim"),))
+    if not groups and entry.status_counts:
+        lines.append(tuple(format_counts(entry)))
+    if entry.note:
+        lines += [((item, "dim" if entry.ok else "warning"),) for item in text.wrap(text.plain(entry.note), cells)]
     order = sorted(groups, key=lambda status: (status in OK_STATUSES, -len(groups[status])))
     for status in order:
         glyph, role = STATUS_STYLES.get(status, ("✖", "critical"))
@@ -224,7 +253,7 @@ def format_details(
 
 # ---- storage ----
 
-STORED_KINDS = frozenset({ActivityKind.PUSH, ActivityKind.SHELL, ActivityKind.CHANGE})
+STORED_KINDS = frozenset({ActivityKind.PUSH, ActivityKind.SHELL, ActivityKind.CHANGE, ActivityKind.CUSTOM})
 
 
 def storage_path() -> Path:

@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from ...errors import GridtuiError
 from ...exec import Task
@@ -22,8 +22,9 @@ from ..kit.storage import DashboardStorage
 from ..shells import Shells, ShellSession
 from . import activity
 from .activity import OK_STATUSES, Activity, ActivityKind, count_statuses
-from .operations import ExecOperation, Operation, PlaybookOperation
+from .operations import CustomTask, ExecOperation, Operation, PlaybookOperation
 from .playbook_state import PlaybookRunState
+from .playbook_text import status_label
 
 if TYPE_CHECKING:
     from ...jobs.queue import SubmissionProgress
@@ -83,7 +84,14 @@ class ActivityLog:
                     operation.results.discard_output()
                     operation.output_missing = True
 
-    def record_change(self, description: str, names: Iterable[str] = (), error: str | Mapping[str, str] = "") -> None:
+    def record_change(
+        self,
+        description: str,
+        names: Iterable[str] = (),
+        error: str | Mapping[str, str] = "",
+        *,
+        kind: ActivityKind = ActivityKind.CHANGE,
+    ) -> None:
         """Record a change on the nodes `names`, such as "restart nginx". The description is stored: no secrets.
 
         `error` is the reason why the whole change failed, or maps each node on which it failed to the reason.
@@ -96,7 +104,7 @@ class ActivityLog:
             names = tuple(dict.fromkeys((*names, *error)))
             failed, note = tuple(error), "; ".join(list(dict.fromkeys(error.values()))[:3])
             counts = count_statuses("failed" if name in error else "done" for name in names)
-        entry = Activity(object(), ActivityKind.CHANGE, description, self._feed.now(), names, len(names))
+        entry = Activity(object(), kind, description, self._feed.now(), names, len(names))
         self._changes.append(replace(entry, status_counts=counts, failed=failed, note=note))
         del self._changes[:-MAX_ENTRIES]
         self.save()
@@ -162,7 +170,7 @@ class ActivityLog:
         logged, runs = joblog.read_all(), self._feed.source.playbook_runs()
         old = [
             *((item.path, _log_entry(item)) for item in logged),
-            *((item.folder, _stored_run_entry(item)) for item in runs),
+            *((item.folder, stored_run_entry(item)) for item in runs),
         ]
         return logged, old, activity.load_entries()
 
@@ -218,8 +226,8 @@ class ActivityLog:
             statuses = source.statuses()
         elif isinstance(source, joblog.LoggedRun):
             statuses = {item.node: str(item.status) for item in source.outcomes}
-        elif entry.kind is ActivityKind.PLAYBOOK and (outcomes := getattr(source, "outcomes", None)):
-            statuses = outcomes
+        elif entry.kind is ActivityKind.PLAYBOOK:
+            statuses = _stored_statuses(cast("StoredRun", source))
         elif entry.kind is ActivityKind.CHANGE and len(entry.status_counts) > 1:
             statuses = dict.fromkeys(entry.names, "done") | dict.fromkeys(entry.failed, "failed")
         found: dict[str, list[str]] = {}
@@ -232,7 +240,11 @@ class ActivityLog:
     def commands(self) -> list[str]:
         """Earlier commands without duplicates, most recently used last."""
         commands = [item.command for item in self._logged]
-        commands += [item.task.command for item in self._operations if isinstance(item, ExecOperation)]
+        commands += [
+            item.task.command
+            for item in self._operations
+            if isinstance(item, ExecOperation) and not isinstance(item.task, CustomTask)
+        ]
         return list(dict.fromkeys(reversed(commands)))[::-1]
 
     def find_operation(self, run: StoredRun) -> PlaybookOperation | None:
@@ -290,8 +302,12 @@ def _log_entry(logged: joblog.LoggedRun) -> Activity:
     )
 
 
-def _stored_run_entry(run: StoredRun) -> Activity:
-    outcomes = run.outcomes or {}
+def _stored_statuses(run: StoredRun) -> dict[str, str]:
+    return {name: status_label(status, run.check) for name, status in (run.outcomes or {}).items()}
+
+
+def stored_run_entry(run: StoredRun) -> Activity:
+    outcomes = _stored_statuses(run)
     return Activity(
         ("run", run.run),
         ActivityKind.PLAYBOOK,
@@ -325,8 +341,8 @@ def _shell_entry(shell: ShellSession) -> Activity:
 
 
 def _submission_entry(submission: SubmissionProgress) -> Activity:
-    running = any(state not in ENDED for state in submission.counts)
-    placed = any(state in PLACED for state in submission.counts)
+    unfinished = any(state not in ENDED for state in submission.counts)
+    running = any(state in PLACED for state in submission.counts)
     took = (
         submission.ended - submission.started
         if submission.ended is not None and submission.started is not None
@@ -340,11 +356,12 @@ def _submission_entry(submission: SubmissionProgress) -> Activity:
         submission.submitted,
         (),
         submission.jobs,
-        None if running else took,
+        None if unfinished else took,
         running,
-        text.percent_ended(submission.counts) if placed or running else None,
+        text.percent_ended(submission.counts) if running else None,
         tuple((str(state), submission.counts[state]) for state in sorted(submission.counts, key=order.index)),
         (),
         submission.user,
         source=submission,
+        waiting=unfinished and not running,
     )

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, ClassVar, cast
 from textual import on
 from textual.app import ComposeResult
 from textual.binding import BindingType
-from textual.containers import Vertical
 
 from ...errors import GridtuiError
+from ...exec import Task
 from ...exec.log import LoggedRun
 from ...jobs.model import JobId
 from ..actions import bindings
@@ -25,7 +25,8 @@ from ..shells import ShellSession
 from . import activity
 from .activity import TABS, Activity, ActivityKind, format_entry, format_titles
 from .exec_screen import ExecScreen
-from .operations import ExecOperation, Operation, PlaybookOperation, PushOperation
+from .operations import CustomTask, ExecOperation, Operation, PlaybookOperation, PushOperation
+from .pane import TitledPane
 from .playbook_screen import PlaybookScreen
 from .push_screen import PushScreen
 from .run_screen import NodeListPage, RunScreen
@@ -43,6 +44,7 @@ class ActivityLines(NodeLines):
         super().__init__(id=id)
         self._entries: Sequence[Activity] = ()
         self._now = 0.0
+        self.placeholder = (("no activity yet", "dim"),)
 
     def set_entries(self, entries: Sequence[Activity], now: float) -> None:
         self._entries, self._now = entries, now
@@ -53,6 +55,9 @@ class ActivityLines(NodeLines):
 
     def nodes(self, index: int) -> Collection[str]:
         return self._entries[index].names
+
+    def cells(self, index: int) -> list[tuple[str, str]]:
+        return activity.entry_cells(self._entries[index])
 
     def parts(self, index: int) -> StyledText:
         return format_entry(self._entries[index], self._now, max(1, self.scrollable_content_region.width - 2))
@@ -77,9 +82,8 @@ class ActivityScreen(NodeListPage):
         yield TextLine(cut=True, id="tabs")
         yield ColumnTitles(format_titles)
         yield ActivityLines(id="list")
-        with Vertical(id="about"):
-            yield Panel("Details")
-        yield TextLine("raised", cut=True, id="detail")
+        yield TitledPane(Panel(""), title="Details", id="about")
+        yield TextLine(cut=True, id="detail")
         yield KeyBar(key_bar_actions("activity"), self.context.keys, id="keys")
 
     def on_mount(self) -> None:
@@ -114,15 +118,24 @@ class ActivityScreen(NodeListPage):
         self._entries = activity.select_entries(entries, TABS[self._tab])
         self._lines.set_entries(self._entries, now)
         running = sum(entry.running for entry in entries)
-        first: list[StyledText] = [(("activity", "title"),)]
-        if running:
-            first.append(((f"{activity.RUNNING} {running} running", "accent"),))
-        first.append(((f"{len(entries) - running} ended", "text"),))
-        if bad := sum(not entry.running and not entry.ok for entry in entries):
-            first.append(((f"✖ {bad} failed", "critical"),))
-        self.query_one("#summary", TextLine).show((first, self.status_chunks()))
-        tabs: list[StyledText] = [((word, "title" if at == self._tab else "dim"),) for at, word in enumerate(TABS)]
+        waiting = sum(entry.waiting for entry in entries)
+        failed = sum(not (entry.running or entry.waiting or entry.ok) for entry in entries)
+        counts: list[StyledText] = [
+            ((content.format(count), role),)
+            for content, count, role in (
+                ("▸ {} running", running, "accent"),
+                ("○ {} waiting", waiting, "text"),
+                ("{} ended", len(entries) - running - waiting, "text"),
+                ("✖ {} failed", failed, "critical"),
+            )
+            if count
+        ]
+        self.query_one("#summary", TextLine).show(([(("activity", "title"),), *counts], self.status_chunks()))
+        tabs: list[StyledText] = [
+            ((f"[{word}]", "title") if at == self._tab else (word, "dim"),) for at, word in enumerate(TABS)
+        ]
         self.query_one("#tabs", TextLine).show((tabs, ()))
+        self.query_one("#about").visible = bool(self._entries)
         self.query_one(Panel).show(self._details)
         self.show_detail()
 
@@ -143,16 +156,22 @@ class ActivityScreen(NodeListPage):
         return lines
 
     def default_detail(self) -> list[StyledText]:
-        entry = self._selected_entry()
-        if error := self.context.activity.error:
-            return [((text.plain(error), "critical"),)]
-        if entry is None:
-            return [(("no activity yet", "dim"),)]
-        key = self.context.key
-        chunks: list[StyledText] = [((key("open_entry"), "key"), (" open this entry", "text"))]
-        if entry.failed:
-            chunks.append(((key("rerun"), "key"), (f" retry on {len(entry.failed)} failed", "text")))
-        return chunks
+        return [((text.plain(error), "critical"),)] if (error := self.context.activity.error) else []
+
+    def applies(self, action: str) -> bool:
+        if action not in ("open_entry", "repeat", "rerun"):
+            return action != "activity" and super().applies(action)
+        if (entry := self._selected_entry()) is None:
+            return False
+        if action == "open_entry":
+            return entry.source is not None or super().applies("show_node")
+        if entry.kind is ActivityKind.JOB:
+            return action == "rerun" and any(
+                state in ("failed", "lost", "cancelled") for state, _ in entry.status_counts
+            )
+        source = entry.source
+        repeatable = isinstance(source, Operation) or (isinstance(source, LoggedRun) and not source.stdin)
+        return (entry.kind is ActivityKind.SHELL or (repeatable and not entry.running)) and super().applies(action)
 
     def _selected_entry(self) -> Activity | None:
         at = self._lines.cursor
@@ -246,17 +265,19 @@ class ActivityScreen(NodeListPage):
     def _repeat(self, entry: Activity, names: Collection[str]) -> None:
         """Repeat an entry on its own screen, which asks for confirmation."""
         known, source, context = self._known(sorted(names, key=list(entry.names).index)), entry.source, self.context
-        if not known:
+        if isinstance(source, ExecOperation) and isinstance(source.task, CustomTask) and source.task.local:
+            self._exec(source.task, list(names))
+        elif not known:
             self._refuse("none of its nodes is in this inventory")
         elif entry.kind is ActivityKind.SHELL:
             context.shells.open(known)
         elif isinstance(source, ExecOperation):
-            self._exec(source.task.command, source.task.sudo, source.task.timeout, known)
+            self._exec(source.task, known)
         elif isinstance(source, LoggedRun):
             if source.stdin:
                 self._refuse("cannot repeat: standard input was not stored")
             else:
-                self._exec(source.command, source.sudo, source.timeout, known)
+                self._exec(Task(source.command, sudo=source.sudo, timeout=source.timeout), known)
         elif isinstance(source, PushOperation):
             push = self.context.navigator.singleton(PushScreen)
             self._open_run_screen(push, known, lambda: push.repeat(source, known))
@@ -272,13 +293,13 @@ class ActivityScreen(NodeListPage):
         else:
             self._refuse("cannot repeat: the parameters were not stored")
 
-    def _exec(self, command: str, sudo: bool, timeout: float | None, names: Sequence[str]) -> None:
+    def _exec(self, task: Task, names: Sequence[str]) -> None:
         screen = self.context.navigator.singleton(ExecScreen)
-        self._open_run_screen(screen, names, lambda: screen.repeat(command, names, sudo, timeout))
+        self._open_run_screen(screen, names, lambda: screen.run_task(task, names, ask=True))
 
     def _open_run_screen(self, screen: RunScreen, names: Sequence[str], call: Callable[[], None]) -> None:
         """Open a run screen and call `call` there, unless an operation is in progress on it."""
-        screen.set_targets(names)
+        screen.set_targets(self._known(names))
         if not screen.running:
             screen.call_when_shown(call)
         self.context.navigator.show(screen)

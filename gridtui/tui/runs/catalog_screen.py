@@ -17,7 +17,7 @@ from textual.widgets import Input
 from ...errors import GridtuiError, UsageError
 from ...playbooks import batches
 from ...playbooks.model import BATCHES, Playbook, PlaybookPlan, parse_variables
-from ..actions import bindings
+from ..actions import BY_NAME, bindings
 from ..kit import text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.inputs import Prompt
@@ -25,6 +25,7 @@ from ..kit.lines import Lines
 from ..kit.panel import Panel
 from ..kit.text import Span, StyledText, width
 from ..page import DetailPage
+from .pane import TitledPane
 
 ROLLBACK_WINDOWS = (60.0, 120.0, 300.0, 600.0, 30.0)
 """The rollback windows in seconds that the key cycles through."""
@@ -145,6 +146,10 @@ class PlaybookLines(Lines):
     def line_key(self, index: int) -> Hashable:
         return self._playbooks[index].name
 
+    def cells(self, index: int) -> list[tuple[str, str]]:
+        playbook = self._playbooks[index]
+        return [("name", playbook.name), ("title", playbook.title), ("path", str(playbook.path))]
+
     def parts(self, index: int) -> StyledText:
         playbook = self._playbooks[index]
         position = self._marked.index(playbook.name) + 1 if playbook.name in self._marked else 0
@@ -172,13 +177,12 @@ class PlaybooksScreen(DetailPage):
 
     def compose(self) -> ComposeResult:
         yield TextLine("raised", cut=True, id="summary")
-        yield TextLine(cut=True, id="target")
         with Horizontal(id="body"):
-            yield PlaybookLines(id="list")
-            with VerticalScroll(id="right"):
-                yield Panel("", id="about")
+            yield TitledPane(PlaybookLines(id="list"), id="catalogue")
+            with TitledPane(id="chosen"), VerticalScroll(id="right"):
                 yield Panel("Options", id="how")
-        yield TextLine("raised", cut=True, id="detail")
+                yield Panel("About", id="about")
+        yield TextLine(cut=True, id="detail")
         yield Prompt("", id="typed")
         yield KeyBar(key_bar_actions("playbooks"), self.context.keys, id="keys")
 
@@ -188,9 +192,6 @@ class PlaybooksScreen(DetailPage):
     def on_screen_resume(self) -> None:
         self._read()
         self.show()
-
-    def on_resize(self) -> None:
-        self.call_later(self.show)  # the height of the list depends on whether the screen is narrow
 
     @property
     def _list(self) -> PlaybookLines:
@@ -236,9 +237,12 @@ class PlaybooksScreen(DetailPage):
             self._list.move_cursor(
                 next((at for at, playbook in enumerate(self._playbooks) if playbook.name == wanted), self._list.cursor)
             )
-        self._list.styles.max_height = max(1, len(self._playbooks)) if self.has_class("-narrow") else None
         self._summarise()
         chosen = self.selected_playbooks()
+        self.query_one("#catalogue", TitledPane).set_title(
+            "Playbooks", [((f"{len(self._playbooks)} available", "dim"),)]
+        )
+        self.query_one("#chosen", TitledPane).set_title(", ".join(playbook.name for playbook in chosen))
         about, options = self.query_one("#about", Panel), self.query_one("#how", Panel)
         about.show(lambda cells: [line for playbook in chosen for line in describe_playbook(playbook, cells)])
         key = self.context.key
@@ -247,22 +251,24 @@ class PlaybooksScreen(DetailPage):
 
     def _summarise(self) -> None:
         context = self.context
-        first: list[StyledText] = [(("playbooks", "title"),)]
-        first.append(((f"{len(self._playbooks)} available", "dim"),))
-        if self._marked:
-            first.append(((", ".join(self._marked), "accent"),))
-        self.query_one("#summary", TextLine).show((first, self.status_chunks()))
-        target: list[StyledText] = [(("on ", "dim"), (context.marks.describe(self.names), "strong"))]
+        first: list[StyledText] = [((f"playbooks on {context.marks.describe(self.names)}", "title"),)]
         if len(self.names) > 1:
-            target.append(((text.plain(context.fleet.fold(self.names)), "accent"),))
-        self.query_one("#target", TextLine).show((target, ()))
+            first.append(((text.plain(context.fleet.fold(self.names)), "dim"),))
+        self.query_one("#summary", TextLine).show((first, self.status_chunks()))
         self.show_detail()
 
     def default_detail(self) -> list[StyledText]:
         if not self._playbooks:
             return [(("no playbooks found: check the setting playbooks.paths", "text"),)]
-        key = self.context.key
-        return [((key("dry_run"), "key"), (" preview the changes with a dry run", "text"))]
+        return [(("▲", "warning"), (" may cut SSH access", "dim")), (("↶ can be undone", "dim"),)]
+
+    def applies(self, action: str) -> bool:
+        chosen = self.selected_playbooks()
+        if action == "undo":
+            return self._plan.undo or (bool(chosen) and all(playbook.undoable for playbook in chosen))
+        if action == "window":
+            return any(playbook.cuts for playbook in chosen)
+        return bool(chosen) or BY_NAME[action].scopes != ("playbooks",)
 
     def selected_playbooks(self) -> tuple[Playbook, ...]:
         """The marked playbooks in marking order, otherwise the one under the cursor."""

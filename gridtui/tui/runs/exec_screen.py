@@ -3,33 +3,44 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
-from typing import ClassVar
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, ClassVar
 
-from textual import on
+from textual import events, on
 from textual.app import ComposeResult
 from textual.binding import BindingType
-from textual.containers import Horizontal, Vertical
+from textual.containers import Horizontal
 from textual.widgets import Input, Static
 
 from ... import exec as execs
 from ...errors import StateError, UsageError
 from ...exec import summary
+from ...model import Node
+from ...ssh import Pool
 from ..actions import bindings
 from ..kit import output, text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.inputs import Prompt
 from ..kit.lines import Lines
 from ..kit.output import OutputLines
-from ..kit.text import StyledText, plural
+from ..kit.text import StyledText
 from ..page import SearchablePage
 from . import results as result_text
-from .operations import ExecOperation
+from .operations import CustomTask, ExecOperation, preview_task
+from .pane import TitledPane
 from .results import RUNNING_KEY, ExecResultGroup, ExecResults, GroupKey, ResultGroupLines
-from .run_screen import RunScreen
+from .run_screen import THIS_MACHINE, RunScreen
 
 TIMEOUTS = (None, 10.0, 30.0, 60.0, 300.0, 3600.0)
 """The per-node timeouts in seconds that the key cycles through."""
+EXAMPLES = ("uptime", "uname -r", "df -h /", "systemctl --failed", "journalctl -p err -n 20")
+LOCAL_FANOUT = 16
+"""Concurrent processes of a custom command on this machine."""
+
+
+def _is_local(task: execs.Task | None) -> bool:
+    return isinstance(task, CustomTask) and task.local
 
 
 class ExecScreen(SearchablePage, RunScreen):
@@ -45,16 +56,13 @@ class ExecScreen(SearchablePage, RunScreen):
 
     def compose(self) -> ComposeResult:
         yield TextLine("raised", cut=True, id="summary")
-        yield TextLine(cut=True, id="target")
-        with Horizontal(id="prompt"):
+        yield TitledPane(ResultGroupLines(self.context.fleet.fold, id="groups"), id="results")
+        yield TitledPane(OutputLines(id="output"), id="lower")
+        yield TextLine(cut=True, id="detail")
+        with Horizontal(classes="prompt"):
             yield Static(id="prompt-target", markup=False)
-            yield Prompt("shell command, e.g.  uptime   or   df -h / | tail -1", id="command")
-        with Horizontal(id="body"):
-            yield ResultGroupLines(self.context.fleet.fold, id="groups")
-            with Vertical(id="right"):
-                yield TextLine("raised", cut=True, id="head")
-                yield OutputLines(id="output")
-        yield TextLine("raised", cut=True, id="detail")
+            yield Prompt("shell command", id="command")
+            yield Static(id="options", markup=False)
         yield self.search_box()
         yield KeyBar(key_bar_actions("exec"), self.context.keys, id="keys")
 
@@ -67,6 +75,7 @@ class ExecScreen(SearchablePage, RunScreen):
         activity_log = self.context.activity
         await activity_log.poll()
         self.query_one(Prompt).load_history(activity_log.commands())
+        self._show_output()
 
     def on_screen_resume(self) -> None:
         super().on_screen_resume()
@@ -106,44 +115,78 @@ class ExecScreen(SearchablePage, RunScreen):
     def reset_options(self) -> None:
         self._sudo, self._timeout = False, None
 
-    def options(self) -> list[StyledText]:
-        chunks: list[StyledText] = []
-        if self._sudo:
-            chunks.append((("as root", "warning"),))
-        if self._timeout is not None:
-            chunks.append((("timeout ", "dim"), (text.age(self._timeout), "text")))
-        return chunks
+    def options(self) -> list[str]:
+        return ["as root"] * self._sudo + ([f"timeout {text.age(self._timeout)}"] if self._timeout else [])
+
+    def results_title(self) -> str:
+        return f"Results on {THIS_MACHINE}" if _is_local(self._exec_task) else super().results_title()
+
+    def current_task(self) -> execs.Task | None:
+        """The command that is being typed, otherwise the typed one whose results are shown."""
+        if typed := self.query_one(Prompt).value.strip():
+            return execs.Task(typed, sudo=self._sudo, timeout=self._timeout)
+        return None if isinstance(self._exec_task, CustomTask) else self._exec_task
+
+    def applies(self, action: str) -> bool:
+        match action:
+            case "unfold":
+                return self._groups.key is not None
+            case "search":
+                return bool(self._results.outcomes)
+            case "next_match" | "previous_match":
+                return bool(self._output.needle)
+            case "diff":
+                return self._diff or sum(group.ran for group in self._results.groups()) > 1
+            case "rerun":
+                return not self.running and bool(self._results.outliers())
+            case "command":
+                return not self.running
+            case "sudo" | "timeout":
+                return isinstance(self.focused, Prompt)
+            case "save_command":
+                return self.current_task() is not None
+        return super().applies(action)
+
+    def copy_choices(self) -> Sequence[tuple[str, str | Callable[[], str]]]:
+        if (task := self._exec_task) is None:
+            return []
+        return [*super().copy_choices(), ("output of all nodes", self._format_all), ("command", task.command)]
+
+    def _format_all(self) -> str:
+        return "\n".join(
+            f"--- {self.context.fleet.fold(group.names)}: {result_text.status_label(group.sample) or 'ok'}\n"
+            + output.from_result(group.sample).to_text()
+            for group in self._results.groups()
+        )
 
     def show(self) -> None:
         results = self._results
         groups = results.groups()
         self._groups.set_groups(groups, results.running)
-        outcomes = results.outcomes.values()
-        second = result_text.format_counts((outcome.status for outcome in outcomes), len(results.running))
-        if self._exec_task is not None:
-            second += self.elapsed_chunks()
-            if groups:
-                different = plural(len(groups), "different outcome")
-                second.append(((different, "dim"),))
-        command = (
-            execs.sanitise_line(self._exec_task.command.encode(errors="surrogateescape")) if self._exec_task else ""
-        )
-        self.show_lines(f"{'sudo ' if self._exec_task and self._exec_task.sudo else ''}{command}", second)
+        self.query_one("#results", TitledPane).fit_height(self._groups.count)
+        counts = result_text.format_counts((one.status for one in results.outcomes.values()), len(results.running))
+        different: list[StyledText] = [((f"{len(groups)} different outcomes", "dim"),)] if len(groups) > 1 else []
+        self.show_lines(counts + self.elapsed_chunks(), different)
         self._show_output()
 
     def default_detail(self) -> list[StyledText]:
+        if self.operation is not None and isinstance(self.focused, Prompt):
+            return [((f"the next command runs on {self.describe_nodes(self.names)}", "dim"),)]
         if isinstance(self.operation, ExecOperation) and self.operation.output_missing:
             return [(("the output was not stored", "dim"),)]
         left = summary.find_left_running(self._results.outcomes.values())
         if left:
             return [((f"may still be running on {text.plain(self.context.fleet.fold(left))}", "warning"),)]
         outliers = len(self._results.outliers())
-        if self._exec_task is None or self.running or not self._results.outcomes:
+        if self._exec_task is None or self.running or len(self._results.outcomes) < 2:
             return []
         return [((f"{outliers} differ or failed" if outliers else "identical on all nodes", "dim"),)]
 
     def _show_output(self) -> None:
         """Show the selected group's output. The page is rebuilt only when the group changes."""
+        if self.operation is None:
+            self._show_suggestions()
+            return
         groups, results = self._groups, self._results
         group, common = groups.group, results.most_common()
         key = groups.key
@@ -168,22 +211,26 @@ class ExecScreen(SearchablePage, RunScreen):
         )
 
     def _head(self, group: ExecResultGroup | None, common: ExecResultGroup | None) -> None:
-        count = len(group.names) if group is not None else len(self._results.running)
         chunks: list[StyledText] = []
-        if count:
-            chunks.append(((plural(count, "node"), "strong"),))
         if group is not None:
-            sample = group.sample
-            label = result_text.status_label(sample) or "ok"
-            chunks.append(((f"{result_text.GLYPHS[sample.status]} {label}", result_text.ROLES[sample.status]),))
             if self._diff:
-                against = "the most common" if group is common else "against the most common"
-                chunks.append((("diff ", "accent"), (against, "dim")))
+                chunks.append((("the most common" if group is common else "diff against the most common", "dim"),))
             if len(group.names) == 1:
-                chunks.append(((f"{sample.seconds:.1f} s", "dim"),))
-        if count:
-            chunks.append(((self._groups.node_set(), "accent"),))
-        self.query_one("#head", TextLine).show((chunks, ()))
+                chunks.append(((f"{group.sample.seconds:.1f} s", "dim"),))
+        chunks.append(((self._groups.node_set(), "accent"),))
+        self.query_one("#lower", TitledPane).set_title("Output" if group else "Latest lines", chunks)
+
+    def _show_suggestions(self) -> None:
+        recent = [line for line in reversed(self.context.activity.commands()) if line.isprintable()]
+        hint: list[StyledText] = [((f"{self.context.key('older')} recalls them", "dim"),)] if recent else []
+        self.query_one("#lower", TitledPane).set_title("Recent commands" if recent else "Examples", hint)
+        self._output.set_output(output.OutputText([("text", recent or EXAMPLES)]), False)
+
+    @on(Input.Changed, "#command")
+    @on(events.DescendantFocus)
+    def _edited(self) -> None:
+        self.show_detail()
+        self.show_keys()
 
     @on(Lines.Moved)
     def _moved(self) -> None:
@@ -191,46 +238,37 @@ class ExecScreen(SearchablePage, RunScreen):
 
     @on(Lines.Chosen)
     def _chosen(self) -> None:
-        if self.focused is self._groups:  # a line of output can be clicked too
+        if self.focused is self._groups or self.operation is None:  # a line of output can be clicked too
             self.action_unfold()
 
     # ---- running ----
 
     @on(Input.Submitted, "#command")
     def _typed(self, event: Input.Submitted) -> None:
-        self._run(event.value.strip(), self.names, self._sudo, self._timeout)
+        self.run_typed(event.value.strip())
 
     def run_typed(self, command: str) -> None:
-        """Run a command from the `:` line on the current targets."""
-        self._run(command, self.names, self._sudo, self._timeout)
-
-    def repeat(self, command: str, names: Sequence[str], sudo: bool, timeout: float | None) -> None:
-        """Run an earlier command again, after confirmation."""
-        self._run(command, names, sudo, timeout, ask=True)
-
-    def _run(
-        self,
-        command: str,
-        names: Sequence[str],
-        sudo: bool,
-        timeout: float | None,
-        again: bool = False,
-        ask: bool | None = None,
-    ) -> None:
+        """Run a command on the current targets."""
         try:
-            task = execs.Task(command, sudo=sudo, timeout=timeout)
+            self.run_task(execs.Task(command, sudo=self._sudo, timeout=self._timeout), self.names)
         except UsageError as error:
             self.show_message(error.message)
-            return
-        stop = execs.Stop()
-        lines = [(command, "strong"), *([("as root", "warning")] if sudo else [])]
-        title = "Run this command again?" if again or ask else "Run this command?"
-        self.request_run(title, names, lines, stop, lambda: self._execute(task, tuple(names), stop, again), ask=ask)
+
+    def run_task(self, task: execs.Task, names: Sequence[str], *, retry: bool = False, ask: bool | None = None) -> None:
+        """Run a task. A `retry` keeps the results of the other nodes, and `ask` forces or skips the confirmation."""
+        stop, local = execs.Stop(), _is_local(task)
+        names = tuple(names if local else self._known(names))
+        title = "Run this command again?" if retry or ask else "Run this command?"
+        if retry and isinstance(task, CustomTask) and task.confirm:
+            ask = True
+        run = partial(self._execute, task, names, stop, retry)
+        self.request_run(title, names, preview_task(task, names), stop, run, ask=ask, local=local)
 
     async def _execute(self, task: execs.Task, names: Sequence[str], stop: execs.Stop, again: bool) -> None:
         prompt = self.query_one(Prompt)
         prompt.reset_text()
-        prompt.remember(task.command)
+        if not isinstance(task, CustomTask):
+            prompt.remember(task.command)
         started, now = time.time(), self.context.clock()
         operation = self.operation
         if again and isinstance(operation, ExecOperation) and not operation.output_missing:
@@ -244,7 +282,7 @@ class ExecScreen(SearchablePage, RunScreen):
         self.show()
         fleet = self.context.fleet
         try:
-            await fleet.exec(
+            await (self._exec_locally if _is_local(task) else fleet.exec)(
                 task,
                 names=names,
                 lines=lambda node, stream, lines: results.on_output(node, lines),
@@ -254,12 +292,22 @@ class ExecScreen(SearchablePage, RunScreen):
             )
         finally:
             results.running.clear()
+        if isinstance(task, CustomTask):
+            return  # the joblog holds one command for all nodes, which `exec --retry-failed` would run
         try:
             operation.log = execs.log.write(
                 task, [results.outcomes[name] for name in names], started, fleet.inventory.sources
             )
         except StateError as error:
             self.set_message(f"{error}; `gridtui exec --retry-failed` cannot retry this run", "warning")
+
+    async def _exec_locally(
+        self, task: execs.Task, *, names: Sequence[str], **callbacks: Any
+    ) -> dict[str, execs.ExecResult]:
+        self.context.fleet.require_writable()
+        nodes = [Node(name, "localhost", local=True) for name in names]
+        async with Pool(self.context.fleet.settings.ssh) as pool:
+            return await execs.ExecRun(task, nodes, pool, execs.ExecPlan(LOCAL_FANOUT), **callbacks).finish()
 
     # ---- keys ----
 
@@ -285,7 +333,11 @@ class ExecScreen(SearchablePage, RunScreen):
         self.show()
 
     def action_unfold(self) -> None:
+        if self.operation is None:
+            self.focus_input()
+            self.query_one(Prompt).insert_text_at_cursor(self._output.page.line(self._output.cursor))
         self._groups.toggle_group()
+        self.show()
 
     def action_diff(self) -> None:
         self._diff = not self._diff
@@ -297,8 +349,7 @@ class ExecScreen(SearchablePage, RunScreen):
         elif not self.running and not (outliers := self._results.outliers()):
             self.set_message("no node differs or failed", "text")
         else:
-            task = self._exec_task
-            self._run(task.command, [] if self.running else outliers, task.sudo, task.timeout, again=True)
+            self.run_task(self._exec_task, [] if self.running else outliers, retry=True)
             return
         self.show()
 

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar
 
 from ...exec import Task
+from ..kit.text import Span
 from . import playbook_text
 from .activity import OK_STATUSES, Activity, ActivityKind, count_statuses
 from .playbook_state import PlaybookRunState
@@ -44,6 +46,11 @@ class Operation:
 
     # ---- for subclasses ----
 
+    @property
+    def kind(self) -> ActivityKind:
+        """The kind in the activity log. `KIND` selects the screen."""
+        return self.KIND
+
     def describe(self) -> str:
         raise NotImplementedError
 
@@ -77,7 +84,7 @@ class Operation:
         names, ended = tuple(self.all_nodes()), self.statuses()
         self._entry = Activity(
             id(self),
-            self.KIND,
+            self.kind,
             self.describe(),
             self.started,
             names,
@@ -100,6 +107,34 @@ def _failed(names: Iterable[str], ended: Mapping[str, str]) -> list[str]:
     return [name for name in names if name in ended and ended[name] not in OK_STATUSES]
 
 
+@dataclass(frozen=True, slots=True)
+class CustomTask(Task):
+    """A custom command with its placeholders filled in. `command` is only a label."""
+
+    scripts: Mapping[str, str] = field(default_factory=dict)
+    """The command line for each node."""
+    previews: Mapping[str, str] = field(default_factory=dict)
+    """The same commands in readable form."""
+    local: bool = False
+    """All commands run on this machine."""
+    confirm: bool = False
+
+    def command_for(self, node: str) -> str:
+        return self.scripts[node]
+
+
+def preview_task(task: Task, names: Sequence[str]) -> list[Span]:
+    """The final command, for a confirmation. If it differs between nodes, the first few."""
+    commands = {task.previews[name]: name for name in names} if isinstance(task, CustomTask) else {task.command: ""}
+    lines: list[Span] = []
+    for at, (command, name) in enumerate(commands.items()):
+        if len(lines) >= 3:
+            lines.append((f"… and {len(commands) - at} more", "dim"))
+            break
+        lines += [(line, "strong") for line in (f"{name}: {command}" if len(commands) > 1 else command).splitlines()]
+    return [*lines, ("as root", "warning")] if task.sudo else lines
+
+
 class ExecOperation(Operation):
     KIND = ActivityKind.EXEC
 
@@ -111,6 +146,10 @@ class ExecOperation(Operation):
         """Whether the output was discarded or never stored."""
         self.log: Path | None = None
         """The joblog file."""
+
+    @property
+    def kind(self) -> ActivityKind:
+        return ActivityKind.CUSTOM if isinstance(self.task, CustomTask) else self.KIND
 
     def restart(self, names: Sequence[str], now: float) -> None:
         """Start again on some nodes. The others keep their results."""
@@ -135,11 +174,15 @@ class PushOperation(Operation):
         self.progress: dict[str, pushes.TransferProgress] = {}
         self.done: dict[str, pushes.TransferResult] = {}
 
+    @property
+    def dry(self) -> bool:
+        return self.plan.options.dry_run
+
     def describe(self) -> str:
-        return f"{' '.join(self.plan.sources)} → {self.plan.destination}"
+        return describe_transfer(self.plan)
 
     def statuses(self) -> Mapping[str, str]:
-        return {name: str(outcome.status) for name, outcome in self.done.items()}
+        return {name: transfer_status(outcome, self.dry) for name, outcome in self.done.items()}
 
     def on_progress(self, progress: pushes.TransferProgress) -> None:
         self.progress[progress.node] = progress
@@ -192,7 +235,20 @@ class PlaybookOperation(Operation):
         return self.state.names
 
     def statuses(self) -> Mapping[str, str]:
-        return {name: str(outcome.status) for name, outcome in self.state.outcomes.items()}
+        return {
+            name: playbook_text.status_label(outcome.status, self.plan.check)
+            for name, outcome in self.state.outcomes.items()
+        }
+
+
+def describe_transfer(plan: pushes.TransferPlan) -> str:
+    return f"{' '.join(plan.sources)} → {plan.destination}{' (dry run)' if plan.options.dry_run else ''}"
+
+
+def transfer_status(result: pushes.TransferResult, dry: bool) -> str:
+    if not (dry and result.ok):
+        return str(result.status)
+    return playbook_text.WOULD_CHANGE if result.changes else "matching"
 
 
 def transfer_percent(progress: pushes.TransferProgress | None) -> float | None:

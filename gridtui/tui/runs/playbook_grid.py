@@ -15,7 +15,7 @@ from ..kit.lines import NodeLines
 from ..kit.text import StyledText, width
 from ..kit.themes import palette, strip
 from .playbook_state import PlaybookRunState
-from .playbook_text import TaskGridLayout, format_row, format_titles, grid_layout
+from .playbook_text import TaskGridLayout, format_row, format_titles, grid_layout, node_state
 
 
 class TaskGridTitles(Widget):
@@ -99,6 +99,15 @@ class TaskGrid(NodeLines):
 
     def parts(self, index: int) -> StyledText:
         return format_row(self._run_state, self._names[index], self._grid_layout, self._leftmost, self._mark(index))
+
+    def cells(self, index: int) -> list[tuple[str, str]]:
+        name = self._names[index]
+        outcome = self._run_state.outcomes.get(name)
+        return [
+            ("node", name),
+            ("state", node_state(self._run_state, name)[1]),
+            ("error", outcome.error if outcome else ""),
+        ]
 
     def _mark(self, index: int) -> int | None:
         """The task to highlight: only on the cursor's line, and only if the user has selected one."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from functools import lru_cache
 from typing import ClassVar
 
 from textual import events, on
@@ -15,7 +14,7 @@ from textual.binding import BindingType
 from ...errors import GridtuiError
 from ...fanout import Stop
 from ...playbooks.model import PlaybookOutcome, PlaybookPlan
-from ..actions import bindings
+from ..actions import BY_NAME, bindings
 from ..kit import text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.lines import Lines
@@ -23,6 +22,7 @@ from ..kit.output import OutputLines, OutputText
 from ..kit.text import Span, StyledText, plural
 from . import playbook_text
 from .operations import Operation, PlaybookOperation
+from .pane import TitledPane
 from .playbook_grid import TaskGrid, TaskGridTitles
 from .playbook_state import PlaybookRunState
 from .run_screen import RunScreen
@@ -49,8 +49,6 @@ class PlaybookScreen(RunScreen):
         self._shown: tuple[object, ...] = ()
         self._built_at = self._build_seconds = 0.0
         self._dry_run_of: tuple[PlaybookPlan, tuple[str, ...]] | None = None
-        # Most tasks have the same result on the same nodes, and folding 1,000 names takes 9 ms.
-        self._folded = lru_cache(256)(lambda names: self.context.fleet.fold(names))
 
     @property
     def _playbook_operation(self) -> PlaybookOperation | None:
@@ -70,12 +68,9 @@ class PlaybookScreen(RunScreen):
 
     def compose(self) -> ComposeResult:
         yield TextLine("raised", cut=True, id="summary")
-        yield TextLine(cut=True, id="target")
-        yield TaskGridTitles(id="titles")
-        yield TaskGrid(id="grid")
-        yield TextLine("raised", cut=True, id="head")
-        yield OutputLines(id="pane")
-        yield TextLine("raised", cut=True, id="detail")
+        yield TitledPane(TaskGridTitles(id="titles"), TaskGrid(id="grid"), id="results")
+        yield TitledPane(OutputLines(id="pane"), id="lower")
+        yield TextLine(cut=True, id="detail")
         yield KeyBar(key_bar_actions("playbook"), self.context.keys, id="keys")
 
     @property
@@ -107,7 +102,7 @@ class PlaybookScreen(RunScreen):
 
     def _begin(self, plan: PlaybookPlan, names: Sequence[str], title: str = "Apply this playbook?") -> None:
         stop = Stop()
-        names = tuple(names)
+        names = tuple(self._known(names))
         lines = [(playbook_text.plan_title(plan), "strong")]
         if plan.undo:
             lines.append(("undo: reverts the playbook's changes", "warning"))
@@ -170,23 +165,45 @@ class PlaybookScreen(RunScreen):
     def focus_results(self) -> None:
         self.set_focus(self._grid)
 
-    def options(self) -> list[StyledText]:
-        return playbook_text.format_options(self.plan) if self.plan is not None else []
+    def applies(self, action: str) -> bool:
+        operation, run_state = self._playbook_operation, self.run_state
+        if operation is None:
+            return action in ("background", "runs") or "playbook" not in BY_NAME[action].scopes
+        plan, repeatable = operation.plan, not self.running and not operation.stored
+        match action:
+            case "inspect":
+                return self.focused is self._grid
+            case "apply":
+                return repeatable and plan.check
+            case "rerun":
+                return repeatable and (run_state.result is None or bool(run_state.failed()))
+            case "failures":
+                return bool(run_state.failures or self.failed_nodes() or (run_state.result and run_state.result.error))
+            case "changes":
+                return bool(run_state.changed())
+            case "next_part" | "previous_part":
+                return self._view != LOG
+            case "roll_back":
+                guarded = operation.guarded or any(playbook.cuts for playbook in plan.playbooks)
+                undoable = repeatable and not plan.undo and all(playbook.undoable for playbook in plan.playbooks)
+                return not (self.running or plan.check or run_state.result is None) and (guarded or undoable)
+        return super().applies(action)
 
     def show(self) -> None:
         run_state, grid = self.run_state, self._grid
         failed = run_state.failed()
         bad = set(failed)
         names = [*failed, *(name for name in run_state.names if name not in bad)] if failed else run_state.names
-        grid.styles.max_height = max(1, len(names))
+        self.query_one("#results", TitledPane).fit_height(max(1, len(names)) + 1)
         grid.set_run(run_state, names)
         self.query_one(TaskGridTitles).show(grid.titles())
         second = playbook_text.format_counts(run_state)
-        second += self.elapsed_chunks()
+        more = playbook_text.format_guards(run_state)
         if run_state.batch is not None and run_state.batch.of > 1:
             second.append(((f"batch {run_state.batch.number} of {run_state.batch.of}", "accent"),))
-        second += playbook_text.format_guards(run_state)
-        self.show_lines(playbook_text.plan_title(self.plan) if self.plan is not None else "", second)
+        if self.plan is not None:
+            more += playbook_text.format_options(self.plan)
+        self.show_lines(second + self.elapsed_chunks(), more)
         self._update_pane()
 
     def default_detail(self) -> list[StyledText]:
@@ -247,17 +264,15 @@ class PlaybookScreen(RunScreen):
         return playbook_text.log_page(run_state)
 
     def _head(self) -> None:
-        title = text.plain(self._inspected) if self._view == NODE else self._view
-        chunks: list[StyledText] = [((title, "title"),)]
+        title = text.plain(self._inspected) if self._view == NODE else self._view.capitalize()
+        chunks: list[StyledText] = []
         if self._view in (LOG, NODE):
             chunks += playbook_text.task_line(self.run_state, self._grid.column)
         else:
             count = len(self.run_state.failed()) if self._view == FAILURES else len(self.run_state.changed())
-            label = "failed" if self._view == FAILURES else "changed"
-            if self.plan is not None and self.plan.check and self._view == CHANGES:
-                label = "would change"
+            label = "failed" if self._view == FAILURES else playbook_text.status_label("changed", self.run_state.dry)
             chunks.append(((f"{plural(count, 'node')} {label}", "text"),))
-        self.query_one("#head", TextLine).show((chunks, ()))
+        self.query_one("#lower", TitledPane).set_title(title, chunks)
 
     def _set_view(self, view: str, name: str = "") -> None:
         self._view, self._inspected = view, name

@@ -17,6 +17,7 @@ from .playbook_state import STATES, PlaybookRunState, sort_groups
 
 RUNNING = "▸"
 WAITING = "○"
+WOULD_CHANGE = "would change"
 
 TASK_GLYPHS: Mapping[TaskState | None, str] = {
     None: " ",
@@ -77,7 +78,7 @@ _COLOURS = [TASK_ROLES[state] for state in STATES]
 _RUNNING_CODE = STATES.index(TaskState.RUNNING)
 
 _COUNT_WIDTH = 5
-_COUNTS = ((TaskState.OK, "OK"), (TaskState.CHANGED, "CHG"), (TaskState.FAILED, "BAD"))
+_COUNTS = ((TaskState.OK, "OK"), (TaskState.CHANGED, "CHG"), (TaskState.FAILED, "FAIL"))
 
 
 # ---- grid ----
@@ -99,7 +100,7 @@ def grid_layout(cells: int, longest: int, tasks: int) -> TaskGridLayout:
     name = max(6, min(longest, 12 if cells < 70 else 16 if cells < 110 else 28))
     space = cells - state - name - 1 - _COUNT_WIDTH * len(_COUNTS) - 1
     preferred = max(10, tasks)
-    task = max(0, min(40, space - preferred - 1))
+    task = max(0, space - (preferred + 9) // 10 * 10 - 1)
     if task < 10:
         # Too narrow to read: hide the name, or take up to a third from a wide grid.
         task = 0 if space < 36 else min(24, space // 3)
@@ -191,8 +192,9 @@ def _highlight(parts: list[Span], place: int) -> list[Span]:
     return out
 
 
-def status_label(status: PlaybookStatus, dry: bool) -> str:
-    return "would change" if dry and status is PlaybookStatus.CHANGED else str(status)
+def status_label(status: str, dry: bool) -> str:
+    """The status of a node or a task. A dry run changes nothing."""
+    return WOULD_CHANGE if dry and status == PlaybookStatus.CHANGED else str(status)
 
 
 def node_state(run_state: PlaybookRunState, name: str) -> tuple[str, str, str]:
@@ -293,7 +295,12 @@ def task_line(run_state: PlaybookRunState, column: int) -> list[StyledText]:
         )
     ]
     return chunks + [
-        ((f"{TASK_GLYPHS[item]} {count} {item}", TASK_ROLES[item] if item is not TaskState.SKIPPED else "dim"),)
+        (
+            (
+                f"{TASK_GLYPHS[item]} {count} {status_label(item, run_state.dry)}",
+                TASK_ROLES[item] if item is not TaskState.SKIPPED else "dim",
+            ),
+        )
         for item, count in run_state.task_counts(column).items()
         if count
     ]
@@ -319,7 +326,7 @@ Section = tuple[str, Sequence[Line]]
 
 def log_page(run_state: PlaybookRunState) -> OutputText:
     sections = [(role, [line for _, line in lines]) for role, lines in groupby(run_state.log, key=lambda item: item[0])]
-    return OutputText(sections or [("faint", ["starting Ansible ..."])])
+    return OutputText(sections or [("faint", ["starting Ansible…"])])
 
 
 def failures_page(run_state: PlaybookRunState, fold: Fold) -> OutputText:
@@ -380,9 +387,9 @@ def changes_page(run_state: PlaybookRunState, fold: Fold) -> OutputText:
         if without_diff:
             sections += [
                 ("accent", [f"  {len(without_diff)} on {fold(without_diff)}"]),
-                ("dim", ["  changed; no diff reported", ""]),
+                ("dim", [f"  {status_label(TaskState.CHANGED, run_state.dry)}; no diff reported", ""]),
             ]
-    return OutputText(sections or [("faint", ["nothing changed"])])
+    return OutputText(sections or [("faint", [f"nothing {status_label(TaskState.CHANGED, run_state.dry)}"])])
 
 
 def node_page(run_state: PlaybookRunState, name: str) -> OutputText:
@@ -393,7 +400,8 @@ def node_page(run_state: PlaybookRunState, name: str) -> OutputText:
         item = STATES[code]
         if item is None:
             continue
-        sections.append((TASK_ROLES[item], [f"{TASK_GLYPHS[item]} {item:<11} {run_state.tasks[column].title}"]))
+        label = status_label(item, run_state.dry)
+        sections.append((TASK_ROLES[item], [f"{TASK_GLYPHS[item]} {label:<12} {run_state.tasks[column].title}"]))
         message, diff = output.get(column, ("", ""))
         sections += [("text", [f"    {line}" for line in message.splitlines()]), ("diff", diff.splitlines())]
     outcome = run_state.outcomes.get(name)

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shlex
-from collections.abc import Collection, Hashable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import ClassVar
 
-from textual import on
+from textual import events, on
 from textual.app import ComposeResult
 from textual.binding import BindingType
 from textual.containers import Horizontal
@@ -16,140 +18,22 @@ from textual.widgets import Input, Static
 
 from ... import push as pushes
 from ...errors import UsageError
-from ...push import TransferProgress, TransferResult, TransferStage
 from ..actions import bindings
 from ..kit import text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.inputs import Prompt
-from ..kit.lines import ColumnTitles, Lines, NodeLines
-from ..kit.text import Span, StyledText
+from ..kit.lines import ColumnTitles, Lines
+from ..kit.output import OutputLines, OutputText
+from ..kit.text import StyledText
 from . import results
-from .operations import PushOperation, transfer_percent
-from .run_screen import RunScreen
-
-_COLUMNS = (("STATE", 13, False), ("NODE", 16, False), ("DONE", 6, True), ("", 14, False), ("BYTES", 7, True))
-_OPTIONAL_COLUMNS = (("RATE", 8, True), ("FILES", 7, True), ("LEFT", 8, True), ("FROM", 16, False))
-_STAGES = {TransferStage.LOCKED: "waiting", TransferStage.SENDING: "sending"}
+from .activity import STATUS_STYLES, count_statuses
+from .operations import PushOperation, describe_transfer
+from .pane import TitledPane
+from .paths import PathPrompt, list_local
+from .run_screen import THIS_MACHINE, RunScreen
+from .transfers import TransferLines, changes_page, format_titles, format_total
 
 _SORT_RANKS = {pushes.TransferStatus.OK: 2, pushes.TransferStatus.SKIPPED: 1}
-
-
-def _layout(cells: int) -> tuple[tuple[str, int, bool], ...]:
-    columns = list(_COLUMNS)
-    for column in _OPTIONAL_COLUMNS:
-        if sum(width + 1 for _, width, _ in columns) + column[1] <= cells:
-            columns.append(column)
-    space = cells - sum(width + 1 for _, width, _ in columns)
-    name, width, right = columns[1]
-    columns[1] = name, width + max(0, min(24, space)), right
-    return tuple(columns)
-
-
-def format_titles(cells: int) -> StyledText:
-    """The titles of the columns that fit."""
-    return tuple((text.fit(name, width, right) + " ", "header") for name, width, right in _layout(cells))
-
-
-def format_row(name: str, progress: TransferProgress | None, done: TransferResult | None, cells: int) -> StyledText:
-    """A node's row. After a failure, the error replaces the figures."""
-    columns = _layout(cells)
-    if done is not None and not done.ok:
-        state, role = f"{results.GLYPHS[done.status]} {done.status}", results.ROLES[done.status]
-        space = cells - columns[0][1] - columns[1][1] - 2
-        return (
-            (text.fit(state, columns[0][1]) + " ", role),
-            (text.fit(name, columns[1][1]) + " ", "strong"),
-            (text.fit(done.error, space), role),
-        )
-    values = _finished_values(done) if done is not None else _running_values(progress)
-    values["NODE"] = text.plain(name)
-    role = (
-        "ok" if done is not None else "dim" if progress is None or progress.stage is TransferStage.WAITING else "accent"
-    )
-    parts: list[Span] = []
-    for title, width, right in columns:
-        if title:
-            content = text.fit(values.get(title, ""), width, right)
-            parts.append((content + " ", role if title == "STATE" else "strong" if title == "NODE" else "text"))
-        else:
-            share = 100.0 if done is not None else transfer_percent(progress)
-            filled, rest = text.bar(share, width)
-            parts += [(filled, "bar"), (rest + " ", "track")]
-    return tuple(parts)
-
-
-def _finished_values(done: TransferResult) -> dict[str, str]:
-    rate = f"{text.amount(done.size / done.seconds)}/s" if done.seconds > 0 else ""
-    return {
-        "STATE": f"{results.GLYPHS[done.status]} {done.status}",
-        "DONE": "100%",
-        "BYTES": text.amount(done.size),
-        "RATE": rate,
-        "FILES": str(done.files),
-        "LEFT": f"{done.seconds:.1f}s",
-        "FROM": text.plain(done.feeder or ("sftp" if done.via == "sftp" else "here")),
-    }
-
-
-def _running_values(progress: TransferProgress | None) -> dict[str, str]:
-    if progress is None:
-        return {"STATE": f"○ {TransferStage.WAITING}"}
-    moving = progress.stage in (TransferStage.SENDING, TransferStage.VERIFYING, TransferStage.DONE)
-    return {
-        "STATE": f"{results.RUNNING} {_STAGES.get(progress.stage, str(progress.stage))}",
-        "DONE": text.percent(transfer_percent(progress)) if moving else "",
-        "BYTES": text.amount(progress.bytes) if moving else "",
-        "RATE": f"{text.amount(progress.rate)}/s" if moving else "",
-        "FILES": str(progress.files) if moving else "",
-        "LEFT": text.age(progress.remaining) if moving else "",
-        "FROM": text.plain(progress.feeder or "here") if moving else "",
-    }
-
-
-def format_total(total: TransferProgress) -> StyledText:
-    """The progress of all nodes together: percentage, bytes, rate and time left."""
-    filled, rest = text.bar(transfer_percent(total), 20)
-    return (
-        (filled, "bar"),
-        (rest, "track"),
-        (f" {text.percent(transfer_percent(total))}", "strong"),
-        (f"  {text.amount(total.bytes)}", "text"),
-        (f"  {text.amount(total.rate)}/s", "text"),
-        (f"  {text.age(total.remaining)} left" if total.remaining is not None else "", "dim"),
-    )
-
-
-class TransferLines(NodeLines):
-    """Progress and outcomes are looked up for visible nodes only."""
-
-    def __init__(self, *, id: str | None = None) -> None:
-        super().__init__(id=id)
-        self._names: Sequence[str] = ()
-        self._progress: Mapping[str, TransferProgress] = {}
-        self._done: Mapping[str, TransferResult] = {}
-
-    def set_transfers(
-        self, names: Sequence[str], progress: Mapping[str, TransferProgress], done: Mapping[str, TransferResult]
-    ) -> None:
-        """Show these nodes in this order."""
-        self._names, self._progress, self._done = names, progress, done
-        self.reload_lines(len(names))
-
-    def line_key(self, index: int) -> Hashable:
-        return self._names[index]
-
-    @property
-    def node(self) -> str | None:
-        """The node under the cursor."""
-        return self._names[self.cursor] if self.cursor < len(self._names) else None
-
-    def nodes(self, index: int) -> Collection[str]:
-        return (self._names[index],)
-
-    def parts(self, index: int) -> StyledText:
-        name = self._names[index]
-        cells = max(1, self.scrollable_content_region.width - 2)
-        return format_row(name, self._progress.get(name), self._done.get(name), cells)
 
 
 class PushScreen(RunScreen):
@@ -161,17 +45,27 @@ class PushScreen(RunScreen):
     def __init__(self) -> None:
         super().__init__()
         self._peers = False
+        self._shown: object = None
 
     def compose(self) -> ComposeResult:
         yield TextLine("raised", cut=True, id="summary")
-        yield TextLine(cut=True, id="target")
-        with Horizontal(id="form"):
+        table = TransferLines(id="table")
+        yield TitledPane(ColumnTitles(lambda cells: format_titles(cells, table.dry)), table, id="results")
+        yield TitledPane(OutputLines(id="output"), id="lower")
+        yield TextLine(cut=True, id="detail")
+        with Horizontal(classes="prompt"):
+            yield Static(f"from {THIS_MACHINE} ❯")
+            yield PathPrompt(
+                "paths; site/ sends a directory's contents",
+                partial(asyncio.to_thread, list_local),
+                several=True,
+                id="sources",
+            )
+        with Horizontal(classes="prompt"):
+            yield Static("  to")
             yield Static(id="prompt-target", markup=False)
-            yield Prompt("local paths, e.g.  site/", id="sources")
-            yield Prompt("remote directory, e.g.  /srv/www", id="destination")
-        yield ColumnTitles(format_titles)
-        yield TransferLines(id="table")
-        yield TextLine("raised", cut=True, id="detail")
+            yield PathPrompt("directory, e.g. /srv/www", self._list_remote, id="destination")
+            yield Static(id="options", markup=False)
         yield KeyBar(key_bar_actions("push"), self.context.keys, id="keys")
 
     def on_screen_resume(self) -> None:
@@ -199,9 +93,14 @@ class PushScreen(RunScreen):
         return len(self.operation_nodes()) - len(self._done)
 
     def headline(self) -> str:
+        if self._pushed is not None and self._pushed.dry:
+            return "dry run: " + ", ".join(
+                f"{count} {status}" for status, count in self._pushed.to_activity().status_counts
+            )
         return pushes.summary.format_headline(list(self._done.values()), self.elapsed)
 
     def focus_results(self) -> None:
+        self._table.can_focus = True
         self.set_focus(self._table)
 
     def focus_input(self) -> None:
@@ -212,28 +111,71 @@ class PushScreen(RunScreen):
     def reset_options(self) -> None:
         self._peers = False
 
-    def options(self) -> list[StyledText]:
-        return [(("via ", "dim"), ("peers" if self._peers else "star", "text"))]
+    def options(self) -> list[str]:
+        return ["via peers"] * self._peers
+
+    def applies(self, action: str) -> bool:
+        if action == "apply":
+            return self._table.dry and not self.running and any(done.changes for done in self._done.values())
+        if action in ("via", "preview_push"):
+            return isinstance(self.focused, Prompt) and not self.running
+        return not (action == "edit_paths" and self.running) and super().applies(action)
 
     def show(self) -> None:
-        pushed, done = self._pushed, self._done
+        pushed, done, table = self._pushed, self._done, self._table
         names = self.operation_nodes() if pushed is not None else ()
         if not self.running:
-            # Failures first; the sort is stable.
-            names = sorted(names, key=lambda name: _SORT_RANKS.get(done[name].status, 0) if name in done else 1)
-        self._table.set_transfers(names, pushed.progress if pushed is not None else {}, done)
-        second: list[StyledText] = []
+            # Failures first, then changes; the sort is stable.
+            ranks = {name: (_SORT_RANKS.get(one.status, 0), not one.changes) for name, one in done.items()}
+            names = sorted(names, key=lambda name: ranks.get(name, (1, True)))
+        titles = self.query_one(ColumnTitles)
+        titles.set_class(pushed is None, "-hidden")
+        if pushed is not None and table.dry != pushed.dry:
+            table.dry = pushed.dry
+            titles.refresh()
+        table.set_transfers(names, pushed.progress if pushed is not None else {}, done)
+        counts: list[StyledText] = []
         if pushed is not None:
-            second = results.format_counts(
-                (transfer.status for transfer in done.values()), self.unfinished_count() if self.running else 0
-            )
-            second += self.elapsed_chunks()
-            if self.running:
-                second.append(format_total(pushes.summary.sum_progress(pushed.progress, len(names))))
-            elif done:
-                moved = sum(transfer.size for transfer in done.values())
-                second.append((("sent ", "dim"), (text.amount(moved), "text")))
-        self.show_lines(pushed.describe() if pushed is not None else "", second)
+            counts = results.format_counts((), self.unfinished_count() if self.running else 0)
+            for status, count in count_statuses(pushed.statuses().values()):
+                glyph, role = STATUS_STYLES[status]
+                counts.append(((f"{glyph} {count} {status}", role),))
+            if self.running and not pushed.dry:
+                counts.append(format_total(pushes.summary.sum_progress(pushed.progress, len(names))))
+            elif done and not pushed.dry:
+                counts.append((("sent ", "dim"), (text.amount(sum(one.size for one in done.values())), "text")))
+        self.show_lines(counts + self.elapsed_chunks())
+        self._show_lower()
+
+    def _show_lower(self) -> None:
+        """Show the matching paths while the user types, otherwise the changes of a dry run on the selected node."""
+        pane, table, prompt = self.query_one("#lower", TitledPane), self._table, self.focused
+        lines = self.query_one(OutputLines)
+        lines.can_focus, table.can_focus = table.dry, bool(self._pushed or self.running)
+        pane.display = split = table.dry or self._pushed is None or isinstance(prompt, PathPrompt)
+        self.set_class(split, "-split")
+        if split:
+            self.query_one("#results", TitledPane).fit_height(table.count + 1)
+        else:
+            self.query_one("#results").styles.height = "1fr"
+        if isinstance(prompt, PathPrompt):
+            where = THIS_MACHINE if prompt.id == "sources" else self._sample_node() or "the nodes"
+            pane.set_title(f"Paths on {where}", [(("Tab completes", "dim"),)])
+            matches, self._shown = prompt.matches(), prompt
+            lines.set_output(OutputText([("text", matches) if matches else ("dim", [prompt.problem])]), True)
+        elif (done := self._done.get(table.node or "")) is not self._shown:
+            self._shown = done
+            pane.set_title(f"Changes on {done.node}" if done else "Changes")
+            lines.set_output(changes_page(done) if done and table.dry else OutputText([]), True)
+
+    def _sample_node(self) -> str | None:
+        """The target whose paths are completed."""
+        return next((name for name in self._known(self.names) if self.context.feed.status(name).reach.up), None)
+
+    async def _list_remote(self, directory: str) -> list[str]:
+        if (name := self._sample_node()) is None:
+            raise UsageError("no target is reachable")
+        raise UsageError(f"cannot list {directory} on {name}")
 
     def default_detail(self) -> list[StyledText]:
         """The selected node's error, otherwise all errors grouped by node set."""
@@ -242,10 +184,14 @@ class PushScreen(RunScreen):
         if name is not None and done is not None and not done.ok:
             role = results.ROLES[done.status]
             return [((f"{text.plain(name)} {done.status}", role),), ((done.error, "text"),)]
+        if self.applies("apply") and not isinstance(self.focused, Prompt):
+            return [(("nothing was changed yet: ", "text"), (self.context.key("apply"), "key"), (" to apply", "text"))]
         errors = pushes.summary.format_failures(self._done.values(), self.context.fleet.fold)
         return [((text.plain(content), results.ROLES[status]),) for status, content in errors]
 
     @on(Lines.Moved)
+    @on(PathPrompt.Listed)
+    @on(events.DescendantFocus)
     def _moved(self) -> None:
         self.show()
 
@@ -257,20 +203,32 @@ class PushScreen(RunScreen):
 
     @on(Input.Submitted, "#destination")
     def _typed(self) -> None:
+        self._submit(dry=False)
+
+    def _submit(self, dry: bool) -> None:
         sources, destination = self.query_one("#sources", Prompt), self.query_one("#destination", Prompt)
         try:
             try:
                 paths = [os.path.expanduser(word) for word in shlex.split(sources.value)]
             except ValueError as error:
                 raise UsageError(f"invalid sources: {str(error).lower()}") from None
-            plan = pushes.TransferPlan(tuple(paths), destination.value.strip())
+            plan = pushes.TransferPlan(
+                tuple(paths), destination.value.strip(), options=pushes.TransferOptions(dry_run=dry)
+            )
             pushes.guard.check_sources(plan)
         except UsageError as error:
             self.show_message(str(error))
             return
-        stop, names, peers = pushes.Stop(), tuple(self.names), self._peers
-        lines = [(f"{sources.value.strip()} → {plan.destination}", "strong")]
-        self.request_run("Push this?", names, lines, stop, lambda: self._execute(plan, names, peers, stop))
+        self._request("Push this?", plan, self.names, self._peers)
+
+    def _request(
+        self, title: str, plan: pushes.TransferPlan, names: Sequence[str], peers: bool, ask: bool | None = None
+    ) -> None:
+        stop, names, dry = pushes.Stop(), self._known(names), plan.options.dry_run
+        run = partial(self._execute, plan, names, peers, stop)
+        self.request_run(
+            title, names, [(describe_transfer(plan), "strong")], stop, run, ask=not dry and ask, harmless=dry
+        )
 
     def push_typed(self, sources: str, destination: str) -> None:
         """Start a push from the `:` line to the current targets."""
@@ -289,7 +247,7 @@ class PushScreen(RunScreen):
             await self.context.fleet.push(
                 plan,
                 names=names,
-                via_peers=peers,
+                via_peers=peers and not operation.dry,
                 say=lambda content: self.set_message(content, "dim"),
                 told=operation.on_progress,
                 ended=operation.on_result,
@@ -304,6 +262,20 @@ class PushScreen(RunScreen):
         self.target_marked()
         self.show()
         self.focus_input()
+        if (pushed := self._pushed) is not None and pushed.dry:
+            self.query_one("#sources", Prompt).insert_text_at_cursor(shlex.join(pushed.plan.sources))
+            self.query_one("#destination", Prompt).insert_text_at_cursor(pushed.plan.destination)
+
+    def action_preview_push(self) -> None:
+        self._submit(dry=True)
+
+    def action_apply(self) -> None:
+        if (pushed := self._pushed) is None or not pushed.dry:
+            self.show_message("not a dry run", "text")
+        else:
+            plan = replace(pushed.plan, options=replace(pushed.plan.options, dry_run=False))
+            # The changes on failed nodes were not shown.
+            self._request("Push this?", plan, pushed.names, pushed.peers, bool(pushed.failed()) or None)
 
     def action_via(self) -> None:
         self._peers = not self._peers
@@ -325,10 +297,7 @@ class PushScreen(RunScreen):
         self._push_again(pushed, names, ask=True)
 
     def _push_again(self, pushed: PushOperation, names: Sequence[str], ask: bool | None = None) -> None:
-        stop, names = pushes.Stop(), tuple(names)
-        lines = [(pushed.describe(), "strong")]
-        run = partial(self._execute, pushed.plan, names, pushed.peers, stop)
-        self.request_run("Push this again?", names, lines, stop, run, ask=ask)
+        self._request("Push this again?", pushed.plan, names, pushed.peers, ask)
 
     def action_close(self) -> None:
         if isinstance(self.focused, Prompt) and (self._done or self.running):

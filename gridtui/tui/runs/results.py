@@ -8,13 +8,17 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from ...exec import ExecResult, ExecStatus, OutputGroup, summary
+from ...exec import ExecResult, ExecStatus, OutputGroup, sanitise_line, summary
 from ..kit.lines import NodeLines
 from ..kit.text import StyledText, fit, plain, width
 
 GroupKey = tuple[object, ...]
 RUNNING_KEY: GroupKey = ("running",)
 """The key of the group of unfinished nodes."""
+
+PREVIEW_BYTES = 4096
+MEASURED_GROUPS = 30
+"""The number of groups that determine the width of the node column."""
 
 RUNNING = "▸"
 GLYPHS: Mapping[str, str] = {
@@ -52,6 +56,17 @@ class ExecResultGroup:
         """Whether there is output to compare: the command started or printed something."""
         sample = self.sample
         return sample.status not in (ExecStatus.UNREACHABLE, ExecStatus.SKIPPED) or bool(sample.stdout or sample.stderr)
+
+    def preview(self, common: ExecResultGroup) -> str:
+        """The first line that the `common` group lacks, otherwise the first one. After a failure, the error comes first."""
+        sample = self.sample
+        error = sample.stderr or (summary.describe_failure(sample) if sample.error else "").encode(errors="replace")
+        output = (sample.stdout or error) if sample.ok else (error or sample.stdout)
+        lines, usual = (
+            output[:PREVIEW_BYTES].strip().split(b"\n"),
+            set(common.sample.stdout[:PREVIEW_BYTES].strip().split(b"\n")),
+        )
+        return sanitise_line(next((line for line in lines if line not in usual), lines[0])).expandtabs()
 
     @property
     def comparable(self) -> OutputGroup:
@@ -156,7 +171,7 @@ def format_counts(statuses: Iterable[str], running: int) -> list[StyledText]:
 
 
 class ResultGroupLines(NodeLines):
-    """`fold` turns names into a node set. It is called only for visible groups."""
+    """`fold` turns names into a node set."""
 
     def __init__(self, fold: Callable[[Iterable[str]], str], *, id: str | None = None) -> None:
         super().__init__(id=id)
@@ -166,12 +181,14 @@ class ResultGroupLines(NodeLines):
         self._groups: Mapping[GroupKey, ExecResultGroup] = {}
         self._unfinished: Sequence[str] = ()
         self._rows: list[tuple[GroupKey, str | None]] = []
+        self._name_width = 0
 
     def set_groups(self, groups: Sequence[ExecResultGroup], running: Iterable[str]) -> None:
-        self._groups = {group.key: group for group in groups}
+        before, self._groups = self._groups, {group.key: group for group in groups}
         self._unfinished = tuple(running)
-        self._folded = {key: cached for key, cached in self._folded.items() if key in self._groups}
+        self._folded = {key: cached for key, cached in self._folded.items() if before[key] is self._groups.get(key)}
         self._open &= {*self._groups, RUNNING_KEY}
+        self._name_width = max((width(self._set(group)) for group in groups[:MEASURED_GROUPS]), default=0)
         self._rebuild_rows()
 
     def _rebuild_rows(self) -> None:
@@ -234,9 +251,22 @@ class ResultGroupLines(NodeLines):
         role = ROLES[group.sample.status]
         head = f"{GLYPHS[group.sample.status]}{fold}{len(group.names):>4} "
         label = status_label(group.sample)
-        tail = f" {label}"[: max(0, cells // 2)] if label else ""
-        middle = fit(plain(self._set(group)), cells - width(head) - width(tail))
-        return ((head, role), (middle, "strong"), (tail, role))
+        names = fit(self._set(group), min(max(12, self._name_width), cells * 2 // 5))
+        return (
+            (head, role),
+            (f"{names}  ", "strong"),
+            (f"{label}  " if label else "", role),
+            (plain(self._preview(group)), "dim"),
+        )
+
+    def cells(self, index: int) -> list[tuple[str, str]]:
+        nodes = ("nodes", self._fold(self.nodes(index)))
+        if (group := self._groups.get(self._rows[index][0])) is None:
+            return [nodes, ("status", "running")]
+        return [nodes, ("status", status_label(group.sample) or "ok"), ("line", self._preview(group))]
+
+    def _preview(self, group: ExecResultGroup) -> str:
+        return group.preview(next(iter(self._groups.values())))
 
     def _node(self, name: str, cells: int) -> StyledText:
         return ((fit(f"        {plain(name)}", cells), "dim"),)

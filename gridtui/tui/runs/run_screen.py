@@ -3,22 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Sequence
+from functools import lru_cache
 from typing import Any, ClassVar
 
-from textual.widgets import Static
+from textual.widgets import Input, Static
 
 from ...errors import GridtuiError
 from ...fanout import Stop
 from ..kit import text
-from ..kit.bars import TextLine
+from ..kit.bars import GAP, TextLine
 from ..kit.dialogs import confirm
 from ..kit.lines import NodeLines
+from ..kit.output import OutputLines
 from ..kit.text import Span, StyledText, format_elapsed, plural
 from ..page import DetailPage, NodeActions
 from .operations import Operation
+from .pane import TitledPane
 
 REDRAW_INTERVAL = 0.2
 """Seconds between redraws while an operation runs."""
+THIS_MACHINE = "this machine"
 FORCED_STOP = 2
 """The number of stop requests that forces a stop."""
 
@@ -42,6 +46,19 @@ class NodeListPage(DetailPage):
 
     def failed_nodes(self) -> Sequence[str]:
         raise NotImplementedError
+
+    def applies(self, action: str) -> bool:
+        nodes, known = self.rows.selected_nodes, self.context.fleet.nodes
+        match action:
+            case "show_node" | "shell":
+                return len(nodes) == 1 and all(name in known for name in nodes)
+            case "mark":
+                return any(name in known for name in nodes)
+            case "exec" | "push" | "playbooks":
+                return bool(len(self.context.marks)) or self.applies("mark")
+            case "mark_failed" | "rerun":
+                return any(name in known for name in self.failed_nodes())
+        return True
 
     # ---- marks ----
 
@@ -100,7 +117,6 @@ class NodeListPage(DetailPage):
 class RunScreen(NodeListPage):
     """Handles the targets, confirmation and stopping of an operation. The operation continues while the screen is closed."""
 
-    HORIZONTAL_BREAKPOINTS = [(0, "-narrow"), (60, "-wide")]  # noqa: RUF012 - Textual's declaration
     NOUN: ClassVar[str]
     """The operation's name in titles and messages."""
 
@@ -112,6 +128,8 @@ class RunScreen(NodeListPage):
         """The operation that is shown: running, finished, or opened from the activity log."""
         self._stop: Stop | None = None
         self._pending_call: Callable[[], None] | None = None
+        # Folding 1,000 names takes 9 ms, and every redraw needs the same sets.
+        self._folded = lru_cache(256)(lambda names: self.context.fleet.fold(names))
 
     @property
     def breadcrumb(self) -> str:
@@ -148,9 +166,23 @@ class RunScreen(NodeListPage):
     def focus_input(self) -> None:
         """Focus the input for the next run, if the screen has one."""
 
-    def options(self) -> list[StyledText]:
-        """The options to show in the target line."""
+    def options(self) -> list[str]:
+        """The options of the next run."""
         return []
+
+    def applies(self, action: str) -> bool:
+        if action == "close":  # otherwise `background` does the same
+            return self.running or isinstance(self.focused, Input)
+        return not (action == "rerun" and self.running) and super().applies(action)
+
+    def copy_choices(self) -> Sequence[tuple[str, str | Callable[[], str]]]:
+        if self.operation is None:
+            return []
+        page = self.query_one(OutputLines).page
+        return [
+            ("output", page.to_text if page.count else ""),
+            ("failed nodes", self.context.fleet.fold(self.failed_nodes())),
+        ]
 
     # ---- targets ----
 
@@ -180,7 +212,7 @@ class RunScreen(NodeListPage):
     def show_operation(self, operation: Operation) -> None:
         """Show an earlier operation. No other one may be running on this screen."""
         self.operation = operation
-        self.set_targets(operation.all_nodes())
+        self.set_targets(self._known(operation.all_nodes()))
         self.call_when_shown(self.focus_first_result)
 
     def failed_nodes(self) -> Sequence[str]:
@@ -203,20 +235,32 @@ class RunScreen(NodeListPage):
         if self.running and self.is_active:
             self.show()
 
-    def show_lines(self, title: str, second: Sequence[StyledText]) -> None:
-        """Update the summary, target and detail lines."""
-        context = self.context
-        first: list[StyledText] = [((self.NOUN, "title"),)]
-        if title:
-            first.append(((text.plain(title), "text"),))
-        self.query_one("#summary", TextLine).show((first, self.status_chunks()), (second, ()))
-        target: list[StyledText] = [(("on ", "dim"), (context.marks.describe(self.names), "strong")), *self.options()]
-        if len(self.names) > 1:
-            target.append(((text.plain(context.fleet.fold(self.names)), "accent"),))
-        self.query_one("#target", TextLine).show((target, ()))
-        for called in self.query("#prompt-target").results(Static):
-            called.update(f"{context.marks.describe(self.names)} ❯")
+    def describe_nodes(self, names: Sequence[str]) -> str:
+        """`3 marked nodes: web[01-03]`, or one name."""
+        count = self.context.marks.describe(names)
+        return text.plain(f"{count}: {self._folded(tuple(names))}" if len(names) > 1 else count)
+
+    def show_lines(self, counts: Sequence[StyledText], more: Sequence[StyledText] = ()) -> None:
+        """Update everything but the lists. `counts` follow the operation's name, and `more` the title of the results."""
+        describe, operation = self.context.marks.describe, self.operation
+        title = text.plain(operation.describe() if operation else f"{self.NOUN} on {describe(self.names)}")
+        space = max(24, self.app.size.width - 2 - sum(text.total_width(chunk) + GAP for chunk in counts))
+        first: StyledText = ((text.fit(title, min(space, text.width(title))), "title"),)
+        self.query_one("#summary", TextLine).show(([first, *counts], self.status_chunks()))
+        self.query_one("#results", TitledPane).set_title(self.results_title(), more)
+        self.rows.placeholder = ((text.plain(self._folded(tuple(self.names))), "accent"),)
+        if not self.rows.count:
+            self.rows.refresh()
+        options = "  ".join(self.options())
+        for selector, content in (("#prompt-target", f"{describe(self.names)} ❯"), ("#options", options)):
+            for label in self.query(selector).results(Static):
+                if label.content != content:
+                    label.update(content)
         self.show_detail()
+        self.show_keys()
+
+    def results_title(self) -> str:
+        return f"Results on {self.context.marks.describe(self.operation_nodes())}" if self.operation else "Nodes"
 
     @property
     def elapsed(self) -> float:
@@ -245,25 +289,32 @@ class RunScreen(NodeListPage):
         *,
         ask: bool | None = None,
         harmless: bool = False,
+        local: bool = False,
     ) -> None:
         """Start `run()` on `names` if that is allowed. A `harmless` run is allowed in read-only mode too.
 
         `ask` forces or skips the confirmation; by default it is needed above `guard.confirm_above` nodes.
         """
-        fleet = self.context.fleet
+        fleet, known = self.context.fleet, self._known(names)
+
+        def confirmed() -> None:
+            if gone := [name for name in known if name not in fleet.nodes]:
+                self.show_message(f"nothing was run: {fleet.fold(gone)} left the inventory")
+            else:
+                self._start(stop, run())
+
         if self.running:
             self.set_message(f"another {self.NOUN} is still running: stop it or wait")
         elif not names:
             self.set_message("no node is selected")
         elif harmless or self._allowed():
             if ask if ask is not None else len(names) > fleet.settings.guard.confirm_above:
-                several = f"{self.context.marks.describe(names)}: " if len(names) > 1 else ""
-                question = [*lines, (f"on {several}{fleet.fold(names)}", "strong")]
+                question = [*lines, (f"on {THIS_MACHINE if local else self.describe_nodes(names)}", "strong")]
                 confirm(
                     self.context.app,
                     title,
                     question,
-                    lambda: self._start(stop, run()),
+                    confirmed,
                     lambda: self.show_message("nothing was run", "text"),
                 )
                 return

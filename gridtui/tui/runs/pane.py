@@ -1,0 +1,29 @@
+"""A frame with a title, which shows where the focus is."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from textual.containers import Vertical
+from textual.content import Content
+from textual.widget import Widget
+
+from ..kit.text import StyledText, plain
+
+
+class TitledPane(Vertical):
+    def __init__(self, *children: Widget, title: str = "", id: str) -> None:
+        super().__init__(*children, id=id)
+        self._shown = ("", "")
+        self.set_title(title)
+
+    def set_title(self, title: str, chunks: Iterable[StyledText] = ()) -> None:
+        """Show a title, followed by the text of `chunks`."""
+        more = "".join("  " + "".join(content for content, _ in chunk) for chunk in chunks)
+        if (title, more) != self._shown:
+            self._shown = title, more
+            self.border_title = Content.assemble((plain(title), "bold"), plain(more))
+
+    def fit_height(self, lines: int) -> None:
+        """Be as high as the content, within the stylesheet's limits."""
+        self.styles.height = max(1, lines) + 2
