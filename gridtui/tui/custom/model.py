@@ -1,0 +1,192 @@
+"""Custom commands from the settings (`[dashboard.commands.NAME]`), and those saved in `commands.json` in the state directory."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+from ...amounts import parse_positive_duration
+from ...errors import GridtuiError, SettingsError, StateError, UsageError
+from ...store import files
+from ..actions import Scope
+from ..kit.completion import suggest
+from ..kit.keys import format_key, parse_free_key
+from ..kit.text import plain
+from .template import NODE_PLACEHOLDERS, TARGET_PLACEHOLDERS, CommandTemplate
+
+KEY_SCOPES: tuple[Scope, ...] = ("fleet", "node")
+"""The screens on which the keys of custom commands work."""
+MAX_COMMAND_LENGTH = 10_000
+_NAME = re.compile(r"\w[\w.-]{0,39}")
+_TYPES: Mapping[str, tuple[Any, str]] = {
+    **dict.fromkeys(("command", "description", "key"), (str, "text")),
+    **dict.fromkeys(("local", "terminal", "pause", "sudo", "confirm"), (bool, "true or false")),
+    "timeout": (str | int | float, "a duration"),
+    "parameters": (dict, "a table"),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class CustomCommand:
+    """The fields from `command` to `parameters` are the keys in settings and stored files."""
+
+    name: str
+    template: CommandTemplate
+    command: str
+    description: str = ""
+    key: str = ""
+    local: bool = False
+    terminal: bool = False
+    pause: bool = True
+    """Wait for Enter after a command in the terminal."""
+    sudo: bool = False
+    confirm: bool = False
+    timeout: float | None = None
+    parameters: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """Each parameter's default, followed by its other choices if it has any."""
+
+    @property
+    def summary(self) -> str:
+        return plain(self.description or " ".join(self.command.split()))
+
+    @property
+    def action(self) -> str:
+        """The app's action that runs the command."""
+        return f"custom({self.name!r})"
+
+    def check_values(self, values: Mapping[str, str]) -> None:
+        """Raises UsageError. Values are never empty: `rm -r /srv/{name}` must not become `rm -r /srv/`."""
+        for name, value in values.items():
+            if name not in self.parameters:
+                hint = suggest(name, self.parameters) if self.parameters else f"`{self.name}` has none"
+                raise UsageError(f"unknown parameter `{plain(name)}`", hint=hint)
+            if not value:
+                raise UsageError(f"{name} needs a value")
+            if len(choices := self.parameters[name]) > 1 and value not in choices:
+                raise UsageError(f"invalid {name} `{plain(value)}`", hint="use one of " + ", ".join(choices))
+
+
+def parse_command(name: str, document: object) -> CustomCommand:
+    """Raises UsageError."""
+    if not _NAME.fullmatch(name):
+        raise UsageError(f"invalid name `{plain(name)}`", hint="use up to 40 letters, digits, `-`, `_` and `.`")
+    if not isinstance(document, dict):
+        raise UsageError("must be a table", hint=f'fix: {name} = {{ command = "..." }}')
+    for key, value in document.items():
+        if key not in _TYPES:
+            raise UsageError(f"unknown setting `{plain(key)}`", hint=suggest(key, _TYPES))
+        if not isinstance(value, _TYPES[key][0]):
+            raise UsageError(f"{key} must be {_TYPES[key][1]}")
+    values, text = dict(document), document.get("command", "")
+    if not text.strip():
+        raise UsageError("missing command")
+    if len(text) > MAX_COMMAND_LENGTH or "\0" in text:
+        raise UsageError(f"command must have at most {MAX_COMMAND_LENGTH:,} characters, and no NUL")
+    if "timeout" in values:
+        if values.get("terminal"):
+            raise UsageError("a command in the terminal cannot have a timeout")
+        values["timeout"] = parse_positive_duration(str(values["timeout"]))
+    values["parameters"] = {key: _parse_parameter(key, value) for key, value in values.get("parameters", {}).items()}
+    template = CommandTemplate(text, values["parameters"])
+    for key in values["parameters"]:
+        if key not in template.names:
+            raise UsageError(f"unused parameter `{key}`", hint=f"write {{{key}}} in the command")
+    return CustomCommand(name, template, **values)
+
+
+def _parse_parameter(name: str, value: object) -> tuple[str, ...]:
+    if not (name.isascii() and name.isidentifier()):
+        raise UsageError(f"invalid parameter name `{plain(name)}`", hint="use letters, digits and `_`")
+    if name in (*NODE_PLACEHOLDERS, *TARGET_PLACEHOLDERS):
+        raise UsageError(f"parameter `{name}` has the name of a built-in placeholder", hint="rename it")
+    choices = value if isinstance(value, list) else [value]
+    if not choices or not all(type(one) in (str, int, float) and str(one).isprintable() for one in choices):
+        raise UsageError(f"parameter `{name}` must be a default on one line, or a list of choices")
+    return tuple(str(one).strip() for one in choices)
+
+
+def split_assignments(line: str) -> dict[str, str]:
+    """Parse `unit=nginx since="1 hour ago"`. Raises UsageError."""
+    try:
+        return {name: value for name, _, value in (word.partition("=") for word in shlex.split(line))}
+    except ValueError as error:
+        raise UsageError(f"invalid parameters: {str(error).lower()}") from None
+
+
+class CommandStore:
+    """All custom commands. A configured command hides a saved one of the same name."""
+
+    def __init__(
+        self, settings: Mapping[str, Any], keys: Mapping[str, str], on_error: Callable[[GridtuiError], None]
+    ) -> None:
+        """Raises SettingsError for an invalid command or a key that is in use."""
+        self.configured: dict[str, CustomCommand] = {}
+        self._saved: dict[str, CustomCommand] | None = None
+        self._on_error = on_error
+        owners: dict[str, str] = {}
+        for name, document in settings.items():
+            where = f"dashboard.commands.{plain(name)}"
+            try:
+                command = parse_command(name, document)
+            except UsageError as error:
+                raise SettingsError(f"{where}: {error.message}", hint=error.hint) from None
+            if command.key:
+                command = replace(command, key=parse_free_key(command.key, f"{where}.key", keys, KEY_SCOPES))
+                if (owner := owners.setdefault(command.key, name)) != name:
+                    raise SettingsError(
+                        f"{where}.key: the key {format_key(command.key)} is already bound to the command `{owner}`",
+                        hint="choose another key",
+                    )
+            self.configured[name] = command
+
+    def all(self, reload: bool = False) -> list[CustomCommand]:
+        """Sorted by name. Invalid saved commands are reported and skipped, but not deleted."""
+        if (saved := self._saved) is None or reload:
+            saved = self._saved = {}
+            try:
+                for name, document in _read_saved().items():
+                    try:
+                        saved[name] = replace(parse_command(name, document), key="")
+                    except UsageError as error:
+                        self._on_error(StateError(f"{_path()}: {plain(name)}: {error}"))
+            except StateError as error:
+                self._on_error(error)
+        return sorted((saved | self.configured).values(), key=lambda command: command.name)
+
+    def find(self, name: str) -> CustomCommand:
+        """Raises UsageError."""
+        commands = {command.name: command for command in self.all()}
+        if name not in commands:
+            raise UsageError(
+                f"unknown custom command `{plain(name)}`", hint=suggest(name, commands, "`:custom` lists them")
+            )
+        return commands[name]
+
+    def update(self, add: Mapping[str, object], remove: str = "") -> None:
+        """Delete and save commands in one step, keeping those of other dashboards. Blocks. Raises GridtuiError."""
+        with files.lock("commands", timeout=2.0):
+            saved = _read_saved()
+            saved.pop(remove, None)
+            for name, document in add.items():
+                parse_command(name, document)
+                if name in saved or name in self.configured:
+                    raise UsageError(f"the command `{name}` already exists", hint="choose another name")
+            files.write_json(_path(), {"schema": 1, "commands": {**saved, **add}})
+        self._saved = None
+
+
+def _path() -> Path:
+    return files.ensure_state_dir() / "commands.json"
+
+
+def _read_saved() -> dict[str, object]:
+    match files.read_json(_path()):
+        case None:
+            return {}
+        case {"commands": dict(commands)}:
+            return commands
+    raise StateError(f"invalid file {_path()}", hint="move or delete the file")
