@@ -29,19 +29,20 @@ async def test_keys_and_the_table_behind() -> None:
     app = make_dashboard()
     async with app.run_test(size=(240, 40)) as pilot:
         await wait_for_start(app, pilot)
+        app.fleet_screen.update_totals()
         before = columns(app)
         await pilot.press("C")
         await until(pilot, lambda: isinstance(app.screen, ColumnsScreen) and "Columns" in screen_text(app))
         assert lines(app).names == NAMES
         assert "[x] state" in screen_text(app)
         await pilot.press("down", "down", "space")
-        assert columns(app) == [name for name in before if name != "rtt"]  # at once, behind
-        assert "[ ] rtt" in screen_text(app)
+        assert columns(app) == [name for name in before if name != "age"]  # at once, behind
+        assert "[ ] age" in screen_text(app)
         await pilot.press("enter", "K")
-        assert columns(app)[:3] == ["state", "rtt", "name"]
-        assert lines(app).selected == "rtt"
+        assert columns(app)[:3] == ["name", "age", "state"]
+        assert lines(app).selected == "age"
         await pilot.press("J", "J")
-        assert [name for name in columns(app) if name != "trips"][:3] == ["state", "name", "rtt"]
+        assert columns(app)[:4] == ["name", "state", "cpu", "age"]
         await pilot.press("r")
         assert columns(app) == before
         await pilot.press("escape")

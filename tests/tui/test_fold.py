@@ -37,6 +37,9 @@ async def test_keys() -> None:
         await wait_for_start(app, pilot)
         await pilot.press("u")
         assert outline(app) == OPEN
+        await until(pilot, lambda: "▾ rack1" in screen_text(app))
+        names = [line[2:12].rstrip() for line in screen_text(app).splitlines()[4:8]]
+        assert names == ["▾ berlin", "  a3", "  ▾ rack1", "    a1"]
         table(app).seek("a2")
         await pilot.press("z")  # from a node: the innermost group
         assert outline(app) == ["berlin", "a3", "rack1", "oslo", "b1", "b2"]
@@ -81,7 +84,7 @@ async def test_folding_survives_other_orders_and_groupings() -> None:
         assert outline(app)[-1] == "oslo" and set(outline(app)) == set(folded)
         fleet.fail("b2", Layer.TCP, "refused")
         await until(pilot, lambda: "✖ 1/2 up" in screen_text(app))
-        assert "b2 first: 1 down" in screen_text(app)  # the folded header names its worst node
+        assert "1 down; worst: b2" in screen_text(app)  # the folded header names its worst node
         await pilot.press("u")
         assert any(isinstance(line, GroupHeader) and line.key == "state/down" for line in app.fleet_screen.nodes.lines)
         await pilot.press("u", "u")

@@ -340,7 +340,7 @@ async def test_group_headers_precede_their_nodes() -> None:
     async with app.run_test(size=(120, 20)) as pilot:
         await pilot.pause()
         heads = [line for line in app.lines() if "role=" in line]
-        assert [line.split()[2] for line in heads] == ["role=db", "role=gpu", "role=web"]
+        assert [line.split()[1] for line in heads] == ["role=db", "role=gpu", "role=web"]
         assert all("%" in line for line in heads)
         assert app.map.group is None and app.map.node is not None
 

@@ -126,9 +126,9 @@ def test_a_row_keeps_to_its_cells(width: int, longest: int, metric: DisplayMetri
     ("width", "columns"),
     [
         (160, ["now", "min", "med", "p95", "max", "loss"]),
-        (80, ["now", "min", "med", "p95", "max", "loss"]),
-        (70, ["now", "med", "p95", "loss"]),
-        (60, ["now", "p95", "loss"]),
+        (110, ["now", "med", "p95", "max", "loss"]),
+        (80, ["now", "med", "p95", "loss"]),
+        (70, ["now", "p95", "loss"]),
         (40, ["now"]),
     ],
 )

@@ -45,8 +45,8 @@ async def on_the_board(app: Dashboard, pilot: Pilot[int]) -> None:
     """A node that always answered has lost nothing; the other one has."""
     await pilot.press("3")
     await until(pilot, lambda: app.screen.query(LatencyBoard) and "×" in line(app, "lossy"))
-    assert " 0% " in line(app, "well") and "×" not in line(app, "well")
-    assert " 0% " not in line(app, "lossy")
+    assert "%" not in line(app, "well") and "×" not in line(app, "well")
+    assert "% " in line(app, "lossy") and " 0% " not in line(app, "lossy")
 
 
 async def test_in_a_replay(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from gridtui.errors import SettingsError
 from gridtui.model import Layer, Node, PingMethod, Reach, Reason, RoundTrips, Sample, State, Status, Verdict
-from gridtui.tui.fleet import table
+from gridtui.tui.fleet import rounding, rows
 from gridtui.tui.fleet.columns import COLUMNS, GUTTER, arrange_columns, validate_columns
 from gridtui.tui.fleet.order import GroupHeader, total_nodes
 from gridtui.tui.kit.slices import run_now
@@ -34,7 +34,7 @@ def status(**changes: object) -> Status:
 
 
 def row(of: Status, cells: int = 100) -> str:
-    return "".join(part for part, _ in table.node_row(of, arrange_columns(cells, 8), [0.001] * 20, NOW, 2.0))
+    return "".join(part for part, _ in rows.node_row(of, arrange_columns(cells, 8), [0.001] * 20, NOW, 2.0))
 
 
 def down(layer: Layer = Layer.TCP, **changes: object) -> Status:
@@ -71,14 +71,63 @@ def test_states_are_shape_and_word(of: Status, word: str) -> None:
 def test_a_down_node_shows_layer_reason_and_duration_at_80_cells() -> None:
     line = row(down(), 80)
     assert "✖ down: tcp" in line
-    assert "for 3m: connection" in line
+    assert re.search(" 3m +connection refused ", line)
 
 
 def test_the_cause_comes_before_the_address() -> None:
     error = "root@198.18.0.1:2222: connection refused"
     line = row(replace(down(), reach=Reach(NOW, Layer.TCP, error)), 80)
-    assert "for 3m: connection" in line
+    assert re.search(" 3m +connection refused ", line)
     assert strip_address(f"down at tcp: {error}") == "down at tcp: connection refused"
+
+
+@pytest.mark.parametrize("cells", [79, 119, 139])
+@pytest.mark.parametrize("longest", [4, 12, 60])
+@pytest.mark.parametrize(
+    ("reason", "words"),
+    [
+        ("/var/lib/postgresql is 96.3 % full", "postgresql.* 96.3 % full"),
+        ("GPU 0 (NVIDIA L40S) is at 93 °C", "GPU 0.* 93 °C"),
+        ("1 failed unit: backup.service", "1 failed unit: backup"),
+        ("down at tcp: root@a:22: connection refused; is sshd running?", "  connection refused  "),
+        ("ALARM: the host key of [a]:2 has CHANGED: received ED25519 SHA256:x", "ALARM: host key( has)? CHANGED"),
+    ],
+)
+def test_why_is_readable(cells: int, longest: int, reason: str, words: str) -> None:
+    ill = status(verdict=Verdict("web01", State.WARNING, NOW, reasons=(Reason("x", State.WARNING, reason, NOW),)))
+    line = "".join(part for part, _ in rows.node_row(ill, arrange_columns(cells, longest), [], NOW, 2.0))
+    assert re.search(words, line)
+
+
+@pytest.mark.parametrize("only", [(), ("name", "cpu"), ("name", "state")])
+def test_a_long_error_takes_the_place_of_the_values(only: tuple[str, ...]) -> None:
+    error = "the ED25519 host key SHA256:abc of [a]:2 is not in known_hosts; compare it"
+    unknown = replace(down(), reach=Reach(NOW, Layer.LOGIN, error))
+    parts = rows.node_row(unknown, arrange_columns(79, 12, only=only), [], NOW, 2.0)
+    assert "host key is not in known_hosts " in "".join(part for part, _ in parts)
+    assert dict(rows.node_cells(unknown))["why"] == error
+
+
+def test_trips_and_labels_yield_to_why() -> None:
+    for cells in range(79, 300):
+        widths = {column.name: each for column, each in arrange_columns(cells, 12).columns}
+        assert widths["why"] >= (46 if {"trips", "labels"} & set(widths) else 26)
+
+
+def test_the_sort_column_is_shown() -> None:
+    assert {"why", "uptime"} <= {column.name for column, _ in arrange_columns(79, 12, sort="uptime").columns}
+
+
+def test_a_steady_node_shows_no_noise() -> None:
+    assert " 0%" not in row(status(), 240) and "▁" not in row(status(), 240)
+    assert [rounding.round_trip(value) for value in (0.0003, 0.0214, 0.9999, None)] == ["<1 ms", "21 ms", "1.0 s", "·"]
+    assert [rounding.traffic(value) for value in (12, 5600, 1.3e6, 4e7, None)] == ["<1k", "6k", "1.2M", "38M", "·"]
+
+
+@pytest.mark.parametrize(("cpu", "role"), [(30.0, "heat1"), (75.0, "heat4"), (95.0, "heat6")])
+def test_bars_are_coloured_by_value(cpu: float, role: str) -> None:
+    busy = status(sample=Sample("web01", NOW, metrics={"cpu": cpu}))
+    assert [role for part, role in rows.node_row(busy, arrange_columns(119, 12), [], NOW, 2.0) if "━" in part] == [role]
 
 
 def test_unknown_is_never_zero() -> None:
@@ -94,16 +143,16 @@ def test_an_unreachable_node_shows_no_values() -> None:
 
 def test_stale_values_are_faint() -> None:
     old = status(sample=Sample("web01", NOW - 60, metrics={"cpu": 45.0}))
-    parts = table.node_row(old, arrange_columns(100, 8), [], NOW, 2.0)
+    parts = rows.node_row(old, arrange_columns(100, 8), [], NOW, 2.0)
     assert next(role for part, role in parts if "45%" in part) == "faint"
 
 
 def test_a_rule_colours_its_value() -> None:
     reasons = (Reason("disk", State.WARNING, "/ is 90 % full", NOW), Reason("load", State.CRITICAL, "", NOW, soft=True))
     ill = status(verdict=Verdict("web01", State.WARNING, NOW, reasons=reasons))
-    parts = table.node_row(ill, arrange_columns(100, 8), [], NOW, 2.0)
+    parts = rows.node_row(ill, arrange_columns(100, 8), [], NOW, 2.0)
     assert next(role for part, role in parts if "60%" in part) == "warning"
-    assert next(role for part, role in parts if "0.50" in part) == "text"  # soft: seen, not counted
+    assert next(role for part, role in parts if "0.5" in part) == "text"  # soft: seen, not counted
 
 
 @pytest.mark.parametrize("name", ["[red]x[/]", "\x1b]0;owned\x07", "東京" * 20, "a\nb", "\u202edoog"])
@@ -127,9 +176,9 @@ def test_every_row_fills_its_line(cells: int, longest: int, silent: bool) -> Non
     of = down() if silent else status()
     wanted = max(0, cells - GUTTER)
     for parts in (
-        table.node_row(of, layout, [0.001, float("nan"), float("inf")], NOW, 2.0),
-        table.header_row(layout, "cpu", True),
-        table.group_row(together(of, status()), layout),
+        rows.node_row(of, layout, [0.001, float("nan"), float("inf")], NOW, 2.0),
+        rows.header_row(layout, "cpu", True),
+        rows.group_row(together(of, status()), layout),
     ):
         assert sum(width(part) for part, _ in parts) == wanted
 
@@ -137,9 +186,9 @@ def test_every_row_fills_its_line(cells: int, longest: int, silent: bool) -> Non
 @pytest.mark.parametrize(
     ("cells", "names"),
     [
-        (20, {"state"}),
+        (20, {"state", "name"}),
         (40, {"state", "name", "rtt"}),
-        (80, {"state", "name", "rtt", "trips", "loss", "load", "cpu", "mem", "disk"}),
+        (80, {"state", "name", "age", "rtt", "cpu", "mem", "why"}),
     ],
 )
 def test_the_important_columns_remain(cells: int, names: set[str]) -> None:
@@ -149,17 +198,18 @@ def test_the_important_columns_remain(cells: int, names: set[str]) -> None:
 
 def test_a_column_entry_defines_cell_sort_key_and_group_total() -> None:
     for column in COLUMNS:
-        if column.total is not None and column.live:
+        if column.total is not None and column.name not in ("rtt", "loss"):
             one, two = (status(sample=Sample("n", NOW, metrics={column.total.metric: value})) for value in (20.0, 40.0))
             layout = arrange_columns(40, 8, only=("name", column.name))
-            header = "".join(part for part, _ in table.group_row(together(one, two), layout))
+            header = "".join(part for part, _ in rows.group_row(together(one, two), layout))
             assert column.total.form(60.0 if column.total.summed else 30.0) in header
-            assert column.total.form(20.0) in "".join(part for part, _ in table.node_row(one, layout, [], NOW, 2.0))
+            assert column.total.form(20.0) in "".join(part for part, _ in rows.node_row(one, layout, [], NOW, 2.0))
             assert column.key is not None and column.key(two) == 40.0
 
 
 def test_all_columns_fit_a_wide_terminal() -> None:
-    assert [column.name for column, _ in arrange_columns(240, 12).columns] == [column.name for column in COLUMNS]
+    names = [column.name for column in COLUMNS]
+    assert [column.name for column, _ in arrange_columns(240, 12, only=names).columns] == names
 
 
 @pytest.mark.parametrize(
@@ -168,19 +218,20 @@ def test_all_columns_fit_a_wide_terminal() -> None:
         ("cpu~", {"cpu": [0.0, 50.0, 100.0]}, "▁▄▇"),
         ("cpu~", {"cpu": [0.0, float("nan"), 250.0]}, "▁ ▇"),
         ("mem~", {}, ""),
+        ("mem~", {"mem": [42.0, 44.0, 42.0]}, ""),
         ("net~", {"net.rx": [0.0, 50_000.0], "net.tx": [0.0, 50_000.0]}, "▁▇"),
-        ("net~", {"net.rx": [10.0], "net.tx": [20.0]}, "▁"),  # tiny values do not fill the scale
+        ("net~", {"net.rx": [0.0, 10.0], "net.tx": [0.0, 20.0]}, ""),  # tiny values do not fill the scale
     ],
 )
 def test_a_sparkline_in_a_cell(column: str, history: dict[str, list[float]], cell: str) -> None:
     layout = arrange_columns(40, 8, only=(column,))
-    parts = table.node_row(status(), layout, [], NOW, 2.0, None, lambda metric: history.get(metric, ()))
+    parts = rows.node_row(status(), layout, [], NOW, 2.0, None, lambda metric: history.get(metric, ()))
     words = "".join(words for words, _ in parts)
     assert words.strip() == cell and width(words) == 40 - GUTTER
 
 
 def test_sparklines_appear_in_wide_terminals() -> None:
-    for cells, names in [(160, set()), (200, {"cpu~"}), (240, {"cpu~", "mem~", "net~"})]:
+    for cells, names in [(160, set()), (200, {"cpu~"}), (240, {"cpu~", "net~"})]:
         shown = {column.name for column, _ in arrange_columns(cells, 12, frozenset({"gpu", "posture"})).columns}
         assert names <= shown and (names or not any(name.endswith("~") for name in shown))
 
@@ -201,7 +252,7 @@ def test_the_column_under_the_mouse() -> None:
     ("name", "words"),
     [
         ("nmae", "dashboard.columns: unknown column `nmae`; did you mean `name`?"),
-        ("zzz", "dashboard.columns: unknown column `zzz`; use one of state, name, rtt,"),
+        ("zzz", "dashboard.columns: unknown column `zzz`; use one of name, state, age,"),
     ],
 )
 def test_unknown_column(name: str, words: str) -> None:

@@ -8,25 +8,32 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Literal
 
 from ...errors import SettingsError
-from ...model import PingMethod, Status
+from ...model import PingMethod, State, Status
 from ..kit import text
 from ..kit.completion import suggest
-from ..kit.states import GRADE_ROLES, MUTE_GLYPHS, STATE_ROLES, DisplayState, display_state
+from ..kit.states import GRADE_ROLES, MUTE_GLYPHS, STATE_LABELS, STATE_ROLES, DisplayState, StateKind, display_state
 from ..kit.text import StyledText
+from . import rounding
+from .reasons import fit_causes, list_causes
 
 if TYPE_CHECKING:
     from ...posture.model import Posture
-MIN_RTT_RANGE = 0.0005
-"""The minimum range of a round-trip sparkline, in seconds. Smaller differences on a LAN are scheduler noise."""
+MIN_RTT_RANGE = 0.005
+"""The minimum range of a round-trip sparkline, in seconds. Differences of about 1 ms are scheduler noise and stay flat."""
 _WORD = re.compile(r"[a-z]+")
 GUTTER = 2
 """Cells left of the first column, for the cursor and the marker."""
-_GROWTH_ORDER = ("name", "cpu", "trips", "mem", "cpu~", "net~", "mem~", "why", "labels")
+INDENT = "  "
+OPTIONAL = frozenset({"gpu", "temp", "posture", "loss", "trips", "labels"})
+"""Hidden until a node has something to show in them."""
+RARE = frozenset({"gpu", "posture"})
+"""Hidden without data even if the user chose them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +49,8 @@ class CellData:
     posture: Posture | None
     history: Callable[[str], Sequence[float]]
     """Returns a metric's recent values, oldest first."""
+    depth: int = 0
+    """The number of groups around the node."""
 
     def metric(self, name: str) -> float | None:
         sample = self.status.sample
@@ -65,19 +74,30 @@ class FleetColumn:
     title: str
     min_width: int
     priority: int
-    """Columns with higher numbers are dropped first in narrow terminals."""
+    """Columns with higher numbers are dropped first in narrow terminals, those with equal numbers together."""
     cell: Callable[[CellData, int], StyledText]
     key: Callable[[Status], float | str | None] | None = None
     right: bool = False
-    max_width: int = 0
-    """The width to grow to if space remains."""
     live: bool = False
-    """Replaced by the error message while the node is unreachable."""
+    """Empty while the node is unreachable."""
     default_from: int = 0
     """The table width from which the column is shown by default."""
     descending: bool = True
     """The initial sort direction."""
     total: ColumnTotal | None = None
+    about: str = ""
+    """The description in the column dialog."""
+
+    def align(self, content: str, cells: int) -> str:
+        """Place a title or total above the column's numbers."""
+        return text.fit(content.rjust(self.min_width) if self.right else content, cells)
+
+
+def format_bar(percent: float | None, cells: int, role: str = "") -> StyledText:
+    """A bar that turns yellow at 70 % and red at 90 %, unless it has a `role`."""
+    filled, rest = text.bar(percent, cells)
+    value = percent or 0.0
+    return ((filled, role or ("heat6" if value >= 89.5 else "heat4" if value >= 69.5 else "heat1")), (rest, "track"))
 
 
 def metric_column(
@@ -89,9 +109,9 @@ def metric_column(
     form: Callable[[float | None], str],
     *,
     total: Literal["mean", "sum", ""] = "mean",
-    bar: bool = False,
+    about: str = "",
 ) -> FleetColumn:
-    """A sortable column for a metric of `Sample.metrics`. `bar` adds a percentage bar in wide terminals."""
+    """A sortable column for a metric of `Sample.metrics`. If `_GROWTH` widens it, it gets a percentage bar."""
 
     def key(status: Status) -> float | None:
         value = None if status.sample is None else status.sample.metrics.get(metric)
@@ -100,27 +120,32 @@ def metric_column(
     def cell(data: CellData, cells: int) -> StyledText:
         value = data.metric(metric)
         role = _role(data, metric, value)
-        if not bar or cells < 2 * width:
-            return ((text.fit(form(value), cells, right=True), role),)
-        filled, rest = text.bar(value, cells - width)
-        number = text.fit(form(value), width, right=True)
-        return ((filled, "bar" if role == "text" else role), (rest, "track"), (number, role))
+        number = (text.fit("" if value is None and name in OPTIONAL else form(value), min(width, cells), True), role)
+        if cells <= width:
+            return (number,)
+        return (number, (" ", role), *format_bar(value, cells - width - 1, "" if role == "text" else role))
 
     header = ColumnTotal(metric, form, total == "sum") if total else None
-    return FleetColumn(
-        name, title, width, priority, cell, key, right=True, max_width=13 if bar else 0, live=True, total=header
-    )
+    return FleetColumn(name, title, width, priority, cell, key, right=True, live=True, total=header, about=about)
 
 
-def _history_cell(*names: str, high: float | None = None, least: float = 1.0) -> Callable[[CellData, int], StyledText]:
-    """A sparkline of a metric, or of the sum of several. See `text.ticks` for the scale."""
+def _hide_flat(line: str) -> str:
+    """A single step counts as flat: any noise at the border of two steps causes it."""
+    steps = line.replace(" ", "") or " "
+    return line if text.LOST in line or ord(max(steps)) - ord(min(steps)) > 1 else " " * len(line)
+
+
+def _history_column(name: str, priority: int, default_from: int, *metrics: str, least: float = 0.0) -> FleetColumn:
+    """A sparkline of a percentage or, with the `least` top of its scale, of a sum of rates."""
 
     def cell(data: CellData, cells: int) -> StyledText:
-        series = [data.history(name)[-cells:] for name in names]
+        series = [data.history(metric)[-cells:] for metric in metrics]
         values = series[0] if len(series) == 1 else [sum(some) for some in zip(*series, strict=False)]
-        return ((text.ticks(values, cells, high, least), "faint" if data.stale else "spark"),)
+        line = text.ticks(values, cells, None if least else 100.0, least)
+        return ((_hide_flat(line), "faint" if data.stale else "flow0"),)
 
-    return cell
+    about = f"history of {name[:-1]}"
+    return FleetColumn(name, name.upper(), 8, priority, cell, live=True, default_from=default_from, about=about)
 
 
 def _role(data: CellData, name: str, value: float | None) -> str:
@@ -128,18 +153,35 @@ def _role(data: CellData, name: str, value: float | None) -> str:
         return "faint"
     noun = name.partition(".")[0]
     for reason in data.status.verdict.reasons:
-        if not reason.soft and (found := _WORD.match(reason.rule)) and found.group() == noun:
+        if reason.soft or reason.rule == "gpu.temp":  # no column shows that value
+            continue
+        if (found := _WORD.match(reason.rule)) and found.group() == noun:
             return STATE_ROLES[reason.state]
     return "text"
 
 
 def _state(data: CellData, cells: int) -> StyledText:
     state = data.state
-    return ((text.fit(f"{state.glyph} {state.label}", cells), state.role),)
+    label = STATE_LABELS[state.kind] if state.kind is StateKind.EXPLAINED else state.label
+    role = "dim" if state.kind is StateKind.UP else state.role
+    return ((state.glyph, state.role), (text.fit(f" {label}", cells - 1), role))
 
 
 def _name(data: CellData, cells: int) -> StyledText:
-    return ((text.fit(data.status.node.name, cells), "dim" if data.state.no_data else "strong"),)
+    kind = data.state.kind
+    role = "strong" if kind <= StateKind.WARNING else "dim" if data.state.no_data else "text"
+    return ((text.fit(INDENT * data.depth + data.status.node.name, cells), role),)
+
+
+def _age_key(status: Status) -> float | None:
+    """Minus the start of a node's problem, which sorts like its age."""
+    verdict = status.verdict
+    return -verdict.since if verdict.since and verdict.known and verdict.state is not State.OK else None
+
+
+def _age(data: CellData, cells: int) -> StyledText:
+    key = _age_key(data.status)
+    return ((text.fit("" if key is None else rounding.age(data.now + key), cells, right=True), "dim"),)
 
 
 def _rtt(data: CellData, cells: int) -> StyledText:
@@ -148,27 +190,20 @@ def _rtt(data: CellData, cells: int) -> StyledText:
         return ((text.fit("local", cells, right=True), "dim"),)
     if trips.last is None and trips.sent:
         return ((text.fit("lost", cells, right=True), "critical" if trips.received else "faint"),)
-    return ((text.fit(text.seconds(trips.last), cells, right=True), "text" if trips.last is not None else "faint"),)
+    return ((text.fit(rounding.round_trip(trips.last), cells, right=True), _role(data, "rtt", trips.last)),)
 
 
 def _spark(data: CellData, cells: int) -> StyledText:
-    line = text.spark(data.trips, cells, MIN_RTT_RANGE)
+    line = _hide_flat(text.spark(data.trips, cells, MIN_RTT_RANGE))
     if text.LOST not in line:
-        return ((line, "spark"),)
-    role = "faint" if data.state.no_data else "critical"
-    return tuple((part, role if part[0] == text.LOST else "spark") for part in re.findall(r"×+|[^×]+", line))
+        return ((line, "flow0"),)
+    return tuple((part, "critical" if part[0] == text.LOST else "flow0") for part in re.findall(r"×+|[^×]+", line))
 
 
 def _loss(data: CellData, cells: int) -> StyledText:
     trips = data.status.trips
-    if not trips.sent or trips.method is PingMethod.LOCAL:
-        return ((text.fit(text.UNKNOWN, cells, right=True), "faint"),)
-    loss = trips.loss
-    role = "faint" if data.state.no_data else _role(data, "loss", loss)
-    if role == "text" and loss < 1:
-        role = "dim"
-    shown = "<1%" if 0 < loss < 0.5 else text.percent(loss)
-    return ((text.fit(shown, cells, right=True), role),)
+    loss = 0.0 if trips.method is PingMethod.LOCAL else trips.loss
+    return ((text.fit(rounding.loss(loss), cells, right=True), "dim" if loss < 1 else _role(data, "loss", loss)),)
 
 
 def format_labels(status: Status) -> str:
@@ -181,16 +216,13 @@ def _labels(data: CellData, cells: int) -> StyledText:
 
 
 def _reason(data: CellData, cells: int) -> StyledText:
-    reasons = data.status.verdict.reasons
-    if not reasons:
+    if not (causes := list_causes(data.status, data.state)):
         return ((" " * cells, "dim"),)
-    first = reasons[0]
-    more = f" (+{len(reasons) - 1})" if len(reasons) > 1 else ""
     verdict = data.status.verdict
     # A muted node keeps its state, but its reason is dimmed.
-    quiet = first.soft or verdict.maintenance or verdict.mute is not None
-    glyph = f"{MUTE_GLYPHS[verdict.mute.hush]} " if verdict.mute is not None else ""
-    return ((text.fit(glyph + first.text + more, cells), "dim" if quiet else STATE_ROLES[first.state]),)
+    quiet = verdict.mute is not None or data.state.kind is StateKind.UP
+    lead = f" {MUTE_GLYPHS[verdict.mute.hush]} " if verdict.mute is not None else " "
+    return ((text.fit(lead + fit_causes(causes, cells - len(lead)), cells), "dim" if quiet else data.state.role),)
 
 
 def _posture(data: CellData, cells: int) -> StyledText:
@@ -209,40 +241,56 @@ def _loss_key(status: Status) -> float | None:
     return status.trips.loss if status.trips.sent else None
 
 
+def _state_key(status: Status) -> float:
+    return float(display_state(status).kind)
+
+
+def _rtt_key(status: Status) -> float | None:
+    return status.trips.last
+
+
+_RTT_MEAN, _LOSS_MEAN = ColumnTotal("rtt", rounding.round_trip), ColumnTotal("loss", rounding.loss)
 COLUMNS: tuple[FleetColumn, ...] = (
-    FleetColumn("state", "STATE", 14, 0, _state, lambda status: float(display_state(status).kind), descending=False),
-    FleetColumn("name", "NODE", 10, 0, _name, lambda status: status.node.name, descending=False),
+    FleetColumn("name", "NODE", 10, 0, _name, lambda status: status.node.name, descending=False, about="node name"),
+    FleetColumn("state", "STATE", 1, 1, _state, _state_key, descending=False, about="health"),
+    FleetColumn("age", "AGE", 4, 3, _age, _age_key, right=True, descending=False, about="age of the problem"),
+    metric_column("cpu", "CPU", 4, 4, "cpu", text.percent, about="CPU in use"),
+    _history_column("cpu~", 16, 180, "cpu"),
+    metric_column("mem", "MEM", 4, 4, "mem", text.percent, about="memory in use"),
+    _history_column("mem~", 18, sys.maxsize, "mem"),  # flat on most fleets
+    metric_column("disk", "DISK", 5, 6, "disk", text.percent, about="fullest file system"),
+    metric_column("load", "LOAD", 5, 8, "load", rounding.load, about="load average"),
+    metric_column("gpu", "GPU", 4, 12, "gpu", text.percent, about="GPU in use"),
+    metric_column("temp", "TEMP", 5, 11, "temp", text.degrees, about="hottest sensor"),
+    metric_column("rx", "RX/s", 5, 14, "net.rx", rounding.traffic, total="sum", about="bytes received"),
+    metric_column("tx", "TX/s", 5, 14, "net.tx", rounding.traffic, total="sum", about="bytes sent"),
+    _history_column("net~", 17, 200, "net.rx", "net.tx", least=10_240.0),
+    metric_column("uptime", "UP", 5, 15, "uptime", rounding.age, total="", about="time since boot"),
+    FleetColumn("rtt", "RTT", 6, 5, _rtt, _rtt_key, right=True, live=True, total=_RTT_MEAN, about="round trip"),
+    FleetColumn("trips", "TRIPS", 8, 20, _spark, lambda status: status.trips.jitter, live=True, about="history of rtt"),
+    FleetColumn("loss", "LOSS", 5, 13, _loss, _loss_key, right=True, live=True, total=_LOSS_MEAN, about="lost pings"),
     FleetColumn(
-        "rtt", "RTT", 8, 1, _rtt, lambda status: status.trips.last, right=True, total=ColumnTotal("rtt", text.seconds)
+        "posture", "POSTURE", 8, 7, _posture, _posture_key, right=True, descending=False, about="security score"
     ),
-    FleetColumn("trips", "TRIPS", 6, 5, _spark, lambda status: status.trips.jitter, max_width=16),
-    FleetColumn("loss", "LOSS", 5, 2, _loss, _loss_key, right=True, total=ColumnTotal("loss", text.percent)),
-    metric_column("load", "LOAD", 5, 3, "load", text.number),
-    metric_column("cpu", "CPU", 5, 1, "cpu", text.percent, bar=True),
-    FleetColumn("cpu~", "CPU~", 8, 12, _history_cell("cpu", high=100.0), max_width=16, live=True, default_from=180),
-    metric_column("mem", "MEM", 5, 2, "mem", text.percent, bar=True),
-    FleetColumn("mem~", "MEM~", 8, 14, _history_cell("mem", high=100.0), max_width=16, live=True, default_from=220),
-    metric_column("disk", "DISK", 5, 4, "disk", text.percent),
-    metric_column("rx", "RX/s", 6, 7, "net.rx", text.amount, total="sum"),
-    metric_column("tx", "TX/s", 6, 7, "net.tx", text.amount, total="sum"),
-    FleetColumn(
-        "net~",
-        "NET~",
-        8,
-        13,
-        _history_cell("net.rx", "net.tx", least=10_240.0),
-        max_width=16,
-        live=True,
-        default_from=200,
-    ),
-    metric_column("gpu", "GPU", 5, 8, "gpu", text.percent),
-    metric_column("temp", "TEMP", 5, 6, "temp", text.degrees),
-    FleetColumn("posture", "POSTURE", 8, 4, _posture, _posture_key, right=True, descending=False),
-    metric_column("uptime", "UP", 7, 9, "uptime", text.age, total=""),
-    FleetColumn("why", "WHY", 18, 10, _reason, None, max_width=60, live=True),
-    FleetColumn("labels", "LABELS", 22, 11, _labels, format_labels, max_width=32, descending=False),
+    FleetColumn("why", " WHY", 26, 2, _reason, about="cause of the problem"),
+    FleetColumn("labels", "LABELS", 22, 21, _labels, format_labels, descending=False, about="inventory labels"),
 )
 """In display order."""
+_GROWTH: Mapping[float, Mapping[str, int]] = {
+    1.5: {"state": 14},
+    8.2: {"why": 32},
+    8.4: {"name": 40},
+    8.6: {"cpu": 9, "mem": 9},
+    8.8: {"why": 36},
+    10: {"cpu": 11, "mem": 11},
+    13.5: {"why": 46},
+    21.5: {"cpu~": 14, "net~": 14, "mem~": 14, "trips": 14},
+    22: {"labels": 36},
+    23: {"cpu": 15, "mem": 15},
+    24: {"disk": 16},
+    25: {"why": 60},
+}
+"""Wider columns, by priority. They compete with further columns, so TRIPS and LABELS appear only after WHY has grown."""
 
 BY_NAME = {column.name: column for column in COLUMNS}
 
@@ -278,44 +326,43 @@ class TableLayout:
 
 
 def arrange_columns(
-    width: int, longest_name: int, without: frozenset[str] = frozenset(), only: Sequence[str] = ()
+    width: int, longest_name: int, without: frozenset[str] = frozenset(), only: Sequence[str] = (), sort: str = ""
 ) -> TableLayout:
     """Choose and stretch the columns that fit `width` cells.
 
-    `without` names columns without data. `only` is the user's choice and order.
+    `without` names columns without data. `only` is the user's choice and order. The column `sort` replaces less important ones.
     """
-    gap = 2 if width >= 170 else 1
-    space = width - GUTTER
+    gap = 2 if width >= 200 else 1
     candidates = [BY_NAME[name] for name in only] or [column for column in COLUMNS if width >= column.default_from]
-    candidates = [column for column in candidates if column.name not in without]
-    least = {column.name: column.min_width for column in candidates}
-    if "name" in least:
-        least["name"] = max(8, min(longest_name, 16 if width < 110 else 24))
-    chosen: set[str] = set()
-    for column in sorted(candidates, key=lambda one: one.priority):
-        cells = least[column.name] + (gap if chosen else 0)
-        if cells <= space:
-            chosen.add(column.name)
-            space -= cells
-        elif not chosen:
-            least[column.name] = max(0, space)
-            chosen.add(column.name)
-            space = 0
-        elif column.priority > 0 and column.priority < 3:
-            break  # do not show a less important column in its place
-    widths = {name: least[name] for name in least if name in chosen}
-    for name in dict.fromkeys((*_GROWTH_ORDER, *widths)):
-        if name in widths and space > 0:
-            max_width = min(longest_name, 40) if name == "name" else BY_NAME[name].max_width
-            more = min(space, max(0, max_width - widths[name]))
-            if BY_NAME[name].total and widths[name] + more < 2 * widths[name]:
-                continue  # too narrow for a bar
-            widths[name] += more
-            space -= more
-    for name in ("why", "labels", "trips"):
-        if name in widths:
-            widths[name] += max(0, space)
-            break
+    candidates = [column for column in candidates if column.name not in (without & RARE if only else without)]
+    widths = _share_width(candidates, width, gap, longest_name, bool(only))
+    if sort not in widths and sort in BY_NAME:
+        promoted = [replace(column, priority=3) if column.name == sort else column for column in candidates]
+        widths = _share_width(promoted, width, gap, longest_name, bool(only))
     return TableLayout(
         width, gap, tuple((column, widths[column.name]) for column in candidates if column.name in widths)
     )
+
+
+def _share_width(columns: Sequence[FleetColumn], width: int, gap: int, name: int, chosen: bool) -> dict[str, int]:
+    """Add and widen columns by priority. If the user has `chosen` the columns, all are added before bars and wide text."""
+    name = max(name + (width >= 100), BY_NAME["name"].min_width)
+    steps: dict[float, dict[str, int]] = {}
+    for column in columns:
+        least = min(name, 16 if width < 110 else 24, width - GUTTER - 2) if column.name == "name" else column.min_width
+        steps.setdefault(column.priority, {})[column.name] = max(0, least)
+    plan = [(priority, False, step) for priority, step in steps.items()]
+    plan += [(at + 100 * (chosen and "state" not in step), True, dict(step)) for at, step in _GROWTH.items()]
+    widths: dict[str, int] = {}
+    space = width - GUTTER + gap
+    for _, grows, step in sorted(plan, key=lambda entry: entry[:2]):
+        if grows:
+            # Text uses any remaining space, but a bar or a state needs all of its width.
+            most = {"name": min(name, widths.get("name", 0) + space), "why": widths.get("why", 0) + space}
+            step = {key: min(cells, most.get(key, cells)) for key, cells in step.items() if key in widths}
+        if (needed := sum(cells - widths.get(key, -gap) for key, cells in step.items())) <= space:
+            widths |= step
+            space -= needed
+    if last := next((key for key in ("labels", "why", "trips") if key in widths), None):
+        widths[last] += space
+    return widths

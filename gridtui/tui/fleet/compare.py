@@ -24,6 +24,7 @@ from ..kit.states import DisplayState, display_state
 from ..kit.text import Span, StyledText
 from ..page import Page
 from .metrics import METRICS, WITH_HISTORY, DisplayMetric, fit_scale, history_interval
+from .rows import node_cells
 
 MIN_NODES, MAX_NODES = 2, 6
 
@@ -93,11 +94,15 @@ def format_legend(names: Sequence[str], states: Sequence[DisplayState], cells: i
     return chunks
 
 
+def _column_width(cells: int, nodes: int) -> int:
+    return max(8, min(44, (cells - LABEL_WIDTH) // max(1, nodes)))
+
+
 def value_rows(
     statuses: Sequence[Status], scores: Sequence[float | None], cells: int, chosen: int = 0
 ) -> list[StyledText]:
     """One row per metric, with each node's value and its distance from the median."""
-    column = max(8, (cells - LABEL_WIDTH) // max(1, len(statuses)))
+    column = _column_width(cells, len(statuses))
     lines = [_header(statuses, column, chosen)]
     states = [display_state(status) for status in statuses]
     lines.append(
@@ -113,7 +118,7 @@ def value_rows(
             scores[at] if metric.name == "posture" else None if state.no_data else metric.value(status, None)
             for at, (status, state) in enumerate(zip(statuses, states, strict=True))
         ]
-        if any(value is not None for value in found):
+        if any(found) or (metric.name != "loss" and 0 in found):
             lines.append(_row(metric, found, column))
     return lines
 
@@ -187,7 +192,7 @@ def _difference_role(metric: DisplayMetric, value: float, median: float) -> str:
 
 def fact_rows(statuses: Sequence[Status], cells: int) -> list[StyledText]:
     """One row per differing fact, then the names of identical ones. Lists omit the items that all nodes share."""
-    column = max(8, (cells - LABEL_WIDTH) // max(1, len(statuses)))
+    column = _column_width(cells, len(statuses))
     lines: list[StyledText] = []
     same: list[str] = []
     for title, read in _FACTS:
@@ -276,7 +281,7 @@ def _plot(metric: DisplayMetric) -> Plot:
 
 class CompareScreen(Page):
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("compare")]
-    HORIZONTAL_BREAKPOINTS = [(0, "-narrow"), (70, "-medium"), (120, "-wide")]  # noqa: RUF012 - as declared by Textual
+    HORIZONTAL_BREAKPOINTS = [(0, "-narrow"), (70, "-medium"), (120, "-wide"), (200, "-huge")]  # noqa: RUF012 - as declared by Textual
 
     def __init__(self, names: Sequence[str]) -> None:
         super().__init__()
@@ -296,14 +301,20 @@ class CompareScreen(Page):
     def node(self) -> str:
         return self.names[self.chosen]
 
+    def applies(self, action: str) -> bool:
+        return action != "remove_node" or len(self.names) > MIN_NODES
+
+    def copy_choices(self) -> Sequence[tuple[str, str]]:
+        return node_cells(self.context.feed.status(self.node), self.context.posture.posture(self.node))
+
     def compose(self) -> ComposeResult:
         yield TextLine("raised", cut=True, id="summary")
         with CompareBody(id="body"):
+            yield Panel("Values and distance from the median", id="values")
+            yield Panel("Facts that differ", id="facts")
             with Container(id="plots"):
                 for metric in WITH_HISTORY:
                     yield _plot(metric)
-            yield Panel("Values and distance from the median", id="values")
-            yield Panel("Facts that differ", id="facts")
         yield KeyBar(key_bar_actions("compare"), self.context.keys, id="keys")
 
     def on_mount(self) -> None:
@@ -314,13 +325,15 @@ class CompareScreen(Page):
 
     def update_view(self, changed: bool) -> None:
         context = self.context
+        if not (names := [name for name in self.names if name in context.fleet.nodes]):
+            context.app.warn("the compared nodes are no longer in the inventory")
+            self.action_back()
+            return
+        self.names, self.chosen = names, names.index(self.node) if self.node in names else 0
         statuses = [context.feed.fresh_status(name) for name in self.names]
         scores = [context.posture.score(name) for name in self.names]
-        space = self.size.width
-        self.query_one("#summary", TextLine).show(
-            ([(("compare", "title"),), ((f"{len(self.names)} nodes", "dim"),)], self.status_chunks()),
-            (format_legend(self.names, [display_state(status) for status in statuses], space, self.chosen), ()),
-        )
+        legend = format_legend(names, [display_state(status) for status in statuses], self.size.width, self.chosen)
+        self.query_one("#summary", TextLine).show((legend, self.status_chunks()))
         for metric in WITH_HISTORY:
             self._draw(metric)
         chosen = self.chosen

@@ -154,9 +154,9 @@ class MarkControls:
 
     def clicked(self, event: Lines.Marked) -> None:
         names = self._nodes.selected_nodes
-        if event.extend and names:
-            self.mark_to(names[-1])
-        elif (name := self._nodes.pane.node) is not None:
+        if event.extend:
+            self.action_mark_range()
+        elif (name := self._nodes.node) is not None:
             self.mark_one(name)
         elif names:
             self.context.marks.toggle_all(names)
@@ -182,6 +182,7 @@ class MarkControls:
 
     def action_mark_range(self) -> None:
         if names := self._nodes.selected_nodes:
+            self.context.marks.add(names)  # a range upwards ends at a group's last node
             self.mark_to(names[-1])
 
     def mark_to(self, name: str) -> None:

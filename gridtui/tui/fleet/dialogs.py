@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, ClassVar
 
 from textual import on
@@ -18,7 +18,7 @@ from ..kit import text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.lines import Lines
 from ..kit.text import StyledText, fit
-from .columns import BY_NAME, COLUMNS
+from .columns import BY_NAME, RARE
 from .table import FleetTable
 from .views import SavedView, describe_view
 
@@ -50,7 +50,7 @@ class ViewLines(Lines):
         name, view = self._views[index]
         cells = max((text.width(one) for one, _ in self._views), default=0)
         cells = min(cells, max(8, self.size.width // 3))
-        space = max(0, self.size.width - 2 - cells - 2)
+        space = max(0, self.size.width - 3 - cells - 2)
         more = "  (settings)" if name in self._settings else ""
         return (
             (text.fit(name, cells) + "  ", "strong"),
@@ -71,8 +71,8 @@ class ViewsScreen(ModalScreen[None]):
 
     def compose(self) -> ComposeResult:
         with Vertical(id="box"):
-            yield TextLine("raised", cut=True, id="title")
             yield ViewLines(id="list")
+            yield TextLine(cut=True, id="message")
             yield Input(placeholder="name for the current view", id="name", select_on_focus=False)
             yield KeyBar(key_bar_actions("views", actions_for("views")), self._controls.context.keys, id="keys")
 
@@ -85,6 +85,9 @@ class ViewsScreen(ModalScreen[None]):
         return self.query_one("#name", Input)
 
     def on_mount(self) -> None:
+        self.query_one("#box").border_title = "Views"
+        hint = f"no saved views: press {self._controls.context.key('save_view')} to save this one"
+        self._lines.placeholder = ((hint, "dim"),)
         self._show()
         self.set_focus(self._lines)
 
@@ -92,12 +95,10 @@ class ViewsScreen(ModalScreen[None]):
         views = self._controls.context.views
         known = views.all()
         self._lines.set_views(known, frozenset(filter(views.is_configured, known)))
-        if not message and not known:
-            message, role = f"no saved views: press {self._controls.context.key('save_view')} to save this one", "dim"
-        chunks: list[StyledText] = [(("Views", "title"),)]
-        if message:
-            chunks.append(((text.plain(message), role),))
-        self.query_one("#title", TextLine).show((chunks, ()))
+        self.query_one("#box").styles.height = max(1, len(known)) + 5
+        self.query_one("#message", TextLine).show(([((text.plain(message), role),)], ()))
+        usable = [action for action in actions_for("views") if known or action.name in ("save_view", "back")]
+        self.query_one(KeyBar).set_actions(key_bar_actions("views", usable))
 
     @on(Lines.Moved)
     def _moved(self) -> None:
@@ -163,19 +164,19 @@ class ViewsScreen(ModalScreen[None]):
 class ColumnLines(Lines):
     """All columns, the chosen ones first and in their order."""
 
-    def __init__(self, chosen: Sequence[str], cells: int, *, id: str | None = None) -> None:
+    def __init__(self, table: FleetTable, *, id: str | None = None) -> None:
         super().__init__(id=id)
-        self.set_columns(chosen, cells)
-        self._shown_columns: frozenset[str] = frozenset()
+        self._table = table
+        self.read_columns()
 
-    def set_columns(self, chosen: Sequence[str], cells: int) -> None:
-        """An empty choice selects the default columns for a table of `cells` cells."""
-        self.chosen = list(chosen) or [column.name for column in COLUMNS if cells >= column.default_from]
-        self.names = [*chosen, *(column.name for column in COLUMNS if column.name not in chosen)]
+    def read_columns(self) -> None:
+        """Start from the user's choice or, without one, from what the table shows or would show with data."""
+        table = self._table
+        default = table.visible_columns | (table.hidden_columns & RARE)
+        self.chosen = list(table.chosen) or [name for name in BY_NAME if name in default]
+        self.names = [*table.chosen, *(name for name in BY_NAME if name not in table.chosen)]
 
-    def set_visible(self, names: frozenset[str]) -> None:
-        """Set which columns the table currently shows."""
-        self._shown_columns = names
+    def show(self) -> None:
         self.reload_lines(len(self.names))
 
     @property
@@ -204,12 +205,14 @@ class ColumnLines(Lines):
     def parts(self, index: int) -> StyledText:
         name = self.names[index]
         on_ = name in self.chosen
-        space = max(0, self.size.width - 2 - 4 - 9)
-        note = "" if not on_ or name in self._shown_columns else "hidden"
+        space = max(0, self.size.width - 3 - 4 - 9)
+        note = ""
+        if on_ and name not in self._table.visible_columns:
+            note = "no data yet" if name in self._table.hidden_columns & RARE else "does not fit"
         return (
             ("[x] " if on_ else "[ ] ", "accent" if on_ else "dim"),
             (fit(name, 9), "strong" if on_ else "text"),
-            (fit(note or BY_NAME[name].title, space), "faint" if note else "dim"),
+            (fit(note or BY_NAME[name].about, space), "warning" if note else "dim"),
         )
 
 
@@ -225,8 +228,7 @@ class ColumnsScreen(ModalScreen[None]):
 
     def compose(self) -> ComposeResult:
         with Vertical(id="box"):
-            yield TextLine("raised", id="title")
-            yield ColumnLines(self._controls.columns, self._table.column_layout.width, id="list")
+            yield ColumnLines(self._table, id="list")
             yield KeyBar(key_bar_actions("columns", actions_for("columns")), self._controls.context.keys, id="keys")
 
     @property
@@ -234,13 +236,13 @@ class ColumnsScreen(ModalScreen[None]):
         return self.query_one(ColumnLines)
 
     def on_mount(self) -> None:
-        self.query_one(TextLine).show(([(("Columns", "title"),)], ()))
-        self._lines.set_visible(self._table.visible_columns)
+        self.query_one("#box").border_title = "Columns"
+        self._lines.show()
         self.set_focus(self._lines)
 
     def _changed(self) -> None:
         self._controls.choose_columns(self._lines.chosen)
-        self._lines.set_visible(self._table.visible_columns)
+        self._lines.show()
 
     @on(Lines.Chosen)
     def action_toggle_column(self) -> None:
@@ -259,8 +261,8 @@ class ColumnsScreen(ModalScreen[None]):
 
     def action_reset_columns(self) -> None:
         self._controls.reset_columns()
-        self._lines.set_columns(self._controls.columns, self._table.column_layout.width)
-        self._lines.set_visible(self._table.visible_columns)
+        self._lines.read_columns()
+        self._lines.show()
 
     def action_back(self) -> None:
         if self.is_active:  # the key may repeat before the screen closes

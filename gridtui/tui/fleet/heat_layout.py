@@ -94,7 +94,7 @@ def arrange_tiles(lines: Sequence[Line], metric: DisplayMetric, cells: int, heig
         else:
             blocks.append((line, []))
             widest = max(widest, text.width(line.label))
-    label = min(widest + metric.cells + 5, max(8, cells // 4)) if widest else 0
+    label = min(widest + metric.cells + 5, max(8, cells // 3)) if widest else 0
     found = TileGrid(TileSize(1), 1, label, ())
     for tile in tile_sizes(longest, metric.cells):
         columns = max(1, (cells - label - 1) // tile.cells)
@@ -134,16 +134,22 @@ def format_tile(
         glyph, role = BARS[step], shade(metric, step)
         surface, label = role, metric.form(value)
     parts = [(glyph * size.bars, role, surface)]
+    ailing = state.kind in (StateKind.CRITICAL, StateKind.WARNING)
     if size.name:
-        parts.append((" " + text.fit(name, size.name), "dim" if state.no_data else "text", surface))
+        name_role = state.role if ailing else "dim" if state.no_data else "text"
+        parts.append((" " + text.fit(name, size.name), name_role, surface))
     if size.value:
+        if role == surface:  # the shades are too faint for digits
+            role = state.role if ailing else "text"
+            if ailing and text.width(label) + 2 <= size.value:
+                label = f"{state.glyph} {label}"
         parts.append((" " + text.fit(label, size.value, right=True), role, surface))
     return tuple(parts)
 
 
 def shade(metric: DisplayMetric, step: int) -> str:
-    """The role of a step: warmer towards the metric's bad end, or only brighter if it has none."""
-    if not metric.bad:
+    """The role of a step: warmer towards the metric's bad end, or only brighter if the scale is relative or has no bad end."""
+    if not metric.bad or metric.high is None:
         return f"flow{step}"
     return f"heat{step if metric.bad == 'high' else STEPS - 1 - step}"
 
@@ -164,10 +170,10 @@ def format_label(row: TileRow, metric: DisplayMetric, cells: int) -> StyledText:
         summary = str(total)
     space = cells - 4 - metric.cells
     if space < 4:
-        return ((f" {GLYPHS[worst]} ", ROLES[worst]), (text.fit(group.label, cells - 4) + " ", "title"))
+        return ((" " + text.fit(group.label, cells - 4), "title"), (f" {GLYPHS[worst]} ", ROLES[worst]))
     return (
-        (f" {GLYPHS[worst]} ", ROLES[worst]),
-        (text.fit(group.label, space), "title"),
+        (" " + text.fit(group.label, space - 1) + " ", "title"),
+        (f"{GLYPHS[worst]} ", ROLES[worst]),
         (text.fit(summary, metric.cells, right=True) + " ", "dim"),
     )
 

@@ -22,6 +22,7 @@ from ..kit.themes import Palette, palette
 from . import heat_layout
 from .metrics import METRICS, DisplayMetric, fit_scale
 from .order import GroupHeader, Line
+from .rows import group_cells, node_cells
 
 if TYPE_CHECKING:
     from ...posture.model import Posture
@@ -199,6 +200,13 @@ class HeatMap(Lines):
             value = metric.value(status, self._posture(name))
             rendered.append(heat_layout.format_tile(name, display_state(status), value, metric, scale, size))
         return heat_layout.format_label(row, metric, self._grid.label) if self._grid.label else (), tuple(rendered)
+
+    def cells(self, index: int) -> list[tuple[str, str]]:
+        row = self._grid.rows[index]
+        if not row.names:
+            return group_cells(row.group) if row.group else []
+        name = row.names[self._clamped(index, self._column)]
+        return node_cells(self._status(name), self._posture(name))
 
     def heading(self, y: int) -> StyledText:
         return heat_layout.format_legend(self._metric, self._scale, self.size.width, self._kinds)

@@ -18,17 +18,18 @@ from textual.geometry import Region
 from ...model import PingMethod, Status
 from ..kit import text
 from ..kit.braille import STEPS, Scale, round_interval, time_axis
-from ..kit.states import GLYPHS, ROLES, STATE_LABELS, DisplayState, StateKind, display_state
-from ..kit.text import Span, StyledText, width
-from . import heat_layout
-from .columns import GUTTER
+from ..kit.states import STATE_LABELS, DisplayState, display_state
+from ..kit.text import Span, StyledText
+from . import heat_layout, rounding
+from .columns import GUTTER, INDENT
 from .heat_layout import BARS, shade
 from .metrics import BY_NAME, WITH_HISTORY, DisplayMetric, fit_scale
 from .order import GroupHeader
+from .rows import format_health, format_problems
 from .table import FleetLines
 
 MIN_TIMELINE_WIDTH = 16
-"""Statistics columns are dropped to keep this width."""
+"""Statistics columns are dropped to keep this width, and at least 40 % of the line."""
 
 Timeline = Sequence[float | None]
 """One value per cell. Infinity is a lost ping, None a missing value."""
@@ -127,12 +128,12 @@ class BoardLayout:
 
 
 def arrange_board(width: int, longest: int, metric: DisplayMetric) -> BoardLayout:
-    cells = max(metric.cells, 4) + 1
+    cells = max(metric.cells, 4) + (2 if width >= 100 else 1)
     name = max(8, min(longest, 24 if width >= 120 else 14 if width >= 60 else 10))
     names = [column for column in _COLUMNS if column != "loss" or metric.name == "rtt"]
     rest = width - GUTTER - 4
     for column in _DROP_ORDER:
-        if rest - name - len(names) * cells >= MIN_TIMELINE_WIDTH:
+        if rest - name - len(names) * cells >= max(MIN_TIMELINE_WIDTH, 0.4 * width):
             break
         names = [one for one in names if one != column]
     name = max(4, min(name, rest - MIN_TIMELINE_WIDTH)) if not names else name
@@ -156,10 +157,12 @@ def format_row(
     scale: Scale,
     layout: BoardLayout,
     local: bool = False,
+    depth: int = 0,
 ) -> StyledText:
     """Lost pings are dimmed for a node that is down, where they add no information."""
-    parts: list[Span] = [(f"{state.glyph} ", state.role)]
-    parts.append((text.fit(name, layout.name), "dim" if state.no_data else "strong"))
+    indent = (INDENT * depth)[: layout.name // 2]
+    parts: list[Span] = [(f"{indent}{state.glyph} ", state.role)]
+    parts.append((text.fit(name, layout.name - len(indent)), "dim" if state.no_data else "text"))
     parts += [_format_stat(column, state, found, metric, layout, local) for column in layout.stats]
     parts.append(("  ", "text"))
     lost = "faint" if state.no_data else "critical"
@@ -187,7 +190,7 @@ def _format_stat(
     if column == "loss":
         if found.lost is None or local:
             return text.fit(text.UNKNOWN, layout.cells, right=True), "faint"
-        label = "<1%" if 0 < found.lost < 0.5 else text.percent(found.lost)
+        label = rounding.loss(found.lost)
         role = "faint" if state.no_data else "dim" if found.lost < 1 else "critical" if found.lost >= 20 else "warning"
         return text.fit(label, layout.cells, right=True), role
     values = {"now": found.now, "min": found.minimum, "med": found.median, "p95": found.p95, "max": found.maximum}
@@ -207,18 +210,14 @@ def _format_stat(
 
 def format_group(group: GroupHeader, metric: DisplayMetric, layout: BoardLayout) -> StyledText:
     """A group's name, number of healthy nodes and mean."""
-    counts = group.counts
-    worst = min(counts, default=StateKind.UP)
     mean = group.means.get(metric.name)
-    label = f"{counts.get(StateKind.UP, 0)}/{sum(counts.values())} up"
-    more = f"  mean {metric.form(mean)}" if mean is not None else ""
+    more = format_problems(group) if group.gateway else f"mean {metric.form(mean)}" if mean is not None else ""
+    health, role = format_health(group)
     title = text.plain(group.label)
-    space = max(0, layout.width - GUTTER - 2)
-    name = min(space, max(layout.name, text.width(title)))
     return (
-        (f"{GLYPHS[worst]} ", ROLES[worst]),
-        (text.fit(title, name), "title"),
-        (text.fit(f"  {label}{more}", space - name), "dim"),
+        (text.fit(title, max(layout.name + 2, text.width(title))), "text" if group.gateway else "title"),
+        (f"  {health}", role),
+        (f"  {text.plain(more)}", "dim"),
     )
 
 
@@ -238,15 +237,13 @@ class LatencyBoard(FleetLines):
         id: str | None = None,
     ) -> None:
         """`history(node, metric)` returns values, oldest first, and `interval(node, metric)` the seconds between them."""
-        super().__init__(marked, id=id)
-        self._status = status
+        super().__init__(status, marked, id=id)
         self._history = history
         self._interval = interval
         self._clock = clock
         self._metric = BY_NAME["rtt"]
         self._scale = Scale(0.0001, 0.001, log=True)
         self._step = 1.0
-        self._longest = 8
         self._values: dict[str, Sequence[float]] = {}
         self._board_layout = arrange_board(80, 8, self._metric)
 
@@ -262,7 +259,7 @@ class LatencyBoard(FleetLines):
         if metric != self._metric and metric in WITH_HISTORY:
             self._metric = metric
             self._values.clear()
-            self._lay_out()
+            self.lay_out()
             self.update_lines()
 
     # ---- lines ----
@@ -304,7 +301,8 @@ class LatencyBoard(FleetLines):
             values, self._interval(line, self._metric.name), self._clock(), layout.timeline, self._step
         )
         local = status.trips.method is PingMethod.LOCAL
-        return format_row(line, display_state(status), found, timeline, self._metric, self._scale, layout, local)
+        state, depth = display_state(status), self._depths[index]
+        return format_row(line, state, found, timeline, self._metric, self._scale, layout, local, depth)
 
     def heading(self, y: int) -> StyledText:
         if y:
@@ -313,17 +311,11 @@ class LatencyBoard(FleetLines):
         lost = (("   × lost", "critical"),) if self._metric.name == "rtt" else ()
         return (*parts[:-1], *lost) if parts and parts[-1][0].strip().startswith("·") else parts
 
-    def lines_changed(self) -> None:
-        longest = max((width(line) for line in self._lines if isinstance(line, str)), default=8)
-        if longest > self._longest or longest < self._longest - 8:  # folding a group must not move all columns
-            self._longest = longest
-            self._lay_out()
-
     def on_resize(self, event: events.Resize) -> None:
-        self._lay_out()
+        self.lay_out()
 
-    def _lay_out(self) -> None:
-        self._board_layout = arrange_board(self.scrollable_content_region.width or 80, self._longest, self._metric)
+    def lay_out(self) -> None:
+        self._board_layout = arrange_board(self.scrollable_content_region.width or 80, self.name_width, self._metric)
         self._strips.clear()
         self._measure(self._visible_names())
         self._line_cache.clear()

@@ -16,11 +16,21 @@ from ..kit.slices import SlicedWork, Work
 from ..kit.states import StateKind
 from ..page import Page
 from . import summary
-from .columns import BY_NAME, SORTS
+from .columns import BY_NAME, OPTIONAL, SORTS
 from .metrics import DisplayMetric, cycle_metric, find_metric, history_interval
-from .order import GroupHeader, Line, arrange_nodes, count_states, group_keys, group_paths, listed_nodes
+from .order import (
+    GroupHeader,
+    Line,
+    arrange_nodes,
+    bundle_dependents,
+    count_states,
+    find_parents,
+    group_keys,
+    group_paths,
+    listed_nodes,
+)
 from .search import NodeSearch
-from .table import FleetTable, MetricPane, Pane, TableHeader
+from .table import FleetLines, FleetTable, MetricPane, Pane, TableHeader
 from .views import LAYOUTS, LayoutName
 
 Ordered = tuple[list[Line], Mapping[StateKind, int]]
@@ -48,6 +58,11 @@ class NodeView:
         """The grouping; empty for none."""
         self.folded: frozenset[str] = frozenset()
         """The keys of folded groups, remembered across groupings."""
+        self.expanded: frozenset[str] = frozenset()
+        """The keys of the unfolded rows of nodes behind a gateway."""
+        self.headers: Mapping[str, GroupHeader] = {}
+        """The headers among `lines`, by key."""
+        self._measured_grouping: str | None = None
         self.counts: Mapping[StateKind, int] = {}
         self.ordered_at = 0.0
         self.order_seconds = 0.0
@@ -78,15 +93,29 @@ class NodeView:
     @property
     def header(self) -> GroupHeader | None:
         """The group whose header is under the cursor."""
-        key = self.pane.group
-        if key is None:
-            return None
-        return next((line for line in self.lines if isinstance(line, GroupHeader) and line.key == key), None)
+        return self.headers.get(self.pane.group or "")
+
+    @property
+    def node(self) -> str | None:
+        """The node under the cursor, unless it has just left the inventory."""
+        return name if (name := self.pane.node) in self.context.fleet.nodes else None
+
+    @property
+    def foldable(self) -> GroupHeader | None:
+        """The selected header, the nodes behind the selected gateway, or the innermost group of the selected node."""
+        name = self.pane.node
+        if not self.headers or name is None or name not in self.lines:
+            return self.header
+        at = self.lines.index(name)
+        for line in self.lines[at + 1 : at + 2]:
+            if isinstance(line, GroupHeader) and line.gateway == name:
+                return line
+        return find_parents(self.lines[: at + 1])[at]
 
     @property
     def selected_nodes(self) -> list[str]:
-        if (name := self.pane.node) is not None:
-            return [name] if name in self.context.fleet.nodes else []
+        if (name := self.node) is not None:
+            return [name]
         header = self.header
         return list(header.members) if header is not None else []
 
@@ -108,7 +137,21 @@ class NodeView:
         for pane in (self.table, *self._metric_panes.values()):
             if pane is not self.pane:
                 pane.show(())
+        self._measured_grouping = None
+        self.table.hide_columns(OPTIONAL)
         self.order()
+
+    def reveal_columns(self, total: GroupHeader) -> None:
+        """Show the optional columns that have data. They then stay, so that the table does not keep moving."""
+        lossy = total.means.get("loss")
+        filled = {
+            "gpu": "gpu" in total.means,
+            "temp": "temp" in total.means,
+            "loss": lossy,
+            "trips": lossy or total.unsteady,
+            "labels": self._groups[-1].startswith("label:"),
+        }
+        self.table.hide_columns({name for name in self.table.hidden_columns if not filled.get(name)})
 
     # ---- filter ----
 
@@ -270,13 +313,23 @@ class NodeView:
             context.posture.score,
             self.folded,
         )
+        # Search words look for particular nodes, so their matches are not folded away.
+        searching = self.selection and not self.search.is_selection(self.selection)
+        if counts.get(StateKind.EXPLAINED) and self.layout != "map" and not searching:
+            lines = yield from bundle_dependents(lines, status, self.expanded)
         return lines, counts
 
     def _apply_order(self, slices: SlicedWork[Ordered]) -> None:
         started = time.perf_counter()
         self._pending_order = None
         self.lines, self.counts = slices.result
-        self.pane.placeholder = summary.no_match(self.selection, self.context.key("clear")) if self.selection else ()
+        self.headers = {line.key: line for line in self.lines if not isinstance(line, str)}
+        if self.grouping != self._measured_grouping:
+            self._measured_grouping = self.grouping
+            for pane in self._page.query(FleetLines):
+                pane.name_width = 0
+        self.table.set_sort(self.sort)
+        self.pane.placeholder = summary.describe_empty(self.selection, self.context.key("clear"))
         self.pane.show(self.lines)
         if self.context.posture:
             self.table.hide_columns(self.table.hidden_columns - {"posture"})
@@ -349,28 +402,21 @@ class NodeView:
         self.grouping = known[name]
 
     def action_fold(self) -> None:
-        """Toggle the selected group, or the innermost group of the selected node."""
-        header = self.header or self._group_of(self.pane.node)
-        if header is not None:
+        if (header := self.foldable) is None:
+            return
+        if header.gateway:
+            self.expanded ^= {header.key}
+        else:
             self.folded ^= {header.key}
-            self.order()
-            self.pane.seek_group(header.key)
+        self.order()
+        self.pane.seek_group(header.key)
 
     def action_fold_all(self) -> None:
         """Fold all groups, or unfold them if all are folded."""
-        mine = {line.key for line in self.lines if isinstance(line, GroupHeader)}
-        if mine:
-            outermost = [line for line in self.lines if isinstance(line, GroupHeader) and line.depth == 0]
-            folded = all(line.folded for line in outermost)
+        folded = all(header.folded for header in self.headers.values() if header.depth == 0)
+        if self.grouping:
             kept = frozenset(key for key in self.folded if not key.startswith(f"{self.grouping}/"))
-            self.folded = kept if folded else kept | mine
-            self.order()
-
-    def _group_of(self, name: str | None) -> GroupHeader | None:
-        above = None
-        for line in self.lines:
-            if isinstance(line, GroupHeader):
-                above = line
-            elif line == name:
-                return above
-        return None
+            self.folded = kept if folded else kept | self.headers.keys()
+        else:
+            self.expanded = frozenset(self.headers if folded else ())
+        self.order()

@@ -6,12 +6,14 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 
+from ...health import CONTROLLER
 from ...model import Node, State, Status
 from ..kit.slices import Work, batches
 from ..kit.states import STATE_LABELS, StateKind, display_state
-from .columns import BY_NAME, COLUMNS
+from ..kit.text import plural
+from .columns import BY_NAME, COLUMNS, INDENT, MIN_RTT_RANGE
 
-_TOTALS = [column.total for column in COLUMNS if column.total is not None and column.live]
+_TOTALS = [column.total for column in COLUMNS if column.total is not None and column.name not in ("rtt", "loss")]
 _MEANS = tuple(total.metric for total in _TOTALS if not total.summed)
 _SUMS = (*(total.metric for total in _TOTALS if total.summed), "mem.used", "mem.total")  # the summary line needs memory
 _ALL = tuple({*_MEANS, *_SUMS})
@@ -36,10 +38,16 @@ class GroupHeader:
     """The sorted nodes, including those of subgroups."""
     depth: int = 0
     folded: bool = False
+    gateway: str = ""
+    """Set if the group holds the nodes behind this failed gateway."""
+    since: float = 0.0
+    """When they were cut off."""
+    unsteady: bool = False
+    """Whether a node's round trips vary enough for a sparkline."""
 
     @property
     def label(self) -> str:
-        return f"{'  ' * self.depth}{'▸' if self.folded else '▾'} {self.title}"
+        return f"{INDENT * self.depth}{'▸' if self.folded else '▾'} {self.title}"
 
 
 Line = str | GroupHeader
@@ -62,6 +70,7 @@ class _GroupTotals:
         self._totals: defaultdict[str, float] = defaultdict(float)
         self._known: defaultdict[str, int] = defaultdict(int)
         self._worst: tuple[StateKind, str] | None = None
+        self._unsteady = False
 
     def add(self, status: Status) -> None:
         totals, known = self._totals, self._known  # 2 µs per node
@@ -73,6 +82,8 @@ class _GroupTotals:
         if trips.last is not None:
             totals["rtt"] += trips.last
             known["rtt"] += 1
+            if trips.jitter and trips.jitter > MIN_RTT_RANGE / 5:
+                self._unsteady = True
         if trips.sent and not state.no_data:
             totals["loss"] += trips.loss
             known["loss"] += 1
@@ -101,7 +112,9 @@ class _GroupTotals:
         means = {name: totals[name] / known[name] for name in ("rtt", "loss", *_MEANS) if known[name]}
         sums = {name: totals[name] for name in _SUMS if known[name]}
         worst = self._worst[1] if self._worst is not None else None
-        return GroupHeader(title, dict(self._counts), means, sums, worst, key, members, depth, folded)
+        return GroupHeader(
+            title, dict(self._counts), means, sums, worst, key, members, depth, folded, unsteady=self._unsteady
+        )
 
 
 def total_nodes(names: Sequence[str], status: Callable[[str], Status]) -> Work[GroupHeader]:
@@ -162,6 +175,68 @@ def arrange_nodes(
         else:
             lines += own.get(path, ())
     return lines
+
+
+def bundle_dependents(lines: Sequence[Line], status: Callable[[str], Status], expanded: Set[str]) -> Work[list[Line]]:
+    """Within each group, gather the nodes behind a failed gateway under one header, folded unless its key is in `expanded`.
+
+    The header follows the gateway. If the gateway is not in that group, the header takes the place of the first node.
+    """
+    sections: list[tuple[GroupHeader | None, list[str], dict[str, list[str]]]] = [(None, [], {})]
+    for batch in batches(lines):
+        for line in batch:
+            if isinstance(line, GroupHeader):
+                sections.append((line, [], {}))
+                continue
+            sections[-1][1].append(line)
+            verdict = status(line).verdict
+            # In a chain of failed gateways, the monitor blames the topmost one.
+            if verdict.blamed and verdict.blamed != CONTROLLER and verdict.layer and not verdict.maintenance:
+                sections[-1][2].setdefault(verdict.blamed, []).append(line)
+        yield
+    result: list[Line] = []
+    for parent, names, behind in sections:
+        behind = {gateway: members for gateway, members in behind.items() if len(members) > 1}
+        loose = set(names).difference(*behind.values())
+        after: dict[str, list[Line]] = {}
+        for gateway, members in behind.items():
+            key = f"behind/{gateway}/{parent.key if parent else ''}"
+            header = GroupHeader(
+                plural(len(members), "node"),
+                {StateKind.EXPLAINED: len(members)},
+                key=key,
+                members=members,
+                depth=parent.depth + 1 if parent else 0,
+                folded=key not in expanded,
+                gateway=gateway,
+                since=status(members[0]).verdict.since,
+            )
+            after[gateway if gateway in loose else members[0]] = [header] if header.folded else [header, *members]
+        result += [parent] if parent else []
+        for name in names:
+            if name in loose:
+                result.append(name)
+            result += after.get(name, ())
+        yield
+    return result
+
+
+def find_parents(lines: Sequence[Line]) -> list[GroupHeader | None]:
+    """The innermost header above each node, and None for headers."""
+    parents: list[GroupHeader | None] = []
+    group = bundle = None
+    left = 0
+    for line in lines:
+        if isinstance(line, str):
+            parents.append(bundle if left > 0 else group)
+            left -= 1
+            continue
+        parents.append(None)
+        if line.gateway:
+            bundle, left = line, 0 if line.folded else len(line.members)
+        else:
+            group = line
+    return parents
 
 
 def _total_groups(

@@ -11,6 +11,7 @@ from textual.app import ComposeResult
 from textual.binding import BindingType
 from textual.widgets import Input
 
+from ...model import PingMethod
 from ..actions import bindings
 from ..context import DashboardContext
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
@@ -65,6 +66,34 @@ class FleetScreen(Page):
     def controllers(self) -> Sequence[object]:
         return [self.nodes, self.filter, self.marks, self.views, NodeActions(self.context, lambda: self.targets)]
 
+    def applies(self, action: str) -> bool:
+        nodes, marked = self.nodes, len(self.context.marks)
+        match action:
+            case "fold":
+                return bool(nodes.headers and (nodes.grouping or nodes.foldable))
+            case "fold_all":
+                return bool(nodes.headers)
+            case "clear":
+                return bool(nodes.selection) or self.has_class("-filtering")
+            case "clear_marks" | "mark_range":
+                return marked > 0
+            case "compare":
+                return marked > 0 or 2 <= len(nodes.shown) <= 6
+            case "next_metric":
+                return nodes.layout != "table"
+            case "show_table" | "show_map" | "show_board":
+                return action != f"show_{nodes.layout}"
+            case "problems":
+                return nodes.sort != "problems" or nodes.descending
+            case "posture":
+                return nodes.node is not None
+            case "retry":
+                return nodes.node is not None or bool(nodes.header and nodes.header.gateway)
+            case "open" | "mark" | "mark_all" | "invert_marks" | "column_left" | "column_right" | "reverse" | "group":
+                return bool(nodes.lines)
+        needs_nodes = action == "check_posture" or (action != "add_node" and hasattr(NodeActions, f"action_{action}"))
+        return bool(marked or nodes.lines) or not needs_nodes
+
     def compose(self) -> ComposeResult:
         context = self.context
         settings = context.fleet.settings
@@ -77,7 +106,6 @@ class FleetScreen(Page):
             context.clock,
             context.posture.posture,
             context.marks.__contains__,
-            {"gpu", "posture"},
             self.nodes.history,
             id="table",
         )
@@ -116,6 +144,7 @@ class FleetScreen(Page):
     def reload_nodes(self) -> None:
         """Follow a changed `fleet.nodes`. Call it before anything is drawn, and after the feed knows the new nodes."""
         vars(self.context).pop("selection_index", None)
+        self.context.posture.reload_nodes()
         self.nodes.reload()
         self.update_totals()
 
@@ -148,8 +177,7 @@ class FleetScreen(Page):
         self._pending_totals = None
         self._total, self._totals_seconds = total.result, total.elapsed
         self._totals_at = time.monotonic()
-        if "gpu" in self._total.means:
-            self.nodes.table.hide_columns(self.nodes.table.hidden_columns - {"gpu"})
+        self.nodes.reveal_columns(self._total)
 
     @on(FleetTable.ColumnsChanged)
     def update_summary(self) -> None:
@@ -170,10 +198,11 @@ class FleetScreen(Page):
             *chosen,
             *summary.format_marked(len(context.marks)),
             *summary.format_totals(self._total, wide),
-            *summary.format_ping(context.fleet.ping_method, wide),
-            *summary.format_order(self.nodes.sort, self.nodes.descending, self.nodes.grouping),
+            # Only the fallback is worth a notice. The node page always names the method.
+            *(summary.format_ping(PingMethod.TCP, wide) if context.fleet.ping_method is PingMethod.TCP else ()),
         ]
-        self.query_one("#summary", TextLine).show((first, self.status_chunks()), (second, ()))
+        order = summary.format_order(self.nodes.sort, self.nodes.descending, self.nodes.grouping)
+        self.query_one("#summary", TextLine).show((first, self.status_chunks()), (second, order))
 
     def _running_operations(self) -> list[StyledText]:
         if not (running := self.context.navigator.running()):
@@ -190,13 +219,13 @@ class FleetScreen(Page):
             line.show(([((text.strip(), role),) for text, role in format_error(self.nodes.filter_error)], ()))
             return
         now, status = self.context.clock(), self.context.feed.status
-        if (name := self.nodes.pane.node) is not None and name in self.context.fleet.nodes:
+        if (name := self.nodes.node) is not None:
             line.show((summary.describe_node(status(name), now), ()))
         elif (header := self.nodes.header) is not None:
             worst = status(header.worst) if header.worst is not None else None
             line.show((summary.describe_group(header, worst, now), ()))
         else:
-            line.show((summary.describe_empty(self.nodes.selection), ()))
+            line.show(((), ()))
 
     # ---- actions ----
 
@@ -229,15 +258,16 @@ class FleetScreen(Page):
     def action_open(self) -> None:
         if self.nodes.header is not None:
             self.nodes.action_fold()
-        elif (name := self.nodes.pane.node) is not None:
+        elif (name := self.nodes.node) is not None:
             self.context.navigator.open_node(name)
 
     def action_retry(self) -> None:
-        if (name := self.nodes.pane.node) is not None:
+        header = self.nodes.header
+        if (name := header.gateway if header else self.nodes.node) and name in self.context.fleet.nodes:
             self.context.retry(name)
 
     def action_posture(self) -> None:
-        if (name := self.nodes.pane.node) is not None:
+        if (name := self.nodes.node) is not None:
             self.context.navigator.open_posture(name)
 
     def action_check_posture(self) -> None:

@@ -9,7 +9,7 @@ from functools import cached_property
 from ...model import Node, State, Status
 from ..kit.completion import fold_case, has_words, search_words
 from ..kit.slices import Work, batches
-from ..kit.states import StateKind, display_state
+from ..kit.states import STATE_LABELS, StateKind, display_state
 from ..kit.text import Span
 
 _OPERATOR = re.compile(r"[*?\[(),&!^=<>~]|(?<!\S)@")
@@ -102,5 +102,5 @@ def state_text(status: Status) -> str:
     if not reasons and status.verdict.state is State.OK and status.reach.up and not status.verdict.maintenance:
         return ""  # fast path for most nodes
     state = display_state(status)
-    why = () if state.kind is StateKind.UP else (state.label, status.reach.error)
+    why = () if state.kind is StateKind.UP else (state.label, STATE_LABELS[state.kind], status.reach.error)
     return "\n".join([*why, *(reason.text for reason in reasons)])

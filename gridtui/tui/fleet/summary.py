@@ -6,12 +6,14 @@ import time
 from collections.abc import Mapping, Sequence
 
 from ...health import CONTROLLER
-from ...model import PingMethod, Status, Verdict
+from ...model import PingMethod, State, Status, Verdict
 from ..kit import text
 from ..kit.states import GLYPHS, ROLES, STATE_LABELS, STATE_ROLES, StateKind, display_state
 from ..kit.text import StyledText, plural
+from . import rounding
+from .columns import format_bar
 from .order import GroupHeader
-from .table import describe_outage
+from .reasons import format_cause, list_causes
 
 METHODS = {
     PingMethod.ICMP: ("icmp", "unprivileged socket"),
@@ -47,18 +49,23 @@ def format_counts(total: Mapping[StateKind, int], nodes: int) -> list[StyledText
 
 def format_totals(total: GroupHeader, wide: bool = True) -> list[StyledText]:
     """The fleet's means and sums."""
+
+    def gauge(label: str, percent: float, more: str = "") -> StyledText:
+        bar = ((" ", "text"), *format_bar(percent, 10)) if wide else ()
+        return ((f"{label} ", "dim"), (text.percent(percent).rjust(3), "text"), (more, "dim"), *bar)
+
     chunks: list[StyledText] = []
     if "cpu" in total.means:
-        chunks.append((("cpu ", "dim"), (text.percent(total.means["cpu"]), "text")))
+        chunks.append(gauge("cpu", total.means["cpu"]))
     if total.sums.get("mem.total"):
         share = 100 * total.sums.get("mem.used", 0.0) / total.sums["mem.total"]
         more = f" of {text.amount(total.sums['mem.total'])}" if wide else ""
-        chunks.append((("mem ", "dim"), (text.percent(share), "text"), (more, "dim")))
+        chunks.append(gauge("mem", share, more))
     elif "mem" in total.means:
-        chunks.append((("mem ", "dim"), (text.percent(total.means["mem"]), "text")))
+        chunks.append(gauge("mem", total.means["mem"]))
     if "net.rx" in total.sums:
-        received, sent = total.sums["net.rx"], total.sums.get("net.tx")
-        chunks.append((("net ", "dim"), (f"↓{text.amount(received)} ↑{text.amount(sent)}", "text"), ("/s", "dim")))
+        received, sent = (rounding.traffic(total.sums.get(name)) for name in ("net.rx", "net.tx"))
+        chunks.append((("net ", "dim"), (f"↓{received} ↑{sent}", "text"), ("/s", "dim")))
     return chunks
 
 
@@ -69,8 +76,10 @@ def format_ping(method: PingMethod, wide: bool = True) -> list[StyledText]:
 
 
 def format_order(sort: str, descending: bool, group: str) -> list[StyledText]:
-    arrow = "" if sort == "problems" and not descending else " ▼" if descending else " ▲"
-    chunks: list[StyledText] = [(("sort ", "dim"), (f"{sort}{arrow}", "text"))]
+    """The order and grouping, unless they are the default."""
+    chunks: list[StyledText] = []
+    if sort != "problems" or descending:
+        chunks.append((("sort ", "dim"), (f"{sort} {'▼' if descending else '▲'}", "text")))
     if group:
         chunks.append((("by ", "dim"), (text.plain(group.removeprefix("label:")), "text")))
     return chunks
@@ -111,18 +120,22 @@ def describe_node(status: Status, now: float) -> list[StyledText]:
     """A node's state with duration and reasons, or its hardware if it is healthy."""
     state, verdict = display_state(status), status.verdict
     chunks: list[StyledText] = [
-        ((f"{state.glyph} ", state.role), (text.plain(status.node.name), "strong"), (f" {state.label}", state.role))
+        (
+            (f"{state.glyph} ", state.role),
+            (text.plain(status.node.name), "strong"),
+            (f" {text.plain(state.label)}", state.role),
+        )
     ]
+    if state.kind is StateKind.EXPLAINED:
+        chunks.append(((format_cause(status.reach.error), "text"),))
+    elif causes := list_causes(status, state):
+        chunks.append((("; ".join(causes), "text"),))
     if verdict.mute is not None:
         from ...health import describe_mute  # not needed for the first paint
 
         chunks.append(((text.plain(describe_mute(verdict.mute, now)), "accent"),))
-    if state.no_data and (outage := describe_outage(status, state, now)):
-        chunks.append(((text.plain(outage), "text"),))
-    elif state.kind is not StateKind.UP and verdict.since:
+    if verdict.known and verdict.state is not State.OK and verdict.since:
         chunks.append(((f"for {text.age(now - verdict.since)}", "dim"),))
-    if not state.no_data:
-        chunks += [((text.plain(reason.text), STATE_ROLES[reason.state]),) for reason in verdict.reasons[:4]]
     if status.facts is not None and not verdict.reasons:
         facts = status.facts
         about = (facts.os_name, facts.kernel, f"{facts.cpus} CPUs" if facts.cpus else "", facts.cpu_model)
@@ -132,6 +145,9 @@ def describe_node(status: Status, now: float) -> list[StyledText]:
 
 def describe_group(one: GroupHeader, worst: Status | None, now: float) -> list[StyledText]:
     """A group's node counts by state, and its worst node."""
+    if one.gateway:
+        title = text.plain(f"{one.title} behind {one.gateway}")
+        return [((title, "strong"),), ((text.plain(", ".join(one.members)), "dim"),)]
     number = sum(one.counts.values())
     chunks: list[StyledText] = [
         ((text.plain(one.title), "title"), (f"  {plural(number, 'node')}", "text")),
@@ -143,11 +159,8 @@ def describe_group(one: GroupHeader, worst: Status | None, now: float) -> list[S
     return chunks
 
 
-def describe_empty(selection: str) -> list[StyledText]:
-    """The detail line without nodes. With a filter, the table shows its own placeholder."""
-    return [] if selection else [(("the inventory has no nodes", "dim"),)]
-
-
-def no_match(content: str, key: str) -> StyledText:
-    """The placeholder for a filter without matches. `key` clears the filter."""
+def describe_empty(content: str, key: str) -> StyledText:
+    """The placeholder of a pane without nodes. `key` clears the filter `content`."""
+    if not content:
+        return (("the inventory has no nodes", "strong"),)
     return ((f'no node matches "{text.plain(content)}"', "strong"), (f"   {key} shows all nodes", "dim"))

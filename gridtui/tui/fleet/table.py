@@ -13,151 +13,59 @@ from textual.strip import Strip
 from textual.widget import Widget
 
 from ...model import Status
-from ..kit import text
 from ..kit.lines import MARK, Lines
-from ..kit.states import GLYPHS, ROLES, STATE_LABELS, DisplayState, StateKind, display_state
-from ..kit.text import Span, StyledText, width
+from ..kit.text import StyledText, width
 from ..kit.themes import palette, strip
-from .columns import GUTTER, CellData, ColumnTotal, TableLayout, arrange_columns
-from .order import GroupHeader, Line
+from .columns import GUTTER, INDENT, OPTIONAL, TableLayout, arrange_columns
+from .order import GroupHeader, Line, find_parents
+from .rows import group_cells, group_row, header_row, node_cells, node_row
 
 if TYPE_CHECKING:
     from ...posture.model import Posture
     from .metrics import DisplayMetric
 
-STALE_AFTER = 3.0
-"""Fast intervals without a sample after which values are dimmed."""
 PARTIAL_MARK = "+"
 """Marks a group in which only some nodes are marked."""
-
-
-def node_row(
-    status: Status,
-    layout: TableLayout,
-    trips: Sequence[float],
-    now: float,
-    interval: float,
-    posture: Posture | None = None,
-    history: Callable[[str], Sequence[float]] = lambda metric: (),
-) -> StyledText:
-    """`interval` is the time between fast samples, in seconds."""
-    sample = status.sample
-    stale = sample is not None and now - sample.time > STALE_AFTER * interval + 1
-    data = CellData(status, display_state(status), now, trips, stale, posture, history)
-    parts: list[Span] = []
-    gap = " " * layout.gap
-    hidden = 0
-    for column, cells in layout.columns:
-        if data.state.no_data and column.live:
-            hidden += cells + layout.gap
-            continue
-        if hidden:
-            parts += _outage_cell(data, hidden, layout.gap)
-            hidden = 0
-        parts += column.cell(data, cells)
-        parts.append((gap, parts[-1][1]))
-    if hidden:
-        parts += _outage_cell(data, hidden - layout.gap, layout.gap)
-    return _merge_spans(parts, layout.width - GUTTER)
-
-
-def _outage_cell(data: CellData, cells: int, gap: int) -> StyledText:
-    """The error of an unreachable node, in place of its values."""
-    return (
-        (
-            text.fit(" " * (2 - gap) + describe_outage(data.status, data.state, data.now), cells),
-            data.state.role if data.state.kind is StateKind.DOWN else "dim",
-        ),
-    )
-
-
-def describe_outage(status: Status, state: DisplayState, now: float) -> str:
-    """Why a node shows no values and since when: `for 3m: connection refused`."""
-    error = status.reach.error or (status.verdict.reasons[0].text if status.verdict.reasons else "")
-    if state.kind is StateKind.PENDING:
-        return error or "waiting for the first reply"
-    since = text.age(now - status.verdict.since) if status.verdict.since else ""
-    since = f"for {since}" if since else ""
-    return ": ".join(part for part in (since, text.strip_address(error)) if part)
-
-
-def group_row(group: GroupHeader, layout: TableLayout) -> StyledText:
-    """A group's name, number of healthy nodes, and the total of each column."""
-    counts = group.counts
-    worst = min(counts, default=StateKind.UP)
-    total = sum(counts.values())
-    title = group.label
-    label = ", ".join(f"{counts[kind]} {STATE_LABELS[kind]}" for kind in sorted(counts) if kind is not StateKind.UP)
-    values = {
-        "state": (f"{GLYPHS[worst]} {counts.get(StateKind.UP, 0)}/{total} up", ROLES[worst]),
-        "name": (title, "title"),
-        "why": (f"{group.worst} first: {label}" if group.worst is not None and group.folded else label, "dim"),
-    }
-    if all(column.name != "name" for column, _ in layout.columns) and layout.columns:
-        values[layout.columns[0][0].name] = (f"{GLYPHS[worst]} {title}", "title")
-    parts: list[Span] = []
-    for column, cells in layout.columns:
-        value, role = values.get(column.name) or (_format_total(group, column.total), "dim")
-        parts.append((text.fit(value, cells, column.right) + " " * layout.gap, role))
-    return _merge_spans(parts, layout.width - GUTTER)
-
-
-def _format_total(group: GroupHeader, total: ColumnTotal | None) -> str:
-    return total.form((group.sums if total.summed else group.means).get(total.metric)) if total else ""
-
-
-def header_row(layout: TableLayout, sort: str, descending: bool) -> StyledText:
-    """The column titles, with an arrow at the sort column."""
-    parts: list[Span] = []
-    for column, cells in layout.columns:
-        title = column.title
-        role = "header"
-        if column.name == sort:
-            title, role = f"{'▼' if descending else '▲'}{title}", "header-sort"
-        parts.append((text.fit(title, cells, column.right) + " " * layout.gap, role))
-    return _merge_spans(parts, layout.width - GUTTER)
-
-
-def _merge_spans(parts: Sequence[Span], cells: int) -> StyledText:
-    """Merge adjacent spans of the same role, which paints faster, and pad or truncate to `cells`."""
-    joined: list[Span] = []
-    left = cells
-    for content, role in parts:
-        if left <= 0:
-            break
-        take = text.width(content)
-        if take > left:
-            label = content.rstrip()
-            content, take = text.fit(label if text.width(label) <= left else content, left), left
-        left -= take
-        if joined and (joined[-1][1] == role or not content.strip()):
-            joined[-1] = (joined[-1][0] + content, joined[-1][1])
-        else:
-            joined.append((content, role))
-    if left > 0:
-        joined.append((" " * left, joined[-1][1] if joined else "dim"))
-    return tuple(joined)
 
 
 class FleetLines(Lines):
     """A `Pane` with one node or group header per line: the base of the table and the board."""
 
-    def __init__(self, marked: Callable[[str], bool] = lambda name: False, *, id: str | None = None) -> None:
+    def __init__(
+        self, status: Callable[[str], Status], marked: Callable[[str], bool], *, id: str | None = None
+    ) -> None:
         super().__init__(id=id)
+        self._status = status
         self._marked = marked
         self._lines: Sequence[Line] = ()
+        self._depths: Sequence[int] = ()
+        self.name_width = 0
+        """The longest indented name so far. It only grows, so that filtering and folding do not move the columns."""
 
-    def lines_changed(self) -> None:
-        """A hook that runs after the lines were replaced and before they are rendered."""
+    def lay_out(self) -> None:
+        """Fit the columns to the widget and to `name_width`."""
+        raise NotImplementedError
+
+    def cells(self, index: int) -> list[tuple[str, str]]:
+        line = self._lines[index]
+        return node_cells(self._status(line)) if isinstance(line, str) else group_cells(line)
 
     def show(self, lines: Sequence[Line]) -> None:
-        self._lines = lines
-        self.lines_changed()
+        if lines != self._lines or not self.name_width:
+            self._depths = [0 if parent is None else parent.depth + 1 for parent in find_parents(lines)]
+            self._lines = lines
+            labels = [
+                INDENT * depth + line if isinstance(line, str) else line.label
+                for line, depth in zip(lines, self._depths, strict=True)
+            ]
+            if (longest := max(map(width, labels), default=0)) > self.name_width:
+                self.name_width = longest
+                self.lay_out()
         self.reload_lines(len(lines), at_once=False)
 
     def top(self) -> int:
-        """The first node, skipping headers."""
-        return self._index(lambda line: isinstance(line, str)) or 0
+        """The first node or row of nodes behind a gateway, skipping headers."""
+        return self._index(lambda line: isinstance(line, str) or bool(line.gateway)) or 0
 
     def line_key(self, index: int) -> Hashable:
         line = self._lines[index]
@@ -197,7 +105,8 @@ class FleetLines(Lines):
             self.move_cursor(index)
 
     def surface(self, index: int) -> str:
-        return "group" if isinstance(self._lines[index], GroupHeader) else "base"
+        line = self._lines[index]
+        return "base" if isinstance(line, str) or line.gateway else "group"
 
     def marker(self, index: int) -> str:
         line = self._lines[index]
@@ -222,33 +131,31 @@ class FleetTable(FleetLines):
         clock: Callable[[], float] = time.time,
         posture: Callable[[str], Posture | None] = lambda name: None,
         marked: Callable[[str], bool] = lambda name: False,
-        without: Set[str] = frozenset(),
         history: Callable[[str, str], Sequence[float]] = lambda name, metric: (),
         *,
         id: str | None = None,
     ) -> None:
-        super().__init__(marked, id=id)
-        self._status = status
+        super().__init__(status, marked, id=id)
         self._interval = interval
         self._only = columns
         self._clock = clock
         self._posture = posture
-        self._longest = 10
+        self._sort = ""
         self._history = history
-        self.hidden_columns = frozenset(without)
+        self.hidden_columns = OPTIONAL
         self.column_layout = arrange_columns(80, 10)
 
-    def lines_changed(self) -> None:
-        longest = max((width(line) for line in self._lines if isinstance(line, str)), default=10)
-        if longest > self._longest or longest < self._longest - 8:  # folding a group must not move all columns
-            self._longest = longest
-            self._relayout(self.scrollable_content_region.width)
+    def set_sort(self, column: str) -> None:
+        """Keep the sort column visible."""
+        if column != self._sort:
+            self._sort = column
+            self.lay_out()
 
     def choose(self, columns: Sequence[str]) -> None:
         """Set the columns and their order. Empty means all that fit."""
         if tuple(columns) != tuple(self._only):
             self._only = tuple(columns)
-            self._relayout(self.scrollable_content_region.width)
+            self.lay_out()
             self.update_lines()
 
     @property
@@ -263,12 +170,12 @@ class FleetTable(FleetLines):
         """Hide columns for which no node has data."""
         if columns != self.hidden_columns:
             self.hidden_columns = frozenset(columns)
-            self._relayout(self.scrollable_content_region.width)
+            self.lay_out()
 
     def parts(self, index: int) -> StyledText:
         line = self._lines[index]
         if isinstance(line, GroupHeader):
-            return group_row(line, self.column_layout)
+            return group_row(line, self.column_layout, self._clock())
         return node_row(
             self._status(line),
             self.column_layout,
@@ -277,14 +184,16 @@ class FleetTable(FleetLines):
             self._interval,
             self._posture(line),
             partial(self._history, line),
+            self._depths[index],
         )
 
     def on_resize(self, event: events.Resize) -> None:
-        self._relayout(self.scrollable_content_region.width)
+        self.lay_out()
         super().on_resize(event)
 
-    def _relayout(self, cells: int) -> None:
-        self.column_layout = arrange_columns(cells, self._longest, self.hidden_columns, self._only)
+    def lay_out(self) -> None:
+        cells = self.scrollable_content_region.width or self.column_layout.width  # no width while another pane is shown
+        self.column_layout = arrange_columns(cells, self.name_width, self.hidden_columns, self._only, self._sort)
         self._line_cache.clear()
         self._strips.clear()
         self.refresh()

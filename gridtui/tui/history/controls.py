@@ -63,8 +63,8 @@ class PlaybackState(NamedTuple):
     alarms: Sequence[float] = ()
     playing: bool = False
     speed: float = 1.0
-    live_hint: str = ""
-    key_hints: str = ""
+    hints: Sequence[tuple[str, str]] = ()
+    """Keys and their labels, most important first."""
 
 
 class Playhead(Widget):
@@ -92,16 +92,17 @@ class Playhead(Widget):
             self.refresh()
 
     def _ends(self) -> tuple[list[Span], int, list[Span]]:
-        _, until, now, _, playing, speed, back, keys = self._state
+        _, _, now, _, playing, speed, hints = self._state
         moment = time.localtime(now)
         wide = self.size.width >= 70
         when = time.strftime("%Y-%m-%d %H:%M:%S" if wide else "%d. %H:%M:%S", moment)
         left: list[Span] = [(" ▶ " if playing else " ‖ ", "ok" if playing else "warning"), (when, "strong")]
-        left += [(f" ×{speed:g} ", "text")]
-        hints = [f"{text.age(until - now)} to the end"] if wide else []
-        hints += [keys] if keys and self.size.width >= 120 else []
-        hints += [back] if back else []
-        right: list[Span] = [(f" {'  '.join(hints)} ", "dim")] if hints else []
+        left += [(f" ×{speed:<4g} ", "text")]
+        right: list[Span] = [(" ", "dim")]
+        for keys, label in hints:
+            hint = [(f" {keys}", "key"), (f" {label} ", "dim")]
+            if text.total_width((*left, *right, *hint)) <= self.size.width * 0.75:  # the rest is for the timeline
+                right += hint
         used = text.total_width((*left, *right))
         return left, max(0, self.size.width - used), right
 
@@ -195,6 +196,7 @@ class ReplayControls:
         self.replay = replay
         self._playing = True
         self._feed.replay = replay
+        self._home.reload_nodes()
         self._feed.invalidate()
         self._refresh_key_bars()
         self._ticker = self._app.set_interval(TICK, self._tick)
@@ -204,6 +206,7 @@ class ReplayControls:
             return
         self._ticker.stop()
         self.replay = self._feed.replay = None
+        self._home.reload_nodes()
         self._playing = False
         self._refresh_key_bars()
         for screen in self._app.screen_stack:
@@ -268,10 +271,15 @@ class ReplayControls:
         if not bars:
             bars = [Playhead()]
             screen.mount(bars[0], before="#keys" if screen.query("#keys") else None)
-        back = f"{self._app.key('history')} live" if self._can_go_live else ""
-        keys = f"{self._format_keys('play')} pause  {self._format_keys('step_back', 'step_forward')} step  {self._format_keys('previous_alert', 'next_alert')} alert  {self._format_keys('slower', 'faster')} speed"
+        hints = [
+            *([(self._format_keys("history"), "live")] if self._can_go_live else []),
+            (self._format_keys("play"), "pause" if self._playing else "play "),
+            (self._format_keys("step_back", "step_forward"), "step"),
+            *([(self._format_keys("previous_alert", "next_alert"), "alert")] if replay.alarms else []),
+            (self._format_keys("slower", "faster"), "speed"),
+        ]
         state = (replay.since, replay.until, replay.time, replay.alarms, self._playing, self._speed)
-        bars[0].show(PlaybackState(*state, back, keys))
+        bars[0].show(PlaybackState(*state, hints))
 
     def _format_keys(self, *names: str) -> str:
         return " ".join(map(self._app.key, names))

@@ -23,6 +23,7 @@ class PostureCache:
         self._reports: dict[str, PostureReport] = {}
         self._stale: set[str] = set()
         self._checking = False
+        self._nodes = feed.fleet.nodes
 
     def __bool__(self) -> bool:
         return bool(self._reports)
@@ -45,6 +46,14 @@ class PostureCache:
     def invalidate(self, names: Iterable[str]) -> None:
         """Mark reports as stale after a playbook has changed the nodes."""
         self._stale |= set(names)
+
+    def reload_nodes(self) -> None:
+        """Forget the reports of nodes that left the inventory or now name another machine."""
+        before, self._nodes = self._nodes, self._feed.fleet.nodes
+        for name in list(self._reports):
+            old, new = before.get(name), self._nodes.get(name)
+            if old is None or new is None or (old.address, old.port) != (new.address, new.port):
+                del self._reports[name]
 
     async def load_stored(self) -> None:
         """Load the stored reports, without replacing newer ones that arrived in the meantime."""
@@ -72,7 +81,7 @@ class PostureCache:
         except GridtuiError as error:
             self._app.notify(str(error), severity="error")
         else:
-            self._app.notify(text.format_fleet_summary([self._reports[name] for name in names]))
+            self._app.notify(text.format_fleet_summary(list(filter(None, map(self.report, names)))))
         finally:
             self._checking = False
         self._app.post_message(DataChanged())
