@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import zip_longest
 from typing import Any, ClassVar
 
 from textual import events, on
@@ -22,8 +23,9 @@ from .kit.inputs import CompletingInput
 from .kit.keys import format_key
 from .kit.lines import Lines
 from .kit.states import GLYPHS, ROLES, STATE_LABELS, StateKind
-from .kit.text import StyledText, fit, total_width, width, wrap
+from .kit.text import StyledText, fit, width, wrap
 
+COLUMN_WIDTH = 56
 _STATE_HELP = {
     StateKind.UP: "reachable and healthy",
     StateKind.WARNING: "past a warning threshold, or only just unreachable",
@@ -101,26 +103,36 @@ def search_sections(sections: Iterable[HelpSection], text: str) -> list[HelpSect
     return matches
 
 
-def format_sections(sections: Sequence[HelpSection], cells: int) -> list[StyledText]:
-    """Wrap the help to a width. Action names are included if they fit."""
+def _format_rows(rows: Sequence[HelpRow], keys: int, cells: int, names: bool) -> list[StyledText]:
+    """Lines of `cells` cells, with `keys` cells for the keys."""
+    name = 22 if names and cells >= 70 and any(row.name for row in rows) else 0
+    space = max(16, cells - keys - name)
     out: list[StyledText] = []
-    show_names = cells >= 86
+    for row in rows:
+        key = row.key
+        if width(key) >= keys:
+            out.append(((fit(key, cells), row.role),))
+            key = ""
+        first, *more = wrap(row.help, space - 1)
+        out.append(((fit(key, keys), row.role), (fit(first, space), "text"), (fit(row.name, name), "faint")))
+        out += [((fit(" " * keys + line, cells), "text"),) for line in more]
+    return out
+
+
+def format_sections(sections: Sequence[HelpSection], cells: int, names: bool = False) -> list[StyledText]:
+    """Wrap the help to a width. Keys fill several columns, unless the `names` of their actions are shown."""
+    out: list[StyledText] = []
     for section in sections:
         if out:
             out.append(())
         out.append(((section.title, "title"),))
-        longest = max(width(row.key) for row in section.rows)
-        keys = max(14, min(longest, 30 if show_names else cells // 3))
-        for row in section.rows:
-            name = (
-                ((fit(row.name, 17), "dim"), (" ", "dim"))
-                if show_names and any(one.name for one in section.rows)
-                else ()
-            )
-            before = keys + 1 + total_width(name)
-            first, *more = wrap(row.help, max(16, cells - before))
-            out.append(((fit(row.key, keys), row.role), (" ", "text"), *name, (first, "text")))
-            out += [((" " * before, "text"), (line, "text")) for line in more]
+        rows = section.rows
+        count = 1 if names or not any(row.name for row in rows) else max(1, cells // COLUMN_WIDTH)
+        keys = min(max([14 if names else 5, *(width(row.key) for row in rows)]) + 2, cells // 3)
+        length, each = max(1, -(-len(rows) // count)), min(cells // count, 112)
+        columns = [_format_rows(rows[at : at + length], keys, each, names) for at in range(0, len(rows), length)]
+        blank: StyledText = ((" " * each, "text"),)
+        out += [sum(line, ()) for line in zip_longest(*columns, fillvalue=blank)]
     return out or [(("no matches", "dim"),)]
 
 
@@ -138,15 +150,16 @@ class HelpLines(Lines):
     def __init__(self, *, id: str | None = None) -> None:
         super().__init__(id=id)
         self._sections: Sequence[HelpSection] = ()
+        self._names = False
         self._text: list[StyledText] = []
 
-    def set_sections(self, sections: Sequence[HelpSection]) -> None:
-        self._sections = sections
+    def set_sections(self, sections: Sequence[HelpSection], names: bool = False) -> None:
+        self._sections, self._names = sections, names
         self._wrap()
         self.scroll_to(y=0, animate=False)
 
     def _wrap(self) -> None:
-        self._text = format_sections(self._sections, max(20, self.size.width - 2))
+        self._text = format_sections(self._sections, max(20, self.size.width - 3), self._names)
         self.reload_lines(len(self._text), 0)
 
     def parts(self, index: int) -> StyledText:
@@ -182,7 +195,7 @@ class HelpScreen(ModalScreen[None]):
         context = get_context(self)
         page = self.query_one("#page")
         page.border_title = "Help"
-        page.border_subtitle = f"{context.key('search')} search  {context.key('back')} back"
+        page.border_subtitle = f"{context.key('search')} search and show action names  {context.key('back')} back"
         self._sections = build_sections(
             screen_scopes(self._below), context.keys, context.commands.available(self._below).values()
         )
@@ -201,10 +214,11 @@ class HelpScreen(ModalScreen[None]):
         self._box.display = True
         self.set_focus(self._box)
         self._box.start(self._box.value)
+        self._show_matches()
 
     @on(Input.Changed, "#search")
-    def _search_changed(self, event: Input.Changed) -> None:
-        self._lines.set_sections(search_sections(self._sections, event.value))
+    def _show_matches(self) -> None:
+        self._lines.set_sections(search_sections(self._sections, self._box.value), self._box.display)
 
     def _search_submitted(self, text: str) -> None:
         self._box.history.remember(text)
@@ -214,6 +228,7 @@ class HelpScreen(ModalScreen[None]):
         if self._box.display:
             self._box.value = ""
             self._box.display = False
+            self._show_matches()
             self.set_focus(self._lines)
         elif self.is_active:  # the key may repeat before the screen closes
             self.dismiss(None)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import contextlib
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from textual import work
 from textual.await_complete import AwaitComplete
-from textual.command import CommandPalette, Hit, Hits, Provider
+from textual.command import Command, CommandList, CommandPalette, Hit, Hits, Provider
 from textual.content import Content
 from textual.css.query import NoMatches
 
@@ -46,7 +46,30 @@ class NodeAndCommandProvider(Provider):
 
 
 class PaletteScreen(CommandPalette):
-    """Works around three crashes that fast typing causes in Textual 8.2."""
+    """A compact palette. It also works around three crashes that fast typing causes in Textual 8.2."""
+
+    DEFAULT_CSS = """
+    PaletteScreen {
+        & > Vertical { width: 84; max-width: 100%; margin-top: 2; }
+        #--input, #--input.--list-visible { height: 3; border: round $primary; }
+        SearchIcon { display: none; }
+        CommandInput, CommandInput:focus { height: 1; border: none; padding: 0 1; }
+        CommandList { border: none; max-height: 60vh; scrollbar-size-vertical: 1; }
+        CommandList > .option-list--option { text-style: none; }
+    }
+    """
+
+    def __init__(self) -> None:
+        super().__init__(placeholder="search nodes, actions and themes")
+
+    def _refresh_command_list(self, command_list: CommandList, commands: list[Command], clear_current: bool) -> None:
+        """Put the hint of each entry beside it instead of below it."""
+        compact = []
+        for entry in commands:
+            title, *hint = cast("Content", entry.prompt).split("\n")
+            space = min(76, self.size.width - 8) - sum(part.cell_length for part in (title, *hint))
+            compact.append(Command(Content(" " * max(2, space)).join([title, *hint]), entry.hit, entry.id))
+        super()._refresh_command_list(command_list, compact, clear_current)
 
     @work(exclusive=True, group=CommandPalette._GATHER_COMMANDS_GROUP)
     async def _gather_commands(self, search_value: str) -> None:

@@ -189,16 +189,13 @@ def test_node_text_is_sanitised(verdict: Verdict, behind: list[str], now: float,
     if verdict.mute is not None:
         rows.append(verdict.mute)
     for row in rows:
-        content = plain(alert_text.format_row(row, 12, now, cells, True, True))
+        content = plain(alert_text.format_row(row, 12, now, cells, True))
         assert content == clean(content, len(content))
-        for chunk in alert_text.format_details(row, now):
-            assert plain(chunk) == clean(plain(chunk), 10_000)
-        # The leading columns have the same width for every node.
-        assert text.width(plain(alert_text.format_row(row, 12, now, cells)[:3])) == (
-            2 + (2 if cells < 60 else 15) + 13
-            if not isinstance(row, alert_text.DependentNode)
-            else text.width(plain(alert_text.format_row(row, 12, now, cells)[:3]))
-        )
+        for _, value in alert_text.list_cells(row, now):
+            assert value == clean(value, 10_000)
+        # WHY starts below its title in every row.
+        titles = alert_text.format_titles(12, cells)
+        assert text.total_width(alert_text.format_row(row, 12, now, cells)[:4]) == text.total_width(titles[:4])
 
 
 def test_a_mute_is_shown_with_its_node() -> None:

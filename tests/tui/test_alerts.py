@@ -98,7 +98,7 @@ async def test_alerts_are_sorted_by_severity_and_grouped_by_gateway() -> None:
         page = screen_text(app)
         assert "↳ 4 cut off" in page
         assert "✖ down: tcp" in page and "4 nodes behind it" in page
-        assert "disk" in page and "97 %" in page and "/var is 97 % full" in page
+        assert "(rule reach)" in page and "/var is 97 % full" in page
         assert "[b]k10temp[/]" in page, "markup is text"
         assert lines(app).node == "gate"
 
@@ -128,7 +128,7 @@ async def test_an_unchecked_node_has_no_alert() -> None:
         assert "alert" not in summary(app)
         await pilot.press("a")
         await until(pilot, lambda: isinstance(app.screen, AlertsScreen) and "no alert" in screen_text(app))
-        assert "all nodes are healthy" in screen_text(app)
+        assert "no active, muted or recently resolved alerts" in screen_text(app)
         # Without a selected node, these keys do nothing.
         await pilot.press("enter", "a", "S", "m", "T", "z", "Z", "space", "asterisk", "U", "R", "j", "G")
         assert isinstance(app.screen, AlertsScreen)
@@ -182,6 +182,21 @@ async def test_enter_opens_the_node_and_escape_comes_back() -> None:
         await until(pilot, lambda: isinstance(app.screen, EventsScreen))
 
 
+async def test_only_keys_that_apply_are_offered() -> None:
+    fleet = broken()
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await opened(app, pilot)
+        await until(pilot, lambda: "a acknowledge" in screen_text(app) and "z fold" in screen_text(app))
+        assert "T unmute" not in screen_text(app)
+        await pilot.press("down")
+        await fleet.mute(["db01"], MuteKind.ACKNOWLEDGED)
+        await until(pilot, lambda: "T unmute" in screen_text(app) and "a acknowledge" not in screen_text(app))
+        assert "z fold" not in screen_text(app)
+        why = dict(lines(app).cells(lines(app).cursor))["why"]
+        assert why == "/var is 97 % full (rule disk); acknowledged by ada"
+
+
 async def test_click_and_retry() -> None:
     fleet = broken()
     app = make_dashboard(fleet)
@@ -189,7 +204,7 @@ async def test_click_and_retry() -> None:
         await opened(app, pilot)
         await pilot.press("R")
         assert fleet.retried == ["gate"]
-        await pilot.click(AlertLines, offset=(10, 0))
+        await pilot.click(AlertLines, offset=(10, 1))
         await until(pilot, lambda: isinstance(app.screen, NodeScreen))
 
 
@@ -452,7 +467,7 @@ async def test_mute_commands_apply_to_selected_or_marked_nodes() -> None:
         await until(pilot, lambda: table(app).node == "gate")
         await pilot.press("colon", *"ack power", "enter")
         await until(pilot, lambda: [mute.why for mute in fleet.mutes()] == ["power"])
-        await pilot.press("down", "space", "space")
+        await pilot.press("down", "down", "space", "space")
         marked = app.context.marks.names
         await pilot.press("colon", *"silence 2h fans", "enter")
         await until(pilot, lambda: len(fleet.mutes()) == 3)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from gridtui.posture.model import Posture, PostureDrift, PostureReport, UnknownCheck
 from gridtui.settings import GuardSettings, Settings
 from gridtui.tui.posture import text
@@ -79,12 +77,12 @@ async def test_a_finding_opens_the_playbook_that_fixes_it() -> None:
         await until(pilot, lambda: fleet.posture_checks.count(list(fleet.nodes)[1]) == 2)
 
 
-@pytest.mark.parametrize("cells", [20, 56, 76, 120])
-def test_lines_fit_their_width(cells: int) -> None:
+def test_the_columns_of_findings() -> None:
     posture = posture_report("web01", START).posture
     assert posture is not None
-    for finding in posture.findings:
-        assert len("".join(words for words, _ in text.format_finding(finding, cells))) <= max(cells, 24)
+    rows = [[column.cell(finding)[0] for column in text.COLUMNS] for finding in posture.findings]
+    assert rows[0] == ["◆ high", "password logins are allowed", "-20", "ssh"]
+    assert rows[-1] == ["✓ accepted", "IPv6 is routed", "", ""]
 
 
 def test_drift_and_its_absence() -> None:

@@ -7,19 +7,20 @@ from textual.widgets import Input
 
 from gridtui.errors import PingError, SettingsError
 from gridtui.events import VerdictChanged
-from gridtui.model import Layer, State
+from gridtui.model import Layer, Node, State
 from gridtui.settings import DashboardSettings, Settings
 from gridtui.tui.actions import REGISTRY, actions_for
-from gridtui.tui.alerts.events_screen import EventLines, EventsScreen
+from gridtui.tui.alerts.events_screen import EventsScreen
 from gridtui.tui.app import Dashboard
 from gridtui.tui.feed import DataChanged
-from gridtui.tui.fleet.columns import SORTS
+from gridtui.tui.fleet.columns import OPTIONAL, SORTS
 from gridtui.tui.fleet.order import GroupHeader
 from gridtui.tui.fleet.screen import FleetScreen
 from gridtui.tui.fleet.table import TableHeader
 from gridtui.tui.help_screen import HelpScreen
 from gridtui.tui.kit import themes
 from gridtui.tui.kit.keys import format_key
+from gridtui.tui.kit.lines import Lines
 from gridtui.tui.node.screen import NodeScreen
 
 from .fake import FakeFleet, mixed_fleet
@@ -213,8 +214,8 @@ async def test_a_click_on_the_key_bar_does_what_the_key_does() -> None:
     async with app.run_test(size=WIDE) as pilot:
         await wait_for_start(app, pilot)
         bar = next(line for line in screen_text(app).splitlines() if "Enter open" in line)
-        await pilot.click("#keys", offset=(bar.index("events"), 0))
-        await until(pilot, lambda: isinstance(app.screen, EventsScreen))
+        await pilot.click("#keys", offset=(bar.index("open"), 0))
+        await until(pilot, lambda: isinstance(app.screen, NodeScreen))
 
 
 # ---- order ----
@@ -240,10 +241,10 @@ async def test_sort_keys() -> None:
         assert sort_of(app)[0] == columns[-1]
         await pilot.press("0")
         await pilot.press("greater_than_sign")
-        assert sort_of(app)[0] == "state"
-        await pilot.press("greater_than_sign", "greater_than_sign")
-        assert sort_of(app) == ("rtt", True)
-        await pilot.press("less_than_sign")
+        assert sort_of(app)[0] == "name"
+        await pilot.press(*["greater_than_sign"] * 3)
+        assert sort_of(app) == ("cpu", True)
+        await pilot.press(*["less_than_sign"] * 3)
         assert sort_of(app) == ("name", False)
         names = table(app).names
         assert names == sorted(names)
@@ -419,7 +420,7 @@ async def test_event_log() -> None:
         await wait_for_start(app, pilot)
         await pilot.press("e")
         await until(pilot, lambda: isinstance(app.screen, EventsScreen) and "this machine slept" in screen_text(app))
-        log = app.screen.query_one(EventLines)
+        log = app.screen.query_one(Lines)
         everything = log.count
         fleet.fail("resting", Layer.SHELL, "no shell")
         await until(pilot, lambda: log.count == everything + 1)
@@ -438,7 +439,7 @@ async def test_event_log() -> None:
 
 async def test_help_lists_every_key() -> None:
     app = make_dashboard()
-    async with app.run_test(size=(140, 600)) as pilot:
+    async with app.run_test(size=(180, 600)) as pilot:
         await wait_for_start(app, pilot)
         await pilot.press("question_mark")
         await until(pilot, lambda: isinstance(app.screen, HelpScreen) and "Everywhere" in screen_text(app))
@@ -586,3 +587,44 @@ async def test_the_node_page_shows_a_long_reason_in_full() -> None:
         assert "THE END" not in screen_text(app)
         await pilot.press("enter")
         await until(pilot, lambda: "THE END" in screen_text(app))
+
+
+async def test_columns_appear_with_their_data_and_then_stay_in_place() -> None:
+    fleet = FakeFleet(0, [Node("a", "a"), Node("a-much-longer-name-than-a", "b")])
+    fleet.advance(2)
+    app = make_dashboard(fleet)
+    page = app.fleet_screen
+    async with app.run_test(size=(240, 24)) as pilot:
+        await wait_for_start(app, pilot)
+        page.update_totals()
+        assert table(app).visible_columns & OPTIONAL == {"temp"}
+        fleet.fakes["a"].trips.append(float("inf"))
+        app.context.feed.fresh_status("a")
+        page.update_totals()
+        assert table(app).visible_columns & OPTIONAL == {"temp", "loss", "trips"}
+        before = table(app).column_layout
+        fleet.fail("a", Layer.TCP, "refused " * 30)
+        app.context.feed.fresh_status("a")
+        page.update_totals()
+        page.filter.command_filter("state=down")
+        assert table(app).names == ["a"] and table(app).column_layout == before
+        assert table(app).cells(0) == [("node", "a"), ("state", "down: tcp"), ("why", "refused " * 30)]
+
+
+@pytest.mark.parametrize("keys", ["2 3 1 u", "2", "3", "a", "e", "o", "space space equals_sign"])
+async def test_screens_follow_nodes_that_leave(keys: str) -> None:
+    fleet = mixed_fleet(9, ticks=2)
+    app = make_dashboard(fleet)
+    async with app.run_test(size=(120, 40)) as pilot:
+        await wait_for_start(app, pilot)
+        await app.context.posture.check(["web07"])
+        await pilot.press(*keys.split())
+        await until(pilot, lambda: not any(worker.group == "posture" for worker in app.workers))
+        fleet.nodes, fleet.fakes = {"db01": fleet.nodes["db01"]}, {"db01": fleet.fakes["db01"]}
+        app.fleet_screen.reload_nodes()
+        app.context.feed.invalidate()
+        app.on_data_changed()
+        await pilot.press("escape", "escape", "3", "2", "1")
+        assert table(app).names == list(app.context.selection_index.nodes) == ["db01"]
+        assert "1 node " in screen_text(app) and not app.context.posture
+    assert app.failure is None

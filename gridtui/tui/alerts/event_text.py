@@ -6,6 +6,7 @@ import time
 
 from ...events import Event, FactsReceived, MessageLogged, NodeRebooted, VerdictChanged
 from ...model import State, Verdict
+from ..fleet.reasons import format_cause, shorten_cause
 from ..kit import text
 from ..kit.states import STATE_LABELS, STATE_ROLES, StateKind
 from ..kit.text import Span, StyledText
@@ -26,27 +27,38 @@ def is_alarm(event: Event) -> bool:
 
 def format_event(event: Event, name: int, now: float) -> StyledText:
     """Format one event, with `name` cells for the node name. The date appears only if it is not today."""
+    (label, role), before, why = format_kind(event), format_before(event), explain(event, now)
+    return (
+        (f"{format_time(event, now)}  ", "dim"),
+        (text.fit(event.node or "gridtui", name) + "  ", "strong"),
+        (text.fit(label, 14), role),
+        (f" {why} " if why else "", "text"),
+        (f" was {before}" if before else "", "faint"),
+    )
+
+
+def format_kind(event: Event) -> Span:
+    """The new state, or the kind of event."""
     if isinstance(event, VerdictChanged):
-        label, role = format_verdict(event.after)
-        before = format_verdict(event.before)[0]
-        reasons = "; ".join(reason.text for reason in event.after.reasons if not reason.soft)
-        description: StyledText = (
-            (text.fit(label, 14), role),
-            (f" was {before}" if before != label else "", "faint"),
-            (f"  {text.plain(change)}" if (change := _mute_change(event, now)) else "", "accent"),
-            (f"  {text.plain(reasons)}" if reasons else "", "text"),
-        )
-    elif isinstance(event, NodeRebooted):
-        description = ((text.fit("rebooted", 14), "warning"),)
-    elif isinstance(event, MessageLogged):
-        description = (
-            (text.fit("alarm" if event.alarm else "note", 14), "critical" if event.alarm else "dim"),
-            (f"  {text.plain(event.text)}", "text"),
-        )
-    else:
-        description = ((text.fit("seen", 14), "dim"),)
-    source = "gridtui" if event.node is None else event.node
-    return ((f"{_format_time(event, now)}  ", "dim"), (text.fit(source, name) + "  ", "strong"), *description)
+        return format_verdict(event.after)
+    if isinstance(event, NodeRebooted):
+        return "rebooted", "warning"
+    return ("alarm", "critical") if is_alarm(event) else ("note", "dim")
+
+
+def format_before(event: Event) -> str:
+    """The previous state, if it was known and different."""
+    before = format_verdict(event.before)[0] if isinstance(event, VerdictChanged) and event.before.known else ""
+    return before if before != format_kind(event)[0] else ""
+
+
+def explain(event: Event, now: float, full: bool = False) -> str:
+    """The message or the causes of an event; `full` includes the advice."""
+    if not isinstance(event, VerdictChanged):
+        return text.plain(event.text) if isinstance(event, MessageLogged) else ""
+    form = format_cause if full else shorten_cause
+    causes = [form(reason.text) for reason in event.after.reasons if not reason.soft]
+    return "; ".join(filter(None, (text.plain(_mute_change(event, now)), *causes)))
 
 
 def _mute_change(event: VerdictChanged, now: float) -> str:
@@ -75,7 +87,7 @@ def event_time(event: Event) -> float:
     return event.facts.time if isinstance(event, FactsReceived) else event.status.reach.time
 
 
-def _format_time(event: Event, now: float) -> str:
+def format_time(event: Event, now: float) -> str:
     then = event_time(event)
     moment, today = time.localtime(then), time.localtime(now)
     clock = time.strftime("%H:%M:%S", moment)

@@ -2,102 +2,81 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
 from typing import ClassVar
 
 from textual import on
-from textual.app import ComposeResult
 from textual.binding import BindingType
 
 from ...events import Event
 from ..actions import bindings
-from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.lines import Lines
-from ..kit.text import StyledText, width
-from ..page import Page
+from ..kit.table import TableColumn
+from ..kit.text import StyledText, plural
+from ..page import TablePage
 from . import event_text
 
 
-class EventLines(Lines):
+class EventsScreen(TablePage[Event]):
     """Events, newest last. While the cursor is on the last line, it follows new events."""
 
-    def __init__(self, *, id: str | None = None) -> None:
-        super().__init__(id=id)
-        self.events: Sequence[Event] = ()
-        self._column = 12
-        self._now = 0.0
-
-    def set_events(self, events: Sequence[Event], now: float) -> None:
-        follow = self.cursor >= self.count - 1
-        self.events, self._now = events, now
-        names = (width(event.node) for event in events if event.node)
-        self._column = max(8, min(24, max(names, default=8)))
-        self.reload_lines(len(events), len(events) - 1 if follow else None)
-
-    def line_key(self, index: int) -> Hashable:
-        event = self.events[index]
-        return id(event)
-
-    def parts(self, index: int) -> StyledText:
-        return event_text.format_event(self.events[index], self._column, self._now)
-
-    @property
-    def node(self) -> str | None:
-        """The node of the event under the cursor."""
-        return self.events[self.cursor].node if self.cursor < len(self.events) else None
-
-
-class EventsScreen(Page):
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("events")]
 
     def __init__(self) -> None:
-        super().__init__()
+        columns: list[TableColumn[Event]] = [
+            TableColumn("TIME", lambda event: (event_text.format_time(event, self._now), "dim")),
+            TableColumn("NODE", lambda event: (event.node or "gridtui", "text")),
+            TableColumn("EVENT", event_text.format_kind),
+            TableColumn("BEFORE", lambda event: (event_text.format_before(event), "faint"), optional=True),
+            TableColumn("WHY", lambda event: (event_text.explain(event, self._now), "text"), min_width=36),
+        ]
+        super().__init__(columns, id)
         self._alarms = False
+        self._now = 0.0
 
     @property
     def breadcrumb(self) -> str:
         return "events"
 
-    def compose(self) -> ComposeResult:
-        yield TextLine("raised", id="summary")
-        yield EventLines(id="log")
-        yield KeyBar(key_bar_actions("events"), self.context.keys, id="keys")
-
-    def on_mount(self) -> None:
-        self.set_focus(self.query_one(EventLines))
-
     def on_screen_resume(self) -> None:
         self.update_view(True)
 
     def update_view(self, changed: bool) -> None:
-        context = self.context
-        now = context.clock()
-        log = self.query_one(EventLines)
-        if changed or not log.count:
-            shown = event_text.is_alarm if self._alarms else event_text.is_listed
-            log.set_events([event for event in context.fleet.log() if shown(event)], now)
-        what = "alerts" if self._alarms else "events"
-        left = [(("event log", "title"),), ((f"{log.count} {what}", "dim"),)]
-        self.query_one("#summary", TextLine).show((left, self.status_chunks()))
+        self._now = self.context.clock()
+        if not changed and self.rows:
+            self.show()
+            return
+        events = list(filter(event_text.is_alarm if self._alarms else event_text.is_listed, self.context.fleet.log()))
+        follow = self.table.cursor >= self.table.count - 1
+        empty = "no alerts in the log" if self._alarms else "no events yet: changes of state and reboots appear here"
+        self.set_rows(events, empty, len(events) if follow else None)
+
+    def summary(self) -> list[StyledText]:
+        return [(("event log", "title"),), ((plural(self.table.count, "alert" if self._alarms else "event"), "dim"),)]
+
+    def default_detail(self) -> list[StyledText]:
+        event = self.table.selected
+        return [((event_text.explain(event, self._now, full=True), "text"),)] if event else []
+
+    def copy_choices(self) -> list[tuple[str, str]]:
+        return [("details", detail[0][0]) for detail in self.default_detail()]
 
     @property
     def selected_time(self) -> float | None:
-        log = self.query_one(EventLines)
-        return event_text.event_time(log.events[log.cursor]) if log.cursor < len(log.events) else None
+        return event_text.event_time(event) if (event := self.table.selected) else None
+
+    @property
+    def selected_nodes(self) -> list[str]:
+        event = self.table.selected
+        return [event.node] if event and event.node and event.node in self.context.fleet.nodes else []
+
+    def applies(self, action: str) -> bool:
+        return bool(self.selected_nodes) if action == "open" else action != "filter_lines" or bool(self.rows)
 
     @on(Lines.Chosen)
-    def _chosen(self) -> None:
-        self.action_open()
-
     def action_open(self) -> None:
-        name = self.query_one(EventLines).node
-        if name is not None and name in self.context.fleet.nodes:
+        for name in self.selected_nodes:
             self.context.navigator.open_node(name)
 
     def action_alerts_only(self) -> None:
         self._alarms = not self._alarms
         self.update_view(True)
-
-    def action_back(self) -> None:
-        if self.is_active:  # the key may repeat before the screen closes
-            self.dismiss(None)

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import ClassVar
 
+from rich.text import Text
 from textual import on
 from textual.app import ComposeResult
 from textual.binding import BindingType
 from textual.containers import Vertical
-from textual.screen import ModalScreen
 from textual.widgets import Input
 
 from ...errors import UsageError
@@ -17,13 +17,13 @@ from ...model import MuteKind
 from ..actions import bindings
 from ..context import DashboardContext, get_context
 from ..kit import text
-from ..kit.dialogs import wrap_styled
+from ..kit.dialogs import Dialog, wrap_styled
 from ..kit.panel import Panel
 from ..kit.text import StyledText, plural
 from . import text as alerts_text
 
 
-class MuteScreen(ModalScreen[tuple[float | None, str] | None]):
+class MuteScreen(Dialog[tuple[float | None, str] | None]):
     """Returns the duration in seconds and the reason, or None if cancelled."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("muting")]
@@ -39,15 +39,18 @@ class MuteScreen(ModalScreen[tuple[float | None, str] | None]):
 
     def compose(self) -> ComposeResult:
         with Vertical(id="box"):
-            yield Panel(f"{alerts_text.MUTE_TITLES[self._kind]} {plural(len(self._names), 'node')}", id="words")
+            yield Panel("", id="words")
             yield Input(
                 value=f"{alerts_text.DURATIONS[1]} " if self._kind is MuteKind.SILENCED else "",
                 id="typed",
                 select_on_focus=False,
             )
-            yield Panel("Enter to confirm", id="preview")
+            yield Panel("", id="preview")
 
     def on_mount(self) -> None:
+        frame = self.query_one("#box")
+        frame.border_title = f"{alerts_text.MUTE_TITLES[self._kind]} {plural(len(self._names), 'node')}"
+        frame.border_subtitle = Text(f"Enter confirm  {self.context.key('cancel_mute')} cancel")
         self.query_one("#words", Panel).show(self._description)
         box = self.query_one("#typed", Input)
         box.placeholder = "reason" if self._kind is MuteKind.ACKNOWLEDGED else "1h  reason"

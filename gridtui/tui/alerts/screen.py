@@ -15,8 +15,8 @@ from ...health.report import group_alerts as grouped
 from ...model import Mute
 from ..actions import bindings
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
-from ..kit.lines import Lines
-from ..kit.text import StyledText, width
+from ..kit.lines import MARK, Lines
+from ..kit.text import StyledText, width, wrap
 from ..page import NodeActions, Page
 from . import text
 from .text import AlertRow, AlertSection, DependentNode, ResolvedAlert, RowKey, build_rows, format_row, row_key
@@ -24,6 +24,8 @@ from .text import AlertRow, AlertSection, DependentNode, ResolvedAlert, RowKey, 
 
 class AlertLines(Lines):
     """The alert list, most severe and newest first."""
+
+    HEADER_LINES = 1
 
     def __init__(self, marked: Callable[[str], bool], *, id: str | None = None) -> None:
         super().__init__(id=id)
@@ -35,7 +37,8 @@ class AlertLines(Lines):
         self._opened: set[str] = set()
         self._folded: set[str] = set()
         self._now = 0.0
-        self._column = 12
+        self._column = 10
+        self.placeholder = (("● no active, muted or recently resolved alerts", "ok"),)
 
     def set_alerts(
         self, alerts: AlertGroups, mutes: Sequence[Mute], resolved: Sequence[ResolvedAlert], now: float
@@ -51,7 +54,9 @@ class AlertLines(Lines):
     def _rebuild_rows(self) -> None:
         self._rows = build_rows(self._alerts, self._mutes, self._resolved, self._opened, self._folded)
         names = (width(row.node) for row in self._rows if not isinstance(row, AlertSection))
-        self._column = max(8, min(24, max(names, default=8)))
+        if (column := min(24, max(names, default=0) + 2)) > self._column:
+            self._column = column
+            self.refresh()
         self.reload_lines(len(self._rows))
 
     def line_key(self, index: int) -> Hashable:
@@ -119,7 +124,20 @@ class AlertLines(Lines):
         cells = max(1, self.scrollable_content_region.width - 2)
         if isinstance(row, AlertSection):
             return format_row(row, self._column, self._now, cells, opened=row.key not in self._folded)
-        return format_row(row, self._column, self._now, cells, self._marked(row.node), row.node in self._opened)
+        return format_row(row, self._column, self._now, cells, row.node in self._opened)
+
+    def heading(self, y: int) -> StyledText:
+        return (("  ", "header"), *text.format_titles(self._column, self.scrollable_content_region.width - 2))
+
+    def cells(self, index: int) -> list[tuple[str, str]]:
+        return text.list_cells(self._rows[index], self._now)
+
+    def marker(self, index: int) -> str:
+        row = self._rows[index]
+        return MARK if not isinstance(row, AlertSection) and self._marked(row.node) else " "
+
+    def surface(self, index: int) -> str:
+        return "group" if isinstance(self._rows[index], AlertSection) else "base"
 
 
 class AlertsScreen(Page):
@@ -163,8 +181,27 @@ class AlertsScreen(Page):
 
     @property
     def node(self) -> str | None:
-        """The node under the cursor."""
-        return self.rows.node
+        """The node under the cursor, unless it has left the inventory."""
+        return name if (name := self.rows.node) in self.context.fleet.nodes else None
+
+    def applies(self, action: str) -> bool:
+        match action:
+            case "open" | "mark" | "retry":
+                return self.node is not None
+            case "fold":
+                return self.rows.foldable is not None
+            case "fold_all":
+                return any(alert.behind for alert in (*self._alerts.active, *self._alerts.muted))
+            case "mark_all":
+                return self.rows.count > 0
+            case "clear_marks":
+                return len(self.context.marks) > 0
+            case "acknowledge":
+                return any(self.context.feed.status(name).verdict.alert for name in self.targets)
+            case "unmute":
+                return not {mute.node for mute in self._mutes}.isdisjoint(self.targets)
+        needs_nodes = action in ("silence", "maintenance") or hasattr(NodeActions, f"action_{action}")
+        return not needs_nodes or bool(self.node or len(self.context.marks))
 
     def update_view(self, changed: bool) -> None:
         context = self.context
@@ -175,7 +212,11 @@ class AlertsScreen(Page):
             here = context.fleet.controller
             self._alerts = grouped([*([here] if here else []), *(status(name).verdict for name in context.fleet.nodes)])
             self._mutes = mutes
-            self._resolved = text.find_resolved(context.fleet.log())
+            self._resolved = [
+                alert
+                for alert in text.find_resolved(context.fleet.log())
+                if alert.node in context.fleet.nodes or alert.node == CONTROLLER
+            ]
             self.rows.set_alerts(self._alerts, mutes, self._resolved, now)
         else:
             self.rows.tick(now)
@@ -183,16 +224,13 @@ class AlertsScreen(Page):
 
     def _show_summary(self, now: float) -> None:
         context = self.context
-        first, second = text.format_summary(self._alerts, self._mutes, len(self._resolved))
+        counts = text.format_summary(self._alerts, self._mutes, len(self._resolved))
         marked: list[StyledText] = [((f"{len(context.marks)} marked", "accent"),)] if len(context.marks) else []
-        self.query_one("#summary", TextLine).show(
-            ([(("alerts", "title"),), *first], self.status_chunks()), ([*marked, *second], ())
-        )
-        row = self.rows.row
-        detail: list[StyledText] = (
-            [(("all nodes are healthy", "ok"),)] if row is None else text.format_details(row, now)
-        )
-        self.query_one("#detail", TextLine).show((detail, ()))
+        self.query_one("#summary", TextLine).show(([(("alerts", "title"),), *marked, *counts], self.status_chunks()))
+        detail, row = self.query_one("#detail", TextLine), self.rows.row
+        lines = wrap("" if row is None else text.explain(row, now), max(10, self.size.width - 2))
+        last = 2 if self.has_class("-tall") else 0
+        detail.show(*(([((line, "text"),)], ()) for line in (*lines[:last], " ".join(lines[last:]))))
 
     @on(Lines.Moved)
     def _moved(self) -> None:

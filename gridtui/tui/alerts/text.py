@@ -10,13 +10,13 @@ from dataclasses import dataclass
 from ... import amounts
 from ...errors import UsageError
 from ...events import Event, VerdictChanged
-from ...health import describe_mute, format_metric
+from ...health import describe_mute
 from ...health.mutes import MAX_MUTE_DURATION
 from ...health.report import Alert, AlertGroups
-from ...metrics import METRICS
 from ...model import Mute, MuteKind, State, Verdict
+from ..fleet.reasons import fit_causes, format_cause
 from ..kit import text
-from ..kit.states import GLYPHS, MUTE_GLYPHS, ROLES, STATE_LABELS, STATE_ROLES, StateKind
+from ..kit.states import GLYPHS, MUTE_GLYPHS, ROLES, STATE_LABELS, StateKind
 from ..kit.text import Span, StyledText, plural
 
 MAX_RESOLVED = 100
@@ -123,10 +123,8 @@ def row_key(row: AlertRow) -> RowKey:
     return type(row), row.node, row.time if isinstance(row, ResolvedAlert) else 0.0
 
 
-def format_summary(
-    found: AlertGroups, mutes: Sequence[Mute], resolved: int
-) -> tuple[list[StyledText], list[StyledText]]:
-    """Two lines: the active alerts, then the muted and resolved ones."""
+def format_summary(found: AlertGroups, mutes: Sequence[Mute], resolved: int) -> list[StyledText]:
+    """The numbers of active, muted and resolved alerts."""
     # The total is in the corner, as on every screen.
     first: list[StyledText] = [] if found.active else [(("no alerts", "strong"),)]
     kinds = Counter(_kind(alert.verdict) for alert in found.active)
@@ -146,87 +144,86 @@ def format_summary(
     ]
     if resolved:
         second.append(((f"{resolved} {RESOLVED_TITLE}", "dim"),))
-    return first, second or [(("nothing is acknowledged, silenced or in maintenance", "faint"),)]
+    return [*first, *second]
 
 
 # ---- lines ----
 
 
-def format_row(
-    row: AlertRow, name: int, now: float, cells: int, marked: bool = False, opened: bool = False
-) -> StyledText:
+def _join_columns(name: int, cells: int, node: Span, state: Span, age: Span, since: Span) -> StyledText:
+    """The columns before WHY. Narrow screens show only the glyph of the state."""
+    return (
+        (text.fit(node[0], name) + "  ", node[1]),
+        (state[0][0] if cells < 60 else text.fit(state[0], 14), state[1]),
+        (text.fit(age[0], 8, right=True) + "  ", age[1]),
+        (text.fit(since[0], 13 if cells >= 100 else 0), since[1]),
+    )
+
+
+def format_titles(name: int, cells: int) -> StyledText:
+    titles = ("NODE", "STATE" if cells >= 60 else " ", "AGE", "SINCE")
+    return (*_join_columns(name, cells, *((title, "header") for title in titles)), ("WHY", "header"))
+
+
+def format_row(row: AlertRow, name: int, now: float, cells: int, opened: bool = False) -> StyledText:
     """Format a row for a width of `cells`, with `name` cells for the node name."""
+    fold = "▾" if opened else "▸"
     if isinstance(row, AlertSection):
-        fold = "▾" if opened else "▸"
         return ((f"{fold} {row.title}  ", "title"), (str(row.count), "dim"))
-    mark = ("• " if marked else "  ", "accent")
     if isinstance(row, DependentNode):
+        values = (f"  {row.node}", f"{GLYPHS[StateKind.EXPLAINED]} {STATE_LABELS[StateKind.EXPLAINED]}", "", "")
         return (
-            (" " * (4 if cells < 60 else 2), "text"),
-            mark,
-            (f"{GLYPHS[StateKind.EXPLAINED]} {text.fit(row.node, name)} ", "dim"),
-            (f"behind {text.plain(row.parent)}", "faint"),
+            *_join_columns(name, cells, *((value, "dim") for value in values)),
+            (text.plain(f"behind {row.parent}"), "dim"),
         )
-    verdict = None if isinstance(row, Mute) else row.verdict
-    active = isinstance(row, Alert) and row.verdict.alert
-    reasons = [] if verdict is None else [reason for reason in verdict.reasons if not reason.soft]
-    role = _role(row.verdict) if isinstance(row, Alert) and active else "dim"
-    state = 2 if cells < 60 else 15  # only the glyph on narrow screens
-    parts: list[Span] = [
-        mark,
-        (text.window(text.fit(_state(row), 14) + " ", 0, state), role),
-        (text.fit(row.node, name) + " ", "strong" if active else "text"),
-        *_times(_since(row), now, cells >= 100, "text" if active else "dim"),
-    ]
-    if cells >= 76:
-        rule = reasons[0].rule if reasons else ""
-        parts.append((text.fit(rule, 10 if cells < 100 else 13) + " ", "accent" if active else "dim"))
-    if cells >= 100:
-        value = _value(reasons[0].rule, reasons[0].value) if reasons else ""
-        parts.append((text.fit(value, 9, right=True) + "  ", role))
+    role = _role(row.verdict) if isinstance(row, Alert) and row.verdict.alert else "dim"
+    active = role != "dim"
+    parts = _join_columns(
+        name,
+        cells,
+        (row.node, "strong") if active else (f"  {row.node}", "text"),
+        (_state(row), role),
+        (text.age(now - _since(row)), "dim"),
+        (_clock(_since(row), now), "dim"),
+    )
+    behind = f"  {fold} {plural(len(row.behind), 'node')} behind it" if isinstance(row, Alert) and row.behind else ""
+    why = fit_causes(_list_causes(row), max(20, cells - text.total_width(parts) - len(behind)))
+    note = _format_note(row, now)
+    return (*parts, (why, "text" if active else "dim"), (behind, "accent"), (note and f"; {note}", "dim"))
+
+
+def _list_causes(row: Alert | Mute | ResolvedAlert) -> list[str]:
     if isinstance(row, Mute):
-        return (*parts, (f"healthy; {text.plain(describe_mute(row, now))}", "dim"))
+        return ["healthy"]
+    return [format_cause(reason.text) for reason in row.verdict.reasons if not reason.soft] or ["no data"]
+
+
+def _format_note(row: Alert | Mute | ResolvedAlert, now: float) -> str:
     if isinstance(row, ResolvedAlert):
-        parts.append((f"was {_plain_state(row.verdict)} for {text.age(row.time - row.verdict.since)}  ", "dim"))
-    elif row.behind:
-        fold, count = "▾" if opened else "▸", len(row.behind)
-        parts.append((f"{fold} {plural(count, 'node')} behind it  ", "accent" if active else "dim"))
-    if isinstance(row, Alert) and row.verdict.mute is not None:
-        parts.append((f"{text.plain(describe_mute(row.verdict.mute, now))}  ", "dim"))
-    message = "; ".join(text.strip_address(reason.text) for reason in reasons) or "no data"
-    return (*parts, (message, "text" if active else "faint"))
+        return f"was {_plain_state(row.verdict)} for {text.age(row.time - row.verdict.since)}"
+    mute = row if isinstance(row, Mute) else row.verdict.mute
+    return "" if mute is None else text.plain(describe_mute(mute, now))
 
 
-def format_details(row: AlertRow, now: float) -> list[StyledText]:
-    """The detail line for the selected row."""
+def explain(row: AlertRow, now: float) -> str:
+    """The full causes of a row with their rules and advice, and its mute."""
+    if isinstance(row, AlertSection):
+        return ""
+    if isinstance(row, DependentNode):
+        return f"behind {text.plain(row.parent)}: no separate alert"
+    causes = [
+        f"{format_cause(reason.text)} (rule {text.plain(reason.rule)}{', pending' if reason.soft else ''})"
+        for reason in (() if isinstance(row, Mute) else row.verdict.reasons)
+    ]
+    return "; ".join(filter(None, (*causes, _format_note(row, now))))
+
+
+def list_cells(row: AlertRow, now: float) -> list[tuple[str, str]]:
+    """The full values of a row, for the clipboard."""
     if isinstance(row, AlertSection):
         return []
-    if isinstance(row, DependentNode):
-        return [
-            ((f"{GLYPHS[StateKind.EXPLAINED]} ", "dim"), (text.plain(row.node), "strong")),
-            ((f"is down behind {text.plain(row.parent)}: no separate alert", "dim"),),
-        ]
-    if isinstance(row, Mute):
-        return [((text.plain(row.node), "strong"),), ((text.plain(describe_mute(row, now)), "text"),)]
-    verdict = row.verdict
-    role = _role(verdict)
-    chunks: list[StyledText] = [((f"{GLYPHS[_kind(verdict)]} ", role), (text.plain(verdict.node), "strong"))]
-    if isinstance(row, ResolvedAlert):
-        chunks.append(((f"resolved at {_clock(row.time, now)}", "ok"),))
-    if isinstance(row, Alert) and verdict.mute is not None:
-        chunks.append(((text.plain(describe_mute(verdict.mute, now)), "accent"),))
-    for reason in verdict.reasons:
-        value = f" ({_value(reason.rule, reason.value)})" if reason.value is not None else ""
-        soft = ", pending" if reason.soft else ""
-        chunks.append(
-            ((f"{text.plain(reason.text)}{value}{soft}", "dim" if reason.soft else STATE_ROLES[reason.state]),)
-        )
-    return chunks
-
-
-def _times(when: float, now: float, wide: bool, role: str) -> StyledText:
-    clock = ((f"{text.fit(_clock(when, now), 11)} ", "dim"),) if wide else ()
-    return (*clock, (text.fit(text.age(max(0.0, now - when)), 7, right=True) + "  ", role))
+    more = [] if isinstance(row, DependentNode) else [("state", _state(row)[2:]), ("since", _clock(_since(row), now))]
+    return [("node", text.plain(row.node)), *more, ("why", explain(row, now))]
 
 
 def _clock(when: float, now: float) -> str:
@@ -262,10 +259,6 @@ def _kind(verdict: Verdict) -> StateKind:
 
 def _role(verdict: Verdict) -> str:
     return ROLES[_kind(verdict)]
-
-
-def _value(rule: str, value: float | None) -> str:
-    return "" if value is None or rule not in METRICS else format_metric(rule, value)
 
 
 # ---- mute input ----

@@ -2,58 +2,39 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Sequence
 from typing import ClassVar
 
 from textual import on
 from textual.app import ComposeResult
 from textual.binding import BindingType
-from textual.containers import VerticalScroll
+from textual.containers import Vertical, VerticalScroll
 
 from ...errors import GridtuiError
 from ...playbooks.model import PlaybookPlan
-from ...posture.model import Finding, PostureReport
+from ...posture.model import PostureReport
 from ..actions import bindings
 from ..kit import text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.lines import Lines
 from ..kit.panel import Panel
+from ..kit.table import Table
 from ..kit.text import StyledText
 from ..page import DetailPage
 from . import text as posture_text
-from .text import format_finding
-
-
-class FindingLines(Lines):
-    def __init__(self, *, id: str | None = None) -> None:
-        super().__init__(id=id)
-        self._findings: Sequence[Finding] = ()
-
-    def set_findings(self, findings: Sequence[Finding]) -> None:
-        self._findings = findings
-        self.reload_lines(len(findings))
-
-    def line_key(self, index: int) -> Hashable:
-        return self._findings[index].id
-
-    @property
-    def finding(self) -> Finding | None:
-        """The finding under the cursor."""
-        return self._findings[self.cursor] if self.cursor < len(self._findings) else None
-
-    def parts(self, index: int) -> StyledText:
-        return format_finding(self._findings[index], max(1, self.scrollable_content_region.width - 2))
 
 
 class PostureScreen(DetailPage):
     """Shows the cached report immediately, and checks the node if the report is missing or stale."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("posture")]
+    HORIZONTAL_BREAKPOINTS = [(0, "-narrow"), (80, "-wide")]  # noqa: RUF012 - as declared by Textual
 
     def __init__(self, name: str) -> None:
         super().__init__()
         self.node = name
-        self._checking = False
+        self._checking: set[str] = set()
+        self._list = Table(posture_text.COLUMNS, lambda finding: finding.id, id="list")
 
     @property
     def selected_nodes(self) -> Sequence[str]:
@@ -65,12 +46,14 @@ class PostureScreen(DetailPage):
 
     def compose(self) -> ComposeResult:
         yield TextLine("raised", cut=True, id="summary")
-        yield FindingLines(id="list")
+        yield self._list
         with VerticalScroll(id="body"):
-            yield Panel("Details", id="seen")
-            yield Panel("Changes", id="drift")
-            yield Panel("Not checked", id="unknowns")
-            yield Panel("Listening ports", id="ports")
+            with Vertical():
+                yield Panel("Details", id="seen")
+                yield Panel("Changes", id="drift")
+            with Vertical():
+                yield Panel("Listening ports", id="ports")
+                yield Panel("Not checked", id="unknowns")
         yield TextLine("raised", cut=True, id="detail")
         yield KeyBar(key_bar_actions("posture"), self.context.keys, id="keys")
 
@@ -85,26 +68,37 @@ class PostureScreen(DetailPage):
         if self.context.posture.is_stale(self.node):
             self.action_recheck()
 
-    @property
-    def _list(self) -> FindingLines:
-        return self.query_one(FindingLines)
+    def applies(self, action: str) -> bool:
+        nodes, finding = self.context.fleet.nodes, self._list.selected
+        if action == "fix":
+            return self.node in nodes and finding is not None and bool(finding.playbook)
+        if action == "recheck":
+            return self.node in nodes and self.node not in self._checking
+        return action not in ("next_node", "previous_node") or len(nodes) > 1
+
+    def copy_choices(self) -> Sequence[tuple[str, str]]:
+        if (finding := self._list.selected) is None:
+            return ()
+        values = {"evidence": finding.seen, "advice": finding.advice, "id": finding.id}
+        return [(label, text.plain(value)) for label, value in values.items()]
 
     def show(self) -> None:
         context = self.context
         now = context.clock()
         report = context.posture.report(self.node) or PostureReport(self.node)
         posture = report.posture
-        first: list[StyledText] = [(("posture", "title"),), ((text.plain(self.node), "strong"),)]
-        second = posture_text.format_summary(report, now)
-        if self._checking:
-            second = [(("checking ...", "accent"),), *second]
-        elif not second:
-            second = [(("not checked yet", "dim"),)]
-        self.query_one("#summary", TextLine).show((first, self.status_chunks()), (second, ()))
+        chunks = posture_text.format_summary(report, now)
+        if self.node not in context.fleet.nodes:
+            chunks.insert(0, (("no longer in the inventory", "warning"),))
+        elif self.node in self._checking:
+            chunks.insert(0, (("checking…", "accent"),))
+        title = ((text.plain(self.node), "title"),)
+        self.query_one("#summary", TextLine).show(([title, *chunks], self.status_chunks()))
         findings = self._list
-        findings.set_findings(posture.findings if posture is not None else ())
-        findings.styles.max_height = max(1, findings.count)
-        finding = findings.finding
+        findings.placeholder = (("no findings", "ok") if posture else ("not checked yet", "dim"),)
+        findings.set_rows(posture.findings if posture is not None else ())
+        findings.styles.max_height = max(1, findings.count) + findings.HEADER_LINES
+        finding = findings.selected
         self.query_one("#seen", Panel).show(
             lambda cells: posture_text.format_details(finding, cells) if finding else []
         )
@@ -116,7 +110,7 @@ class PostureScreen(DetailPage):
         self.show_detail()
 
     def default_detail(self) -> list[StyledText]:
-        finding = self._list.finding
+        finding = self._list.selected
         if finding is None or not finding.playbook or finding.accepted:
             return (
                 [(("no playbook fixes this finding", "dim"),)] if finding is not None and not finding.accepted else []
@@ -141,8 +135,8 @@ class PostureScreen(DetailPage):
     # ---- checks ----
 
     def action_recheck(self) -> None:
-        if not self._checking:
-            self._checking = True
+        if self.applies("recheck"):
+            self._checking.add(self.node)
             self.run_worker(self._check(self.node), group="posture")
             self.show()
 
@@ -152,15 +146,15 @@ class PostureScreen(DetailPage):
         except GridtuiError as error:
             self.set_message(str(error))
         finally:
-            self._checking = False
+            self._checking.discard(name)
         if self.is_mounted:
             self.show()
 
     # ---- keys ----
 
     def action_fix(self) -> None:
-        finding = self._list.finding
-        if finding is None:
+        finding = self._list.selected
+        if finding is None or self.node not in self.context.fleet.nodes:
             return
         if not finding.playbook:
             self.show_message(finding.advice or "no playbook fixes this finding", "text")

@@ -7,25 +7,25 @@ from collections.abc import Mapping, Sequence
 from ...posture.model import Finding, ListeningPort, Posture, PostureDrift, PostureReport, Severity
 from ..kit import text
 from ..kit.states import GRADE_ROLES
-from ..kit.text import StyledText, plural
+from ..kit.table import TableColumn
+from ..kit.text import Span, StyledText, plural
 
 GLYPHS: Mapping[Severity, str] = {Severity.HIGH: "◆", Severity.MEDIUM: "▲", Severity.LOW: "○"}
 ROLES: Mapping[Severity, str] = {Severity.HIGH: "critical", Severity.MEDIUM: "warning", Severity.LOW: "text"}
 
 
-def format_finding(finding: Finding, cells: int) -> StyledText:
-    """A list row: severity, title, weight and the playbook that fixes the finding."""
-    role = "dim" if finding.accepted else ROLES[finding.severity]
-    word = "accepted" if finding.accepted else finding.severity.word
-    fix = text.fit(f" → {finding.playbook}" if finding.playbook and not finding.accepted else "", 11)
-    points = "" if cells < 50 else "     " if finding.accepted else f" {-finding.weight:>4}"
-    space = cells - 11 - text.width(fix) - text.width(points)
-    return (
-        (text.fit(f"{GLYPHS[finding.severity]} {word}", 11), role),
-        (text.fit(finding.title, space), "dim" if finding.accepted else "strong"),
-        (points, "dim"),
-        (fix, "accent"),
-    )
+def _format_severity(finding: Finding) -> Span:
+    if finding.accepted:
+        return "✓ accepted", "dim"
+    return f"{GLYPHS[finding.severity]} {finding.severity.word}", ROLES[finding.severity]
+
+
+COLUMNS: Sequence[TableColumn[Finding]] = (
+    TableColumn("SEVERITY", _format_severity),
+    TableColumn("FINDING", lambda item: (item.title, "dim" if item.accepted else "text"), min_width=36),
+    TableColumn("POINTS", lambda item: ("" if item.accepted else str(-item.weight), "dim"), right=True, optional=True),
+    TableColumn("PLAYBOOK", lambda item: ("" if item.accepted else item.playbook or "", "accent"), optional=True),
+)
 
 
 def format_summary(report: PostureReport, now: float) -> list[StyledText]:
