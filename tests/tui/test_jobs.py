@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from pathlib import Path
 
 import pytest
 from textual.pilot import Pilot
@@ -394,15 +395,12 @@ async def test_the_screen_of_a_running_job() -> None:
     _, app = busy_board()
     async with app.run_test(size=WIDE) as pilot:
         await page(pilot, app, JobId(2, 181))
-        await until(pilot, lambda: "Rendering 47 / 64" in screen_text(app) and "● chosen" in screen_text(app))
+        await until(pilot, lambda: "Rendering 47 / 64" in screen_text(app))
         await settle(app, pilot)
         shown = screen_text(app)
         for words in (
-            "job 2.181 render  ▸ running  on web03  attempt 1  for 1m",
+            "job 2.181 render  ▸ running  on web03  for 1m",
             "systemd",
-            "● chosen, score 0.91: web03",
-            "4 eligible, score 0.40: web[02,04-05,07]",
-            "drained: a new disk",
             "2 CPUs, 4.0 GB of memory",
             "cpus>=4 & @linux",
             "TOKEN",
@@ -412,6 +410,12 @@ async def test_the_screen_of_a_running_job() -> None:
         ):
             assert words in shown, words
         assert "hunter2" not in shown and "\x1b" not in shown
+        await pilot.press("Y", "2")
+        await until(pilot, lambda: any("output sent" in words for words in notifications(app)))
+        await pilot.press("w")
+        await until(pilot, lambda: "drained: a new disk" in screen_text(app) and "Placed on web03" in screen_text(app))
+        await pilot.press("w")
+        await until(pilot, lambda: "Rendering 47 / 64" in screen_text(app))
 
 
 async def test_output_is_searched() -> None:
@@ -493,12 +497,13 @@ async def test_unavailable_output_is_retried(monkeypatch: pytest.MonkeyPatch) ->
 
 async def test_a_waiting_job_shows_placement_and_updates_when_it_starts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state, "READ_INTERVAL", 0.0)
+    monkeypatch.setattr("gridtui.tui.jobs.job_screen.PLACEMENT_INTERVAL", 1e6)
     fleet, app = busy_board()
     fleet.jobs.output["6.2/1"] = [b"begun\n"]
     async with app.run_test(size=WIDE) as pilot:
         await page(pilot, app, JobId(6, 2))
-        await until(pilot, lambda: "● chosen" in screen_text(app))
-        assert "not started yet" in screen_text(app)
+        await until(pilot, lambda: "● best" in screen_text(app))
+        assert "Waiting for" in screen_text(app)
         assert "item b c.txt" in screen_text(app).replace("  ", " ")
         asked = len(fleet.jobs.asked)
         await pilot.press("w")
@@ -507,7 +512,7 @@ async def test_a_waiting_job_shows_placement_and_updates_when_it_starts(monkeypa
         app.context.queue.invalidate()
         app.on_data_changed()
         await until(pilot, lambda: "begun" in screen_text(app) and "▸ running" in screen_text(app))
-        await until(pilot, lambda: len(fleet.jobs.asked) == asked + 2)
+        assert "● best" not in screen_text(app) and isinstance(app.focused, OutputLines)
         await agree(pilot, app, "c")
         await until(pilot, lambda: "1 job cancelled" in screen_text(app))
         assert fleet.jobs.queue.cancel_requests()
@@ -534,6 +539,80 @@ async def test_opening_from_the_node_screen_and_dependencies() -> None:
         await until(pilot, lambda: isinstance(app.screen, JobsScreen) and "join" in screen_text(app))
         await pilot.press("down", "down", "enter")
         await until(pilot, lambda: isinstance(app.screen, JobScreen) and "must have succeeded" in screen_text(app))
+
+
+async def test_a_waiting_job_has_a_sentence_and_a_table_at_every_size() -> None:
+    fleet, app = busy_board()
+    async with app.run_test(size=WIDE) as pilot:
+        await until(pilot, lambda: fleet.jobs.dispatched)
+        await page(pilot, app, JobId(3))
+        for size in ((40, 8), (60, 14), (80, 24), (240, 60)):
+            await pilot.resize_terminal(*size)
+            wanted = ("Waiting for job 2 to succeed.", "REASON", "web03", "2.1 of 4 cores free")
+            await until(pilot, lambda wanted=wanted: all(words in screen_text(app) for words in wanted))  # type: ignore[misc]
+        await pilot.press("end", "o")
+        await until(pilot, lambda: isinstance(app.screen, NodeScreen) and app.screen.node == "silent")
+
+
+async def test_only_the_actions_of_a_state_apply() -> None:
+    _, app = busy_board()
+    expected = {
+        1: {"download_job", "search"},
+        3: {"cancel", "hold"},
+        4: {"cancel", "release"},
+        5: {"cancel", "hold", "download_job", "search", "follow", "why"},
+        7: {"retry_job", "download_job", "search"},
+    }
+    async with app.run_test(size=(80, 24)) as pilot:
+        for number, actions in expected.items():
+            screen = await page(pilot, app, JobId(number))
+            assert set(filter(screen.applies, set[str]().union(*expected.values()))) == actions
+
+
+# ---- submitting and downloading ----
+
+
+async def test_a_job_is_submitted_to_the_marked_nodes() -> None:
+    fleet, app = busy_board()
+    async with app.run_test(size=(80, 24)) as pilot:
+        await opened(pilot, app)
+        app.context.marks.set(["web03", "web06"])
+        await pilot.press("n", *"ls", "down", "down", "down", "x", "enter")
+        await until(pilot, lambda: "cpus: " in screen_text(app))
+        await pilot.press("backspace", "2")
+        await until(pilot, lambda: "5 nodes can start it now" in screen_text(app))
+        await pilot.press("enter", "enter")
+        await until(pilot, lambda: "job 8 ls" in screen_text(app))
+        spec = fleet.jobs.queue.spec(8)
+        assert (spec.command, spec.where, spec.needs.cpus) == ("ls", "web[03,06]", 2)
+        assert not fleet.jobs.list(numbers=[9])
+
+
+async def test_a_job_file_is_submitted_as_it_is_on_enter(tmp_path: Path) -> None:
+    file = tmp_path / "jobs.yaml"
+    file.write_text("{run: ls, array: 1-200000}")
+    app = make_dashboard(FakeFleet(3))
+    async with app.run_test(size=(80, 24)) as pilot:
+        await wait_for_start(app, pilot)
+        app.commands.run(app.commands.parse(f"submit -f {file}"))
+        await until(pilot, lambda: "too many jobs: 200,000" in screen_text(app))
+        file.write_text("jobs: {a: {run: ls}, b: {run: ls, after: [a]}}")
+        await pilot.press("enter")
+        await until(pilot, lambda: "depends on 1" in screen_text(app))
+
+
+async def test_a_log_is_downloaded_in_read_only_mode(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    fleet, app = busy_board(Settings(guard=GuardSettings(read_only=True)))
+    fleet.jobs.output["5/1"] = [b"raw \xff", b"\x1b\n"]
+    async with app.run_test(size=(80, 24)) as pilot:
+        await page(pilot, app, JobId(5))
+        await pilot.press("d", "enter")
+        await until(pilot, lambda: f"job 5: downloaded 1 log to {tmp_path}/job-5" in notifications(app))
+        fleet.jobs.output_error = SshError("no answer")
+        await pilot.press("d", "enter")
+        await until(pilot, lambda: "job 5: nothing downloaded; failed for 1 node: no answer" in notifications(app))
+    assert {path.name: path.read_bytes() for path in (tmp_path / "job-5").iterdir()} == {"job-5.log": b"raw \xff\x1b\n"}
 
 
 # ---- dispatching ----

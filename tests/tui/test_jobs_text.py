@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from gridtui.jobs.jobs import JobDetails
 from gridtui.jobs.model import (
     Attempt,
     AttemptKey,
@@ -26,7 +27,7 @@ from gridtui.jobs.model import (
 )
 from gridtui.jobs.placement import NodeExplanation
 from gridtui.jobs.queue import DispatcherInfo, SubmissionProgress
-from gridtui.tui.jobs import details, state, text
+from gridtui.tui.jobs import details, placement, state, text
 from gridtui.tui.jobs.job_list import PAGE_SIZE, PagedRows
 from gridtui.tui.kit.output import MAX_TAIL_LINES, OutputTail
 from gridtui.tui.kit.text import width
@@ -104,6 +105,16 @@ def test_usage_is_backfilled_in_slices() -> None:
     assert all(map(math.isnan, free))
     later = NOW + 3 * state.USAGE_STEP
     assert history.missing(later) == (NOW // state.USAGE_STEP, later // state.USAGE_STEP)
+
+
+@pytest.mark.parametrize("points", [20, 460])
+@pytest.mark.parametrize(("age", "span"), [(10, 120), (120, 120), (130, 180), (1700, 1800), (3600, 3600)])
+def test_the_chart_starts_with_the_first_job(age: int, span: int, points: int) -> None:
+    history, values = state.CpuUsageHistory(), [0.0] * state.USAGE_STEPS
+    values[-age // state.USAGE_STEP] = 4.0
+    history.record_used(NOW, int(NOW // state.USAGE_STEP) - state.USAGE_STEPS, values)
+    used, free, step = history.chart(NOW, points)
+    assert (len(used), len(free), round(step * points), max(used)) == (points, points, span, 4.0)
 
 
 def test_slow_queries_stop_the_backfill() -> None:
@@ -262,11 +273,9 @@ def _words(chunks: Sequence[tuple[tuple[str, str], ...]]) -> str:
 
 def test_dispatcher_status() -> None:
     mine = DispatcherInfo(7, "here", NOW - 400, NOW - 1)
-    assert (
-        _words(text.format_dispatcher(mine, 7, NOW, "", "")) == "dispatched by this dashboard  for 6m  heartbeat 1s ago"
-    )
+    assert _words(text.format_dispatcher(mine, 7, NOW, "", "")) == "dispatched by this dashboard"
     other = text.format_dispatcher(mine, 8, NOW + 60, "", "")
-    assert _words(other) == "dispatched by process 7 on here  for 7m  heartbeat 1m ago"
+    assert _words(other) == "dispatched by process 7 on here  no heartbeat for 1m"
     assert other[-1][0][1] == "warning"
     assert _words(text.format_dispatcher(None, 7, NOW, "", "read-only mode")) == "no dispatcher: read-only mode"
     assert _words(text.format_dispatcher(None, 7, NOW, "disk full", "")) == "no dispatcher: disk full"
@@ -279,16 +288,32 @@ def test_placement_groups_nodes_by_reason() -> None:
     found = [
         NodeExplanation("web01", "chosen", 0.9, "3 cores free"),
         *(NodeExplanation(f"web{n:02}", "could", 0.5, "2 cores free") for n in range(2, 20)),
-        NodeExplanation(HOSTILE, "no", 0.0, f"no GPU {HOSTILE}"),
+        NodeExplanation("a", "no", 0.0, "down: tcp; does not match `@web`"),
+        NodeExplanation("b", "no", 0.0, "does not match `@web`; no GPU"),
+        *(NodeExplanation(name, "no", 0.0, "drained" if name == "c" else "no GPU") for name in "cde"),
     ]
-    lines = details.format_placement(found, lambda names: ",".join(names), 60)
-    content = ["".join(words for words, _ in line) for line in lines]
-    assert content[0] == "● chosen, score 0.90: web01"
-    assert content[2].startswith("○ 18 eligible, score 0.50: ")
-    assert any("no GPU" in line for line in content)
-    assert not any("\x1b" in line for line in content)
-    assert all(width(line) <= 64 for line in content)
-    assert details.format_placement([], lambda names: "", 60) == [(("no nodes", "dim"),)]
+    assert [(len(row.nodes), row.reason) for row in placement.group_nodes(found, "@web", ",".join)] == [
+        (1, "3 cores free"),
+        (18, "2 cores free"),
+        (2, "no GPU"),
+        (1, "drained"),
+        (2, "does not match `@web`"),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("state", "why", "dispatched", "sentence"),
+    [
+        (JobState.HELD, "", False, "Held until it is released: press r."),
+        (JobState.QUEUED, "old", False, "Waiting for a dispatcher: start one with `gridtui job dispatch`."),
+        (JobState.QUEUED, "", True, "Waiting for the dispatcher to choose a node."),
+        (JobState.QUEUED, "a is down; b is drained; a hint", True, "Waiting: a is down; b is drained."),
+    ],
+)
+def test_one_sentence_explains_the_wait(state: JobState, why: str, dispatched: bool, sentence: str) -> None:
+    shown = JobDetails(Job(JobId(1), "", "ada", state, NOW, why=why), Spec("true"), (), ())
+    assert placement.describe_wait(shown, dispatched, "r") == sentence
+    assert ("a hint" in _words(details.format_reasons(shown.job, 40))) == ("a hint" in why)
 
 
 def attempt(number: int, **more: object) -> Attempt:

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 import signal
+import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from gridtui.tui.kit import tmux
 from tests.ssh.openssh import MISSING, PROGRAM, Sshd, descendants
 
+from .fake import mixed_fleet
+from .screens import make_dashboard, notifications, until, wait_for_start
 from .terminal import Terminal
 
 pytestmark = [
@@ -50,7 +55,12 @@ def start(terminal: Terminal, sshd: Sshd, folder: Path, *, shell: str = "suspend
         f'[ssh]\nconfig = "none"\nknown_hosts = "{sshd.known_hosts}"\n[dashboard]\nshell = "{shell}"\n{settings}'
     )
     terminal.run(
-        "-i", str(inventory), "-c", str(config), environment=f"XDG_STATE_HOME={folder}/state", module="gridtui"
+        "-i",
+        str(inventory),
+        "-c",
+        str(config),
+        environment=f"XDG_STATE_HOME={folder}/state TMUX_TMPDIR={folder}",
+        module="gridtui",
     )
     terminal.wait_for("4 nodes", "✖ 1 down", gone="pending")
 
@@ -211,3 +221,72 @@ def test_a_tmux_window_stays_open_after_a_failed_connection(terminal: Terminal, 
     terminal.keys("q")
     terminal.wait_for("status=0")
     assert terminal.is_restored()
+
+
+# ---- panes ----
+
+
+def has_panes(folder: Path) -> bool:
+    socket = folder / f"tmux-{os.getuid()}" / "gridtui"
+    return not subprocess.run(["tmux", "-S", socket, "has-session"], capture_output=True, check=False).returncode
+
+
+@pytest.mark.parametrize("shell", ["suspend", "tmux"])
+def test_panes(terminal: Terminal, sshd: Sshd, tmp_path: Path, shell: str) -> None:
+    configuration = ("list-keys", ";", "show", "-g", ";", "show", "-gw", ";", "show", "-s")
+    before = terminal._tmux(*configuration)
+    start(terminal, sshd, tmp_path, shell=shell)
+    terminal.keys("*", "T")
+    terminal.wait_for("unreachable: gone")
+    terminal.keys("y")
+    terminal.wait_for("typing in ALL 3 panes", " two ", " three ")
+    terminal.wait_until(lambda: terminal.screen().count("there$") == 3)
+    assert has_panes(tmp_path)
+    terminal.keys("N=4", "Enter", "F2", "F3", "N=5", "Enter")
+    terminal.wait_for("typing in two only")
+    terminal.keys("F2", "echo is$N", "Enter")
+    terminal.wait_until(lambda: [terminal.screen().count(word) for word in ("is4", "is5")] == [2, 1])
+    terminal.keys("F4")
+    terminal.wait_for("typing in two only", gone="is4")
+    terminal.keys("F8")
+    terminal.wait_for("Close all shells?")
+    terminal.keys("y")
+    terminal.wait_for("4 marked")
+    terminal.wait_until(lambda: not has_panes(tmp_path))
+    terminal.keys("q")
+    terminal.wait_for("status=0")
+    assert terminal.is_restored()
+    assert terminal._tmux(*configuration) == before
+
+
+async def test_the_most_panes_keep_text_as_text_and_end_with_their_terminal(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("TMUX_TMPDIR", str(tmp_path))
+    monkeypatch.setattr(tmux, "LOGINS_PER_SECOND", 100)
+    argv = ["sh", "-c", 'echo "$0"; exec cat', "#{pid}'$x;"]
+    show = await tmux.PaneSession().create({f"-#{{pid}}{at};": argv for at in range(tmux.MAX_PANES)}, {})
+    (tmp_path / "show").write_text(shlex.join(show))
+    terminal = Terminal(tmp_path, 120, 40)
+    try:
+        terminal.keys(f"exec sh {tmp_path}/show", "Enter")
+        terminal.wait_for("-__pid_35_")
+        terminal.wait_until(lambda: terminal.screen().count(argv[-1]) == tmux.count_fitting_panes(120, 40))
+    finally:
+        terminal.close()
+    terminal.wait_until(lambda: not has_panes(tmp_path))
+
+
+async def test_panes_that_cannot_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    app = make_dashboard(mixed_fleet(38, ticks=4))
+    async with app.run_test(size=(80, 24)) as pilot:
+        await wait_for_start(app, pilot)
+        for selection, message in (
+            ("*", "at most 16 fit"),
+            ("silent", "silent unreachable"),
+            ("web03", "not installed"),
+        ):
+            app.commands.run(app.commands.parse(f"panes {selection}"))
+            await until(pilot, lambda message=message: message in "".join(notifications(app)))  # type: ignore[misc]
+        assert not app.context.shells.opened

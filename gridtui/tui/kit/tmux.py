@@ -37,6 +37,7 @@ _PANE_SETUP = (
     ("set", "-s", "escape-time", "20"),
     ("set", "-g", "default-terminal", "screen-256color"),  # nodes often lack tmux-256color
     ("set", "-g", "prefix", "None"),
+    ("set", "-g", "assume-paste-time", "0"),  # otherwise F2 is ignored when a slow link delivers keys together
     ("set", "-g", "mouse", "on"),
     ("set", "-g", "status-style", "default"),
     ("set", "-g", "status-format[0]", _STATUS),

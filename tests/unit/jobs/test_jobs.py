@@ -12,6 +12,7 @@ import pytest
 from gridtui.errors import LockedError, SelectionError, SshError, UsageError
 from gridtui.fanout import Stop
 from gridtui.jobs import dispatcher, engines, jobs
+from gridtui.jobs.download import download
 from gridtui.jobs.jobs import Jobs
 from gridtui.jobs.model import AttemptReport, Cause, Input, JobId, JobState, Needs, Order, Phase, Spec
 from gridtui.jobs.queue import transitions
@@ -329,3 +330,38 @@ async def test_invalid_paths_are_rejected(here: Jobs, spec: Spec, message: str) 
     with pytest.raises(UsageError, match=f"^{re.escape(message)}$"):
         await here.submit(spec)
     assert here.list() == []
+
+
+async def test_a_preview_equals_the_explanation_after_submission(here: Jobs) -> None:
+    spec = Spec("true", where="n2")
+    found = await here.preview(spec)
+    assert (found[0].node, [one.answer for one in found]) == ("n2", ["chosen", "no", "no"])
+    assert not here.list()
+    assert found == await here.explain(JobId(await here.submit(spec)))
+
+
+async def test_a_node_may_leave_the_inventory_while_dispatching(here: Jobs, fleet: FakeFleet) -> None:
+    dispatching = asyncio.create_task(here.dispatch())
+    await asyncio.sleep(0)
+    await here.wait([JobId(await here.submit(Spec("true", where="n1")))])
+    fleet.nodes = {"n2": fleet.nodes["n2"]}
+    (job,) = await here.wait([JobId(await here.submit(Spec("true")))])
+    assert (job.node, dispatching.done()) == ("n2", False)
+    await here.stop_dispatcher()
+    await dispatching
+
+
+async def test_a_download_replaces_nothing(here: Jobs, tmp_path: Path) -> None:
+    id = JobId(await here.submit(Spec("echo $GRIDTUI_INDEX | tee result"), array=[1, 2]))
+    into = tmp_path / "into"
+    assert not (await download(here, id, str(into), True)).logs
+    await here.wait([id])
+    into.mkdir()
+    (into / "job-1.1.log").write_text("mine")
+    assert (await download(here, id, str(into / "job-1.1.log"), False)).errors
+    for files in (False, True):
+        found = await download(here, id, str(into), files)
+        assert (found.logs, found.files, found.errors) == (2, 2 * files, {})
+    logs = {path.name: path.read_text() for path in into.iterdir() if not path.name.startswith("result")}
+    assert logs == {"job-1.1.log": "mine", "job-1.1-2.log": "1\n", "job-1.2.log": "2\n"}
+    assert {path.read_text() for path in into.glob("result*")} == {"1\n", "2\n"}
