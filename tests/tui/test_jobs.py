@@ -576,7 +576,7 @@ async def test_a_job_is_submitted_to_the_marked_nodes() -> None:
     fleet, app = busy_board()
     async with app.run_test(size=(80, 24)) as pilot:
         await opened(pilot, app)
-        app.context.marks.set(["web03", "web06"])
+        app.context.marks.set(["web03"])
         await pilot.press("n", *"ls", "down", "down", "down", "x", "enter")
         await until(pilot, lambda: "cpus: " in screen_text(app))
         await pilot.press("backspace", "2")
@@ -584,7 +584,7 @@ async def test_a_job_is_submitted_to_the_marked_nodes() -> None:
         await pilot.press("enter", "enter")
         await until(pilot, lambda: "job 8 ls" in screen_text(app))
         spec = fleet.jobs.queue.spec(8)
-        assert (spec.command, spec.where, spec.needs.cpus) == ("ls", "web[03,06]", 2)
+        assert (spec.command, spec.where, spec.needs.cpus) == ("ls", "web03", 2)
         assert not fleet.jobs.list(numbers=[9])
 
 

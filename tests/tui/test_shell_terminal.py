@@ -248,6 +248,8 @@ def test_panes(terminal: Terminal, sshd: Sshd, tmp_path: Path, shell: str) -> No
     terminal.wait_until(lambda: [terminal.screen().count(word) for word in ("is4", "is5")] == [2, 1])
     terminal.keys("F4")
     terminal.wait_for("typing in two only", gone="is4")
+    terminal.keys("F2")
+    terminal.wait_for("typing in ALL 3 panes", "is4")
     terminal.keys("F8")
     terminal.wait_for("Close all shells?")
     terminal.keys("y")
@@ -282,8 +284,9 @@ async def test_panes_that_cannot_open(tmp_path: Path, monkeypatch: pytest.Monkey
     app = make_dashboard(mixed_fleet(38, ticks=4))
     async with app.run_test(size=(80, 24)) as pilot:
         await wait_for_start(app, pilot)
+        await pilot.press("asterisk")
         for selection, message in (
-            ("*", "at most 16 fit"),
+            ("", "at most 16 fit"),
             ("silent", "silent unreachable"),
             ("web03", "not installed"),
         ):

@@ -28,9 +28,8 @@ LOGINS_PER_SECOND = 8
 
 _PANE_SERVER = ("-L", "gridtui", "-f", "/dev/null")
 """Key bindings belong to a whole server, so the panes never run on the user's."""
-_SYNCHRONISED = "#{&&:#{pane_synchronized},#{?window_zoomed_flag,0,1}}"  # a zoomed pane gets the input alone
 _STATUS = (
-    f"#{{?{_SYNCHRONISED},#[bg=yellow fg=black] typing in ALL #{{window_panes}} panes ,#[reverse] typing in #{{@node}} only }}"
+    "#{?pane_synchronized,#[bg=yellow fg=black] typing in ALL #{window_panes} panes ,#[reverse] typing in #{@node} only }"
     "#[default]  #[bold]F2#[default] all or one  #[bold]F3#[default] next pane  #[bold]F4#[default] zoom  #[bold]F8#[default] close"
 )
 _PANE_SETUP = (
@@ -47,9 +46,10 @@ _PANE_SETUP = (
     ("set", "-gw", "pane-border-format", "#{?pane_active,#[reverse],} #{@node}#{?pane_in_mode, (scrolling: q ends),} "),
     ("set", "-gw", "pane-active-border-style", "fg=yellow"),
     ("set-hook", "-g", "pane-exited", "select-layout tiled"),
-    ("bind", "-n", "F2", "set -w synchronize-panes"),
+    ("bind", "-n", "F2", "select-layout tiled ; set -w synchronize-panes"),
     ("bind", "-n", "F3", "select-pane -Z -t :.+"),
-    ("bind", "-n", "F4", "resize-pane -Z"),
+    # A zoomed pane gets the input alone. It must stay so when the exit of another pane ends the zoom.
+    ("bind", "-n", "F4", "set -w synchronize-panes off ; resize-pane -Z"),
     ("bind", "-n", "F8", "confirm-before -p 'Close all shells? (y/n)' kill-session"),
     # These menus could add a local shell to the synchronised panes.
     ("unbind", "-n", "MouseDown3Pane"),
