@@ -13,6 +13,7 @@ from functools import partial
 from textual.notifications import SeverityLevel
 
 from ..errors import GridtuiError, UsageError
+from ..model import Node
 from .feed import StatusFeed
 from .kit import text, tmux
 from .kit.base_app import BaseApp
@@ -135,6 +136,8 @@ class Shells:
 
     async def _command(self, name: str) -> list[str] | None:
         try:
+            if is_simulated(self._feed.source.nodes[name]):
+                raise UsageError("simulated nodes have no shell")
             # In a thread: this may read ssh_config and run its `Match exec` commands.
             return await asyncio.to_thread(self._feed.source.shell, name)
         except GridtuiError as error:
@@ -308,6 +311,11 @@ class Shells:
                 await shell.program.reap()
             if shell.open and shell.window is None:
                 shell.stopped, shell.ended = False, self._feed.now()
+
+
+def is_simulated(node: Node) -> bool:
+    """Whether `gridtui.sim` serves the node."""
+    return node.user == "sim" and "simulated" in node.groups
 
 
 def _tmux_variables() -> dict[str, str]:

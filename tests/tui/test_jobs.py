@@ -11,6 +11,7 @@ from textual.pilot import Pilot
 
 from gridtui.errors import SshError, StateError
 from gridtui.jobs.model import AttemptKey, JobId, JobState, Placement, Spec
+from gridtui.jobs.placement import NodeExplanation
 from gridtui.model import Node
 from gridtui.settings import DashboardSettings, GuardSettings, Settings
 from gridtui.tui.app import Dashboard
@@ -79,13 +80,13 @@ async def test_the_order_is_running_waiting_ended() -> None:
         assert "depends on 2" in shown and "out of memory" in shown
         assert "\x1b" not in shown
         assert "[all 7]" in shown
-        for word, count in (("running", 2), ("queue", 3), ("done", 2)):
+        for word, count in (("active", 2), ("waiting", 3), ("done", 2)):
             await pilot.press("v")
             await until(pilot, lambda word=word, count=count: f"[{word} {count}]" in screen_text(app))  # type: ignore[misc]
             await until(pilot, lambda: lines.row is not None)
             assert lines.count == count
         await pilot.press("left", "left")
-        assert "[running 2]" in screen_text(app)
+        assert "[active 2]" in screen_text(app)
         assert "1 excluded: web06" in screen_text(app).replace("  ", " ")
         assert "CPUs" in screen_text(app) and "used by jobs" in screen_text(app)
 
@@ -186,8 +187,8 @@ async def test_words_filter_the_list_as_they_are_typed() -> None:
         await until(pilot, lambda: "filter BEN fail" in screen_text(app) and "[all 1]" in screen_text(app))
         await until(pilot, lambda: lines.row is not None and lines.row.progress.name == "flaky")
         await pilot.press("enter", "v")  # closes the input and keeps the filter
-        await until(pilot, lambda: "[running 0]" in screen_text(app))
-        assert "no job in `running` matches: BEN fail" in screen_text(app)
+        await until(pilot, lambda: "[active 0]" in screen_text(app))
+        assert "no job in `active` matches: BEN fail" in screen_text(app)
         assert app.focused is lines
         await pilot.press("V", "slash", *["backspace"] * 8, *"titles=", "enter")
         await until(pilot, lambda: "no job in `all` matches: titles=" in screen_text(app))
@@ -550,7 +551,10 @@ async def test_a_waiting_job_has_a_sentence_and_a_table_at_every_size() -> None:
             await pilot.resize_terminal(*size)
             wanted = ("Waiting for job 2 to succeed.", "REASON", "web03", "2.1 of 4 cores free")
             await until(pilot, lambda wanted=wanted: all(words in screen_text(app) for words in wanted))  # type: ignore[misc]
-        await pilot.press("end", "o")
+        fleet.jobs.explanations[-1] = NodeExplanation("silent", "no", 0.0, "long " * 60 + "conclusion")
+        await pilot.press("end", "w")
+        await until(pilot, lambda: "conclusion" in screen_text(app))
+        await pilot.press("o")
         await until(pilot, lambda: isinstance(app.screen, NodeScreen) and app.screen.node == "silent")
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shlex
 import time
 from collections.abc import Sequence
 from dataclasses import replace
@@ -20,6 +19,7 @@ from ..fleet import completion
 from ..kit.completion import Completion, complete_path
 from ..kit.forms import FormField, FormScreen, FormValues
 from ..kit.text import Span, fit, plain, plural
+from ..shells import is_simulated
 from . import placement
 
 MAX_JOBS = 100_000
@@ -59,11 +59,13 @@ class SubmitForm:
         context = self._context
         index = context.selection_index
         command, file = ("", arguments[3:].strip()) if arguments.startswith("-f ") else (arguments, "")
+        # The demo also has a real node.
+        default = "@simulated" if any(map(is_simulated, context.fleet.nodes.values())) else ""
         fields = (
             FormField("command", command, "shell command"),
             FormField(
                 "where",
-                context.fleet.fold(context.marks.names),
+                context.fleet.fold(context.marks.names) or default,
                 "any node; or a selection such as @render & cpus>=8",
                 complete=lambda typed: completion.complete(typed, index),
             ),
@@ -119,8 +121,7 @@ class SubmitForm:
         context = self._context
         found: Sequence[Submission] = await self._parse(values, [])
         if any(one.requirements for one in found):  # takes minutes, and may ask for a passphrase
-            command = f"gridtui job submit -f {shlex.quote(values['file'])}" if values["file"] else "gridtui job submit"
-            raise UsageError("cannot install `requirements` from the dashboard", hint=f"use `{command}`")
+            raise UsageError("cannot install `requirements` from the dashboard", hint="use `gridtui job submit`")
         self._submitted = list(zip(await context.queue.jobs.submit_all(found), found, strict=True))
         context.queue.invalidate()
 

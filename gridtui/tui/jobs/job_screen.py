@@ -19,6 +19,7 @@ from ...jobs.model import ENDED, Attempt, Job, JobId
 from ..actions import bindings
 from ..kit import text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
+from ..kit.dialogs import wrap_styled
 from ..kit.lines import Lines
 from ..kit.output import OutputLines, OutputTail
 from ..kit.panel import Panel
@@ -75,6 +76,7 @@ class JobScreen(SearchablePage, JobPage):
                 yield OutputLines(id="output")
                 yield self.search_box()
             with VerticalScroll(id="facts"):
+                yield Panel("Selected nodes", id="row")
                 yield Panel("Dependencies", id="after")
                 yield Panel("Command", id="command")
                 yield Panel("Attempts", id="attempts")
@@ -140,16 +142,14 @@ class JobScreen(SearchablePage, JobPage):
 
     def default_detail(self) -> list[StyledText]:
         error = self._placement_error or self.context.queue.error
-        if error:
-            return [((text.plain(error), "critical"),)]
-        row = self._table.selected if self._shows_nodes else None
-        return [((text.plain(row.reason), "text"),), ((text.plain(row.folded), "dim"),)] if row else []
+        return [((text.plain(error), "critical"),)] if error else []
 
     def _show_panels(self, shown: JobDetails, now: float) -> None:
         attempt = self._attempt()
         chosen = attempt.key.attempt if attempt is not None else 0
         self._panel("attempts").show(lambda cells: details.format_attempts(shown.attempts, chosen, now, cells))
         self._panel("after").show(lambda cells: details.format_dependencies(shown, cells))
+        self._panel("row").show(self._format_selected_row)
         self._panel("why").show(lambda cells: details.format_reasons(shown.job, cells))
         self._panel("command").show(lambda cells: details.format_command(shown.spec, shown.job.item, cells))
         self._panel("asks").show(lambda cells: details.format_requirements(shown.spec, cells))
@@ -293,6 +293,14 @@ class JobScreen(SearchablePage, JobPage):
         sentence = text.plain(placement.describe_wait(shown, context.queue.holder is not None, key))
         if sentence != widget.content:
             widget.update(sentence)
+
+    def _format_selected_row(self, cells: int) -> list[StyledText]:
+        """The whole row, if the table truncates it."""
+        table, row = self._table, self._table.selected
+        if row is None or not self._shows_nodes or not any("…" in span for span, _ in table.parts(table.cursor)):
+            return []
+        spans = ((row.folded, "strong"), (row.reason, "text"))
+        return [line for content, role in spans for line in wrap_styled(text.plain(content), cells, role)]
 
     def _update_placement(self) -> None:
         if self._details and self._shows_nodes and not self._explaining and time.monotonic() >= self._next_explanation:

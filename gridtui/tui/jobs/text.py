@@ -59,10 +59,11 @@ class JobTab:
 
 SUBMISSION_TABS = (
     JobTab("all", tuple(SubmissionStage)),
-    JobTab("running", (SubmissionStage.RUNNING,)),
-    JobTab("queue", (SubmissionStage.WAITING,)),
+    JobTab("active", (SubmissionStage.RUNNING,)),
+    JobTab("waiting", (SubmissionStage.WAITING,)),
     JobTab("done", (SubmissionStage.ENDED,)),
 )
+"""These count submissions: an active array may also have queued jobs."""
 _STATES = tuple(GLYPHS)
 ELEMENT_TABS = (
     JobTab("all", _STATES),
