@@ -10,6 +10,7 @@ import os
 import re
 import shutil
 import tempfile
+import weakref
 from pathlib import Path
 
 from ..store import files
@@ -23,9 +24,11 @@ class Draft:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.base = path.parent.name.split("-")[1]
-        self._lock: int | None = os.open(path.parent, os.O_RDONLY)
+        lock = os.open(path.parent, os.O_RDONLY)
+        self.release = weakref.finalize(self, os.close, lock)
+        """Keep the draft for later."""
         try:
-            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             self.release()
             raise
@@ -36,12 +39,6 @@ class Draft:
         """Return the content, with at most one byte more than can be saved."""
         with files.translate_errors(self.path, "be read"), self.path.open("rb") as file:
             return file.read(model.PART_SIZE + 1)
-
-    def release(self) -> None:
-        """Keep the draft for later."""
-        if self._lock is not None:
-            os.close(self._lock)
-            self._lock = None
 
     def discard(self) -> None:
         """Delete the draft. Other files stay: the editor may have put unsaved text there. Its plain backup is deleted."""

@@ -29,7 +29,7 @@ base=$parent
 work=$(mktemp -d .gridtui-XXXXXXXX 2>&1) || fail "${work##*: }"
 { cd -P "./$work" && [ "$PWD" = "$base/$work" ] && [ -z "$(ls -A)" ]; } || fail changed
 case $(stat -c %u/%a .) in
-    "$(id -u)"/*700) ;;
+    "$(id -u)"/*00) ;;
     *) rmdir "../$work"; fail 'this file system has no private directories' ;;
 esac
 trap 'rm -rf new old ready; rmdir "../$work"' EXIT

@@ -122,7 +122,9 @@ class FilesScreen(TablePage[FileEntry]):
     def _selected_path(self, action: str) -> str:
         if (entry := self.table.selected) is None or entry is PARENT or stat.S_IFMT(entry.mode) in _SPECIAL:
             return ""
-        return "" if entry.is_directory and action != "download_file" else posixpath.join(self._listing.path, entry.name)
+        return (
+            "" if entry.is_directory and action != "download_file" else posixpath.join(self._listing.path, entry.name)
+        )
 
     def applies(self, action: str) -> bool:
         if action in ("open_file", "sort_files", "filter_lines"):

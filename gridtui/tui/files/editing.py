@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import time
 from collections.abc import Awaitable, Callable
 from typing import ClassVar
 
@@ -20,6 +21,8 @@ from ..kit.dialogs import confirm
 from ..kit.text import StyledText, plain
 from .pages import SudoSwitch, TextPage, count_changes, explain_error, format_location, format_name
 
+DETACHED_WITHIN = 2.0
+"""An editor that returns within these seconds may have opened a window, which still needs the draft."""
 _NOT_EXECUTED = (126, 127)
 
 
@@ -40,13 +43,18 @@ async def edit_file(
     """Open the editor and then the review. An unsaved draft goes straight to the review."""
     content.require_editable()
     draft, screen = await asyncio.to_thread(open_draft, content), None
+    started = time.monotonic()
     try:
         if (data := await asyncio.to_thread(draft.read)) != content.data:
             context.app.notify("restored your unsaved edit")
         else:
             draft.base = short_hash(data)
             data = await run_editor(context, draft)
-        if data == content.data:
+        if data == content.data and time.monotonic() - started < DETACHED_WITHIN:
+            context.app.notify(
+                f"no changes; if the editor is still open, save there and press {context.key('edit_file')}"
+            )
+        elif data == content.data:
             await asyncio.to_thread(draft.discard)
             context.app.notify("no changes")
         else:
