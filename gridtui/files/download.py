@@ -11,6 +11,7 @@ import shutil
 import tempfile
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from .. import push
@@ -70,11 +71,8 @@ class DownloadRun:
     async def _fetch(self, download: NodeDownload, source: DirectoryListing | FileContent, staging: str) -> None:
         if (real_name := posixpath.basename(source.path)) in ("", ".", ".."):
             raise FileError("failed", "cannot download the root directory")
-        # rsync expands wildcards, and honours backslashes only in names that have one.
-        pattern = "/".join(
-            re.sub(r"[*?[\\]", r"\\\g<0>", name) if re.search(r"[*?[]", name) else name
-            for name in source.path.split("/")
-        )
+        # rsync expands wildcards, and has no reliable escape for a backslash. Other matches are deleted with `staging`.
+        pattern = re.sub(r"[*?[]", r"[\g<0>]", source.path).replace("\\", "?")
         plan = push.TransferPlan((pattern,), staging, push.Direction.PULL, push.TransferOptions(sudo=bool(self._sudo)))
         arrived = Path(pull_directory(plan, download.node), real_name)
 
@@ -106,15 +104,19 @@ class DownloadRun:
             if not content.more:
                 target.chmod(content.entry.mode & 0o755 | 0o400)
 
-        download.bytes = 0
-        for part in itertools.count():
-            content = await self._files.read(source.node, source.path, self._sudo, part)
-            if part and content.entry != source.entry and content.entry.size <= source.entry.size:  # logs may grow
-                raise FileError("changed")
+        read = partial(self._files.read, source.node, source.path, self._sudo)
+        first = content = await read()
+        while True:
             await asyncio.to_thread(store, content)
-            download.bytes += len(content.data)
+            download.bytes = content.part * len(first.data) + len(content.data)
             if not content.more:
-                return
+                break
+            content = await read(content.part + 1)
+        # Logs may grow meanwhile. Any other change would mix two versions.
+        if content.entry != first.entry and (
+            content.entry.size <= first.entry.size or (await read()).data != first.data
+        ):
+            raise FileError("changed")
 
 
 def _move_to_free_name(source: Path, wanted: Path) -> Path:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import hashlib
 import stat
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from ..errors import GridtuiError
-from ..model import clean, size
+from ..model import NOTHING, clean, size
 
 PART_SIZE = 2 << 20
 """Bytes per read. Larger files are viewed in parts, and cannot be edited."""
@@ -127,7 +127,7 @@ def parse_reply(node: str, reply: bytes, part: int, separator: str) -> Directory
             return _parse_listing(_decode(path), _decode(rest), separator)
         if kind == b"file" and path.startswith(b"/"):
             attributes, writable, data = rest.split(b"\0", 2)
-            entry = _parse_entry(_decode(attributes + path.rpartition(b"/")[2]), {})
+            entry = _parse_entry(_decode(attributes + path.rpartition(b"/")[2]))
             return FileContent(
                 node, _decode(path), entry, bool(writable), data[:PART_SIZE], part, len(data) > PART_SIZE
             )
@@ -140,26 +140,37 @@ def _decode(data: bytes) -> str:
     return data.decode("utf-8", "surrogateescape")
 
 
-def _parse_entry(record: str, targets: dict[str, str]) -> FileEntry:
+def _parse_entry(
+    record: str,
+    targets: Mapping[str, str] = NOTHING,
+    users: Mapping[str, str] = NOTHING,
+    groups: Mapping[str, str] = NOTHING,
+) -> FileEntry:
     mode, length, modified, links, owner, group, name = record.split("/")
     if max(len(length), len(modified), len(links)) > 20:
         raise ValueError(record)
     numbers = int(mode, 16) & 0xFFFF, int(length), int(modified), int(links)
-    return FileEntry(name, *numbers, owner, group, targets.get(name, ""))
+    return FileEntry(name, *numbers, users.get(owner, owner), groups.get(group, group), targets.get(name, ""))
 
 
 def _parse_listing(path: str, reply: str, separator: str) -> DirectoryListing:
     mounts, _, reply = reply.partition("\0")
     if not reply:
         return DirectoryListing(path)
-    records, status, links = reply.split("\0")
+    records, status, *accounts, links = reply.split("\0")
+    users, groups = (
+        {number: name for name, _, number in (line.partition(":") for line in reversed(lines.split("\n")))}
+        for lines in accounts
+    )
     targets = {}
     for link in links.split(f"{separator}\n")[:-1]:
         name, _, described = link.removeprefix("./").partition("/")
         target = described.replace(f"./{name}", "", 1).partition(" -> ")[2]
         targets[name] = target if described.startswith("./") else target[1:-1]  # busybox adds quotes
     # Names contain no slash, so `//` occurs only at the end of a record.
-    entries = [_parse_entry(record.replace("/./", "/", 1), targets) for record in records.split("//\n")[:-1]]
+    entries = [
+        _parse_entry(record.replace("/./", "/", 1), targets, users, groups) for record in records.split("//\n")[:-1]
+    ]
     warning = "" if status == "0" else "some entries vanished or cannot be read"
     if len(entries) > MAX_ENTRIES:
         entries, warning = entries[:MAX_ENTRIES], f"only the first {MAX_ENTRIES:,} entries are listed"

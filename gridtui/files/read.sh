@@ -28,6 +28,11 @@ names() {
     done
 }
 
+# stat would look up the names again for every entry, which takes most of its time.
+accounts() {
+    { printf %s "$records" | cut -s -d/ -f"$1" | sort -u | xargs -r getent "$2" || cat "/etc/$2"; } | cut -d: -f1,3
+}
+
 if [ -d "$path" ]; then
     [ "$verb" = hash ] && fail directory
     cd -P "$path" || fail denied
@@ -39,8 +44,9 @@ if [ -d "$path" ]; then
     skipped=$skipped$mounts
     printf '%s\0' directory "$PWD" "$mounts"
     [ "$verb" = stat ] && exit 0
-    names : | xargs -0 -r stat -c %f/%s/%Y/%h/%U/%G/%n//
-    printf '\0%s\0' $?
+    records=$(names : | xargs -0 -r stat -c %f/%s/%Y/%h/%u/%g/%n//)
+    printf '%s\n\0%s\0' "$records" $?
+    printf '%s\0' "$(accounts 5 passwd)" "$(accounts 6 group)"
     names test -L | xargs -0 -r stat -c "%n/%N$separator"
     exit 0
 fi

@@ -75,7 +75,7 @@ def answer_request(tree: dict[str, bytes], arguments: list[str], stdin: bytes) -
         if not names:
             return b"error\0missing\0"
         records = "".join(f"{describe(prefix + name)}./{name}//\n" for name in names)
-        return "\0".join(("directory", path, "", records, "0", "")).encode("utf-8", "surrogateescape")
+        return "\0".join(("directory", path, "", records, "0", "", "", "")).encode("utf-8", "surrogateescape")
     digest = hashlib.sha256(tree[path]).hexdigest()
     if verb == "write":
         if (digest, hashlib.sha256(stdin).hexdigest()) != (rest[0], rest[2]):

@@ -87,6 +87,7 @@ def test_listing_has_every_name_and_link_target(shell, file):
     reply = run_script(shell, "read", "open", file.parent, "0", "9", "99", "END")
     listing = model.parse_reply("node", reply, 0, "END")
     assert {one.name: one.target for one in listing.entries} == {file.name: ""} | {name: f"../{name}" for name in ODD}
+    assert {(one.owner, one.group) for one in listing.entries} == {(file.owner(), file.group())}
     assert not listing.warning
 
 

@@ -15,7 +15,7 @@ from gridtui.tui.app import Dashboard
 from gridtui.tui.files.browser import FilesScreen
 from gridtui.tui.files.downloads import DownloadScreen
 from gridtui.tui.files.editing import FileReviewScreen
-from gridtui.tui.files.pages import FileDiffScreen, SudoSwitch
+from gridtui.tui.files.pages import FileDiffScreen, FileLines, SudoSwitch
 from gridtui.tui.files.versions import FileVersionsScreen
 from gridtui.tui.files.viewer import FileScreen
 
@@ -28,7 +28,7 @@ async def wait_for_page(pilot: Pilot[int], kind: type[Screen[None]]) -> Any:
     app = pilot.app
 
     def is_idle() -> bool:
-        return not any(one.group in ("request", "decode", "compare", "files") for one in app.workers)
+        return not any(one.group in ("request", "decode", "preview", "compare", "files") for one in app.workers)
 
     await until(pilot, lambda: type(app.screen) is kind and app.screen.is_mounted and is_idle())
     return app.screen
@@ -59,6 +59,7 @@ async def _versions(app: Dashboard, pilot: Pilot[int]) -> None:
     await _file(app, pilot)
     await pilot.press("=")
     (await wait_for_page(pilot, FileVersionsScreen)).table.move_cursor(1)
+    await until(pilot, lambda: "+workers = 8" in app.screen.query_one(FileLines).lines)
 
 
 async def _diff(app: Dashboard, pilot: Pilot[int]) -> None:

@@ -69,6 +69,13 @@ async def test_browse_filter_and_search():
         await user.press("/ enter", "etc/")
 
 
+async def test_search_scrolls_to_a_match_in_a_long_line():
+    async with browse(CONFIG) as user:
+        user.tree[CONFIG] = b"x" * 500 + b"needle"
+        await user.press("R", "xxx", FileScreen)
+        await user.press("/ n e enter", "xneedle")
+
+
 async def test_large_file_is_shown_in_parts(monkeypatch):
     monkeypatch.setattr(model, "PART_SIZE", 64)
     async with browse(CONFIG) as user:
@@ -134,7 +141,8 @@ async def test_compare_mark_and_download(monkeypatch, tmp_path):
         await user.press("=", "2 versions on 6 of 8 nodes", FileVersionsScreen)
         states = [(row.state[0][2:], len(row.names)) for row in user.app.screen.rows]
         assert states == [("most common", 5), ("differs", 1), ("missing", 1), ("unreachable", 1)]
-        await user.press("down space d", "+workers = 8")
+        await user.press("down space", "+workers = 8")
+        await user.press("d", "+1 -1")
         await user.press("escape escape d", "Nothing is overwritten")
         await user.press("enter", "saved from 2 of 2 nodes")
         for name in (names[0], names[3]):

@@ -51,7 +51,7 @@ def test_bounded_diff_rebuilds_the_new_text(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    "reply", ["", "hello", "file|/a|x|yes|", "file|a|1/1/1/1/a/a/||", "directory|/||1/1/1/1/a/a/../../b//\n|0|"]
+    "reply", ["", "hello", "file|/a|x|yes|", "file|a|1/1/1/1/a/a/||", "directory|/||1/1/1/1/a/a/../../b//\n|0|||"]
 )
 def test_invalid_replies(reply):
     with pytest.raises(FileError, match="unexpected reply"):

@@ -40,13 +40,19 @@ def _name_cell(entry: FileEntry) -> Span:
     if entry.is_directory:
         return f"{name}/", "primary"
     if stat.S_ISLNK(entry.mode):
-        return f"{name} → {format_name(entry.target)}", "accent"
+        return name, "accent"
     return name, "warning" if not stat.S_ISREG(entry.mode) else "ok" if entry.mode & 0o111 else "text"
+
+
+def _target_cell(entry: FileEntry) -> Span:
+    return f"→ {format_name(entry.target)}" if entry.target else "", "dim"
 
 
 def _size_cell(entry: FileEntry) -> Span:
     if stat.S_ISREG(entry.mode):
         return text.amount(entry.size), "text"
+    if stat.S_ISLNK(entry.mode):
+        return "link", "dim"
     return _SPECIAL.get(stat.S_IFMT(entry.mode), "" if entry.links or entry is PARENT else "mount"), "dim"
 
 
@@ -67,6 +73,7 @@ _COLUMNS = (
     _attribute_column("MODIFIED", _format_time),
     _attribute_column("MODE", lambda entry: stat.filemode(entry.mode)),
     _attribute_column("OWNER", lambda entry: f"{entry.owner}:{entry.group}"),
+    TableColumn("", _target_cell, optional=True),
 )
 
 
@@ -111,10 +118,16 @@ class FilesScreen(TablePage[FileEntry]):
         if (entry := self.table.selected) is None or entry is PARENT:
             return []
         exact = f"{entry.size:,} bytes" + f", {entry.links} hard links" * (entry.links > 1)
-        return [(_name_cell(entry),), ((exact if stat.S_ISREG(entry.mode) else "", "dim"),)]
+        return [(_name_cell(entry),), ((exact, "dim") if stat.S_ISREG(entry.mode) else _target_cell(entry),)]
 
     def search_text(self, row: FileEntry) -> str:
         return "" if row is PARENT else row.name
+
+    def _set_filter(self, words: str) -> None:
+        changed = words != self.filter
+        super()._set_filter(words)
+        if changed and words:
+            self.table.move_cursor(0)
 
     def copy_choices(self) -> Sequence[tuple[str, str]]:
         return [("path", format_name(self._selected_path("download_file") or self._listing.path))]
@@ -129,6 +142,8 @@ class FilesScreen(TablePage[FileEntry]):
     def applies(self, action: str) -> bool:
         if action in ("open_file", "sort_files", "filter_lines"):
             return bool(self.rows)
+        if action == "undo_edit" and (entry := self.table.selected):
+            return self._actions.can_undo(posixpath.join(self._listing.path, entry.target or entry.name))
         return self._listing.path != "/" if action == "parent_directory" else self._actions.applies(action)
 
     def on_mount(self) -> None:
@@ -171,6 +186,7 @@ class FilesScreen(TablePage[FileEntry]):
         rows, cursor = [PARENT] * first + rows, None
         if listing.path != self._listing.path:
             self.filter = ""
+            self.context.navigator.forward.clear()
             self.table.set_columns(_COLUMNS)
             self.table.scroll_to(y=0, animate=False)
             cursor = next((at for at, entry in enumerate(rows) if entry.name == select), first)

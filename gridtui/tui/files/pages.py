@@ -70,14 +70,28 @@ def start_request(page: DetailPage, sudo: SudoSwitch, verb: str, work: Callable[
 
 
 class FileLines(OutputLines):
-    """Text with optional line numbers."""
+    """Text with optional line numbers. Comments are dimmed, so that the settings stand out."""
 
     numbered = False
     lines: Sequence[bytes | str] = ()
 
     def parts(self, index: int) -> StyledText:
         number = ((f"{index + 1:{len(str(self.count))}}  ", "faint"),) if self.numbered else ()
-        return (*number, *super().parts(index))
+        dimmed = {"text": "dim"} if self.lines[index][:80].lstrip()[:1] in (b"#", b";") else {}
+        return (*number, *((span, dimmed.get(role, role)) for span, role in super().parts(index)))
+
+    def set_lines(self, lines: Sequence[bytes | str], role: str, empty: str, rewind: bool = True) -> None:
+        self.lines, self.placeholder = lines, ((text.plain(empty), "dim"),)
+        self.set_output(OutputText([(role, lines)]), rewind)
+        self.refresh()
+
+    def show_match(self, index: int) -> None:
+        """Go to a line, and scroll sideways to its first match."""
+        before = self.cells(index)[0][1].expandtabs().lower().partition(self.needle.lower())[0]
+        column, space = text.width(before), self.size.width - 12
+        self._start = 0 if column + len(self.needle) < space else column - space // 2
+        self.move_cursor(index)
+        self.shift(0)
 
     def cells(self, index: int) -> list[tuple[str, str]]:
         line = self.lines[index]
@@ -105,9 +119,7 @@ class TextPage(SearchablePage, DetailPage):
         self.set_focus(self.view)
 
     def set_lines(self, lines: Sequence[bytes | str], role: str, empty: str, rewind: bool = True) -> None:
-        self.view.lines, self.view.placeholder = lines, ((empty, "dim"),)
-        self.view.set_output(OutputText([(role, lines)]), rewind)
-        self.view.refresh()
+        self.view.set_lines(lines, role, empty, rewind)
         self.show()
 
     def show(self) -> None:
@@ -135,7 +147,7 @@ class TextPage(SearchablePage, DetailPage):
             found = view.page.find(view.needle, 0 if step > 0 else view.count - 1, step, including=True)
         self.show_message(f"no match for `{view.needle}`" if found is None else "", "warning")
         if found is not None:
-            view.move_cursor(found)
+            view.show_match(found)
 
     def action_back(self) -> None:
         if self.is_active:
@@ -150,6 +162,7 @@ class FileDiffScreen(TextPage):
     def __init__(self, path: str, common: str, other: str, diff: Sequence[str]) -> None:
         super().__init__()
         self._path, self._common, self._other, self._diff = path, common, other, diff
+        self._counts = count_changes(diff)
 
     @property
     def breadcrumb(self) -> str:
@@ -159,7 +172,7 @@ class FileDiffScreen(TextPage):
         self.set_lines(self._diff, "diff", "the files are identical now")
 
     def summary(self) -> list[StyledText]:
-        return [format_location("", self._path, self.size.width), count_changes(self._diff)]
+        return [format_location("", self._path, self.size.width), self._counts]
 
     def default_detail(self) -> list[StyledText]:
         return [((text.plain(f"+ {self._other}"), "ok"),), ((text.plain(f"- {self._common}"), "critical"),)]

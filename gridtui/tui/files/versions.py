@@ -7,9 +7,11 @@ from collections.abc import Callable, Sequence
 from typing import ClassVar, NamedTuple
 
 from textual import on
+from textual.app import ComposeResult
 from textual.binding import BindingType
 
-from ...files.content import diff_contents
+from ...errors import GridtuiError
+from ...files.content import decode_lines, detect_encoding, diff_contents
 from ...files.model import PART_SIZE, FileContent, FileError, FileVersion, group_versions, hash_content
 from ...model import size
 from ..actions import bindings
@@ -18,7 +20,7 @@ from ..kit.lines import Lines
 from ..kit.table import TableColumn
 from ..kit.text import Span, StyledText
 from ..page import TablePage
-from .pages import FileDiffScreen, SudoSwitch, format_location, start_request
+from .pages import FileDiffScreen, FileLines, SudoSwitch, format_location, start_request
 
 _STATES = {
     "missing": ("✖ missing", "critical"),
@@ -27,6 +29,7 @@ _STATES = {
     "waiting": ("○ waiting", "dim"),
 }
 _BATCH_SECONDS = 0.1
+_PREVIEW_BYTES = 16 << 10
 
 
 class VersionRow(NamedTuple):
@@ -51,12 +54,28 @@ class FileVersionsScreen(TablePage[VersionRow]):
     """`view` opens the viewer."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("file_versions")]
+    DEFAULT_CSS = """
+    FileVersionsScreen {
+        #list { max-height: 45%; }
+        #preview { height: 1fr; border-top: solid $panel; border-title-color: $text-muted; }
+    }
+    """
 
     def __init__(self, nodes: Sequence[str], path: str, sudo: SudoSwitch, view: Callable[[FileContent], None]) -> None:
         super().__init__(_COLUMNS, lambda row: (row.first.digest, row.first.state, row.first.reason))
         self._names, self._path, self._sudo, self._view = nodes, path, sudo, view
         self._versions: dict[str, FileVersion] = {}
         self._stale = False
+        self._preview = FileLines(id="preview")
+        self._previewed: object = None
+
+    def compose(self) -> ComposeResult:
+        for widget in super().compose():
+            yield from (widget, self._preview) if widget is self.table else (widget,)
+
+    def show(self) -> None:
+        super().show()
+        self._show_preview()
 
     @property
     def breadcrumb(self) -> str:
@@ -120,6 +139,7 @@ class FileVersionsScreen(TablePage[VersionRow]):
             detail = text.plain(", ".join(details)), role
             rows.append(VersionRow(state, group[0], names, self.context.fleet.fold(names), detail))
         self.table.set_columns(_COLUMNS)
+        self.table.styles.height = len(rows) + 1
         self.set_rows(rows, "no nodes")
 
     async def _read(self, row: VersionRow) -> FileContent:
@@ -135,21 +155,50 @@ class FileVersionsScreen(TablePage[VersionRow]):
         if (row := self.table.selected) and self.applies("open_file"):
             start_request(self, self._sudo, "open", lambda: run(row))
 
+    async def _diff(self, row: VersionRow) -> tuple[str, str, list[str]]:
+        """The nodes of both sides, and the diff against the first row."""
+        rows = self.rows[0], row
+        common, other = contents = await asyncio.gather(*map(self._read, rows))
+        if common.more or other.more:
+            raise FileError("large", f"larger than {size(PART_SIZE)}")
+        if [hash_content(one.data) for one in contents] != [one.first.digest for one in rows]:
+            raise FileError(
+                "changed", f"the file has changed; press {self.context.key('reload_file')} to compare again"
+            )
+        return rows[0].folded, row.folded, await asyncio.to_thread(diff_contents, common.data, other.data)
+
+    def _show_preview(self) -> None:
+        """Show the first row's content, or another row's diff, below the table."""
+
+        async def run() -> None:
+            if row is None or not row.first.digest:
+                preview.set_lines((), "text", row.detail[0] if row else "")
+                return
+            preview.set_lines((), "text", "waiting for the node…")
+            await asyncio.sleep(_BATCH_SECONDS)  # the cursor may be passing through
+            try:
+                if differs:
+                    preview.set_lines((await self._diff(row))[2], "diff", "")
+                else:
+                    data = (await self._read(row)).data[:_PREVIEW_BYTES]
+                    preview.set_lines(decode_lines(data, detect_encoding(data)), "text", "empty file")
+            except GridtuiError as error:
+                preview.set_lines((), "text", f"no preview: {error}")
+
+        row, preview, differs = self.table.selected, self._preview, self.applies("diff_file")
+        if (shown := row and (row.first, self.rows[0].first.digest)) != self._previewed:
+            self._previewed = shown
+            preview.border_title = "diff against the first row" if differs else "preview"
+            self.run_worker(run, group="preview", exclusive=True)  # type: ignore[arg-type]
+
     def action_diff_file(self) -> None:
-        async def run(*rows: VersionRow) -> None:
-            common, other = contents = await asyncio.gather(*map(self._read, rows))
-            if common.more or other.more:
-                raise FileError("large", f"larger than {size(PART_SIZE)}")
-            if [hash_content(one.data) for one in contents] == [row.first.digest for row in rows]:
-                labels = rows[0].folded, rows[1].folded
-            else:  # changed since the comparison, so these no longer represent their groups
-                labels = common.node, other.node
-            diff = await asyncio.to_thread(diff_contents, common.data, other.data)
+        async def run(row: VersionRow) -> None:
+            screen = FileDiffScreen(self._path, *await self._diff(row))
             if self.is_active:
-                self.app.push_screen(FileDiffScreen(self._path, *labels, diff))
+                self.app.push_screen(screen)
 
         if (row := self.table.selected) and self.applies("diff_file"):
-            start_request(self, self._sudo, "show the diff", lambda: run(self.rows[0], row))
+            start_request(self, self._sudo, "show the diff", lambda: run(row))
 
     def action_mark(self) -> None:
         self.context.marks.toggle_all([name for name in self.selected_nodes if name in self.context.fleet.nodes])

@@ -31,10 +31,12 @@ class FileActions:
         self._page, self._node, self._sudo, self._path, self._reload = page, node, sudo, path, reload
 
     def applies(self, action: str) -> bool:
-        if action == "undo_edit":
-            edits = self._page.context.feed.fleet.files.edits
-            return bool(self._path(action)) and any(edit.before.node == self._node for edit in edits)
-        return action not in ("edit_file", "follow_file", "download_file", "compare_file") or bool(self._path(action))
+        needs_file = action in ("edit_file", "undo_edit", "follow_file", "download_file", "compare_file")
+        return not needs_file or bool(self._path(action))
+
+    def can_undo(self, path: str) -> bool:
+        wanted = self._node, posixpath.normpath(path)
+        return any((edit.before.node, edit.before.path) == wanted for edit in self._page.context.feed.fleet.files.edits)
 
     def _with_marked(self) -> list[str]:
         """This node and the marked ones."""
@@ -138,7 +140,7 @@ class FileScreen(TextPage):
     def applies(self, action: str) -> bool:
         if action in ("next_file_part", "previous_file_part", "edit_file"):
             return (self._parts == 1) == (action == "edit_file")
-        return self._actions.applies(action) and super().applies(action)
+        return self._actions.can_undo(self._file.path) if action == "undo_edit" else super().applies(action)
 
     def on_mount(self) -> None:
         self._decode(rewind=True)
