@@ -99,6 +99,11 @@ def test_network_mounts_are_listed_without_touching_them(shell, file):
     assert [(one.name, one.links) for one in entries] == [(file.name, 1), ("a 1", 0)]
 
 
+def test_hung_file_system(shell, file):
+    prefix = 'timeout() { command timeout "$1" "$2" 1 sleep 600; }'
+    assert run_script(shell, "read", "open", file, "0", "9", "99", "END", prefix=prefix) == b"error\0hung\0"
+
+
 def test_parts(shell, file):
     assert run_script(shell, "read", "open", file, "8", "4", "9", "END").endswith(b"yes\0" + OLD[8:13])
 

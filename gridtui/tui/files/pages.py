@@ -10,7 +10,6 @@ from textual.app import ComposeResult
 from textual.binding import BindingType
 
 from ...errors import GridtuiError
-from ...exec import sanitise_line, sanitise_lines
 from ...files.access import SudoSession
 from ...files.content import escape_text
 from ...files.model import FileError
@@ -87,15 +86,11 @@ class FileLines(OutputLines):
 
     def show_match(self, index: int) -> None:
         """Go to a line, and scroll sideways to its first match."""
-        before = self.cells(index)[0][1].expandtabs().lower().partition(self.needle.lower())[0]
+        before = self.page.line(index).expandtabs().lower().partition(self.needle.lower())[0]
         column, space = text.width(before), self.size.width - 12
         self._start = 0 if column + len(self.needle) < space else column - space // 2
         self.move_cursor(index)
         self.shift(0)
-
-    def cells(self, index: int) -> list[tuple[str, str]]:
-        line = self.lines[index]
-        return [("line", line if isinstance(line, str) else sanitise_line(line))]
 
 
 class TextPage(SearchablePage, DetailPage):
@@ -131,8 +126,7 @@ class TextPage(SearchablePage, DetailPage):
         return bool(self.view.needle) if action in ("next_match", "previous_match") else True
 
     def copy_choices(self) -> Sequence[tuple[str, Callable[[], str]]]:
-        lines = self.view.lines
-        return [("text", lambda: sanitise_lines([one.encode() if isinstance(one, str) else one for one in lines]))]
+        return [("text", self.view.page.to_text)]
 
     @on(Lines.Moved)
     def _clear_message(self) -> None:
