@@ -85,7 +85,7 @@ class FileReader(SourceReader):
             self.set_state("failed" if problem else "ready", problem)
             if not self.query.follow:
                 return
-            if all(one.binary or one.offset >= one.file.size for one in self._positions.values()):
+            if not any(_CHUNK <= one.offset < one.file.size for one in self._positions.values()):
                 await asyncio.sleep(self.context.interval)
 
     async def _list(self, patterns: Iterable[str]) -> tuple[dict[str, _ListedFile], dict[str, str]]:
@@ -104,7 +104,9 @@ class FileReader(SourceReader):
         size = min(file.size, memory // 2, (wanted + 1) * LINE)
         count = wanted + 1 if self.query.since is None else min(wanted + 1, 1000)
         while True:  # go back until the lines are older than `since`
-            data = await self._shell.call("last_lines", file.path, file.size - size, size, count, limit=size)
+            data = await self._shell.call(
+                "last_lines", file.path, file.inode, file.size - size, size, count, limit=size
+            )
             position = _FilePosition(file, _label(file.path), file.size, data[-_OVERLAP:])
             position.binary = data.endswith(b"\0") or position.overlap.lstrip(b"\0").count(0) > 8
             full = len(data) == size < file.size and not position.binary
@@ -131,7 +133,9 @@ class FileReader(SourceReader):
                 await self._find_rotated(position)
         behind = {one.name for one in self._positions.values() if one.offset < one.file.size}
         for file in files.values():
-            if file.inode not in self._positions and _label(file.path) not in behind:
+            if file.inode in self._positions or _label(file.path) in behind:
+                continue
+            if not any(_is_rotation(file, other) for other in files.values()):  # a copy would repeat lines
                 position = self._positions[file.inode] = _FilePosition(file, _label(file.path))
                 await self._advance(position, file)
 
@@ -152,6 +156,13 @@ class FileReader(SourceReader):
                 del self._positions[old.inode]
                 position.rotated = file.path != old.path
                 self._positions[file.inode] = position
+                for other in files.values():
+                    if (
+                        _is_rotation(other, old)
+                        and other.modified > file.modified
+                        and other.inode not in self._positions
+                    ):
+                        self.inform(f"{position.name} was rotated several times; {_label(other.path)} was not read")
                 return
         del self._positions[old.inode]
         await self.add(position.name, await self._parse(position, position.splitter.end()))
@@ -161,13 +172,13 @@ class FileReader(SourceReader):
     async def _advance(self, position: _FilePosition, file: _ListedFile) -> bool:
         """Read the next chunk. Return False if the file does not continue what was read before."""
         known = len(position.overlap)
-        data = await self._shell.call("bytes", file.path, position.offset - known, known + _CHUNK)
+        data = await self._shell.call("bytes", file.path, file.inode, position.offset - known, known + _CHUNK)
         if not data.startswith(position.overlap) or (len(data) == known and file.size > position.offset):
             return False
         if (lag := file.size - position.offset) > MAX_LAG:
             start = file.size - _CHUNK
-            reply = await self._shell.call("count_lines", file.path, position.offset, lag - _CHUNK)
-            data = await self._shell.call("bytes", file.path, start, _CHUNK)
+            reply = await self._shell.call("count_lines", file.path, file.inode, position.offset, lag - _CHUNK)
+            data = await self._shell.call("bytes", file.path, file.inode, start, _CHUNK)
             known = data.find(b"\n") + 1
             dropped = (int(reply) if re.fullmatch(rb" *\d{1,18}\n", reply) else 0) + bool(known)
             position.offset, position.splitter = start + known, LineSplitter()
@@ -191,6 +202,10 @@ class FileReader(SourceReader):
                 lines.append(LogLine(position.stamp, self.node, position.name, text, None, backlog))
             await asyncio.sleep(0)
         return lines
+
+
+def _is_rotation(file: _ListedFile, original: _ListedFile) -> bool:
+    return file.path.startswith(original.path) and bool(re.match(r"[.-]\d", file.path[len(original.path) :]))
 
 
 def _label(path: str) -> str:

@@ -107,14 +107,19 @@ list() {
     [ $# = 0 ] || stat -L -c '%d:%i %s %Y %n' "$@" || [ $? = 1 ] # 1: a file has just been removed
 }
 
-# bytes PATH OFFSET COUNT
+# bytes PATH DEVICE:INODE OFFSET COUNT: nothing if the file was replaced since it was listed.
 bytes() {
-    { dd bs=1 skip="$2" count=0 2>/dev/null; head -c "$3"; } <"$1"
+    # shellcheck disable=SC2094 # only read
+    {
+        [ "$(stat -L -c %d:%i "$1")" = "$2" ] || return 0
+        dd bs=1 skip="$3" count=0 2>/dev/null
+        head -c "$4"
+    } <"$1" || [ ! -e "$1" ]
 }
 
-# last_lines PATH OFFSET COUNT LINES
+# last_lines PATH DEVICE:INODE OFFSET COUNT LINES
 last_lines() {
-    bytes "$@" | tail -n "$4"
+    bytes "$@" | tail -n "$5"
 }
 
 count_lines() {
