@@ -55,13 +55,13 @@ journal() {
     run journalctl -q -a --no-pager -o json "$fields" "$@"
 }
 
-# find_container NAME: print its engine, and whether it is running.
+# find_container NAME: print its engine, whether it is running, and its start time.
 find_container() {
     problem="" code=1
     for engine in docker podman; do
         command -v "$engine" >/dev/null || continue
-        if reply=$(run "$engine" container inspect --format '{{.State.Running}}' "$1" 2>&1); then
-            echo "$engine ${reply##*[!a-z]}"
+        if reply=$(run "$engine" container inspect --format '<{{.State.Running}} {{.State.StartedAt}}' "$1" 2>&1); then
+            echo "$engine ${reply##*<}"
             return
         fi
         case $reply in

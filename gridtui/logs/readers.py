@@ -179,6 +179,7 @@ class ContainerReader(SourceReader):
         """The newest time, and the number of lines read with this time."""
 
     async def read(self, shell: LogShell) -> None:
+        before = b""
         while True:
             reply = await shell.call("find_container", self.name)
             engine, running = "podman" if reply.startswith(b"podman") else "docker", b"true" in reply
@@ -187,7 +188,9 @@ class ContainerReader(SourceReader):
             self.set_state("ready", "" if running else f"{self.source} is not running")
             if not self.query.follow:
                 return
-            await self._read_lines(shell, engine, "--follow")
+            if running or reply != before:
+                await self._read_lines(shell, engine, "--follow")
+            before = reply
             await asyncio.sleep(RETRY)
 
     async def _read_lines(self, shell: LogShell, engine: str, option: str) -> None:

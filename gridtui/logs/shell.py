@@ -108,7 +108,7 @@ class LogShell:
         await asyncio.sleep(0)  # a flood must not occupy the event loop
         while not self._unread:
             if self._ended:
-                if self._privilege == "sudo shell" and not self.started and not self._error:
+                if self._privilege == "sudo shell" and not self.started and self._channel.exit_status in (1, 126, 127):
                     raise LogAccessError("sudo was refused")
                 raise self._error or ConnectionLost(self._channel.stderr.rstrip("·") or "the session ended")
             self._changed.clear()

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from gridtui import sim
 from gridtui.fleet import Fleet
 from gridtui.logs import LogQuery, files, readers, shell, stream
 from gridtui.settings import GuardSettings, PostureSettings, Settings
-from gridtui.sim.server import serve
 
 from .conftest import MakeSshd
 from .log_follower import LogCollector, follow
@@ -212,7 +212,7 @@ def count_processes(path: Path) -> int:
 
 
 async def test_simulated_nodes(tmp_path: Path) -> None:
-    async with serve(6, tmp_path / "sim", calm=True) as simulation:
+    async with sim.serve(6, tmp_path / "sim", calm=True) as simulation:
         fleet = Fleet.open([simulation.folder.inventory], Settings())
         lines = [line async for batch in fleet.logs(LogQuery("ssh", lines=3)) for line in batch]
         assert sorted((line.node, line.source) for line in lines) == sorted(

@@ -81,11 +81,12 @@ async def test_a_long_pause_stops_reading_and_loses_nothing(monkeypatch: pytest.
     async with open_logs() as (pilot, screen, fleet):
         await pilot.press("up")
         fleet.logs.new.put_nowait(make_lines(*range(50)))
-        fleet.logs.new.put_nowait(make_lines("the end"))
+        fleet.logs.new.put_nowait(make_lines("the end", at=0))
         await see(pilot, "paused, 50+ new")
         assert (screen.lines.count, fleet.logs.new.qsize()) == (10, 1)
         await pilot.press("space")
         await see(pilot, "the end")
+        await see(pilot, "Jan 01")
         await see(pilot, "61 lines")
         await pilot.press("o")  # the line's node is not in the inventory
         assert pilot.app.screen is screen
@@ -98,7 +99,7 @@ async def test_filter_highlight_wrap_and_save(tmp_path: Path) -> None:
         await pilot.press("w")
         await see(pilot, "giving up")
         await pilot.press("h", *"zone", "enter", "n")
-        assert ("zone", "banner") in screen.lines.parts(screen.lines.cursor)
+        assert ("zone", "match") in screen.lines.parts(screen.lines.cursor)
         await pilot.press("slash", *"get", "enter")
         await see(pilot, "4 of 10 lines")
         await pilot.press("s")

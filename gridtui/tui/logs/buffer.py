@@ -6,6 +6,7 @@ import heapq
 import os
 import re
 from collections.abc import Iterable, Sequence
+from operator import attrgetter
 
 from ...errors import UsageError
 from ...logs.model import LogLine, format_time
@@ -14,6 +15,7 @@ from ..kit.text import width
 
 MAX_ROWS = 20_000
 MAX_CHARACTERS = 8 << 20
+_TIME = attrgetter("line.time")
 _TERM = re.compile(r'(!?)(?:"([^"]*)"?|(\S*))')
 
 
@@ -80,15 +82,14 @@ class LogBuffer:
         self.shown = self.filter.select(self.rows)
 
     def flush(self) -> None:
-        """Append the waiting rows. Only a late backlog goes between older rows: new lines stay visible even if a node's clock is slow."""
+        """Append the waiting rows. Only a backlog goes between older rows: new lines stay visible even if a node's clock is slow."""
         fresh, self.waiting = self.waiting, []
         self._size, self._waiting_size = self._size + self._waiting_size, 0
-        backlog = [row for row in fresh if row.line.backlog]
-        if late := bool(backlog and self.rows and backlog[0].line.time < self.rows[-1].line.time):
-            self.rows = list(heapq.merge(self.rows, backlog, key=lambda row: row.line.time))
+        if backlog := sorted((row for row in fresh if row.line.backlog), key=_TIME):
+            self.rows = list(heapq.merge(self.rows, backlog, key=_TIME))
             fresh = [row for row in fresh if not row.line.backlog]
         self.rows += fresh
-        if self._trim() or late:
+        if self._trim() or backlog:
             self.shown = self.filter.select(self.rows)
         else:
             self.shown += self.filter.select(fresh)

@@ -52,11 +52,11 @@ class LogsScreen(DetailPage):
     def __init__(self, nodes: Sequence[str], query: LogQuery) -> None:
         super().__init__()
         self.names, self.log_query = list(nodes), query
-        self.buffer, self.lines = LogBuffer(), LogLines()
+        self.buffer, self.lines = LogBuffer(), LogLines(lambda: self.context.clock())
         self._highlight = LogFilter()
         self._states: dict[tuple[str, str], LogNotice] = {}
-        self._problems: dict[str, list[str]] = {}
-        """Nodes by message."""
+        self._problems: list[tuple[str, str]] = []
+        """Node and message."""
         self._reading = self._stale = False
         self._node_set = ""
 
@@ -180,12 +180,12 @@ class LogsScreen(DetailPage):
         }
         silent = set(self.names) - {node for node, _ in self._states}
         down = {name for name in silent if name in fleet.nodes and fleet.status(name).reach.failed}
-        problems: dict[str, list[str]] = {}
-        for node, text in sorted(found | {(name, "unreachable") for name in down}):
-            problems.setdefault(text, []).append(node)
-        self._problems = dict(sorted(problems.items(), key=lambda item: item[0].startswith("unreachable")))
+        problems: dict[str, set[str]] = {}
+        self._problems = sorted(found | {(name, "unreachable") for name in down})
+        for node, text in self._problems:
+            problems.setdefault("unreachable" if text.startswith("unreachable") else text, set()).add(node)
         rows: list[list[StyledText]] = []
-        for text, names in list(self._problems.items())[:PROBLEM_LINES]:
+        for text, names in sorted(problems.items(), key=lambda item: item[0] == "unreachable")[:PROBLEM_LINES]:
             label = plain(fleet.fold(names))
             rows.append(
                 [((f"▲ {label if len(label) <= 30 else plural(len(names), 'node')}", "warning"),), ((text, "text"),)]
@@ -310,8 +310,7 @@ class LogsScreen(DetailPage):
             self.context.navigator.open_node(name)
 
     def action_log_problems(self) -> None:
-        pairs = [(name, text) for text, names in self._problems.items() for name in names]
-        if entries := [MenuEntry(name, partial(self._open_node, name), text) for name, text in pairs]:
+        if entries := [MenuEntry(name, partial(self._open_node, name), text) for name, text in self._problems]:
             self.app.push_screen(MenuScreen("Problems", entries))
 
     def action_reload_log(self) -> None:

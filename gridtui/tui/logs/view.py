@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
+import time
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import cycle
 
 from textual import events, on
@@ -16,7 +17,7 @@ from ..kit.output import SHIFT_CELLS
 from ..kit.text import Span, StyledText, fit, plain, width
 from .buffer import LogFilter, LogRow
 
-NODE_ROLES = ("primary", "ok", "violet", "curve1", "accent", "heat5", "curve4", "heat3")
+NODE_ROLES = ("primary", "ok", "violet", "heat5", "accent", "heat3", "curve1")
 _PRIORITY_ROLES = {0: "critical", 1: "critical", 2: "critical", 3: "critical", 4: "warning", 7: "dim"}
 _WIDE = 100
 """Cells from which times have milliseconds."""
@@ -25,8 +26,9 @@ _WIDE = 100
 class LogLines(Lines):
     """Stays at the end until the user moves up."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Callable[[], float]) -> None:
         super().__init__(id="list")
+        self._clock = clock
         self.paused = self.wrapped = False
         self.rows: Sequence[LogRow] = ()
         self._starts = [0]
@@ -40,13 +42,13 @@ class LogLines(Lines):
 
     def set_nodes(self, names: Sequence[str]) -> None:
         self._roles = dict(zip(names, cycle(NODE_ROLES)))
-        self._node_cells = max(width(plain(name)) for name in names) if len(names) > 1 else 0
+        self._node_cells = 0
         self._sources: dict[str, str] = {}
 
     def set_marks(self, filtered: LogFilter, highlighted: LogFilter) -> None:
         self._marks = [
             (re.compile("|".join(map(re.escape, one.words)), re.IGNORECASE), role)
-            for one, role in ((filtered, "key"), (highlighted, "banner"))
+            for one, role in ((filtered, "key"), (highlighted, "match"))
             if one.words
         ]
 
@@ -87,6 +89,8 @@ class LogLines(Lines):
             names = {source: source.rpartition("/")[2] for source in (*self._sources, *new)}
             depth = 1 if len(set(names.values())) == len(names) else 2
             self._sources = {source: "/".join(source.split("/")[-depth:]) for source in names}
+        if len(self._roles) > 1:
+            self._node_cells = max([self._node_cells, *map(width, {row.line.node for row in fresh})])
         cells = self.size.width - 3  # cursor, marker and scrollbar
         source = max(map(width, self._sources.values())) if len(self._sources) > 1 else 0
         self._columns = (12 if cells >= _WIDE else 8, min(self._node_cells, cells // 5), min(source, cells // 8))
@@ -101,7 +105,7 @@ class LogLines(Lines):
         row, piece = self.rows[at], index - self._starts[at]
         line = row.line
         labels = (
-            (format_time(line.time)[11:][: self._columns[0]], "faint"),
+            (self._format_time(line.time), "faint"),
             (line.node, self._roles.get(line.node, "text")),
             (self._sources.get(line.source, line.source), "dim"),
         )
@@ -114,6 +118,13 @@ class LogLines(Lines):
             return (*spans, *self._mark(row, piece * self._step(row), self._step(row)))
         spans += [("…", "faint")] if self._shift else []
         return (*spans, *self._mark(row, self._shift, self._text_cells + 2))
+
+    def _format_time(self, when: float) -> str:
+        """The time of day for today's lines, otherwise the date."""
+        text, cells = format_time(when), self._columns[0]
+        if text[:10] == format_time(self._clock())[:10]:
+            return text[11 : 11 + cells]
+        return time.strftime("%b %d %H:%M" if cells > 8 else "%b %d", time.localtime(when))
 
     def _mark(self, row: LogRow, start: int, length: int) -> list[Span]:
         text, priority = row.text[start : start + length], row.line.priority
