@@ -12,7 +12,7 @@ from operator import attrgetter
 
 from .model import LogLine
 
-MAX_WAITING = 1 << 20
+MAX_WAITING = 2 << 20
 """Bytes above which busy sources must wait. Their lines stay on the node meanwhile."""
 
 

@@ -45,6 +45,8 @@ class LogQuery:
     lines: int | None = None
     """Earlier lines per node and source. The default is 100, or with `since` as many as the limits allow."""
     follow: bool = False
+    merge_backlog: bool = True
+    """Wait for the earlier lines of all responsive nodes. Otherwise, yield those of each node when they arrive."""
 
     def __post_init__(self) -> None:
         for noun, (pattern, most, example) in _NAMES.items():

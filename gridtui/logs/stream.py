@@ -73,7 +73,7 @@ class LogStream:
                     self._start(FileReader(context, name))
                 for container in query.containers:
                     self._start(ContainerReader(context, name, container))
-            while self._awaits_backlog():  # noqa: ASYNC110 - depends on the time
+            while query.merge_backlog and self._awaits_backlog():  # noqa: ASYNC110 - depends on the time
                 await asyncio.sleep(_TICK / 2)
             until = math.inf
             while True:

@@ -125,7 +125,7 @@ async def test_changing_the_source_and_leaving_stop_the_stream() -> None:
         await see(pilot, "`soon`")
         await submit(pilot, since="", units="nginx", files="'/a b'", lines="7", nodes=first)
         await see(pilot, "5 lines")
-        assert fleet.logs.calls[1:] == [(LogQuery("nginx", "/a b", lines=7, follow=True), [first])]
+        assert fleet.logs.calls[1:] == [(LogQuery("nginx", "/a b", lines=7, follow=True, merge_backlog=False), [first])]
         assert fleet.logs.open == 1
         await pilot.press("escape")
         await until(pilot, lambda: not fleet.logs.open)

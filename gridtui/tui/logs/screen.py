@@ -122,7 +122,7 @@ class LogsScreen(DetailPage):
         self.show_message("")
 
     async def _read(self) -> None:
-        fleet, query = self.context.fleet, replace(self.log_query, follow=True)
+        fleet, query = self.context.fleet, replace(self.log_query, follow=True, merge_backlog=False)
         if query.lines is None and query.since is None:
             query = replace(query, lines=min(BACKLOG_LINES, MAX_ROWS // len(self.names)))
         await background_import.load("gridtui.logs.stream")
@@ -160,7 +160,7 @@ class LogsScreen(DetailPage):
         connecting = self._show_problems()
         if self.buffer.rows:
             empty = f"nothing matches `{self.subview}`"
-        elif connecting and not ready:
+        elif connecting:
             empty = "connecting…"
         else:
             empty = f"{'no lines yet' if ready else 'cannot read this log'}; {self.context.key('log_source')} changes the source"
