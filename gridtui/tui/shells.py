@@ -86,7 +86,7 @@ class Shells:
     def open_panes(self, names: Sequence[str]) -> None:
         """Open shells side by side with synchronised input, after confirmation if some nodes are unreachable."""
         fleet = self._feed.source
-        down = [name for name in names if fleet.status(name).reach.failed is not None]
+        down = [name for name in names if name not in fleet.nodes or fleet.status(name).reach.failed is not None]
         up = [name for name in names if name not in down]
         limit = tmux.count_fitting_panes(*self._app.size)
         if not up:

@@ -287,7 +287,7 @@ async def test_panes_that_cannot_open(tmp_path: Path, monkeypatch: pytest.Monkey
         await pilot.press("asterisk")
         for selection, message in (
             ("", "at most 16 fit"),
-            ("silent", "silent unreachable"),
+            ("web07", "web07 unreachable"),
             ("web03", "not installed"),
         ):
             app.commands.run(app.commands.parse(f"panes {selection}"))
