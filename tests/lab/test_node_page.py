@@ -1,4 +1,4 @@
-"""The node screen's queries on real systemd nodes: journals with and without permission, signals and containers."""
+"""The node screen's queries on real systemd nodes: journals with and without permission, signals, services and containers."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ from pathlib import Path
 
 import pytest
 
+from gridtui.errors import UsageError
 from gridtui.events import MessageLogged
+from gridtui.exec.services import ServiceChange
 from gridtui.exec.signals import SignalStatus
 from gridtui.fleet import Fleet
 from gridtui.probes import Process
-from gridtui.settings import PostureSettings, Settings
+from gridtui.settings import GuardSettings, PostureSettings, Settings
 
 from .lab import Lab
 
@@ -144,3 +146,60 @@ async def test_a_node_without_containers(fleet: Fleet) -> None:
     for name in ("root", "user"):
         found = await fleet.containers(name)
         assert (found.found, found.engines, found.errors) == ((), (), ())
+
+
+async def change(fleet: Fleet, verb: str, unit: str, node: str = "root", password: str = "") -> ServiceChange:
+    async def ask(prompt: str) -> str:
+        return password
+
+    return await fleet.services.change(verb, unit, {node: await fleet.services.show(node, unit)}, ask=ask)
+
+
+async def test_a_service_is_changed_with_a_sudo_password(fleet: Fleet, doomed: Lab) -> None:
+    unit = "shop\\x2dweb.service"
+    text = "[Service]\nExecStart=/bin/sleep 999\nExecReload=/bin/true\n[Install]\nWantedBy=multi-user.target\n"
+    write(doomed, f"'/run/systemd/system/{unit}'", text)
+    write(doomed, "/etc/sudoers.d/page2", "grid ALL=(ALL) PASSWD: ALL\n")
+    old = doomed.run(NAME, ["getent", "shadow", "grid"]).stdout.split(":")[1]
+    doomed.run(NAME, ["sh", "-c", "echo grid:s3cret | chpasswd"])
+    try:
+        listed = {one.name: (one.state, one.boot) for one in await fleet.services.units("user")}
+        assert (listed[unit], listed[UNIT]) == (("inactive", "disabled"), ("failed", "static"))
+        refused = (await change(fleet, "start", unit, "user", "wrong")).results["user"]
+        assert (refused.after, refused.error) == (None, "sudo: the password was refused")
+        for verb, state, boot, revertible in (
+            ("start", "active", "disabled", True),
+            ("restart", "active", "disabled", False),
+            ("reload", "active", "disabled", False),
+            ("enable", "active", "enabled", True),
+            ("stop", "inactive", "enabled", True),
+            ("stop", "inactive", "enabled", False),
+            ("disable", "inactive", "disabled", True),
+        ):
+            done = await change(fleet, verb, unit, "user", "s3cret")
+            result = done.results["user"]
+            assert result.after
+            assert (result.error, result.after.state, result.after.boot) == ("", state, boot)
+            assert bool(done.revertible()) is revertible
+            assert doomed.run(NAME, ["systemctl", "is-active", unit], check=False).stdout.strip() == state
+    finally:
+        doomed.run(NAME, ["rm", "/etc/sudoers.d/page2", f"/run/systemd/system/{unit}"])
+        doomed.run(NAME, ["usermod", "-p", old, "grid"])
+
+
+async def test_changes_without_the_intended_effect_are_errors(fleet: Fleet) -> None:
+    assert (await change(fleet, "enable", UNIT)).results["root"].error == "the unit is still static"
+    await change(fleet, "reset-failed", UNIT)
+    result = (await change(fleet, "start", UNIT)).results["root"]
+    assert result.before and result.after
+    assert (result.before.state, result.after.state, result.after.detail) == ("inactive", "failed", "exit 3")
+    assert result.error.startswith(f"Job for {UNIT} failed")
+
+
+async def test_services_are_read_but_not_changed_in_read_only_mode(doomed: Lab, tmp_path: Path) -> None:
+    async with over(doomed, tmp_path, Settings(guard=GuardSettings(read_only=True))) as fleet:
+        ssh = await (await watched(fleet)).services.show("user", "sshd")
+        assert (ssh.name, ssh.affects_access, ssh.linked) == ("ssh.service", True, False)
+        assert (await fleet.services.show("user", "no-such")).state == "not installed"
+        with pytest.raises(UsageError, match="read-only"):
+            await change(fleet, "reset-failed", UNIT)

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 from hypothesis import given, settings
@@ -102,3 +104,28 @@ def test_the_real_command_finds_a_busy_process(shell: str) -> None:
     assert mine.memory > 1 << 20
     assert mine.user
     assert os.getpid() in found
+
+
+@pytest.mark.parametrize("busybox", [False, True])
+def test_command_lines_are_complete_and_stay_with_their_process(busybox: bool, tmp_path: Path) -> None:
+    if busybox:
+        for tool in ("cat", "sed", "sleep", "id", "stat", "timeout", "true", "grep", "tr", "cut", "head"):
+            (tmp_path / tool).symlink_to(shutil.which("busybox") or pytest.skip("no busybox"))
+    arguments = ["s3cret é\x1b", f"\n@end\n{os.getpid()}/cmdline:other", "x" * 9000]
+    with subprocess.Popen(["sh", "-c", "read x", *arguments], stdin=subprocess.PIPE) as child:
+        env = {"PATH": str(tmp_path)} if busybox else None
+        with subprocess.Popen(["/bin/sh", "-c", top_command(0.1)], env=env, stdout=subprocess.PIPE) as reader:
+            found = {item.pid: item for item in parse_top(reader.communicate()[0], 100_000)}
+    command = found[child.pid].command
+    assert command.startswith(f"sh -c read x s3cret é·  @end {os.getpid()}/cmdline:other xxx")
+    assert command.endswith("x" * 4000 + "…")
+    assert "xxx" not in found[os.getpid()].command
+    assert "s3cret" not in repr(found[child.pid])
+    assert reader.pid not in found
+
+
+def test_large_lists_are_complete_or_rejected() -> None:
+    rows = "".join(row(pid, "a", 1, 1) for pid in range(1, 20_001))
+    assert len(parse_top(answer(rows, rows), 100_000)) == 20_000
+    with pytest.raises(ProbeError, match="more than 65,536"):
+        parse_top(answer("", rows * 4))
