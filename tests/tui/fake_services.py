@@ -78,6 +78,7 @@ async def wait_for_replies(pilot: Any) -> Any:
     await until(pilot, lambda: WAITING not in screen_text(pilot.app))
     page.table.set_columns(page.table.columns)  # forget the widths of partial results
     page.set_rows(page.rows, page.EMPTY)
+    page.table.pin_cursor()  # tests press keys faster than a user can react to moving rows
     return page
 
 

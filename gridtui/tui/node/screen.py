@@ -357,8 +357,8 @@ class NodeScreen(Page):
         self.update_view(False)
 
     def action_shift_right(self) -> None:
-        if (process := self._process()) and self._shift + SHIFT_STEP < text.width(process.command):
-            self._shift += SHIFT_STEP
+        if process := self._process():
+            self._shift = max(0, min(self._shift + SHIFT_STEP, text.width(process.command) - SHIFT_STEP))
             self.update_view(False)
 
     def _process(self) -> Process | None:

@@ -120,6 +120,5 @@ async def apply_change(
         errors = {node: error for node, error in errors.items() if error}
         context.activity.record_change(f"{verb} {unit}", targets, errors)
     outcome = f"failed on {len(errors)} of" if errors else "done on"
-    context.app.notify(
-        f"{verb} {unit}: {outcome} {plural(len(targets), 'node')}", severity="error" if errors else "information"
-    )
+    lines = [f"{verb} {unit}: {outcome} {plural(len(targets), 'node')}", *group_nodes(errors, context.fleet.fold, 2)]
+    context.app.notify("; ".join(lines), severity="error" if errors else "information")

@@ -124,10 +124,12 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
         if (row := self.table.selected) is None:
             return
         try:
-            self.app.push_screen(UnitScreen(self.nodes, row.name, verb))
+            self.command_services(row.name, verb)
         except UsageError as error:
             self.context.app.warn(error)
-        self.reload(row.nodes())  # on return, because the unit may have been changed
+
+    def command_services(self, unit: str, verb: str = "") -> None:
+        self.app.push_screen(UnitScreen(self.nodes, unit, verb, self.reload))
 
     def on_lines_chosen(self) -> None:
         self.action_open_unit()

@@ -68,11 +68,17 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("unit")]
     EMPTY = "no nodes selected"
 
-    def __init__(self, nodes: Sequence[str], unit: str, verb: str = "") -> None:
+    def __init__(
+        self,
+        nodes: Sequence[str],
+        unit: str,
+        verb: str = "",
+        on_change: Callable[[list[str]], None] = lambda nodes: None,
+    ) -> None:
         """With a `verb`, that change is proposed for all nodes. Raises UsageError for an invalid name."""
         self.unit = unit_name(unit)
         super().__init__(nodes, _COLUMNS, lambda row: row.node)
-        self._proposal = verb
+        self._proposal, self._report_change = verb, on_change
         self.table.marked = lambda row: row.node in self.context.marks
 
     @property
@@ -141,7 +147,7 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         if change is None:
             return "", "text"
         if (result := change.results.get(row.node)) is None:
-            return f"{change.verb}: running", "warning"
+            return f"{change.verb}: in progress", "warning"
         return text.plain(f"{change.verb}: {result.error or 'done'}"), "critical" if result.error else "ok"
 
     # ---- changes ----
@@ -181,6 +187,7 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
 
     def _show_result(self, node: str, result: ServiceResult) -> None:
         self.reload([node])
+        self._report_change([node])
         if result.after and node in self.nodes:
             self.set_reply(node, result.after)
         self.rebuild()
