@@ -112,7 +112,7 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
 
     def build_rows(self, replies: Mapping[str, Service], problems: Mapping[str, str]) -> Sequence[UnitRow]:
         rows = [UnitRow(node, replies.get(node) or Service("", "unknown", problems[node])) for node in self.nodes]
-        return sorted(rows, key=lambda row: row.style)
+        return sorted(rows, key=lambda row: (row.style, row.node))
 
     def set_rows(self, rows: Sequence[UnitRow], empty: str = "", cursor: int | None = None) -> None:
         columns = (*_COLUMNS, TableColumn("LAST CHANGE", self._describe_change, min_width=20))
