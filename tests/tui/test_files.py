@@ -147,3 +147,11 @@ async def test_compare_mark_and_download(monkeypatch, tmp_path):
         await user.press("enter", "saved from 2 of 2 nodes")
         for name in (names[0], names[3]):
             assert (tmp_path / name / "app.conf").read_bytes() == user.fleet.files.trees[name][CONFIG]
+
+
+async def test_follow_opens_the_logs():
+    async with browse(CONFIG) as user:
+        opened = []
+        user.app.navigator.open_logs = lambda nodes, file: opened.append((nodes, file))
+        await user.pilot.press("f")
+        await until(user.pilot, lambda: opened == [([user.node], CONFIG)])
