@@ -1,6 +1,7 @@
 """Run a program in a pseudo-terminal and detect when its output is visible.
 
-Emulates cursor addressing, background colours and synchronised output (mode 2026), including Textual's query for that mode.
+Emulates what the dashboard uses of xterm, with line wrapping off: cursor moves and reports, styles, erasing, inserted and deleted lines,
+and synchronised output (mode 2026).
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ import termios
 import time
 import unicodedata
 from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple, Self
 
 from benchmarks import measure
 
@@ -34,21 +36,34 @@ _TOKEN = re.compile(
 )
 
 
+class Rendition(NamedTuple):
+    """SGR parameters; empty for the default."""
+
+    colour: str = ""
+    background: str = ""
+    attributes: frozenset[int] = frozenset()
+
+
 class Screen:
-    """The character and background colour (SGR parameters) of each cell."""
+    """The text and style of each cell."""
 
     def __init__(self, width: int = WIDTH, height: int = HEIGHT) -> None:
         self.width, self.height = width, height
         self.cells = [[" "] * width for _ in range(height)]
-        self.backgrounds = [[""] * width for _ in range(height)]
+        self.pens = [[Rendition()] * width for _ in range(height)]
         self.frames = 0
         """Number of completed frames."""
+        self.on_frame: Callable[[], None] = lambda: None
+        self.repeats = self.reports_cursor = True
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
         self._rest = ""
         self._x = self._y = 0
-        self._background = ""
+        self._pen = Rendition()
+        self._last = self._replies = ""
 
-    def feed(self, data: bytes) -> None:
+    def feed(self, data: bytes) -> bytes:
+        """Return the replies to queries."""
+        self._replies = ""
         words = self._rest + self._decoder.decode(data)
         at = 0
         while at < len(words):
@@ -62,29 +77,40 @@ class Screen:
                 self._sequence(token["mark"], token["numbers"], token["end"])
             elif token["control"] == "\r":
                 self._x = 0
-            elif token["control"] == "\n":
+            elif token["control"] in ("\n", "\v"):
                 self._y = min(self.height - 1, self._y + 1)
             elif token["control"] == "\b":
                 self._x = max(0, self._x - 1)
         self._rest = words[at:]
+        return self._replies.encode()
 
     def _print(self, text: str) -> None:
-        cells, backgrounds = self.cells[self._y], self.backgrounds[self._y]
+        cells, pens = self.cells[self._y], self.pens[self._y]
         for char in text:
-            takes = 1 if char.isascii() else _cells(char)
-            if not takes or self._x + takes > self.width:
-                continue
-            cells[self._x] = char
-            backgrounds[self._x] = self._background
-            if takes == 2:
-                cells[self._x + 1], backgrounds[self._x + 1] = "", self._background
-            self._x += takes
+            x, end = self._x, self._x + (1 if char.isascii() else _cells(char))
+            if end == x:
+                cells[x - 1 if cells[x - 1] else x - 2] += char
+            elif end <= self.width:
+                if not cells[x]:
+                    cells[x - 1] = " "
+                if end < self.width and not cells[end]:
+                    cells[end] = " "
+                cells[end - 1], cells[x] = "", char
+                pens[x] = pens[end - 1] = self._pen
+                self._x, self._last = end, char
+
+    def _erase(self, x: int, y: int, count: int = sys.maxsize) -> None:
+        for at in range(x, min(self.width, x + count)):
+            self.cells[y][at], self.pens[y][at] = " ", Rendition(background=self._pen.background)
 
     def _sequence(self, mark: str, numbers: str, end: str) -> None:
         values = [int(value or 0) for value in re.split("[;:]", numbers)]
         first = values[0]
-        if mark == "?":
-            self.frames += end == "l" and first == 2026
+        if (mark, first, end) == ("?", 2026, "l"):
+            self.frames += 1
+            self.on_frame()
+        elif (mark, first, end) == ("?", 2026, "p"):
+            self._replies += "\x1b[?2026;2$y"
         elif mark:
             return
         elif end in "Hf":
@@ -98,19 +124,42 @@ class Screen:
             self._y = max(0, min(self.height, first or 1) - 1)
         elif end == "C":
             self._x = min(self.width - 1, self._x + (first or 1))
-        elif end == "J":
-            for row in self.cells:
-                row[:] = [" "] * self.width
+        elif end == "D":
+            self._x = max(0, self._x - (first or 1))
+        elif (first, end) == (6, "n") and self.reports_cursor:
+            self._replies += f"\x1b[{self._y + 1};{self._x + 1}R"
+        else:
+            self._edit(first or 1, end)
+
+    def _edit(self, count: int, end: str) -> None:
+        if end == "J":
+            for y in range(self.height):
+                self._erase(0, y)
+        elif end in "KX":
+            self._erase(self._x, self._y, count if end == "X" else self.width)
+        elif end == "b" and self.repeats:
+            self._print(self._last * count)
+        elif end in "LM":
+            lost, new = (self.height - 1, self._y) if end == "L" else (self._y, self.height - 1)
+            for _ in range(count):
+                self.cells.insert(new, self.cells.pop(lost))
+                self.pens.insert(new, self.pens.pop(lost))
+                self._erase(0, new)
 
     def _paint(self, values: Sequence[int]) -> None:
         at = 0
         while at < len(values):
             value = values[at]
             takes = {5: 3, 2: 5}.get(values[at + 1] if at + 1 < len(values) else 0, 2) if value in (38, 48) else 1
-            if value in (0, 49):
-                self._background = ""
-            elif value == 48 or 40 <= value < 48 or 100 <= value < 108:
-                self._background = ";".join(map(str, values[at : at + takes]))
+            code = "" if value in (39, 49) else ";".join(map(str, values[at : at + takes]))
+            if not value:
+                self._pen = Rendition()
+            elif value // 10 in (3, 9):
+                self._pen = self._pen._replace(colour=code)
+            elif value // 10 in (4, 10):
+                self._pen = self._pen._replace(background=code)
+            else:
+                self._pen = self._pen._replace(attributes=self._pen.attributes | {value})
             at += takes
 
     def line(self, y: int) -> str:
@@ -165,10 +214,15 @@ class Program:
             data = os.read(self.terminal, 1 << 16)
         except OSError:
             raise RuntimeError(f"the program ended:\n{self.screen.text()}") from None
-        if b"\x1b[?2026$p" in data:
-            os.write(self.terminal, b"\x1b[?2026;2$y")
-        self.screen.feed(data)
+        self.display(data)
         return True
+
+    def display(self, data: bytes) -> None:
+        if replies := self.screen.feed(data):
+            self.send(replies)
+
+    def send(self, data: bytes) -> None:
+        os.write(self.terminal, data)
 
     def rest(self, seconds: float) -> None:
         """Keep reading for `seconds`."""
@@ -189,7 +243,7 @@ class Program:
         """Return the seconds from a key press to the end of the frame that satisfies `condition`."""
         frames = self.screen.frames
         began = time.monotonic()
-        os.write(self.terminal, key)
+        self.send(key)
         return self.until(lambda screen: screen.frames > frames and condition(screen), limit) - began
 
     @property
@@ -250,7 +304,7 @@ class Program:
         os.waitpid(self.pid, 0)
         os.close(self.terminal)
 
-    def __enter__(self) -> Program:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *words: object) -> None:
@@ -278,7 +332,7 @@ class Cursor:
         self._background = after[moved[1]]
 
     def _column(self, screen: Screen) -> list[str]:
-        return [row[self.COLUMN] for row in screen.backgrounds]
+        return [row[self.COLUMN].background for row in screen.pens]
 
     def line(self, screen: Screen) -> int:
         """The line of the screen, or -1."""

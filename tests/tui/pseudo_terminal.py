@@ -20,6 +20,8 @@ from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 
+from benchmarks.terminal import Screen
+
 ROOT = Path(__file__).parents[2]
 LIVE = (sys.executable, "-m", "tests.tui.live")
 """The dashboard over 12 made-up nodes."""
@@ -66,11 +68,13 @@ class PseudoTerminal:
         while self._open:
             if self._reads and select.select([self._master], [], [], 0.02)[0]:
                 with suppress(OSError):
-                    self.output += os.read(self._master, 1 << 16)
+                    self.output += (data := os.read(self._master, 1 << 16))
+                    self.screen.feed(data)
             elif not self._reads:
                 time.sleep(0.02)
 
     def resize(self, columns: int, lines: int) -> None:
+        self.screen = Screen(columns or 80, lines or 24)
         fcntl.ioctl(self._slave, termios.TIOCSWINSZ, struct.pack("HHHH", lines, columns, 0, 0))
 
     def type(self, keys: str) -> None:
@@ -89,8 +93,11 @@ class PseudoTerminal:
             os.close(self._master)
 
     def wait_for(self, *words: str) -> None:
-        """Wait until all of these were written."""
-        self.wait_until(lambda: all(word.encode() in self.output for word in words), f"{words} did not appear")
+        """Wait until all of these were written, or are on the screen: the dashboard writes only changed cells."""
+        self.wait_until(
+            lambda: all(word.encode() in self.output or word in self.screen.text() for word in words),
+            f"{words} did not appear",
+        )
 
     def wait_until(self, true: Callable[[], object], otherwise: str, seconds: float = 40) -> None:
         end = time.monotonic() + seconds

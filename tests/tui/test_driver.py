@@ -17,6 +17,8 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.terminal import Screen
+
 ROOT = Path(__file__).parents[2]
 DOWN = 60
 
@@ -26,6 +28,7 @@ class Stuck:
 
     def __init__(self) -> None:
         self.source, pipe = os.pipe()
+        self.screen = Screen(120, 40)
         self._end = time.monotonic() + 50
         self.pid, self.terminal = pty.fork()
         if not self.pid:
@@ -39,7 +42,9 @@ class Stuck:
     def read(self, count: int = 1 << 16) -> bytes:
         """Read some output; empty if none arrives soon."""
         assert time.monotonic() < self._end, "what is awaited was never drawn"
-        return os.read(self.terminal, count) if select.select([self.terminal], [], [], 0.5)[0] else b""
+        data = os.read(self.terminal, count) if select.select([self.terminal], [], [], 0.5)[0] else b""
+        self.screen.feed(data)
+        return data
 
     def cursor(self) -> int:
         """The line of the table that the cursor is in now."""
@@ -63,9 +68,8 @@ def stuck() -> Iterator[Stuck]:
 
 
 def test_a_stalled_terminal_catches_up(stuck: Stuck) -> None:
-    seen = b""
-    while b"200 up" not in seen:
-        seen += stuck.read()
+    while "200 up" not in stuck.screen.text():
+        stuck.read()
     while stuck.cursor() != 0:
         pass
     for step in range(1, DOWN + 1):  # each is a frame, and none is read: soon more than a terminal and a queue hold
@@ -77,7 +81,7 @@ def test_a_stalled_terminal_catches_up(stuck: Stuck) -> None:
     while stuck.cursor() != 199:
         pass
     late = stuck.read()
-    while b"gpu197" not in late[-20_000:] and b"199" not in late[-20_000:]:
+    while "db200" not in stuck.screen.text():
         late += stuck.read(200)
     assert len(late) < 150_000  # some frames, not sixty and more
     assert int(Path(f"/proc/{stuck.pid}/statm").read_text().split()[1]) - int(memory) < 5000  # pages

@@ -15,21 +15,26 @@ from packaging.version import Version
 ROOT = Path(__file__).parents[2]
 PARTS = {
     "_GATHER_COMMANDS_GROUP": "as _closing, in the command palette",
+    "_batch_count": "as _compositor",
     "_close_messages_no_wait": "end without the traceback with local variables that Textual prints",
     "_closing": "messages that reach a widget while it is removed are no errors",
+    "_compositor": "frames are compared with what the terminal shows, and only the changed cells are sent",
     "_driver": "lend the terminal to a shell, set its title, and leave out frames that a slow terminal cannot take",
     "_exception": "the command line reports what ended the dashboard",
     "_exit": "keys typed behind the one that quits do nothing",
     "_get_box_model": "the height of each panel, before it is placed in a column",
+    "_key_thread": "wait for the terminal's last reply only while it can be read",
     "_mounted_event": "keys wait until their screen has its widgets",
     "_mouse_down_widget": "a key waits until the click before it has done what it does",
     "_pruning": "as _closing",
+    "_sync_available": "as _compositor",
+    "_xterm_parser": "the terminal's replies are taken out before keys are parsed",
 }
 OVERRIDDEN = {
     "_context": "the module with the active message pump, for _closing (our controllers use the name too)",
     "_default_layout": "panels in columns",
     "_dispatch_action": "keys also reach the methods of controllers, which are not widgets",
-    "_display": "as _driver",
+    "_display": "as _compositor",
     "_extend_compose": "every screen has its path and the command line before its first key",
     "_fatal_error": "as _exception",
     "_gather_commands": "as _closing, in the command palette",
@@ -40,6 +45,7 @@ OVERRIDDEN = {
     "_register_child": "as _screen_resized",
     "_screen_resized": "a screen that receives two sizes at once is laid out for the newest, not for both in turn without end",
     "_suggestion": "the completion shown behind the cursor",
+    "_timeout_time": "Escape takes effect sooner",
 }
 
 

@@ -1,14 +1,13 @@
 """Textual's app (8.2), adapted to fast typists and slow terminals.
 
-Textual passes frames to a thread through a short queue and blocks when it is full, which also blocks keys, timers and connections. This app
-skips frames while the terminal is behind, and repaints everything when it has caught up.
+Textual rewrites whole lines and blocks when the terminal is behind, which also blocks keys, timers and connections. This app passes its
+frames to `TerminalPainter` instead.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
@@ -16,14 +15,14 @@ from functools import partial
 from typing import Any, cast
 
 from rich.console import RenderableType
+from textual._compositor import ChopsUpdate, LayoutUpdate
 from textual._context import active_message_pump
 from textual.actions import ActionParseResult
 from textual.app import App, ScreenStackError
 from textual.css.query import NoMatches
 from textual.dom import DOMNode
-from textual.events import Event, Key, MouseDown, MouseUp, Paste, Resize
+from textual.events import Event, Key, MouseDown, MouseScrollDown, MouseScrollUp, MouseUp, Paste, Resize
 from textual.geometry import Size
-from textual.message import Message
 from textual.message_pump import MessagePump
 from textual.screen import ModalScreen, Screen
 from textual.widget import Widget
@@ -35,6 +34,7 @@ from . import themes
 from .driver import TerminalDriver
 from .exit_guard import ExitGuard
 from .keys import build_keymap, format_key
+from .painter import TerminalPainter, is_like_xterm
 
 TYPING_PAUSE = 1.0
 """Seconds without a key after which input is assumed to be meant for the current screen."""
@@ -116,21 +116,19 @@ class BaseApp(App[int]):
         if isinstance(self._driver, TerminalDriver) and supports_title_stack():
             self._driver.set_title(title)
 
-    class CaughtUp(Message, bubble=False):
-        """The terminal has caught up after frames were skipped."""
-
-        def can_replace(self, message: Message) -> bool:
-            return isinstance(message, BaseApp.CaughtUp)
-
-    def _lagging_driver(self) -> TerminalDriver | None:
-        driver = self._driver
-        return driver if isinstance(driver, TerminalDriver) and driver.behind else None
+    @property
+    def _painter(self) -> TerminalPainter | None:
+        return self._driver.painter if isinstance(self._driver, TerminalDriver) else None
 
     def _display(self, screen: Screen[object], renderable: RenderableType | None) -> None:
-        if renderable is not None and (driver := self._lagging_driver()) is not None:
-            driver.call_when_drained(lambda: self.post_message(BaseApp.CaughtUp()))
-        else:
+        if self._painter is None or not isinstance(renderable, LayoutUpdate | ChopsUpdate):
             super()._display(screen, renderable)
+        elif self.is_running and not self._batch_count:
+            self._painter.show(renderable, screen.outer_size.clamp_offset(self.cursor_position), self._sync_available)
+
+    def action_redraw(self) -> None:
+        if self._painter is not None:
+            self._painter.redraw()
 
     def _register_child(self, parent: DOMNode, child: Widget, before: int | None, after: int | None) -> None:
         if isinstance(child, Screen):
@@ -138,6 +136,9 @@ class BaseApp(App[int]):
             # them forever and block the event loop.
             lay_out = partial(type(child)._screen_resized, child)
             child._screen_resized = partial(self._resized, child, lay_out)  # type: ignore[method-assign]
+            # Textual sets the size classes after the first paint, and then styles and paints the screen again.
+            for cells, steps in zip(self.size, (child.HORIZONTAL_BREAKPOINTS, child.VERTICAL_BREAKPOINTS), strict=True):
+                child.add_class(*[name for least, name in sorted(steps or ()) if cells >= least][-1:], update=False)
         super()._register_child(parent, child, before, after)
 
     def _resized(self, screen: Screen[object], lay_out: Callable[[Size], None], size: Size) -> None:
@@ -147,12 +148,8 @@ class BaseApp(App[int]):
             screen.post_message(Resize(self.size, self.size))
 
     def bell(self) -> None:
-        if self._lagging_driver() is None:
+        if not (isinstance(self._driver, TerminalDriver) and self._driver.behind):
             super().bell()
-
-    def on_base_app_caught_up(self) -> None:
-        if self.screen_stack and self.is_running:
-            self.screen.refresh()
 
     # ---- input ----
 
@@ -175,6 +172,10 @@ class BaseApp(App[int]):
         return self._dropping and _is_text(event)
 
     async def on_event(self, event: Event) -> None:
+        if isinstance(event, Resize):
+            self.action_redraw()  # also for the same size: the window may have been smaller meanwhile
+        elif self._painter is not None and isinstance(event, Key | Paste | MouseUp | MouseScrollDown | MouseScrollUp):
+            self._painter.note_input()
         if not isinstance(event, Key | Paste | MouseDown | MouseUp) or event.is_forwarded:
             if isinstance(event, Key):
                 await self._wait_for_mount()
@@ -280,6 +281,4 @@ def _is_closing(pump: object) -> bool:
 
 def supports_title_stack() -> bool:
     """Whether the terminal can restore its previous title (XTWINOPS 22 and 23)."""
-    kind = os.environ.get("TERM", "")
-    stacks = ("xterm", "tmux", "alacritty", "foot", "wezterm", "rxvt", "ghostty", "konsole", "vte", "contour")
-    return kind.startswith(stacks) or (kind.startswith("screen") and "TMUX" in os.environ)
+    return is_like_xterm()

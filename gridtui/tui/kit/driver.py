@@ -2,22 +2,29 @@
 
 from __future__ import annotations
 
+import codecs
 import contextlib
 import os
+import re
 import select
 import signal
 import termios
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
+from rich.color import ColorSystem
+from rich.console import COLOR_SYSTEMS
+from textual import constants
+from textual._xterm_parser import XTermParser
 from textual.drivers.linux_driver import LinuxDriver
 from textual.events import Key
 from textual.message import Message
 
 from .exit_guard import ExitGuard
+from .painter import TerminalPainter
 
 if TYPE_CHECKING:
     from textual.app import App
@@ -28,9 +35,15 @@ STALL_TIMEOUT = 2.0
 """Seconds without progress after which pending output is abandoned on exit."""
 MAX_LAG = 0.1
 """Seconds that output may be pending before frames are skipped. That is a few frames; Textual's queue holds ten."""
+ESCAPE_DELAY = constants.ESCAPE_DELAY if "ESCDELAY" in os.environ else 0.025
+"""Seconds after which a lone ESC is the Escape key. Textual waits 0.1, tmux 0.01."""
+SEQUENCE_TIMEOUT = 1.0
+"""Seconds to wait for the rest of a control sequence. The parts of a reply must not become keys."""
+_CURSOR_REPORT = re.compile(r"\x1b\[([2-9]);([0-9]{1,4})R")
+_UNFINISHED = re.compile(r"\x1b(\[[0-9;]*)?\Z")
 _PUSH_TITLE, _POP_TITLE = "\x1b[22;2t", "\x1b[23;2t"
 """XTWINOPS: save and restore the title."""
-_ALL_OFF = "\x1b[?2026l\x1b[?2004l\x1b[?7h\x1b[?2048l\x1b[?1000l\x1b[?1003l\x1b[?1015l\x1b[?1006l\x1b[<u\x1b[?1049l\x1b[?25h\x1b[?1004l"
+_ALL_OFF = "\x1b[m\x1b[?2026l\x1b[?2004l\x1b[?7h\x1b[?2048l\x1b[?1000l\x1b[?1003l\x1b[?1015l\x1b[?1006l\x1b[<u\x1b[?1049l\x1b[?25h\x1b[?1004l"
 """Disables every mode that Textual enables."""
 _FINAL_WRITE_TIMEOUT = 0.5
 """Seconds to wait for the final message to be written."""
@@ -52,8 +65,6 @@ class TerminalOutput:
         self._progress = 0.0
         self.written = 0
         """The number of characters written or dropped."""
-        self.on_drained: Callable[[], object] | None = None
-        """Called once, in the writer thread, when no output is pending."""
 
     def fileno(self) -> int:
         return self._descriptor
@@ -104,10 +115,6 @@ class TerminalOutput:
             with contextlib.suppress(OSError):  # the terminal is gone: the rest of the text is dropped
                 self._send(text.encode("utf-8", "replace"))
             self.written += len(text)
-            if not self._waiting:
-                owed, self.on_drained = self.on_drained, None
-                if owed is not None:
-                    owed()
 
     def _send(self, data: bytes) -> None:
         at = 0
@@ -118,6 +125,38 @@ class TerminalOutput:
                 select.select([], [self._descriptor], [], 1.0)
             else:
                 self._progress = time.monotonic()
+
+
+class TerminalInput:
+    """Separates cursor reports from keys, pastes and mouse events, which Textual parses."""
+
+    def __init__(self, report: Callable[[int, int], None]) -> None:
+        self._report = report
+        self._parser = XTermParser()
+        self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
+        self._held = ""
+
+    @property
+    def timeout(self) -> float:
+        """Seconds without input after which `expire` is due."""
+        return {"": 0.1, "\x1b": ESCAPE_DELAY}.get(self._held, SEQUENCE_TIMEOUT)
+
+    def feed(self, data: bytes) -> Iterator[Message]:
+        text = self._held + self._decoder.decode(data)
+        for line, column in _CURSOR_REPORT.findall(text):
+            self._report(int(column) - 1, int(line) - 1)
+        text = _CURSOR_REPORT.sub("", text)
+        self._held = found[0] if (found := _UNFINISHED.search(text)) else ""
+        if text := text.removesuffix(self._held):
+            yield from self._parser.feed(text)
+
+    def expire(self) -> Iterator[Message]:
+        if self._held:
+            yield from self._parser.feed(self._held)
+            self._held = ""
+        if self._parser._timeout_time is not None:
+            self._parser._timeout_time = 0
+        yield from self._parser.tick()
 
 
 def terminal_size() -> tuple[int, int]:
@@ -143,6 +182,8 @@ class TerminalDriver(LinuxDriver):
         self._since = 0.0
         self._suspended = False
         self._title = ""
+        colours = COLOR_SYSTEMS.get(app.console.color_system or "", ColorSystem.TRUECOLOR)
+        self.painter = TerminalPainter(self.write, lambda: self.behind, colours)
 
     def _get_terminal_size(self) -> tuple[int, int]:
         return terminal_size()  # Textual would ask standard output, which may be a file
@@ -157,6 +198,14 @@ class TerminalDriver(LinuxDriver):
     def suspended(self) -> bool:
         """Whether another program has the terminal."""
         return self._suspended
+
+    def _is_reading(self) -> bool:
+        return self._key_thread is not None and self._key_thread.is_alive()
+
+    def start_application_mode(self) -> None:
+        super().start_application_mode()  # type: ignore[no-untyped-call]
+        if self._is_reading():  # not in the background
+            self.painter.start()
 
     def suspend_application_mode(self) -> None:
         super().suspend_application_mode()
@@ -178,6 +227,7 @@ class TerminalDriver(LinuxDriver):
 
     def stop_application_mode(self) -> None:
         if not self._suspended:
+            self.painter.stop(self._is_reading)
             if self.behind:
                 self._output.drop()
             if self._title:
@@ -186,6 +236,7 @@ class TerminalDriver(LinuxDriver):
 
     def disable_input(self) -> None:
         if not self._suspended:
+            self.painter.stop(self._is_reading)
             super().disable_input()
 
     def close(self) -> None:
@@ -216,9 +267,18 @@ class TerminalDriver(LinuxDriver):
         self.exit_event.set()
 
     def run_input_thread(self) -> None:
-        """Suppress Textual's traceback when the terminal disconnects."""
+        """Read until input is disabled or the terminal disconnects."""
+        source = TerminalInput(self.painter.note_reply)
         with contextlib.suppress(OSError):
-            super().run_input_thread()
+            while not self.exit_event.is_set():
+                if not select.select([self.fileno], [], [], source.timeout)[0]:
+                    messages = source.expire()
+                elif data := os.read(self.fileno, 4096):
+                    messages = source.feed(data)
+                else:
+                    return
+                for message in messages:
+                    self.process_message(message)
 
     def process_message(self, message: Message) -> None:
         if isinstance(message, Key) and message.key == "ctrl+c" and self._guard is not None:
@@ -236,9 +296,3 @@ class TerminalDriver(LinuxDriver):
     def behind(self) -> bool:
         """Whether output has been pending for too long. Drawing more would block the event loop."""
         return self._submitted != self._output.written and time.monotonic() - self._since > MAX_LAG
-
-    def call_when_drained(self, callback: Callable[[], object]) -> None:
-        """Register a callback for when no output is pending. It may run in any thread, and possibly twice."""
-        self._output.on_drained = callback
-        if self._submitted == self._output.written:  # drained in the meantime
-            callback()
