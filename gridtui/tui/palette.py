@@ -33,6 +33,8 @@ class NodeAndCommandProvider(Provider):
             typed, ((name, node.public("address")) for name, node in context.fleet.nodes.items()), MAX_NODES
         ):
             score = _SCORES[rank(typed, name) or 0]
+            if name.lower().startswith(typed.lower()):
+                score *= 1000  # Textual scores scattered letters in an action's text well above 1
             yield Hit(
                 score, Content(f"Node: {plain(name)}"), partial(context.navigator.open_node, name), name, plain(address)
             )

@@ -484,6 +484,37 @@ async def test_the_palette_has_every_action_of_the_screen_and_every_theme() -> N
         await until(pilot, lambda: isinstance(app.screen, EventsScreen))
 
 
+async def test_the_palette_prefers_a_node_to_scattered_letters() -> None:
+    app = make_dashboard()
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        await pilot.press("ctrl+p")
+        await until(pilot, lambda: isinstance(app.focused, Input))
+        app.screen.query_one(Input).value = "web"
+        await until(pilot, lambda: -1 < screen_text(app).find("Node: web") < screen_text(app).find("latency board"))
+
+
+async def test_the_event_log_has_a_filter() -> None:
+    app = make_dashboard()
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        await pilot.press("e", "slash", *"full", "enter")
+        await until(pilot, lambda: "1 event " in screen_text(app))
+        await pilot.press("enter")
+        await until(pilot, lambda: page_of(app) == "web03")
+
+
+async def test_a_small_map_has_cards_with_causes() -> None:
+    app = make_dashboard()
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        await pilot.press("2")
+        await until(pilot, lambda: "/var is 97 % full +1" in screen_text(app))
+        lines = enumerate(screen_text(app).splitlines())
+        await pilot.click(offset=next((line.index("/var"), y) for y, line in lines if "/var" in line))
+        assert app.fleet_screen.targets == ["web03"]
+
+
 async def test_quit() -> None:
     app = make_dashboard()
     async with app.run_test() as pilot:

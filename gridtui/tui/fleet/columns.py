@@ -17,7 +17,16 @@ from ...errors import SettingsError
 from ...model import PingMethod, State, Status
 from ..kit import text
 from ..kit.completion import suggest
-from ..kit.states import GRADE_ROLES, MUTE_GLYPHS, STATE_LABELS, STATE_ROLES, DisplayState, StateKind, display_state
+from ..kit.states import (
+    GRADE_ROLES,
+    MUTE_GLYPHS,
+    STATE_LABELS,
+    STATE_ROLES,
+    DisplayState,
+    StateKind,
+    display_state,
+    usage_role,
+)
 from ..kit.text import StyledText
 from . import rounding
 from .reasons import fit_causes, list_causes
@@ -94,10 +103,9 @@ class FleetColumn:
 
 
 def format_bar(percent: float | None, cells: int, role: str = "") -> StyledText:
-    """A bar that turns yellow at 70 % and red at 90 %, unless it has a `role`."""
+    """A bar coloured by its value, unless it has a `role`."""
     filled, rest = text.bar(percent, cells)
-    value = percent or 0.0
-    return ((filled, role or ("heat6" if value >= 89.5 else "heat4" if value >= 69.5 else "heat1")), (rest, "track"))
+    return ((filled, role or usage_role(percent)), (rest, "track"))
 
 
 def metric_column(

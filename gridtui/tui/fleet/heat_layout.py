@@ -1,7 +1,7 @@
 """The layout and text of the heat map.
 
 A tile shows its value as a bar in seven steps and a shade, plus number and name if they fit. Tiles shrink until all nodes fit on the
-screen, down to two cells. Beyond that, the map scrolls.
+screen, down to two cells. Beyond that, the map scrolls. In small fleets, tiles grow to cards with a bar and the cause of a problem.
 """
 
 from __future__ import annotations
@@ -9,12 +9,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from ...model import Status
 from ..kit import text
 from ..kit.braille import STEPS, Scale
-from ..kit.states import GLYPHS, ROLES, STATE_LABELS, DisplayState, StateKind
+from ..kit.states import GLYPHS, ROLES, STATE_LABELS, DisplayState, StateKind, display_state
 from ..kit.text import Span, StyledText
 from .metrics import DisplayMetric
 from .order import GroupHeader, Line
+from .reasons import fit_causes, list_causes
 
 BARS = "▁▂▃▄▅▆▇"
 """One glyph per step. No full block, which would touch the row above."""
@@ -56,6 +58,8 @@ class TileGrid:
     label: int
     """The width of the group headers; 0 without groups."""
     rows: Sequence[TileRow]
+    lines: int = 1
+    """The height of a row, including the gap below cards. Above 1 only if all rows are visible."""
 
     def place(self, name: str) -> tuple[int, int] | None:
         """The row and column of a node."""
@@ -75,6 +79,7 @@ def tile_sizes(longest: int, value: int) -> tuple[TileSize, ...]:
     name = min(longest, MAX_NAME_WIDTH)
     return (
         TileSize(1, name, max(value, 7)),  # wide enough for `pending`
+        TileSize(1, min(name, 10), value),
         TileSize(1, 0, value),
         TileSize(2),
         TileSize(1),
@@ -106,14 +111,16 @@ def arrange_tiles(lines: Sequence[Line], metric: DisplayMetric, cells: int, heig
     for group, names in blocks:
         rows.append(TileRow(names[: found.columns], group))
         rows += [TileRow(names[at : at + found.columns]) for at in range(found.columns, len(names), found.columns)]
-    return TileGrid(found.tile, found.columns, label, rows)
+    room = min(4, height // max(1, len(rows)))
+    return TileGrid(found.tile, found.columns, label, rows, room if found.tile.name and room >= 3 else 1)
 
 
 def same_positions(one: TileGrid, other: TileGrid) -> bool:
     """Whether all nodes and headers have the same positions. Group totals may differ."""
 
     def positions(grid: TileGrid) -> object:
-        return grid.tile, grid.columns, grid.label, [(row.names, row.group and row.group.key) for row in grid.rows]
+        rows = [(row.names, row.group and row.group.key) for row in grid.rows]
+        return grid.tile, grid.columns, grid.label, grid.lines, rows
 
     return positions(one) == positions(other)
 
@@ -125,7 +132,7 @@ def format_tile(
     if metric.name == "state" or state.no_data:
         glyph, role, surface = state.glyph, state.role, _STATE_SURFACES.get(state.role, "group")
         label = STATE_LABELS[state.kind]
-        if not size.name and text.width(label) > size.value:
+        if text.width(label) > size.value:
             label = ""  # the glyph is enough
     elif value is None:
         glyph, role, surface, label = text.UNKNOWN, "faint", "group", text.UNKNOWN
@@ -140,11 +147,28 @@ def format_tile(
         parts.append((" " + text.fit(name, size.name), name_role, surface))
     if size.value:
         if role == surface:  # the shades are too faint for digits
-            role = state.role if ailing else "text"
+            role = state.role if ailing and not size.name else "text"
             if ailing and text.width(label) + 2 <= size.value:
                 label = f"{state.glyph} {label}"
         parts.append((" " + text.fit(label, size.value, right=True), role, surface))
     return tuple(parts)
+
+
+def format_card(
+    status: Status, value: float | None, metric: DisplayMetric, scale: Scale, grid: TileGrid
+) -> list[tuple[TileSpan, ...]]:
+    """The lines of a tile. If there is room for only one more, a cause replaces the bar."""
+    state = display_state(status)
+    first = format_tile(status.node.name, state, value, metric, scale, grid.tile)
+    if grid.lines == 1:
+        return [first]
+    (_, role, surface), cells = first[0], grid.tile.cells - 1
+    share = None if value is None or role != surface else 100 * scale.share(value)
+    filled, rest = text.bar(share, cells)
+    bar = ((filled, role, surface), (rest, "track", surface))
+    cause = fit_causes(list_causes(status, state), cells)
+    why = ((text.fit(cause, cells), "dim", surface),)
+    return [first, bar, why] if grid.lines > 3 else [first, why if cause else bar]
 
 
 def shade(metric: DisplayMetric, step: int) -> str:

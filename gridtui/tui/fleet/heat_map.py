@@ -18,7 +18,7 @@ from ..kit.lines import FRAME_INTERVAL, MARK, Lines
 from ..kit.slices import SlicedWork, Work, batches
 from ..kit.states import StateKind, display_state
 from ..kit.text import StyledText
-from ..kit.themes import Palette, palette
+from ..kit.themes import Palette, palette, strip
 from . import heat_layout
 from .metrics import METRICS, DisplayMetric, fit_scale
 from .order import GroupHeader, Line
@@ -31,7 +31,7 @@ TILES_PER_FRAME = 400
 """The size of a background repaint: about 3 ms."""
 
 RenderedRow = tuple[StyledText, tuple[tuple[heat_layout.TileSpan, ...], ...]]
-"""The header and tiles of a row."""
+"""The header and tiles of one line of a row."""
 
 
 class HeatMap(Lines):
@@ -58,7 +58,7 @@ class HeatMap(Lines):
         self._kinds: tuple[StateKind, ...] = ()
         self._grid = heat_layout.arrange_tiles((), self._metric, 80, 24)
         self._column = self._preferred_column = 0
-        self._rows: dict[int, RenderedRow] = {}
+        self._rows: dict[int, list[RenderedRow]] = {}
         self._grid_metric = self._metric
         self._measuring: SlicedWork[tuple[Scale, tuple[StateKind, ...]]] | None = None
         self._due: list[int] = []
@@ -192,14 +192,19 @@ class HeatMap(Lines):
         if self._building:
             self.set_timer(FRAME_INTERVAL, self._build_rows)
 
-    def _build_row(self, index: int) -> RenderedRow:
-        row, metric, size, scale = self._grid.rows[index], self._metric, self._grid.tile, self._scale
-        rendered = []
+    def _build_row(self, index: int) -> list[RenderedRow]:
+        grid, row, metric = self._grid, self._grid.rows[index], self._metric
+        cards = []
         for name in row.names:
             status = self._status(name)
             value = metric.value(status, self._posture(name))
-            rendered.append(heat_layout.format_tile(name, display_state(status), value, metric, scale, size))
-        return heat_layout.format_label(row, metric, self._grid.label) if self._grid.label else (), tuple(rendered)
+            cards.append(heat_layout.format_card(status, value, metric, self._scale, grid))
+        first, *more = list(zip(*cards, strict=True)) or [()]
+        margin = ((" " * grid.label, "dim"),)
+        return [(heat_layout.format_label(row, metric, grid.label), first), *((margin, tiles) for tiles in more)]
+
+    def repaint_line(self, index: int) -> None:
+        self.refresh_lines(index * self._grid.lines + self.HEADER_LINES, self._grid.lines)
 
     def cells(self, index: int) -> list[tuple[str, str]]:
         row = self._grid.rows[index]
@@ -213,13 +218,15 @@ class HeatMap(Lines):
 
     def render_line(self, y: int) -> Strip:
         colours, cells = palette(self.app), self.size.width
-        index = y - self.HEADER_LINES + self.scroll_offset.y
+        index, part = divmod(y - self.HEADER_LINES + self.scroll_offset.y, self._grid.lines)
         if y < self.HEADER_LINES or index >= len(self._grid.rows):
             return super().render_line(y)
-        rendered = self._rows.get(index)
-        if rendered is None:
-            rendered = self._rows[index] = self._build_row(index)
-        markers = "".join([MARK if self._marked(name) else " " for name in self._grid.rows[index].names])
+        if index not in self._rows:
+            self._rows[index] = self._build_row(index)
+        if part >= len(self._rows[index]):
+            return strip((), colours, cells)
+        rendered = self._rows[index][part]
+        markers = "".join([MARK if not part and self._marked(name) else " " for name in self._grid.rows[index].names])
         here = self._column if index == self.cursor else None
         key = (rendered, markers, here, self.has_focus, cells, colours)
         cached = self._strips.get(y)
@@ -314,7 +321,7 @@ class HeatMap(Lines):
             self._select_tile(len(self._grid.rows) - 1, len(self._grid.rows[-1].names) - 1)
 
     def clicked(self, event: events.Click) -> None:
-        row = event.y - self.HEADER_LINES + self.scroll_offset.y
+        row = (event.y - self.HEADER_LINES + self.scroll_offset.y) // self._grid.lines
         if event.y < self.HEADER_LINES or row >= len(self._grid.rows):
             return
         names = self._grid.rows[row].names

@@ -27,7 +27,12 @@ def format_cause(reason: str) -> str:
 
 def shorten_cause(cause: str) -> str:
     """A cause without advice and the details of host keys, for columns."""
-    return _KEY_DETAILS.sub("host key", _ADVICE.sub("", format_cause(cause)))
+    return drop_key_details(_ADVICE.sub("", format_cause(cause)))
+
+
+def drop_key_details(cause: str) -> str:
+    """Remove the fingerprint and address of a host key, which push the problem off the line."""
+    return _KEY_DETAILS.sub("host key", cause)
 
 
 def list_causes(status: Status, state: DisplayState) -> list[str]:

@@ -13,7 +13,7 @@ from ..kit.text import StyledText, plural
 from . import rounding
 from .columns import format_bar
 from .order import GroupHeader
-from .reasons import format_cause, list_causes
+from .reasons import drop_key_details, format_cause, list_causes
 
 METHODS = {
     PingMethod.ICMP: ("icmp", "unprivileged socket"),
@@ -129,7 +129,7 @@ def describe_node(status: Status, now: float) -> list[StyledText]:
     if state.kind is StateKind.EXPLAINED:
         chunks.append(((format_cause(status.reach.error), "text"),))
     elif causes := list_causes(status, state):
-        chunks.append((("; ".join(causes), "text"),))
+        chunks.append(((drop_key_details("; ".join(causes)), "text"),))
     if verdict.mute is not None:
         from ...health import describe_mute  # not needed for the first paint
 

@@ -13,6 +13,12 @@ GRADE_ROLES: Mapping[str, str] = {"A": "ok", "B": "ok", "C": "warning", "D": "cr
 STATE_ROLES = {State.OK: "ok", State.WARNING: "warning", State.CRITICAL: "critical", State.UNKNOWN: "unknown"}
 
 
+def usage_role(percent: float | None) -> str:
+    """The colour of a bar: yellow from 70 % and red from 90 %."""
+    value = percent or 0.0
+    return "heat6" if value >= 89.5 else "heat4" if value >= 69.5 else "heat1"
+
+
 class StateKind(IntEnum):
     """Ordered worst first, as in the default sort order."""
 
