@@ -49,9 +49,12 @@ class _FilePosition:
     stamp: float = 0.0
     stamp_until: float = 0.0
     """The time until which lines without a timestamp get `stamp`."""
-    rotated: bool = False
-    """Renamed, but still read: a program writes to it until it reopens its log."""
     binary: bool = False
+
+    @property
+    def rotated(self) -> bool:
+        """Renamed, but still read: a program writes to it until it reopens its log."""
+        return _label(self.file.path) != self.name
 
 
 class FileReader(SourceReader):
@@ -154,7 +157,6 @@ class FileReader(SourceReader):
         for file in sorted(candidates, key=lambda one: (one.inode != old.inode, -one.modified))[:4]:
             if await self._advance(position, file):
                 del self._positions[old.inode]
-                position.rotated = file.path != old.path
                 self._positions[file.inode] = position
                 for other in files.values():
                     if (
