@@ -23,6 +23,7 @@ COMMAND = "/bin/sh -s gridtui-logs"
 SCRIPT = files(__package__).joinpath("node.sh").read_bytes()
 TIMEOUT = 60.0
 """Seconds of silence after which a call fails, unless it follows a log."""
+_GRACE = 1.0
 _DENIED = 77
 _CHUNK = 1 << 15
 """Unread bytes at which the channel pauses."""
@@ -69,10 +70,12 @@ class LogShell:
         return time.time() + self._skew
 
     def close(self) -> None:
+        """Let the shell exit by itself first: closing a channel requests a signal, which sshd may log as an error."""
+        self._ended = True
         if self._channel:
             self._channel.write_eof()
-            self._channel.close()
-        self._ended = True
+            self._channel.resume()
+            asyncio.get_running_loop().call_later(_GRACE, self._channel.close)
 
     async def call(self, *words: object, limit: int = 1 << 20) -> bytes:
         """Return the output of a function."""
