@@ -82,7 +82,7 @@ async def test_the_selected_node_is_changed_with_sudo(fleet: FakeFleet) -> None:
             assert states(fleet)[2] == state
 
 
-async def test_frozen_and_unreachable_nodes_are_skipped(fleet: FakeFleet, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_frozen_unreachable_and_removed_nodes_are_skipped(fleet: FakeFleet, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(unit_screen, "PREVIEW_WAIT", 600)
     fleet.services.frozen.add("db04")
     fleet.fail("gpu02", Layer.TCP, "refused")
@@ -93,6 +93,10 @@ async def test_frozen_and_unreachable_nodes_are_skipped(fleet: FakeFleet, monkey
         await press(pilot, "a", "exit 4", "no systemd")
         await press(pilot, "* a", f"Start {UNIT} on web03?", "skipped, no reply yet: db04")
         await press(pilot, "y", "start: done")
+        await press(pilot, "K", f"Stop {UNIT} on web03?")
+        del fleet.nodes["web03"]
+        await press(pilot, "y", "stop: no longer in the inventory", "4 unknown")
+        assert states(fleet)[2] == "active"
 
 
 async def test_the_node_page_opens_the_selected_unit_or_container(monkeypatch: pytest.MonkeyPatch) -> None:

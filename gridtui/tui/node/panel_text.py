@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from bisect import bisect
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
@@ -10,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from ...model import Sample, Status, Unsupported
 from ..kit import text
 from ..kit.completion import has_words
+from ..kit.states import usage_role
 from ..kit.text import StyledText
 
 if TYPE_CHECKING:
@@ -170,10 +170,6 @@ def format_pair(name: str, value: str, role: str = "text", label: int = 10) -> S
     return ((text.fit(name, label), "dim"), (value, role))
 
 
-def bar_role(percent: float | None) -> str:
-    return f"heat{2 + bisect((50, 70, 85, 95), percent or 0)}"
-
-
 def format_gauge(
     name: str, value: float | None, cells: int, more: str = "", label: int = 10, reserve: int = 12
 ) -> StyledText:
@@ -183,7 +179,7 @@ def format_gauge(
     number = text.fit(text.percent(value), 5, right=True)
     return (
         (text.fit(name, label - 1) + " ", "dim"),
-        (filled, bar_role(value)),
+        (filled, usage_role(value)),
         (rest, "track"),
         (number, "text" if value is not None else "faint"),
         (f" {more}" if more else "", "dim"),

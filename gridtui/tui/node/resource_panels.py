@@ -9,8 +9,9 @@ from ...model import PingMethod, Status
 from ...model import size as in_bytes
 from ..fleet.summary import METHODS
 from ..kit import text
+from ..kit.states import usage_role
 from ..kit.text import Span, StyledText
-from .panel_text import MAX_LINES, PanelData, PanelRow, bar_role, format_gauge, format_missing, format_pair, probe_value
+from .panel_text import MAX_LINES, PanelData, PanelRow, format_gauge, format_missing, format_pair, probe_value
 
 MAX_BAR_LINES = 8
 """If bars would need more lines than this in the overview, each core gets one glyph instead."""
@@ -49,7 +50,7 @@ def format_cores(found: Sequence[Any], cells: int, expanded: bool = False) -> li
         parts: list[Span] = []
         for core in found[row::rows]:
             filled, rest = text.bar(core.share, max(3, cell - 11))
-            parts += [(f"{core.number:>3} ", "dim"), (filled, bar_role(core.share)), (rest, "track")]
+            parts += [(f"{core.number:>3} ", "dim"), (filled, usage_role(core.share)), (rest, "track")]
             parts.append((text.fit(text.percent(core.share), 5, right=True) + "  ", "text"))
         lines.append(tuple(parts))
     return lines
@@ -61,7 +62,7 @@ def _core_blocks(found: Sequence[Any], cells: int) -> list[StyledText]:
     lines: list[StyledText] = []
     for start in range(0, len(found), each):
         line = found[start : start + each]
-        glyphs = [(("" if at % 8 else " ") + _core_glyph(core), bar_role(core.share)) for at, core in enumerate(line)]
+        glyphs = [(("" if at % 8 else " ") + _core_glyph(core), usage_role(core.share)) for at, core in enumerate(line)]
         lines.append(((f"{line[0].number:>4}", "dim"), *glyphs))
     return lines
 
