@@ -12,6 +12,7 @@ from textual.pilot import Pilot
 from gridtui import exec as execs
 from gridtui.errors import UsageError
 from gridtui.exec import ExecResult, ExecStatus, Task, log
+from gridtui.playbooks.artefacts import StoredRun
 from gridtui.settings import GuardSettings, Settings
 from gridtui.tui.app import Dashboard
 from gridtui.tui.jobs.job_screen import JobScreen
@@ -652,3 +653,22 @@ def test_joblog_round_trip() -> None:
     (one,) = log.read_all()
     assert one.outcomes == tuple(dataclasses.replace(outcome, stdout=b"", stderr=b"") for outcome in outcomes)
     assert one.failed == ("b",) and execs.summary.find_left_running(one.outcomes) == ["b"]
+
+
+async def test_dry_runs_change_nothing_and_queued_jobs_do_not_run() -> None:
+    fleet = FakeFleet(14, settings=FREE)
+    fill_queue(fleet.jobs, fleet.now)
+    fleet.stored_runs = [
+        StoredRun("1", Path("/x"), fleet.now, ("old",), tuple("abc"), True, (), dict.fromkeys("abc", "changed"))
+    ]
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        await pilot.press("asterisk", "b", "enter")
+        await until(pilot, lambda: fleet.played and not app.navigator.running())
+        await pilot.press("h")
+        await until(pilot, lambda: "3 would change" in screen_text(app))
+        await opened(pilot, app, "▸ 2 running  ○ 3 waiting")
+        assert screen_text(app).count("would change") == 2 and "changed" not in screen_text(app)
+        running = activity.select_entries(app.context.activity.entries(), "running")
+        assert [entry.description for entry in running] == ["5 train", "2[] render"]

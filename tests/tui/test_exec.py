@@ -487,3 +487,20 @@ async def test_a_thousand_nodes_with_a_thousand_lines_each_stay_responsive() -> 
         assert worst < 2.0  # a widget for each node or line would take minutes
         assert len(list(app.screen.walk_children())) < 20
         await asyncio.sleep(0)
+
+
+async def test_examples_keys_that_apply_and_copied_output() -> None:
+    fleet, line = FakeFleet(2), "a\tb" + "c" * 300
+    fleet.answer = lambda name, task: ExecResult(name, ExecStatus.OK, 0, f"{line}\n\x1b[2J\n".encode())
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        screen = await opened(fleet, pilot, app)
+        keys = ("sudo", "search", "diff", "rerun", "mark_failed", "show_node", "save_command")
+        assert "Examples" in screen_text(app) and list(filter(screen.applies, keys)) == ["sudo"]
+        await pilot.press("shift+tab", "down", "enter", "enter")
+        await until(pilot, lambda: "uname -r  ● 2 ok" in screen_text(app))
+        assert list(filter(screen.applies, keys)) == ["search", "save_command"]
+        assert shown(app)[0].endswith("c…")
+        copied = {label: value() if callable(value) else value for label, value in screen.copy_choices()}
+        assert copied["output"] == f"{line}\n·[2J"
+        assert copied["output of all nodes"] == f"--- db01,gpu02: ok\n{line}\n·[2J"

@@ -13,7 +13,7 @@ from gridtui.tui.app import Dashboard
 from gridtui.tui.kit.dialogs import ConfirmScreen
 from gridtui.tui.kit.inputs import Prompt
 from gridtui.tui.kit.text import width
-from gridtui.tui.runs import transfers
+from gridtui.tui.runs import paths, transfers
 from gridtui.tui.runs.push_screen import PushScreen
 from gridtui.tui.runs.transfers import TransferLines
 
@@ -142,3 +142,11 @@ def test_rows_fit_their_columns(progress: TransferProgress | None, done: Transfe
     assert width(built) <= max(cells + 1, 62)
     if done is None or done.ok:
         assert width(built) == width("".join(words for words, _ in transfers.format_titles(cells)))
+
+
+@pytest.mark.parametrize(
+    ("line", "before", "word"),
+    [("", "", ""), ("a ", "a ", ""), ("a b/c", "a ", "b/c"), ("a 'b c", "a ", "b c"), ("a\\ b", "", "a b")],
+)
+def test_the_last_source_is_completed(line: str, before: str, word: str) -> None:
+    assert paths.split_last_word(line) == (before, word)

@@ -18,6 +18,7 @@ from textual.widgets import Input, Static
 
 from ... import push as pushes
 from ...errors import UsageError
+from ...files.model import DirectoryListing
 from ..actions import bindings
 from ..kit import text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
@@ -175,7 +176,9 @@ class PushScreen(RunScreen):
     async def _list_remote(self, directory: str) -> list[str]:
         if (name := self._sample_node()) is None:
             raise UsageError("no target is reachable")
-        raise UsageError(f"cannot list {directory} on {name}")
+        found = await self.context.fleet.files.open(name, directory)
+        entries = found.entries if isinstance(found, DirectoryListing) else ()
+        return [entry.name + "/" * entry.is_directory for entry in entries]
 
     def default_detail(self) -> list[StyledText]:
         """The selected node's error, otherwise all errors grouped by node set."""
