@@ -19,6 +19,7 @@ from textual.widgets import Input, Static
 from ... import push as pushes
 from ...errors import UsageError
 from ...files.model import DirectoryListing
+from ...model import size
 from ..actions import bindings
 from ..kit import text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
@@ -144,7 +145,7 @@ class PushScreen(RunScreen):
             if self.running and not pushed.dry:
                 counts.append(format_total(pushes.summary.sum_progress(pushed.progress, len(names))))
             elif done and not pushed.dry:
-                counts.append((("sent ", "dim"), (text.amount(sum(one.size for one in done.values())), "text")))
+                counts.append((("sent ", "dim"), (size(sum(one.size for one in done.values())), "text")))
         self.show_lines(counts + self.elapsed_chunks())
         self._show_lower()
 

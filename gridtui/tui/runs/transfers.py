@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Hashable, Mapping, Sequence
+from functools import lru_cache
 
 from ...model import size
 from ...push import TransferProgress, TransferResult, TransferStage
@@ -87,12 +88,18 @@ def explain_change(line: str) -> str:
     return f"~ {'attributes' if update == '.' else 'replace':<12}{name}{f'  ({details})' if details else ''}"
 
 
+@lru_cache(2)
+def _explain_all(changes: tuple[str, ...]) -> list[str]:
+    """Cached, because most nodes have the same changes, and there may be 50,000."""
+    return list(map(explain_change, changes))
+
+
 def changes_page(done: TransferResult) -> OutputText:
     """The result of a dry run on one node."""
     if done.ok and not done.changes:
         return OutputText([("dim", ["nothing would change"])])
     errors = [] if done.ok else [done.error, *done.stderr]
-    return OutputText([("critical", errors), ("diff", list(map(explain_change, done.changes)))])
+    return OutputText([("critical", errors), ("diff", _explain_all(done.changes))])
 
 
 def _finished_values(done: TransferResult) -> dict[str, str]:
