@@ -58,11 +58,15 @@ async def test_complete_preview_and_apply_a_push(fleet: Fleet, tmp_path: Path) -
         await wait_for_start(app, pilot)
         await until(pilot, lambda: all(fleet.status(name).sample for name in fleet.nodes))
         await pilot.press("P")
-        for field, name in (("#sources", "my site/"), ("#destination", "web root/")):
-            await until(pilot, lambda field=field: app.focused is app.screen.query_one(field))
+
+        async def complete(field: str, name: str, then: str) -> None:
+            await until(pilot, lambda: app.focused is app.screen.query_one(field))
             app.screen.query_one(field, Prompt).insert_text_at_cursor(f"{tmp_path}/{name[:2]}")
-            await until(pilot, lambda name=name: name in screen_text(app))
-            await pilot.press("tab", "tab" if field == "#sources" else "f3")
+            await until(pilot, lambda: name in screen_text(app))
+            await pilot.press("tab", then)
+
+        await complete("#sources", "my site/", "tab")
+        await complete("#destination", "web root/", "f3")
         await until(pilot, lambda: "nothing was changed yet: r to apply" in screen_text(app))
         assert "+ new         a" in screen_text(app) and "~ replace     b  (size" in screen_text(app)
         assert (tmp_path / "web root/b").read_text() == "old"

@@ -103,7 +103,8 @@ async def run_in_terminal(context: DashboardContext, task: CustomTask, pause: bo
     wrapper = ["/bin/sh", "-c", f"{_ANNOUNCE}{_PAUSE * pause}exit $status", "gridtui"]
     for name, script in task.scripts.items():
         started.append(name)
-        line = f"exec {'sudo -- ' * task.sudo}{script}"
+        # The outer shell survives Ctrl+C to report it: ssh exits with 255 after any signal.
+        line = "exec " + portable(f"trap : INT; {'sudo -- ' * task.sudo}{script}; exit $?")
         try:
             context.fleet.require_writable()
             if not task.local and name not in context.fleet.nodes:

@@ -228,7 +228,7 @@ class ActivityLog:
             statuses = {item.node: str(item.status) for item in source.outcomes}
         elif entry.kind is ActivityKind.PLAYBOOK:
             statuses = _stored_statuses(cast("StoredRun", source))
-        elif entry.kind is ActivityKind.CHANGE and len(entry.status_counts) > 1:
+        elif dict(entry.status_counts).keys() == {"done", "failed"}:
             statuses = dict.fromkeys(entry.names, "done") | dict.fromkeys(entry.failed, "failed")
         found: dict[str, list[str]] = {}
         for name, status in statuses.items():

@@ -59,7 +59,7 @@ class PushScreen(RunScreen):
             yield Static(f"from {THIS_MACHINE} ❯")
             yield PathPrompt(
                 "paths; site/ sends a directory's contents",
-                partial(asyncio.to_thread, list_local),
+                lambda directory: asyncio.to_thread(list_local, directory),
                 several=True,
                 id="sources",
             )
