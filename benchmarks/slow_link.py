@@ -40,14 +40,12 @@ STEPS = (
     ("", b"\x1b[6~"),
     ("scroll", b"\x1b[B"),
     ("page down", b"\x1b[6~"),
+    ("open node", b"\r"),
+    ("back", b"\x1b"),
     ("", b"\x1b[H"),
     ("", b"/"),
     ("filter", b"web"),
     ("unfilter", b"\x1b"),
-    ("", b"\x1b[F"),
-    ("open node", b"\r"),
-    ("back", b"\x1b"),
-    ("", b"\x1b[H"),
 )
 """Steps without a name only prepare the next one."""
 _WORD, _GRAPHIC = re.compile(r"[A-Za-z]{3,}\d*"), re.compile(r"[─━╸]+|[│┤]")
@@ -115,6 +113,10 @@ def _press(program: ThrottledProgram, key: bytes, quiet: float) -> tuple[float, 
     program.screen.on_frame = note_frame
     began = time.monotonic()
     program.send(key)
+    program.rest(quiet)
+    if program.backlog > LIMIT:
+        return 0, 0
+    program.rest(program.backlog)  # all that was written in response
     while (passed := time.monotonic() - began) < LIMIT and (not text or passed < complete + quiet):
         program.read(0.02)
     return text, complete
@@ -157,9 +159,8 @@ def _dashboard(name: str, model: str, options: argparse.Namespace) -> tuple[str,
     with _connect(python("benchmarks.slow_link", "--child", name), options, MODELS[model]) as program:
         lines = [f"\n{name}, {model}: idle {_idle(program) / 1000:.1f} kB/s"]
         for step, key in STEPS * (options.rounds if ours else 1):
-            # With a longer queue, the changes on the screen belong to earlier keys.
-            if program.backlog > LIMIT or not all(seconds := _press(program, key, chance.uniform(0.5, 0.7))):
-                lines.append(f"  stopped: a key takes more than {LIMIT:g} s")
+            if not all(seconds := _press(program, key, chance.uniform(0.5, 0.7))):
+                lines.append(f"  stopped: the screen is more than {LIMIT:g} s behind")
                 slowest = LIMIT
                 break
             if step:

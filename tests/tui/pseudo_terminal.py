@@ -81,7 +81,8 @@ class PseudoTerminal:
         os.write(self._master, keys.encode())
 
     def stop_reading(self) -> None:
-        """Simulate a frozen window or a dead link."""
+        """Simulate a frozen window or a dead link, with a full buffer: the dashboard sends too little to fill it soon."""
+        termios.tcflow(self._slave, termios.TCOOFF)
         self._reads = False
 
     def hang_up(self) -> None:

@@ -6,12 +6,17 @@ import math
 import shutil
 from collections import deque
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from rich.color import ColorSystem
+from rich.segment import Segment
+from textual._compositor import LayoutUpdate
 from textual._context import visible_screen_stack
 from textual.events import Key, Paste
+from textual.geometry import Region
+from textual.strip import Strip
 
 from benchmarks.slow_link import ThrottledProgram
 from benchmarks.terminal import Screen
@@ -122,6 +127,17 @@ async def test_the_terminal_shows_what_textual_composed(colour: bool, monkeypatc
         screen = Screen(60, 30)
         await pilot.resize_terminal(60, 30)
         await until(pilot, is_right)
+
+
+async def test_a_key_does_not_let_a_stream_flood_a_silent_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("gridtui.tui.kit.painter.time", SimpleNamespace(monotonic=lambda: 0.0))
+    written: list[str] = []
+    painter = TerminalPainter(written.append, lambda: False, ColorSystem.TRUECOLOR)
+    painter.start()
+    painter.note_input()
+    for letter in "αβγδεζηθ":
+        painter.show(LayoutUpdate([[Strip([Segment(letter * 80)])]] * 24, Region(0, 0, 80, 24)), (0, 0), False)
+    assert ["".join(written).count(letter) for letter in "βγδθ"] == [80 * 24, 80 * 24, 0, 0]
 
 
 def test_no_reply_reaches_the_next_program() -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import compress, count, groupby
 from operator import itemgetter, ne
 from typing import NamedTuple
@@ -55,10 +55,11 @@ class FrameBuffer:
         self._shown = [[_UNKNOWN] * self.width] * self.height
         self.pending, self.urgent = set(range(self.height)), set(range(self.height))
 
-    def put(self, x: int, y: int, cells: list[Cell], urgent: bool = False) -> None:
+    def put(self, x: int, y: int, cells: list[Cell], urgent: bool = False) -> bool:
+        """Return whether anything changed."""
         row, end = self._wanted[y], min(self.width, x + len(cells))
         if row[x:end] == cells:
-            return
+            return False
         # Half of a wide character becomes a space.
         if not row[x][0]:
             row[x - 1] = blank(row[x][1])
@@ -70,12 +71,19 @@ class FrameBuffer:
         self.pending.add(y)
         if urgent:
             self.urgent.add(y)
+        return True
+
+    def prefer(self, lines: Iterable[int]) -> None:
+        """Move lines to the front of the queue."""
+        for y in lines:
+            self._painted[y] = 0
 
     def render(self, features: TerminalFeatures, budget: float = math.inf) -> str:
         """Update whole lines until about `budget` bytes are used: the urgent lines if there are any, least recently written first."""
         self._frame += 1
         writer = CellWriter(self.width, features)
-        self._scroll(writer)
+        if len(self.pending) > (3 if budget < math.inf else self.height / 2):  # on a fast link, CPU time counts more
+            self._scroll(writer)
         runs: list[_CellRun] = []
         lines = self.urgent if self.urgent and budget < math.inf else self.pending
         for y in sorted(lines, key=lambda y: (self._painted[y], y)):
@@ -106,7 +114,7 @@ class FrameBuffer:
 
     def _scroll(self, writer: CellWriter) -> None:
         """Move a block of lines up or down, if fewer cells differ afterwards."""
-        if len(self.pending) < 4 or not (moves := self._find_moves()):
+        if not (moves := self._find_moves()):
             return
         shift = Counter(source - y for y, source in moves).most_common(1)[0][0]
         if not shift:
@@ -126,7 +134,7 @@ class FrameBuffer:
             return
         deleted, inserted = (top, bottom - lines) if shift > 0 else (bottom - lines, top)
         self._shown[top:bottom] = after
-        self._painted[inserted : inserted + lines] = [0] * lines
+        self.prefer(range(inserted, inserted + lines))
         self.pending.update(range(top, bottom))
         writer.move_lines(lines, deleted, inserted)
 

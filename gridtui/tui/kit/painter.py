@@ -9,6 +9,7 @@ import asyncio
 import math
 import os
 import time
+from collections import deque
 from collections.abc import Callable
 from itertools import chain
 
@@ -17,7 +18,7 @@ from textual._compositor import ChopsUpdate, LayoutUpdate
 
 from .cells import TerminalFeatures, move_to, to_cells
 from .frame_buffer import FrameBuffer
-from .pacer import NUMBERS, FramePacer
+from .pacer import NUMBERS, SILENT_RATE, FramePacer
 
 REACTION_TIME = 0.6
 """Seconds after a key in which changes count as its effect."""
@@ -25,8 +26,10 @@ ROUTINE_SLICE = 0.04
 """Seconds that a frame may occupy a slow link, and so delay the next key."""
 URGENT_SLICE = 0.6
 """The same for the effect of a key: a whole screen takes a fifth fewer bytes than its parts."""
-BUSY_SLICE = 0.1
-"""The same if most lines were already waiting, as with streaming output."""
+STREAM_SLICE = 0.08
+"""The same while output is streaming."""
+STREAM_TIME = 1.6
+"""Output is streaming if half of the lines changed three times within this many seconds, not counting once per key."""
 REPLY_TIMEOUT = 2.0
 """Seconds to wait for the last reply before another program gets the terminal. Less than `exit_guard.LOOP_TIMEOUT`."""
 PROBE_TIMEOUT = 1.0
@@ -57,11 +60,15 @@ class TerminalPainter:
         self._can_erase = is_like_xterm() and "STY" not in os.environ  # GNU screen cannot, whatever TERM says
         self._timer: asyncio.TimerHandle | None = None
         self._active = False
-        self._probed = self._last_input = -math.inf
+        self._probed = self._pinged = self._last_input = -math.inf
         self._asked: int | None = None
         self._answered: int | None = None
         self._cursor = (0, 0)
-        self._slice = URGENT_SLICE
+        self._large_changes = deque([-math.inf], maxlen=3)
+        self._expected = False
+        """Whether the last key has not caused a large change yet."""
+        self._streamed: set[int] = set()
+        """The lines of the last large change."""
 
     def start(self) -> None:
         """Take over an empty screen. May be called from a signal handler."""
@@ -87,8 +94,7 @@ class TerminalPainter:
         self._paint_in(_POLL)
 
     def note_input(self) -> None:
-        self._last_input = time.monotonic()
-        self._slice = BUSY_SLICE if len(self._buffer.pending) > self._buffer.height / 2 else URGENT_SLICE
+        self._last_input, self._expected = time.monotonic(), True
 
     def note_reply(self, x: int, y: int) -> None:
         """Called in the input thread with a reported cursor position."""
@@ -121,8 +127,13 @@ class TerminalPainter:
         if (width, height) != (self._buffer.width, self._buffer.height):
             self._buffer = FrameBuffer(width, height)
         urgent = time.monotonic() - self._last_input < REACTION_TIME
-        for x, y, strips in parts:
-            self._buffer.put(x, y, to_cells(chain(*strips), self._colours), urgent)
+        changed = {y for x, y, line in parts if self._buffer.put(x, y, to_cells(chain(*line), self._colours), urgent)}
+        if urgent:
+            self._buffer.prefer(changed - self._streamed)  # such as a prompt below streaming output
+        if len(changed) > height / 2:
+            if not self._expected:
+                self._large_changes.append(time.monotonic())
+            self._expected, self._streamed = False, changed
         self._cursor, self._features.synchronise = cursor, synchronise
         self._paint()
 
@@ -134,14 +145,23 @@ class TerminalPainter:
     def _paint(self) -> None:
         buffer, pacer = self._buffer, self._pacer
         while self._active and buffer.pending:
-            urgent = bool(buffer.urgent)
-            if (delay := _POLL if self._blocked() else pacer.delay(urgent, time.monotonic())) > 0:
+            now, urgent = time.monotonic(), bool(buffer.urgent)
+            streaming = now - self._large_changes[0] < STREAM_TIME
+            budget = pacer.budget((STREAM_SLICE if streaming else URGENT_SLICE) if urgent else ROUTINE_SLICE)
+            if streaming and not pacer.measured:
+                urgent, budget = False, SILENT_RATE * STREAM_SLICE
+            if (delay := _POLL if self._blocked() else pacer.delay(urgent, now)) > 0:
                 self._paint_in(delay)
                 return
+            if streaming and not urgent and pacer.rate < math.inf and now > self._pinged + STREAM_TIME:
+                self._pinged = now
+                self._send("")  # only a small frame measures the round trip
+                self._paint_in(_POLL)
+                return
             # Erasing can flicker, and a fast link gains nothing from it.
-            silent = self._answered is None and time.monotonic() > self._probed + PROBE_TIMEOUT
+            silent = self._answered is None and now > self._probed + PROBE_TIMEOUT
             self._features.erase = self._can_erase and (silent or pacer.rate < math.inf)
-            if text := buffer.render(self._features, pacer.budget(self._slice if urgent else ROUTINE_SLICE)):
+            if text := buffer.render(self._features, budget):
                 self._send(text)
 
     def _send(self, text: str) -> None:
