@@ -183,11 +183,13 @@ async def _child(name: str) -> int:
     class StockDashboard(Dashboard):
         """Textual's output. It skips frames while writes block, or keys would never be handled."""
 
+        skipped = False
+
         def _display(self, screen: Any, renderable: Any) -> None:
-            if getattr(self._driver, "behind", False):
-                self.set_timer(0.1, screen.refresh)
-            else:
-                App._display(self, screen, renderable)
+            behind = getattr(self._driver, "behind", False)
+            if not behind:
+                App._display(self, screen, screen._compositor.render_full_update() if self.skipped else renderable)
+            self.skipped = behind
 
     async with start_process(NODES, Path.home(), cycle=(3600, 1)) as running:
         fleet = Fleet.open([running.inventory], Settings())
