@@ -225,6 +225,15 @@ REGISTRY: tuple[Action, ...] = (
         changes=True,
         prompt=True,
     ),
+    Action(
+        "panes",
+        "T",
+        "panes",
+        "Open shells in tmux panes with synchronised input",
+        ("fleet", "node"),
+        changes=True,
+        prompt=True,
+    ),
     Action("jobs", "J", "jobs", "List queued, running and finished jobs", ("fleet", "node"), footer=True),
     Action("check_posture", "O", "check all", "Check the posture of the marked or all listed nodes", ("fleet",)),
     Action(
@@ -262,6 +271,8 @@ REGISTRY: tuple[Action, ...] = (
     Action("open_run", "enter", "open", "Open the selected run", ("runs",), footer=True),
     Action("fix", "enter", "fix", "Start a dry run of the playbook that fixes it", ("posture",), footer=True),
     Action("recheck", "R", "recheck", "Check the node's posture again", ("posture",), footer=True),
+    Action("submit", "n", "submit", "Submit a job", ("jobs",), footer=True, changes=True, prompt=True),
+    Action("download_job", "d", "download", "Download the job's log and files", ("jobs", "job"), footer=True),
     Action("open_job", "enter", "open", "Open the selected job or array", ("jobs",), footer=True),
     Action(
         "filter_lines",
@@ -284,7 +295,7 @@ REGISTRY: tuple[Action, ...] = (
     Action("release", "r", "release", "Release a held job", ("jobs", "job"), footer=True, changes=True),
     Action("raise_priority", "plus", "raise", "Raise the priority", ("jobs", "job"), footer=True, changes=True),
     Action("lower_priority", "minus", "lower", "Lower the priority", ("jobs", "job"), changes=True),
-    Action("why", "w", "why", "Refresh the explanation of the placement", ("job",), footer=True),
+    Action("why", "w", "placement", "Switch between the placement and the output", ("job",), footer=True),
     Action("follow", "f", "follow", "Toggle following the output", ("job",), footer=True),
     Action("older_attempt", "left_square_bracket", "attempt", "Show the previous attempt", ("job",), footer=True),
     Action("newer_attempt", "right_square_bracket", "next attempt", "Show the next attempt", ("job",)),
@@ -488,6 +499,7 @@ LIVE_ONLY = frozenset(
         "processes",
         "containers",
         "drain",
+        "download_job",
         "forwards",
         "shell",
     }

@@ -121,6 +121,17 @@ class CommandRunner:
     def command_shell(self, selection: str) -> None:
         self._context.shells.open(self._context.fleet.select(selection))
 
+    def command_panes(self, selection: str) -> None:
+        self._context.shells.open_panes(self._context.fleet.select(selection))
+
+    def action_submit(self) -> None:
+        self.command_submit("")
+
+    def command_submit(self, arguments: str) -> None:
+        from .jobs.forms import SubmitForm
+
+        SubmitForm(self._context).open(arguments)
+
     def command_job(self, text: str) -> None:
         from ..jobs.model import JobId
 

@@ -27,6 +27,7 @@ LAZY_SCREENS = (
     *("node.screen", "help_screen", "palette", "alerts.screen", "alerts.events_screen", "alerts.mute_dialog"),
     *("fleet.compare", "fleet.dialogs", "jobs.screen", "jobs.job_screen", "posture.screen", "forwards.screen"),
     *("runs.activity_log", "runs.activity_screen", "runs.catalog_screen", "runs.history_screen"),
+    "jobs.forms",
 )
 
 

@@ -290,6 +290,9 @@ class NodeActions:
     def action_shell(self) -> None:
         self._context.shells.open(self._targets())
 
+    def action_panes(self) -> None:
+        self._context.shells.open_panes(self._targets())
+
     def action_exec(self) -> None:
         self._context.navigator.open_run("exec", self._targets())
 

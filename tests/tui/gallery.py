@@ -443,13 +443,14 @@ async def _job(app: Dashboard, pilot: Pilot[int]) -> None:
     assert isinstance(screen, JobScreen)
     await until(
         pilot,
-        lambda: (
-            lines.count == 48
-            and lines.is_vertical_scroll_end
-            and screen._placement is not None
-            and screen._drawn == screen._tail.changes
-        ),
+        lambda: lines.count == 48 and lines.is_vertical_scroll_end and screen._drawn == screen._tail.changes,
     )
+
+
+async def _waiting_job(app: Dashboard, pilot: Pilot[int]) -> None:
+    await _jobs(app, pilot)
+    await pilot.press("down", "down", "enter")
+    await until(pilot, lambda: isinstance(app.screen, JobScreen) and app.screen._table.rows)
 
 
 async def _cancel(app: Dashboard, pilot: Pilot[int]) -> None:
@@ -529,6 +530,7 @@ SCENES: dict[str, Scene] = {
     "jobs-narrowed": _jobs_narrowed,
     "array": _array,
     "job": _job,
+    "job-waiting": _waiting_job,
     "cancel": _cancel,
     "activity": _activity,
     "replay": _replay,

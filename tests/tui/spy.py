@@ -10,7 +10,7 @@ from gridtui.settings import GuardSettings
 from .fake import FakeFleet
 
 FLEET = ("exec", "push", "signal", "shell", "rollback_playbook", "mute", "unmute")
-JOBS = ("cancel", "retry", "hold", "release", "prioritise", "drain", "undrain", "dispatch")
+JOBS = ("cancel", "retry", "hold", "release", "prioritise", "drain", "undrain", "dispatch", "submit_all", "fetch")
 
 
 def record_changes(fleet: FakeFleet) -> list[str]:

@@ -83,6 +83,7 @@ OWNERS = {
 CONTROLLERS = {
     "app": [Navigator, CommandRunner, ReplayControls, MuteControls, RowMenus],
     "replay": [ReplayControls],
+    "jobs": [CommandRunner],
     "fleet": [NodeView, FilterControls, MarkControls, ViewControls, NodeActions],
     "alerts": [MuteControls, NodeActions],
     **{scope: [NodeActions] for scope in ("node", "exec", "push", "playbook", "activity")},

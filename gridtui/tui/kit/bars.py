@@ -36,8 +36,8 @@ _KEY_ORDER: dict[Scope, tuple[str, ...]] = {
         "show_node",
     ),
     "playbooks": ("dry_run", "run_now", "mark_playbook", "variables", "batches", "undo", "runs"),
-    "jobs": ("open_job", "filter_lines", "next_tab", "cancel", "retry_job", "hold", "release", "show_node"),
-    "job": ("search", "follow", "cancel", "retry_job", "why", "older_attempt", "show_node", "shell"),
+    "jobs": ("open_job", "submit", "filter_lines", "release", "retry_job", "cancel", "download_job", "next_tab"),
+    "job": ("search", "follow", "release", "cancel", "retry_job", "download_job", "older_attempt", "why"),
     "activity": ("open_entry", "repeat", "rerun", "mark_failed", "next_tab", "show_node", "shell"),
     "posture": ("fix", "recheck", "next_node"),
 }
