@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from . import provision as provisions
     from . import push as pushes
     from .exec.signals import SignalResult
+    from .files.access import NodeFiles
     from .forwards import Forwards
     from .health import CheckReport, Range, ReasonDetail
     from .inventory import Inventory
@@ -92,6 +93,7 @@ class Fleet:
         self._jobs: Jobs | None = None
         self._calls: FunctionCalls | None = None
         self._alerts: FleetAlerts | None = None
+        self._files: NodeFiles | None = None
         self._forwards: Forwards | None = None
         self._recorder: Recorder | None = None
 
@@ -574,6 +576,14 @@ class Fleet:
         if command and node.local:
             return system.command_argv(node, settings, command)
         return [*system.shell_argv(node, settings), *([command] if command else [])]
+
+    @property
+    def files(self) -> NodeFiles:
+        """The dashboard's access to files on nodes."""
+        from .files.access import NodeFiles
+
+        self._files = self._files or NodeFiles(self)
+        return self._files
 
     @property
     def forwards(self) -> Forwards:

@@ -14,6 +14,7 @@ from typing import Protocol
 
 from .. import probes
 from . import jobs, proc
+from .file_tree import SimFileRequest, parse_request
 from .machine import HERTZ, Machine
 from .population import Hardware, SimFault
 from .probe_loop import SimProbeLoop
@@ -222,6 +223,8 @@ def create_handler(command: str, machine: Machine) -> CommandHandler:
         return SimProbeLoop(machine)
     if jobs.SERVE.fullmatch(command):
         return jobs.SimRunner(machine)
+    if file_request := parse_request(command):
+        return SimFileRequest(machine, file_request)
     if command == _FACTS:
         return FixedReply(facts(machine).encode(), 0)
     if _PAUSE.sub("sleep", command) == _TOP:

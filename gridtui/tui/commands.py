@@ -90,6 +90,7 @@ _WITH_ARGUMENTS: tuple[CommandSpec, ...] = (
     CommandSpec("push", "Send files to the target nodes: SOURCE... DESTINATION", ("text",), changes=True),
     CommandSpec("playbooks", "Choose a playbook for the target nodes", ("playbook",)),
     CommandSpec("shell", "Open a shell on each node (default: the target nodes)", ("selection",), changes=True),
+    CommandSpec("files", "Open a file or directory on the selected node", ("text",)),
     CommandSpec("forwards", "Forward a port to the target nodes: [LOCAL:][HOST:]PORT", ("text",)),
     CommandSpec("panes", "Open synchronised shells (default: the target nodes)", ("selection",), changes=True),
     CommandSpec("submit", "Fill in the form for a job: COMMAND or -f FILE", ("command",), stored=False, changes=True),

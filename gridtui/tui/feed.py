@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from .. import push as pushes
     from ..exec.signals import SignalResult
     from ..fanout import Stop
+    from ..files.access import NodeFiles
     from ..forwards import Forwards
     from ..health import ReasonDetail
     from ..jobs.collector import CollectionResult
@@ -107,6 +108,8 @@ class FleetSource(Protocol):
     def ping_method(self) -> PingMethod: ...
     @property
     def jobs(self) -> JobSource: ...
+    @property
+    def files(self) -> NodeFiles: ...
     @property
     def forwards(self) -> Forwards: ...
     @property

@@ -25,7 +25,15 @@ if TYPE_CHECKING:
 
 LAZY_SCREENS = (
     *("node.screen", "help_screen", "palette", "alerts.screen", "alerts.events_screen", "alerts.mute_dialog"),
-    *("fleet.compare", "fleet.dialogs", "jobs.screen", "jobs.job_screen", "posture.screen", "forwards.screen"),
+    *(
+        "fleet.compare",
+        "fleet.dialogs",
+        "jobs.screen",
+        "jobs.job_screen",
+        "posture.screen",
+        "forwards.screen",
+        "files.browser",
+    ),
     *("runs.activity_log", "runs.activity_screen", "runs.catalog_screen", "runs.history_screen"),
     "jobs.forms",
 )
@@ -167,6 +175,13 @@ class Navigator:
         from .alerts.events_screen import EventsScreen
 
         self._app.push_screen(EventsScreen())
+
+    def open_files(self, nodes: Sequence[str], path: str = "") -> None:
+        """Browse the node under the cursor, or else the first of `nodes`."""
+        from .files.browser import FilesScreen
+
+        if names := [*(self.page.selected_nodes if self.page else ()), *nodes]:
+            self._app.push_screen(FilesScreen(names[0], path))
 
     def open_forwards(self, nodes: Sequence[str], spec: str = "") -> None:
         from .forwards.screen import ForwardsScreen

@@ -299,6 +299,12 @@ class NodeActions:
     def command_exec(self, command: str) -> None:
         self._context.navigator.run_command(command, self._targets())
 
+    def action_files(self) -> None:
+        self.command_files("")
+
+    def command_files(self, path: str) -> None:
+        self._context.navigator.open_files(self._targets(), path)
+
     def action_forwards(self) -> None:
         self.command_forwards("")
 

@@ -58,6 +58,7 @@ from gridtui.probes.units import Unit
 from gridtui.probes.users import LoginSession
 from gridtui.settings import Settings
 
+from .fake_files import FakeFiles
 from .fake_jobs import FakeJobs
 from .fake_playbooks import PLAYBOOKS, mixed_run, posture_report
 
@@ -276,6 +277,7 @@ class FakeFleet:
         self.stored_runs: list[StoredRun] = []
         self.posture_checks: list[str] = []
         self.known: dict[str, PostureReport] = {}
+        self.files = FakeFiles(self)  # type: ignore[arg-type]
         self.jobs = FakeJobs(lambda: self.now, self.require_writable)
         self.mutes_by_node: dict[str, Sequence[Mute]] = {}
         self.processes = [

@@ -53,6 +53,7 @@ from gridtui.tui.runs.push_screen import PushScreen
 from .fake import FakeFleet, mixed_fleet
 from .fake_jobs import fill_queue
 from .recorded import OUTAGE, recording
+from .scenes_files import FILE_SCENES, FILE_SCREENS
 from .screens import screen_text, until, wait_for_start
 
 Scene = Callable[[Dashboard, "Pilot[int]"], Awaitable[None]]
@@ -535,6 +536,7 @@ SCENES: dict[str, Scene] = {
     "activity": _activity,
     "replay": _replay,
     "replay-node": _replay_alarm,
+    **FILE_SCENES,
     "forwards": _forwards,
     "menu": _menu,
     "form": _form,
@@ -579,6 +581,7 @@ SCREEN_CLASSES: dict[str, type[Screen[Any]]] = {
     "posture": PostureScreen,
     "jobs": JobsScreen,
     "job": JobScreen,
+    **FILE_SCREENS,
     "forwards": ForwardsScreen,
     "menu": MenuScreen,
     "form": FormScreen,

@@ -31,6 +31,7 @@ def record_changes(fleet: FakeFleet) -> list[str]:
         spy(fleet, name)
     for name in JOBS:
         spy(fleet.jobs, name)
+    spy(fleet.files, "write")
     return called
 
 

@@ -15,6 +15,7 @@ from gridtui.tui.alerts.mute_dialog import MuteScreen
 from gridtui.tui.alerts.screen import AlertsScreen
 from gridtui.tui.app import Dashboard
 from gridtui.tui.command_runner import CommandRunner
+from gridtui.tui.files.viewer import FileActions
 from gridtui.tui.fleet.columns import COLUMNS
 from gridtui.tui.fleet.compare import CompareScreen
 from gridtui.tui.fleet.controls import FilterControls, MarkControls, ViewControls
@@ -46,6 +47,7 @@ from gridtui.tui.runs.playbook_screen import PlaybookScreen
 from gridtui.tui.runs.push_screen import PushScreen
 
 from .fake import FakeFleet
+from .scenes_files import FILE_SCREENS
 from .screens import until
 
 OWNERS = {
@@ -76,12 +78,15 @@ OWNERS = {
     "secret": SecretScreen,
     "signals": SignalScreen,
     "replay": Dashboard,
+    **{name.replace("-", "_"): kind for name, kind in FILE_SCREENS.items()},
     "forwards": ForwardsScreen,
     "form": FormScreen,
     "menu": MenuScreen,
 }
 CONTROLLERS = {
     "app": [Navigator, CommandRunner, ReplayControls, MuteControls, RowMenus],
+    "files": [FileActions],
+    "file": [FileActions],
     "replay": [ReplayControls],
     "jobs": [CommandRunner],
     "fleet": [NodeView, FilterControls, MarkControls, ViewControls, NodeActions],

@@ -222,7 +222,7 @@ class Replay:
     def jobs(self) -> Any:
         return self.require_writable()
 
-    forwards = jobs
+    files = forwards = jobs
 
     def retry(self, name: str) -> None:
         self.require_writable()

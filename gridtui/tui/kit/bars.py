@@ -21,6 +21,10 @@ PINNED_ACTIONS = ("back", "background", "menu", "help")
 _KEY_ORDER: dict[Scope, tuple[str, ...]] = {
     "fleet": ("open", "filter", "mark", "exec", "shell", "next_layout", "alerts", "group", "column_right", "jobs"),
     "node": ("expand", "shell", "processes", "containers", "next_node", "alerts", "events", "jobs"),
+    "files": ("open_file", "edit_file", "undo_edit", "open_path", "filter_lines", "sudo"),
+    "file": ("search", "edit_file", "undo_edit", "next_file_part", "previous_file_part", "compare_file"),
+    "file_review": ("save_file", "edit_file", "discard_edit"),
+    "file_versions": ("open_file", "diff_file"),
     "alerts": ("open", "mark", "acknowledge", "silence", "maintenance", "unmute", "shell"),
     "exec": ("unfold", "search", "command", "diff", "rerun", "mark_failed", "show_node", "shell"),
     "push": ("edit_paths", "rerun", "mark_failed", "show_node", "shell", "mark", "via"),
