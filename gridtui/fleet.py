@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from . import playbooks as books
     from . import provision as provisions
     from . import push as pushes
+    from .exec.services import Services
     from .exec.signals import SignalResult
     from .files.access import NodeFiles
     from .forwards import Forwards
@@ -91,6 +92,7 @@ class Fleet:
         self._temporary = False
         """Started by `watching` rather than by `start`."""
         self._jobs: Jobs | None = None
+        self._services: Services | None = None
         self._calls: FunctionCalls | None = None
         self._alerts: FleetAlerts | None = None
         self._files: NodeFiles | None = None
@@ -302,6 +304,14 @@ class Fleet:
         from .monitor import queries
 
         return await queries.list_containers(await self._connect_admin(name), self.settings.posture.sudo)
+
+    @property
+    def services(self) -> Services:
+        """The systemd units of the nodes, while the fleet is started."""
+        from .exec.services import Services
+
+        self._services = self._services or Services(self, self._connect_admin)
+        return self._services
 
     async def _connect_admin(self, name: str) -> Connection:
         """Return a connection to a monitored node as the admin login, which may use sudo. Raises SshError."""

@@ -19,6 +19,7 @@ from .machine import HERTZ, Machine
 from .population import Hardware, SimFault
 from .probe_loop import SimProbeLoop
 from .proc import meminfo
+from .services import command_line, get_units, simulate_systemctl
 
 _ALWAYS = "systemctl systemd-run nft python3 rsync tar curl perl sudo tc apt-get"
 _PROGRAMS = {
@@ -100,12 +101,13 @@ def top(machine: Machine, pause: float = 0.5) -> str:
         for row in rows:
             spent = int((row.seconds - earlier * row.share / 100) * HERTZ)
             lines.append(
-                f"{row.pid} ({row.command[:15]}) {'R' if row.share > 50 else 'S'} 1 {row.pid} {row.pid} 0 -1 4194304 9000 0 12 0"
+                f"{row.pid} ({row.command[:15]}) {'R' if row.share > 50 else 'S'} {int(row.pid > 1)} {row.pid} {row.pid} 0 -1 4194304 9000 0 12 0"
                 f" {spent * 4 // 5} {spent - spent * 4 // 5} 0 0 20 0 {1 + int(row.share / 100)} 0 {300 + row.pid} {row.rss * 3} {row.rss // 4096}\n"
             )
         readings.append(f"@uptime\n{machine.uptime - earlier:.2f} 0.00\n@stat\n{''.join(lines)}")
+    commands = "".join(f"{row.pid}/cmdline:{command_line(row.command)}\n" for row in rows)
     owners = "".join(f"{row.user} /proc/{row.pid}\n" for row in rows)
-    return f"{''.join(readings)}@login\n{machine.boot_id}\n0 sim\n@page\n4096\n@owners\n{owners}@end\n"
+    return f"{''.join(readings)}@login\n{machine.boot_id}\n0 sim\n@page\n4096\n@owners\n{owners}@commands\n{commands}@end\n"
 
 
 _UNIT = re.compile(r" sh '([A-Za-z0-9:_.@\\-]{1,250}\.[a-z]{1,16})'$")
@@ -133,8 +135,10 @@ def _reply_to_query(command: str, machine: Machine) -> tuple[str, int] | None:
         for sudo in (False, True):
             if command == probes.containers_command(nonce[1], sudo=sudo):
                 return _containers(nonce[1], machine), 0
+    if units := simulate_systemctl(command, get_units(machine), machine.now):
+        return units, 0
     if _SIGNAL.fullmatch(command):
-        return "denied\n", 0
+        return "simulated\n", 0
     return None
 
 

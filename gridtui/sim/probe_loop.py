@@ -16,6 +16,7 @@ from .. import probes
 from . import proc
 from .machine import Machine
 from .population import Hardware, SimFault
+from .services import get_units
 
 _BLOCK = 4096
 _INODE = 16384  # bytes per inode, the default of mke2fs(8)
@@ -107,7 +108,7 @@ def temperatures(machine: Machine) -> str:
 
 def units(machine: Machine) -> str:
     """`systemctl list-units --state=failed --plain --no-legend`, and its status."""
-    if SimFault.UNIT in machine.profile.faults:
+    if get_units(machine)["backup.service"].state == "failed":
         return "backup.service loaded failed failed Nightly backup of /srv to the storage node\nstatus 0\n"
     return "status 0\n"
 

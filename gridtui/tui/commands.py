@@ -85,6 +85,8 @@ _WITH_ARGUMENTS: tuple[CommandSpec, ...] = (
     CommandSpec("theme", "Switch the theme", ("theme",), 1),
     CommandSpec("posture", "Show a node's posture report", ("node",)),
     CommandSpec("history", "Replay the recording from a time: 2h, 14:30, 2026-11-22T14:30", ("time",)),
+    CommandSpec("services", "Show one systemd unit on each node (default: list all units)", ("text",)),
+    CommandSpec("processes", "Search processes by words", ("text",), stored=False),
     CommandSpec("job", "Open a job or an array: 12, 12.3 or 12[]", ("job",), 1),
     CommandSpec("exec", "Run a command on the target nodes", ("command",), stored=False, changes=True),
     CommandSpec("push", "Send files to the target nodes: SOURCE... DESTINATION", ("text",), changes=True),

@@ -22,6 +22,7 @@ from ..settings import Settings
 if TYPE_CHECKING:
     from .. import exec as execs
     from .. import push as pushes
+    from ..exec.services import Services
     from ..exec.signals import SignalResult
     from ..fanout import Stop
     from ..files.access import NodeFiles
@@ -112,6 +113,8 @@ class FleetSource(Protocol):
     def files(self) -> NodeFiles: ...
     @property
     def forwards(self) -> Forwards: ...
+    @property
+    def services(self) -> Services: ...
     @property
     def recording(self) -> Path | None: ...
     @property

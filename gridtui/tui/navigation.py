@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from .runs.run_screen import RunScreen
 
 LAZY_SCREENS = (
+    *("node.process_search", "services.screen"),
     *("node.screen", "help_screen", "palette", "alerts.screen", "alerts.events_screen", "alerts.mute_dialog"),
     *(
         "fleet.compare",
@@ -164,6 +165,18 @@ class Navigator:
         from .posture.screen import PostureScreen
 
         self._app.push_screen(PostureScreen(name))
+
+    def open_services(self, nodes: Sequence[str], unit: str = "") -> None:
+        """Raises UsageError for an invalid unit name."""
+        from .services.screen import ServicesScreen
+        from .services.unit_screen import UnitScreen
+
+        self._app.push_screen(UnitScreen(nodes, unit) if unit else ServicesScreen(nodes))
+
+    def open_processes(self, nodes: Sequence[str], search: str = "") -> None:
+        from .node.process_search import ProcessSearchScreen
+
+        self._app.push_screen(ProcessSearchScreen(nodes, search))
 
     def open_alerts(self) -> None:
         from .alerts.screen import AlertsScreen

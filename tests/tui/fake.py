@@ -61,6 +61,7 @@ from gridtui.settings import Settings
 from .fake_files import FakeFiles
 from .fake_jobs import FakeJobs
 from .fake_playbooks import PLAYBOOKS, mixed_run, posture_report
+from .fake_services import FakeServices
 
 START = 1_790_000_000.0
 LENGTH = 300
@@ -280,8 +281,22 @@ class FakeFleet:
         self.files = FakeFiles(self)  # type: ignore[arg-type]
         self.jobs = FakeJobs(lambda: self.now, self.require_writable)
         self.mutes_by_node: dict[str, Sequence[Mute]] = {}
+        self.services = FakeServices(self)
         self.processes = [
-            Process(4021, "postgres", "postgres", "R", 187.0, 3 * GIB, 90_210.0, 14, 0, 1, 900),
+            Process(
+                4021,
+                "postgres",
+                "postgres",
+                "R",
+                187.0,
+                3 * GIB,
+                90_210.0,
+                14,
+                0,
+                1,
+                900,
+                command="postgres -D /srv/db",
+            ),
             Process(33, "[b]kworker[/]", "root", "S", 3.0, 0, 12.0, 1, -20, 2, 12, ours=True),
             Process(812, "ada-shell", "ada", "S", 0.0, 5 * GIB, 3.0, 1, 0, 1, 77_000, ours=True),
         ]

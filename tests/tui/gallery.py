@@ -37,6 +37,7 @@ from gridtui.tui.kit.forms import FormField, FormScreen, MenuScreen
 from gridtui.tui.kit.inputs import Prompt
 from gridtui.tui.kit.lines import Lines
 from gridtui.tui.kit.output import OutputLines
+from gridtui.tui.node.process_search import ProcessSearchScreen
 from gridtui.tui.node.processes import SignalScreen
 from gridtui.tui.node.screen import NodeScreen
 from gridtui.tui.node.widgets import ExpandedLines
@@ -49,9 +50,12 @@ from gridtui.tui.runs.exec_screen import ExecScreen
 from gridtui.tui.runs.history_screen import RunsScreen
 from gridtui.tui.runs.playbook_screen import PlaybookScreen
 from gridtui.tui.runs.push_screen import PushScreen
+from gridtui.tui.services.screen import ServicesScreen
+from gridtui.tui.services.unit_screen import UnitScreen
 
 from .fake import FakeFleet, mixed_fleet
 from .fake_jobs import fill_queue
+from .fake_services import show_processes, show_services, show_unit
 from .recorded import OUTAGE, recording
 from .scenes_files import FILE_SCENES, FILE_SCREENS
 from .screens import screen_text, until, wait_for_start
@@ -505,6 +509,9 @@ SCENES: dict[str, Scene] = {
     "fleet-wrong-filter": _wrong_filter,
     "command": _command,
     "node": _node,
+    "services": show_services,
+    "unit": show_unit,
+    "processes": show_processes,
     "node-down": _down,
     "node-processes": _processes,
     "node-signal": _signal,
@@ -564,6 +571,9 @@ SCREEN_CLASSES: dict[str, type[Screen[Any]]] = {
     "columns": ColumnsScreen,
     "views": ViewsScreen,
     "node": NodeScreen,
+    "services": ServicesScreen,
+    "unit": UnitScreen,
+    "processes": ProcessSearchScreen,
     "node-signal": SignalScreen,
     "events": EventsScreen,
     "alerts": AlertsScreen,

@@ -32,6 +32,7 @@ def record_changes(fleet: FakeFleet) -> list[str]:
     for name in JOBS:
         spy(fleet.jobs, name)
     spy(fleet.files, "write")
+    spy(fleet.services, "change")
     return called
 
 

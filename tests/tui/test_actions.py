@@ -35,6 +35,7 @@ from gridtui.tui.kit.inputs import CompletingInput, Prompt
 from gridtui.tui.kit.lines import Lines
 from gridtui.tui.menus import RowMenus
 from gridtui.tui.navigation import Navigator
+from gridtui.tui.node.process_search import ProcessSearchScreen
 from gridtui.tui.node.processes import SignalScreen
 from gridtui.tui.node.screen import NodeScreen
 from gridtui.tui.page import NodeActions
@@ -45,6 +46,9 @@ from gridtui.tui.runs.exec_screen import ExecScreen
 from gridtui.tui.runs.history_screen import RunsScreen
 from gridtui.tui.runs.playbook_screen import PlaybookScreen
 from gridtui.tui.runs.push_screen import PushScreen
+from gridtui.tui.services.changes import ServiceKeys
+from gridtui.tui.services.screen import ServicesScreen
+from gridtui.tui.services.unit_screen import UnitScreen
 
 from .fake import FakeFleet
 from .scenes_files import FILE_SCREENS
@@ -54,6 +58,9 @@ OWNERS = {
     "app": Dashboard,
     "fleet": FleetScreen,
     "node": NodeScreen,
+    "services": ServicesScreen,
+    "unit": UnitScreen,
+    "processes": ProcessSearchScreen,
     "events": EventsScreen,
     "help": HelpScreen,
     "list": Lines,
@@ -87,6 +94,9 @@ CONTROLLERS = {
     "app": [Navigator, CommandRunner, ReplayControls, MuteControls, RowMenus],
     "files": [FileActions],
     "file": [FileActions],
+    "services": [ServiceKeys],
+    "unit": [ServiceKeys, NodeActions],
+    "processes": [NodeActions],
     "replay": [ReplayControls],
     "jobs": [CommandRunner],
     "fleet": [NodeView, FilterControls, MarkControls, ViewControls, NodeActions],

@@ -275,6 +275,14 @@ class FleetScreen(Page):
             self.context.posture.check_and_notify(self.context.marks.targets(self.nodes.shown)), group="posture"
         )
 
+    def action_services(self, unit: str = "") -> None:
+        self.context.navigator.open_services(self.context.marks.targets(self.nodes.shown), unit)
+
+    def action_processes(self, search: str = "") -> None:
+        self.context.navigator.open_processes(self.context.marks.targets(self.nodes.shown), search)
+
+    command_services, command_processes = action_services, action_processes
+
     def action_jobs(self) -> None:
         self.context.navigator.open_jobs()
 

@@ -219,6 +219,10 @@ class Replay:
         raise UsageError("not available in a replay")
 
     @property
+    def services(self) -> Any:
+        return self.require_writable()
+
+    @property
     def jobs(self) -> Any:
         return self.require_writable()
 

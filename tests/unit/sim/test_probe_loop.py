@@ -229,5 +229,5 @@ def test_on_demand_queries() -> None:
             assert found.errors == ()
         answered |= {failed, profile.role}
         sent = create_handler(signals.build_command(300, 5, machine.boot_id, "TERM"), machine)
-        assert (sent.feed(b""), sent.status) == (b"denied\n", 0)
+        assert (sent.feed(b""), sent.status) == (b"simulated\n", 0)
     assert {True, False, "render", "gpu"} <= answered
