@@ -6,6 +6,7 @@ Fleet operations report a failing node in their result instead of raising.
     GridtuiError
     ├── UsageError               invalid option, unknown command, nothing selected
     │   ├── SpecError            invalid job specification: file, line, column
+    │   ├── UnknownNodeError     a name that the reloaded inventory lacks; also a KeyError
     │   └── CommandError         invalid dashboard command: text and position
     ├── SettingsError            invalid settings file
     ├── InventoryError           invalid inventory: file, line, column
@@ -118,6 +119,10 @@ class InventoryError(GridtuiError):
     def __str__(self) -> str:
         where = ":".join(str(part) for part in (self.file, self.line, self.column) if part)
         return f"{where}: {super().__str__()}" if where else super().__str__()
+
+
+class UnknownNodeError(UsageError, KeyError):
+    """A node is not, or no longer, in the inventory."""
 
 
 class CommandError(UsageError):

@@ -122,6 +122,11 @@ class Node:
         return not self.encrypted.isdisjoint(("address", "port", "user", "identity", "ssh_options"))
 
 
+def login_key(node: Node) -> tuple[object, ...]:
+    """Return what a connection depends on. Versions of a node with the same key share a connection."""
+    return node.name, node.address, node.port, node.user, node.local, node.identity, *sorted(node.ssh_options.items())
+
+
 @dataclass(frozen=True, slots=True)
 class Reach:
     """A node's reachability at one moment."""

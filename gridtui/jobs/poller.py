@@ -35,6 +35,8 @@ class NodePoller:
         )
         self._lost_after = context.settings.lost_after
         self.up: set[str] = set()
+        self._removed: set[str] = set()
+        """Nodes that left the inventory. A last poll without attempts lets the engine disconnect."""
         self._session_bound: dict[str, str] = {}
         """Why jobs end with the dispatcher's connection, by node."""
         self._degraded: set[str] = set()
@@ -58,6 +60,8 @@ class NodePoller:
 
     def _update_reachability(self, status: Status) -> None:
         name = status.node.name
+        if name not in self._fleet.nodes:
+            self._removed.add(name)
         if not status.reach.up:
             self.up.discard(name)
         elif name not in self.up:
@@ -74,6 +78,9 @@ class NodePoller:
         lost: dict[str, list[AttemptKey]] = {}
         for node, record in self._tracker.nodes():
             since_contact = now - record.last_contact
+            if node in self._removed and not record.attempts and since_contact > POLL_RETRY:
+                self._removed.discard(node)
+                self._context.spawn(self._poll(node))
             others = responsive if node in self._local else remote
             if others and others != {node}:
                 record.unresponsive_for += elapsed

@@ -31,7 +31,7 @@ from ..errors import (
     ShellError,
     SshError,
 )
-from ..model import Node, clean
+from ..model import Node, clean, login_key
 from ..settings import SshSettings, state_folder
 from . import children, preamble, refusals, system
 from .throttle import LoginThrottle
@@ -113,7 +113,7 @@ class ControlMasters:
         self._settings = settings
         self._gate = LoginThrottle(settings.logins, settings.logins_per_host)
         self._folder: Path | None = None
-        self._links: dict[str, asyncio.Task[MasterConnection]] = {}
+        self._links: dict[object, asyncio.Task[MasterConnection]] = {}
         self._readers: set[asyncio.Task[None]] = set()
         self._processes: set[children.ChildProcess] = set()
         self._count = 0
@@ -126,15 +126,15 @@ class ControlMasters:
 
     async def open(self, node: Node) -> MasterConnection:
         """Return the node's live master connection, logging in if necessary. Raises SshError."""
-        task = self._links.get(node.name)
+        task = self._links.get(login_key(node))
         if task is None or (task.done() and (task.cancelled() or task.exception() or task.result().lost())):
             task = asyncio.create_task(self._login(node), name=f"master {node.name}")
-            self._links[node.name] = task
+            self._links[login_key(node)] = task
         return await asyncio.shield(task)
 
     async def drop(self, node: Node) -> None:
         """Terminate the node's master and its sessions, if any. The next `open` logs in again."""
-        task = self._links.pop(node.name, None)
+        task = self._links.pop(login_key(node), None)
         if task is None:
             return
         task.cancel()

@@ -116,8 +116,12 @@ class JobLogins:
         self._pool = pool
         self._listings: dict[tuple[str, str | None], frozenset[bytes]] = {}
         self._locks: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-        self.started: set[AttemptKey] = set()
-        """Attempts that this engine started, hence under the current login."""
+        self.started: dict[AttemptKey, str | None] = {}
+        """The user of each attempt that this engine started."""
+
+    def forget(self, keys: Iterable[AttemptKey]) -> None:
+        for key in keys:
+            self.started.pop(key, None)
 
     @cached_property
     def _history(self) -> dict[str, list[str]]:
@@ -142,7 +146,9 @@ class JobLogins:
     async def find(self, node: Node, key: AttemptKey) -> Node:
         """The node with the login that has the attempt; with the job login if none has it. Raises SshError while that is unknown."""
         current = node.for_jobs()
-        if node.local or key in self.started:
+        if key in self.started:
+            return replace(current, user=self.started[key])
+        if node.local:
             return current
         logins = {current.user: current, node.user: node}
         for user in self._history.get(_history_key(node), ()):

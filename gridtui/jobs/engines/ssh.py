@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import ClassVar
 
 from ...errors import ConnectError, EngineError, GridtuiError, InputError, OutputError, SshError, StagingError
-from ...model import Node, clean
+from ...model import Node, clean, login_key
 from ...ssh import Pool
 from .. import sandbox
 from ..model import AttemptKey, AttemptReport, Cause, KeptFiles, Order, Phase, Spec
@@ -38,8 +38,11 @@ class SshEngine:
 
     def __init__(self, nodes: NodeSource, queue: str = "") -> None:
         self._nodes, self._queue = nodes, queue
-        self._channels: dict[tuple[str, str | None], RunnerChannel] = {}
-        """By node and user."""
+        self._channels: dict[tuple[object, ...], RunnerChannel] = {}
+        """By `login_key`."""
+        self._inventory = nodes.nodes
+        self._known = dict(nodes.nodes)
+        """Includes nodes that a reload removed, so that their attempts can finish."""
         self._logins = JobLogins(self._open_pool)
         if queue:
             self._logins.remember(nodes.nodes.values())
@@ -64,7 +67,7 @@ class SshEngine:
 
     async def _start(self, order: Order) -> AttemptReport | None:
         node = self._node(order.node).for_jobs()
-        self._logins.started.add(order.key)
+        self._logins.started[order.key] = node.user
         try:
             text = ""
             if order.spec.inputs:
@@ -90,6 +93,9 @@ class SshEngine:
         return report
 
     async def poll(self, node: str, keys: Sequence[AttemptKey]) -> Sequence[AttemptReport]:
+        if not keys and node not in self._nodes.nodes:
+            await asyncio.gather(*(self._channels.pop(key).close() for key in list(self._channels) if key[0] == node))
+            return ()
         reports: list[AttemptReport] = []
 
         async def ask(runner: RunnerClient, own: Sequence[AttemptKey]) -> None:
@@ -178,7 +184,7 @@ class SshEngine:
 
     async def keep(self, node: str, keys: Sequence[AttemptKey]) -> None:
         await self._by_login(node, keys, lambda runner, own: runner.keep(own))
-        self._logins.started.difference_update(keys)
+        self._logins.forget(keys)
 
     async def reserve(self, node: str, room: Reservation) -> None:
         with contextlib.suppress(SshError):
@@ -187,7 +193,7 @@ class SshEngine:
 
     async def forget(self, node: str, keys: Sequence[AttemptKey]) -> None:
         await self._by_login(node, keys, lambda runner, own: runner.forget(own))
-        self._logins.started.difference_update(keys)
+        self._logins.forget(keys)
 
     async def close(self) -> None:
         channels, self._channels = list(self._channels.values()), {}
@@ -201,9 +207,14 @@ class SshEngine:
         self._pool = None
 
     def _node(self, name: str) -> Node:
-        if name not in self._nodes.nodes:
+        if self._inventory is not self._nodes.nodes:
+            self._inventory = self._nodes.nodes
+            self._known.update(self._inventory)
+            if self._queue:
+                self._logins.remember(self._inventory.values())
+        if name not in self._known:
             raise ConnectError(f"{name or 'the node'} is no longer in the inventory")
-        return self._nodes.nodes[name]
+        return self._known[name]
 
     async def _by_login(
         self,
@@ -225,12 +236,12 @@ class SshEngine:
 
     def _current_channel(self, name: str) -> RunnerChannel | None:
         node = self._nodes.nodes.get(name)
-        return self._channels.get((name, node.job_user or node.user)) if node else None
+        return self._channels.get(login_key(node.for_jobs())) if node else None
 
     def _channel(self, node: Node) -> RunnerChannel:
-        if (node.name, node.user) not in self._channels:
-            self._channels[node.name, node.user] = RunnerChannel(node, self._queue, self._open_pool, self._reports)
-        return self._channels[node.name, node.user]
+        if login_key(node) not in self._channels:
+            self._channels[login_key(node)] = RunnerChannel(node, self._queue, self._open_pool, self._reports)
+        return self._channels[login_key(node)]
 
     async def _open_pool(self) -> Pool:
         async with self._pool_lock:

@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass, field
 
 from ...errors import ConnectionLost, Evidence, ShellError, StagingError
-from ...model import Node, clean
+from ...model import Node, clean, login_key
 from ...settings import SshSettings
 from ...ssh import children, portable, preamble, refusals
 from ...ssh.masters import ControlMasters, MasterConnection
@@ -40,14 +40,14 @@ class StagingSessions:
     def __init__(self, settings: SshSettings, idle: float = IDLE_TIMEOUT) -> None:
         self._masters = ControlMasters(settings)
         self._idle = idle
-        self._nodes: dict[str, _NodeSessions] = {}
+        self._nodes: dict[object, _NodeSessions] = {}
         self._all, self._large = asyncio.Semaphore(MAX_SESSIONS), asyncio.Semaphore(MAX_SESSIONS)
-        self._closing: dict[str, asyncio.Task[None]] = {}
+        self._closing: dict[object, asyncio.Task[None]] = {}
 
     @asynccontextmanager
     async def enter(self, node: Node, large: bool = False) -> AsyncIterator[MasterConnection]:
         """Wait for a free session on a node. Raises SshError."""
-        sessions = self._nodes.setdefault(node.name, _NodeSessions())
+        sessions = self._nodes.setdefault(login_key(node), _NodeSessions())
         sessions.users += 1
         if sessions.idle_timer:
             sessions.idle_timer.cancel()
@@ -55,7 +55,7 @@ class StagingSessions:
         try:
             # Take the node's slot first, so that waiting for a busy node does not occupy a global slot.
             async with sessions.slots:
-                if closing := self._closing.get(node.name):
+                if closing := self._closing.get(login_key(node)):
                     await asyncio.shield(closing)
                 link = await self._masters.open(node)
                 async with (
@@ -69,10 +69,10 @@ class StagingSessions:
                 sessions.idle_timer = asyncio.get_running_loop().call_later(self._idle, self._disconnect, node)
 
     def _disconnect(self, node: Node) -> None:
-        del self._nodes[node.name]
+        del self._nodes[login_key(node)]
         task = asyncio.create_task(self._masters.drop(node), name=f"leave {node.name}")
-        self._closing[node.name] = task
-        task.add_done_callback(lambda _: self._closing.pop(node.name, None))
+        self._closing[login_key(node)] = task
+        task.add_done_callback(lambda _: self._closing.pop(login_key(node), None))
 
     async def close(self) -> None:
         """Close all connections. Idempotent."""
