@@ -20,6 +20,7 @@ from textual.dom import DOMNode
 from textual.events import Event, Key
 from textual.screen import Screen
 from textual.types import CSSPathType
+from textual.widgets import Input
 
 from ..errors import GridtuiError, SettingsError
 from ..terminals import require_terminal
@@ -193,6 +194,8 @@ class Dashboard(BaseApp):
     ) -> bool:
         """Every key, click, palette entry and command passes here, so read-only mode is enforced here (and again by the core)."""
         name = action.rpartition(".")[2].partition("(")[0] if isinstance(action, str) else action[1]
+        if name == "submit" and isinstance(default_namespace, Input):
+            name = ""  # Textual's name for Enter in a text field
         self.prompting = self.prompting or (name in BY_NAME and BY_NAME[name].prompt)
         handled = self.context.refuses(name) or await super().run_action(action, default_namespace, namespaces)
         self.navigator.show_breadcrumbs()
