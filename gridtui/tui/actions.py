@@ -509,6 +509,7 @@ REGISTRY: tuple[Action, ...] = (
     Action("decline", "escape", "cancel", "Cancel the prompt", ("secret",), palette=False),
     Action("activity", "A", "activity", "List running and past operations", ("app",), footer=True),
     Action("next_theme", "t", "theme", "Switch to the next theme", ("app",), footer=True),
+    Action("redraw", "ctrl+l", "redraw", "Redraw the screen", ("app",), palette=False, priority=True),
     Action("suspend", "ctrl+z", "suspend", "Suspend; resume with `fg`", ("app",), palette=False, priority=True),
     Action("help", "question_mark", "help", "Show all keys", ("app",), footer=True),
     Action("command_palette", "ctrl+p", "palette", "Search nodes, actions and themes", ("app",), palette=False),

@@ -17,7 +17,8 @@ from .completion import complete
 from .node_view import NodeView
 from .views import SavedView
 
-FILTER_DELAY = 0.15
+LARGE_FLEET = 300
+FILTER_DELAY, LARGE_FILTER_DELAY = 0.03, 0.15
 """Seconds without a key press after which a filter is applied."""
 
 
@@ -100,7 +101,8 @@ class FilterControls:
 
     def text_changed(self, text: str) -> None:
         query = text.strip()
-        self._page.set_timer(FILTER_DELAY, lambda: self._apply(query))
+        delay = LARGE_FILTER_DELAY if len(self.context.fleet.nodes) > LARGE_FLEET else FILTER_DELAY
+        self._page.set_timer(delay, lambda: self._apply(query))
 
     def _entered(self, line: str) -> None:
         query = line.strip()

@@ -149,6 +149,9 @@ class NodeOverview(VerticalScroll, inherit_bindings=False):
         for panel in self.query(NodePanel):
             panel.set_data(data)
 
+    def watch_has_focus(self, _has_focus: bool) -> None:
+        """No style depends on this focus. Textual would restyle every panel, three times while the page opens."""
+
     def update_plots(
         self, history: Callable[[str], Sequence[float]], ping_interval: float, sample_interval: float
     ) -> None:
