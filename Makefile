@@ -20,7 +20,7 @@ LAB_NEEDS := ssh ssh-keygen rsync tmux tc debootstrap dockerd
 BENCH_NEEDS := ssh ssh-keygen sshd btop fping pdsh node_exporter parallel debootstrap dockerd
 SCRIPTS := .ci/run tests/needs.sh tests/ansibles.sh tests/lab/lab gridtui/posture/scan.sh playbooks/roles/guard/files/guard
 # Run on nodes by whatever their /bin/sh is.
-NODE_SCRIPTS := $(wildcard gridtui/files/*.sh) gridtui/playbooks/drift.sh $(wildcard playbooks/roles/*/files/*.sh) $(foreach room,runner sandbox functions,$(wildcard gridtui/jobs/$(room)/*.sh))
+NODE_SCRIPTS := gridtui/logs/node.sh $(wildcard gridtui/files/*.sh) gridtui/playbooks/drift.sh $(wildcard playbooks/roles/*/files/*.sh) $(foreach room,runner sandbox functions,$(wildcard gridtui/jobs/$(room)/*.sh))
 
 .PHONY: demo test lab-test check lint types contracts playbooks scripts bench pictures venv upgrade clean
 .DELETE_ON_ERROR:

@@ -17,8 +17,8 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from .jobs.jobs import Jobs
     from .jobs.model import Spec
     from .jobs.spec import Submission
+    from .logs import LogLine, LogNotice, LogQuery
     from .monitor import Examination, Monitor
     from .monitor.mutes import FleetAlerts
     from .monitor.oneshot import ExtraQuery
@@ -461,6 +462,28 @@ class Fleet:
         nodes = [self.nodes[name] for name in await self._select_once(where, leave)]
         results = await queries.ping_nodes(nodes, self.settings, count, interval, timeout)
         return {node.name: NodePing(node, *results[node.name]) for node in nodes}
+
+    async def logs(
+        self,
+        query: LogQuery,
+        where: str = "",
+        leave: str = "",
+        *,
+        names: Iterable[str] | None = None,
+        told: Callable[[LogNotice], None] | None = None,
+    ) -> AsyncGenerator[Sequence[LogLine], None]:
+        """Yield batches of log lines, merged by time. Uses sudo like `journal`. Raises SelectionError or UsageError.
+
+        Failing nodes are reported only to `told`. Close the generator (`contextlib.aclosing`) to stop following.
+        """
+        from .logs.stream import LogStream
+
+        chosen = await self.choose(where, leave) if names is None else list(names)
+        async with self.hold_connections() as pool:
+            stream = LogStream(query, chosen, lambda: self.nodes, pool, self.settings.posture.sudo, told)
+            async with aclosing(stream.batches()) as batches:
+                async for batch in batches:
+                    yield batch
 
     # ---- changes ----
 

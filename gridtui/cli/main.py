@@ -34,6 +34,7 @@ COMMANDS = {
     "history": "Show or export recorded states and metrics.",
     "inventory": "List, validate and import inventories.",
     "job": "Submit and manage jobs.",
+    "logs": "Print the logs of many nodes, merged by time.",
     "maintenance": "Put nodes in maintenance.",
     "ping": "Measure packet loss and round-trip times.",
     "playbook": "Run Ansible playbooks, with automatic rollback.",

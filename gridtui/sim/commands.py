@@ -15,6 +15,8 @@ from typing import Protocol
 from .. import probes
 from . import jobs, proc
 from .file_tree import SimFileRequest, parse_request
+from .logs import COMMAND as LOGS_COMMAND
+from .logs import SimLogShell
 from .machine import HERTZ, Machine
 from .population import Hardware, SimFault
 from .probe_loop import SimProbeLoop
@@ -229,6 +231,8 @@ def create_handler(command: str, machine: Machine) -> CommandHandler:
         return jobs.SimRunner(machine)
     if file_request := parse_request(command):
         return SimFileRequest(machine, file_request)
+    if command == LOGS_COMMAND:
+        return SimLogShell(machine)
     if command == _FACTS:
         return FixedReply(facts(machine).encode(), 0)
     if _PAUSE.sub("sleep", command) == _TOP:

@@ -96,6 +96,7 @@ _WITH_ARGUMENTS: tuple[CommandSpec, ...] = (
     CommandSpec("forwards", "Forward a port to the target nodes: [LOCAL:][HOST:]PORT", ("text",)),
     CommandSpec("panes", "Open synchronised shells (default: the target nodes)", ("selection",), changes=True),
     CommandSpec("submit", "Fill in the form for a job: COMMAND or -f FILE", ("command",), stored=False, changes=True),
+    CommandSpec("logs", "Follow logs of the target nodes: UNIT, /FILE, container:NAME", ("text",)),
     CommandSpec("acknowledge", "Acknowledge the alerts of the target nodes", ("reason",), changes=True),
     CommandSpec("silence", "Silence the target nodes for a duration such as 1h", ("duration", "reason"), changes=True),
     CommandSpec("maintenance", "Put the target nodes in maintenance", ("duration", "reason"), changes=True),

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from ..jobs.placement import NodeExplanation
     from ..jobs.queue import DispatcherInfo, NodeRestriction, SubmissionProgress
     from ..jobs.spec import Submission
+    from ..logs import LogLine, LogNotice, LogQuery
     from ..playbooks.artefacts import StoredRun
     from ..playbooks.catalogue import Catalogue
     from ..playbooks.guard import GuardResult
@@ -132,6 +133,9 @@ class FleetSource(Protocol):
     def retry(self, name: str) -> None: ...
     async def top(self, name: str, count: int = 20) -> tuple[Process, ...]: ...
     async def journal(self, name: str, unit: str, lines: int = 300) -> Journal: ...
+    def logs(
+        self, query: LogQuery, *, names: Iterable[str] | None = None, told: Callable[[LogNotice], None] | None = None
+    ) -> AsyncGenerator[Sequence[LogLine], None]: ...
     async def containers(self, name: str) -> Containers: ...
     def explain_verdict(self, name: str) -> Sequence[ReasonDetail]: ...
     async def signal(

@@ -16,6 +16,7 @@ from .page import Page
 
 if TYPE_CHECKING:
     from ..jobs.model import JobId
+    from ..logs import LogQuery
     from ..playbooks.artefacts import StoredRun
     from ..playbooks.model import PlaybookPlan
     from .runs.catalog_screen import PlaybooksScreen
@@ -35,6 +36,7 @@ LAZY_SCREENS = (
         "forwards.screen",
         "files.browser",
     ),
+    "logs.screen",
     *("runs.activity_log", "runs.activity_screen", "runs.catalog_screen", "runs.history_screen"),
     "jobs.forms",
 )
@@ -200,6 +202,20 @@ class Navigator:
         from .forwards.screen import ForwardsScreen
 
         self._app.push_screen(ForwardsScreen(nodes, spec))
+
+    def open_logs(self, nodes: Sequence[str], unit: str = "", file: str = "", container: str = "") -> None:
+        from ..logs import LogQuery
+
+        try:
+            self.open_log_query(nodes, LogQuery(unit or (), file or (), container or ()))
+        except UsageError as error:
+            self._app.warn(error)
+
+    def open_log_query(self, nodes: Sequence[str], query: LogQuery) -> None:
+        from .logs.screen import LogsScreen
+
+        if nodes and not self._context.refuses("logs"):
+            self._app.push_screen(LogsScreen(nodes, query))
 
     def open_jobs(self) -> None:
         from .jobs.screen import JobsScreen

@@ -311,6 +311,14 @@ class NodeActions:
     def command_forwards(self, spec: str) -> None:
         self._context.navigator.open_forwards(self._targets(), spec)
 
+    def action_logs(self) -> None:
+        self._context.navigator.open_logs(self._targets())
+
+    def command_logs(self, sources: str) -> None:
+        from .logs.sources import parse_sources
+
+        self._context.navigator.open_log_query(self._targets(), parse_sources(sources))
+
     def action_push(self) -> None:
         self._context.navigator.open_run("push", self._targets())
 

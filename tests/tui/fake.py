@@ -60,6 +60,7 @@ from gridtui.settings import Settings
 
 from .fake_files import FakeFiles
 from .fake_jobs import FakeJobs
+from .fake_logs import FakeLogs
 from .fake_playbooks import PLAYBOOKS, mixed_run, posture_report
 from .fake_services import FakeServices
 
@@ -280,6 +281,7 @@ class FakeFleet:
         self.known: dict[str, PostureReport] = {}
         self.files = FakeFiles(self)  # type: ignore[arg-type]
         self.jobs = FakeJobs(lambda: self.now, self.require_writable)
+        self.logs = FakeLogs(self.status, START)
         self.mutes_by_node: dict[str, Sequence[Mute]] = {}
         self.services = FakeServices(self)
         self.processes = [

@@ -37,6 +37,7 @@ from gridtui.tui.kit.forms import FormField, FormScreen, MenuScreen
 from gridtui.tui.kit.inputs import Prompt
 from gridtui.tui.kit.lines import Lines
 from gridtui.tui.kit.output import OutputLines
+from gridtui.tui.logs.screen import LogsScreen
 from gridtui.tui.node.process_search import ProcessSearchScreen
 from gridtui.tui.node.processes import SignalScreen
 from gridtui.tui.node.screen import NodeScreen
@@ -484,6 +485,11 @@ async def _forwards(app: Dashboard, pilot: Pilot[int]) -> None:
     await act(pilot, "forwards")
 
 
+async def _logs(app: Dashboard, pilot: Pilot[int]) -> None:
+    await act(pilot, "mark_all", "logs")
+    await until(pilot, lambda: isinstance(app.screen, LogsScreen) and app.screen.lines.count)
+
+
 async def _menu(app: Dashboard, pilot: Pilot[int]) -> None:
     await act(pilot, "menu")
 
@@ -545,6 +551,7 @@ SCENES: dict[str, Scene] = {
     "replay-node": _replay_alarm,
     **FILE_SCENES,
     "forwards": _forwards,
+    "logs": _logs,
     "menu": _menu,
     "form": _form,
 }
@@ -593,6 +600,7 @@ SCREEN_CLASSES: dict[str, type[Screen[Any]]] = {
     "job": JobScreen,
     **FILE_SCREENS,
     "forwards": ForwardsScreen,
+    "logs": LogsScreen,
     "menu": MenuScreen,
     "form": FormScreen,
 }

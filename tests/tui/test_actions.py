@@ -33,6 +33,7 @@ from gridtui.tui.kit.dialogs import ConfirmScreen, SecretScreen
 from gridtui.tui.kit.forms import FormScreen, MenuScreen
 from gridtui.tui.kit.inputs import CompletingInput, Prompt
 from gridtui.tui.kit.lines import Lines
+from gridtui.tui.logs.screen import LogsScreen
 from gridtui.tui.menus import RowMenus
 from gridtui.tui.navigation import Navigator
 from gridtui.tui.node.process_search import ProcessSearchScreen
@@ -87,6 +88,7 @@ OWNERS = {
     "replay": Dashboard,
     **{name.replace("-", "_"): kind for name, kind in FILE_SCREENS.items()},
     "forwards": ForwardsScreen,
+    "logs": LogsScreen,
     "form": FormScreen,
     "menu": MenuScreen,
 }

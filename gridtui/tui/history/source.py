@@ -240,6 +240,9 @@ class Replay:
     def playbook_runs(self) -> Any:
         self.require_writable()
 
+    def logs(self, *_: Any, **__: Any) -> Any:
+        self.require_writable()
+
     async def _refuse(self, *_: Any, **__: Any) -> Any:
         self.require_writable()
 

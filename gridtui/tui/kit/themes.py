@@ -137,6 +137,7 @@ _RAMPS: Mapping[str, tuple[str, str, float, float]] = {
     "flow4": ("primary", "primary", 0.0, 0.14),
     "flow5": ("primary", "accent", 0.4, 0.0),
     "flow6": ("accent", "foreground", 0.4, 0.0),
+    "violet": ("primary", "error", 0.45, 0.0),
     # Compared curves, each of which also has a letter.
     "curve0": ("primary", "primary", 0.0, 0.0),
     "curve1": ("warning", "warning", 0.0, 0.0),
