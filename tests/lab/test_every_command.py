@@ -79,7 +79,7 @@ CALLS = [
     Call("exec -- ls /none", r"^{}: +(/bin/)?ls: cannot access '?/none'?: No such file or directory$"),
     Call("exec -b --sudo -- id -un", f"{ALL}root$\n3 nodes"),
     Call("exec -b --sudo --stdin -- cat", f"{ALL}what came in$\n3 nodes", b"what came in\n"),
-    Call("logs -u ssh -n 2", r"^\S+ \S+ {} +sshd: "),
+    Call("logs -u systemd-journald", r"^\S+ \S+ {} +systemd-journald: Journal started"),
     Call("logs --file /etc/sudoers.d/acc*", r" {} +/etc/sudoers.d/accounts: fish ALL"),
     Call("push data there/", "3 nodes in .*: 3 ok; 3 files"),
     Call("push --sftp only data sftp/", "3 nodes in .*: 3 ok; 3 files"),
