@@ -128,6 +128,8 @@ class DashboardSettings:
     """Show the alert count in the terminal title, if the terminal can restore it."""
     shell: str = "auto"
     """Where node shells open: `tmux` (new window), `suspend` (in place of the dashboard) or `auto` (tmux if available)."""
+    commands: dict[str, Any] = field(default_factory=dict)
+    """Custom commands, each a table of `command`, `description`, `key`, `parameters`, `sudo`, `confirm`, `timeout`, `local`, `terminal`, `pause`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -198,7 +198,7 @@ class Execution:
     # running and terminating
 
     async def _run(self) -> ExecResult:
-        command = self._task.command
+        command = self._task.command_for(self._node)
         if self._handshake:
             command = self._handshake.command(preamble.add_marker(command))
         try:

@@ -50,6 +50,10 @@ class Task:
         if "\0" in self.command:
             raise UsageError("invalid command: contains a NUL character")
 
+    def command_for(self, node: str) -> str:
+        """Return the shell text for one node. A subclass may vary it."""
+        return self.command
+
 
 @dataclass(frozen=True, slots=True)
 class ExecResult:

@@ -14,6 +14,7 @@ from typing import Protocol
 
 from .. import probes
 from . import jobs, proc
+from .custom import fill_placeholders
 from .file_tree import SimFileRequest, parse_request
 from .logs import COMMAND as LOGS_COMMAND
 from .logs import SimLogShell
@@ -245,6 +246,7 @@ def create_handler(command: str, machine: Machine) -> CommandHandler:
 def _simulate_command(command: str, machine: Machine) -> FixedReply:
     """Simulate a simple command such as `hostname`."""
     try:
+        command = fill_placeholders(command)
         args = shlex.split(command)
     except ValueError:
         return FixedReply(b"", 2, b"sh: 1: Syntax error: Unterminated quoted string\n")

@@ -28,6 +28,7 @@ from .actions import BY_NAME, REGISTRY, Handlers, bindings
 from .alerts.controls import MuteControls
 from .command_runner import CommandRunner
 from .context import DashboardContext
+from .custom.controls import CustomControls
 from .feed import DataChanged, FleetSource
 from .fleet.columns import validate_columns
 from .fleet.screen import FleetScreen
@@ -94,7 +95,7 @@ class Dashboard(BaseApp):
         self.history = ReplayControls(context, self.fleet_screen)
         self.navigator = context.navigator = Navigator(context, self.fleet_screen)
         self.commands = context.commands = CommandRunner(
-            context, self.navigator, self.mutes, self.history, RowMenus(context), self
+            context, self.navigator, self.mutes, self.history, RowMenus(context), CustomControls(context), self
         )
         if fleet.ask is None:
             fleet.ask = context.prompter.ask_secret
@@ -264,6 +265,9 @@ class Dashboard(BaseApp):
                 yield SystemCommand(
                     action.help, f"key {self.key(action.name)}", partial(self.call_later, self.run_action, target)
                 )
+        for command in self.context.custom.all():
+            run = partial(self.call_later, self.run_action, command.action)
+            yield SystemCommand(f"Command: {command.name}", command.summary.replace("[", "\\["), run)
         for name in self.theme_names:
             yield SystemCommand(f"Theme: {name}", "Use this theme", partial(self.command_theme, name))
 

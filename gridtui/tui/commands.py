@@ -28,6 +28,7 @@ ArgumentKind = Literal[
     "view",
     "job",
     "playbook",
+    "custom",
     "duration",
     "time",
     "reason",
@@ -89,6 +90,9 @@ _WITH_ARGUMENTS: tuple[CommandSpec, ...] = (
     CommandSpec("processes", "Search processes by words", ("text",), stored=False),
     CommandSpec("job", "Open a job or an array: 12, 12.3 or 12[]", ("job",), 1),
     CommandSpec("exec", "Run a command on the target nodes", ("command",), stored=False, changes=True),
+    CommandSpec(
+        "custom", "Run a custom command: NAME [PARAMETER=VALUE...]", ("custom", "text"), stored=False, changes=True
+    ),
     CommandSpec("push", "Send files to the target nodes: SOURCE... DESTINATION", ("text",), changes=True),
     CommandSpec("playbooks", "Choose a playbook for the target nodes", ("playbook",)),
     CommandSpec("shell", "Open a shell on each node (default: the target nodes)", ("selection",), changes=True),
@@ -193,7 +197,7 @@ def check(call: CommandCall, sources: ArgumentSources) -> None:
         source = sources.get("column" if kind == "columns" else kind) if kind not in FREE_FORM else None
         for part in word.split(",") if kind == "columns" else [word]:
             if source is not None and part not in (known := [one for one, _ in source()]):
-                what = "column" if kind in ("columns", "sort") else kind
+                what = {"columns": "column", "sort": "column", "custom": "custom command"}.get(kind, kind)
                 hint = suggest(part, known, _TAB_HINT)
                 raise CommandError(
                     f"unknown {what} `{clean(part, 40)}`", text=line, position=line.index(part, at), hint=hint

@@ -12,6 +12,7 @@ from textual.screen import Screen
 from ..errors import GridtuiError
 from .actions import BY_NAME, LIVE_ONLY
 from .alerts.notifier import AlertNotifier
+from .custom.model import CommandStore
 from .feed import FleetSource, StatusFeed
 from .fleet.completion import SelectionIndex
 from .fleet.views import ViewStore
@@ -94,6 +95,7 @@ class DashboardContext:
         self.marks = Marks(fleet.nodes)
         self.storage = DashboardStorage(app.warn)
         self.views = ViewStore(settings.views, self.storage)
+        self.custom = CommandStore(settings.commands, app.keys, app.warn)
         self.prompter = SecretPrompter(app)
         self.posture = PostureCache(app, self.feed)
         self.queue = QueueSnapshot(lambda: fleet.jobs, clock)

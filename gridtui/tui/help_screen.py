@@ -199,6 +199,10 @@ class HelpScreen(ModalScreen[None]):
         self._sections = build_sections(
             screen_scopes(self._below), context.keys, context.commands.available(self._below).values()
         )
+        if custom := tuple(
+            HelpRow(format_key(one.key), "", f"{one.name}: {one.summary}") for one in context.custom.all()
+        ):
+            self._sections.insert(1, HelpSection("Custom commands", custom))
         self._lines.set_sections(self._sections)
         self.set_focus(self._lines)
 

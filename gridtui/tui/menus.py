@@ -43,6 +43,11 @@ class RowMenus:
             for action in (*actions, BY_NAME["copy_row"], BY_NAME["copy"])
             if page.offers(action)
         ]
+        if BY_NAME["custom"] in actions and page.offers(BY_NAME["custom"]):
+            entries += [
+                MenuEntry(command.name, partial(self._app.run_action, command.action), command.summary, command.key)
+                for command in self._context.custom.all()
+            ]
         self._app.push_screen(MenuScreen(self._context.fleet.fold(page.targets) or page.breadcrumb, entries))
 
     def _list_choices(self) -> list[tuple[str, str | Callable[[], str]]]:

@@ -37,7 +37,14 @@ LAZY_SCREENS = (
         "files.browser",
     ),
     "logs.screen",
-    *("runs.activity_log", "runs.activity_screen", "runs.catalog_screen", "runs.history_screen"),
+    *(
+        "custom.screen",
+        "custom.tasks",
+        "runs.activity_log",
+        "runs.activity_screen",
+        "runs.catalog_screen",
+        "runs.history_screen",
+    ),
     "jobs.forms",
 )
 

@@ -506,9 +506,9 @@ class FakeFleet:
         if self.settings.guard.read_only:
             raise UsageError("cannot change nodes in read-only mode")
 
-    def shell(self, name: str) -> list[str]:
+    def shell(self, name: str, command: str = "") -> list[str]:
         self.require_writable()
-        return ["/bin/sh", "-c", f"echo 'a shell on {name}'; exec /bin/sh -i"]
+        return ["/bin/sh", "-c", command or f"echo 'a shell on {name}'; exec /bin/sh -i"]
 
     async def exec(
         self,

@@ -23,6 +23,7 @@ from gridtui.tui.alerts.events_screen import EventsScreen
 from gridtui.tui.alerts.mute_dialog import MuteScreen
 from gridtui.tui.alerts.screen import AlertsScreen
 from gridtui.tui.app import Dashboard
+from gridtui.tui.custom.screen import CustomScreen
 from gridtui.tui.fleet.compare import CompareScreen
 from gridtui.tui.fleet.dialogs import ColumnsScreen, ViewsScreen
 from gridtui.tui.fleet.screen import FleetScreen
@@ -311,6 +312,17 @@ async def _type_command(app: Dashboard, pilot: Pilot[int]) -> None:
     await pilot.press("f3", "enter")
 
 
+async def _custom(app: Dashboard, pilot: Pilot[int]) -> None:
+    for name, document in {
+        "reload": {"command": "systemctl reload nginx", "description": "Reload the web server", "sudo": True},
+        "errors": {"command": "journalctl -p err -u {unit}", "parameters": {"unit": "nginx"}},
+        "東京": {"command": "echo '[red]x[/]\x1b[2J'\necho {node}", "description": "[b]y[/b] \u202e\x1b[31m"},
+    }.items():
+        app.context.custom.update({name: document}, name)
+    await act(pilot, "custom")
+    await until(pilot, lambda: isinstance(app.screen, CustomScreen) and app.screen.rows)
+
+
 async def _push(app: Dashboard, pilot: Pilot[int]) -> None:
     fleet = app.context.fleet
     assert isinstance(fleet, FakeFleet)
@@ -534,6 +546,7 @@ SCENES: dict[str, Scene] = {
     "exec": _exec,
     "exec-diff": _diff,
     "push": _push,
+    "custom": _custom,
     "playbooks": _playbooks,
     "dry-run": _dry_run,
     "run": _run,
@@ -591,6 +604,7 @@ SCREEN_CLASSES: dict[str, type[Screen[Any]]] = {
     "secret": SecretScreen,
     "exec": ExecScreen,
     "push": PushScreen,
+    "custom": CustomScreen,
     "activity": ActivityScreen,
     "playbooks": PlaybooksScreen,
     "run": PlaybookScreen,

@@ -15,6 +15,8 @@ from gridtui.tui.alerts.mute_dialog import MuteScreen
 from gridtui.tui.alerts.screen import AlertsScreen
 from gridtui.tui.app import Dashboard
 from gridtui.tui.command_runner import CommandRunner
+from gridtui.tui.custom.controls import CustomControls
+from gridtui.tui.custom.screen import CustomScreen
 from gridtui.tui.files.viewer import FileActions
 from gridtui.tui.fleet.columns import COLUMNS
 from gridtui.tui.fleet.compare import CompareScreen
@@ -74,6 +76,7 @@ OWNERS = {
     "playbooks": PlaybooksScreen,
     "playbook": PlaybookScreen,
     "runs": RunsScreen,
+    "custom": CustomScreen,
     "posture": PostureScreen,
     "jobs": JobsScreen,
     "job": JobScreen,
@@ -108,7 +111,7 @@ CONTROLLERS = {
 
 
 def implementers(scope):
-    return [OWNERS[scope], *CONTROLLERS.get(scope, ())]
+    return [OWNERS[scope], *CONTROLLERS.get(scope, ()), CustomControls]
 
 
 def test_names_are_unique() -> None:

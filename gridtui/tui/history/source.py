@@ -231,7 +231,7 @@ class Replay:
     def retry(self, name: str) -> None:
         self.require_writable()
 
-    def shell(self, name: str) -> list[str]:
+    def shell(self, name: str, command: str = "") -> list[str]:
         self.require_writable()
 
     def playbooks(self) -> Any:

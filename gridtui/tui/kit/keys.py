@@ -75,6 +75,20 @@ def build_keymap(keys: Mapping[str, str]) -> dict[str, str]:
     return checked
 
 
+def parse_free_key(key: str, where: str, keys: Mapping[str, str], scopes: tuple[Scope, ...]) -> str:
+    """Textual's name of a key that no action uses on these screens. Raises SettingsError."""
+    key = _parse_key(key, where)
+    for action in REGISTRY:
+        if key in keys.get(action.name, action.key).split(",") and _active_screens(action).intersection(scopes):
+            raise SettingsError(
+                f"{where}: the key {format_key(key)} is already bound to `{action.name}`",
+                hint=f"choose another key, or set dashboard.keys.{action.name}",
+            )
+    if key in ("tab", "shift+tab"):
+        raise SettingsError(f"{where}: the key {format_key(key)} moves the focus", hint="choose another key")
+    return key
+
+
 def format_key(key: str) -> str:
     """`?`, `Enter`, `Ctrl+P`."""
     *modifiers, last = key.split("+") if key != "+" else [key]
