@@ -141,6 +141,7 @@ def test_bindings_carry_their_action_as_id(scope: actions.Scope) -> None:
         ({"filter": "f, /"}, {"filter": "f,slash"}),
         ({"group": "comma", "step_back": "f9"}, {"group": "comma", "step_back": "f9"}),
         ({"group": ",", "step_back": "f9"}, {"group": "comma", "step_back": "f9"}),
+        ({"help": "@, \\"}, {"help": "at,backslash"}),
         ({"help": "f1"}, {"help": "f1"}),
         ({"retry": "u", "group": "R"}, {"retry": "u", "group": "R"}),
         ({"alerts_only": "p"}, {"alerts_only": "p"}),  # `p` is another screen's

@@ -31,8 +31,15 @@ _CHARACTERS = {
     if not chr(code).isalnum()
 }
 # Textual's names for these are shorter than Unicode's.
-_CHARACTERS |= {"slash": "/", "minus": "-", "plus": "+", "underscore": "_"}
-_TEXTUAL = {"solidus": "slash", "hyphen_minus": "minus", "plus_sign": "plus", "low_line": "underscore"}
+_CHARACTERS |= {"slash": "/", "minus": "-", "plus": "+", "underscore": "_", "at": "@", "backslash": "\\"}
+_TEXTUAL = {
+    "solidus": "slash",
+    "hyphen_minus": "minus",
+    "plus_sign": "plus",
+    "low_line": "underscore",
+    "commercial_at": "at",
+    "reverse_solidus": "backslash",
+}
 _DOCS_HINT = "see docs/REFERENCE.md"
 _SCREENS = frozenset(get_args(Scope)) - {
     "app",
