@@ -254,6 +254,8 @@ def _simulate_command(command: str, machine: Machine) -> FixedReply:
         return FixedReply(b"", 0)
     if args[0] == "cat" and len(args) > 1 and all(path in proc.FILES for path in args[1:]):
         return FixedReply("".join(proc.FILES[path](machine) for path in args[1:]).encode(), 0)
+    if args[0] == "exec":
+        return FixedReply(b"", 127, b"simulated nodes cannot run scripts or transfer files\n")
     known = _KNOWN.get(args[0])
     if known is None or any(mark in command for mark in ";|&<>`$\n"):
         return FixedReply(b"", 127, f"sh: 1: {args[0]}: not found\n".encode())

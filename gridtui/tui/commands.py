@@ -39,7 +39,7 @@ ArgumentKind = Literal[
 REST_OF_LINE: frozenset[ArgumentKind] = frozenset({"selection", "time", "reason", "command", "text"})
 """Argument kinds that take the rest of the line, including spaces."""
 
-FREE_FORM: frozenset[ArgumentKind] = REST_OF_LINE | {"duration", "job"}
+FREE_FORM: frozenset[ArgumentKind] = REST_OF_LINE | {"custom", "duration", "job"}
 """Argument kinds that accept more values than the completions."""
 ALIASES: Mapping[str, str] = {
     "ack": "acknowledge",
@@ -197,7 +197,7 @@ def check(call: CommandCall, sources: ArgumentSources) -> None:
         source = sources.get("column" if kind == "columns" else kind) if kind not in FREE_FORM else None
         for part in word.split(",") if kind == "columns" else [word]:
             if source is not None and part not in (known := [one for one, _ in source()]):
-                what = {"columns": "column", "sort": "column", "custom": "custom command"}.get(kind, kind)
+                what = "column" if kind in ("columns", "sort") else kind
                 hint = suggest(part, known, _TAB_HINT)
                 raise CommandError(
                     f"unknown {what} `{clean(part, 40)}`", text=line, position=line.index(part, at), hint=hint
