@@ -340,6 +340,7 @@ REGISTRY: tuple[Action, ...] = (
         "filter",
         "Filter lines by words",
         (
+            "events",
             "custom",
             "jobs",
             "services",

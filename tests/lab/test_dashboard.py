@@ -28,7 +28,7 @@ START = 45.0
 """A generous startup timeout in seconds, for busy machines."""
 BACK = 10.0
 """Seconds within which a node is up again once it has booted."""
-_ROW = re.compile(r"^[▌ ]*[●✖◆▲?○↳‖] (?P<state>.*?)\s+(?P<name>node\d)\s+(?P<rest>.*)$")
+_ROW = re.compile(r"^[▌ ]*(?P<name>node\d) +[●✖◆▲?○↳‖] (?P<state>\w+(?:: \S+)?)\s*(?P<rest>.*)$")
 
 
 class Dashboard:
@@ -107,15 +107,15 @@ class Cut(threading.Thread):
 
 def test_latency_and_load_of_all_nodes_are_shown(lab: Lab, dashboard: Dashboard) -> None:
     def trips() -> list[float]:
-        found = [re.match(r"([\d.]+) (µs|ms)", rest) for _, rest in dashboard.rows().values()]
-        return [float(trip[1]) / (1000 if trip[2] == "µs" else 1) for trip in found if trip]
+        found = [re.search(r"(\d+) ms", rest) for _, rest in dashboard.rows().values()]
+        return [float(trip[1]) for trip in found if trip]
 
     dashboard.terminal.until(
         lambda: len(trips()) == 3 and all(0 < trip < 500 for trip in trips()), 10, "no round trips"
     )
 
     def loads() -> dict[str, float]:
-        found = {name: re.search(r" \d+%\s+(\d+\.\d+)\b", rest) for name, (_, rest) in dashboard.rows().items()}
+        found = {name: re.search(r"[%·] +([\d.]+) ", rest) for name, (_, rest) in dashboard.rows().items()}
         return {name: float(load[1]) for name, load in found.items() if load}
 
     def agree() -> bool:

@@ -150,7 +150,7 @@ def test_the_dashboard_and_a_shell_of_a_job(program: Program, tmp_path: Path) ->
     gridtui: list[str | Path] = [sys.executable, "-m", "gridtui", "-i", program.folder / "inventory.yaml"]
     with Terminal(tmp_path, env=program.env) as terminal:
         terminal.run(gridtui)
-        terminal.until(lambda: sorted(re.findall(r"● up +(\w+) ", terminal.screen())) == [*NAMES], 45, "not all up")
+        terminal.until(lambda: sorted(re.findall(r"(\w+) +● up ", terminal.screen())) == [*NAMES], 45, "not all up")
         terminal.press("q")
         terminal.until(terminal.at_prompt, 10)
         terminal.run([*gridtui, "job", "shell", "-w", "fish"])

@@ -34,7 +34,7 @@ def words(parts: tuple[tuple[str, str], ...]) -> str:
 @pytest.mark.parametrize(
     ("event", "line", "alarming"),
     [
-        (VerdictChanged(START, "web01", OK, DOWN), "14:13:20 web01 down: login was up refused·[2J", True),
+        (VerdictChanged(START, "web01", OK, DOWN), "14:13:20 web01 down: login refused·[2J was up", True),
         (VerdictChanged(START, "web01", DOWN, OK), "14:13:20 web01 up was down: login", False),
         (NodeRebooted(START, "web01"), "14:13:20 web01 rebooted", True),
         (MessageLogged(START, None, "slept for [b]1 h[/]"), "14:13:20 gridtui note slept for [b]1 h[/]", False),

@@ -59,7 +59,7 @@ async def test_keys() -> None:
         await pilot.press("space")
         assert marked(app) == [names[0]]
         assert table(app).node == names[1]  # the cursor advances
-        assert f"*{'✖'}" in screen_text(app).replace(" ", "")
+        assert f"*{names[0]}✖" in screen_text(app).replace(" ", "")
         assert "* 1 marked" in screen_text(app)
         await pilot.press("down", "down", "M")
         assert set(marked(app)) == set(names[:4])
