@@ -114,8 +114,10 @@ def test_latency_and_load_of_all_nodes_are_shown(lab: Lab, dashboard: Dashboard)
         lambda: len(trips()) == 3 and all(0 < trip < 500 for trip in trips()), 10, "no round trips"
     )
 
+    dashboard.terminal.type(":columns name,state,load")
+
     def loads() -> dict[str, float]:
-        found = {name: re.search(r"[%·] +([\d.]+) ", rest) for name, (_, rest) in dashboard.rows().items()}
+        found = {name: re.fullmatch(r"([\d.]+) *", rest) for name, (_, rest) in dashboard.rows().items()}
         return {name: float(load[1]) for name, load in found.items() if load}
 
     def agree() -> bool:

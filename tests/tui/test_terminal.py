@@ -47,7 +47,7 @@ def test_a_day_in_a_real_terminal(terminal: Terminal) -> None:
     terminal.wait_for("web", gone="filter gpu")
     terminal.keys("Home")  # the cursor went with its node
     terminal.resize(20, 5)
-    terminal.wait_for("down", "SIMULATED NODES", gone="12 nodes")  # there is one line for both
+    terminal.wait_for("web03      ✖", "SIMULATED NODES", gone="12 nodes")  # there is one line for both
     terminal.resize(80, 24)
     terminal.wait_for("12 nodes", "SIMULATED NODES", "● 11 up")
     terminal.keys("?")
