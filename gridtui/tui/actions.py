@@ -518,7 +518,9 @@ REGISTRY: tuple[Action, ...] = (
     Action("encoding", "c", "encoding", "Cycle the encoding, or show hex", ("file",), footer=True),
     Action("sort_files", "greater_than_sign", "sort", "Sort by name, time or size", ("files",), footer=True),
     Action("reload_file", "R", "reload", "Read from the node again", ("files", "file", "file_versions"), footer=True),
-    Action("logs", "L", "logs", "Follow the logs of the marked or selected nodes", ("fleet", "node"), footer=True),
+    Action(
+        "logs", "L", "logs", "Follow the logs of the marked or selected nodes", ("fleet", "node", *_UNITS), footer=True
+    ),
     Action("pause_log", "space", "pause", "Pause or resume without losing lines", ("logs",), footer=True),
     Action(
         "log_source", "u", "source", "Choose units, files, containers and nodes", ("logs",), footer=True, prompt=True
