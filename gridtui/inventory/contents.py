@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from ..errors import InventoryError
@@ -28,6 +28,10 @@ class Inventory:
     """Unreadable files in inventory directories. Each has a warning, and its nodes are missing."""
     errors: tuple[InventoryError, ...] = ()
     """Variables that cannot be evaluated. Only the affected nodes are unusable (`Node.problem`)."""
+    dynamic: bool = field(default=False, compare=False)
+    """Whether Ansible loaded it: a script, a plugin or TOML."""
+    loaded_at: float = field(default=0.0, compare=False)
+    """When reading the files began, in seconds since the epoch."""
 
 
 def localhost() -> Inventory:

@@ -10,7 +10,7 @@ import json
 import os
 import re
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
@@ -282,11 +282,18 @@ class SourceLocation:
 class Locator:
     """Resolves locations to 1-based lines and columns. Only messages need them, so each file is parsed again on demand, once."""
 
-    def __init__(self) -> None:
+    def __init__(self, drafts: Mapping[Path, bytes] | None = None) -> None:
+        self.drafts = drafts or {}
+        """Contents to use instead of those on disk, by resolved path."""
         self._texts: dict[Path, str] = {}
         self._lines: dict[Path, list[str]] = {}
         self._roots: dict[Path, Any] = {}
         self._found: dict[SourceLocation, tuple[int | None, int | None]] = {}
+
+    def read(self, file: Path) -> str:
+        """Like `read_text`, but prefer a draft."""
+        draft = self.drafts.get(file.resolve()) if self.drafts else None
+        return read_text(file) if draft is None else decode(draft, file)
 
     def store_text(self, file: Path, text: str) -> None:
         """Store the text of a file, which may be readable only once (a pipe)."""
@@ -313,7 +320,7 @@ class Locator:
     def _locate(self, place: SourceLocation) -> tuple[int | None, int | None]:
         if place.file not in self._texts:
             try:
-                self._texts[place.file] = read_text(place.file)
+                self._texts[place.file] = self.read(place.file)
             except InventoryError:
                 self._texts[place.file] = ""
         text = self._texts[place.file]

@@ -17,7 +17,7 @@ from .names import mask_password, ssh_syntax_hint
 from .report import is_secret
 from .tree import InventoryTree
 
-_SECTION = re.compile(r"\[([^:\]\s]+)(?::(\w+))?\]\s*(?:#.*)?")
+SECTION = re.compile(r"\[([^:\]\s]+)(?::(\w+))?\]\s*(?:#.*)?")
 _GROUP = re.compile(r"([^:\]\s]+)\s*(?:#.*)?")
 _KINDS = ("hosts", "children", "vars")
 _SIMPLE_LINE = re.compile(r"""(?:[\t !$-&(-\[\]-~]|'[^']*'|"[^"\\]*")*""", re.ASCII)
@@ -40,7 +40,7 @@ def read(text: str, file: Path, tree: InventoryTree) -> None:
         place = SourceLocation(file, number)
         if not line or line[0] in "#;":
             continue
-        if section := _SECTION.fullmatch(line):
+        if section := SECTION.fullmatch(line):
             group, kind = section[1], section[2] or "hosts"
             if kind not in _KINDS:
                 near = difflib.get_close_matches(kind, _KINDS, 1)
@@ -173,6 +173,12 @@ def _parse_value(text: str, place: SourceLocation, tree: InventoryTree) -> Any:
         tree.fail(f"invalid value `{clean(text, 60)}`", place, "put it in quotes, twice: '\"...\"'")
         return _BAD
     return _convert_literal(value)
+
+
+def is_plain_text(text: str) -> bool:
+    """Whether a value is read back as the same text."""
+    tree = InventoryTree(lambda *_: None, documents.Locator())
+    return bool(_parse_value(text, SourceLocation(Path()), tree) == text)
 
 
 def _convert_literal(value: Any) -> Any:

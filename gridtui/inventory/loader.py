@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import gc
 import os
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -26,7 +27,7 @@ from .tree import EffectiveHost, ErrorCallback, InventoryTree, ParsedHost
 from .vault import Vault
 from .yaml_file import filter_variables
 
-_SUFFIXES = ("", ".yml", ".yaml", ".json")
+SUFFIXES = ("", ".yml", ".yaml", ".json")
 
 
 @dataclass(slots=True)
@@ -56,7 +57,7 @@ class VarsDirectory:
         result: dict[str, Any] = {}
         if "/" in name:
             return result
-        first = next((name + suffix for suffix in _SUFFIXES if name + suffix in self._names()), None)
+        first = next((name + suffix for suffix in SUFFIXES if name + suffix in self._names()), None)
         if first is None:
             return result
         path = self.folder / first
@@ -96,12 +97,12 @@ class VarsDirectory:
             path, suffix = folder / entry, os.path.splitext(entry)[1]
             if path.is_dir() and not suffix:
                 found.extend(self._files(path))
-            elif path.is_file() and suffix in _SUFFIXES:
+            elif path.is_file() and suffix in SUFFIXES:
                 found.append(path)
         return found
 
     def _read_file(self, file: Path, owner: str) -> dict[str, Any]:
-        text = documents.read_text(file)
+        text = self.tree.locator.read(file)
         if text.startswith(documents.VAULT_HEADER):
             return self.vault.variables(file, text, owner)
         data = documents.parse_yaml(text, file, self.tree.warn)
@@ -128,11 +129,35 @@ _MAGIC = {
 _MAX_WARNINGS = 10
 
 
+@dataclass(frozen=True, slots=True)
+class ParsedInventory:
+    """An inventory with the origins of its variables."""
+
+    inventory: Inventory
+    tree: InventoryTree
+    group_vars: Sequence[VarsDirectory] = ()
+    host_vars: Sequence[VarsDirectory] = ()
+
+    def locate(self, name: str, variable: str) -> SourceLocation:
+        return _locate_variable(self.tree, self.inventory.sources, self.group_vars, self.host_vars, name, variable)
+
+    def own_variables(self, name: str) -> dict[str, Any]:
+        """The variables that a host does not inherit from a group."""
+        layers = (self.tree.hosts[name].vars, *(folder.read(name) for folder in self.host_vars))
+        return {variable: value for layer in layers for variable, value in layer.items()}
+
+
+def parse(paths: Sequence[Path], drafts: Mapping[Path, bytes] | None = None) -> ParsedInventory:
+    """Load sources as if the files in `drafts` had those contents. Raises InventoryError."""
+    locator = Locator(drafts)
+    with _pause_gc():
+        return _load(paths, locator.raise_error, locator)
+
+
 def load(paths: Sequence[Path]) -> Inventory:
     """Load and merge sources in order. Raises InventoryError at the first error. Warnings are truncated; `validate` returns all."""
-    locator = Locator()
-    with _pause_gc():
-        loaded = _load(paths, locator.raise_error, locator)
+    began = time.time()
+    loaded = replace(parse(paths).inventory, loaded_at=began)
     if (more := len(loaded.warnings) - _MAX_WARNINGS) > 1:
         rest = f"{more} more warnings: see `gridtui inventory validate`"
         loaded = replace(loaded, warnings=(*loaded.warnings[:_MAX_WARNINGS], rest))
@@ -165,7 +190,7 @@ def validate(paths: Sequence[Path], most: int = 100) -> tuple[list[InventoryErro
     inventory = None
     try:
         with _pause_gc():
-            inventory = _load(paths, collect, locator)
+            inventory = _load(paths, collect, locator).inventory
     except InventoryError as error:
         found.setdefault(str(error), error)
     except _ErrorLimitError:
@@ -179,12 +204,13 @@ class _ErrorLimitError(Exception):
     """The error limit was reached."""
 
 
-def _load(paths: Sequence[Path], fail: ErrorCallback, locator: Locator) -> Inventory:
+def _load(paths: Sequence[Path], fail: ErrorCallback, locator: Locator) -> ParsedInventory:
     sources = [Path(path) for path in paths]
     vault = Vault()
     tree = read_sources(sources, fail, locator)
     if tree is None:
-        return _load_with_ansible(sources, InventoryTree(fail, locator))
+        tree = InventoryTree(fail, locator)
+        return ParsedInventory(replace(_load_with_ansible(sources, tree), dynamic=True), tree)
     tree.finalize()
     while True:
         group_vars, host_vars = (
@@ -192,18 +218,23 @@ def _load(paths: Sequence[Path], fail: ErrorCallback, locator: Locator) -> Inven
         )
         inventory = _build_inventory(tree, sources, vault, group_vars, host_vars)
         if not vault.unlock():
-            return inventory
+            return ParsedInventory(inventory, tree, group_vars, host_vars)
 
 
-def _find_vars_directories(
-    sources: Sequence[Path], tree: InventoryTree, name: str, vault: Vault
-) -> list[VarsDirectory]:
+def list_vars_directories(sources: Sequence[Path], name: str) -> list[Path]:
+    """The places of `group_vars` or `host_vars`, in ascending precedence."""
     # Sources in one directory share its variables, and later sources override earlier ones. The working directory comes last, because
     # Ansible treats it as the playbook directory.
     places = [os.path.abspath(source if source.is_dir() else source.parent) for source in sources]
     if (here := ansible_cfg.trusted_cwd()) and here not in places[-1:]:
         places.append(here)
-    beside = [Path(os.path.realpath(place)) / name for place in places]
+    return [Path(os.path.realpath(place)) / name for place in places]
+
+
+def _find_vars_directories(
+    sources: Sequence[Path], tree: InventoryTree, name: str, vault: Vault
+) -> list[VarsDirectory]:
+    beside = list_vars_directories(sources, name)
     found: dict[Path, VarsDirectory] = {}
     for folder in beside:
         found.setdefault(folder, VarsDirectory(folder, tree, vault))

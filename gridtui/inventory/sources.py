@@ -116,7 +116,7 @@ def read_sources(sources: Sequence[Path], fail: ErrorCallback, locator: Locator)
     optional = {file for found in inside.values() for file in found} - set(sources)
     for file in (file for source in sources for file in inside.get(source, [source])):
         try:
-            texts.append((file, _read_static(file)))
+            texts.append((file, _read_static(file, locator)))
         except InventoryError as error:
             if file not in optional:
                 raise
@@ -148,16 +148,16 @@ def read_sources(sources: Sequence[Path], fail: ErrorCallback, locator: Locator)
     return tree
 
 
-def _read_static(source: Path) -> str | None:
+def _read_static(source: Path, locator: Locator) -> str | None:
     """Return the text of a static inventory, or None if it needs Ansible. Raises InventoryError."""
-    if not os.path.lexists(source):
+    if not os.path.lexists(source) and source.resolve() not in locator.drafts:
         hint = "fix: write the hosts to a file, one per line" if "," in source.name else ""
         raise InventoryError("no such inventory", file=str(source), hint=hint)
     # Ansible runs any executable file and falls back to reading it. Check the header too, because on some file systems every file is
     # executable.
     if source.suffix == ".toml" or (source.is_file() and os.access(source, os.X_OK) and _is_program(source)):
         return None
-    text = documents.read_text(source)
+    text = locator.read(source)
     if text.startswith(documents.VAULT_HEADER):
         raise InventoryError(
             "encrypted by ansible-vault", file=str(source), hint="gridtui cannot read it: encrypt variables instead"
@@ -188,8 +188,10 @@ def _parse_file(source: Path, text: str, tree: InventoryTree) -> bool:
             return True
         if not isinstance(data, str) or not _is_ini(source, text):
             yaml_file.read(data, source, tree)
+            tree.formats[source] = "yaml"
             return False
     ini_file.read(text, source, tree)
+    tree.formats[source] = "ini"
     return False
 
 

@@ -88,6 +88,8 @@ class InventoryTree:
         self.warnings: dict[str, None] = {}
         self.left_out: tuple[str, ...] = ()
         """Unreadable files in inventory directories."""
+        self.formats: dict[Path, str] = {}
+        """The files that were read, each `yaml` or `ini`."""
         self.entries = 0
         self.places: dict[tuple[str, str, str], SourceLocation] = {}
         """Kind (`host`, `group`), name and variable to where it was set last."""

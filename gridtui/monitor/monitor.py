@@ -6,17 +6,18 @@ import asyncio
 import math
 import random
 import time
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from .. import health, ping
 from ..errors import PingError, StateError
-from ..events import Event, MessageLogged, StatusUpdated, VerdictChanged
-from ..model import NOTHING, Node, PingMethod, State, Status, Verdict, duration
+from ..events import Event, MessageLogged, VerdictChanged
+from ..model import NOTHING, Node, PingMethod, State, Status, Verdict, duration, login_key
 from ..settings import Settings
 from ..ssh import Pool
 from . import shortage
+from .bus import EventBus
 from .history import BUFFER_LENGTH, PLOTTED_METRICS
 from .mutes import MuteStore
 from .watcher import NodeWatcher
@@ -43,6 +44,8 @@ class SampleAverager:
         watch = self._watch(name)
         sample = watch.sample
         samples, echoes = self._marks.get(name, (0, 0))
+        if samples > watch.history.count or echoes > watch.ring.count:  # the node has a new watcher
+            samples = echoes = 0
         self._marks[name] = watch.history.count, watch.ring.count
         fresh = min(BUFFER_LENGTH, watch.history.count - samples)
         rtt, loss = _average_pings(watch.ring.newest(watch.ring.count - echoes))
@@ -81,72 +84,6 @@ def _average_pings(trips: Sequence[float]) -> tuple[float, float]:
     return (sum(known) / len(known) if known else NAN), 100.0 * (len(sent) - len(known)) / len(sent)
 
 
-LOG_SIZE = 1000
-"""Events in the log and in each reader's queue, not counting status updates."""
-
-
-class EventBus:
-    """Delivers events to any number of readers through bounded queues.
-
-    A status is built when it is read, so a slow reader gets the newest one and unread ones cost nothing.
-    """
-
-    def __init__(self, status: Callable[[str], Status]) -> None:
-        self._status = status
-        self._readers: list[_Subscriber] = []
-        self._closed = False
-        self.log: deque[Event] = deque(maxlen=LOG_SIZE)
-        self.listener: Callable[[Event], None] | None = None
-        """Called synchronously for every event except status updates."""
-
-    def close(self) -> None:
-        """End every reader once it has drained its queue."""
-        self._closed = True
-        for reader in self._readers:
-            reader.wake.set()
-
-    def notify_status(self, node: str) -> None:
-        for reader in self._readers:
-            reader.updated[node] = None
-            reader.wake.set()
-
-    def emit(self, event: Event) -> None:
-        self.log.append(event)
-        if self.listener:
-            self.listener(event)
-        for reader in self._readers:
-            reader.events.append(event)
-            reader.wake.set()
-
-    async def read(self) -> AsyncIterator[Event]:
-        """Yield new events until the bus is closed. Log events come before pending status updates."""
-        reader = _Subscriber()
-        self._readers.append(reader)
-        try:
-            while not self._closed or reader.events or reader.updated:
-                if not self._closed:
-                    await reader.wake.wait()
-                reader.wake.clear()
-                while reader.events or reader.updated:
-                    if reader.events:
-                        yield reader.events.popleft()
-                        continue
-                    node = next(iter(reader.updated))
-                    del reader.updated[node]
-                    yield StatusUpdated(node, self._status(node))
-        finally:
-            self._readers.remove(reader)
-
-
-class _Subscriber:
-    __slots__ = ("events", "updated", "wake")
-
-    def __init__(self) -> None:
-        self.events: deque[Event] = deque(maxlen=LOG_SIZE)
-        self.updated: dict[str, None] = {}
-        self.wake = asyncio.Event()
-
-
 HEARTBEAT = 1.0
 SUSPEND_THRESHOLD = 10.0
 """A heartbeat this many seconds late means that the controller was suspended rather than busy."""
@@ -173,8 +110,11 @@ class Monitor:
         self.bus = EventBus(self.status)
         self._settings = settings
         self._watchers: dict[str, NodeWatcher] = {}
-        self._tasks: list[asyncio.Task[None]] = []
-        self._parents = {name: node.parent for name, node in nodes.items() if node.parent}
+        self._removed: dict[str, NodeWatcher] = {}
+        """Idle watchers without data, for readers that still hold the name of a removed node."""
+        self._runs: dict[str, asyncio.Task[None]] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._parents: dict[str, str] = {}
         self._deferred: dict[str, asyncio.TimerHandle] = {}
         self._muted: set[str] = set()
         self.controller = Verdict(health.CONTROLLER, State.OK, time.time())
@@ -187,15 +127,55 @@ class Monitor:
 
     async def start(self) -> None:
         """Start monitoring without waiting for any node. Raises SettingsError for an invalid threshold."""
-        rules = health.rules_by_node(self.nodes.values(), self._settings, live=True)
-        self._watchers = {name: NodeWatcher(node, rules[name], self) for name, node in self.nodes.items()}
-        if not self._only_local:
+        self.set_nodes(self.nodes)
+        self._tasks |= {asyncio.create_task(self._run_heartbeat()), asyncio.create_task(self._follow_mutes())}
+
+    def set_nodes(self, nodes: Mapping[str, Node]) -> None:
+        """Monitor these nodes from now on. Only a changed login reconnects. Raises SettingsError before anything changes."""
+        rules = health.rules_by_node(nodes.values(), self._settings, live=True)
+        self.nodes = nodes
+        children, self._parents = self._parents, {name: node.parent for name, node in nodes.items() if node.parent}
+        self._only_local = all(node.local for node in nodes.values())
+        if self.pinger is None and not self._only_local:
             try:
                 self.pinger = ping.Pinger.open()
             except PingError as error:
                 self.emit(MessageLogged(time.time(), None, str(error)))
-        self._tasks = [asyncio.create_task(self._run_heartbeat()), asyncio.create_task(self._follow_mutes())]
-        self._tasks += [asyncio.create_task(self._run_watcher(watch)) for watch in self._watchers.values()]
+        for name in self._watchers.keys() - nodes.keys():
+            old = self._stop_watcher(name)
+            blank = self._removed[name] = NodeWatcher(old.node, old.rules, self)
+            blank.reach = replace(blank.reach, error="removed from the inventory")
+        for name, node in nodes.items():
+            watch = self._watchers.get(name)
+            if watch is None or (login_key(watch.node), watch.node.problem) != (login_key(node), node.problem):
+                self._start_watcher(node, rules[name])
+        for name, node in nodes.items():
+            if (watch := self._watchers[name]).node is not node and watch.node != node:
+                watch.update(node, rules[name])
+        self._update_blame({*children, *self._parents} & nodes.keys())
+
+    def _start_watcher(self, node: Node, rules: health.Rules) -> None:
+        watch = NodeWatcher(node, rules, self)
+        if node.name in self._watchers and (old := self._stop_watcher(node.name)).node.address == node.address:
+            watch.ring, watch.history = old.ring, old.history
+        self._removed.pop(node.name, None)
+        self._watchers[node.name] = watch
+        task = self._runs[node.name] = asyncio.create_task(self._run_watcher(watch))
+        self._tasks.add(task)
+
+    def _stop_watcher(self, name: str) -> NodeWatcher:
+        watch, task = self._watchers.pop(name), self._runs.pop(name)
+        task.cancel()
+        task.add_done_callback(self._tasks.discard)
+        watch.stop()
+        if self.pinger:
+            self.pinger.unwatch(name)
+        if timer := self._deferred.pop(name, None):
+            timer.cancel()
+        if name in self._cut_off:
+            self._cut_off -= {name}
+        self.bus.notify_status(name)
+        return watch
 
     async def close(self) -> None:
         for timer in self._deferred.values():
@@ -216,10 +196,10 @@ class Monitor:
         return self.pinger.method if self.pinger else PingMethod.TCP
 
     def status(self, name: str) -> Status:
-        return self._watchers[name].status()
+        return self.watch(name).status()
 
     def watch(self, name: str) -> NodeWatcher:
-        return self._watchers[name]
+        return self._watchers.get(name) or self._removed[name]
 
     def refresh(self, names: Iterable[str]) -> None:
         for name in names:
@@ -228,7 +208,7 @@ class Monitor:
 
     def history(self, name: str, metric: str) -> Sequence[float]:
         """Return recent values, oldest first, with NaN for gaps. In `echoes`, a lost ping is infinite. Raises KeyError."""
-        watch = self._watchers[name]
+        watch = self.watch(name)
         if metric == "echoes":
             return watch.echoes()
         if metric == "rtt":
@@ -251,6 +231,8 @@ class Monitor:
     def on_change(self, watch: NodeWatcher) -> None:
         """Publish the node's status, and its verdict if that changed."""
         name, verdict, published = watch.node.name, watch.state.verdict, watch.published
+        if self._watchers.get(name) is not watch:
+            return
         if name in self._deferred:
             if published.layer is not None and verdict.layer is None:
                 self._publish(name)  # recovered within the grace period
@@ -357,7 +339,7 @@ class Monitor:
     def apply_mutes(self) -> None:
         """Update verdicts after mutes were added, removed or expired."""
         now = time.time()
-        for name in self._muted | self.mutes.names:
+        for name in self._watchers.keys() & (self._muted | self.mutes.names):
             watch = self._watchers[name]
             before = watch.published
             # Start from the inventory's maintenance flag, so that an expired maintenance is cleared.
@@ -374,7 +356,7 @@ class Monitor:
         while True:
             await asyncio.to_thread(self.mutes.refresh)
             self.apply_mutes()
-            verdicts = (self._watchers[name].state.verdict for name in self.mutes.names)
+            verdicts = (self._watchers[name].state.verdict for name in self.mutes.names if name in self._watchers)
             if ended := self.mutes.poll_resolved(verdicts, time.time()):
                 try:
                     await asyncio.to_thread(self.mutes.end, ended)

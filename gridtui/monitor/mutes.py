@@ -43,6 +43,9 @@ class FleetAlerts:
         self._nodes, self._status = nodes, status
         self._allow_changes, self._on_change = allow_changes, on_change
 
+    def set_nodes(self, nodes: Mapping[str, Node]) -> None:
+        self._nodes = self.store.nodes = nodes
+
     def mutes(self) -> Sequence[Mute]:
         """Return the mutes in effect, as of the last check, change or monitor heartbeat."""
         return self.store.list_active(time.time())
@@ -88,7 +91,8 @@ class MuteStore:
     """The stored mutes of one inventory. `refresh`, `add`, `remove` and `end` block; call them in a thread."""
 
     def __init__(self, nodes: Mapping[str, Node]) -> None:
-        self._nodes = nodes
+        self.nodes = self._indexed = nodes
+        """May be replaced; the next `refresh` follows."""
         self._known: Mapping[str, tuple[Mute, ...]] = {}
         self._stamp: Stamp = None
         self._resolved_since: dict[str, float] = {}
@@ -116,9 +120,9 @@ class MuteStore:
         path = state_folder() / f"{NAME}.json"
         with self._lock:
             stamp = _read_stamp(path)
-            if stamp == self._stamp:
+            if stamp == self._stamp and (stamp is None or self._indexed is self.nodes):
                 return False
-            self._stamp = stamp
+            self._stamp, self._indexed = stamp, self.nodes
             try:
                 self._index(rules.from_json(store.read_json(path)))
             except StateError as error:
@@ -129,7 +133,7 @@ class MuteStore:
     def list_active(self, now: float) -> list[Mute]:
         """Return the mutes that have neither expired nor ended, in inventory order."""
         return [
-            mute for name in self._nodes for mute in self.get(name) if mute.ended is None and rules.is_active(mute, now)
+            mute for name in self.nodes for mute in self.get(name) if mute.ended is None and rules.is_active(mute, now)
         ]
 
     def build_acknowledgements(
@@ -161,7 +165,7 @@ class MuteStore:
 
     def remove(self, names: Iterable[str], kinds: Collection[MuteKind] = frozenset(MuteKind)) -> list[Mute]:
         """Remove and return the mutes of these nodes. Raises like `add`."""
-        targets = {(name, rules.get_location(self._nodes[name])) for name in names if name in self._nodes}
+        targets = {(name, rules.get_location(node)) for name in names if (node := self.nodes.get(name))}
         removed: list[Mute] = []
 
         def edit(known: Sequence[Mute]) -> list[Mute]:
@@ -174,7 +178,7 @@ class MuteStore:
     def end(self, ended: Mapping[str, float]) -> None:
         """Set the end time of each node's acknowledgement. Raises like `add`."""
         places = {
-            (name, rules.get_location(self._nodes[name])): when for name, when in ended.items() if name in self._nodes
+            (name, rules.get_location(node)): when for name, when in ended.items() if (node := self.nodes.get(name))
         }
 
         def edit(known: Sequence[Mute]) -> list[Mute]:
@@ -231,7 +235,7 @@ class MuteStore:
     def _index(self, mutes: Iterable[Mute]) -> None:
         known: dict[str, list[Mute]] = {}
         for mute in mutes:
-            node = self._nodes.get(mute.node)
+            node = self.nodes.get(mute.node)
             if node is not None and rules.get_location(node) == mute.place:
                 known.setdefault(mute.node, []).append(mute)
         # One assignment, because other threads read without the lock.

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Container, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Protocol
 
 from .. import health, ping, probes
@@ -225,10 +226,24 @@ class NodeWatcher:
                 finally:
                     self._connection = None
         finally:
-            if self._verification:
-                self._verification.cancel()
-            if self._channel:
-                self._channel.close()
+            self.stop()
+
+    def stop(self) -> None:
+        """End sampling at once; cancelling `run` takes effect later."""
+        if self._verification:
+            self._verification.cancel()
+        if self._channel:
+            self._channel.close()
+
+    def update(self, node: Node, rules: health.Rules) -> None:
+        """Adopt a changed node that has the same login."""
+        before, self.node, self.rules = self.node, node, rules
+        self.state = replace(self.state, verdict=replace(self.state.verdict, maintenance=node.maintenance))
+        if node.ping_interval != before.ping_interval:
+            self._start_pings()
+        if node.interval != before.interval and self._channel:
+            self._channel.reschedule()
+        self._host.on_change(self)
 
     def retry(self) -> None:
         """Reconnect now, even after a rejected login."""
@@ -265,8 +280,11 @@ class NodeWatcher:
                 await self._wait(PROBE_PAUSE)
         self._dns_failed = False
         self._route, self._route_known = ping.find_source_address(self._address), True
+        self._start_pings()
+
+    def _start_pings(self) -> None:
         pinger = self._host.pinger
-        if pinger is not None:
+        if pinger is not None and self._endpoint and self._address:
             self.method = pinger.method
             intervals = self._host.intervals
             every = self.node.ping_interval or intervals.ping

@@ -157,9 +157,18 @@ class Recorder:
             self._thread.submit(self._writer.close)
         self._thread.shutdown(wait=False)
 
+    def set_nodes(self, nodes: Mapping[str, Node]) -> None:
+        """Record these nodes from now on, in a new segment."""
+        for name in self._nodes.keys() - nodes.keys():  # otherwise replays would show their last state forever
+            status = self._source.status(name)
+            self._batch.states.append((self._clock(), name, (status.verdict, status.reach)))
+        self._queue_batch()
+        self._batch.begins, self._nodes = self._clock(), nodes
+
     def add_event(self, event: Event) -> None:
         if isinstance(event, FactsReceived):
-            self._batch.facts[event.node] = event.facts
+            if event.node in self._nodes:
+                self._batch.facts[event.node] = event.facts
             return
         reach = self._source.status(event.node).reach if event.node in self._nodes and event.node else None
         self._batch.events.append((event, reach))
@@ -206,12 +215,11 @@ class Recorder:
             self._queue_batch()
         if not self._has_snapshot or slot * STEP // DAY != self._last_slot * STEP // DAY:
             await self._snapshot_states(slot * STEP)
-        encoded = bytearray()
-        async for name in self._iter_names():
-            encoded += codec.encode(self._source.read_values(name))
+        encoded = {name: codec.encode(self._source.read_values(name)) async for name in self._iter_names()}
         if not self._batch.slots:
             self._batch.start = slot
-        self._batch.slots.append(bytes(encoded))
+        # The nodes may have changed meanwhile.
+        self._batch.slots.append(b"".join(encoded.get(name) or bytes(codec.COUNT) for name in self._nodes))
         self._last_slot = slot
 
     async def _snapshot_states(self, now: float) -> None:
@@ -220,7 +228,7 @@ class Recorder:
         async for name in self._iter_names():
             status = self._source.status(name)
             states.append((now, name, (status.verdict, status.reach)))
-        self._batch.states += states
+        self._batch.states += [state for state in states if state[1] in self._nodes]
         self._has_snapshot = True
 
     async def _iter_names(self) -> AsyncIterator[str]:
@@ -233,7 +241,7 @@ class Recorder:
     def _queue_batch(self) -> None:
         """Queue the current batch for writing, dropping the oldest slots if too many are pending."""
         batch = self._batch
-        batch.until = self._clock()
+        batch.until, batch.nodes = self._clock(), self._nodes.values()
         self._batch = WriteBatch()
         self._pending.append(batch)
         while len(self._pending) > 1 and sum(len(one.slots) for one in self._pending) > MAX_PENDING_SLOTS:
@@ -287,7 +295,7 @@ class Recorder:
         if batch.written:
             return  # written by a call whose task was cancelled
         if batch.begins is not None or not writer.begun:
-            writer.begin(self._nodes.values(), batch.until if batch.begins is None else batch.begins, self._sources)
+            writer.begin(batch.nodes, batch.until if batch.begins is None else batch.begins, self._sources)
             batch.begins = None
         writer.add(batch)
         batch.written = True

@@ -48,6 +48,8 @@ class WriteBatch:
 
     begins: float | None = None
     """Start time of a new segment; None continues the current one."""
+    nodes: Iterable[Node] = ()
+    """The nodes of the segment, in the order of their values."""
     until: float = 0.0
     written: bool = False
     start: int = 0
@@ -128,7 +130,7 @@ class RecordingWriter:
                 "INSERT INTO spans (since, until, nodes) VALUES (?, ?, ?)", (now, now, codec.pack([ids.tobytes()]))
             )
             self._span = cursor.lastrowid or 0
-        self._ids = {node.name: known[node.name] for node in every}
+        self._ids = known
         self._width = COUNT * len(every)
 
     def add(self, batch: WriteBatch) -> None:

@@ -11,14 +11,14 @@ import contextlib
 import math
 import random
 import time
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass
 from functools import partial
 from typing import Self
 
 from .. import descriptors
 from ..errors import BannerError, ConnectError, HostKeyChanged, LoginError, ResolveError, SshError
-from ..model import Node
+from ..model import Node, login_key
 from ..settings import SshSettings
 from . import failures
 from .connection import Connection
@@ -38,6 +38,9 @@ MAX_DROPS = 8
 MAX_EXTRA = 3
 """Additional connections to a node with a low MaxSessions. The probe and the jobs each hold one session."""
 
+RETIRE_DELAY = 2.0
+"""Seconds that an obsolete connection must be idle before it is closed: an operation may run several commands."""
+
 _CLOSED = "the pool is closed"
 
 
@@ -52,6 +55,7 @@ class _PoolEntry:
     waiting: int = 0
     refused: LoginError | None = None
     watch: asyncio.Task[None] | None = None
+    retirement: asyncio.Task[None] | None = None
 
 
 class Pool:
@@ -73,8 +77,8 @@ class Pool:
         self._keys = Keyring(ask)
         self._routes = RouteCache(settings)
         self._gate = LoginThrottle(settings.logins, settings.logins_per_host)
-        self._entries: dict[str, _PoolEntry] = {}
-        """By `_key`."""
+        self._entries: dict[object, _PoolEntry] = {}
+        """By `login_key`."""
         self._reported: set[str] = set()
         self._closed = False
         descriptors.raise_limit()
@@ -107,7 +111,7 @@ class Pool:
 
     def wake(self, node: Node) -> None:
         """End the back-off now."""
-        if entry := self._entries.get(_key(node)):
+        if entry := self._entries.get(login_key(node)):
             entry.backoff.wake()
 
     def forget(self, node: Node) -> None:
@@ -118,15 +122,21 @@ class Pool:
             nodes += [build_jump_node(spec, jump[:at], node) for at, spec in enumerate(jump)]
         for found in nodes:
             self._routes.forget(found.name)
-            if entry := self._entries.get(_key(found)):
+            if entry := self._entries.get(login_key(found)):
                 entry.refused = None
                 entry.backoff.wake()
+
+    def retire(self, nodes: Iterable[Node]) -> None:
+        """Close the connections of these logins once their commands have ended, unless they are requested again."""
+        for node in nodes:
+            if (entry := self._entries.get(login_key(node))) and entry.retirement is None:
+                entry.retirement = asyncio.create_task(_close_when_idle(entry), name=f"retire {node.name}")
 
     async def close(self) -> None:
         """Cancel all logins and close all connections, jump hosts last. Idempotent."""
         self._closed = True
         entries, self._entries = list(self._entries.values()), {}
-        tasks = [task for entry in entries for task in (entry.attempt, entry.watch) if task]
+        tasks = [task for entry in entries for task in (entry.attempt, entry.watch, entry.retirement) if task]
         for task in tasks:
             task.cancel()
         if tasks:
@@ -165,13 +175,15 @@ class Pool:
             entry.waiting -= 1
 
     def _entry(self, node: Node) -> _PoolEntry:
-        entry = self._entries.get(_key(node))
+        entry = self._entries.get(login_key(node))
         if entry is None:
             entry = _PoolEntry(node, Backoff(self._settings.backoff, self._settings.backoff_max))
-            self._entries[_key(node)] = entry
-        elif entry.node is not node and entry.node != node:
-            entry.node, entry.refused = node, None  # the inventory changed, so retry
+            self._entries[login_key(node)] = entry
+        elif entry.retirement:
+            entry.retirement.cancel()
+            entry.retirement = entry.refused = None
             entry.backoff.wake()
+        entry.node = node
         return entry
 
     async def _attempt(self, entry: _PoolEntry, chain: tuple[Node, ...]) -> RemoteConnection | LocalConnection:
@@ -279,14 +291,17 @@ def _forget_attempt(entry: _PoolEntry, task: asyncio.Task[RemoteConnection | Loc
         task.exception()  # mark it as retrieved, in case no waiter is left
 
 
-def _key(node: Node) -> str:
-    """The key of a pool entry. Jump hosts with the same name but different options get separate entries.
-
-    Otherwise each would look like an inventory change and retry a rejected login, and one node's known_hosts would apply to all.
-    """
-    return (
-        f"{_identity(node)} {sorted(node.ssh_options.items())}" if _is_jump(node) else f"{node.name} {node.user or ''}"
-    )
+async def _close_when_idle(entry: _PoolEntry) -> None:
+    while True:
+        since = asyncio.get_running_loop().time()
+        await asyncio.sleep(RETIRE_DELAY)
+        if entry.attempt:
+            continue
+        if not isinstance(connection := entry.connection, RemoteConnection):
+            return
+        if not connection.is_busy and connection.last_activity < since:
+            await connection.close()
+            return
 
 
 def _identity(node: Node) -> tuple[object, ...]:

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 
 from gridtui.events import Event, MessageLogged, StatusUpdated
 from gridtui.model import Node, PingMethod, Reach, RoundTrips, State, Status, Verdict
-from gridtui.monitor.monitor import LOG_SIZE, EventBus
+from gridtui.monitor.bus import LOG_SIZE, EventBus
 
 
 class StatusFactory:
