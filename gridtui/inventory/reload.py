@@ -17,6 +17,8 @@ from .contents import Inventory, localhost
 from .loader import list_vars_directories, load
 from .names import fold
 
+POLL_INTERVAL = 0.5
+"""Seconds per 1,000 files."""
 PATIENCE = 6
 """Polls to wait for a file that has vanished or become empty: an editor or `generator > file` may still be writing it."""
 
@@ -29,7 +31,7 @@ class FileStamp(NamedTuple):
 
 
 class InventoryWatch:
-    """Call `poll` regularly. All methods block."""
+    """Call `poll` every `interval` seconds. All methods block."""
 
     def __init__(self, inventory: Inventory) -> None:
         self._sources = inventory.sources
@@ -37,8 +39,13 @@ class InventoryWatch:
         self._known = {path: stamp for path, stamp in self._seen.items() if stamp.changed < inventory.loaded_at}
         self._stable_polls = 0
 
-    def poll(self) -> bool:
+    @property
+    def interval(self) -> float:
+        return POLL_INTERVAL * max(1, len(self._seen) / 1000)
+
+    def poll(self, sources: tuple[Path, ...]) -> bool:
         """Whether files have changed, and have since stopped changing. Reports each change once."""
+        self._sources = sources
         before, self._seen = self._seen, self._scan()
         self._stable_polls = self._stable_polls + 1 if before == self._seen else 0
         filled = {path for path, stamp in self._seen.items() if stamp.size}
@@ -89,11 +96,13 @@ def load_again(before: Inventory, sources: Sequence[Path]) -> Inventory:
     after = load(sources) if sources else localhost()
     for file in after.left_out:
         if file not in before.left_out:
-            reason = next((text for text in after.warnings if text.startswith(file)), f"{file}: invalid inventory")
-            raise InventoryError(reason.replace(" skipped:", "", 1))
+            load([Path(file)])  # raises the error with its position
+            raise InventoryError(
+                "cannot be combined with the other files", file=file, hint="see `gridtui inventory validate`"
+            )
     for name, node in after.nodes.items():
         if node.problem and name in before.nodes and not before.nodes[name].problem:
-            raise InventoryError(node.problem)
+            raise next(error for error in after.errors if str(error) == node.problem)
     return replace(after, nodes=MappingProxyType(ReloadedNodes(after.nodes)))
 
 

@@ -14,6 +14,11 @@ class Marks:
         self._order = order
         self._names: set[str] = set()
 
+    def set_order(self, order: Collection[str]) -> None:
+        """Follow a reloaded inventory. Removed nodes lose their marks."""
+        self._order = order
+        self.set(self._names)
+
     def __contains__(self, name: object) -> bool:
         return name in self._names
 
@@ -33,12 +38,12 @@ class Marks:
         """Toggle a mark and return the new state."""
         if name in self._names:
             self._names.discard(name)
-        else:
+        elif name in self._order:
             self._names.add(name)
         return name in self._names
 
     def set(self, names: Iterable[str]) -> None:
-        self._names = set(names)
+        self._names = {name for name in names if name in self._order}
 
     def add(self, names: Iterable[str]) -> None:
         self.set(self._names.union(names))

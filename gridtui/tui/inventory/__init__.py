@@ -1,0 +1,1 @@
+"""Follow the inventory's files (`controls`), and change nodes through a form and a diff (`dialogs`)."""

@@ -1,0 +1,37 @@
+"""Give a fake fleet an inventory file, and scenes of the inventory dialogs."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from textual.pilot import Pilot
+
+from gridtui import inventory
+from gridtui.inventory.patch import FilePatch, InventoryPatch
+from gridtui.tui.app import Dashboard
+from gridtui.tui.inventory.dialogs import PatchLines, PatchScreen, format_patch
+from gridtui.tui.kit.forms import FormScreen
+
+from .fake import FakeFleet
+from .screens import until
+
+
+def fleet_from_file(path: Path, text: str) -> FakeFleet:
+    path.write_text(text)
+    loaded = inventory.load([path])
+    fleet = FakeFleet(0, list(loaded.nodes.values()))
+    fleet.inventory = loaded
+    return fleet
+
+
+async def form_scene(app: Dashboard, pilot: Pilot[int]) -> None:
+    await pilot.press("n")
+    await until(pilot, lambda: isinstance(app.screen, FormScreen))
+
+
+async def patch_scene(app: Dashboard, pilot: Pilot[int]) -> None:
+    name, node = next(iter(app.context.fleet.nodes.items()))
+    text = f"[web]\n# {' '.join(node.labels.values())}\n{name} ansible_host={node.address}".encode()
+    patch = InventoryPatch(f"edit {name}", (FilePatch(Path("hosts.ini"), text, text + b" ansible_port=2222"),), ())
+    await app.push_screen(PatchScreen(patch.description, format_patch(patch)))
+    await until(pilot, lambda: app.screen.query_one(PatchLines).count)
