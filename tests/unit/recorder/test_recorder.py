@@ -16,7 +16,7 @@ from gridtui.model import Facts, Layer, Reason, State, Verdict
 from gridtui.recorder import Recording, writer
 from gridtui.store import lock
 
-from .recording import START, FakeSource, recorded, until
+from .recording import START, FakeSource, nodes, recorded, until
 
 
 def known(values: Sequence[float]) -> list[float]:
@@ -246,3 +246,18 @@ def test_a_full_disk_is_waited_for_without_a_loss(tmp_path: Path) -> None:
     error, after = done.stdout.splitlines()
     assert "a.db" in error and error.endswith("True")
     assert after == "0 history recording resumed"
+
+
+async def test_values_stay_with_their_nodes_when_the_nodes_change(tmp_path: Path) -> None:
+    field = FakeSource(lambda name, now: {"a": 20.0, "b": 40.0, "c": 60.0}[name])
+    recorder = field.recorder(tmp_path / "a.db", "a", "b")
+    await recorder.start()
+    await field.slot(3)
+    recorder.set_nodes(nodes("c", "b"))
+    recorder.add_event(event := NodeRebooted(field.now, "c"))
+    await field.slot(3)
+    await recorder.close()
+    with Recording.open(tmp_path / "a.db") as recording:
+        found = {name: known(recording.series(name, "cpu", START, START + 60).values) for name in "abc"}
+        assert found == {"a": [20.0] * 3, "b": [40.0] * 6, "c": [60.0] * 3}
+        assert list(recording.events(START, START + 60)) == [event]

@@ -1,0 +1,66 @@
+"""On systemd nodes: a repair shows without a scheduled sample, and jobs survive inventory changes."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from gridtui.fleet import Fleet
+from gridtui.jobs.model import JobState, Needs, Spec
+from gridtui.model import State
+from gridtui.settings import Intervals, Settings
+
+from ..unit.monitor.fleets import CALM, watching
+from .lab import Lab
+
+pytestmark = pytest.mark.timeout(180)
+
+
+def write(lab: Lab, folder: Path, **machines: str) -> Path:
+    common = (
+        f"ansible_user=root ansible_private_key_file={lab.key} gridtui_slots=8"
+        f" ansible_ssh_common_args='-F none -o UserKnownHostsFile={lab.known_hosts}'"
+    )
+    path = folder / "hosts"
+    path.write_text(
+        "".join(f"{name} ansible_host={lab.node(one).address} {common}\n" for name, one in machines.items())
+    )
+    return path
+
+
+async def test_a_repaired_unit_clears_its_warning(lab: Lab, tmp_path: Path) -> None:
+    lab.run("node1", ["systemd-run", "--wait", "--unit=broken", "false"], check=False)
+    settings = Settings(intervals=Intervals(fast=3600, slow=3600), thresholds={**CALM, "units.failed": {"warn": 0}})
+    fleet = Fleet.open([write(lab, tmp_path, a="node1")], settings)
+    async with watching(fleet) as watched:
+        await watched.until(lambda: fleet.status("a").verdict.state is State.WARNING, 30, "warning")
+        await fleet.exec("systemctl reset-failed")
+        await watched.until(lambda: fleet.status("a").verdict.state is State.OK, 30, "repair")
+
+
+async def test_jobs_follow_removed_added_and_moved_nodes(lab: Lab, tmp_path: Path) -> None:
+    fleet = Fleet.open([write(lab, tmp_path, a="node1")], Settings(thresholds=CALM))
+
+    async def reach(number: int, state: JobState) -> None:
+        await watched.until(lambda: fleet.jobs.list(numbers=[number])[0].state is state, 60, f"job {number} {state}")
+
+    async with watching(fleet) as watched:
+        small = Needs(cpus=0.1)
+        first = await fleet.submit(
+            Spec("until [ -e /etc/go ]; do sleep 0.2; done; echo 1 >out", outputs=("out",), needs=small)
+        )
+        dispatcher = asyncio.create_task(fleet.jobs.dispatch())
+        try:
+            await reach(first, JobState.RUNNING)
+            for machine in ("node2", "node1"):
+                write(lab, tmp_path, b=machine)
+                await fleet.reload()
+                await reach(await fleet.submit(Spec(f"test $(uname -n) = {machine}", needs=small)), JobState.SUCCEEDED)
+                lab.run("node1", ["touch", "/etc/go"])
+                await reach(first, JobState.SUCCEEDED)
+        finally:
+            lab.run("node1", ["rm", "-f", "/etc/go"])
+            dispatcher.cancel()
+            await asyncio.gather(dispatcher, return_exceptions=True)
