@@ -13,7 +13,7 @@ from gridtui.tui.inventory.dialogs import PatchLines, PatchScreen, format_patch
 from gridtui.tui.kit.forms import FormScreen
 
 from .fake import FakeFleet
-from .screens import until
+from .screens import screen_text, until
 
 
 def fleet_from_file(path: Path, text: str) -> FakeFleet:
@@ -35,3 +35,21 @@ async def patch_scene(app: Dashboard, pilot: Pilot[int]) -> None:
     patch = InventoryPatch(f"edit {name}", (FilePatch(Path("hosts.ini"), text, text + b" ansible_port=2222"),), ())
     await app.push_screen(PatchScreen(patch.description, format_patch(patch)))
     await until(pilot, lambda: app.screen.query_one(PatchLines).count)
+
+
+async def survive_reloads(app: Dashboard, pilot: Pilot[int], folder: Path) -> None:
+    """Replace all nodes while a screen is open. Then remove those too while it is retained, and return to it."""
+    path, depth = folder / "hosts", len(app.screen_stack)
+    for names in (["added"], []):
+        path.write_text("\n".join(names))
+        await app.inventory.reload([path])
+        assert list(app.context.fleet.nodes) == list(app.fleet_screen.nodes.shown) == names
+        for _ in range(depth):
+            await until(pilot, lambda: app.screen.is_mounted)
+            app.on_data_changed()
+            screen_text(app)
+            if names:
+                app.navigator.go_to(len(app.screen_stack) - 1)
+            elif app.navigator.forward.ahead:
+                app.navigator.action_navigate_forward()
+    await until(pilot, lambda: app.screen.is_mounted)
