@@ -73,6 +73,8 @@ class YamlEditor(FileEditor):
         self.remove_host(mention)
         self.put(keys, None)
         new = self._follow(keys)[-1]
+        if old.kind == "empty" and (old.in_flow or new.in_flow):
+            return
         if new.in_flow and old.kind == "block":
             (variables,) = yaml.safe_load(indent + text).values()
             self.put(keys, variables)

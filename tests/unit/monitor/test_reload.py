@@ -48,7 +48,7 @@ async def test_only_a_changed_login_reconnects(write: Callable[..., Path]) -> No
         since, memory = fleet.status("same").verdict.since, list(fleet.history("label", "mem"))
         before = await fleet.exec("echo $SSH_CONNECTION")
 
-        write(f"same {WARNING}", f"label gridtui_label_a=b {WARNING}", "moved ansible_ssh_extra_args=-4", "new")
+        write(f"same {WARNING}", f"label gridtui_label_a=b {WARNING}", "moved ansible_ssh_extra_args=-x", "new")
         assert await fleet.reload() == "added new; removed gone; changed label,moved"
         await watched.all_up(list(fleet.nodes))
         after = await fleet.exec("echo $SSH_CONNECTION", names=["same", "label", "moved"])
