@@ -57,7 +57,8 @@ class InventoryControls:
                 changes = await self._fleet.reload(sources)
             except GridtuiError as error:
                 if always_report or str(error) != str(self._error):
-                    self._app.notify(plain(str(error)), title="Inventory not reloaded", severity="error", timeout=10)
+                    text = f"{plain(str(error))}\n{context.key('edit_inventory')} opens the file."
+                    self._app.notify(text, title="Inventory not reloaded", severity="error", timeout=10)
                 self._error = error
                 file, line = self._locate(error)
                 context.banner = plain(f"invalid {Path(file).name}" + (f":{line}" if line else ""))
@@ -66,6 +67,8 @@ class InventoryControls:
                 context.feed.reload_nodes()
                 context.marks.set_order(self._fleet.nodes)
                 self._navigator.home.reload_nodes()
+                if self._error:
+                    self._app.clear_notifications()
                 if changes or always_report or self._error:
                     self._app.notify(plain(f"{changes or 'no changes'}{hint}"), title="Inventory reloaded")
                 after, self._error = self._fleet.inventory, None
@@ -100,11 +103,17 @@ class InventoryControls:
     def command_add_node(self, name: str) -> None:
         from ...inventory.edit import NodeFields
 
-        self._open_form(NodeFields(), NodeFields(name))
+        # Groups carry the login, so suggest those of the selected node.
+        inventory, selected = self._fleet.inventory, self._selected()
+        groups = NodeFields.read(inventory, selected[0]).groups if selected and inventory.sources else ()
+        self._open_form(NodeFields(), NodeFields(name, groups=groups))
+
+    def _selected(self) -> list[str]:
+        page = self._navigator.page
+        return [name for name in page.selected_nodes if name in self._fleet.nodes] if page else []
 
     def action_edit_node(self) -> None:
-        names = page.selected_nodes if (page := self._navigator.page) else ()
-        if len(names) == 1 and names[0] in self._fleet.nodes:
+        if len(names := self._selected()) == 1:
             self.command_edit_node(names[0])
         else:
             self._app.warn("select one node of the inventory")
@@ -126,6 +135,8 @@ class InventoryControls:
         names = self._fleet.select(selection) if selection else page.targets if page else []
 
         async def remove() -> None:
+            if len(names) * len(self._fleet.nodes) > 2000:  # takes about a second or more
+                self._app.notify("preparing the diff…")
             await self._review(await asyncio.to_thread(plan_removal, self._fleet.inventory, names), names)
 
         if not names:

@@ -118,7 +118,7 @@ def format_patch(patch: InventoryPatch) -> list[Span]:
 
 
 class PatchLines(Lines):
-    """Wraps, because the change is often at the end of a long line."""
+    """Wraps all but unchanged lines, because the change is often at the end of a long line."""
 
     def __init__(self, lines: Sequence[Span]) -> None:
         super().__init__()
@@ -126,10 +126,11 @@ class PatchLines(Lines):
         self._wrapped: list[Span] = []
 
     def on_resize(self, event: events.Resize) -> None:
+        cells = max(8, event.size.width - 5)
         self._wrapped = [
             ((line[:2] if at == 0 else "  ") + piece, role)
             for line, role in self._source
-            for at, piece in enumerate(chop_cells(line[2:], max(8, event.size.width - 5)) or [""])
+            for at, piece in enumerate(chop_cells(line[2:], cells) if line and role != "dim" else [line[2:]])
         ]
         self.screen.query_one("#box").styles.height = len(self._wrapped) + 3
         self.reload_lines(len(self._wrapped))
@@ -154,6 +155,10 @@ class PatchScreen(Dialog[bool | None]):
 
     def on_mount(self) -> None:
         self.set_focus(self.query_one(PatchLines))
+
+    def on_key(self, event: events.Key) -> None:
+        if event.is_printable and event.key not in self.active_bindings:  # the rest of the text might contain a `y`
+            get_context(self).app.drop_typing()
 
     def action_yes(self) -> None:
         self.answer(True)
