@@ -41,7 +41,8 @@ class InventoryControls:
     async def follow(self) -> None:
         watch = await asyncio.to_thread(InventoryWatch, self._fleet.inventory)
         while True:
-            if (sources := self._fleet.inventory.sources) and await asyncio.to_thread(watch.poll, sources):
+            sources = self._fleet.inventory.sources
+            if len(sources) > 0 and await asyncio.to_thread(watch.poll, sources):
                 await self.reload()
                 if self._fleet.inventory.dynamic:  # a script may write its cache beside itself
                     await asyncio.to_thread(watch.skip)
