@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ...errors import GridtuiError, InventoryError, UsageError
-from ...inventory.reload import InventoryWatch
 from ..context import DashboardContext
 from ..editor import open_editor
 from ..feed import DataChanged
@@ -39,6 +38,8 @@ class InventoryControls:
     # ---- reloading ----
 
     async def follow(self) -> None:
+        from ...inventory.reload import InventoryWatch
+
         watch = await asyncio.to_thread(InventoryWatch, self._fleet.inventory)
         while True:
             sources = self._fleet.inventory.sources
@@ -68,7 +69,7 @@ class InventoryControls:
                 context.feed.reload_nodes()
                 context.marks.set_order(self._fleet.nodes)
                 self._navigator.home.reload_nodes()
-                if self._error:
+                if self._error or not before.sources:  # their notices are outdated
                     self._app.clear_notifications()
                 if changes or always_report or self._error:
                     self._app.notify(plain(f"{changes or 'no changes'}{hint}"), title="Inventory reloaded")

@@ -82,7 +82,7 @@ def test_a_mute_ignores_a_namesake_at_another_address() -> None:
     opened().add([silenced(WEB), silenced(DB)])
     others = opened({"web": replace(WEB, address="203.0.113.9"), "db": replace(DB, port=22)})
     assert others.names == set()
-    others.add([silenced(others._nodes["web"])])
+    others.add([silenced(others.nodes["web"])])
     assert opened().names == {"web", "db"}, "and does not take theirs away"
 
 
