@@ -127,10 +127,10 @@ class InventoryControls:
             fields = NodeFields.read(self._fleet.inventory, name)
             self._open_form(fields, fields)
 
-    def action_remove_node(self) -> None:
-        self.command_remove_node("")
+    def action_delete_node(self) -> None:
+        self.command_delete_node("")
 
-    def command_remove_node(self, selection: str) -> None:
+    def command_delete_node(self, selection: str) -> None:
         from ...inventory.edit import plan_removal
 
         page = self._navigator.page
