@@ -114,6 +114,36 @@ class Fleet:
         """All nodes by name, in inventory order."""
         return self.inventory.nodes
 
+    async def reload(self, sources: Sequence[str | Path] | None = None) -> str:
+        """Read the inventory again, optionally from other `sources`, and return a summary of the changes.
+
+        `nodes` becomes a new mapping. Raises InventoryError or SettingsError, and then keeps the old inventory.
+        """
+        from .inventory import reload
+
+        paths = self.inventory.sources if sources is None else tuple(map(Path, sources))
+        loaded = await asyncio.to_thread(reload.load_again, self.inventory, paths)
+        if self._recorder and self._started and paths != self.inventory.sources:  # which have another recording
+            await self._recorder.close()
+            self._recorder = None
+        before, monitor = self.nodes, self._monitor if self._started else None
+        try:
+            if monitor:
+                monitor.set_nodes({name: node.for_jobs() for name, node in loaded.nodes.items()})
+            self.inventory, self.warnings = loaded, loaded.warnings
+        finally:
+            if monitor and self.settings.history.on and not self._recorder:
+                monitor.bus.log.clear()  # `log` would repeat events that this recording has
+                await self._start_recorder(monitor)
+        self.alerts.set_nodes(self.nodes)
+        if self._pool:
+            self._pool.retire(reload.find_obsolete_logins(before, self.nodes))
+        if (changes := reload.describe_changes(before, self.nodes)) and monitor:
+            if self._recorder:
+                self._recorder.set_nodes(self.nodes)
+            monitor.emit(MessageLogged(time.time(), None, f"inventory reloaded: {changes}"))
+        return changes
+
     # ---- continuous monitoring ----
 
     async def start(self) -> None:
@@ -249,7 +279,7 @@ class Fleet:
         missing = self._monitor.length - len(live)
         if past is None or missing <= 0:
             return live
-        node, intervals = self.nodes[name], self.settings.intervals
+        node, intervals = self._monitor.watch(name).node, self.settings.intervals
         echoes = metric in ("rtt", "echoes")
         every = node.ping_interval or intervals.ping if echoes else node.interval or intervals.fast
         return [*past.values(name, metric, every, missing), *live]

@@ -530,6 +530,23 @@ REGISTRY: tuple[Action, ...] = (
     Action("save_log", "s", "save", "Save the listed lines to a new file", ("logs",), footer=True, prompt=True),
     Action("log_problems", "e", "problems", "List the nodes whose log cannot be read", ("logs",), footer=True),
     Action("reload_log", "R", "reload", "Read the logs again", ("logs",), footer=True),
+    Action("add_node", "n", "add node", "Add a node to the inventory", ("fleet", "node"), changes=True, prompt=True),
+    Action(
+        "edit_node", "E", "edit node", "Edit the node's inventory entry", ("fleet", "node"), changes=True, prompt=True
+    ),
+    Action(
+        "delete_node",
+        "delete",
+        "remove node",
+        "Remove the target nodes from the inventory",
+        ("fleet", "node"),
+        changes=True,
+    ),
+    Action("undo_inventory", "ctrl+u", "undo", "Undo the last inventory change", ("fleet", "node"), changes=True),
+    Action(
+        "edit_inventory", "ctrl+e", "inventory", "Open the inventory in your editor", ("fleet", "node"), changes=True
+    ),
+    Action("reload", "ctrl+r", "reload", "Reload the inventory", ("fleet",)),
     Action("history", "H", "history", "Switch between replay and live data", ("app",)),
     Action("play", "semicolon", "play", "Play or pause the replay", ("replay",)),
     Action("step_back", "comma", "step back", "Go back one sample", ("replay",)),
@@ -687,6 +704,7 @@ LIVE_ONLY = frozenset(
         "retry",
         "check_posture",
         "recheck",
+        "reload",
         "processes",
         "containers",
         "services",

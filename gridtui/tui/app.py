@@ -33,6 +33,7 @@ from .feed import DataChanged, FleetSource
 from .fleet.columns import validate_columns
 from .fleet.screen import FleetScreen
 from .history.controls import REPLAY_KEYS, Playhead, ReplayControls
+from .inventory.controls import InventoryControls
 from .jobs.state import free_cpus
 from .kit import themes
 from .kit.base_app import BaseApp
@@ -94,8 +95,16 @@ class Dashboard(BaseApp):
         self.mutes = MuteControls(context)
         self.history = ReplayControls(context, self.fleet_screen)
         self.navigator = context.navigator = Navigator(context, self.fleet_screen)
+        self.inventory = InventoryControls(context, self.navigator)
         self.commands = context.commands = CommandRunner(
-            context, self.navigator, self.mutes, self.history, RowMenus(context), CustomControls(context), self
+            context,
+            self.navigator,
+            self.mutes,
+            self.history,
+            RowMenus(context),
+            self.inventory,
+            CustomControls(context),
+            self,
         )
         if fleet.ask is None:
             fleet.ask = context.prompter.ask_secret
@@ -138,6 +147,8 @@ class Dashboard(BaseApp):
     def _after_fleet_start(self) -> None:
         if self.initial_replay is not None:
             self.history.begin_replay(self.initial_replay)
+        else:
+            self.run_worker(self.inventory.follow(), group="inventory")
         if not self.context.dispatch_disabled:
             self.context.dispatcher.start()
 

@@ -83,6 +83,11 @@ _WITH_ARGUMENTS: tuple[CommandSpec, ...] = (
     CommandSpec("view", "Open a saved view", ("view",), 1),
     CommandSpec("save", "Save the current view under a name", ("text",), 1),
     CommandSpec("compare", "Compare nodes (default: the marked nodes)", ("selection",)),
+    CommandSpec("add_node", "Add a node to the inventory", ("text",), changes=True),
+    CommandSpec("edit_node", "Edit a node's inventory entry", ("node",), changes=True),
+    CommandSpec(
+        "delete_node", "Remove nodes from the inventory (default: the target nodes)", ("selection",), changes=True
+    ),
     CommandSpec("theme", "Switch the theme", ("theme",), 1),
     CommandSpec("posture", "Show a node's posture report", ("node",)),
     CommandSpec("history", "Replay the recording from a time: 2h, 14:30, 2026-11-22T14:30", ("time",)),

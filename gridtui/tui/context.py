@@ -144,6 +144,9 @@ class DashboardContext:
 
     def retry(self, name: str) -> None:
         """Connect to a node now instead of after its back-off."""
+        if name not in self.fleet.nodes:
+            self.app.warn(f"{name} is not in the inventory")
+            return
         self.fleet.retry(name)
         self.app.notify(f"retrying {name}", timeout=3)
 

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from ..files.access import NodeFiles
     from ..forwards import Forwards
     from ..health import ReasonDetail
+    from ..inventory import Inventory
     from ..jobs.collector import CollectionResult
     from ..jobs.jobs import JobDetails
     from ..jobs.model import Attempt, Job, JobId, JobState, Spec, SubmissionStage
@@ -44,11 +45,6 @@ if TYPE_CHECKING:
 
 READ_INTERVAL = 0.5
 """Seconds between reads of the event queue, and so the minimum time between repaints of values."""
-
-
-class InventorySource(Protocol):
-    @property
-    def sources(self) -> tuple[Path, ...]: ...
 
 
 class JobSource(Protocol):
@@ -103,7 +99,7 @@ class FleetSource(Protocol):
     @property
     def nodes(self) -> Mapping[str, Node]: ...
     @property
-    def inventory(self) -> InventorySource: ...
+    def inventory(self) -> Inventory: ...
     @property
     def settings(self) -> Settings: ...
     @property
@@ -129,6 +125,7 @@ class FleetSource(Protocol):
     def events(self) -> AsyncIterator[Event]: ...
     async def start(self) -> None: ...
     async def close(self) -> None: ...
+    async def reload(self, sources: Sequence[Path] | None = None) -> str: ...
     def refresh(self, names: Iterable[str]) -> None: ...
     def retry(self, name: str) -> None: ...
     async def top(self, name: str, count: int = 20) -> tuple[Process, ...]: ...
@@ -205,6 +202,7 @@ class RecordedSource(FleetSource, Protocol):
 
     @property
     def time(self) -> float: ...
+    def set_nodes(self, nodes: Mapping[str, Node]) -> None: ...
 
 
 class DataChanged(Message, bubble=False):
@@ -235,6 +233,13 @@ class StatusFeed:
     def now(self) -> float:
         """The displayed time: the position of the replay, or the wall clock."""
         return (self.replay is not None and self.replay.time) or self.wall_clock()
+
+    def reload_nodes(self) -> None:
+        """Follow a changed `fleet.nodes`. Removed nodes keep a status, because open screens may still show them."""
+        self._statuses = {name: self.fleet.status(name) for name in {*self._statuses, *self.fleet.nodes}}
+        if self.replay is not None:
+            self.replay.set_nodes(self.fleet.nodes)
+        self._changed = True
 
     def invalidate(self) -> None:
         self._changed = True

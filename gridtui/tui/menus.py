@@ -16,6 +16,7 @@ from .page import Page
 _VIEW_ACTIONS = frozenset(
     {
         *PINNED_ACTIONS,
+        *("add_node", "undo_inventory", "edit_inventory", "reload"),
         *("filter", "filter_lines", "clear", "search", "next_match", "previous_match", "next_tab", "previous_tab"),
         *("column_left", "column_right", "reverse", "problems", "group", "fold_all", "columns", "views"),
         *("show_table", "show_map", "show_board", "next_layout", "next_metric", "next_node", "previous_node"),

@@ -30,6 +30,7 @@ LAZY_SCREENS = (
     *(
         "fleet.compare",
         "fleet.dialogs",
+        "inventory.dialogs",
         "jobs.screen",
         "jobs.job_screen",
         "posture.screen",

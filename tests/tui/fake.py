@@ -22,6 +22,7 @@ from gridtui.exec import ExecResult, ExecStatus, OnLines, Stop, Task
 from gridtui.exec.signals import SignalResult
 from gridtui.exec.signals import SignalStatus as SignalFate
 from gridtui.health import DEFAULT_RULES, ReasonDetail, mutes
+from gridtui.inventory.reload import describe_changes, load_again
 from gridtui.model import (
     Cost,
     Facts,
@@ -264,7 +265,7 @@ class FakeFleet:
         self, count: int = 12, extra: Sequence[Node] = (), live: bool = False, settings: Settings | None = None
     ) -> None:
         self.fakes = {node.name: FakeNode(node, seed) for seed, node in enumerate([*extra, *nodes(count)])}
-        self.nodes = {name: fake.node for name, fake in self.fakes.items()}
+        self.nodes: Mapping[str, Node] = {name: fake.node for name, fake in self.fakes.items()}
         self.settings = settings or Settings()
         self.inventory = inventories.localhost()
         self.ran: list[tuple[Task, tuple[str, ...]]] = []
@@ -449,6 +450,15 @@ class FakeFleet:
         self.closed = True
         if self._task:
             self._task.cancel()
+
+    async def reload(self, sources: Sequence[Path] | None = None) -> str:
+        self.inventory = load_again(self.inventory, sources or self.inventory.sources)
+        before, self.nodes = self.nodes, self.inventory.nodes
+        for name, node in {**before, **self.nodes}.items():
+            if (name in before) != (name in self.nodes):
+                self.fakes[name] = FakeNode(node, 0)
+            self.fakes[name].node = node
+        return describe_changes(before, self.nodes)
 
     def refresh(self, names: Iterable[str]) -> None:
         self.refreshed += names

@@ -30,6 +30,7 @@ from gridtui.tui.fleet.screen import FleetScreen
 from gridtui.tui.forwards.screen import ForwardsScreen
 from gridtui.tui.help_screen import HelpScreen
 from gridtui.tui.history.controls import Playhead
+from gridtui.tui.inventory.dialogs import PatchScreen
 from gridtui.tui.jobs.job_list import JobLines
 from gridtui.tui.jobs.job_screen import JobScreen
 from gridtui.tui.jobs.screen import JobsScreen
@@ -56,6 +57,7 @@ from gridtui.tui.services.screen import ServicesScreen
 from gridtui.tui.services.unit_screen import UnitScreen
 
 from .fake import FakeFleet, mixed_fleet
+from .fake_inventory import form_scene, patch_scene
 from .fake_jobs import fill_queue
 from .fake_services import show_processes, show_services, show_unit
 from .recorded import OUTAGE, recording
@@ -567,10 +569,14 @@ SCENES: dict[str, Scene] = {
     "logs": _logs,
     "menu": _menu,
     "form": _form,
+    "inventory-form": form_scene,
+    "inventory-diff": patch_scene,
 }
 """Scenes by name."""
 
 DIALOG_SCENES = (
+    "inventory-form",
+    "inventory-diff",
     "columns",
     "views",
     "node-signal",
@@ -612,6 +618,7 @@ SCREEN_CLASSES: dict[str, type[Screen[Any]]] = {
     "posture": PostureScreen,
     "jobs": JobsScreen,
     "job": JobScreen,
+    "inventory-diff": PatchScreen,
     **FILE_SCREENS,
     "forwards": ForwardsScreen,
     "logs": LogsScreen,

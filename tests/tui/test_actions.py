@@ -28,6 +28,7 @@ from gridtui.tui.fleet.screen import FleetScreen
 from gridtui.tui.forwards.screen import ForwardsScreen
 from gridtui.tui.help_screen import HelpScreen
 from gridtui.tui.history.controls import ReplayControls
+from gridtui.tui.inventory.controls import InventoryControls
 from gridtui.tui.jobs.job_screen import JobScreen
 from gridtui.tui.jobs.screen import JobsScreen
 from gridtui.tui.kit import keys as keys_
@@ -108,6 +109,8 @@ CONTROLLERS = {
     "alerts": [MuteControls, NodeActions],
     **{scope: [NodeActions] for scope in ("node", "exec", "push", "playbook", "activity")},
 }
+CONTROLLERS["fleet"].append(InventoryControls)
+CONTROLLERS["node"].append(InventoryControls)
 
 
 def implementers(scope):

@@ -30,6 +30,7 @@ from gridtui.tui.runs.activity_screen import ActivityScreen
 
 from .checks import Checks
 from .fake import FakeFleet
+from .fake_inventory import survive_reloads
 from .gallery import DIALOG_SCENES, SCENES, SCREEN_CLASSES, gallery_app, gallery_fleet, open_scene, settle
 from .hostile import lines
 from .screens import notifications, screen_text, until
@@ -82,6 +83,8 @@ async def test_screen(scene: str, snapshot: SnapshotAssertion, tmp_path: Path) -
         if scene not in ASKED:
             with check("read-only: no key changes anything"):
                 await no_key_changes_anything(app, pilot, fleet, scene)
+        with check("nodes are added and removed"):
+            await survive_reloads(app, pilot, tmp_path)
     assert app.failure is None
     check.report()
 

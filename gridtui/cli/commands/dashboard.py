@@ -22,7 +22,7 @@ def dashboard(context: CliContext) -> int:
     context.warn_of_network_state()
     banner, notice = "", inventory.notice(context.sources)
     if not fleet.inventory.sources:
-        banner = "no inventory"
+        banner, notice = "no inventory", f"{notice}\nor type :add_node"
     elif not fleet.nodes:
         banner, notice = "no machines", "\n".join(fleet.inventory.warnings)
     return run(show(fleet, banner, notice))

@@ -40,8 +40,8 @@ class SshEngine:
         self._nodes, self._queue = nodes, queue
         self._channels: dict[tuple[object, ...], RunnerChannel] = {}
         """By `login_key`."""
-        self._inventory = nodes.nodes
-        self._known = dict(nodes.nodes)
+        self._inventory: Mapping[str, Node] = {}
+        self._known: dict[str, Node] = {}
         """Includes nodes that a reload removed, so that their attempts can finish."""
         self._logins = JobLogins(self._open_pool)
         if queue:
@@ -235,7 +235,7 @@ class SshEngine:
                     await request(runner, own)
 
     def _current_channel(self, name: str) -> RunnerChannel | None:
-        node = self._nodes.nodes.get(name)
+        node = self._nodes.nodes.get(name) or self._known.get(name)
         return self._channels.get(login_key(node.for_jobs())) if node else None
 
     def _channel(self, node: Node) -> RunnerChannel:

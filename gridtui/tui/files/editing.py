@@ -17,23 +17,18 @@ from ...files.drafts import Draft, open_draft
 from ...files.model import FileContent, FileError, short_hash
 from ..actions import bindings
 from ..context import DashboardContext
+from ..editor import open_editor
 from ..kit.dialogs import confirm
 from ..kit.text import StyledText, plain
 from .pages import SudoSwitch, TextPage, count_changes, explain_error, format_location, format_name
 
 DETACHED_WITHIN = 2.0
 """An editor that returns within these seconds may have opened a window, which still needs the draft."""
-_NOT_EXECUTED = (126, 127)
 
 
 async def run_editor(context: DashboardContext, draft: Draft) -> bytes:
-    """Return the edited content. As in git, the variable is shell text, such as `code --wait`."""
-    editor = os.environ.get("VISUAL", "").strip() or os.environ.get("EDITOR", "").strip() or "vi"
-    if (
-        await context.shells.run_foreground(["/bin/sh", "-c", f'exec {editor} "$1"', "sh", str(draft.path)])
-        in _NOT_EXECUTED
-    ):
-        raise UsageError(f"the editor `{editor}` did not start", hint="set VISUAL or EDITOR")
+    """Return the edited content."""
+    await open_editor(context.shells, draft.path)
     return await asyncio.to_thread(draft.read)
 
 

@@ -344,7 +344,7 @@ class CompareScreen(Page):
         fleet = self.context.fleet
         found: list[tuple[int, Sequence[float], float]] = []
         for number, name in enumerate(self.names):
-            own = history_interval(fleet.nodes[name], fleet.settings, metric.name)
+            own = history_interval(fleet.status(name).node, fleet.settings, metric.name)
             found.append((number, fleet.history(name, metric.series), own))
         step = max(own for _, _, own in found)
         curves = [

@@ -195,6 +195,7 @@ class ReplayControls:
         """Make a replay the data source of all screens."""
         self.replay = replay
         self._playing = True
+        replay.set_nodes(self._feed.fleet.nodes)  # they may have changed while it was opened
         self._feed.replay = replay
         self._home.reload_nodes()
         self._feed.invalidate()

@@ -50,8 +50,7 @@ class Replay:
         guard = replace(settings.guard, read_only=True)
         intervals = replace(settings.intervals, fast=self.step, ping=self.step)
         self.settings = replace(settings, guard=guard, intervals=intervals)
-        self.nodes: Mapping[str, Node] = {name: _without_intervals(node) for name, node in (nodes or {}).items()}
-        self.inventory = inventories.from_nodes(self.nodes.values())
+        self.set_nodes(nodes or {})
         self._statuses: Mapping[str, Status] = {}
         self._recording: Recording | None = None
         self._stretch: RecordingSlice | None = None
@@ -62,6 +61,10 @@ class Replay:
         self._thread = ThreadPoolExecutor(1, "replay")
         self._closed = asyncio.Event()
         self._moving: asyncio.Task[None] | None = None
+
+    def set_nodes(self, nodes: Mapping[str, Node]) -> None:
+        self.nodes: Mapping[str, Node] = {name: _without_intervals(node) for name, node in nodes.items()}
+        self.inventory = inventories.from_nodes(self.nodes.values())
 
     # ---- position ----
 
@@ -79,8 +82,7 @@ class Replay:
         self._recording = recording
         self.since, self.until = recording.since, recording.until
         if not self.nodes:
-            self.nodes = {name: _without_intervals(node) for name, node in recording.nodes.items()}
-            self.inventory = inventories.from_nodes(self.nodes.values())
+            self.set_nodes(recording.nodes)
         self.alarms = recording.alarms()
 
     def seek(self, time: float) -> Awaitable[None]:
@@ -167,7 +169,8 @@ class Replay:
         if (status := self._statuses.get(name)) is not None:
             return status
         reach = Reach(self.time, error="not recorded at this time", pending=True)
-        return Status(self.nodes[name], reach, RoundTrips(PingMethod.ICMP), Verdict(name, State.UNKNOWN, 0.0))
+        node = self.nodes.get(name) or Node(name, name)  # an open page may show a removed node
+        return Status(node, reach, RoundTrips(PingMethod.ICMP), Verdict(name, State.UNKNOWN, 0.0))
 
     def history(self, name: str, metric: str) -> Sequence[float]:
         """Values up to the current position, `step` seconds apart."""
@@ -247,7 +250,7 @@ class Replay:
         self.require_writable()
 
     top = journal = containers = signal = exec = push = _refuse
-    playbook = rollback_playbook = mute = unmute = posture = _refuse
+    reload = playbook = rollback_playbook = mute = unmute = posture = _refuse
 
 
 def _without_intervals(node: Node) -> Node:

@@ -178,7 +178,9 @@ class NodeScreen(Page):
             first += [((text.plain(fact), "dim"),) for fact in about if fact]
         since = f"for {text.age(now - verdict.since)}" if verdict.since else ""
         second: list[StyledText] = [((f"{style.label} {since}".rstrip(), style.role),)]
-        if status.reach.failed is not None and status.reach.error:
+        if self.node not in self.context.fleet.nodes:
+            second = [(("removed from the inventory", "warning"),)]
+        elif status.reach.failed is not None and status.reach.error:
             second.append(((text.plain(status.reach.error), "text"),))
         error = status.reach.error if status.reach.failed is not None else ""
         for reason in verdict.reasons:
