@@ -87,7 +87,9 @@ def parse_top(text: bytes, count: int = 20) -> tuple[Process, ...]:
     """Return the top `count` processes by CPU, then memory. Raises ProbeError for incomplete output."""
     parts: dict[bytes, list[bytes]] = {}
     name = b""
-    for piece in re.split(rb"^(@uptime|@stat|@login|@page|@owners|@self|@commands|@end)\n", text[:TOP_LIMIT], flags=re.M):
+    for piece in re.split(
+        rb"^(@uptime|@stat|@login|@page|@owners|@self|@commands|@end)\n", text[:TOP_LIMIT], flags=re.M
+    ):
         if piece[:1] == b"@" and b"\n" not in piece:
             name = piece
             parts.setdefault(name, [])

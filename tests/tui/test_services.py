@@ -82,7 +82,9 @@ async def test_the_selected_node_is_changed_with_sudo(fleet: FakeFleet) -> None:
             assert states(fleet)[2] == state
 
 
-async def test_frozen_unreachable_and_removed_nodes_are_skipped(fleet: FakeFleet, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_frozen_unreachable_and_removed_nodes_are_skipped(
+    fleet: FakeFleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(unit_screen, "PREVIEW_WAIT", 600)
     fleet.services.frozen.add("db04")
     fleet.fail("gpu02", Layer.TCP, "refused")
