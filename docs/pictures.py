@@ -42,6 +42,7 @@ async def main() -> None:
                     await pilot.pause(SECONDS)
                     await _layouts(app, pilot)
                     await _screens(app, pilot)
+                    await _administration(app, pilot)
                     await _past(app, pilot)
             finally:
                 await fleet.close()
@@ -78,6 +79,18 @@ async def _screens(app: Dashboard, pilot: Pilot[int]) -> None:
     await pilot.pause(QUEUED)
     _save(app, "jobs")
     await _press(pilot, "escape")
+
+
+async def _administration(app: Dashboard, pilot: Pilot[int]) -> None:
+    await _press(pilot, "home", "X")
+    _save(app, "menu")
+    await _press(pilot, "escape", "S")
+    _save(app, "services")
+    app.context.marks.set(app.context.fleet.select("role=web"))
+    await _press(pilot, "escape", "L")
+    await pilot.pause(3)
+    _save(app, "logs")
+    await _press(pilot, "escape", "U")
 
 
 async def _past(app: Dashboard, pilot: Pilot[int]) -> None:

@@ -628,6 +628,29 @@ RENAMED: Mapping[str, str] = {
 }
 """Released names and their replacements. Both work in `dashboard.keys` and as `:` commands."""
 
+# Adding an action or a screen must not invalidate a user's keys or `:` abbreviations. List additions here, and they yield instead.
+ADDED_SCOPES = frozenset(
+    {
+        *("custom", "services", "unit", "processes", "logs", "forwards", "form", "menu"),
+        *("files", "file_versions", "download", "file", "file_review", "file_diff"),
+    }
+)
+ADDED_ACTIONS = frozenset(
+    {
+        *("logs", "services", "files", "forwards", "panes", "custom", "process_tree", "submit", "download_job"),
+        *("add_node", "edit_node", "delete_node", "undo_inventory", "edit_inventory", "reload"),
+        *("save_command", "preview_push", "menu", "copy_row", "copy", "redraw"),
+        *(action.name for action in REGISTRY if ADDED_SCOPES.issuperset(action.scopes)),
+    }
+)
+ADDED_TO_SCOPE: Mapping[str, Scope] = {
+    "processes": "fleet",
+    "apply": "push",
+    "filter_lines": "events",
+    "shift_left": "node",
+    "shift_right": "node",
+}
+
 BY_NAME = {action.name: action for action in REGISTRY}
 BY_NAME |= {old: replace(BY_NAME[new], name=old) for old, new in RENAMED.items()}
 ACTIONS = tuple(BY_NAME.values())

@@ -12,7 +12,7 @@ from typing import Literal
 
 from ..errors import CommandError
 from ..model import clean
-from .actions import REGISTRY, RENAMED
+from .actions import ADDED_ACTIONS, ADDED_TO_SCOPE, REGISTRY, RENAMED
 from .kit.completion import MAX_COMPLETIONS, Completion, Word, add_prefix, best_matches, suggest
 
 ArgumentKind = Literal[
@@ -162,10 +162,14 @@ def find_command(word: str, commands: Mapping[str, CommandSpec]) -> CommandSpec 
         return commands[name]
     if (alias := ALIASES.get(word) or _RELEASED_NAMES.get(name, "")) in commands:
         return commands[alias]
-    matches = [command for command in commands.values() if command.name.startswith(name)]
-    if not matches:
-        matches = [commands[new] for old, new in _RELEASED_NAMES.items() if old.startswith(name) and new in commands]
-    return matches[0] if len(matches) == 1 else None
+    matches = [one for one in commands if one.startswith(name)]
+    matches = (
+        [one for one in matches if one not in ADDED_ACTIONS and one not in ADDED_TO_SCOPE]
+        or [one for one in matches if one not in ADDED_ACTIONS]
+        or [new for old, new in _RELEASED_NAMES.items() if old.startswith(name) and new in commands]
+        or matches
+    )
+    return commands[matches[0]] if len(matches) == 1 else None
 
 
 def _lookup_error(word: str, commands: Mapping[str, CommandSpec], line: str, position: int) -> CommandError:

@@ -145,6 +145,8 @@ def test_bindings_carry_their_action_as_id(scope: actions.Scope) -> None:
         ({"group": "comma", "step_back": "f9"}, {"group": "comma", "step_back": "f9"}),
         ({"group": ",", "step_back": "f9"}, {"group": "comma", "step_back": "f9"}),
         ({"help": "@, \\"}, {"help": "at,backslash"}),
+        ({"help": "L", "sudo": "f5"}, {"help": "L", "sudo": "f5", "logs": "none"}),  # added actions yield
+        ({"retry": "f5"}, {"retry": "f5", "process_tree": "v"}),
         ({"help": "f1"}, {"help": "f1"}),
         ({"retry": "u", "group": "R"}, {"retry": "u", "group": "R"}),
         ({"alerts_only": "p"}, {"alerts_only": "p"}),  # `p` is another screen's
@@ -217,3 +219,15 @@ async def test_released_names_work_in_a_running_dashboard() -> None:
         for line, layout in (("look board", "board"), ("look-t", "table")):
             app.commands.run(app.commands.parse(line))
             await until(pilot, lambda layout=layout: app.fleet_screen.nodes.layout == layout)
+
+
+async def test_keys_and_abbreviations_win_over_added_actions() -> None:
+    fleet = FakeFleet(3, settings=Settings(dashboard=DashboardSettings(keys={"show_map": "p", "help": "L"})))
+    app = Dashboard(fleet)
+    async with app.run_test() as pilot:
+        await until(pilot, lambda: fleet.started)
+        names = {"fil": "filter", "pro": "problems", "proc": "processes", "file": "files", "log": "logs"}
+        assert {line: app.commands.parse(line).command.name for line in names} == names
+        await pilot.press("p", "L")
+        await until(pilot, lambda: isinstance(app.screen, HelpScreen))
+        assert app.fleet_screen.nodes.layout == "map"

@@ -15,11 +15,26 @@ from .keys import format_key
 from .text import Span, StyledText, fit, total_width, width
 from .themes import palette, strip
 
-PINNED_ACTIONS = ("back", "background", "menu", "help")
+PINNED_ACTIONS = ("menu", "back", "background", "help")
 """Shown last and dropped last: with "back" and "help", a user can find every other key."""
+_PINNED = {name: rank for rank, name in enumerate(PINNED_ACTIONS, 1)}
 
 _KEY_ORDER: dict[Scope, tuple[str, ...]] = {
-    "fleet": ("open", "filter", "mark", "exec", "shell", "next_layout", "alerts", "group", "column_right", "jobs"),
+    "fleet": (
+        "open",
+        "filter",
+        "mark",
+        "exec",
+        "shell",
+        "logs",
+        "services",
+        "files",
+        "jobs",
+        "alerts",
+        "next_layout",
+        "group",
+        "column_right",
+    ),
     "services": ("open_unit", "filter_lines", "restart_unit", "start_unit", "stop_unit", "logs"),
     "unit": ("undo_change", "restart_unit", "start_unit", "stop_unit", "mark", "journal"),
     "processes": ("filter_lines", "signal", "column_right", "open"),
@@ -107,14 +122,14 @@ def sort_actions(scope: Scope, among: Sequence[Action] | None = None) -> list[Ac
     first = {name: number for number, name in enumerate(_KEY_ORDER.get(scope, ()))}
     return sorted(
         actions_for(scope) if among is None else among,
-        key=lambda action: (action.name in PINNED_ACTIONS, first.get(action.name, len(first))),
+        key=lambda action: (_PINNED.get(action.name, 0), first.get(action.name, len(first))),
     )
 
 
 def fit_actions(needs: Sequence[tuple[Action, int]], space: int) -> list[Action]:
     """The actions that fit, given the width of each. Pinned actions get space first."""
     chosen: dict[str, Action] = {}
-    for action, need in sorted(needs, key=lambda item: (item[0].name == "menu", item[0].name != "help")):
+    for action, need in sorted(needs, key=lambda item: -_PINNED.get(item[0].name, 0)):
         if action.name in PINNED_ACTIONS and need <= space:
             chosen[action.name] = action
             space -= need

@@ -5,15 +5,19 @@ from __future__ import annotations
 import re
 import unicodedata
 from collections.abc import Mapping
+from itertools import product
 from typing import get_args
 
 from textual.keys import Keys
 
 from ...errors import SettingsError
-from ..actions import BY_NAME, REGISTRY, RENAMED, Action, Scope
+from ..actions import ADDED_ACTIONS, ADDED_SCOPES, ADDED_TO_SCOPE, BY_NAME, REGISTRY, RENAMED, Action, Scope
 from .completion import suggest
 
+_NO_KEY = "none"
+"""Textual ignores an empty key in a keymap."""
 _DISPLAY_NAMES = {
+    _NO_KEY: "·",
     "up": "↑",
     "down": "↓",
     "left": "←",
@@ -68,18 +72,29 @@ def build_keymap(keys: Mapping[str, str]) -> dict[str, str]:
             )
         parts = [part.strip() for part in (key.split(",") if key != "," else ["comma"])]
         checked[RENAMED.get(name, name)] = ",".join(_parse_key(part, where) for part in parts)
+    keymap = dict(checked)
     taken: dict[tuple[Scope, str], str] = {}
-    for action in REGISTRY:
-        for key in checked.get(action.name, action.key).split(","):
-            for scope in _active_screens(action):
-                other = taken.setdefault((scope, key), action.name)
-                if other != action.name:
-                    mine, theirs = (action.name, other) if action.name in checked else (other, action.name)
-                    raise SettingsError(
-                        f"dashboard.keys.{mine}: the key {format_key(key)} is already bound to `{theirs}`",
-                        hint=f"bind `{theirs}` to another key",
-                    )
-    return checked
+    for action in sorted(REGISTRY, key=lambda action: action.name not in checked):
+        name, screens = action.name, sorted(_active_screens(action))
+        wanted = checked.get(name, action.key).split(",")
+        if name in ADDED_ACTIONS and name not in checked:
+            free = [key for key in wanted if not any(taken.get((scope, key)) in checked for scope in screens)]
+            if free != wanted:
+                keymap[name], wanted = ",".join(free) or _NO_KEY, free
+        for key, scope in product(wanted, screens):
+            first = taken.setdefault((scope, key), name)
+            if first != name and not (first in checked and _did_not_meet(first, name, scope)):
+                raise SettingsError(
+                    f"dashboard.keys.{first}: the key {format_key(key)} is already bound to `{name}`",
+                    hint=f"bind `{name}` to another key",
+                )
+    return keymap
+
+
+def _did_not_meet(first: str, second: str, scope: Scope) -> bool:
+    """Whether a release had both actions, but not both on this screen. The user's key then hides the default there."""
+    added_here = scope in ADDED_SCOPES or scope in (ADDED_TO_SCOPE.get(first), ADDED_TO_SCOPE.get(second))
+    return added_here and ADDED_ACTIONS.isdisjoint((first, second))
 
 
 def parse_free_key(key: str, where: str, keys: Mapping[str, str], scopes: tuple[Scope, ...]) -> str:
