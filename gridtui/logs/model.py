@@ -18,6 +18,8 @@ MAX_LINES = 100_000
 """Earlier lines per source."""
 MAX_TOTAL_LINES = 500_000
 """Earlier lines of all nodes, which are held in memory to sort them."""
+MAX_TIME = 1e11
+"""Seconds since the epoch. Much later times cannot be formatted."""
 MAX_FILES = 100
 MAX_CONTAINERS = 4
 """Per node: each one needs an SSH session."""
@@ -64,6 +66,8 @@ class LogQuery:
             raise UsageError("files and containers have no priority", hint="remove it, or add a unit")
         if self.lines is not None and not 0 <= self.lines <= MAX_LINES:
             raise UsageError(f"invalid number of lines {self.lines}", hint=f"try 0 to {MAX_LINES}")
+        if self.since is not None:
+            object.__setattr__(self, "since", min(max(0.0, self.since), MAX_TIME))
 
 
 @dataclass(frozen=True, slots=True)

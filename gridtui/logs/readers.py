@@ -18,7 +18,7 @@ from ..errors import ProbeError
 from ..exec.lines import LineSplitter, sanitise_line
 from ..model import clean
 from .merge import LogMerger, measure
-from .model import LogLine, LogNotice, LogQuery, NoticeKind
+from .model import MAX_TIME, LogLine, LogNotice, LogQuery, NoticeKind
 from .shell import LogShell
 
 RETRY = 2.0
@@ -106,7 +106,7 @@ class JournalReader(SourceReader):
             await self._read_new(shell, [*call, "--follow"], follow=True)
 
     async def _read_backlog(self, shell: LogShell, call: list[str]) -> None:
-        since, wanted = max(0, int(self.query.since or 0)), self.context.lines
+        since, wanted = int(self.query.since or 0), self.context.lines
         entries: list[list[LogLine]] = []
         splitter, newest, space, count = LineSplitter(_MAX_ENTRY), "", self.context.memory, 0
         # Without --reverse, --since and --lines together select the oldest lines.
@@ -151,7 +151,7 @@ def parse_entry(row: bytes, node: str, backlog: bool) -> tuple[str, list[LogLine
     try:
         entry = json.loads(row)
         cursor, when = entry["__CURSOR"], int(entry["__REALTIME_TIMESTAMP"]) / 1e6
-        if not _CURSOR.fullmatch(cursor) or not 0 <= when < 1e11:
+        if not _CURSOR.fullmatch(cursor) or not 0 <= when < MAX_TIME:
             return None
         source = clean(_field(entry.get("SYSLOG_IDENTIFIER") or entry.get("_COMM") or "journal"), 100)
         level, message = _field(entry.get("PRIORITY")), _field(entry.get("MESSAGE"))
@@ -175,7 +175,7 @@ class ContainerReader(SourceReader):
     def __init__(self, context: ReaderContext, node: str, name: str) -> None:
         super().__init__(context, node, f"container {name}")
         self.name = name
-        self._position = (max(0.0, self.query.since or 0.0), 0)
+        self._position = (self.query.since or 0.0, 0)
         """The newest time, and the number of lines read with this time."""
 
     async def read(self, shell: LogShell) -> None:

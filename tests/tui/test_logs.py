@@ -11,7 +11,7 @@ from textual.pilot import Pilot
 
 from gridtui.logs import LogLine, LogNotice, LogQuery
 from gridtui.tui.kit.forms import FieldInput
-from gridtui.tui.logs import buffer
+from gridtui.tui.logs import buffer, sources
 from gridtui.tui.logs.buffer import LogBuffer, LogFilter, LogRow
 from gridtui.tui.logs.screen import LogsScreen
 
@@ -31,6 +31,13 @@ def make_lines(*texts: object, at: float = START, backlog: bool = False) -> list
 def test_filter(words: str, found: str) -> None:
     rows = map(LogRow, make_lines("1 GET /", "2 GET /health", "3 PUT ("))
     assert "".join(row.text[0] for row in LogFilter(words).select(rows)) == found
+
+
+@pytest.mark.parametrize("since", ["999999d", "9999-12-31T23:59-23:00"])
+def test_an_extreme_start_can_be_shown(since: str) -> None:
+    values = {field.name: field.value for field in sources.build_fields(LogQuery(), "")}
+    query = sources.parse_fields(values | {"since": since}, START)
+    assert sources.parse_fields({field.name: field.value for field in sources.build_fields(query, "")}, START) == query
 
 
 def test_only_a_backlog_goes_between_older_lines() -> None:
