@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from ..errors import ProbeError, UsageError
@@ -118,7 +118,11 @@ class Services:
         self._changes.setdefault(unit_name(unit), []).append(change)
 
         def record(outcome: ExecResult) -> None:
-            result = change.results[outcome.node] = _parse_result(verb, outcome)
+            result, known = _parse_result(verb, outcome), targets[outcome.node]
+            if result.after:  # read as root, so it does not describe the login
+                after = replace(result.after, needs_sudo=known.needs_sudo, affects_access=known.affects_access)
+                result = replace(result, after=after)
+            change.results[outcome.node] = result
             ended(outcome.node, result)
 
         async def run(task: Task, nodes: Sequence[str]) -> None:

@@ -11,10 +11,14 @@ from pathlib import Path
 
 import pytest
 
+from gridtui.fleet import Fleet
+from gridtui.settings import Settings
+
 from ..e2e.program import Program
 from ..e2e.terminal import Terminal
 from .docker import docker
 from .lab import Lab
+from .test_node_page import change, watched
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -157,3 +161,13 @@ def test_the_dashboard_and_a_shell_of_a_job(program: Program, tmp_path: Path) ->
         terminal.until(lambda: "hello from fish" in terminal.screen(), 45, "no shell")
         terminal.type('echo "it is $GRIDTUI_NODE"; exit')
         terminal.until(lambda: "it is fish" in terminal.screen() and "exit=0" in terminal.screen(), 20, "no answer")
+
+
+async def test_services_and_processes(program: Program) -> None:
+    unit = "fstrim.timer"
+    async with Fleet.open([program.folder / "inventory.yaml"], Settings()) as fleet:
+        await watched(fleet)
+        for name in NAMES:
+            assert "ssh.service" in {one.name for one in await fleet.services.units(name)}
+            assert (await change(fleet, "stop", unit, name)).results[name].error == ""
+            assert any("/usr/sbin/sshd -D" in one.command for one in await fleet.top(name, 1000))

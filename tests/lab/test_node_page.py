@@ -17,6 +17,7 @@ from gridtui.exec.signals import SignalStatus
 from gridtui.fleet import Fleet
 from gridtui.probes import Process
 from gridtui.settings import GuardSettings, PostureSettings, Settings
+from gridtui.store.files import ensure_state_dir
 
 from .lab import Lab
 
@@ -148,6 +149,19 @@ async def test_a_node_without_containers(fleet: Fleet) -> None:
         assert (found.found, found.engines, found.errors) == ((), (), ())
 
 
+async def test_command_lines_are_not_logged_or_stored(
+    doomed: Lab, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("DEBUG")
+    async with over(doomed, tmp_path, Settings()) as fleet:
+        await watched(fleet)
+        doomed.run(NAME, ["systemd-run", "--collect", "-p", "Type=exec", "sh", "-c", "sleep 999; : t0ken"])
+        (process,) = (one for one in await fleet.top("user", 1000) if "t0ken" in one.command)
+        assert (await fleet.signal("user", process, "TERM", sudo=True)).ok
+        assert "t0ken" not in f"{process} {list(fleet.log())} {caplog.text}"
+    assert not [path for path in ensure_state_dir().rglob("*") if path.is_file() and b"t0ken" in path.read_bytes()]
+
+
 async def change(fleet: Fleet, verb: str, unit: str, node: str = "root", password: str = "") -> ServiceChange:
     async def ask(prompt: str) -> str:
         return password
@@ -178,7 +192,7 @@ async def test_a_service_is_changed_with_a_sudo_password(fleet: Fleet, doomed: L
         ):
             done = await change(fleet, verb, unit, "user", "s3cret")
             result = done.results["user"]
-            assert result.after
+            assert result.after and result.after.needs_sudo  # undo starts from this state
             assert (result.error, result.after.state, result.after.boot) == ("", state, boot)
             assert bool(done.revertible()) is revertible
             assert doomed.run(NAME, ["systemctl", "is-active", unit], check=False).stdout.strip() == state

@@ -40,7 +40,7 @@ class FakeServices(Services):
     def require_writable(self) -> None:
         self.fleet.require_writable()
 
-    async def _run(self, node: str, command: str) -> Completed:
+    async def _run(self, node: str, command: str, sudo: bool = False) -> Completed:
         if node in self.frozen:
             await asyncio.Event().wait()
         output = (
@@ -49,7 +49,7 @@ class FakeServices(Services):
             else simulate_systemctl(command, self.states[node], self.fleet.now)
         )
         assert output
-        return Completed(0, output.replace("Uid=0", f"Uid={self.uid}").encode(), b"")
+        return Completed(0, output.replace("Uid=0", f"Uid={0 if sudo else self.uid}").encode(), b"")
 
     async def _open(self, node: str) -> Any:
         return SimpleNamespace(run=lambda command, **limits: self._run(node, command))
@@ -62,7 +62,7 @@ class FakeServices(Services):
             if refused:
                 ended(ExecResult(node, ExecStatus.FAILED, 1, error="sudo: the password was refused"))
             else:
-                ended(ExecResult(node, ExecStatus.OK, 0, (await self._run(node, task.command)).stdout))
+                ended(ExecResult(node, ExecStatus.OK, 0, (await self._run(node, task.command, task.sudo)).stdout))
 
 
 async def wait_for_replies(pilot: Any) -> Any:

@@ -24,8 +24,9 @@ UNIT = "nginx.service"
 
 
 @pytest.fixture
-def fleet() -> FakeFleet:
+def fleet(monkeypatch: pytest.MonkeyPatch) -> FakeFleet:
     """db04, db01 (without systemd), gpu02, and web03 (where nginx has failed)."""
+    monkeypatch.setattr(unit_screen, "PREVIEW_WAIT", 600)
     fleet = FakeFleet(4)
     fleet.advance(1)
     fleet.services.states["web03"][UNIT].state = "failed"
@@ -80,12 +81,13 @@ async def test_the_selected_node_is_changed_with_sudo(fleet: FakeFleet) -> None:
             await until(pilot, lambda: isinstance(app.screen, SecretScreen))
             await press(pilot, f"{password} enter", f"restart: {outcome}")
             assert states(fleet)[2] == state
+        await press(pilot, "u", f"Undo: stop {UNIT} on web03?", "sudo systemctl stop")
+        await press(pilot, "n", "u undo")
+        app.navigator.open_services(["db04"], UNIT)
+        assert not (await wait_for_replies(pilot)).applies("undo_change")
 
 
-async def test_frozen_unreachable_and_removed_nodes_are_skipped(
-    fleet: FakeFleet, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(unit_screen, "PREVIEW_WAIT", 600)
+async def test_frozen_unreachable_and_removed_nodes_are_skipped(fleet: FakeFleet) -> None:
     fleet.services.frozen.add("db04")
     fleet.fail("gpu02", Layer.TCP, "refused")
     app = make_dashboard(fleet)
@@ -126,6 +128,7 @@ async def test_the_node_page_opens_the_selected_unit_or_container(monkeypatch: p
         ("stop", {"affects_access": True}, "may cut SSH access"),
         ("stop", {"dependants": ("b.service",)}, "Also stops dependent units: b.service"),
         ("stop", {"triggers": ("a.socket",)}, "a.socket can start it again"),
+        ("stop", {"boot": "transient"}, "cannot be undone"),
         ("disable", {"linked": True}, "cannot be undone"),
     ],
 )

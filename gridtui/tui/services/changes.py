@@ -88,6 +88,8 @@ def preview_change(
         lines.append((f"Also {verb}s dependent units: {units}.{undo}", "warning"))
     if verb == "stop" and (units := join(unit for one in services for unit in one.triggers)):
         lines.append((f"{units} can start it again.", "warning"))
+    if verb == "stop" and any(service.boot == "transient" for service in services):
+        lines.append(("This removes the transient unit and cannot be undone.", "warning"))
     if verb == "disable" and any(service.linked for service in services):
         lines.append(("This removes the link to the unit file and cannot be undone.", "warning"))
     effects = {node: describe_effect(verb, service) for node, service in targets.items()}

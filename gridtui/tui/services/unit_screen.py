@@ -195,6 +195,8 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
     def _find_undo(self) -> tuple[str, Mapping[str, Service]]:
         """The verb and targets that revert the latest change that reached a node."""
         for change in self._changes:
+            if change.nodes.isdisjoint(self.nodes):
+                continue
             if len(change.results) < len(change.nodes) or any(result.after for result in change.results.values()):
                 return INVERSE.get(change.verb, ""), change.revertible()
         return "", {}
