@@ -21,7 +21,7 @@ from textual.strip import Strip
 from benchmarks.slow_link import ThrottledProgram
 from benchmarks.terminal import Screen
 from gridtui.tui.app import Dashboard
-from gridtui.tui.kit.driver import TerminalInput
+from gridtui.tui.kit.driver import SEQUENCE_TIMEOUT, TerminalInput
 from gridtui.tui.kit.pacer import RETRY, SILENT_RATE, FramePacer
 from gridtui.tui.kit.painter import ROUTINE_SLICE, TerminalPainter
 
@@ -86,6 +86,7 @@ def test_a_silent_terminal_gets_keys_at_once_and_samples_slowly() -> None:
     ("data", "expected"),
     [
         (b"a\x1b[3;12Rb\x1b[B", ["a", "b", "down"]),
+        (b"\x1bOR\x1b[3;12R\x1b[13~\x1b[1;2R", ["f3", "f3"]),
         (b"\x1b\x1b[3;12R", ["escape"]),
         (b"\x1b[3;12R\x1b\x1b", ["escape", "escape"]),
         (b"\x1b[200~\xc3\xa4\x1b[3;12R\xff\x1b[201~", ["ä\ufffd"]),
@@ -98,6 +99,29 @@ def test_a_reply_is_never_input_wherever_it_is_split(data: bytes, expected: list
         events = [*source.feed(data[:cut]), *source.feed(data[cut:]), *source.expire()]
         assert [e.key if isinstance(e, Key) else e.text for e in events if isinstance(e, Key | Paste)] == expected
     assert reports == [(11, 2)] * len(data)
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "expected", "replies"),
+    [
+        (b"\x1b[3;", b"12Ra", ["a"], 1),
+        (b"\x1b", b"[3;12Ra", ["escape", "a"], 1),
+        (b"\x1b", b"[", ["escape", "left_square_bracket"], 0),
+        (b"\x1bO", b"R", ["f3"], 0),
+        (b"\x1b[<35;1", b"0;5Ma", ["a"], 0),
+        (b"\x1b[?2026;2$", b"ya", ["a"], 0),
+        (b"\x1b[200~text\x1b", b"[201~\x1b", ["text", "escape"], 0),
+    ],
+)
+def test_a_pause_within_a_sequence(first: bytes, second: bytes, expected: list[str], replies: int) -> None:
+    reports: list[tuple[int, int]] = []
+    source = TerminalInput(lambda x, y: reports.append((x, y)))
+    events = list(source.feed(first))
+    if source.timeout < SEQUENCE_TIMEOUT:
+        events += [*source.expire(), *source.expire()]
+    events += [*source.feed(second), *source.expire()]
+    assert [e.key if isinstance(e, Key) else e.text for e in events if isinstance(e, Key | Paste)] == expected
+    assert reports == [(11, 2)] * replies
 
 
 @pytest.mark.parametrize("colour", [True, False], ids=["colour", "NO_COLOR"])

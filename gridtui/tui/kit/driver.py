@@ -40,7 +40,10 @@ ESCAPE_DELAY = constants.ESCAPE_DELAY if "ESCDELAY" in os.environ else 0.025
 SEQUENCE_TIMEOUT = 1.0
 """Seconds to wait for the rest of a control sequence. The parts of a reply must not become keys."""
 _CURSOR_REPORT = re.compile(r"\x1b\[([2-9]);([0-9]{1,4})R")
-_UNFINISHED = re.compile(r"\x1b(\[[0-9;]*)?\Z")
+"""Not from the first line: that is F3 with a modifier."""
+_REPORT_TAIL = re.compile(r"\[[2-9];")
+_UNFINISHED = re.compile(r"\x1b(O|\[[ -?]*)?\Z")
+_PASTE_MARK = re.compile(r"\x1b\[20([01])~")
 _PUSH_TITLE, _POP_TITLE = "\x1b[22;2t", "\x1b[23;2t"
 """XTWINOPS: save and restore the title."""
 _ALL_OFF = "\x1b[m\x1b[?2026l\x1b[?2004l\x1b[?7h\x1b[?2048l\x1b[?1000l\x1b[?1003l\x1b[?1015l\x1b[?1006l\x1b[<u\x1b[?1049l\x1b[?25h\x1b[?1004l"
@@ -135,6 +138,7 @@ class TerminalInput:
         self._parser = XTermParser()
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
         self._held = ""
+        self._pasting = self._escaped = False
 
     @property
     def timeout(self) -> float:
@@ -143,17 +147,24 @@ class TerminalInput:
 
     def feed(self, data: bytes) -> Iterator[Message]:
         text = self._held + self._decoder.decode(data)
+        if self._escaped and _REPORT_TAIL.match(text):  # too late to take back the Escape key
+            text = "\x1b" + text
+        self._escaped = False
         for line, column in _CURSOR_REPORT.findall(text):
             self._report(int(column) - 1, int(line) - 1)
         text = _CURSOR_REPORT.sub("", text)
+        if marks := _PASTE_MARK.findall(text):
+            self._pasting = marks[-1] == "0"
         self._held = found[0] if (found := _UNFINISHED.search(text)) else ""
         if text := text.removesuffix(self._held):
             yield from self._parser.feed(text)
 
     def expire(self) -> Iterator[Message]:
+        if self._pasting:  # without its end mark, a paste would swallow all later keys
+            return
         if self._held:
             yield from self._parser.feed(self._held)
-            self._held = ""
+            self._held, self._escaped = "", self._held == "\x1b"
         if self._parser._timeout_time is not None:
             self._parser._timeout_time = 0
         yield from self._parser.tick()
