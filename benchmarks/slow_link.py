@@ -3,7 +3,10 @@
     python -m benchmarks.slow_link [--rate 12000] [--round-trip 0.15] [--rounds 3] [--terminal xterm|tmux|silent] [--compress] [--no-peers]
 
 With *back pressure*, the pseudo-terminal is read at the link's rate. When *buffered*, as by sshd, writes never block.
-A key's *text* is there when every word and highlighted line is in its final place. It is *complete* when bars, borders and axes are too.
+Times run from the key press to the end of a frame on an emulated terminal, and include the round trip. Frames are compared by the
+background of each line and, below the third line, by their words and the number of bars, borders and axes. Numbers, curves and text
+colours are ignored, because samples change them. *First* is the first change, *text* the last one of words or backgrounds, and *complete*
+the last one of all.
 Idle traffic is what the program writes. The peers are the same dashboard with Textual's own output, and btop showing this machine.
 """
 
@@ -99,15 +102,16 @@ def _landmarks(screen: Screen) -> tuple[object, object]:
     return (_WORD.findall(text), highlights), len(_GRAPHIC.findall(text))
 
 
-def _press(program: ThrottledProgram, key: bytes, quiet: float) -> tuple[float, float]:
-    """Seconds until the last frames that changed text, and anything. 0 if there was none in time."""
+def _press(program: ThrottledProgram, key: bytes, quiet: float) -> tuple[float, float, float]:
+    """Seconds until the first change, the last one of text, and the last one. 0 if there was none in time."""
     shown = _landmarks(program.screen)
-    text = complete = 0.0
+    first = text = complete = 0.0
 
     def note_frame() -> None:
-        nonlocal shown, text, complete
+        nonlocal shown, first, text, complete
         if (now := _landmarks(program.screen)) != shown:
             complete = time.monotonic() - began
+            first = first or complete
             text, shown = text if now[0] == shown[0] else complete, now
 
     program.screen.on_frame = note_frame
@@ -115,11 +119,11 @@ def _press(program: ThrottledProgram, key: bytes, quiet: float) -> tuple[float, 
     program.send(key)
     program.rest(quiet)
     if program.backlog > LIMIT:
-        return 0, 0
+        return 0, 0, 0
     program.rest(program.backlog)  # all that was written in response
     while (passed := time.monotonic() - began) < LIMIT and (not text or passed < complete + quiet):
         program.read(0.02)
-    return text, complete
+    return first, text, complete
 
 
 @contextmanager
@@ -154,7 +158,7 @@ def _btop(options: argparse.Namespace) -> str:
 def _dashboard(name: str, model: str, options: argparse.Namespace) -> tuple[str, float]:
     """The report, and the median seconds of the slowest key."""
     ours, chance = name == "gridtui", random.Random(0)
-    times: dict[str, list[tuple[float, float]]] = {}
+    times: dict[str, list[tuple[float, float, float]]] = {}
     slowest = 0.0
     with _connect(python("benchmarks.slow_link", "--child", name), options, MODELS[model]) as program:
         lines = [f"\n{name}, {model}: idle {_idle(program) / 1000:.1f} kB/s"]
@@ -165,10 +169,11 @@ def _dashboard(name: str, model: str, options: argparse.Namespace) -> tuple[str,
                 break
             if step:
                 times.setdefault(step, []).append(seconds)
-    for step, pairs in times.items():
-        text, last = (statistics.median(column) for column in zip(*pairs, strict=True))
-        worst, slowest = max(end for _, end in pairs), max(slowest, last)
-        lines.append(f"  {step:10} text {text * 1000:5.0f}  complete {last * 1000:5.0f}  worst {worst * 1000:5.0f} ms")
+    for step, rounds in times.items():
+        first, text, last = (statistics.median(column) for column in zip(*rounds, strict=True))
+        worst, slowest = max(end for *_, end in rounds), max(slowest, last)
+        figures = {"first": first, "text": text, "complete": last, "worst": worst}
+        lines.append(f"  {step:9}{''.join(f'  {label} {value * 1000:5.0f}' for label, value in figures.items())} ms")
     return "\n".join(lines), slowest
 
 

@@ -90,8 +90,8 @@ def random_frames(
 
 
 @pytest.fixture(autouse=True)
-def two_stages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("gridtui.tui.kit.frame_buffer.TWO_STAGES", 100)
+def stages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("gridtui.tui.kit.frame_buffer.STAGED_BYTES", 100)
 
 
 @pytest.mark.parametrize("colours", [ColorSystem.STANDARD, ColorSystem.EIGHT_BIT, TRUE])
@@ -154,6 +154,15 @@ def test_output(before: list[str], after: list[str], output: str) -> None:
 def test_a_combining_mark_in_another_style_stays_with_its_letter() -> None:
     cells = to_cells([Segment("本", Style(bold=True)), Segment("\u0301x")], TRUE)
     assert [text for text, _, _ in cells] == ["本\u0301", "", "x"]
+
+
+def test_a_slow_link_gets_header_and_footer_then_text_then_graphics() -> None:
+    buffer, screen, seen = FrameBuffer(WIDTH, 4), Screen(WIDTH, 4), []
+    for y, (char, style) in enumerate({"h": "on blue", "━": "green", "t": "none", "f": "on blue"}.items()):
+        buffer.put(0, y, to_cells([Segment(char * WIDTH, Style.parse(style))], TRUE))
+    screen.on_frame = lambda: seen.append("".join(row[0] for row in screen.cells))
+    screen.feed(buffer.render(TerminalFeatures(synchronise=True), 9999).encode())
+    assert seen == ["h  f", "h tf", "h━tf"]
 
 
 def test_urgent_lines_come_first_and_no_line_starves() -> None:

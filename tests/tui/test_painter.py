@@ -23,7 +23,7 @@ from benchmarks.terminal import Screen
 from gridtui.tui.app import Dashboard
 from gridtui.tui.kit.driver import SEQUENCE_TIMEOUT, TerminalInput
 from gridtui.tui.kit.pacer import RETRY, SILENT_RATE, FramePacer
-from gridtui.tui.kit.painter import ROUTINE_SLICE, TerminalPainter
+from gridtui.tui.kit.painter import REACTION_TIME, ROUTINE_SLICE, TerminalPainter
 
 from .pseudo_terminal import LIVE, ROOT
 from .screens import make_dashboard, until, wait_for_start
@@ -162,6 +162,19 @@ async def test_a_key_does_not_let_a_stream_flood_a_silent_terminal(monkeypatch: 
     for letter in "αβγδεζηθ":
         painter.show(LayoutUpdate([[Strip([Segment(letter * 80)])]] * 24, Region(0, 0, 80, 24)), (0, 0), False)
     assert ["".join(written).count(letter) for letter in "βγδθ"] == [80 * 24, 80 * 24, 0, 0]
+
+
+async def test_a_screen_that_opens_late_is_still_sent_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = 0.0
+    monkeypatch.setattr("gridtui.tui.kit.painter.time", SimpleNamespace(monotonic=lambda: now))
+    written: list[str] = []
+    painter = TerminalPainter(written.append, lambda: False, ColorSystem.TRUECOLOR)
+    painter.start()
+    for letter in "─━":
+        painter.note_input()
+        now += REACTION_TIME + 0.1
+        painter.show(LayoutUpdate([[Strip([Segment(letter * 80)])]] * 24, Region(0, 0, 80, 24)), (0, 0), False)
+    assert "".join(written).count("━") == 80 * 24
 
 
 def test_no_reply_reaches_the_next_program() -> None:

@@ -17,8 +17,8 @@ from .cells import Cell, CellWriter, Pen, TerminalFeatures, blank, sequence
 
 MOVE_BYTES = 5
 """The typical cost of a cursor move."""
-TWO_STAGES = 2000
-"""Bytes from which a slow link gets the text of a frame before its bars, borders and charts."""
+STAGED_BYTES = 2000
+"""Bytes from which a slow link gets a frame in stages."""
 _GRAPHICS = re.compile(r"(?: |\x1b\[\d*[bX]|[\u2500-\u259f\u2800-\u28ff])+")
 _UNKNOWN: Cell = ("", Pen(), False)
 _ERASE = "\x1b[K"
@@ -101,16 +101,22 @@ class FrameBuffer:
                 self._shown[y], self._painted[y] = new.copy(), self._frame
             self.pending.discard(y)
             self.urgent.discard(y)
-        graphics: set[Pen] = set()
-        if budget < math.inf and _cost(runs) > TWO_STAGES:
-            graphics = {run.pen for run in runs} - {run.pen for run in runs if not _GRAPHICS.fullmatch(run.text)}
         output = ""
-        for late in (False, True):
-            for run in _in_order([run for run in runs if (run.pen in graphics) is late], features):
+        for stage in self._stages(runs) if budget < math.inf and _cost(runs) > STAGED_BYTES else [runs]:
+            for run in _in_order(stage, features):
                 writer.move(run.x, run.y)
                 writer.write(run.text, run.pen, run.cells)
             output += writer.take()
         return output
+
+    def _stages(self, runs: list[_CellRun]) -> list[list[_CellRun]]:
+        """Header and footer, which confirm the key; the other text; bars, borders and charts. They share few pens."""
+        text = {run.pen for run in runs if not _GRAPHICS.fullmatch(run.text)}
+        backgrounds = [row[0][1].background for row in self._wanted]
+        stages: list[list[_CellRun]] = [[], [], []]
+        for run in runs:
+            stages[backgrounds[run.y] != backgrounds[0] if run.pen in text else 2].append(run)
+        return stages
 
     def _scroll(self, writer: CellWriter) -> None:
         """Move a block of lines up or down, if fewer cells differ afterwards."""

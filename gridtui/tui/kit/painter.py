@@ -127,6 +127,7 @@ class TerminalPainter:
         if (width, height) != (self._buffer.width, self._buffer.height):
             self._buffer = FrameBuffer(width, height)
         urgent = time.monotonic() - self._last_input < REACTION_TIME
+        urgent |= self._expected and isinstance(update, LayoutUpdate)  # a slow machine takes longer to open a screen
         changed = {y for x, y, line in parts if self._buffer.put(x, y, to_cells(chain(*line), self._colours), urgent)}
         if urgent:
             self._buffer.prefer(changed - self._streamed)  # such as a prompt below streaming output
