@@ -14,9 +14,10 @@ from gridtui.errors import GridtuiError, SettingsError, UsageError
 from gridtui.model import Node
 from gridtui.settings import state_folder
 from gridtui.sim.custom import fill_placeholders
-from gridtui.tui.custom.model import CommandStore, parse_command
+from gridtui.tui.custom.model import CommandStore, parse_command, split_choices
 from gridtui.tui.custom.tasks import build_task
 from gridtui.tui.custom.template import CommandTemplate
+from gridtui.tui.runs.operations import preview_task
 
 from .fake import FakeFleet
 
@@ -50,6 +51,9 @@ CONTEXTS = [
     "# it's a comment {v}\n: \\' \"it's\" '\"\\' '<<A'; printf '[%s]\\n' {v}",
     "cat <<END\n[{v}]\nEND",
     ": <<-'A' <<B\nit's\n\tA\n\"\nB\nprintf '[%s]\\n' {v}",
+    ": <<END-1\nit's\nEND-1\nprintf '[%s]\\n' {v}",
+    'printf "[%s]\\n" "$(case a in (b) ;; a) printf %s {v};; esac)"',
+    'printf "%s\\n" "$(case a in a) ;; esac)[{v}]"',
     "f() { case a in a) (printf '[%s]\\n' {v});; esac; }; f",
 ]
 
@@ -111,6 +115,7 @@ def test_other_braces_are_left_alone(text: str) -> None:
         "echo ${x:{v}}",
         "a[{v}]=1",
         "awk '/{v}/'",
+        "awk 2>&1 '/{v}/'",
     ],
 )
 def test_commands_that_parse_twice_take_only_plain_words(text: str) -> None:
@@ -167,6 +172,8 @@ def test_saving_keeps_the_commands_of_other_dashboards() -> None:
     ("node", "text", "error"),
     [
         (Node("a", "a"), "ls /{label.site}", "no such label"),
+        (Node("a", "a"), "ls /{groups}", "no groups"),
+        (Node("a", "a"), "ls /{labels}", "no labels"),
         (Node("a", "a", labels={"site": "-l"}), "ls {label.site}", "looks like an option"),
         (Node("a", "a", encrypted=frozenset({"address"})), "echo {address}", "encrypted"),
         (Node("a", "a", encrypted=frozenset({"labels"})), "echo {labels}", "encrypted"),
@@ -183,3 +190,18 @@ def test_simulated_nodes_understand_placeholders() -> None:
     command = parse_command("c", {"command": "echo {node} '={v}'", "parameters": {"v": ""}})
     task = build_task(command, {"v": "it's é"}, ["db01"], FakeFleet(1))
     assert shlex.split(fill_placeholders(task.command_for("db01"))) == ["echo", "db01", "=it's é"]
+
+
+def test_a_quoted_bar_separates_no_choices() -> None:
+    assert split_choices(r"""a=x|'y z' b='x|y' c="'|"|x\|y""") == {"a": ["x", "y z"], "b": ["x|y"], "c": ["'|", "x|y"]}
+
+
+def test_the_confirmation_names_all_nodes_of_a_command_and_stays_short() -> None:
+    nodes = [Node(name, name, labels={"site": name[0]}) for name in ("a1", "a2", "b1")]
+
+    def preview(text: str) -> list[str]:
+        task = build_task(parse_command("c", {"command": text}), {}, ["a1", "a2", "b1"], FakeFleet(1, nodes))
+        return [line for line, _ in preview_task(task, list(task.scripts))]
+
+    assert preview("ls {label.site}") == ["a[1-2]: ls a", "b1: ls b"]
+    assert preview("id\n" * 50) == ["id"] * 10 + ["… and 40 more lines"]

@@ -117,6 +117,12 @@ def split_assignments(line: str) -> dict[str, str]:
         raise UsageError(f"invalid parameters: {str(error).lower()}") from None
 
 
+def split_choices(line: str) -> dict[str, list[str]]:
+    """Parse `level=err|info pattern='a|b'`: a quoted `|` is text. Raises UsageError."""
+    marked = re.sub(r"""(\\.|'[^']*'|"(?:\\.|[^"\\])*")|\|""", lambda found: found[1] or "\0", line)
+    return {name: value.split("\0") for name, value in split_assignments(marked).items()}
+
+
 class CommandStore:
     """All custom commands. A configured command hides a saved one of the same name."""
 

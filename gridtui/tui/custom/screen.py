@@ -20,7 +20,7 @@ from ..kit.lines import Lines
 from ..kit.table import TableColumn
 from ..kit.text import Span, StyledText, plain
 from ..page import TablePage
-from .model import CustomCommand, parse_command, split_assignments
+from .model import CustomCommand, parse_command, split_choices
 from .template import LABEL, NODE_PLACEHOLDERS, TARGET_PLACEHOLDERS
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ def _to_document(values: FormValues) -> dict[str, object]:
     return {
         **{name: values[name] for name in ("command", "description", "timeout") if values[name]},
         **{name: True for name in _SWITCHES if values[name] == "yes"},
-        "parameters": {name: value.split("|") for name, value in split_assignments(values["parameters"]).items()},
+        "parameters": split_choices(values["parameters"]),
     }
 
 

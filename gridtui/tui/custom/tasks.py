@@ -82,6 +82,8 @@ def _read_value(name: str, node: Node, routes: RouteCache) -> str | tuple[str, .
     where = f"cannot fill in {{{name}}} for {plain(node.name)}"
     if name == "node":
         return node.name
+    if name in ("groups", "labels") and not getattr(node, name) and name not in node.encrypted:
+        raise UsageError(f"{where}: the node has no {name}")  # `/srv/{groups}` must not become `/srv/`
     if name == "groups":
         return node.groups
     if node.is_login_encrypted if name in _ENDPOINT_FIELDS else "labels" in node.encrypted:
@@ -120,6 +122,7 @@ async def run_in_terminal(context: DashboardContext, task: CustomTask, pause: bo
             break
         if status:
             errors[name] = f"exit {status}"
+    context.fleet.refresh(started)
     context.activity.record_change(task.command, started, errors, kind=ActivityKind.CUSTOM)
     if errors:
         context.app.warn(plain(f"{context.fleet.fold(errors)}: {'; '.join(dict.fromkeys(errors.values()))}"))

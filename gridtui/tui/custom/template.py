@@ -25,7 +25,7 @@ PlaceholderValues = Mapping[str, str | tuple[str, ...]]
 _NAME = r"label\.[^\s{}]+|[A-Za-z_]\w*"
 _TOKEN = re.compile(
     rf"""\$\{{|\{{(?P<escaped>\{{(?:{_NAME})\}})\}}|\{{(?P<name>{_NAME})\}}"""
-    r"""|<<<|<<-?[ \t]*(?P<literal>['"\\]?)(?P<end>[A-Za-z_]\w*)['"]?|\$?\(\(?|.""",
+    r"""|<<<|<<-?[ \t]*(?P<literal>['"\\]?)(?P<end>\w[\w.-]*)['"]?|\$?\(\(?|.""",
     re.DOTALL,
 )
 _PLAIN_WORD = re.compile(r"[\w@%+=:,./-]*")
@@ -36,13 +36,14 @@ _REPARSES = re.compile(
 """Syntax and programs that evaluate text as shell code. In bash, that includes arithmetic."""
 _INTERPRETER = re.compile(r"(?<![\w.-])(?:[gm]?awk|sed|perl|ruby|python[\d.]*)(?![\w./-])(?! +\S+\.(?:py|pl|rb)\b)")
 """Programs whose arguments are code that can start a shell."""
-_UNQUOTED = ("", "(", "`")
+_CASE = re.compile(r"case\s+(?:\"[^\"]*\"|\S+)\s+in\s|esac\b")
+_UNQUOTED = ("", "(", "`", "case")
 
 
 class Placeholder(NamedTuple):
     name: str
     context: str
-    """The innermost open quote or bracket, `<<` in a here-document, or empty."""
+    """The innermost open quote, bracket or `case`, `<<` in a here-document, or empty."""
     evaluator: str
     """The program or syntax that would read the value as code, if any."""
 
@@ -68,6 +69,11 @@ def _scan(text: str) -> Iterator[tuple[re.Match[str], str, int]]:
                 at = match.start() + 2
         elif piece == {"$'": "'", "(": ")", "((": ")"}.get(inside, inside):
             stack.pop()
+        elif inside in _UNQUOTED and (keyword := _CASE.match(text, match.start())) and before in " \t\n;(":
+            if keyword[0] != "esac":
+                stack.append("case")  # the `)` of a pattern closes nothing
+            elif inside == "case":
+                stack.pop()
         elif piece == "\\" and inside not in ("'", "<<'"):
             at += 1
         elif inside in ("'", "$'", "<<'"):
@@ -81,7 +87,7 @@ def _scan(text: str) -> Iterator[tuple[re.Match[str], str, int]]:
                 stack.append("$'" if before + piece == "$'" else piece)
             elif piece == "#" and before in " \t\n;":
                 at += len(text[at:].partition("\n")[0])
-            elif piece in ";|&\n" and not inside:
+            elif piece in ";|&\n" and not inside and before not in ("<", ">"):
                 start = at
 
 
@@ -93,7 +99,7 @@ class CommandTemplate:
         self._parts: list[str | Placeholder] = []
         self.ignored: list[str] = []
         """Words in braces that are not placeholders."""
-        done = 0
+        done, reparses = 0, _REPARSES.search(text)
         for match, context, start in _scan(text):
             name = match["name"] or match["escaped"][1:-1]
             close = [name] if name.startswith(LABEL) else difflib.get_close_matches(name, known, 1, 0.8)
@@ -106,7 +112,7 @@ class CommandTemplate:
                 )
             if match["name"] and context == "<<'":
                 raise UsageError(f"cannot fill in {match[0]} in a quoted here-document", hint="unquote its delimiter")
-            evaluator = _REPARSES.search(text) or _INTERPRETER.search(text, start, match.start())
+            evaluator = reparses or _INTERPRETER.search(text, start, match.start())
             placeholder = Placeholder(name, context, evaluator[0].strip() if evaluator else "")
             self._parts += [text[done : match.start()], match["escaped"] or placeholder]
             done = match.end()

@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar
 
 from ...exec import Task
-from ..kit.text import Span
+from ...inventory import fold
+from ..kit.text import Span, fit, plural
 from . import playbook_text
 from .activity import OK_STATUSES, Activity, ActivityKind, count_statuses
 from .playbook_state import PlaybookRunState
@@ -17,6 +18,9 @@ from .results import ExecResults
 if TYPE_CHECKING:
     from ... import push as pushes
     from ...playbooks.model import PlaybookPlan
+
+MAX_PREVIEW_LINES = 10
+"""Leaves room for the nodes and the keys in a confirmation."""
 
 
 class Operation:
@@ -125,13 +129,18 @@ class CustomTask(Task):
 
 def preview_task(task: Task, names: Sequence[str]) -> list[Span]:
     """The final command, for a confirmation. If it differs between nodes, the first few."""
-    commands = {task.previews[name]: name for name in names} if isinstance(task, CustomTask) else {task.command: ""}
+    commands: dict[str, list[str]] = {}
+    for name in names:
+        commands.setdefault(task.previews[name] if isinstance(task, CustomTask) else task.command, []).append(name)
     lines: list[Span] = []
-    for at, (command, name) in enumerate(commands.items()):
+    for at, (command, nodes) in enumerate(commands.items()):
         if len(lines) >= 3:
             lines.append((f"… and {len(commands) - at} more", "dim"))
             break
-        lines += [(line, "strong") for line in (f"{name}: {command}" if len(commands) > 1 else command).splitlines()]
+        shown = (f"{fit(fold(nodes), 40).rstrip()}: {command}" if len(commands) > 1 else command).splitlines()
+        lines += [(line, "strong") for line in shown[:MAX_PREVIEW_LINES]]
+        if rest := shown[MAX_PREVIEW_LINES:]:
+            lines.append((f"… and {plural(len(rest), 'more line')}", "dim"))
     return [*lines, ("as root", "warning")] if task.sudo else lines
 
 
