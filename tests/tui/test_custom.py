@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from gridtui.exec import log
+from gridtui.model import Layer, Node
 from gridtui.settings import DashboardSettings, Settings
 from gridtui.tui.custom.screen import CustomScreen
 from gridtui.tui.kit.dialogs import ConfirmScreen
@@ -116,3 +117,24 @@ async def test_terminal_commands_run_in_turn(monkeypatch: pytest.MonkeyPatch) ->
         assert outputs[0] == "db01 ❯ test db01 = db01\n\n[exit 0] press Enter to continue "
         (entry,) = app.context.activity.entries()
         assert (entry.status_counts, entry.failed) == ((("failed", 1), ("done", 1)), ("gpu02",))
+
+
+async def test_a_failing_gateway_does_not_widen_the_selection() -> None:
+    racks = [Node(f"rack{number}", f"198.18.9.{number}", parent="gate") for number in (2, 3, 4)]
+    fleet = FakeFleet(2, [Node("gate", "198.18.9.1"), *racks])
+    fleet.advance(3)
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        view = app.fleet_screen.nodes
+        await pilot.press("home", *["down"] * view.lines.index("rack3"))
+        for name in ("gate", "rack2", "rack3", "rack4"):
+            fleet.fail(name, Layer.TCP, "no answer")
+        await until(pilot, lambda: "3 nodes" in screen_text(app) and view.headers)
+        assert app.fleet_screen.targets == ["rack3"]
+        await pilot.press("z")
+        await until(pilot, lambda: app.fleet_screen.targets == ["rack2", "rack3", "rack4"])
+        view.grouping = "state"
+        view.order()
+        view.action_fold_all()
+        assert {key.partition("/")[0] for key in view.folded} == {"state"}  # saved views store these keys

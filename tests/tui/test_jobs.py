@@ -551,6 +551,8 @@ async def test_a_waiting_job_has_a_sentence_and_a_table_at_every_size() -> None:
             await pilot.resize_terminal(*size)
             wanted = ("Waiting for job 2 to succeed.", "REASON", "web03", "2.1 of 4 cores free")
             await until(pilot, lambda wanted=wanted: all(words in screen_text(app) for words in wanted))  # type: ignore[misc]
+        await pilot.press("down", "D")
+        await until(pilot, lambda: "this row has several nodes" in screen_text(app))
         fleet.jobs.explanations[-1] = NodeExplanation("silent", "no", 0.0, "long " * 60 + "conclusion")
         await pilot.press("end", "w")
         await until(pilot, lambda: "conclusion" in screen_text(app))

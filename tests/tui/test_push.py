@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from textual.pilot import Pilot
 
+from gridtui.errors import UsageError
 from gridtui.push import TransferProgress, TransferResult, TransferStage, TransferStatus
 from gridtui.settings import GuardSettings, Settings
 from gridtui.tui.app import Dashboard
@@ -150,3 +151,20 @@ def test_rows_fit_their_columns(progress: TransferProgress | None, done: Transfe
 )
 def test_the_last_source_is_completed(line: str, before: str, word: str) -> None:
     assert paths.split_last_word(line) == (before, word)
+
+
+async def test_applying_an_aborted_dry_run_needs_confirmation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def abort(*_: object, **__: object) -> None:
+        raise UsageError("cannot compare")
+
+    fleet = FakeFleet(2, settings=MANY)
+    monkeypatch.setattr(fleet, "push", abort)
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        screen = await opened(pilot, app)
+        screen.query_one("#sources", Prompt).value = str(tmp_path)
+        screen.query_one("#destination", Prompt).value = "/srv"
+        await pilot.press("f3")
+        await until(pilot, lambda: "cannot compare" in screen_text(app))
+        await pilot.press("r")
+        await until(pilot, lambda: isinstance(app.screen, ConfirmScreen))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import cast
 
 from textual.widget import Widget
@@ -319,10 +320,22 @@ class NodeView:
             lines = yield from bundle_dependents(lines, status, self.expanded)
         return lines, counts
 
+    def _keep_selection_visible(self) -> None:
+        """Unfold the nodes behind a gateway when the selected one joins them. Otherwise the next key would act on all of them."""
+        if not isinstance(self.pane, FleetLines) or (name := self.pane.chosen_node) is None:
+            return
+        for at, line in enumerate(self.lines):
+            if isinstance(line, GroupHeader) and line.gateway and line.folded and name in line.members:
+                if line.key not in self.headers or name not in self.headers[line.key].members:
+                    self.expanded |= {line.key}
+                    self.lines = [*self.lines[:at], replace(line, folded=False), *line.members, *self.lines[at + 1 :]]
+                return
+
     def _apply_order(self, slices: SlicedWork[Ordered]) -> None:
         started = time.perf_counter()
         self._pending_order = None
         self.lines, self.counts = slices.result
+        self._keep_selection_visible()
         self.headers = {line.key: line for line in self.lines if not isinstance(line, str)}
         if self.grouping != self._measured_grouping:
             self._measured_grouping = self.grouping
@@ -416,7 +429,7 @@ class NodeView:
         folded = all(header.folded for header in self.headers.values() if header.depth == 0)
         if self.grouping:
             kept = frozenset(key for key in self.folded if not key.startswith(f"{self.grouping}/"))
-            self.folded = kept if folded else kept | self.headers.keys()
+            self.folded = kept if folded else kept | {key for key, header in self.headers.items() if not header.gateway}
         else:
             self.expanded = frozenset(self.headers if folded else ())
         self.order()

@@ -89,6 +89,11 @@ class FleetLines(Lines):
         return here if isinstance(here := self._selected_key, str) else None
 
     @property
+    def chosen_node(self) -> str | None:
+        """The node under the cursor, once the user has used the list."""
+        return None if self._last_input is None else self.node
+
+    @property
     def group(self) -> str | None:
         return here[0] if isinstance(here := self._selected_key, tuple) else None
 

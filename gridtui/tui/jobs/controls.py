@@ -108,6 +108,9 @@ class JobPage(DetailPage):
         job = self.selected_job()
         return "" if job is None else job.node
 
+    def explain_no_node(self) -> str:
+        return "this job has no node"
+
     selected_attempt: int | None = None
     """The attempt that the user selected; None for the newest."""
 
@@ -200,13 +203,13 @@ class JobPage(DetailPage):
         if node := self.selected_node():
             toggle_drain(self.context, node, self.show_message)
         else:
-            self.show_message("this job has no node", "text")
+            self.show_message(self.explain_no_node(), "text")
 
     def _node(self) -> str | None:
         """The selected job's node. If there is none, show the reason."""
         node = self.selected_node()
         if not node:
-            self.show_message("this job has no node", "text")
+            self.show_message(self.explain_no_node(), "text")
         elif node not in self.context.fleet.nodes:
             self.show_message(f"{text.plain(node)} is not in this inventory")
         else:

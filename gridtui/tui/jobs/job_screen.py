@@ -380,7 +380,12 @@ class JobScreen(SearchablePage, JobPage):
 
     def selected_node(self) -> str:
         row = self._table.selected if self._shows_nodes else None
-        return row.nodes[0] if row is not None else super().selected_node()
+        if row is None:
+            return super().selected_node()
+        return row.nodes[0] if len(row.nodes) == 1 else ""
+
+    def explain_no_node(self) -> str:
+        return "this row has several nodes" if self._shows_nodes and self._table.selected else super().explain_no_node()
 
     def selected_job(self) -> Job | None:
         return self._details.job if self._details is not None else None

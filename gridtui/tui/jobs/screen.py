@@ -14,7 +14,7 @@ from textual.widgets import Input
 from ...jobs.model import Job, JobId, JobState
 from ..actions import bindings
 from ..context import DashboardContext
-from ..fleet.controls import FILTER_DELAY
+from ..fleet.controls import LARGE_FILTER_DELAY
 from ..kit import text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.breadcrumbs import ForwardStep
@@ -266,7 +266,7 @@ class JobsScreen(JobPage):
     @on(Input.Changed, "#filter")
     def _typing(self, event: Input.Changed) -> None:
         value = event.value
-        self.set_timer(FILTER_DELAY, lambda: self._typed(value))
+        self.set_timer(LARGE_FILTER_DELAY, lambda: self._typed(value))
 
     def _typed(self, value: str) -> None:
         if self._box.value == value and self._box.display:  # otherwise the user kept typing

@@ -385,7 +385,7 @@ class PlaybookScreen(RunScreen):
         elif any(playbook.cuts for playbook in plan.playbooks) or (
             self._playbook_operation is not None and self._playbook_operation.guarded
         ):
-            stop, names = Stop(), tuple(self.run_state.names)
+            stop, names = Stop(), tuple(self._known(self.run_state.names))
             lines = [(playbook_text.plan_title(plan), "strong"), ("The nodes restore their previous state.", "text")]
             self.request_run(
                 "Roll back this run?", names, lines, stop, lambda: self._roll_back(result.run, names), ask=True

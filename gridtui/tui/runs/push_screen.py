@@ -278,8 +278,8 @@ class PushScreen(RunScreen):
             self.show_message("not a dry run", "text")
         else:
             plan = replace(pushed.plan, options=replace(pushed.plan.options, dry_run=False))
-            # The changes on failed nodes were not shown.
-            self._request("Push this?", plan, pushed.names, pushed.peers, bool(pushed.failed()) or None)
+            unseen = bool(pushed.failed()) or len(pushed.done) < len(pushed.names)
+            self._request("Push this?", plan, pushed.names, pushed.peers, unseen or None)
 
     def action_via(self) -> None:
         self._peers = not self._peers
