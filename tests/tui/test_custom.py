@@ -22,7 +22,7 @@ from .spy import read_only
 
 
 def fleet_with(**command: object) -> FakeFleet:
-    return FakeFleet(2, settings=Settings(dashboard=DashboardSettings(commands={"mine": {"key": "f5", **command}})))
+    return FakeFleet(2, settings=Settings(dashboard=DashboardSettings(commands={"mine": {"key": "f6", **command}})))
 
 
 async def test_a_key_asks_for_parameters_and_confirms_the_final_command() -> None:
@@ -32,7 +32,7 @@ async def test_a_key_asks_for_parameters_and_confirms_the_final_command() -> Non
     app = make_dashboard(fleet)
     async with app.run_test(size=WIDE) as pilot:
         await wait_for_start(app, pilot)
-        await pilot.press("asterisk", "f5")
+        await pilot.press("asterisk", "f6")
         await until(pilot, lambda: "unit needs a value" in screen_text(app))
         await pilot.press(*"a b", "down", "right", "enter")
         await until(pilot, lambda: isinstance(app.screen, ConfirmScreen))
@@ -58,10 +58,10 @@ async def test_commands_are_listed_everywhere_and_refused_in_read_only_mode() ->
             await until(pilot, lambda: app.screen is app.fleet_screen)
         await pilot.press("X")
         await until(pilot, lambda: isinstance(app.screen, MenuScreen))
-        await pilot.press("f5")
+        await pilot.press("f6")
         await until(pilot, lambda: "● 1 ok" in screen_text(app))
         read_only(fleet)
-        await pilot.press("escape", "f5")
+        await pilot.press("escape", "f6")
         await until(pilot, lambda: "read-only" in notices(app))
         assert [task.command_for("db01") for task, _ in fleet.ran] == ["id"]
 
@@ -112,7 +112,7 @@ async def test_terminal_commands_run_in_turn(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(app.context.shells, "run_foreground", run)
     async with app.run_test(size=WIDE) as pilot:
         await wait_for_start(app, pilot)
-        await pilot.press("asterisk", "f5")
+        await pilot.press("asterisk", "f6")
         await until(pilot, lambda: "gpu02: exit 1" in notices(app))
         assert outputs[0] == "db01 ❯ test db01 = db01\n\n[exit 0] press Enter to continue "
         (entry,) = app.context.activity.entries()
