@@ -517,7 +517,7 @@ REGISTRY: tuple[Action, ...] = (
     Action("follow_file", "f", "follow", "Follow the file in the logs screen", ("files", "file"), footer=True),
     Action("encoding", "c", "encoding", "Cycle the encoding, or show hex", ("file",), footer=True),
     Action("sort_files", "greater_than_sign", "sort", "Sort by name, time or size", ("files",), footer=True),
-    Action("reload_file", "R", "reload", "Read from the node again", ("files", "file", "file_versions"), footer=True),
+    Action("reload_file", "R", "refresh", "Read from the node again", ("files", "file", "file_versions"), footer=True),
     Action(
         "logs", "L", "logs", "Follow the logs of the marked or selected nodes", ("fleet", "node", *_UNITS), footer=True
     ),
@@ -529,7 +529,7 @@ REGISTRY: tuple[Action, ...] = (
     Action("highlight_words", "h", "highlight", "Highlight words", ("logs",), footer=True, prompt=True),
     Action("save_log", "s", "save", "Save the listed lines to a new file", ("logs",), footer=True, prompt=True),
     Action("log_problems", "e", "problems", "List the nodes whose log cannot be read", ("logs",), footer=True),
-    Action("reload_log", "R", "reload", "Read the logs again", ("logs",), footer=True),
+    Action("reload_log", "R", "refresh", "Read the logs again", ("logs",), footer=True),
     Action("add_node", "n", "add node", "Add a node to the inventory", ("fleet", "node"), changes=True, prompt=True),
     Action(
         "edit_node", "E", "edit node", "Edit the node's inventory entry", ("fleet", "node"), changes=True, prompt=True
