@@ -113,11 +113,14 @@ async def test_a_guarded_playbook_needs_confirmation_and_shows_guards() -> None:
         assert set(fleet.played[-1][1]) >= {list(fleet.nodes)[1], list(fleet.nodes)[2]}
         fleet.let_go()
         await ended(pilot, app)
+        removed, *kept = screen.run_state.names
+        fleet.nodes = {name: node for name, node in fleet.nodes.items() if name != removed}
         await pilot.press("U")
         await until(pilot, lambda: isinstance(app.screen, ConfirmScreen))
         await pilot.press("y")
         await until(pilot, lambda: fleet.rollbacks and not screen.running)
         assert fleet.rollbacks[0][0] == "20260921T141320-0f3a"
+        assert fleet.rollbacks[0][1] == fleet.fold(kept)
         await until(pilot, lambda: "rolled-back" in screen_text(app))
 
 
