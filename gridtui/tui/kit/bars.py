@@ -102,7 +102,7 @@ _KEY_ORDER: dict[Scope, tuple[str, ...]] = {
     "jobs": ("open_job", "submit", "filter_lines", "release", "retry_job", "cancel", "download_job", "next_tab"),
     "job": ("search", "follow", "release", "cancel", "retry_job", "download_job", "older_attempt", "why"),
     "activity": ("open_entry", "repeat", "rerun", "mark_failed", "next_tab", "show_node", "shell"),
-    "logs": ("filter_lines", "pause_log", "log_source", "wrap_lines", "highlight_words", "next_match", "save_log"),
+    "logs": ("filter_lines", "pause_log", "log_source", "wrap_lines", "highlight_words", "save_log"),
     "posture": ("fix", "recheck", "next_node"),
 }
 GAP = 2
