@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from gridtui.fleet import Fleet
-from gridtui.jobs.model import JobState, Needs, Spec
+from gridtui.jobs.model import Input, JobState, Needs, Spec
 from gridtui.model import State
 from gridtui.settings import Intervals, Settings
 
@@ -60,6 +60,33 @@ async def test_jobs_follow_removed_added_and_moved_nodes(lab: Lab, tmp_path: Pat
                 await reach(await fleet.submit(Spec(f"test $(uname -n) = {machine}", needs=small)), JobState.SUCCEEDED)
                 lab.run("node1", ["touch", "/etc/go"])
                 await reach(first, JobState.SUCCEEDED)
+        finally:
+            lab.run("node1", ["rm", "-f", "/etc/go"])
+            dispatcher.cancel()
+            await asyncio.gather(dispatcher, return_exceptions=True)
+
+
+async def test_a_running_job_stays_and_new_inputs_follow_a_moved_node(lab: Lab, tmp_path: Path) -> None:
+    fleet = Fleet.open([write(lab, tmp_path, a="node1")], Settings(thresholds=CALM))
+
+    async def run(command: str, state: JobState) -> int:
+        (script := tmp_path / "script").write_text(command)
+        number = await fleet.submit(Spec("sh script", inputs=(Input(str(script), "script"),), needs=Needs(cpus=0.1)))
+        await watched.until(lambda: fleet.jobs.list(numbers=[number])[0].state is state, 60, command)
+        return number
+
+    async with watching(fleet) as watched, fleet.hold_connections() as pool:
+        dispatcher = asyncio.create_task(fleet.jobs.dispatch())
+        try:
+            first = await run("until [ -e /etc/go ]; do sleep 0.2; done", JobState.RUNNING)
+            old = await pool.connect(fleet.nodes["a"])
+            write(lab, tmp_path, a="node2")
+            await fleet.reload()
+            await run("test $(uname -n) = node2", JobState.SUCCEEDED)
+            lab.run("node1", ["touch", "/etc/go"])
+            await watched.until(lambda: fleet.jobs.list(numbers=[first])[0].state is JobState.SUCCEEDED, 60, "first")
+            assert [job.attempt for job in fleet.jobs.list()] == [1, 1]
+            assert await old.closed() is None
         finally:
             lab.run("node1", ["rm", "-f", "/etc/go"])
             dispatcher.cancel()

@@ -119,10 +119,6 @@ class JobLogins:
         self.started: dict[AttemptKey, str | None] = {}
         """The user of each attempt that this engine started."""
 
-    def forget(self, keys: Iterable[AttemptKey]) -> None:
-        for key in keys:
-            self.started.pop(key, None)
-
     @cached_property
     def _history(self) -> dict[str, list[str]]:
         """The users that ran jobs on each node, newest first. An empty name leaves the user to ssh_config."""

@@ -43,6 +43,9 @@ class SshEngine:
         self._inventory: Mapping[str, Node] = {}
         self._known: dict[str, Node] = {}
         """Includes nodes that a reload removed, so that their attempts can finish."""
+        self._last_logins: dict[AttemptKey, Node] = {}
+        self._replaced: dict[str, set[tuple[object, ...]]] = {}
+        """The logins that each node had before reloads."""
         self._logins = JobLogins(self._open_pool)
         if queue:
             self._logins.remember(nodes.nodes.values())
@@ -51,8 +54,6 @@ class SshEngine:
         self._pool_lock = asyncio.Lock()
         self._pool: Pool | None = None
         self._stage: Stage | None = None
-        self._earlier_stages: dict[str | None, Stage] = {}
-        """By user, for the outputs of attempts that an earlier job login started."""
         self.progress: dict[AttemptKey, str] = {}
         """Progress messages of input transfers."""
 
@@ -68,6 +69,7 @@ class SshEngine:
     async def _start(self, order: Order) -> AttemptReport | None:
         node = self._node(order.node).for_jobs()
         self._logins.started[order.key] = node.user
+        self._last_logins[order.key] = node
         try:
             text = ""
             if order.spec.inputs:
@@ -105,6 +107,7 @@ class SshEngine:
             reports.extend([*found, *(await runner.poll(missing) if missing else ())])
 
         await self._by_login(node, keys, ask)
+        await self._release(node, ())
         return reports
 
     def ground(self, node: str) -> NodeCapabilities | None:
@@ -141,7 +144,7 @@ class SshEngine:
         await self._by_login(node, keys, lambda runner, own: runner.freeze(own, frozen))
 
     async def read(self, node: str, key: AttemptKey, offset: int, limit: int) -> bytes:
-        async with self._channel(await self._logins.find(self._node(node), key)).runner() as runner:
+        async with self._channel(await self._find_login(self._node(node), key)).runner() as runner:
             return await runner.read(key, offset, limit)
 
     async def fetch(
@@ -162,29 +165,23 @@ class SshEngine:
             raise OutputError(f"cannot write {log}: {error.strerror}") from error
         if not patterns:
             return ()
-        login = await self._logins.find(self._node(node), key)
+        login = await self._find_login(self._node(node), key)
         async with self._channel(login).runner() as runner:
             directory, _ = await runner.list_files(key)
         if not directory:
             raise EngineError(f"the files of job {key.id} are no longer on {node}")
-        if login.user == self._node(node).for_jobs().user:
-            stage = self._current_stage()
-        elif login.user in self._earlier_stages:
-            stage = self._earlier_stages[login.user]
-        else:
-            stage = self._earlier_stages[login.user] = Stage(self._nodes.settings.ssh)
-        fetched = await stage.fetch(login, directory, patterns, into)
+        fetched = await self._current_stage().fetch(login, directory, patterns, into)
         if not fetched.ok:
             raise EngineError("; ".join(fetched.troubles[:3]))
         return fetched.names
 
     async def files(self, node: str, key: AttemptKey) -> KeptFiles:
-        async with self._channel(await self._logins.find(self._node(node), key)).runner() as runner:
+        async with self._channel(await self._find_login(self._node(node), key)).runner() as runner:
             return (await runner.list_files(key))[1]
 
     async def keep(self, node: str, keys: Sequence[AttemptKey]) -> None:
         await self._by_login(node, keys, lambda runner, own: runner.keep(own))
-        self._logins.forget(keys)
+        await self._release(node, keys)
 
     async def reserve(self, node: str, room: Reservation) -> None:
         with contextlib.suppress(SshError):
@@ -193,7 +190,7 @@ class SshEngine:
 
     async def forget(self, node: str, keys: Sequence[AttemptKey]) -> None:
         await self._by_login(node, keys, lambda runner, own: runner.forget(own))
-        self._logins.forget(keys)
+        await self._release(node, keys)
 
     async def close(self) -> None:
         channels, self._channels = list(self._channels.values()), {}
@@ -201,20 +198,38 @@ class SshEngine:
         if self._stage:
             await self._stage.close()
             self._stage = None
-        while self._earlier_stages:
-            await self._earlier_stages.popitem()[1].close()
         await self._stack.aclose()
         self._pool = None
 
     def _node(self, name: str) -> Node:
         if self._inventory is not self._nodes.nodes:
             self._inventory = self._nodes.nodes
+            for node in self._inventory.values():
+                if (old := self._known.get(node.name)) and old != node:
+                    self._replaced.setdefault(node.name, set()).add(login_key(old.for_jobs()))
             self._known.update(self._inventory)
             if self._queue:
                 self._logins.remember(self._inventory.values())
         if name not in self._known:
             raise ConnectError(f"{name or 'the node'} is no longer in the inventory")
         return self._known[name]
+
+    async def _find_login(self, node: Node, key: AttemptKey) -> Node:
+        """A new address may be another machine, so an attempt keeps its old one while that stays connected. Raises SshError."""
+        login = self._last_logins.get(key)
+        if login is None or login.address == node.address or self._channel(login).greeting is None:
+            login = self._last_logins[key] = await self._logins.find(node, key)
+        return login
+
+    async def _release(self, name: str, keys: Sequence[AttemptKey]) -> None:
+        """Drop finished attempts. Close the channels of replaced logins only after the last, because jobs may end with their session."""
+        for key in keys:
+            self._logins.started.pop(key, None)
+            self._last_logins.pop(key, None)
+        if name in self._replaced and all(one.name != name for one in self._last_logins.values()):
+            current = login_key(self._node(name).for_jobs())
+            unused = self._replaced.pop(name) - {current}
+            await asyncio.gather(*(self._channels[login].close() for login in unused if login in self._channels))
 
     async def _by_login(
         self,
@@ -228,7 +243,7 @@ class SshEngine:
             node = self._node(name)
             groups[self._channel(node.for_jobs())] = []
             for key in sorted(keys, key=lambda key: key not in self._logins.started):  # first those that need no lookup
-                groups.setdefault(self._channel(await self._logins.find(node, key)), []).append(key)
+                groups.setdefault(self._channel(await self._find_login(node, key)), []).append(key)
         for channel, own in groups.items():
             with contextlib.suppress(SshError):
                 async with channel.runner() as runner:

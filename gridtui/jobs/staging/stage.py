@@ -20,7 +20,7 @@ from types import TracebackType
 from typing import Self
 
 from ...errors import InputError, StagingError
-from ...model import Node, clean
+from ...model import Node, clean, login_key
 from ...settings import SshSettings
 from ..model import Input
 from . import download, patterns, scanner, snapshots
@@ -59,7 +59,9 @@ class Stage:
         self._sessions = StagingSessions(settings)
         self._digests = DigestCache(state)
         self._cache_bytes, self._limits = cache, limits or download.OutputLimits()
+        self._by_login: dict[object, NodeCache] = {}
         self._caches: dict[str, NodeCache] = {}
+        """The cache of each node's latest login."""
         self._scan_lock = asyncio.Lock()
         self._scans: dict[InputSource, asyncio.Task[Manifest]] = {}
         self._manifests: dict[InputSource, Manifest] = {}
@@ -78,7 +80,7 @@ class Stage:
         for scan in scans:
             scan.cancel()
         await asyncio.gather(*scans, return_exceptions=True)
-        await asyncio.gather(*(cache.close() for cache in self._caches.values()))
+        await asyncio.gather(*(cache.close() for cache in self._by_login.values()))
         await self._sessions.close()
         self._digests.close()
 
@@ -151,7 +153,7 @@ class Stage:
 
     async def _send_snapshot(self, node: Node, found: Manifest, on_progress: ProgressCallback | None) -> None:
         """Send a snapshot. It has no copy of large files, so a changed one is available only if the node has cached it."""
-        cached = self.get_cached_digests(node.name)
+        cached = self._get_cache(node).digests
         large = {
             digest: path
             for digest, path in found.sources.items()
@@ -166,7 +168,7 @@ class Stage:
             await self.send(node, replace(found, digests=left), on_progress=on_progress)
         except InputChangedError as error:
             raise InputError(error.message, hint=snapshots.RESUBMIT_HINT) from None
-        cached = self.get_cached_digests(node.name)
+        cached = self._get_cache(node).digests
         for digest, path in gone.items():
             if found.id not in cached:
                 raise StagingError(f"{node.name}: the input cache has changed")  # its content is unknown now
@@ -208,7 +210,9 @@ class Stage:
             return await download.fetch(link, folder, chosen, into, self._limits)
 
     def _get_cache(self, node: Node) -> NodeCache:
-        return self._caches.setdefault(node.name, NodeCache(partial(self._sessions.enter, node), self._cache_bytes))
+        new = NodeCache(partial(self._sessions.enter, node), self._cache_bytes)
+        cache = self._caches[node.name] = self._by_login.setdefault(login_key(node), new)
+        return cache
 
 
 def _consume_exception(scan: asyncio.Task[Manifest]) -> None:
