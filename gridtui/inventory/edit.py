@@ -40,7 +40,8 @@ _VARIABLES = {
 }
 """The variables of each field, by precedence. The last is the usual one."""
 _IMPLICIT = ("all", "ungrouped")
-_JUMP = re.compile(r"""(?:^|\s+)(?:-J\s*|-o\s*['"]?(?i:proxyjump)[=\s]+)\S+""")
+_JUMP = re.compile(r"""('[^']*'|"[^"]*")|(?:^|\s+)(?:-J\s*|-o\s*['"]?(?i:proxyjump)[=\s]+)\S+""")
+"""Quoted text to keep, such as a ProxyCommand, or the option of a jump host."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -323,7 +324,7 @@ class InventoryDraft:
         variable = next((one for one in _VARIABLES[field] if one in node.vars), _VARIABLES[field][-1])
         value: Any = (int(text) if field == "port" else text) if text else None
         if field == "jump_host":  # keeps the other options, also inherited ones
-            others = _JUMP.sub("", str(node.vars.get(variable) or ""))
+            others = _JUMP.sub(r"\1", str(node.vars.get(variable) or ""))
             value = (f"{others} -o ProxyJump={shlex.quote(text)}" if text else others).strip() or None
         if value is None and variable not in state.own_variables(name):
             if getattr(NodeFields.read(state.inventory, name), field):

@@ -60,7 +60,11 @@ class InventoryWatch:
         self._known = self._seen = self._scan()
 
     def _scan(self) -> dict[str, FileStamp]:
-        folders = [path for name in ("group_vars", "host_vars") for path in list_vars_directories(self._sources, name)]
+        folders = []
+        with contextlib.suppress(OSError):  # such as a stale NFS handle, or a deleted working directory
+            folders = [
+                path for name in ("group_vars", "host_vars") for path in list_vars_directories(self._sources, name)
+            ]
         visited: set[tuple[int, int]] = set()
         return dict(found for path in (*self._sources, *folders) for found in _stamp_files(str(path), visited))
 
@@ -92,8 +96,11 @@ def reject_pipes(sources: Sequence[Path]) -> None:
 
 def load_again(before: Inventory, sources: Sequence[Path]) -> Inventory:
     """Like `load`, but also raise InventoryError for a new error that would only skip a file or disable a node."""
-    reject_pipes(sources)
-    after = load(sources) if sources else localhost()
+    try:
+        reject_pipes(sources)
+        after = load(sources) if sources else localhost()
+    except OSError as error:
+        raise InventoryError(f"cannot be read: {error.strerror}", file=str(error.filename or sources[0])) from None
     for file in after.left_out:
         if file not in before.left_out:
             load([Path(file)])  # raises the error with its position

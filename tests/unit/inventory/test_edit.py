@@ -233,3 +233,10 @@ def test_the_first_node_creates_the_inventory(tmp_path: Path, monkeypatch: pytes
 def test_diffs_hide_secrets(text: str) -> None:
     diff = "\n".join(FilePatch(Path(), text.encode(), b"").diff())
     assert "SHOW" in diff and "HIDE" not in diff
+
+
+def test_clearing_a_jump_host_leaves_quoted_options_alone(tmp_path: Path) -> None:
+    (path := tmp_path / "hosts").write_text("""a ansible_ssh_common_args='-J old -o ProxyCommand="ssh -J b c"'\n""")
+    old = NodeFields.read(inventory := load([path]), "a")
+    plan_node(inventory, old, replace(old, jump_host="")).write(GuardSettings())
+    assert path.read_text() == """a ansible_ssh_common_args='-o ProxyCommand="ssh -J b c"'\n"""

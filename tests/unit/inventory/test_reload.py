@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
 from gridtui.errors import InventoryError
-from gridtui.inventory import load, localhost
+from gridtui.inventory import ansible_cli, load, localhost
 from gridtui.inventory.reload import PATIENCE, InventoryWatch, load_again
 
 
@@ -56,3 +57,25 @@ def test_a_pipe_is_not_read_again(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
     with pytest.raises(InventoryError, match="cannot read a pipe again"):
         load_again(localhost(), [tmp_path / "pipe"])
+
+
+def test_a_deleted_working_directory_is_an_inventory_error(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(folder)
+    watch = InventoryWatch(before := load([Path("hosts")]))
+    shutil.rmtree(folder)
+    assert any(watch.poll(before.sources) for _ in range(2 * PATIENCE))
+    with pytest.raises(InventoryError):
+        load_again(before, before.sources)
+
+
+@pytest.mark.timeout(120)
+@pytest.mark.skipif(ansible_cli.find() is None, reason="ansible-inventory is not installed")
+def test_a_script_is_run_again_and_its_failure_removes_no_nodes(folder: Path) -> None:
+    before = load([folder])
+    (script := folder / "cloud").write_text("""#!/bin/sh\necho '{"web": ["b"], "_meta": {"hostvars": {}}}'""")
+    script.chmod(0o755)
+    after = load_again(before, [folder])
+    assert after.dynamic and set(after.nodes) == {"a", "b"}
+    script.write_text("#!/bin/sh\nexit 1")
+    with pytest.raises(InventoryError, match="cloud"):
+        load_again(after, [folder])

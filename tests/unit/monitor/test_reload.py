@@ -11,6 +11,7 @@ import pytest
 from gridtui.errors import InventoryError, SettingsError, UsageError
 from gridtui.fleet import Fleet
 from gridtui.model import MuteKind, State
+from gridtui.push import TransferPlan
 from gridtui.recorder import Recording
 from gridtui.settings import Intervals, SshSettings
 from gridtui.ssh import pool
@@ -91,3 +92,27 @@ async def test_a_command_outlives_its_node(
         (tmp_path / "go").touch()
         assert (await run)["a"].exit == 0
         assert await connection.closed() is None
+
+
+async def test_a_forward_follows_its_node(write: Callable[..., Path], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pool, "RETIRE_DELAY", 0.02)
+    fleet = Fleet.open([write("a")], SETTINGS)
+    async with watching(fleet) as watched:
+        forward = await fleet.forwards.add("a", f"0:127.0.0.1:{fleet.nodes['a'].port}")
+        for line, reply in (("a", b"S"), ("a ansible_ssh_extra_args=-x", b"S"), ("", b"")):
+            write(line)
+            await fleet.reload()
+            reader, writer = await asyncio.open_connection("127.0.0.1", forward.local_port)
+            assert await reader.read(1) == reply
+            writer.close()
+        await watched.until(lambda: not forward.connected and "no longer" in forward.error, 30, "removal")
+
+
+async def test_a_push_requests_a_sample(write: Callable[..., Path], tmp_path: Path) -> None:
+    fleet = Fleet.open([path := write("a gridtui_interval=3600")], SETTINGS)
+    async with watching(fleet) as watched:
+        await watched.all_up(["a"])
+        await watched.until(lambda: fleet.status("a").sample is not None, 30, "sample")
+        before = fleet.status("a").sample
+        assert (await fleet.push(TransferPlan((str(path),), str(tmp_path / "copy"))))["a"].ok
+        await watched.until(lambda: fleet.status("a").sample is not before, 30, "refresh")
