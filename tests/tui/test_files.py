@@ -155,3 +155,13 @@ async def test_follow_opens_the_logs():
         user.app.navigator.open_logs = lambda nodes, file: opened.append((nodes, file))
         await user.pilot.press("f")
         await until(user.pilot, lambda: opened == [([user.node], CONFIG)])
+
+
+async def test_a_quick_look_in_a_terminal_editor_leaves_no_copy(monkeypatch, tmp_path):
+    (editor := tmp_path / "vi").write_text("#!/bin/sh\n")
+    editor.chmod(0o755)
+    monkeypatch.setenv("VISUAL", str(editor))
+    monkeypatch.setattr("gridtui.tui.files.editing.DETACHED_WITHIN", 1e9)
+    async with browse(CONFIG) as user:
+        await user.press("e", "no changes", FileScreen)
+        assert not list(tmp_path.glob("**/edits/*"))

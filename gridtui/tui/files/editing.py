@@ -16,7 +16,7 @@ from ...files.drafts import Draft, open_draft
 from ...files.model import FileContent, FileError, short_hash
 from ..actions import bindings
 from ..context import DashboardContext
-from ..editor import open_editor
+from ..editor import editor_may_detach, open_editor
 from ..kit.dialogs import confirm
 from ..kit.text import StyledText, plain
 from .pages import SudoSwitch, TextPage, count_changes, explain_error, format_location, format_name
@@ -44,7 +44,7 @@ async def edit_file(
         else:
             draft.base = short_hash(data)
             data = await run_editor(context, draft)
-        if data == content.data and time.monotonic() - started < DETACHED_WITHIN:
+        if data == content.data and editor_may_detach() and time.monotonic() - started < DETACHED_WITHIN:
             context.app.notify(
                 f"no changes; if the editor is still open, save there and press {context.key('edit_file')}"
             )
