@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from . import background_import
 from . import inventory as inventories
-from .errors import ResolveError, ShellError, StateError, UsageError
+from .errors import ShellError, StateError
 from .events import Event, MessageLogged
 from .model import NOTHING, Mute, MuteKind, Node, PingMethod, Reach, RoundTrips, State, Status, Verdict
 from .settings import Settings, load, scale_intervals
@@ -626,19 +626,8 @@ class Fleet:
         from .ssh import system
 
         self.require_writable()
-        node, settings = self.nodes[name], self.settings.ssh
-        if job_login:
-            node = node.for_jobs()
-        if node.problem:
-            raise ResolveError(node.problem)
-        if node.is_login_encrypted:
-            raise UsageError(
-                f"{name}: its address or user is encrypted, and the arguments of ssh would show it",
-                hint="log in with ssh and a host in ~/.ssh/config",
-            )
-        if command and node.local:
-            return system.command_argv(node, settings, command)
-        return [*system.shell_argv(node, settings), *([command] if command else [])]
+        node = self.nodes[name]
+        return system.session_argv(node.for_jobs() if job_login else node, self.settings.ssh, command)
 
     @property
     def files(self) -> NodeFiles:
@@ -814,13 +803,7 @@ class Fleet:
 
     async def prepare_environments(self, submissions: Iterable[Submission]) -> Sequence[Submission]:
         """Create the Python environments that submissions require, before `Jobs.submit_all`. Raises like `environment`."""
-        ready = []
-        for one in submissions:
-            if one.requirements:
-                python = await self.environment(one.requirements.splitlines(), one.spec.where)
-                one = replace(one, spec=python.equip(one.spec), requirements="")
-            ready.append(one)
-        return ready
+        return [await self.calls.prepare(one) if one.requirements else one for one in submissions]
 
     equip = prepare_environments  # released name
 
@@ -866,13 +849,7 @@ class Fleet:
         result, and UsageError if it cannot be sent.
         """
         futures = await self.submit_map(function, items, bundle=bundle, trust=trust, **options)
-        try:
-            return list(await asyncio.gather(*futures, return_exceptions=return_exceptions))  # type: ignore[arg-type]
-        except BaseException:
-            for future in futures:
-                future.cancel()
-            await self.calls.cancelled()
-            raise
+        return await self.calls.gather(futures, return_exceptions)
 
     async def submit_map(
         self, function: Callable[[T], R], items: Iterable[T], *, bundle: int = 1, trust: bool = False, **options: Any

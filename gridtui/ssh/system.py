@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from .. import ssh_config
-from ..errors import ResolveError
+from ..errors import ResolveError, UsageError
 from ..model import Node
 from ..settings import SshSettings
 from ..ssh_config import Options, quote_path
@@ -65,6 +65,20 @@ def master_argv(node: Node, settings: SshSettings, control: Path, config: Option
         ("LogLevel", "INFO"),
     ]
     return [*_batch_argv(node, settings, options, config), "-N", host(node)]
+
+
+def session_argv(node: Node, settings: SshSettings, command: str) -> list[str]:
+    """The arguments for a shell or `command` in the user's terminal. Raises ResolveError or UsageError."""
+    if node.problem:
+        raise ResolveError(node.problem)
+    if node.is_login_encrypted:
+        raise UsageError(
+            f"{node.name}: its address or user is encrypted, and the arguments of ssh would show it",
+            hint="log in with ssh and a host in ~/.ssh/config",
+        )
+    if command and node.local:
+        return command_argv(node, settings, command)
+    return [*shell_argv(node, settings), *([command] if command else [])]
 
 
 def shell_argv(node: Node, settings: SshSettings) -> list[str]:

@@ -304,6 +304,21 @@ class FunctionCalls:
 
     # ---- cancellation ----
 
+    async def prepare(self, submission: Submission) -> Submission:
+        """Create the environment that a submission requires, and make it use that."""
+        python = await self.environment(submission.requirements.splitlines(), submission.spec.where)
+        return replace(submission, spec=python.equip(submission.spec), requirements="")
+
+    async def gather(self, futures: Sequence[JobFuture[Any]], return_exceptions: bool) -> list[Any]:
+        """Return the results in order. An exception cancels the remaining calls."""
+        try:
+            return list(await asyncio.gather(*futures, return_exceptions=return_exceptions))
+        except BaseException:
+            for future in futures:
+                future.cancel()
+            await self.cancelled()
+            raise
+
     async def cancelled(self) -> None:
         """Wait up to `CANCEL_TIMEOUT` seconds for cancelled jobs to end on their nodes."""
         until = time.monotonic() + CANCEL_TIMEOUT
