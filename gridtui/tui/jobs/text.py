@@ -343,7 +343,7 @@ def format_node_jobs(
             (
                 (text.fit(f"{GLYPHS[job.state]} {job.state}", 12), ROLES[job.state]),
                 (text.fit(str(job.id), 13) + " ", "strong"),
-                (text.fit(job.name, max(8, min(30, cells - 46))) + " ", "text"),
+                (text.fit(job.name, max(8, min(30, cells - 52))) + " ", "text"),
                 (text.fit(job.user, 9) + " ", "dim"),
                 (text.fit(f"{job.cpus:g} CPU{'' if job.cpus == 1 else 's'}", 8), "dim"),
                 (text.fit("" if seconds is None else text.age(seconds), 7, right=True), "dim"),
