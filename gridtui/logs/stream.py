@@ -11,7 +11,7 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from ..errors import ProbeError, SshError
-from ..model import Node
+from ..model import Node, login_key
 from ..monitor.queries import list_containers
 from . import readers
 from .files import FileReader
@@ -48,6 +48,7 @@ class LogStream:
     ) -> None:
         self._query, self._names, self._nodes, self._pool, self._sudo = query, names, nodes, pool, sudo
         self._told = told
+        self._inventory = nodes()
         self._context = ReaderContext(
             query,
             LogMerger(),
@@ -77,6 +78,7 @@ class LogStream:
                 await asyncio.sleep(_TICK / 2)
             until = math.inf
             while True:
+                await self._stop_outdated()
                 for reader in [reader for reader, task in self._tasks.items() if task.done()]:
                     self._tasks.pop(reader).result()
                 lines = context.merger.take(until if self._tasks else math.inf)
@@ -91,6 +93,21 @@ class LogStream:
             for task in self._tasks.values():
                 task.cancel()
             await asyncio.gather(*self._tasks.values(), return_exceptions=True)
+
+    async def _stop_outdated(self) -> None:
+        """After a reload, a name may mean another machine, where the position in the log is meaningless."""
+        before, self._inventory = self._inventory, self._nodes()
+        if before is self._inventory:
+            return
+        for reader, task in list(self._tasks.items()):
+            old, new = before.get(reader.node), self._inventory.get(reader.node)
+            if not (old and new and login_key(old) == login_key(new)):
+                task.cancel()
+                await asyncio.gather(task, return_exceptions=True)
+                del self._tasks[reader]
+                reader.set_state(
+                    "failed", "its login changed; read the log again" if new else "no longer in the inventory"
+                )
 
     def _awaits_backlog(self) -> bool:
         pending = [reader for reader, task in self._tasks.items() if reader.state is None and not task.done()]

@@ -167,7 +167,7 @@ def find_command(word: str, commands: Mapping[str, CommandSpec]) -> CommandSpec 
         [one for one in matches if one not in ADDED_ACTIONS and one not in ADDED_TO_SCOPE]
         or [one for one in matches if one not in ADDED_ACTIONS]
         or [new for old, new in _RELEASED_NAMES.items() if old.startswith(name) and new in commands]
-        or matches
+        or ([] if name in COMMANDS else matches)  # `undo` belongs to another screen; it is not `undo_inventory`
     )
     return commands[matches[0]] if len(matches) == 1 else None
 
@@ -176,7 +176,7 @@ def _lookup_error(word: str, commands: Mapping[str, CommandSpec], line: str, pos
     name = word.replace("-", "_")
     shown = clean(word, 40)
     matches = sorted(command.name for command in commands.values() if command.name.startswith(name))
-    if matches:
+    if matches and name not in COMMANDS:
         return CommandError(
             f"ambiguous command `{shown}`: {', '.join(matches[:6])}",
             text=line,

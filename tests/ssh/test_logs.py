@@ -222,3 +222,17 @@ async def test_simulated_nodes(tmp_path: Path) -> None:
         async with follow(fleet, lines=0) as log:
             await log.until(lambda: log.texts)
         assert not log.messages
+
+
+async def test_following_stops_for_nodes_that_a_reload_changes(shared: Sshd, tmp_path: Path, path: Path) -> None:
+    fleet = make_fleet(tmp_path, shared, shared, shared)
+    async with follow(fleet, files=str(path)) as log:
+        await log.until(lambda: len(log.texts) == 3)
+        kept, changed, _ = (tmp_path / "inventory.ini").read_text().splitlines()
+        (tmp_path / "inventory.ini").write_text(f"{kept}\n{changed}-other\n")
+        await fleet.reload()
+        await log.until(lambda: len(log.messages) == 2)
+        append(path, "two\n")
+        await log.wait_for("two")
+    assert log.messages == ["its login changed; read the log again", "no longer in the inventory"]
+    assert log.texts.count("two") == 1

@@ -333,7 +333,8 @@ async def test_read_only_mode_refuses_commands() -> None:
         for name, found in app.commands.available(app.fleet_screen).items():
             if found.changes:
                 app.clear_notifications()
-                words = f"{name} 1h" if found.args and app.commands.find(name, True, app.screen) else name
+                argument = "web03" if "node" in found.args else "1h"
+                words = f"{name} {argument}" if found.args and app.commands.find(name, True, app.screen) else name
                 app.commands.run(app.commands.parse(words))
                 await until(pilot, lambda: any("read-only" in one for one in notifications(app)))
                 assert app.screen is app.fleet_screen, name

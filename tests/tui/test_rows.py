@@ -14,6 +14,7 @@ from gridtui.model import Layer, Node, PingMethod, Reach, Reason, RoundTrips, Sa
 from gridtui.tui.fleet import rounding, rows
 from gridtui.tui.fleet.columns import COLUMNS, GUTTER, arrange_columns, validate_columns
 from gridtui.tui.fleet.order import GroupHeader, total_nodes
+from gridtui.tui.fleet.reasons import fit_causes, format_cause
 from gridtui.tui.kit.slices import run_now
 from gridtui.tui.kit.states import display_state
 from gridtui.tui.kit.text import strip_address, width
@@ -259,3 +260,9 @@ def test_unknown_column(name: str, words: str) -> None:
     assert validate_columns(("name", "rtt")) == ("name", "rtt")
     with pytest.raises(SettingsError, match=re.escape(words)):
         validate_columns(("state", name))
+
+
+def test_a_recovering_node_shows_its_cause_first() -> None:
+    cause = format_cause("back to 2.7, 4 of 5 times in a row (was: load 3.1 per CPU)")
+    assert cause == "was: load 3.1 per CPU (back to 2.7, 4 of 5 times in a row)"
+    assert fit_causes([cause], 30) == "was: load 3.1 per CPU"
