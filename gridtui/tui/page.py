@@ -139,6 +139,8 @@ class Page(Screen[None]):
         return self.applies(action.name)
 
     @on(Lines.Moved)
+    @on(Lines.Filled)
+    @on(events.ScreenSuspend)
     @on(events.DescendantFocus)
     def show_keys(self) -> None:
         for child in self.children:

@@ -43,6 +43,7 @@ async def survive_reloads(app: Dashboard, pilot: Pilot[int], folder: Path) -> No
     for names in (["added"], []):
         path.write_text("\n".join(names))
         await app.inventory.reload([path])
+        app.fleet_screen.close_subview()  # earlier keys may have typed a filter
         assert list(app.context.fleet.nodes) == list(app.fleet_screen.nodes.shown) == names
         for _ in range(depth):
             await until(pilot, lambda: app.screen.is_mounted)

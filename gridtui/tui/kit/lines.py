@@ -46,6 +46,9 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
     class Moved(Message):
         """The cursor moved to another line."""
 
+    class Filled(Message):
+        """The list got its first lines."""
+
     class Chosen(Message):
         """The line under the cursor was clicked again."""
 
@@ -133,6 +136,8 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         """
         before, visible = self._cursor, self._in_view(self._cursor)
         if count != self._count:
+            if not self._count:
+                self.post_message(self.Filled())
             self._count = count
             self.virtual_size = Size(self.size.width, count + self.HEADER_LINES)
         wanted = self._follow_cursor() if cursor is None else cursor
