@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
 from gridtui.events import Event, StatusUpdated
+from gridtui.inventory import localhost
 from gridtui.model import Node, PingMethod, Reach, RoundTrips, Sample, State, Status, Verdict
 from gridtui.settings import DashboardSettings, Settings
 
@@ -39,6 +40,7 @@ class Feed:
         self.recording: object = None
         self.recording_error = ""
         self.controller = None
+        self.inventory = localhost()  # it has no files to watch
         self._metrics = [{name: high * rng.random() for name, high in _HIGHEST.items()} for _ in range(VARIANTS)]
         self._rtts = [[0.001 * rng.random() for _ in range(300)] for _ in range(VARIANTS)]
         self._trips = [RoundTrips(PingMethod.ICMP, 300, 300, r[-1], min(r), r[0], max(r), 0.0001) for r in self._rtts]
