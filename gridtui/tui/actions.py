@@ -288,13 +288,13 @@ REGISTRY: tuple[Action, ...] = (
         "panes",
         "T",
         "panes",
-        "Open shells in tmux panes with synchronised input",
+        "Open synchronised shells in tmux panes",
         ("fleet", "node"),
         changes=True,
         prompt=True,
     ),
     Action("jobs", "J", "jobs", "List queued, running and finished jobs", ("fleet", "node"), footer=True),
-    Action("check_posture", "O", "check all", "Check the posture of the marked or all listed nodes", ("fleet",)),
+    Action("check_posture", "O", "check all", "Check the posture of marked or listed nodes", ("fleet",)),
     Action(
         "close",
         "escape",
@@ -518,9 +518,7 @@ REGISTRY: tuple[Action, ...] = (
     Action("encoding", "c", "encoding", "Cycle the encoding, or show hex", ("file",), footer=True),
     Action("sort_files", "greater_than_sign", "sort", "Sort by name, time or size", ("files",), footer=True),
     Action("reload_file", "R", "refresh", "Read from the node again", ("files", "file", "file_versions"), footer=True),
-    Action(
-        "logs", "L", "logs", "Follow the logs of the marked or selected nodes", ("fleet", "node", *_UNITS), footer=True
-    ),
+    Action("logs", "L", "logs", "Follow logs of the marked or selected nodes", ("fleet", "node", *_UNITS), footer=True),
     Action("pause_log", "space", "pause", "Pause or resume without losing lines", ("logs",), footer=True),
     Action(
         "log_source", "u", "source", "Choose units, files, containers and nodes", ("logs",), footer=True, prompt=True

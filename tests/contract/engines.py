@@ -102,7 +102,7 @@ def alive(pid: int) -> bool:
     """Whether such a process is there, and no zombie."""
     try:
         return "State:\tZ" not in Path(f"/proc/{pid}/status").read_text()
-    except FileNotFoundError:
+    except (FileNotFoundError, ProcessLookupError):
         return False
 
 

@@ -100,6 +100,7 @@ async def test_palette_entries_and_clicks_are_refused() -> None:
         called = record_changes(fleet)
         bar = app.screen.query_one(KeyBar)
         words = screen_text(app).splitlines()[bar.region.y]
+        bar.update_keys = lambda: None  # the bar would hide the key before the click
         read_only(fleet)
         for entry in app.get_system_commands(app.screen):
             if entry.help.startswith(BY_NAME["exec"].help) or entry.title == BY_NAME["exec"].help:

@@ -26,8 +26,8 @@ def terminal(tmp_path: Path) -> Iterator[Terminal]:
 
 
 def rows(screen: str) -> list[tuple[str, str]]:
-    """The state and name of each row."""
-    return re.findall(r"^[ ▌][ *]([●◆▲✖‖?○↳]) \S.*?  +(\S+)  ", screen, re.MULTILINE)
+    """The name and state of each row."""
+    return re.findall(r"^[ ▌][ *](\S+) +([●◆▲✖‖?○↳]) ", screen, re.MULTILINE)
 
 
 def column(screen: str, title: str) -> list[int]:
@@ -56,9 +56,10 @@ def test_typical_session(terminal: Terminal, tmp_path: Path) -> None:
 
     # Inspect the worst node.
     terminal.keys("0")
-    shown = terminal.wait_for("sort problems")
+    terminal.wait_for("13 nodes", gone="▼")
+    shown = terminal.wait_for("◆ critical")
     terminal.keys("g")
-    worst = next(name for state, name in rows(shown) if state == "◆")
+    worst = next(name for name, state in rows(shown) if state == "◆")
     terminal.keys("/", *worst, "Enter")
     terminal.wait_for(f"filter {worst}", "1 of 13")
     terminal.keys("Enter")
@@ -67,7 +68,7 @@ def test_typical_session(terminal: Terminal, tmp_path: Path) -> None:
     terminal.keys("Escape")
     terminal.wait_for(f"filter {worst}", gone="Problems")
     terminal.keys("Escape")
-    terminal.wait_for("13 nodes", "sort problems", gone=f"filter {worst}")
+    terminal.wait_for("13 nodes", "WHY", gone=f"filter {worst}")
 
     # Mark three nodes.
     terminal.keys("g", "Space", "Space", "Space")

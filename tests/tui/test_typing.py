@@ -19,6 +19,7 @@ pytestmark = [
 
 TEXT = "sUqJt"
 """Each letter is a shortcut on most screens: shell, unmark, quit, jobs, theme."""
+FLEET_KEYS = "Enter open  / filter  Space mark"
 
 PROMPTS = [
     # (key that opens the screen, expected text, keys that open a prompt there)
@@ -64,7 +65,7 @@ def leave(terminal: Terminal) -> None:
     for _ in range(8):
         time.sleep(0.3)  # a picture that is half painted shows two screens
         shown = terminal.screen()
-        if "u group" in shown.splitlines()[-1] and "╭" not in shown and not is_typed(terminal):
+        if FLEET_KEYS in shown.splitlines()[-1] and "╭" not in shown and not is_typed(terminal):
             return
         terminal.keys("Escape")
     raise AssertionError(terminal.screen())
@@ -87,7 +88,7 @@ def test_text_typed_after_a_key_reaches_its_prompt(terminal: Terminal, pause: fl
 
 def selected(shown: str) -> str:
     """The node under the cursor."""
-    found = re.search(r"^▌.{16}(\S+)", shown, re.MULTILINE)
+    found = re.search(r"^▌. *(\S+)", shown, re.MULTILINE)
     assert found, shown
     return found[1]
 
@@ -116,6 +117,6 @@ def test_keys_are_for_the_selected_node_while_the_table_reorders(terminal: Termi
             terminal.wait_until(lambda pattern=pattern: pattern.search(terminal.screen()))
             if key == "s":
                 terminal.keys("exit", "Enter")
-                terminal.wait_for("u group")
+                terminal.wait_for(FLEET_KEYS)
             leave(terminal)
     assert len(moved) > 3  # else nothing was tested
