@@ -356,3 +356,10 @@ async def test_the_fleet_starts_also_when_the_first_paint_never_comes(monkeypatc
     async with app.run_test(size=(100, 30)) as pilot:
         await until(pilot, lambda: getattr(app.context.fleet, "started", False))
     assert app.failure is None
+
+
+async def test_a_worker_cancelled_before_its_start_leaves_no_coroutine() -> None:
+    app = full_board()
+    async with app.run_test() as pilot:
+        app.run_worker(work := asyncio.sleep(0)).cancel()
+        await until(pilot, lambda: work.cr_frame is None)

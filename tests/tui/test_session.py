@@ -68,7 +68,7 @@ def test_typical_session(terminal: Terminal, tmp_path: Path) -> None:
     terminal.keys("Escape")
     terminal.wait_for(f"filter {worst}", gone="Problems")
     terminal.keys("Escape")
-    terminal.wait_for("13 nodes", "WHY", gone=f"filter {worst}")
+    assert "▼" not in terminal.wait_for("13 nodes", "WHY", gone=f"filter {worst}")
 
     # Mark three nodes.
     terminal.keys("g", "Space", "Space", "Space")

@@ -98,7 +98,7 @@ def test_keys_are_for_the_selected_node_while_the_table_reorders(terminal: Termi
     time.sleep(0.5)
     begun, moved = selected(terminal.screen()), set()
     for key, words in [
-        ("Enter", r"[●✖] {}  (up|down)"),
+        ("Enter", r"[●✖] {}  198"),
         ("x", "{} ❯"),
         ("P", "{} ❯"),
         ("b", "on {}"),

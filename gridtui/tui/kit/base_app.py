@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
@@ -27,7 +28,8 @@ from textual.message_pump import MessagePump
 from textual.screen import ModalScreen, Screen
 from textual.widget import Widget
 from textual.widgets import Input
-from textual.worker import WorkerFailed
+from textual.worker import Worker, WorkerFailed
+from textual.worker_manager import WorkerManager
 
 from ..actions import BY_NAME, actions_for
 from . import themes
@@ -40,6 +42,13 @@ TYPING_PAUSE = 1.0
 """Seconds without a key after which input is assumed to be meant for the current screen."""
 SETTLE_TIMEOUT = 5.0
 """The longest time in seconds that a key waits for the previous one to take effect."""
+
+
+class _Workers(WorkerManager):
+    def _remove_worker(self, worker: Worker[Any]) -> None:
+        super()._remove_worker(worker)
+        if inspect.iscoroutine(worker._work):
+            worker._work.close()  # if it was cancelled before its start, Python would warn that it was never awaited
 
 
 class BaseApp(App[int]):
@@ -60,6 +69,7 @@ class BaseApp(App[int]):
         }
         """Keys that only move a cursor."""
         super().__init__(driver_class=TerminalDriver)
+        self._workers = _Workers(self)
         for theme in themes.THEMES:
             self.register_theme(theme)
         self._queued: deque[Event] = deque()
