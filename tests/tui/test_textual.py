@@ -28,7 +28,6 @@ PARTS = {
     "_mouse_down_widget": "a key waits until the click before it has done what it does",
     "_pruning": "as _closing",
     "_sync_available": "as _compositor",
-    "_work": "close the coroutine of a worker that never started",
     "_xterm_parser": "the terminal's replies are taken out before keys are parsed",
 }
 OVERRIDDEN = {
@@ -46,8 +45,8 @@ OVERRIDDEN = {
     "_register_child": "as _screen_resized",
     "_screen_resized": "a screen that receives two sizes at once is laid out for the newest, not for both in turn without end",
     "_suggestion": "the completion shown behind the cursor",
-    "_remove_worker": "as _work",
-    "_workers": "as _work",
+    "_remove_worker": "close the coroutine (_work) of a worker that never started",
+    "_workers": "as _remove_worker",
     "_timeout_time": "Escape takes effect sooner",
 }
 
