@@ -50,10 +50,11 @@ async def test_keys_marks_filter_and_groups() -> None:
         assert table(app).node == "db01" and not page.applies("fold")
         await pilot.press("U", "space", "up", "M")
         assert app.context.marks.names == [*BEHIND, "db01"]
-        for words, lines in (("pi", BEHIND), ("cut off", BEHIND), ("@pi", ["3 nodes"])):
+        for words, lines in (("@pi", ["3 nodes"]), ("pi", BEHIND), ("cut off", BEHIND), ("@pi", ["3 nodes", *BEHIND])):
             page.filter.command_filter(words)
             assert outline(app) == lines and page.nodes.shown == BEHIND
-        await pilot.press("escape", "2")
+        assert len(page.selected_nodes) == 1, "the row unfolds rather than widen the selection"
+        await pilot.press("z", "escape", "2")
         assert outline(app) == list(fleet.nodes), "the map keeps its tiles"
         await pilot.press("3", "Z")
         await until(pilot, lambda: re.search(r"▾ 3 nodes +↳ cut off +behind gw", screen_text(app)))
