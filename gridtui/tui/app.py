@@ -206,8 +206,8 @@ class Dashboard(BaseApp):
     ) -> bool:
         """Every key, click, palette entry and command passes here, so read-only mode is enforced here (and again by the core)."""
         name = action.rpartition(".")[2].partition("(")[0] if isinstance(action, str) else action[1]
-        if name == "submit" and isinstance(default_namespace, Input):
-            name = ""  # Textual's name for Enter in a text field
+        if isinstance(default_namespace, Input):
+            name = ""  # a text field's actions only edit text, even if named like ours (`submit`, `copy`)
         self.prompting = self.prompting or (name in BY_NAME and BY_NAME[name].prompt)
         handled = self.context.refuses(name) or await super().run_action(action, default_namespace, namespaces)
         self.navigator.show_breadcrumbs()

@@ -76,6 +76,14 @@ class Sshd:
             name=name, address=self.address, port=self.port, user=self.user, identity=str(self.identity), **values
         )
 
+    def inventory_line(self, name: str) -> str:
+        """An INI inventory line that reads no ssh_config and trusts this server's host keys."""
+        return (
+            f"{name} ansible_host={self.address} ansible_port={self.port} ansible_user={self.user}"
+            f" ansible_ssh_private_key_file={self.identity}"
+            f" ansible_ssh_common_args='-F none -o UserKnownHostsFile={self.known_hosts}'\n"
+        )
+
     def settings(self, **values: Any) -> SshSettings:
         """Settings that read no ssh_config and trust this server's host keys."""
         values = {"config": "none", "known_hosts": str(self.known_hosts), **values}

@@ -37,12 +37,7 @@ def sshd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sshd]:
 @pytest.fixture
 def fleet(sshd: Sshd, tmp_path: Path) -> Fleet:
     path = tmp_path / "inventory.ini"
-    path.write_text(
-        f"far ansible_host={sshd.address} ansible_port={sshd.port} ansible_user={sshd.user}"
-        f" ansible_ssh_private_key_file={sshd.identity}"
-        f" ansible_ssh_common_args='-F none -o UserKnownHostsFile={sshd.known_hosts}'\n"
-        "here ansible_connection=local\n"
-    )
+    path.write_text(sshd.inventory_line("far") + "here ansible_connection=local\n")
     return Fleet.open([path], Settings(guard=GuardSettings()))
 
 

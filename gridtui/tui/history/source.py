@@ -222,14 +222,10 @@ class Replay:
         raise UsageError("not available in a replay")
 
     @property
-    def services(self) -> Any:
-        return self.require_writable()
-
-    @property
     def jobs(self) -> Any:
         return self.require_writable()
 
-    files = forwards = jobs
+    services = files = forwards = jobs
 
     def retry(self, name: str) -> None:
         self.require_writable()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Collection, Hashable, Iterable
+from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from typing import ClassVar
 
 from textual import events
@@ -379,6 +379,23 @@ class NodeLines(Lines):
     def marker(self, index: int) -> str:
         names = self.nodes(index)
         return MARK if names and self.marked(names) else " "
+
+
+class SingleNodeLines(NodeLines):
+    """A list with one line per node."""
+
+    _names: Sequence[str] = ()
+
+    def line_key(self, index: int) -> Hashable:
+        return self._names[index]
+
+    @property
+    def node(self) -> str | None:
+        """The node under the cursor."""
+        return self._names[self.cursor] if self.cursor < len(self._names) else None
+
+    def nodes(self, index: int) -> Collection[str]:
+        return (self._names[index],)
 
 
 class ColumnTitles(Widget):

@@ -5,13 +5,13 @@ Only visible rows and columns are built, so 1,000 nodes × 200 tasks cost as muc
 
 from __future__ import annotations
 
-from collections.abc import Collection, Hashable, Sequence
+from collections.abc import Sequence
 
 from textual.events import Click, Resize
 from textual.strip import Strip
 from textual.widget import Widget
 
-from ..kit.lines import NodeLines
+from ..kit.lines import SingleNodeLines
 from ..kit.text import StyledText, width
 from ..kit.themes import palette, strip
 from .playbook_state import PlaybookRunState
@@ -36,13 +36,12 @@ class TaskGridTitles(Widget):
         return strip((("  ", "header"), *self._parts), palette(self.app), self.size.width, "raised")
 
 
-class TaskGrid(NodeLines):
+class TaskGrid(SingleNodeLines):
     """The cursor selects a node and a task. It follows the newest task until the user selects another."""
 
     def __init__(self, *, id: str | None = None) -> None:
         super().__init__(id=id)
         self._run_state = PlaybookRunState(())
-        self._names: Sequence[str] = ()
         self._longest = 8
         self._leftmost = 0
         self._chosen: int | None = None
@@ -58,17 +57,6 @@ class TaskGrid(NodeLines):
             self._longest = max(map(width, names), default=8)
         self._update_layout()
         self.reload_lines(len(names), cursor)
-
-    def line_key(self, index: int) -> Hashable:
-        return self._names[index]
-
-    @property
-    def node(self) -> str | None:
-        """The node under the cursor."""
-        return self._names[self.cursor] if self.cursor < len(self._names) else None
-
-    def nodes(self, index: int) -> Collection[str]:
-        return (self._names[index],)
 
     @property
     def column(self) -> int:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Hashable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
 from ...model import size
 from ...push import TransferProgress, TransferResult, TransferStage
 from ..kit import text
-from ..kit.lines import NodeLines
+from ..kit.lines import SingleNodeLines
 from ..kit.output import OutputText
 from ..kit.text import Span, StyledText
 from . import results
@@ -143,12 +143,11 @@ def format_total(total: TransferProgress) -> StyledText:
     )
 
 
-class TransferLines(NodeLines):
+class TransferLines(SingleNodeLines):
     """Progress and outcomes are looked up for visible nodes only."""
 
     def __init__(self, *, id: str | None = None) -> None:
         super().__init__(id=id)
-        self._names: Sequence[str] = ()
         self._progress: Mapping[str, TransferProgress] = {}
         self._done: Mapping[str, TransferResult] = {}
         self.dry = False
@@ -159,17 +158,6 @@ class TransferLines(NodeLines):
         """Show these nodes in this order."""
         self._names, self._progress, self._done = names, progress, done
         self.reload_lines(len(names))
-
-    def line_key(self, index: int) -> Hashable:
-        return self._names[index]
-
-    @property
-    def node(self) -> str | None:
-        """The node under the cursor."""
-        return self._names[self.cursor] if self.cursor < len(self._names) else None
-
-    def nodes(self, index: int) -> Collection[str]:
-        return (self._names[index],)
 
     def parts(self, index: int) -> StyledText:
         name = self._names[index]
