@@ -149,11 +149,53 @@ class PlaybookSettings:
 
 
 @dataclass(frozen=True, slots=True)
+class SlurmSettings:
+    """The engine `slurm`."""
+
+    login: str = ""
+    """Nodes that run `sbatch`, comma-separated. Empty: this machine if it can, else any node."""
+    partition: str = ""
+    """Default partition."""
+    directory: str = ""
+    """Directory for job files. Empty: in the login's home."""
+    options: dict[str, str] = field(default_factory=dict)
+    """Default `--engine-option` values."""
+
+
+@dataclass(frozen=True, slots=True)
+class HtcondorSettings:
+    """The engine `htcondor`."""
+
+    login: str = ""
+    """Node that runs `condor_submit`. Empty: detected."""
+    options: dict[str, str] = field(default_factory=dict)
+    """Default `--engine-option` values."""
+
+
+@dataclass(frozen=True, slots=True)
+class KubernetesSettings:
+    """The engine `kubernetes`."""
+
+    kubeconfig: str = ""
+    """Empty: `$KUBECONFIG` or `~/.kube/config`."""
+    context: str = ""
+    """Empty: the current context."""
+    namespace: str = ""
+    """Empty: the context's namespace."""
+    image: str = "docker.io/library/debian:stable-slim"
+    """Image of jobs without `--image`."""
+    helper_image: str = "docker.io/library/busybox:stable"
+    """Image that transfers files."""
+    options: dict[str, str] = field(default_factory=dict)
+    """Default `--engine-option` values."""
+
+
+@dataclass(frozen=True, slots=True)
 class JobSettings:
     """How jobs are dispatched."""
 
     engine: str = "ssh"
-    """Job engine: an entry point name in `gridtui.engines`."""
+    """Default engine: `ssh`, `slurm`, `htcondor`, `kubernetes` or a plug-in."""
     lost_after: float = 300.0
     """Requeue the jobs of a node that is unreachable this long while other nodes respond."""
     drain: float = 3600.0
@@ -166,6 +208,37 @@ class JobSettings:
     """Days to store finished jobs, their logs and outputs without a destination."""
     licences: dict[str, int] = field(default_factory=dict)
     """Shared resources for `--licence`, by name: `matlab = 4`."""
+    slurm: SlurmSettings = field(default_factory=SlurmSettings)
+    htcondor: HtcondorSettings = field(default_factory=HtcondorSettings)
+    kubernetes: KubernetesSettings = field(default_factory=KubernetesSettings)
+    engines: dict[str, Any] = field(default_factory=dict)
+    """Settings of plug-ins, also written as `[jobs.NAME]`."""
+
+
+@dataclass(frozen=True, slots=True)
+class MonitorSettings:
+    """Where samples come from."""
+
+    source: str = "ssh"
+    """`ssh` or `prometheus=URL`, as `--source`."""
+    workers: int = 0
+    """Processes that sample nodes. Unset: one per core for large fleets."""
+
+
+@dataclass(frozen=True, slots=True)
+class PrometheusSettings:
+    """The source `prometheus`."""
+
+    selector: str = ""
+    """Label matchers, e.g. `job="node"`."""
+    label: str = "instance"
+    """Label that identifies a node."""
+    interval: float = 15.0
+    """Time between queries."""
+    credentials_file: str = ""
+    """File with a bearer token or `USER:PASSWORD`."""
+    ca_file: str = ""
+    """Certificate authority for HTTPS."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,6 +267,8 @@ class Settings:
     history: HistorySettings = field(default_factory=HistorySettings)
     thresholds: dict[str, Any] = field(default_factory=dict)
     """Health rules for all nodes, in the format of `gridtui_thresholds`."""
+    monitor: MonitorSettings = field(default_factory=MonitorSettings)
+    prometheus: PrometheusSettings = field(default_factory=PrometheusSettings)
 
 
 WarningCallback = Callable[[str], None]

@@ -73,6 +73,7 @@ services() {
     case $1 in
         sshd) echo ssh.service ssh.socket sshd.service ;;
         dockerd | docker) echo docker.service docker.socket containerd.service ;;
+        prometheus) echo prometheus.service ;;
         node_exporter) echo prometheus-node-exporter.service node_exporter.service ;;
     esac
 }

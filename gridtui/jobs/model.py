@@ -200,6 +200,10 @@ class Spec:
     """Names of the parameters in each item (`lr=0.1 seed=3`), which become environment variables."""
     arguments: str = ""
     """The script's arguments, in shell syntax."""
+    engine: str = ""
+    """Empty: the `gridtui_engine` of the selected nodes, else the setting `jobs.engine`."""
+    engine_options: Mapping[str, str] = field(default_factory=lambda: NOTHING)
+    """Options in the engine's own terms, such as Slurm's `partition`. They override its settings."""
 
     def __post_init__(self) -> None:
         if not self.command.strip():
@@ -282,6 +286,8 @@ class Phase(StrEnum):
 
     WAITING = "waiting"
     """In a self-placing engine's own queue."""
+    HELD = "held"
+    """In that queue, and not eligible until it is released."""
     RUNNING = "running"
     FROZEN = "frozen"
     ENDED = "ended"
@@ -307,6 +313,8 @@ class Cause(StrEnum):
     """Rejected by the node: opted out, sandbox unavailable, or an input is missing."""
     BROKEN = "broken"
     """The sandbox failed to start. Counts against the node, not the job."""
+    INVALID = "invalid"
+    """The engine can never run the job as specified. It fails without retries."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -320,7 +328,7 @@ class AttemptReport:
     """As `$?` in a shell: 128 + n after signal n."""
     cause: Cause | None = None
     why: str = ""
-    """A one-line reason."""
+    """A one-line reason. For a waiting or held attempt, in the engine's words: `PENDING Resources`."""
     level: SandboxLevel | None = None
     """The sandbox level actually used."""
     elapsed: float | None = None
@@ -330,11 +338,15 @@ class AttemptReport:
     memory: int | None = None
     """Peak bytes, if a cgroup measured them."""
     output: int = 0
-    """Bytes printed, including truncated ones."""
+    """Bytes printed, including truncated ones. 0 means unknown unless `silent` is set."""
     tail: bytes = b""
     """The whole raw output of an ended attempt, if it is at most 4 kB."""
     files: int | None = None
     """Number of files in the job's directory, except unchanged inputs; None if unknown."""
+    silent: bool = False
+    """The attempt certainly printed nothing, so there is no log to fetch."""
+    engine_id: str = ""
+    """The id that the engine's own commands use, such as Slurm's `41_7`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -350,6 +362,11 @@ class Order:
     level: SandboxLevel = SandboxLevel.PLAIN
     gpus: tuple[int, ...] = ()
     """Indices of the assigned GPUs."""
+    engine: str = ""
+    allowed: tuple[str, ...] = ()
+    """For a self-placing engine: the nodes that `where` selects. Empty allows all of the engine's nodes."""
+    excluded: tuple[str, ...] = ()
+    """For a self-placing engine: nodes that are drained, quarantined or in maintenance."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -383,6 +400,10 @@ class Attempt:
     """The local directory of the outputs; empty until they are fetched."""
     kept: KeptFiles | None = None
     """Files that remain on the node."""
+    engine: str = ""
+    engine_id: str = ""
+    earlier_nodes: tuple[str, ...] = ()
+    """Where the attempt ran before its engine requeued it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -407,6 +428,8 @@ class Job:
     ended: float | None = None
     cpus: float = 1.0
     labels: Mapping[str, str] = field(default_factory=lambda: NOTHING)
+    engine: str = ""
+    """The engine of the current or last attempt."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -434,6 +457,27 @@ class Placement:
     node: str
     level: SandboxLevel
     gpus: tuple[int, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class EngineNode:
+    """A node as a self-placing engine reports it. It need not be in the inventory. None means unknown."""
+
+    engine: str
+    name: str
+    """The inventory's name for the machine, if it has one."""
+    state: str
+    """In the engine's words: `idle`, `Claimed/Busy`, `Ready`."""
+    closed: str = ""
+    """Why the node accepts no jobs; empty if it does."""
+    cpus: float | None = None
+    free_cpus: float | None = None
+    memory: int | None = None
+    free_memory: int | None = None
+    gpus: int | None = None
+    free_gpus: int | None = None
+    labels: Mapping[str, str] = field(default_factory=lambda: NOTHING)
+    """Such as `partition`."""
 
 
 def with_absolute_paths(spec: Spec) -> Spec:

@@ -67,8 +67,9 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 @pytest.fixture(scope="module")
 def lab(_lab: Lab, request: pytest.FixtureRequest) -> Lab:
-    """At least three running nodes. Each module gets new ones, so the order of modules does not matter."""
-    recipe = image.DEBIAN[getattr(request, "param", 12)]
+    """At least three running nodes. Each module gets new ones, so the order of modules does not matter. Its `IMAGES` may replace `image.DEBIAN`."""
+    release = getattr(request, "param", 12)
+    recipe = getattr(request.module, "IMAGES", image.DEBIAN)[release]
     if next(_earlier) or recipe != _lab.recipe:
         _lab.recipe = recipe
         _lab.remake()

@@ -4,7 +4,7 @@ An engine starts, monitors, terminates and removes attempts. The queue, the orde
 that takes a `NodeSource` and a queue id (empty for read-only use) and returns an `Engine`, then select it with the setting `jobs.engine`:
 
     [project.entry-points."gridtui.engines"]
-    slurm = "my_package:Slurm"
+    pbs = "my_package:PbsEngine"
 
 The value types are in `gridtui.jobs.model`. Every engine must pass `tests/contract/engines.py`. The rules:
 
@@ -17,23 +17,19 @@ The value types are in `gridtui.jobs.model`. Every engine must pass `tests/contr
 - `changes` may lose reports; `poll` repeats them.
 - Raise SshError or EngineError. Other exceptions are reported once per node, and the call is retried.
 - Data from nodes is untrusted: sanitise text and parse numbers strictly.
-- A self-placing engine (`places` is false) reports `WAITING` until it has chosen a node. It refuses requirements that it cannot express,
-  such as live metrics, and must not retry by itself.
 
-Optional members are `ReservingEngine`, `FileStoringEngine`, `progress` (a message per starting key) and `trouble(node)` (why no job can start).
+A self-placing engine (`places` is false) hands attempts to a scheduler:
 
-                      Slurm                 HTCondor              Kubernetes
-    key               --job-name            +GridtuiKey           Job name, with dashes
-    WAITING           PENDING, CONFIGURING  Idle, Held            Pending
-    FROZEN            SUSPENDED             Suspended             (unsupported)
-    ENDED, WALL       TIMEOUT               periodic_remove       DeadlineExceeded
-    ENDED, MEMORY     OUT_OF_MEMORY         hold code 34          OOMKilled
-    ENDED, EVICTED    PREEMPTED             event 004             Evicted, Preempted
-    ENDED, BROKEN     BOOT_FAIL             shadow exception      ImagePullBackOff
-    LOST              NODE_FAIL             events 022, 024       NodeLost
+- It reports `WAITING` or `HELD` with the scheduler's reason until a node is chosen. It does not retry by itself. If the scheduler requeues
+  an attempt anyway, it reports the new phase and node.
+- `poll("", keys)` covers all attempts of the queue. In other calls, `node` is the last reported one, or empty.
+- While the scheduler is unavailable, `poll` returns nothing and `trouble("")` says why. No attempt is lost by silence: report `LOST`.
+- One `start` gets up to 1,000 elements of one submission, with equal `spec`, `allowed` and `excluded`. Submit them as one array. After a
+  crash, orders are resent in other groupings.
+- It ends an attempt that it can never run with `Cause.INVALID`, and one that it cannot take now with `Cause.REFUSED`.
 
-Slurm transfers no files, and without slurmdbd it forgets ended jobs after `MinJobAge` (300 s), so the batch script must write its own report.
-HTCondor transfers files itself, and `changes` can follow its user log.
+Optional members are those of `ClusterEngine`, `ReservingEngine` and `FileStoringEngine`, `progress` (a message per starting key) and
+`trouble(node)` (why no job can start). The table `[jobs.NAME]` of a plug-in is in `settings.jobs.engines[NAME]`.
 """
 
 from __future__ import annotations
@@ -47,7 +43,7 @@ from typing import Protocol
 from ...model import Node
 from ...settings import Settings
 from ...ssh import Pool
-from ..model import AttemptKey, AttemptReport, KeptFiles, Order, SandboxLevel, Spec
+from ..model import AttemptKey, AttemptReport, EngineNode, KeptFiles, Order, SandboxLevel, Spec
 
 
 class NodeSource(Protocol):
@@ -133,7 +129,7 @@ class Engine(Protocol):
         """Send SIGTERM, then SIGKILL after `grace` seconds. A final report follows. Ignore unknown keys."""
 
     async def freeze(self, node: str, keys: Sequence[AttemptKey], frozen: bool) -> None:
-        """Freeze or resume attempts."""
+        """Freeze running attempts and hold waiting ones, or undo that. Raises EngineError with the reason if the engine refuses."""
 
     async def read(self, node: str, key: AttemptKey, offset: int, limit: int) -> bytes:
         """Read raw output; empty at the end or if there is none. Raises SshError or EngineError."""
@@ -153,6 +149,23 @@ class Engine(Protocol):
 
     async def close(self) -> None:
         """Release connections. Attempts keep running."""
+
+
+class ClusterEngine(Protocol):
+    """Optional, each by itself, for self-placing engines. Methods raise SshError or EngineError if the scheduler is unavailable."""
+
+    @property
+    def can_hold(self) -> bool:
+        """Whether `freeze` works; true if missing. Readable without a connection."""
+
+    async def validate(self, order: Order) -> None:
+        """Raise UsageError if the job can never run. Called at submission with a placeholder key; submits nothing."""
+
+    async def list_nodes(self) -> Sequence[EngineNode]:
+        """Return the scheduler's nodes."""
+
+    async def drain(self, node: str, drained: bool, reason: str) -> None:
+        """Close a node for new jobs of all users, or open it. Raises EngineError if this login is not permitted to."""
 
 
 class ReservingEngine(Protocol):

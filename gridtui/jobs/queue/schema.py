@@ -149,7 +149,7 @@ CREATE TABLE output (
 MIGRATIONS = (FIRST, SECOND, THIRD)
 
 
-_MAPPINGS = ("labels", "env", "licences")
+_MAPPINGS = ("labels", "env", "licences", "engine_options")
 _PLAIN = tuple(
     item.name for item in fields(Spec) if item.name not in {*_MAPPINGS, "needs", "sandbox", "inputs", "idle"}
 )
