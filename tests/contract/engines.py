@@ -10,45 +10,87 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import subprocess
+import tempfile
+import uuid
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, cast
 
 import pytest
 
-from gridtui.errors import EngineError, SshError
+from gridtui.errors import EngineError, SshError, UsageError
 from gridtui.jobs.engines.protocol import Engine, FileStoringEngine
-from gridtui.jobs.model import AttemptKey, AttemptReport, Cause, Input, JobId, Order, Phase, Sandbox, SandboxLevel, Spec
+from gridtui.jobs.model import (
+    AttemptKey,
+    AttemptReport,
+    Cause,
+    Input,
+    JobId,
+    Needs,
+    Order,
+    Phase,
+    Sandbox,
+    SandboxLevel,
+    Spec,
+)
 
 QUEUE = "c0ffee00"
 LONG = "echo begun; exec sleep 600"
+HOSTILE = "$(Process) $$(x) `id` %j 'a\" \\ é"
+
+
+def run_locally(script):
+    return subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=False).stdout
 
 
 @dataclass
 class Bench:
-    """One engine, with one node that can run plain `sh`."""
+    """One engine, with nodes that can run plain `sh`."""
 
     make: Callable[[], Engine]
     """Create another engine for the same nodes, as after a controller restart."""
     node: str
+    """Empty for a self-placing engine."""
     away: Callable[[bool], None]
-    """Cut the node off, or let it come back."""
+    """Cut the node or the scheduler off, or let it come back."""
     numbers: Iterable[int] = field(default_factory=lambda: itertools.count(1))
+    run: Callable[[str], str] | None = run_locally
+    """Run a script on every node and join the output; None if tests cannot reach the nodes."""
+    scratch: str = ""
+    """A directory that jobs and `run` share on each node; by default the test's `tmp_path`."""
+    defaults: dict[str, Any] = field(default_factory=lambda: {"sandbox": Sandbox(most=SandboxLevel.PLAIN)})
+    """Fields of every specification."""
+    level: SandboxLevel = SandboxLevel.PLAIN
+    tails: bool = True
+    """Reports contain short logs."""
+    patience: float = 30.0
 
     def order(self, command: str, **values: Any) -> Order:
         """The next job's first attempt."""
         number = next(iter(self.numbers))
-        spec = Spec(command, sandbox=Sandbox(most=SandboxLevel.PLAIN), **values)
-        return Order(AttemptKey(QUEUE, JobId(number), 1), spec, node=self.node)
+        return Order(AttemptKey(QUEUE, JobId(number), 1), Spec(command, **self.defaults | values), node=self.node)
+
+    def array(self, command: str, indices: Iterable[int], **values: Any) -> list[Order]:
+        first = self.order(command, **values)
+        return [
+            replace(first, key=AttemptKey(QUEUE, JobId(first.key.id.number, index), 1), item=f"{index} {HOSTILE}")
+            for index in indices
+        ]
+
+    def path(self, tmp_path: Path) -> str:
+        """A new file name for side effects."""
+        return f"{self.scratch or tmp_path}/{uuid.uuid4().hex}" if self.run else "/dev/null"
 
 
 class Watcher:
     """An engine and the reports that it has sent."""
 
-    def __init__(self, engine: Engine, node: str) -> None:
-        self.engine, self.node = engine, node
+    def __init__(self, bench: Bench) -> None:
+        self.engine, self.node, self._bench = bench.make(), bench.node, bench
+        self.pause = 0.05 if bench.node else 0.3
         self.reported: dict[AttemptKey, list[AttemptReport]] = {}
         self._task = asyncio.create_task(self._listen())
 
@@ -65,7 +107,7 @@ class Watcher:
 
     async def until(self, key: AttemptKey, *phases: Phase) -> AttemptReport:
         """Wait for a report with one of these phases, pushed or polled."""
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(self._bench.patience):
             while True:
                 for report in self.reported.get(key, ()):
                     if report.phase in phases:
@@ -73,7 +115,25 @@ class Watcher:
                 now = await self.poll(key)
                 if now and now.phase in phases:
                     return now
-                await asyncio.sleep(0.05)
+                await asyncio.sleep(self.pause)
+
+    async def read(self, key, least):
+        """Wait for at least `least` bytes of output."""
+        node = self.node or (await self.until(key, Phase.RUNNING, Phase.FROZEN, Phase.ENDED)).node
+        async with asyncio.timeout(self._bench.patience):
+            while len(data := await self.engine.read(node, key, 0, 1 << 16)) < least:  # noqa: ASYNC110 - the node is asked
+                await asyncio.sleep(self.pause)
+        return data
+
+    async def log(self, report):
+        """Return the log of an ended attempt, as the dispatcher gets it."""
+        if self._bench.tails or report.silent or 0 < len(report.tail) == report.output:
+            assert report.output == len(report.tail)
+            return report.tail
+        with tempfile.TemporaryDirectory() as folder:
+            log = Path(folder) / "log"
+            await self.engine.fetch(report.node, report.key, (), Path(folder), log, 1 << 20)
+            return log.read_bytes()
 
     async def close(self) -> None:
         self._task.cancel()
@@ -83,27 +143,16 @@ class Watcher:
 
 @asynccontextmanager
 async def watched(bench: Bench) -> AsyncIterator[Watcher]:
-    watcher = Watcher(bench.make(), bench.node)
+    watcher = Watcher(bench)
     try:
         yield watcher
     finally:
         await watcher.close()
 
 
-async def read(engine: Engine, node: str, key: AttemptKey, least: int) -> bytes:
-    """Wait for at least `least` bytes of output."""
-    async with asyncio.timeout(30):
-        while len(data := await engine.read(node, key, 0, 1 << 16)) < least:  # noqa: ASYNC110 - the node is asked
-            await asyncio.sleep(0.05)
-    return data
-
-
-def alive(pid: int) -> bool:
-    """Whether such a process is there, and no zombie."""
-    try:
-        return "State:\tZ" not in Path(f"/proc/{pid}/status").read_text()
-    except (FileNotFoundError, ProcessLookupError):
-        return False
+def assert_cancelled(bench, report, status):
+    """A scheduler may discard the exit status of a cancelled job."""
+    assert report.cause is Cause.CANCELLED and report.exit in ((status,) if bench.node else (status, None)), report
 
 
 class EngineContract:
@@ -118,9 +167,9 @@ class EngineContract:
         order = bench.order("echo out; echo err >&2; exit 3")
         engine.add(await engine.engine.start([order]))
         done = await engine.until(order.key, Phase.ENDED)
-        assert (done.exit, done.cause, done.node) == (3, Cause.EXIT, bench.node), done
-        assert done.level is SandboxLevel.PLAIN
-        assert (done.output, done.tail) == (8, b"out\nerr\n")
+        assert (done.exit, done.cause) == (3, Cause.EXIT) and done.node and bench.node in ("", done.node), done
+        assert done.level is bench.level
+        assert await engine.log(done) == b"out\nerr\n"
         again = await engine.poll(order.key)
         assert again is not None and (again.phase, again.exit) == (Phase.ENDED, 3), (
             "an ended attempt stays until forget"
@@ -129,16 +178,17 @@ class EngineContract:
     async def test_changes_arrive_without_polling(self, bench: Bench, engine: Watcher) -> None:
         order = bench.order("true")
         await engine.engine.start([order])
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(bench.patience):
             while not any(  # noqa: ASYNC110 - must not call poll
                 report.phase is Phase.ENDED for report in engine.reported.get(order.key, ())
             ):
                 await asyncio.sleep(0.02)
 
     async def test_a_key_is_started_once(self, bench: Bench, engine: Watcher, tmp_path: Path) -> None:
-        order = bench.order(f"echo ran >> {tmp_path}/effects; echo begun; exec sleep 600")
+        effects = bench.path(tmp_path)
+        order = bench.order(f"echo ran >> {effects}; echo begun; exec sleep 600")
         await asyncio.gather(*(engine.engine.start([order]) for _ in range(4)))
-        await read(engine.engine, bench.node, order.key, 6)
+        await engine.read(order.key, 6)
         await engine.engine.end(bench.node, [order.key], grace=1)
         await engine.until(order.key, Phase.ENDED)
         [report] = await engine.engine.start([order])
@@ -146,21 +196,21 @@ class EngineContract:
         async with watched(bench) as second:
             [report] = await second.engine.start([order])
             assert report.phase is Phase.ENDED
-        assert (tmp_path / "effects").read_text() == "ran\n"
+        assert bench.run is None or bench.run(f"cat {effects}") == "ran\n"
 
     async def test_many_orders_at_once(self, bench: Bench, engine: Watcher) -> None:
-        orders = [bench.order(f"echo {number}") for number in range(20)]
+        orders = [bench.order(f"echo {number}") for number in range(20 if bench.node else 4)]
         await engine.engine.start(orders)
         for number, order in enumerate(orders):
             report = await engine.until(order.key, Phase.ENDED)
-            assert (report.exit, report.tail) == (0, b"%d\n" % number)
+            assert (report.exit, await engine.log(report)) == (0, b"%d\n" % number)
         await engine.engine.forget(bench.node, [order.key for order in orders])
 
     async def test_a_missing_attempt_is_unknown(self, bench: Bench, engine: Watcher) -> None:
         order = bench.order("true")
         report = await engine.poll(order.key)
         assert report is not None and (report.key, report.phase) == (order.key, Phase.UNKNOWN)
-        assert engine.engine.ground(bench.node) is not None
+        assert not bench.node or engine.engine.ground(bench.node) is not None
         await engine.engine.end(bench.node, [order.key], grace=1)
         await engine.engine.forget(bench.node, [order.key])
         with contextlib.suppress(EngineError):
@@ -174,33 +224,37 @@ class EngineContract:
         async with watched(bench) as second:
             found = {report.key: report for report in await second.engine.poll(bench.node, [])}
             assert found[order.key].phase is Phase.RUNNING, "without being asked for it"
-            assert await read(second.engine, bench.node, order.key, 6) == b"begun\n"
+            assert await second.read(order.key, 6) == b"begun\n"
             await second.engine.end(bench.node, [order.key], grace=1)
             report = await second.until(order.key, Phase.ENDED)
-            assert (report.cause, report.exit) == (Cause.CANCELLED, 143), report
+            assert_cancelled(bench, report, 143)
 
     async def test_sigkill_follows_the_grace_period(self, bench: Bench, engine: Watcher) -> None:
         order = bench.order("trap '' TERM; echo begun; while :; do sleep 1; done")
         await engine.engine.start([order])
-        await read(engine.engine, bench.node, order.key, 6)
+        await engine.read(order.key, 6)
         await engine.engine.end(bench.node, [order.key], grace=0.5)
         report = await engine.until(order.key, Phase.ENDED)
-        assert (report.cause, report.exit) == (Cause.CANCELLED, 137)
+        assert_cancelled(bench, report, 137)
 
     async def test_freeze_and_resume(self, bench: Bench, engine: Watcher, tmp_path: Path) -> None:
-        go = tmp_path / "go"
+        if not getattr(engine.engine, "can_hold", True):
+            with pytest.raises(EngineError):
+                await engine.engine.freeze(bench.node, [bench.order("true").key], True)
+            return
+        go = bench.path(tmp_path)
         order = bench.order(f"echo begun; until [ -e {go} ]; do sleep 0.05; done; echo done")
         await engine.engine.start([order])
-        await read(engine.engine, bench.node, order.key, 6)
+        await engine.read(order.key, 6)
         await engine.engine.freeze(bench.node, [order.key], True)
         await engine.until(order.key, Phase.FROZEN)
-        go.touch()
+        bench.run(f"touch {go}")
         await asyncio.sleep(0.5)
-        assert await engine.engine.read(bench.node, order.key, 0, 100) == b"begun\n"
+        assert await engine.read(order.key, 0) == b"begun\n"
         engine.reported.clear()
         await engine.engine.freeze(bench.node, [order.key], False)
         report = await engine.until(order.key, Phase.ENDED)
-        assert (report.exit, report.tail) == (0, b"begun\ndone\n")
+        assert (report.exit, await engine.log(report)) == (0, b"begun\ndone\n")
 
     async def test_inputs_and_outputs_are_transferred(self, bench: Bench, engine: Watcher, tmp_path: Path) -> None:
         (tmp_path / "in").write_bytes(b"2 3\n")
@@ -215,7 +269,9 @@ class EngineContract:
         assert report.exit == 5, report
         log, into = tmp_path / "kept" / "log", tmp_path / "into"
         log.parent.mkdir()
-        names = await engine.engine.fetch(bench.node, order.key, order.spec.outputs, into, log, order.spec.output_limit)
+        names = await engine.engine.fetch(
+            report.node, order.key, order.spec.outputs, into, log, order.spec.output_limit
+        )
         assert list(names) == ["out/sum of it's $HOME"]
         assert (into / names[0]).read_text() == "5\n"
         assert [path.name for path in into.rglob("*") if path.is_file()] == ["sum of it's $HOME"]
@@ -232,56 +288,133 @@ class EngineContract:
         order = bench.order("echo said; mkdir out; cat in in > out/a", inputs=inputs)
         nothing = bench.order("cat in", inputs=inputs)
         engine.add(await engine.engine.start([order, nothing]))
+        node = (await engine.until(order.key, Phase.ENDED)).node
         assert (await engine.until(order.key, Phase.ENDED)).files == 1
         assert (await engine.until(nothing.key, Phase.ENDED)).files == 0
         log, into = tmp_path / "log", tmp_path / "into"
-        await engine.engine.fetch(bench.node, order.key, (), into, log, 1000)
+        await engine.engine.fetch(node, order.key, (), into, log, 1000)
         for _ in range(2):
-            left = await keeping.files(bench.node, order.key)
+            left = await keeping.files(node, order.key)
             assert (left.names, left.files, left.bytes) == (("out/a",), 1, 4)
-            await keeping.keep(bench.node, [order.key])
+            await keeping.keep(node, [order.key])
             report = await engine.poll(order.key)
             assert report is not None and report.phase is Phase.UNKNOWN
-        assert list(await engine.engine.fetch(bench.node, order.key, ("out/*",), into, log, 1000)) == ["out/a"]
+        assert list(await engine.engine.fetch(node, order.key, ("out/*",), into, log, 1000)) == ["out/a"]
         assert (into / "out" / "a").read_text() == "2\n2\n" and log.read_text() == "said\n"
         await engine.engine.forget(bench.node, [order.key, nothing.key])
-        assert (await keeping.files(bench.node, order.key)).files == 0
+        assert (await keeping.files(node, order.key)).files == 0
         with pytest.raises(EngineError):
-            await engine.engine.fetch(bench.node, order.key, ("out/*",), into, log, 1000)
+            await engine.engine.fetch(node, order.key, ("out/*",), into, log, 1000)
 
     async def test_forget_removes_attempts(self, bench: Bench, engine: Watcher, tmp_path: Path) -> None:
+        beats = bench.path(tmp_path)
         ended, runs = (
             bench.order("true"),
-            bench.order(f"trap '' TERM; echo $$ > {tmp_path}/pid; echo begun; exec sleep 600"),
+            bench.order(f"trap '' TERM; echo begun; while sleep 0.1; do echo >> {beats}; done"),
         )
         await engine.engine.start([ended, runs])
         await engine.until(ended.key, Phase.ENDED)
-        await read(engine.engine, bench.node, runs.key, 6)
+        await engine.read(runs.key, 6)
         await engine.engine.forget(bench.node, [ended.key, runs.key])
         engine.reported.clear()
         for order in (ended, runs):
             await engine.until(order.key, Phase.UNKNOWN)
-        pid = int((tmp_path / "pid").read_text())
-        async with asyncio.timeout(10):
-            while alive(pid):  # noqa: ASYNC110 - not a child process
-                await asyncio.sleep(0.05)
+        async with asyncio.timeout(bench.patience):
+            while bench.run:
+                bench.run(f"rm -f {beats}")
+                await asyncio.sleep(1)
+                if not bench.run(f"cat {beats}"):
+                    break
 
     async def test_an_unreachable_node_gives_no_report(self, bench: Bench, engine: Watcher) -> None:
         before, during = bench.order(LONG), bench.order("true")
         await engine.engine.start([before])
         await engine.until(before.key, Phase.RUNNING)
         bench.away(True)
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(2 * bench.patience):
             assert list(await engine.engine.start([during])) == []
             assert list(await engine.engine.poll(bench.node, [before.key, during.key])) == []
             assert engine.engine.ground(bench.node) is None
             await engine.engine.end(bench.node, [before.key], grace=1)
             await engine.engine.freeze(bench.node, [before.key], True)
             await engine.engine.forget(bench.node, [before.key])
-            with pytest.raises((EngineError, SshError)):
-                await engine.engine.read(bench.node, before.key, 0, 10)
+            if bench.node:
+                with pytest.raises((EngineError, SshError)):
+                    await engine.engine.read(bench.node, before.key, 0, 10)
+            else:
+                assert engine.engine.trouble("")
         bench.away(False)
         engine.reported.clear()
         await engine.until(during.key, Phase.UNKNOWN)
         await engine.until(before.key, Phase.RUNNING)
         await engine.engine.forget(bench.node, [before.key])
+
+
+class ClusterContract(EngineContract):
+    """For self-placing engines, with `Bench.node` empty."""
+
+    async def test_an_array_runs_once_in_any_grouping(self, bench, engine, tmp_path):
+        effects = bench.path(tmp_path)
+        (tmp_path / "in").write_text("input\n")
+        command = f'echo $GRIDTUI_INDEX >> {effects}; cat in; printf %s "$GRIDTUI_ITEM $GRIDTUI_NODE"; [ $GRIDTUI_INDEX != 7 ]'
+        orders = bench.array(command, (0, 7, 8, 999_999), name=HOSTILE, inputs=(Input(str(tmp_path / "in"), "in"),))
+        await engine.engine.start(orders[:3])
+        async with watched(bench) as second:
+            await second.engine.start(orders[1:])
+            ids = set()
+            for order in orders:
+                report = await second.until(order.key, Phase.ENDED)
+                assert (report.cause, report.exit) == (Cause.EXIT, int(order.key.id.index == 7))
+                assert await second.log(report) == f"input\n{order.item} {report.node}".encode()
+                ids.add(report.engine_id)
+            assert len(ids) == len(orders)
+            await second.engine.forget("", [order.key for order in orders])
+        assert bench.run is None or sorted(bench.run(f"cat {effects}").split()) == ["0", "7", "8", "999999"]
+
+    async def test_one_element_can_be_cancelled(self, bench, engine):
+        first, second = bench.array(LONG, (1, 2))
+        await engine.engine.start([first, second])
+        await engine.read(first.key, 6)
+        await engine.engine.end("", [first.key], grace=1)
+        assert (await engine.until(first.key, Phase.ENDED)).cause is Cause.CANCELLED
+        await engine.engine.forget("", [first.key])
+        assert await engine.read(second.key, 6) == b"begun\n"
+        assert (await engine.poll(second.key)).phase is Phase.RUNNING
+        await engine.engine.forget("", [second.key])
+
+    async def test_a_job_waits_with_a_reason_for_its_drained_node(self, bench, engine):
+        name = [one.name for one in await engine.engine.list_nodes() if one.cpus and not one.closed][-1]
+        waits, cancelled = (replace(bench.order("true"), allowed=(name,)) for _ in range(2))
+        await engine.engine.drain(name, True, HOSTILE)
+        try:
+            async with asyncio.timeout(bench.patience):
+                while not any(one.closed for one in await engine.engine.list_nodes() if one.name == name):  # noqa: ASYNC110
+                    await asyncio.sleep(engine.pause)
+            await engine.engine.validate(waits)
+            await engine.engine.start([waits, cancelled])
+            assert (await engine.until(waits.key, Phase.WAITING)).why
+            await engine.engine.end("", [cancelled.key], grace=1)
+            assert (await engine.until(cancelled.key, Phase.ENDED)).cause is Cause.CANCELLED
+            if getattr(engine.engine, "can_hold", True):
+                await engine.engine.freeze("", [waits.key], True)
+                assert (await engine.until(waits.key, Phase.HELD)).why
+                await engine.engine.freeze("", [waits.key], False)
+        finally:
+            await engine.engine.drain(name, False, "")
+        report = await engine.until(waits.key, Phase.ENDED)
+        assert (report.exit, report.node) == (0, name)
+        await engine.engine.forget("", [waits.key, cancelled.key])
+
+    async def test_an_impossible_job_is_rejected(self, bench, engine):
+        order = bench.order("true", engine_options={"no such\noption": "1"})
+        with pytest.raises(UsageError):
+            await engine.engine.validate(order)
+        [report] = await engine.engine.start([order])
+        assert (report.phase, report.cause) == (Phase.ENDED, Cause.INVALID) and report.why
+
+    async def test_the_time_limit_is_enforced(self, bench, engine):
+        order = bench.order(LONG, needs=replace(bench.defaults.get("needs", Needs()), wall=2))
+        await engine.engine.start([order])
+        report = await engine.until(order.key, Phase.ENDED)
+        assert (report.cause, await engine.log(report)) == (Cause.WALL, b"begun\n")
+        await engine.engine.forget("", [order.key])

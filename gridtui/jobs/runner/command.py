@@ -26,14 +26,17 @@ class JobScripts:
     """One line of per-element variables, run before the command."""
 
 
-def build_scripts(order: Order) -> JobScripts:
-    """Build the scripts. Exports come first, so that the job's own text cannot affect how they are parsed."""
+def build_scripts(order: Order, *, variables: bool = True) -> JobScripts:
+    """Build the scripts. Exports come first, so that the job's own text cannot affect how they are parsed.
+
+    Without `variables`, the caller exports those of `build_variables`.
+    """
     spec = order.spec
     exports = "".join(f"export {quote(f'{name}={value}')}\n" for name, value in spec.env.items())
     for mark, folder in (("#SBATCH", "SLURM_SUBMIT_DIR"), ("#PBS", "PBS_O_WORKDIR")):
         if mark in _find_schedulers(spec.command):  # such scripts usually cd there to find their files
             exports += f'export {folder}="$PWD"\n'
-    per_element = f"export {quote(*_build_variables(order))}"
+    per_element = f"export {quote(*build_variables(order))}" if variables else ""
     if "\n" in per_element or len(_encode(per_element)) > MAX_EXTRA_BYTES:
         exports, per_element = f"{per_element}\n{exports}", ""
     script = ""
@@ -44,7 +47,7 @@ def build_scripts(order: Order) -> JobScripts:
     return JobScripts(_encode(f"{exports}{command}\n"), _encode(script), _encode(per_element))
 
 
-def _build_variables(order: Order) -> list[str]:
+def build_variables(order: Order) -> list[str]:
     """Return `name=value` pairs for this element and attempt."""
     key, needs = order.key, order.spec.needs
     pairs: dict[str, object] = {

@@ -1,0 +1,24 @@
+# shellcheck shell=sh disable=SC2034 # `dated` is for the keeper and the wrapper of other engines
+# Count the files that a job wrote.
+
+# The ctime of tmp/.gridtui separates inputs from files that the job writes. The job creates it, because a sandbox may chown the inputs
+# just before the start, and waits for the next tick of the file clock: a few milliseconds, or a second with busybox.
+# shellcheck disable=SC2016
+dated='(cd "${0%/*}/tmp" || cd /tmp; n=0; : >.gridtui-; until [ .gridtui -nt .gridtui- ] || [ $? != 1 ] || [ $n = 5025 ]; do n=$((n + 1)); [ $n -lt 5000 ] || sleep 0.05 || sleep 1; : >.gridtui; done) 2>/dev/null; '
+
+count_files() { # prints `files=` and `bytes=` (without unchanged inputs), `disk=` (everything), then the first names
+    for each in find stat awk; do command -v $each >/dev/null || return; done
+    # Names can contain newlines, so start each record with a random marker.
+    IFS= read -r mark </proc/sys/kernel/random/uuid
+    find tmp/.gridtui work ! -type d -exec stat -c "$mark %.Z %s %b %B %n" {} + 2>/dev/null | awk -v mark="$mark" '
+        $1 != mark { if (open) name[files] = name[files] "\001" $0; next }
+        { open = 0; text = substr($0, length($1 $2 $3 $4 $5) + 6) }
+        text == "tmp/.gridtui" { since = $2; next }
+        { disk += $4 * $5 }
+        $2 + 0 >= since + 0 { files++; bytes += $3; if (files <= 20) { open = 1; name[files] = substr(text, 6) } }
+        END {
+            printf "files=%.0f bytes=%.0f disk=%.0f\n", files, bytes, disk
+            # The names must fit in the preallocated report.
+            for (i = 1; i <= 20 && i <= files && (all += length(name[i]) + 1) < 3500; i++) print name[i]
+        }'
+}
