@@ -10,7 +10,7 @@ from dataclasses import replace
 from statistics import median
 
 from ..model import Reason, State, Verdict, duration, worst
-from .rules import REACH, Rule
+from .rules import PROBE, REACH, Rule
 
 
 def is_down(verdict: Verdict) -> bool:
@@ -89,14 +89,20 @@ def find_lost_routes(
 
 
 def evaluate_controller(
-    lost: Mapping[str, Collection[str]], behind: float, clock: Rule | None, now: float, before: Verdict | None
+    lost: Mapping[str, Collection[str]],
+    behind: float,
+    clock: Rule | None,
+    now: float,
+    before: Verdict | None,
+    outages: Iterable[str] = (),
 ) -> Verdict:
-    """Return the controller's verdict from its `lost` routes and the seconds that its clock is `behind` the nodes."""
+    """Return the controller's verdict from its `lost` routes, the seconds that its clock is `behind` the nodes, and failed sources."""
     known = {reason.rule + reason.text: reason.since for reason in before.reasons} if before else {}
     found: list[tuple[str, State, str, float | None]] = [
         (REACH, State.CRITICAL, _ROUTE_MESSAGES.get(route, _DEFAULT_MESSAGE).format(len(names), route), None)
         for route, names in lost.items()
     ]
+    found += [(PROBE, State.CRITICAL, text, None) for text in outages]
     limits = {State.CRITICAL: clock.crit, State.WARNING: clock.warn} if clock else {}
     for state, limit in limits.items():
         if limit and limit.alerts(behind):

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import math
-import random
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from .. import health, ping
-from ..errors import PingError, StateError
+from .. import health
+from ..errors import StateError
 from ..events import Event, MessageLogged, VerdictChanged
 from ..model import NOTHING, Node, PingMethod, State, Status, Verdict, duration, login_key
 from ..settings import Settings
@@ -20,7 +19,8 @@ from . import shortage
 from .bus import EventBus
 from .history import BUFFER_LENGTH, PLOTTED_METRICS
 from .mutes import MuteStore
-from .watcher import NodeWatcher
+from .state import MonitoredNode, NodeSource
+from .watcher import SshSource
 
 NAN = math.nan
 MAX_SAMPLE_AGE = 3.0
@@ -30,7 +30,7 @@ MAX_SAMPLE_AGE = 3.0
 class SampleAverager:
     """The recorder's view of a monitor: one value per metric since the last call. About 15 µs per call."""
 
-    def __init__(self, watch: Callable[[str], NodeWatcher], metrics: Sequence[str], fast: float) -> None:
+    def __init__(self, watch: Callable[[str], MonitoredNode], metrics: Sequence[str], fast: float) -> None:
         self._watch = watch
         self._metrics = metrics
         self._fast = fast
@@ -100,25 +100,31 @@ class Monitor:
     """Monitors `nodes` between `start` and `close`. Use it only from the event loop."""
 
     def __init__(
-        self, nodes: Mapping[str, Node], settings: Settings, pool: Pool, mutes: MuteStore | None = None
+        self,
+        nodes: Mapping[str, Node],
+        settings: Settings,
+        pool: Pool,
+        mutes: MuteStore | None = None,
+        source: NodeSource | None = None,
     ) -> None:
         self.nodes = nodes
         self.mutes = mutes or MuteStore(nodes)
         self.intervals = settings.intervals
         self.pool = pool
-        self.pinger: ping.Pinger | None = None
+        self._source = source or SshSource(pool)
         self.bus = EventBus(self.status)
         self._settings = settings
-        self._watchers: dict[str, NodeWatcher] = {}
-        self._removed: dict[str, NodeWatcher] = {}
+        self._watchers: dict[str, MonitoredNode] = {}
+        self._removed: dict[str, MonitoredNode] = {}
         """Idle watchers without data, for readers that still hold the name of a removed node."""
-        self._runs: dict[str, asyncio.Task[None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._parents: dict[str, str] = {}
         self._deferred: dict[str, asyncio.TimerHandle] = {}
         self._muted: set[str] = set()
         self.controller = Verdict(health.CONTROLLER, State.OK, time.time())
         """Problems of the controller that make nodes appear unhealthy."""
+        self.source_problem = ""
+        """A failure of the source, which becomes part of `controller`."""
         self.skew = 0.0
         self._cut_off: frozenset[str] = frozenset()
         """Nodes that are unreachable because of the controller."""
@@ -136,14 +142,9 @@ class Monitor:
         self.nodes = nodes
         children, self._parents = self._parents, {name: node.parent for name, node in nodes.items() if node.parent}
         self._only_local = all(node.local for node in nodes.values())
-        if self.pinger is None and not self._only_local:
-            try:
-                self.pinger = ping.Pinger.open()
-            except PingError as error:
-                self.emit(MessageLogged(time.time(), None, str(error)))
         for name in self._watchers.keys() - nodes.keys():
             old = self._stop_watcher(name)
-            blank = self._removed[name] = NodeWatcher(old.node, old.rules, self)
+            blank = self._removed[name] = MonitoredNode(old.node, old.rules, self)
             blank.reach = replace(blank.reach, error="removed from the inventory")
         for name, node in nodes.items():
             watch = self._watchers.get(name)
@@ -155,21 +156,15 @@ class Monitor:
         self._update_blame({*children, *self._parents} & nodes.keys())
 
     def _start_watcher(self, node: Node, rules: health.Rules) -> None:
-        watch = NodeWatcher(node, rules, self)
-        if node.name in self._watchers and (old := self._stop_watcher(node.name)).node.address == node.address:
+        old = self._stop_watcher(node.name) if node.name in self._watchers else None
+        watch = self._watchers[node.name] = self._source.add(node, rules, self)
+        if old and old.node.address == node.address:
             watch.ring, watch.history = old.ring, old.history
         self._removed.pop(node.name, None)
-        self._watchers[node.name] = watch
-        task = self._runs[node.name] = asyncio.create_task(self._run_watcher(watch))
-        self._tasks.add(task)
 
-    def _stop_watcher(self, name: str) -> NodeWatcher:
-        watch, task = self._watchers.pop(name), self._runs.pop(name)
-        task.cancel()
-        task.add_done_callback(self._tasks.discard)
-        watch.stop()
-        if self.pinger:
-            self.pinger.unwatch(name)
+    def _stop_watcher(self, name: str) -> MonitoredNode:
+        watch = self._watchers.pop(name)
+        self._source.remove(name)
         if timer := self._deferred.pop(name, None):
             timer.cancel()
         if name in self._cut_off:
@@ -182,23 +177,21 @@ class Monitor:
             timer.cancel()
         for task in self._tasks:
             task.cancel()
+        await self._source.close()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self._tasks.clear()
-        if self.pinger:
-            self.pinger.close()
-            self.pinger = None
         self.bus.close()
 
     @property
     def method(self) -> PingMethod:
         if self._only_local:
             return PingMethod.LOCAL
-        return self.pinger.method if self.pinger else PingMethod.TCP
+        return self._source.method
 
     def status(self, name: str) -> Status:
         return self.watch(name).status()
 
-    def watch(self, name: str) -> NodeWatcher:
+    def watch(self, name: str) -> MonitoredNode:
         return self._watchers.get(name) or self._removed[name]
 
     def refresh(self, names: Iterable[str]) -> None:
@@ -223,12 +216,12 @@ class Monitor:
     def events(self) -> AsyncIterator[Event]:
         return self.bus.read()
 
-    # ---- WatcherHost ----
+    # ---- NodeHost ----
 
     def emit(self, event: Event) -> None:
         self.bus.emit(event)
 
-    def on_change(self, watch: NodeWatcher) -> None:
+    def on_change(self, watch: MonitoredNode) -> None:
         """Publish the node's status, and its verdict if that changed."""
         name, verdict, published = watch.node.name, watch.state.verdict, watch.published
         if self._watchers.get(name) is not watch:
@@ -275,7 +268,7 @@ class Monitor:
             if name in self._deferred or blamed == watch.published.blamed:
                 continue
             if blamed is None and watch.state.verdict.layer is not None:
-                self.pool.wake(watch.node)
+                watch.wake()
                 self._deferred[name] = asyncio.get_running_loop().call_later(CHILD_GRACE, self._publish, name)
             else:
                 self._publish(name)
@@ -305,9 +298,10 @@ class Monitor:
         lost = health.find_lost_routes(silent, self._watchers, lambda name: self._watchers[name].route)
         lost = lost or shortage.find_shortages(down, len(remote))
         clock = next((watch.rules.metrics.get("clock") for watch in remote), None)
+        outages = sorted({self.source_problem, *(watch.outage for watch in self._watchers.values())} - {""})
         before, self.controller = (
             self.controller,
-            health.evaluate_controller(lost, self.skew, clock, time.time(), self.controller),
+            health.evaluate_controller(lost, self.skew, clock, time.time(), self.controller, outages),
         )
         cut_off = frozenset(name for names in lost.values() for name in names)
         if health.has_changed(before, self.controller):
@@ -368,19 +362,6 @@ class Monitor:
             await asyncio.sleep(HEARTBEAT)
 
     # ---- tasks ----
-
-    async def _run_watcher(self, watch: NodeWatcher) -> None:
-        # Stagger the starts, so that a thousand nodes are not resolved in one loop iteration.
-        await asyncio.sleep(random.random() * len(self.nodes) / 500)  # noqa: S311
-        try:
-            await watch.run()
-        except Exception as error:
-            self.emit(
-                MessageLogged(
-                    time.time(), watch.node.name, f"internal error: {type(error).__name__}: {error}", alarm=True
-                )
-            )
-            raise
 
     async def _run_heartbeat(self) -> None:
         """Evaluate the controller, and detect a suspend by the jump of the wall clock."""

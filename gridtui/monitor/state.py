@@ -1,0 +1,246 @@
+"""What a monitor knows about one node, and the interface of the sources that feed it."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Container, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Protocol
+
+from .. import health, ping
+from ..events import Event, FactsReceived, NodeRebooted
+from ..health.rules import PROBE
+from ..model import Facts, Layer, Node, PingMethod, Reach, Reason, RoundTrips, Sample, State, Status, Verdict
+from .history import MetricBuffer, PingBuffer
+
+if TYPE_CHECKING:
+    from ..settings import Intervals
+    from ..ssh import Connection
+
+PING_WINDOW = 60
+"""Pings used for statistics: one minute at the default interval."""
+GAP_MARGIN = 3.0
+"""Seconds, beyond three intervals and a timeout, before late values count as a gap."""
+NETWORK_LAYERS = (Layer.ICMP, Layer.TCP)
+"""After a failure at these layers, a ping reply suggests that the node is back."""
+
+
+class NodeHost(Protocol):
+    """The part of `Monitor` that nodes and sources use."""
+
+    intervals: Intervals
+    skew: float
+    """Seconds that the controller's clock is behind most nodes; 0 if it is correct."""
+
+    def emit(self, event: Event) -> None: ...
+    def on_change(self, watch: MonitoredNode) -> None:
+        """Handle a change of the node's status and possibly its verdict."""
+
+
+class NodeSource(Protocol):
+    """Feeds the nodes of a monitor."""
+
+    @property
+    def method(self) -> PingMethod: ...
+
+    def add(self, node: Node, rules: health.Rules, host: NodeHost) -> MonitoredNode:
+        """Return a new state for the node, and feed it from the next iteration of the event loop."""
+
+    def remove(self, name: str) -> None: ...
+    async def close(self) -> None: ...
+
+
+class _MergedMetrics(Mapping[str, float]):
+    """Ping and sample metrics as one mapping. Avoids a copy for every sample of every node."""
+
+    __slots__ = ("_sampled", "_trips")
+
+    def __init__(self, trips: dict[str, float], sampled: Mapping[str, float]) -> None:
+        self._trips = trips
+        self._sampled = sampled
+
+    def __getitem__(self, name: str) -> float:
+        return self._trips[name] if name in self._trips else self._sampled[name]
+
+    def get(self, name: str, default: Any = None) -> Any:
+        value = self._trips.get(name)
+        return self._sampled.get(name, default) if value is None else value
+
+    def __iter__(self) -> Iterator[str]:
+        yield from self._trips
+        yield from self._sampled
+
+    def __len__(self) -> int:
+        return len(self._trips) + len(self._sampled)
+
+
+def trip_metrics(trips: RoundTrips) -> dict[str, float]:
+    """Return the known ping metrics: times in seconds, `loss` in percent."""
+    values = {
+        "rtt": trips.last,
+        "rtt.min": trips.min,
+        "rtt.avg": trips.avg,
+        "rtt.max": trips.max,
+        "jitter": trips.jitter,
+        "loss": trips.loss if trips.sent else None,
+    }
+    return {name: value for name, value in values.items() if value is not None}
+
+
+class MonitoredNode:
+    """One node's reachability, sample, facts, history and verdict."""
+
+    def __init__(self, node: Node, rules: health.Rules, host: NodeHost, method: PingMethod = PingMethod.ICMP) -> None:
+        self.node = node
+        self.rules = rules
+        self.method = method
+        self.ring = PingBuffer()
+        """For plots; statistics use `_recent`."""
+        self.history = MetricBuffer()
+        self.facts: Facts | None = None
+        self.sample: Sample | None = None
+        self._last_ping_at = now = time.time()
+        self.reach = Reach(time=now, pending=True, method=self.method)
+        self.state = health.evaluate(
+            health.HealthState.blank(node.name, now), health.Observation(reach=self.reach, time=now), rules
+        )
+        self.published: Verdict = self.state.verdict
+        """The verdict with blame and mutes applied; set by `Monitor`."""
+        self.outage = ""
+        """Why the source cannot observe the node."""
+        self._recent = ping.RoundTripRing(PING_WINDOW)
+        self._host = host
+
+    def status(self) -> Status:
+        if not self.outage:
+            return Status(self.node, self.reach, self.trips(), self.published, self.sample, self.facts)
+        reason = Reason(PROBE, State.UNKNOWN, self.outage, self.reach.time)
+        verdict = replace(
+            self.published,
+            state=reason.state,
+            since=reason.since,
+            layer=None,
+            reasons=(reason,),
+            blamed=health.CONTROLLER,
+        )
+        return Status(self.node, self.reach, RoundTrips(self.method), verdict, None, self.facts)
+
+    def trips(self) -> RoundTrips:
+        return self._recent.trips(self.method)
+
+    def echoes(self) -> Sequence[float]:
+        """Return recent round trips, oldest first: infinite if lost, NaN if not sent (during a suspend, for example)."""
+        return self.ring.values(self._count_unsent())
+
+    def _count_unsent(self) -> int:
+        if self.node.local:
+            return 0
+        by_samples = self.method is PingMethod.SSH
+        every = self.sample_interval if by_samples else self.node.ping_interval or self._host.intervals.ping
+        return self._count_missed(self._last_ping_at, every)
+
+    @property
+    def sample_interval(self) -> float:
+        return self.node.interval or self._host.intervals.fast
+
+    def _count_missed(self, since: float, every: float) -> int:
+        """Count the values missed since a time. Uses the wall clock, which keeps running during a suspend."""
+        pause = time.time() - since
+        return int(pause / every) - 1 if pause > self._host.intervals.ping_timeout + 3 * every + GAP_MARGIN else 0
+
+    @property
+    def silent(self) -> bool:
+        """Whether the node is down and answers neither ping nor TCP."""
+        return self.state.verdict.layer in NETWORK_LAYERS and not self.answering
+
+    # ---- observations ----
+
+    def set_facts(self, facts: Facts) -> None:
+        self.facts = facts
+        self._host.emit(FactsReceived(self.node.name, facts))
+        self._host.on_change(self)
+
+    def add_ping(self, rtt: float | None) -> None:
+        self.ring.add_gap(self._count_unsent())
+        self._last_ping_at = time.time()
+        self.ring.add(rtt)
+        self._recent.add(rtt)
+
+    def add_sample(self, sample: Sample, rechecked: Container[str] = ()) -> None:
+        """Record a sample, which also marks the node as up. `rechecked`: see `health.Observation`."""
+        previous = self.sample
+        if previous and previous.boot_id and sample.boot_id and previous.boot_id != sample.boot_id:
+            self._host.emit(NodeRebooted(sample.time, self.node.name))
+        self.sample = sample
+        if previous and not self.reach.failed:  # while down, each failed attempt already added a gap
+            self.history.add_gap(self._count_missed(previous.time, self.sample_interval))
+        self.history.add(sample.metrics)
+        if not self.reach.up:
+            # Pings lost while the node was down must not raise a loss alert.
+            self._recent = ping.RoundTripRing(PING_WINDOW)
+            self.reach = Reach(sample.time, method=self.method)
+        ping_metrics = trip_metrics(self.trips())
+        if self._host.skew and "clock" in sample.metrics:
+            ping_metrics["clock"] = sample.metrics["clock"] - self._host.skew
+        metrics = _MergedMetrics(ping_metrics, sample.metrics)
+        self.evaluate(health.Observation(self.reach, metrics, sample.parts, sample.time, rechecked=rechecked))
+
+    def mark_down(self, layer: Layer, error: str) -> None:
+        now = time.time()
+        if self.reach.failed is not layer or self.reach.error != error:
+            self.reach = Reach(now, layer, error, self.method)
+        self.history.add_gap()
+        self.evaluate(health.Observation(reach=self.reach, time=now))
+
+    def mark_unobserved(self, outage: str) -> None:
+        """Show the node as unknown and without values until the next observation.
+
+        `outage` becomes one alert of the controller. The node's own alerts and acknowledgements continue afterwards.
+        """
+        if outage != self.outage:
+            self.outage = outage
+            self.reach = Reach(time.time(), error=outage, method=self.method, pending=True)
+            self._host.on_change(self)
+
+    def evaluate(self, observation: health.Observation) -> None:
+        self.outage = ""
+        self.state = health.evaluate(self.state, observation, self.rules)
+        self._host.on_change(self)
+
+    # ---- for sources to extend ----
+
+    @property
+    def route(self) -> str | None:
+        """The route as defined by `health.find_lost_routes`."""
+        return None
+
+    @property
+    def answering(self) -> bool:
+        """Whether the latest ping was answered, or the node is not pinged."""
+        return True
+
+    @property
+    def connection(self) -> Connection | None:
+        """The connection that delivers the samples, if this process has it."""
+        return None
+
+    def update(self, node: Node, rules: health.Rules) -> None:
+        """Adopt a changed node that has the same login."""
+        self.node, self.rules = node, rules
+        self.state = replace(self.state, verdict=replace(self.state.verdict, maintenance=node.maintenance))
+        self._host.on_change(self)
+
+    def refresh(self) -> None:
+        """Take a full sample soon, if the node is connected."""
+
+    def retry(self) -> None:
+        """Reconnect now, even after a rejected login."""
+
+    def wake(self) -> None:
+        """End the pause before the next connection attempt."""
+
+    def verify_reach(self) -> None:
+        """Check whether the node is still reachable."""
+
+    def on_resume(self) -> None:
+        """Handle the end of a suspend of the controller."""
