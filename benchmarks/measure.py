@@ -9,6 +9,7 @@ Every benchmark compares with a peer in the same run, on the same machine: only 
 
 from __future__ import annotations
 
+import contextlib
 import os
 import platform
 import resource
@@ -111,6 +112,21 @@ def process_cpu(pid: int) -> float:
     """Seconds of CPU that a running process has used, its waited-for children included (proc(5), fields 14 to 17)."""
     after_name = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return sum(map(int, after_name[11:15])) / os.sysconf("SC_CLK_TCK")
+
+
+def process_peak(pid: int) -> int:
+    """Return the peak resident set of a running process, in bytes."""
+    return int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0]) * 1024
+
+
+def process_family(pid: int) -> list[int]:
+    """Return a process and its children."""
+    found = [pid]
+    for path in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):  # it has just ended
+            if int((path / "stat").read_text().rpartition(")")[2].split()[1]) == pid:
+                found.append(int(path.name))
+    return found
 
 
 def median(run: Callable[[], Cost], times: int = 3) -> Cost:

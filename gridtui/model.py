@@ -28,6 +28,8 @@ class Layer(StrEnum):
     BANNER = "banner"
     LOGIN = "login"
     SHELL = "shell"
+    EXPORTER = "exporter"
+    """With Prometheus as the source: it cannot scrape the node."""
 
 
 class PingMethod(StrEnum):
@@ -43,6 +45,8 @@ class PingMethod(StrEnum):
     """A sample request over the open connection, for nodes behind a gateway."""
     LOCAL = "local"
     """This machine: nothing to measure."""
+    NONE = "none"
+    """The source of the samples measures no round trips."""
 
 
 class State(IntEnum):
@@ -138,7 +142,7 @@ class Reach:
     """One sanitised line."""
     method: PingMethod = PingMethod.ICMP
     pending: bool = False
-    """The first attempt has not finished yet."""
+    """The first attempt has not finished yet or, with an `error`, the node cannot be observed."""
 
     @property
     def up(self) -> bool:

@@ -102,7 +102,7 @@ def evaluate_controller(
         (REACH, State.CRITICAL, _ROUTE_MESSAGES.get(route, _DEFAULT_MESSAGE).format(len(names), route), None)
         for route, names in lost.items()
     ]
-    found += [(PROBE, State.CRITICAL, text, None) for text in outages]
+    found += [(PROBE, State.UNKNOWN, text, None) for text in outages]
     limits = {State.CRITICAL: clock.crit, State.WARNING: clock.warn} if clock else {}
     for state, limit in limits.items():
         if limit and limit.alerts(behind):

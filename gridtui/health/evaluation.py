@@ -82,6 +82,12 @@ def evaluate(health: HealthState, observation: Observation, rules: Rules) -> Hea
     now = observation.time or observation.reach.time
     health = _advance_time(_reset_changed_rules(health, rules), now)
     reach, metrics = observation.reach, observation.metrics
+    if reach.pending and reach.error:
+        before = health.verdict
+        since = before.since if before.state is State.UNKNOWN else now
+        reason = Reason(PROBE, State.UNKNOWN, clean(reach.error), since)
+        verdict = Verdict(before.node, State.UNKNOWN, since, reasons=(reason,), maintenance=rules.maintenance)
+        return replace(health, verdict=verdict)
     if reach.pending and not health.seen:
         return replace(health, verdict=replace(health.verdict, maintenance=rules.maintenance, mute=None))
     at_reach, levels, probe = health.reach, health.levels, health.probe

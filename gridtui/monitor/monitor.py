@@ -138,7 +138,7 @@ class Monitor:
 
     def set_nodes(self, nodes: Mapping[str, Node]) -> None:
         """Monitor these nodes from now on. Only a changed login reconnects. Raises SettingsError before anything changes."""
-        rules = health.rules_by_node(nodes.values(), self._settings, live=True)
+        rules = health.rules_by_node(nodes.values(), self._settings, live=self._source.method is not PingMethod.NONE)
         self.nodes = nodes
         children, self._parents = self._parents, {name: node.parent for name, node in nodes.items() if node.parent}
         self._only_local = all(node.local for node in nodes.values())

@@ -192,6 +192,15 @@ class MonitoredNode:
         self.history.add_gap()
         self.evaluate(health.Observation(reach=self.reach, time=now))
 
+    def mark_unknown(self, error: str) -> None:
+        """Raise an UNKNOWN alert for a node about which the source has no data."""
+        now = time.time()
+        if not self.reach.pending or self.reach.error != error:
+            self.reach = Reach(now, None, error, self.method, pending=True)
+        self.sample = None
+        self.history.add_gap()
+        self.evaluate(health.Observation(reach=self.reach, time=now))
+
     def mark_unobserved(self, outage: str) -> None:
         """Show the node as unknown and without values until the next observation.
 

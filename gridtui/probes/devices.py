@@ -17,10 +17,10 @@ MAX_DEVICES = 1024
 """Per kind."""
 
 _LINE = re.compile(rb"(net|disk) ([!-.0-~]{1,64})")
-_NOT_A_NET = re.compile(
+NOT_A_NET = re.compile(
     rb"lo|(?:veth|docker|br-|virbr|vnet|tun|tap|wg|bond|team|dummy|ifb|vxlan|flannel|cni|cali|cilium|lxc|lxd|kube|nodelocaldns|tailscale|zt|sit|gre|ip6|ovs|macv|ipvlan|vmnet|podman).*|.*[.@].*"
 )
-_NOT_A_DISK = re.compile(
+NOT_A_DISK = re.compile(
     rb"(?:loop|ram|dm-|md|zram|sr|fd|nbd|drbd|zd).*|(?:[sv]d|hd|xvd)[a-z]+\d+|(?:nvme\d+n\d+|mmcblk\d+)p\d+|mmcblk\d+(?:boot|rpmb).*"
 )
 
@@ -34,11 +34,11 @@ class Devices:
 
     def net(self, name: bytes) -> bool:
         """Whether this interface's bytes count."""
-        return name in self.nets if self.nets else _NOT_A_NET.fullmatch(name) is None
+        return name in self.nets if self.nets else NOT_A_NET.fullmatch(name) is None
 
     def disk(self, name: bytes) -> bool:
         """Whether this block device's bytes count."""
-        return name in self.disks if self.disks else _NOT_A_DISK.fullmatch(name) is None
+        return name in self.disks if self.disks else NOT_A_DISK.fullmatch(name) is None
 
 
 def parse(text: bytes) -> Devices:

@@ -141,7 +141,7 @@ def parse_facts(node: str, text: bytes, now: float) -> Facts:
         name: value
         for name, value in (
             ("container", first("container", 32)),
-            ("product.version", _placeholder(dmi.get("product_version", ""))),
+            ("product.version", drop_placeholder(dmi.get("product_version", ""))),
         )
         if value
     }
@@ -155,8 +155,8 @@ def parse_facts(node: str, text: bytes, now: float) -> Facts:
         kernel=names[1],
         arch=names[2],
         virt=_virt(first("virt", 32), extra.get("container", ""), dmi, parts.get("flags", b"")),
-        vendor=_placeholder(dmi.get("sys_vendor", "")),
-        product=_placeholder(dmi.get("product_name", "")) or first("board"),
+        vendor=drop_placeholder(dmi.get("sys_vendor", "")),
+        product=drop_placeholder(dmi.get("product_name", "")) or first("board"),
         cpu_model=cpu.model,
         cpus=cpu.logical,
         cores=cpu.cores,
@@ -199,7 +199,7 @@ _EMPTY = re.compile(
 )
 
 
-def _placeholder(text: str) -> str:
+def drop_placeholder(text: str) -> str:
     return "" if _EMPTY.fullmatch(text) else text
 
 

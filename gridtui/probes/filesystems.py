@@ -17,7 +17,7 @@ from .probe import Probe, lines, malformed, marker
 
 MAX_MOUNTS = 256
 
-_LOCAL = "ext2|ext3|ext4|xfs|btrfs|zfs|f2fs|jfs|reiserfs|vfat|msdos|exfat|ntfs|ntfs3|hfs|hfsplus|bcachefs|nilfs2|ubifs|jffs2|ufs"
+LOCAL_TYPES = "ext2|ext3|ext4|xfs|btrfs|zfs|f2fs|jfs|reiserfs|vfat|msdos|exfat|ntfs|ntfs3|hfs|hfsplus|bcachefs|nilfs2|ubifs|jffs2|ufs"
 # Types that cannot hang but are not disks. Any type in neither list is assumed to be able to hang.
 _HARMLESS = (
     "proc|sysfs|devtmpfs|devpts|tmpfs|ramfs|rootfs|cgroup|cgroup2|mqueue|overlay|aufs|squashfs|erofs|cramfs|romfs|iso9660|udf|securityfs|debugfs"
@@ -123,9 +123,9 @@ _SETUP = (
 )
 _SCAN = (
     "M=$x; X=; A=; L=; D=' '; c=0; set --; IFS=$nl; "
-    f"for l in $x; do IFS=' '; m $l; case $ty in autofs) A=$A$mp$nl;; {_LOCAL}|{_HARMLESS}) ;; *) if [ \"$mp\" != / ]; then X=$X$mp$nl; fi;; esac; done; "
+    f"for l in $x; do IFS=' '; m $l; case $ty in autofs) A=$A$mp$nl;; {LOCAL_TYPES}|{_HARMLESS}) ;; *) if [ \"$mp\" != / ]; then X=$X$mp$nl; fi;; esac; done; "
     "IFS=$nl; for l in $x; do IFS=' '; m $l; "
-    f"case $ty:$mp in overlay:/|tmpfs:/|tmpfs:/tmp) ;; *) case $ty in {_LOCAL}) ;; *) continue;; esac;; esac; "
+    f"case $ty:$mp in overlay:/|tmpfs:/|tmpfs:/tmp) ;; *) case $ty in {LOCAL_TYPES}) ;; *) continue;; esac;; esac; "
     'case ,$op, in *,ro,*) op=ro;; *) op=rw;; esac; case $D in *" $dev:rw "*|*" $dev:$op "*) continue;; esac; b && continue; e; '
     # Skip bind-mounted files such as a container's /etc/hosts: they belong to the host.
     '[ -d "$e" ] || continue; D="$D$dev:$op "; '
