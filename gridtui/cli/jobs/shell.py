@@ -25,7 +25,7 @@ from ...model import clean
 from .. import exits, output
 from ..base import CliContext, run, verb
 from . import formats
-from .submit import SubmitCommand, add_field_options
+from .submit import SubmitCommand, add_field_options, resolve_sbatch_options
 from .wait import JobWaitBoard
 
 if TYPE_CHECKING:
@@ -67,7 +67,8 @@ def shell_command(context: CliContext, words: Sequence[str], **values: Any) -> i
     if fleet.settings.jobs.engine != "ssh":
         raise UsageError("shells need the engine `ssh`", hint="change jobs.engine in the settings")
     values |= {"name": values["name"] or "shell", "sandbox": (SandboxLevel.PLAIN, SandboxLevel.PLAIN)}
-    return run(_run_session(fleet, build_submission(SHELL_JOB, values, Path.cwd()), " ".join(words)))
+    (submission,) = resolve_sbatch_options(fleet, [build_submission(SHELL_JOB, values, Path.cwd())])
+    return run(_run_session(fleet, submission, " ".join(words)))
 
 
 shell_command.allow_interspersed_args = False

@@ -7,6 +7,7 @@ import os
 import signal
 import sys
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -28,6 +29,8 @@ Body = TypeVar("Body", bound=Callable[..., Any])
 
 _COMMAND_MARKER = "\0"
 """Marks the start of a command after `--`. No real argument can contain NUL."""
+_SBATCH = "gridtui.sbatch"
+"""The key in click's `meta` for options that depend on the engine."""
 _MAX_STDIN_BYTES = 64 << 20
 _SIGNAL_INTERVAL = 0.1
 """Seconds between checks for Ctrl-C while inputs are read."""
@@ -69,6 +72,7 @@ class SubmitCommand(click.Command):
             # Combine Slurm's `-x` with our `-w`.
             both = [f"--where=({text}) & ({where})" for _, key, text in found.fields if key == "where" and where]
             native_args = [*_fields_to_args(found.fields), *native_args, *both]
+            ctx.meta.setdefault(_SBATCH, []).extend(found.sbatch)
             for text in found.warnings:
                 output.warning(text)
         return [*native_args, *rest]
@@ -85,6 +89,7 @@ class SubmitCommand(click.Command):
             for word in self._check_header_line(path, line, header_args)
         ]
         translated = headers.parse_headers(text, str(path))
+        ctx.meta.setdefault(_SBATCH, []).extend(translated.sbatch)
         for warning in translated.warnings:
             output.warning(warning)
         if {"each", "parameters"} & {*given, *self.make_parser(ctx).parse_args([*own])[0]}:
@@ -106,6 +111,19 @@ class SubmitCommand(click.Command):
             text = error.format_message() if isinstance(error, click.ClickException) else str(error)
             raise SpecError(text[:1].lower() + text[1:].rstrip("."), file=str(path), line=line) from None
         return header_args
+
+
+def resolve_sbatch_options(fleet: Fleet, submissions: Sequence[Submission]) -> list[Submission]:
+    """Add the options that `SubmitCommand` could not translate, and apply them for each job's engine. Raises UsageError."""
+    given = click.get_current_context().meta.get(_SBATCH, ())
+    return [
+        replace(one, sbatch=(*one.sbatch, *given)).for_engine(
+            one.spec.engine or fleet.settings.jobs.engine, output.warning
+        )
+        if one.sbatch or given
+        else one
+        for one in submissions
+    ]
 
 
 def _fields_to_args(fields: Iterable[tuple[int, str, str]]) -> list[str]:
@@ -192,13 +210,14 @@ def submit_command(
     try:
         if file is not None:
             _reject_job_options(click.get_current_context(), args)
-            submissions = _read_job_file(file)
+            submissions = [_override_engine(one, values) for one in _read_job_file(file)]
         else:
             submissions = [_build_from_options(args, each, parameters, only_idle, values)]
         _warn_if_normalised(submissions)
         packages = any(one.requirements for one in submissions)
         fleet = context.fleet(ask=passphrase_prompt() if wait or packages else None)
         fleet.require_writable()
+        submissions = resolve_sbatch_options(fleet, submissions)
         context.warn_of_network_state()
         return run(_submit(fleet, submissions, numbers, wait, as_json))
     except KeyboardInterrupt:
@@ -216,13 +235,19 @@ def _reject_job_options(ctx: click.Context, args: Sequence[str]) -> None:
         param.opts[0]
         for param in ctx.command.params
         if isinstance(param, click.Option)
-        and param.name not in ("file", "wait", "as_json")
+        and param.name not in ("file", "wait", "as_json", "engine", "engine_options")
         and param.expose_value
         and ctx.get_parameter_source(param.name or "") is ParameterSource.COMMANDLINE
     ]
     if args or given:
         what = given[0] if given else "a command"
         raise UsageError(f"cannot combine {what} with -f", hint="set it in the file, for example under `defaults:`")
+
+
+def _override_engine(one: Submission, values: Mapping[str, Any]) -> Submission:
+    """Apply `--engine` and `--engine-option` to a job of a file."""
+    options = {**one.spec.engine_options, **dict(values["engine_options"])}
+    return replace(one, spec=replace(one.spec, engine=values["engine"] or one.spec.engine, engine_options=options))
 
 
 def _read_job_file(file: str) -> list[Submission]:
@@ -309,6 +334,7 @@ async def _submit(
     import asyncio
 
     jobs = fleet.jobs
+    jobs.on_warning = output.warning
     no_dispatcher = jobs.dispatcher_info() is None
     if any(one.requirements for one in submissions):
         output.progress("installing Python packages on nodes")

@@ -37,7 +37,7 @@ def parse_yaml(
 ) -> list[Submission]:
     """Parse a job file into submissions, in dependency order.
 
-    Paths are relative to `folder`, by default the directory of `source`. `warning` is called for each ignored script header. Raises
+    Paths are relative to `folder`, by default the directory of `source`. `warning` gets script headers that all engines ignore. Raises
     SpecError, with further errors in `others`.
     """
     reader = _JobFileParser(source, folder or Path(os.path.abspath(source)).parent, warning)
@@ -224,7 +224,7 @@ class _JobFileParser(YamlNodeReader):
             self.fail(node, error.message, error.hint)
         for text_ in header.warnings:
             self.warning(text_)
-        return text, parsers.suggest_name(path.name), values
+        return text, parsers.suggest_name(path.name), values | {"sbatch": header.sbatch}
 
     def parse_values(
         self, pairs: Mapping[str, tuple[Any, Any]], keys: Sequence[str] | Mapping[str, Any] = ()
@@ -281,6 +281,8 @@ class _JobFileParser(YamlNodeReader):
                         yield parsers.parse_variable(key, os.environ)
                     else:
                         yield parsers.check_variable(key, self.read_text(value, key))
+                elif field.key == "engine-options":
+                    yield parsers.check_engine_option(key, "" if self.is_null(value) else self.read_text(value, key))
                 elif field.key == "labels":
                     yield parsers.check_label(key, self.read_text(value, key))
                 else:

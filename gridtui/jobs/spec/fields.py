@@ -184,6 +184,21 @@ _ALL = (
         _ignore_directory(arrays.parse_after),
     ),
     JobField("hold", FLAG, "Hold the job until it is released."),
+    JobField(
+        "engine",
+        ONE,
+        "Run with this engine: ssh, slurm, htcondor or kubernetes.  [default: $GRIDTUI_ENGINE, or as configured]",
+        "NAME",
+        _ignore_directory(parsers.parse_engine),
+    ),
+    JobField(
+        "engine-options",
+        PAIRS,
+        "Pass an option to the engine: `partition=gpu`, `exclusive`.",
+        "KEY[=VALUE]",
+        _ignore_directory(parsers.parse_engine_option),
+        "engine-option",
+    ),
 )
 
 FIELDS: Mapping[str, JobField] = {field.key: field for field in _ALL}

@@ -18,6 +18,7 @@ from ..model import VARIABLE_NAME, Hours, Input, Mount, SandboxLevel
 
 _NAME = re.compile(r"[^\s/.~-][^/]{0,99}")
 _LABEL = re.compile(r"[A-Za-z_][A-Za-z0-9_./-]{0,62}", re.ASCII)
+_ENGINE_OPTION = re.compile(r"\+?\w[\w./-]{0,399}", re.ASCII)
 _PLACEHOLDERS = ("id", "number", "index", "name")
 MAX_SECONDS = 10 * 365 * 86400
 """Ten years. A longer duration is a typo."""
@@ -123,6 +124,29 @@ def parse_licence(text: str) -> tuple[str, int]:
     if not _LABEL.fullmatch(key.strip()):
         raise UsageError(f"invalid licence {quote_input(text)}", hint="write NAME or NAME=2")
     return key.strip(), parse_integer(count or "1", 1, 1_000_000)
+
+
+def parse_engine(text: str, what: str = "engine") -> str:
+    """Check the syntax only: plug-ins add names."""
+    if not re.fullmatch(r"\w[\w.-]{0,62}", text.strip(), re.ASCII):
+        raise UsageError(f"invalid {what} {quote_input(text)}", hint="try ssh, slurm, htcondor or kubernetes")
+    return text.strip()
+
+
+def parse_engine_option(text: str) -> tuple[str, str]:
+    """Parse `KEY=VALUE`, or `KEY` for an empty value."""
+    key, _, value = text.partition("=")
+    return check_engine_option(key.strip(), value)
+
+
+def check_engine_option(key: str, value: str) -> tuple[str, str]:
+    if not _ENGINE_OPTION.fullmatch(key):
+        raise UsageError(
+            f"invalid engine option {quote_input(key)}", hint="write KEY=VALUE or KEY, without leading dashes"
+        )
+    if len(value) > 4096 or clean(value, 4097) != value:
+        raise UsageError(f"invalid value for engine option {key}: use up to 4,096 printable characters")
+    return key, value
 
 
 def quote_argument(text: str, parameters: Collection[str]) -> str:

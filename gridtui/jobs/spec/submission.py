@@ -5,16 +5,19 @@ from __future__ import annotations
 import difflib
 import os
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path, PurePosixPath
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ...errors import SpecError, UsageError
 from ...model import clean
 from ..model import After, AfterCondition, Idle, Input, JobId, Needs, Sandbox, SandboxLevel, Spec
 from . import arrays, parsers, script
 from .fields import FIELDS, FieldShape, JobField
+
+if TYPE_CHECKING:
+    from .headers.translator import SbatchOption
 
 MAX_ITEM_BYTES = 32 << 10
 """An item becomes an environment variable, which Linux limits to 128 kB."""
@@ -36,6 +39,21 @@ class Submission:
     """Dependencies within the same job file, by `key`."""
     requirements: str = ""
     """Python packages for `Fleet.equip` to install."""
+    sbatch: tuple[SbatchOption, ...] = ()
+    """Options of sbatch without an equivalent, until `for_engine` resolves them."""
+
+    def for_engine(self, engine: str, warning: Callable[[str], None]) -> Submission:
+        """Turn `sbatch` into engine options for Slurm, and into warnings for other engines. Raises UsageError."""
+        if not self.sbatch:
+            return self
+        if engine == "slurm":
+            return replace(self, spec=_add_sbatch_options(self.spec, self.sbatch), sbatch=())
+        for option in self.sbatch:
+            if isinstance(option.otherwise, SpecError):
+                raise option.otherwise
+            if option.otherwise:
+                warning(option.otherwise)
+        return replace(self, sbatch=())
 
     def waits_for(self, numbers: Mapping[str, int]) -> tuple[After, ...]:
         """Return all dependencies, given the numbers of earlier submissions by `key`."""
@@ -47,10 +65,36 @@ class Submission:
         return max(1, len(self.array), len(self.each))
 
 
+def _add_sbatch_options(spec: Spec, options: Sequence[SbatchOption]) -> Spec:
+    """The command line overrides the job's engine options, which override `#SBATCH` lines."""
+    header, given = [one for one in options if one.line], [one for one in options if not one.line]
+    found = {**_combine_options(header, spec.needs), **spec.engine_options, **_combine_options(given, spec.needs)}
+    if found.get("ntasks") == "1":
+        del found["ntasks"]
+    counted_by_slurm = {
+        re.split("[@:]", part)[0] for one in options if one.name == "licenses" for part in one.value.split(",")
+    }
+    licences = {name: count for name, count in spec.licences.items() if name not in counted_by_slurm}
+    return replace(spec, engine_options=found, licences=licences)
+
+
+def _combine_options(options: Sequence[SbatchOption], needs: Needs) -> dict[str, str]:
+    """`needs` has the last word on memory and the number of GPUs."""
+    found = {one.name: one.value for one in options if one.name not in ("", "gres")}
+    if needs.memory:
+        found.pop("mem", "")
+    resources = {one.value.partition(":")[0]: one.value for one in options if one.name == "gres"}
+    if (gpu := resources.pop("gpu", "")) and needs.gpus:
+        resources["gpu"] = f"{gpu}:{needs.gpus}"
+    if resources:
+        found["gres"] = ",".join(resources.values())
+    return dict(parsers.check_engine_option(*pair) for pair in found.items())
+
+
 def build_submission(command: str, values: Mapping[str, Any], folder: Path) -> Submission:
     """Build a submission from values keyed by `JobField.value`; missing ones get defaults. Raises UsageError.
 
-    Additional keys: `each` (items), `grid` (values by parameter), `arguments` (a list or shell text), `idle`, `follows`, `key`.
+    Additional keys: `each` (items), `grid` (values by parameter), `arguments` (a list or shell text), `idle`, `follows`, `key`, `sbatch`.
     """
     if len(command.encode("utf-8", "surrogateescape")) > script.MAX_COMMAND_BYTES:
         raise UsageError("the command is larger than 1 MB", hint="send it as an input and run ./SCRIPT")
@@ -100,6 +144,8 @@ def build_submission(command: str, values: Mapping[str, Any], folder: Path) -> S
         licences=known.get("licences", {}),
         grid=tuple(grid),
         arguments=arguments or "",
+        engine=known.get("engine") or read_default_engine(),
+        engine_options=known.get("engine_options", {}),
         **({"output_limit": known["output_limit"]} if "output_limit" in known else {}),
     )
     return Submission(
@@ -111,7 +157,14 @@ def build_submission(command: str, values: Mapping[str, Any], folder: Path) -> S
         known.get("key", ""),
         tuple(known.get("follows", ())),
         _check_requirements(known),
+        tuple(known.get("sbatch", ())),
     )
+
+
+def read_default_engine() -> str:
+    """Return `$GRIDTUI_ENGINE`; empty if it is unset. Raises UsageError."""
+    name = os.environ.get("GRIDTUI_ENGINE", "")
+    return name and parsers.parse_engine(name, "$GRIDTUI_ENGINE")
 
 
 def parse_header_values(fields: Iterable[tuple[int, str, str]], source: str, folder: Path) -> dict[str, Any]:

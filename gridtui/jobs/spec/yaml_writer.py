@@ -49,6 +49,8 @@ def _format_fields(spec: Spec, array: Sequence[int], each: Sequence[str], after:
         "at-once": spec.at_once or "",
         "after": [arrays.format_after(one) for one in after],
         "where": spec.where,
+        "engine": spec.engine,
+        "engine-options": dict(spec.engine_options),
         "cpus": _format_number(needs.cpus) if needs.cpus != Needs().cpus else "",
         "memory": amounts.format_exact_size(needs.memory) if needs.memory else "",
         "gpus": needs.gpus or "",

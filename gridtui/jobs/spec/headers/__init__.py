@@ -1,6 +1,7 @@
 """Translate Slurm and PBS options, from `#SBATCH` and `#PBS` lines or the command line, into job fields.
 
-An option without an equivalent causes a warning, or an error if ignoring it would change the meaning of the job.
+An option without an equivalent causes a warning, or an error if ignoring it would change the meaning of the job. For options of sbatch,
+`Submission.for_engine` decides that once the engine is known.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from ....errors import SpecError
 from .. import script
 from .pbs import PbsTranslator
 from .slurm import SlurmTranslator, takes_value
-from .translator import TranslatedOptions
+from .translator import SbatchOption, TranslatedOptions
 
 __all__ = ["TranslatedOptions", "count_tasks", "find_schedulers", "parse_arguments", "parse_headers", "takes_value"]
 
@@ -35,7 +36,8 @@ def parse_headers(text: str, file: str) -> TranslatedOptions:
         SlurmTranslator(file, result).read(slurm)
         if run := re.search(r"^[ \t]*srun\b", text, re.MULTILINE):
             line = text.count("\n", 0, run.start()) + 1
-            result.warnings.append(f"{file}:{line}: srun exists only on Slurm nodes; write the command without it")
+            warning = f"{file}:{line}: srun exists only on Slurm nodes; write the command without it"
+            result.sbatch.append(SbatchOption("", "", line, warning))
     else:
         PbsTranslator(file, result).read(
             [
@@ -63,7 +65,7 @@ def count_tasks(text: str) -> int:
 
 
 def parse_arguments(args: Sequence[str]) -> TranslatedOptions:
-    """Translate command-line options. Raises UsageError, also for an option without an equivalent."""
+    """Translate command-line options. Raises UsageError, also for an option that no engine honours."""
     result = TranslatedOptions()
     if args[:1] == ["-l"]:
         PbsTranslator("", result).read([(0, args)])

@@ -6,8 +6,9 @@ import getpass
 import re
 from collections.abc import Iterator, Sequence
 
+from ....errors import SpecError
 from ....model import clean
-from .translator import OptionTranslator
+from .translator import OptionTranslator, SbatchOption
 
 
 def _parse_table(text: str) -> dict[str, str]:
@@ -37,8 +38,12 @@ _VALUES = {
         "export gpus-per-node gpus-per-task gres mail-type mail-user mem mem-per-cpu mem-per-gpu ntasks-per-node"
     ),
     *_parse_table("priority reservation signal tasks-per-node tmp workdir wrap"),
+    *_parse_table("comment cores-per-socket cpu-freq deadline gpu-bind gpu-freq gres-flags hint mem-bind mincpus"),
+    *_parse_table("prefer sockets-per-node switches threads-per-core time-min wckey"),
 }
 """Long options that have a value."""
+_NOT_PASSED = _parse_table("help ignore-pbs input open-mode parsable quiet test-only verbose wait wrap")
+"""Options about sbatch itself and the job's streams, which gridtui controls with every engine."""
 _ALIASES = {"workdir": "chdir", "tasks-per-node": "ntasks-per-node"}
 
 
@@ -54,7 +59,12 @@ class SlurmTranslator(OptionTranslator):
         for self.line, args in lines:
             for option, name, value in self.iter_options(args):
                 self.translate(option, name, value)
+        if self.tasks:
+            self.pass_on("ntasks", str(self.tasks))
         self.finish()
+
+    def pass_on(self, name: str, value: str, otherwise: str | SpecError = "") -> None:
+        self.result.sbatch.append(SbatchOption(name, value, self.line, otherwise))
 
     def iter_options(self, args: Sequence[str]) -> Iterator[tuple[str, str, str]]:
         """Yield (option as written, long name, value), as getopt_long(3) parses them."""
@@ -96,7 +106,8 @@ class SlurmTranslator(OptionTranslator):
                 self.memory = self.parse_size(value, "M")
                 self.mark_line("memory")
                 if not self.memory:
-                    self.warn("--mem=0 is ignored: a job cannot reserve a whole node; --memory SIZE reserves memory")
+                    text = "--mem=0 is ignored: a job cannot reserve a whole node; --memory SIZE reserves memory"
+                    self.pass_on(name, "0", self.locate(text))
             case "mem-per-cpu":
                 self.memory_per_cpu = self.parse_size(value, "M")
                 self.mark_line("memory")
@@ -140,6 +151,7 @@ class SlurmTranslator(OptionTranslator):
                 self.excluded = value
                 self.mark_line("where")
             case "licenses":
+                self.pass_on(name, value)
                 for part in value.split(","):
                     licence, _, count = part.partition(":")
                     self.add_field("licences", f"{licence.partition('@')[0]}={count or 1}")
@@ -147,8 +159,10 @@ class SlurmTranslator(OptionTranslator):
                 self.add_field("disk", str(self.parse_size(value, "M")))
             case "hold":
                 self.add_field("hold")
-            case _:
+            case _ if name in _NOT_PASSED:
                 self.ignore(option, name)
+            case _:
+                self.pass_on(name, value, self.describe_unsupported(option, name))
 
     def parse_gpus(self, value: str, option: str) -> int:
         """Parse `2`, `a100:2` or `a100` into a count."""
@@ -157,7 +171,8 @@ class SlurmTranslator(OptionTranslator):
         if not count.isdecimal():
             kind, count = value, "1"
         if kind:
-            self.warn(f"the GPU type is ignored; use --where 'gpu.name~{clean(kind, 40)}'")
+            text = f"the GPU type is ignored; use --where 'gpu.name~{clean(kind, 40)}'"
+            self.pass_on("gres", f"gpu:{kind}", self.locate(text))
         return self.parse_count(count, option, 0)
 
     def add_gres(self, value: str, option: str) -> None:
@@ -166,7 +181,7 @@ class SlurmTranslator(OptionTranslator):
             if kind == "gpu":
                 self.gpus = self.parse_gpus(rest or "1", option)
             elif part != "none":
-                self.ignore(f"{option}={part}")
+                self.pass_on("gres", part, self.describe_unsupported(f"{option}={part}"))
 
     def add_time(self, value: str) -> None:
         """Translate minutes, M:S, H:M:S, D-H, D-H:M or D-H:M:S. 0 means unlimited."""

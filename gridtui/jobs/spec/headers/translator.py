@@ -29,6 +29,19 @@ _HINTS = {
 """Hints for options without an equivalent."""
 
 
+@dataclass(frozen=True, slots=True)
+class SbatchOption:
+    """A request that only the engine `slurm` honours."""
+
+    name: str
+    """The long name in sbatch(1); empty if Slurm needs no option."""
+    value: str
+    line: int
+    """0 on the command line."""
+    otherwise: str | SpecError
+    """The warning or error with another engine; may be empty."""
+
+
 @dataclass(slots=True)
 class TranslatedOptions:
     fields: list[tuple[int, str, str]] = field(default_factory=list)
@@ -36,6 +49,7 @@ class TranslatedOptions:
     warnings: list[str] = field(default_factory=list)
     tasks: int = 0
     """Number of tasks requested; 0 if unspecified."""
+    sbatch: list[SbatchOption] = field(default_factory=list)
 
 
 class OptionTranslator:
@@ -59,15 +73,23 @@ class OptionTranslator:
         """Record the current line for a field that `finish` will add."""
         self.lines[key] = self.line
 
+    def locate(self, text: str) -> str:
+        return f"{self.file}:{self.line}: {text}" if self.line else text
+
     def warn(self, text: str) -> None:
-        where = f"{self.file}:{self.line}: " if self.line else ""
-        self.result.warnings.append(f"{where}{text}")
+        self.result.warnings.append(self.locate(text))
 
     def ignore(self, option: str, name: str = "") -> None:
+        if isinstance(problem := self.describe_unsupported(option, name), SpecError):
+            raise problem
+        self.result.warnings.append(problem)
+
+    def describe_unsupported(self, option: str, name: str = "") -> str | SpecError:
+        """Return a warning for a header, and an error for the command line."""
         hint = _HINTS.get(name or option.lstrip("-"), "")
         if not self.line:
-            self.fail(f"unknown option {clean(option, 60)}", hint)
-        self.warn(f"{clean(option, 60)} is ignored{f'; {hint}' if hint else ''}")
+            return SpecError(f"unknown option {clean(option, 60)}", file=self.file, hint=hint)
+        return self.locate(f"{clean(option, 60)} is ignored{f'; {hint}' if hint else ''}")
 
     def fail(self, message: str, hint: str = "") -> NoReturn:
         raise SpecError(message, file=self.file, line=self.line or None, hint=hint)

@@ -306,6 +306,8 @@ def test_a_script_has_arguments_and_headers_of_other_schedulers(tmp_path: Path) 
     (found,) = parse_yaml(text, "jobs.yaml", tmp_path, warnings.append)
     assert (found.spec.name, found.spec.needs, found.array) == ("old", Needs(cpus=4, memory=2 << 30), ())
     assert found.spec.arguments == "--lr \"${lr}\" 'a b'"
+    assert found.for_engine("slurm", warnings.append).spec.engine_options == {"qos": "x"} and not warnings
+    assert found.for_engine("ssh", warnings.append).spec == found.spec
     assert warnings == [f"{tmp_path}/a.sh:2: --qos is ignored"]
     assert only(format_yaml(found.spec, each=found.each)).spec == found.spec
     assert "arguments need a script" in wrong("run: x\narguments: y\n")[0]
