@@ -26,6 +26,7 @@ NAMES = (
     "gridtui_posture_accept",
     "gridtui_slots",
     "gridtui_job_user",
+    "gridtui_engine",
 )
 PLAYBOOK_VARS = (
     "gridtui_profile",
@@ -106,6 +107,8 @@ def read(
                 _check_slots(name, value)
             elif name == "gridtui_job_user":
                 own.job_user = _parse_user(name, value)
+            elif name == "gridtui_engine":
+                _check_engine(name, value)
             elif name not in PLAYBOOK_VARS:
                 _report_unknown(name, warn)
         except VariableError as error:
@@ -192,6 +195,11 @@ def _check_ids(name: str, value: Any) -> None:
         raise VariableError(
             f"{name} must be a list of findings", "write `gridtui_posture_accept: [ssh-x11, ids-missing]`"
         )
+
+
+def _check_engine(name: str, value: Any) -> None:
+    if value not in (None, "") and not (isinstance(value, str) and _LABEL_NAME.fullmatch(value)):
+        raise VariableError(f"{name} must be the name of a job engine", "write ssh, slurm, htcondor or kubernetes")
 
 
 def _check_slots(name: str, value: Any) -> None:

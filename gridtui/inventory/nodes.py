@@ -98,7 +98,7 @@ OnWarning = Callable[[str, str], None]
 """Called with a variable's name and a message."""
 
 _CONNECTIONS = {"ssh", "smart", "paramiko", "paramiko_ssh", "local", "libssh"}
-_READ_FROM_VARS = ("gridtui_slots", "gridtui_posture_accept", "gridtui_profile", "gridtui_grid_user")
+_READ_FROM_VARS = ("gridtui_slots", "gridtui_engine", "gridtui_posture_accept", "gridtui_profile", "gridtui_grid_user")
 """Variables without a field in `Node`: jobs, posture and provisioning read them from `Node.vars`."""
 _FIELDS = {
     "host": ("address",),

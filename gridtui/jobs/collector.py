@@ -16,7 +16,7 @@ from typing import Any
 
 from ..errors import GridtuiError, SshError, StagingError
 from ..model import clean
-from .engines.guarded import GuardedEngine
+from .engine_set import EngineSet
 from .logs import JobLogStore
 from .model import Attempt, AttemptKey, JobId, KeptFiles, with_absolute_paths
 from .queue import Queue
@@ -53,13 +53,13 @@ class CollectionResult:
 class FileCollector:
     """Implements `Jobs.fetch` and `Jobs.discard`."""
 
-    def __init__(self, queue: Queue, engine: GuardedEngine, concurrency: int) -> None:
-        self._queue, self._engine, self._logs = queue, engine, JobLogStore(queue.id)
+    def __init__(self, queue: Queue, engines: EngineSet, concurrency: int) -> None:
+        self._queue, self._engines, self._logs = queue, engines, JobLogStore(queue.id)
         self._slots = asyncio.Semaphore(concurrency)
         self._rename_lock = asyncio.Lock()
         """Makes checking for a free file name and using it atomic."""
-        self._unreachable: dict[str, SshError] = {}
-        """An unreachable node is tried only once."""
+        self._unreachable: dict[tuple[str, str], SshError] = {}
+        """An unreachable node is tried only once per engine."""
 
     async def fetch(self, ids: Sequence[JobId], outputs: Sequence[str], into: str) -> list[CollectionResult]:
         parse_patterns(outputs)
@@ -80,12 +80,12 @@ class FileCollector:
         async def one(attempt: Attempt) -> CollectionResult:
             async with self._slots:
                 try:
-                    if earlier_error := self._unreachable.get(attempt.node):
+                    if earlier_error := self._unreachable.get((attempt.engine, attempt.node)):
                         raise earlier_error
-                    return await work(attempt, await self._engine.files(attempt.node, attempt.key))
+                    return await work(attempt, await self._engines.get(attempt.engine).files(attempt.node, attempt.key))
                 except GridtuiError as error:
                     if isinstance(error, SshError):
-                        self._unreachable[attempt.node] = error
+                        self._unreachable[attempt.engine, attempt.node] = error
                     return CollectionResult(attempt.key, attempt.node, left=attempt.kept, error=error)
 
         return await asyncio.gather(*(one(attempt) for attempt in find_leftovers(self._queue, ids) if attempt.kept))
@@ -93,7 +93,7 @@ class FileCollector:
     async def _record_remaining(self, attempt: Attempt, remaining: KeptFiles | None) -> None:
         """Record the remaining files, and remove the attempt from its node if there are none."""
         if remaining is None:
-            await self._engine.forget(attempt.node, [attempt.key])
+            await self._engines.get(attempt.engine).forget(attempt.node, [attempt.key])
         self._queue.set_remaining_files(attempt.key, remaining)
 
     async def _fetch(self, attempt: Attempt, on_node: KeptFiles, outputs: Sequence[str], into: str) -> CollectionResult:
@@ -109,7 +109,9 @@ class FileCollector:
         whole = not outputs and (len(kept.names) < kept.files or not all(map(str.isascii, kept.names)))
         wanted = outputs or (_ALL_FILES if whole else [f"./{glob.escape(name)}" for name in kept.names])
         arrived = incoming_directory(directory, key)
-        fetched = await self._engine.fetch(node, key, wanted, arrived, self._logs.prepare(key), spec.output_limit)
+        fetched = await self._engines.get(attempt.engine).fetch(
+            node, key, wanted, arrived, self._logs.prepare(key), spec.output_limit
+        )
         if not fetched:
             await asyncio.to_thread(shutil.rmtree, arrived, ignore_errors=True)
             if outputs:

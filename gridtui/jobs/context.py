@@ -1,4 +1,4 @@
-"""State that the parts of a dispatcher share: tracked attempts, an inbox and background tasks.
+"""State that the parts of one engine's driver share: tracked attempts, an inbox and background tasks.
 
 All of it can be rebuilt from the queue, which is authoritative.
 Times are event loop times, so a controller that was suspended does not consider its nodes lost.
@@ -9,13 +9,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator, Mapping
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from .. import settings as settings_
-from ..errors import EngineError, SshError
+from ..errors import EngineError, SshError, StateError
 from ..events import Event
+from ..inventory import Selection
 from ..model import Status
 from .engines.guarded import GuardedEngine, WarningCallback
 from .engines.protocol import NodeSource
@@ -24,13 +26,18 @@ from .placement import Allocation, LoadTrace
 from .queue import PlacedAttempt, Queue
 
 FINAL_PHASES = (Phase.ENDED, Phase.LOST)
+LOCK_RETRY = 0.1
+
+_Result = TypeVar("_Result")
 
 
 class MonitoredFleet(NodeSource, Protocol):
-    """The part of a started `Fleet` that the dispatcher uses."""
+    """The part of `Fleet` that the dispatcher uses."""
 
     def status(self, name: str) -> Status: ...
     def select(self, text: str) -> list[str]: ...
+    def candidates(self, chosen: Selection) -> list[str]: ...
+    def monitoring(self) -> contextlib.AbstractAsyncContextManager[None]: ...
     def events(self) -> AsyncIterator[Event]: ...
 
 
@@ -51,7 +58,9 @@ class TrackedAttempt:
     ended: bool = False
     """The attempt has ended, but its outputs are not fetched yet."""
     frozen: bool = False
-    """As last reported by the node."""
+    """Frozen or held, as last reported."""
+    changed_at: float = 0.0
+    """When the engine last sent an unsolicited report."""
     hold_requested: bool = False
     """The last request sent to the node: freeze (True) or resume."""
     hold_sent_at: float | None = None
@@ -89,7 +98,9 @@ class TrackedNode:
 class AttemptTracker:
     """Attempts by key and by node."""
 
-    def __init__(self) -> None:
+    def __init__(self, licences: Counter[str] | None = None) -> None:
+        self.licences = Counter[str]() if licences is None else licences
+        """Units in use, shared with the trackers of other engines."""
         self._attempts: dict[AttemptKey, TrackedAttempt] = {}
         self._nodes: dict[str, TrackedNode] = {}
         self._usage: dict[str, float] = {}
@@ -132,6 +143,7 @@ class AttemptTracker:
         if not record.attempts:  # the timeout starts with the first attempt
             record.last_contact, record.unresponsive_for = max(record.last_contact, now), 0.0
         record.attempts[order.key] = attempt
+        self.licences.update(order.spec.licences)
         self._update_usage(attempt, order.spec.needs.cpus, placed)
         return attempt
 
@@ -142,7 +154,8 @@ class AttemptTracker:
             placed = new[order.key]
             attempt = self.add(order, placed.user, now, placed.attempt.placed, placed.attempt.node)
             attempt.started = placed.state is not JobState.STARTING
-            attempt.frozen = placed.state is JobState.FROZEN
+            attempt.frozen = placed.state in (JobState.FROZEN, JobState.HELD)
+            attempt.engine_queued = placed.state in (JobState.QUEUED, JobState.HELD)
             if placed.attempt.ended is not None:
                 self.mark_ended(attempt)
 
@@ -157,6 +170,7 @@ class AttemptTracker:
         """Release the resources of an ended attempt. It stays tracked until its outputs are fetched."""
         if not attempt.ended:
             attempt.ended = True
+            self.licences.subtract(attempt.order.spec.licences)
             self._update_usage(attempt, -attempt.order.spec.needs.cpus, time.time())
 
     def remove(self, key: AttemptKey) -> TrackedAttempt | None:
@@ -180,6 +194,8 @@ class AttemptTracker:
             self._usage[attempt.user] = held
         else:
             self._usage.pop(attempt.user, None)
+        if not attempt.order.node:
+            return  # the engine does its own placement
         record = self.node(attempt.node)
         reserved = [one.order.spec.needs.cpus for one in record.attempts.values() if not one.ended]
         record.trace.record(sum(reserved), when)
@@ -210,17 +226,19 @@ class AttemptOutputs(NamedTuple):
 class DispatchInbox:
     """Results of background tasks, waiting for the dispatcher's next round."""
 
-    def __init__(self) -> None:
+    def __init__(self, has_work: asyncio.Event, by_node: bool) -> None:
+        """`by_node` is false if one scheduler reports for all nodes."""
+        self.has_work, self._by_node = has_work, by_node
         self.reports: dict[tuple[AttemptKey, str], AttemptReport] = {}
         """Only the latest report per attempt and node, so that a flood cannot exhaust memory."""
         self.outputs: list[AttemptOutputs] = []
-        self.has_work = asyncio.Event()
 
     def add_reports(self, reports: Iterable[AttemptReport]) -> None:
         for report in reports:
-            before = self.reports.get((report.key, report.node))
+            source = report.key, report.node if self._by_node else ""
+            before = self.reports.get(source)
             if before is None or before.phase not in FINAL_PHASES:  # the end may arrive before the reply to the start
-                self.reports[report.key, report.node] = report
+                self.reports[source] = report
         self.has_work.set()
 
     def add_outputs(self, outputs: AttemptOutputs) -> None:
@@ -230,17 +248,51 @@ class DispatchInbox:
 
 @dataclass(slots=True)
 class DispatchContext:
-    """The services and state of one dispatcher run."""
+    """The services and state of one engine during a dispatcher run."""
 
     queue: Queue
     engine: GuardedEngine
     fleet: MonitoredFleet
     settings: settings_.JobSettings
     on_warning: WarningCallback
-    tracker: AttemptTracker = field(default_factory=AttemptTracker)
-    inbox: DispatchInbox = field(default_factory=DispatchInbox)
-    task_group: asyncio.TaskGroup = field(default_factory=asyncio.TaskGroup)
-    tasks: set[asyncio.Task[None]] = field(default_factory=set)
+    tracker: AttemptTracker
+    inbox: DispatchInbox
+    spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
+
+    def add_replies(self, reports: Iterable[AttemptReport], asked_at: float) -> None:
+        """Add the result of a call, except outdated phases from a scheduler, which would look like a requeue."""
+        self.inbox.add_reports(
+            report
+            for report in reports
+            if self.engine.places
+            or report.phase in FINAL_PHASES
+            or (attempt := self.tracker.get(report.key)) is None
+            or attempt.changed_at < asked_at
+        )
+
+    async def retry_locked(self, operation: Callable[[], _Result]) -> _Result:
+        """Retry a queue operation until the file is unlocked, without blocking the event loop."""
+        while True:
+            with contextlib.suppress(StateError), self.queue.nonblocking():
+                return operation()
+            await asyncio.sleep(LOCK_RETRY)
+
+    async def show_note(self, keys: Iterable[AttemptKey], note: str) -> None:
+        """Show a note as the reason of these attempts' jobs."""
+        notes = dict.fromkeys(keys, note)
+        await self.retry_locked(lambda: self.queue.engines.set_notes(notes))
+
+
+def loop_time() -> float:
+    return asyncio.get_running_loop().time()
+
+
+class DispatchTasks:
+    """The background tasks of one dispatcher run."""
+
+    def __init__(self) -> None:
+        self.task_group = asyncio.TaskGroup()
+        self.tasks: set[asyncio.Task[None]] = set()
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run a background task that ends with the dispatcher."""

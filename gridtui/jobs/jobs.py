@@ -12,49 +12,43 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from dataclasses import dataclass, replace
-from shlex import quote
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
 from ..errors import LockedError, UsageError
 from ..fanout import Stop
-from ..model import clean
 from ..settings import state_folder
 from .model import (
     ENDED,
-    NO_FAILURES,
-    PLACED,
     After,
     Attempt,
+    EngineNode,
     Job,
     JobId,
     JobState,
-    ReadyJobs,
     Spec,
     SubmissionStage,
-    with_absolute_paths,
 )
 from .queue import DispatcherInfo, JobDependency, NodeRestriction, Queue, SubmissionProgress
 from .queue.queue import NAME
-from .spec.submission import Submission, check_licences
+from .routing import EngineRouter, engines_in_use
+from .spec.submission import Submission
+from .validation import validate_submissions
+from .waiter import JobWaiter, ProgressCallback
 
 if TYPE_CHECKING:
     # Imported lazily: `gridtui job submit` must not wait for asyncssh.
-    from . import collector, engines, placement
+    from . import collector, placement
     from .context import MonitoredFleet
     from .dispatcher import Dispatcher
-    from .engines.guarded import GuardedEngine
-    from .scheduler import Scheduler
+    from .engine_set import EngineSet
+    from .survey import NodeSurvey
 
     class JobsFleet(MonitoredFleet, Protocol):
         """The part of `Fleet` that `Jobs` uses."""
-
-        def monitoring(self) -> AbstractAsyncContextManager[None]:
-            """Monitor the fleet for the duration of the context."""
 
         def require_writable(self) -> None: ...
 
@@ -64,15 +58,8 @@ if TYPE_CHECKING:
 
 POLL_INTERVAL = 0.2
 """Seconds between checks of a queue that another process dispatches."""
-NODE_TIMEOUT = 15.0
-"""Seconds that `offers` and `explain` wait for nodes."""
 STOP_TIMEOUT = 5.0
 """Seconds to wait for the dispatcher to stop."""
-
-BATCH = 500
-"""Submissions per query."""
-
-ProgressCallback = Callable[[Sequence[SubmissionProgress]], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +89,7 @@ class Jobs:
         self._fleet = fleet
         self._opened: Queue | None = None
         self.on_warning: Callable[[str], None] = lambda text: None
-        """Receives one-line warnings from the dispatcher, for callers that do not read the fleet's events."""
+        """Receives one-line warnings from the dispatcher and about engines, for callers that do not read the fleet's events."""
         self._dispatcher: Dispatcher | None = None
         self._stop: Stop | None = None
         self._stopped = asyncio.Event()
@@ -212,6 +199,14 @@ class Jobs:
 
     holder = dispatcher_info  # released name
 
+    def engine_for(self, spec: Spec) -> str:
+        """Return the name of the engine that would run a job. Raises UsageError if its nodes do not determine one."""
+        return EngineRouter(self._fleet).engine_for(spec)
+
+    def engine_names(self) -> Sequence[str]:
+        """Return the engines other than `ssh` that the settings, the inventory or active jobs use. Does not create the queue."""
+        return [name for name in engines_in_use(self._fleet, self._queue if queue_exists() else None) if name != "ssh"]
+
     # ---- changes ----
 
     async def submit(
@@ -225,8 +220,8 @@ class Jobs:
     ) -> int:
         """Submit a job and return its number. `array` (indices) or `each` (items, indexed from 1) makes it an array.
 
-        Paths may be relative to the current directory. Raises SelectionError for an invalid `where`, and InputError for an unreadable
-        input.
+        Paths may be relative to the current directory. Raises SelectionError for an invalid `where`, InputError for an unreadable
+        input, and UsageError if the job's engine rejects it.
         """
         (number,) = await self.submit_all([Submission(spec, array, each, tuple(after), held)])
         return number
@@ -234,28 +229,11 @@ class Jobs:
     async def submit_all(self, submissions: Sequence[Submission]) -> Sequence[int]:
         """Submit all or nothing, and return the numbers. `Submission.follows` may name earlier entries. Raises as `submit`."""
         self._fleet.require_writable()
-        for where in dict.fromkeys(one.spec.where for one in submissions):  # thousands of jobs may share one selection
-            if where.strip():
-                self._fleet.select(where)
+        valid = await validate_submissions(submissions, self._fleet, self._open_engines, self.on_warning)
         from .staging import snapshots
 
-        async with snapshots.attach_snapshots([replace(one, spec=self._validate(one)) for one in submissions]) as ready:
+        async with snapshots.attach_snapshots(valid) as ready:
             return self._queue.submit_all(ready)
-
-    def _validate(self, one: Submission) -> Spec:
-        """Validate a submission and return its specification with absolute paths."""
-        if one.requirements:
-            raise UsageError("the job's Python environment is missing", hint="submit the result of `Fleet.equip`")
-        spec = with_absolute_paths(one.spec)
-        check_licences(spec.licences, self._fleet.settings.jobs.licences)
-        if spec.outputs or spec.into or spec.log:
-            from . import staging
-
-            staging.parse_patterns(spec.outputs)
-            staging.check_placeholders(spec.into)
-            staging.check_placeholders(spec.log)
-            _check_output_conflict(one)
-        return spec
 
     def cancel(self, ids: Sequence[JobId]) -> Sequence[JobId]:
         """Cancel waiting jobs and terminate running ones."""
@@ -268,12 +246,20 @@ class Jobs:
         return self._queue.retry(ids)
 
     def hold(self, ids: Sequence[JobId]) -> Sequence[JobId]:
-        """Hold queued jobs and freeze running ones."""
+        """Hold queued jobs and freeze running ones. Raises UsageError if one is in an engine that cannot hold jobs."""
         self._fleet.require_writable()
+        wanted = set(ids)
+        active = {one.attempt.key.id: one.attempt.engine for one in reversed(self._queue.placed())}
+        for engine, id in {engine: id for id, engine in active.items() if wanted & {id, JobId(id.number)}}.items():
+            if engine not in ("", "ssh") and not self._open_engines().get(engine).can_hold:  # opens no connection
+                raise UsageError(
+                    f"cannot hold job {id}: the engine {engine} does not support it",
+                    hint=f"`gridtui job cancel {id}` now, and `gridtui job retry {id}` later",
+                )
         return self._queue.hold(ids)
 
     def release(self, ids: Sequence[JobId]) -> Sequence[JobId]:
-        """Release held jobs."""
+        """Release held jobs, including those that their engine holds."""
         self._fleet.require_writable()
         return self._queue.release(ids)
 
@@ -283,7 +269,7 @@ class Jobs:
         return self._queue.prioritise(ids, priority)
 
     def drain(self, node: str, why: str = "") -> None:
-        """Stop placing jobs on a node. Running jobs continue."""
+        """Stop placing jobs on a node. Running jobs continue. The dispatcher forwards this and `undrain` to the node's engine."""
         self._fleet.require_writable()
         self._queue.drain(node, why)
 
@@ -302,24 +288,21 @@ class Jobs:
         await self._dispatch(stop, self._is_idle if until_done else None)
 
     async def _dispatch(self, stop: Stop | None, until: Callable[[], bool] | None) -> None:
-        from . import engines
         from .dispatcher import Dispatcher
 
         self._fleet.require_writable()
-        settings = self._fleet.settings.jobs
         stop = stop or Stop()
         try:
             with self._queue.lease() as waker:
                 self._stop = stop
                 self._stopped.clear()
-                engine = engines.create_engine(settings.engine, self._fleet, self._queue.id)
-                self._dispatcher = Dispatcher(self._queue, waker, engine, self._fleet, settings, self._warn)
-                try:
-                    async with self._fleet.monitoring():
-                        await self._dispatcher.run(stop, until)
-                finally:
-                    closing, self._dispatcher = self._dispatcher.engine, None
-                    await closing.close()
+                async with self._open_engines(self._queue.id) as engines:
+                    self._dispatcher = Dispatcher(self._queue, waker, engines, self._fleet, self._warn)
+                    try:
+                        async with self._fleet.monitoring():
+                            await self._dispatcher.run(stop, until)
+                    finally:
+                        self._dispatcher = None
         finally:
             if self._stop is stop:  # otherwise another call holds the lease
                 self._stop = None
@@ -331,7 +314,10 @@ class Jobs:
 
     def _is_idle(self) -> bool:
         counts = self._queue.counts()
-        return not any(count for state, count in counts.items() if state not in ENDED and state is not JobState.HELD)
+        if any(count for state, count in counts.items() if state not in ENDED and state is not JobState.HELD):
+            return False
+        requests = self._queue.cancel_requests() or self._queue.release_requests()  # for jobs that an engine holds
+        return not requests and self._dispatcher is not None and self._dispatcher.is_current
 
     def has_active_jobs(self) -> bool:
         """Whether any job has not ended."""
@@ -351,8 +337,14 @@ class Jobs:
         until = time.monotonic() + self._fleet.settings.jobs.drain
         for name in ours:
             self.drain(name, "reboot pending")
+
+        async def forward(drained: bool) -> None:
+            for name, reason in (await self.forward_drain(ours, drained, "reboot pending")).items():
+                say(f"{name}: cannot forward the {'drain' if drained else 'undrain'}: {reason}")
+
         reported = 0
         try:
+            await forward(True)
             while left := self._count_placed(names):
                 if stop.count or time.monotonic() > until:
                     say(f"{left} job{'' if left == 1 else 's'} still running, to be queued again after the reboot")
@@ -368,6 +360,7 @@ class Jobs:
         finally:
             for name in ours:
                 self.undrain(name)
+            await forward(False)
 
     def _count_placed(self, names: Sequence[str]) -> int:
         return sum(one.attempt.node in names for one in self._queue.placed())
@@ -380,7 +373,7 @@ class Jobs:
         Dispatches unless another process does. Jobs keep running if this call is cancelled or `stop` is requested.
         """
         stop = stop or Stop()
-        waiter = _JobWaiter(self._queue, ids, told)
+        waiter = JobWaiter(self._queue, ids, told)
         while not waiter.done() and not stop.count:
             try:
                 await self._dispatch(stop, waiter.done)
@@ -391,42 +384,41 @@ class Jobs:
     # ---- operations that connect to nodes ----
 
     async def offers(self) -> Sequence[placement.NodeOffer]:
-        """Return the resources that each node has free for jobs."""
-        async with self._open_scheduler() as scheduler:
-            return scheduler.offers(self._fleet.nodes, self._queue.node_restrictions(), time.time())
+        """Return the free resources of each node on which gridtui itself places jobs."""
+        async with self._open_survey() as survey:
+            return await survey.offers()
+
+    async def engine_nodes(self, on_unavailable: Callable[[str, str], None] | None = None) -> Sequence[EngineNode]:
+        """Return the nodes of all self-placing engines in use. Failures go to `on_unavailable(engine, why)`, else to `on_warning`."""
+        from .survey import list_engine_nodes
+
+        async with self._open_engines() as engines:
+            return await list_engine_nodes(
+                engines, self.engine_names(), on_unavailable or (lambda _, why: self.on_warning(why))
+            )
 
     async def explain(self, id: JobId) -> Sequence[placement.NodeExplanation]:
-        """Explain why each node can or cannot run the job now. Raises SelectionError."""
-        job, spec = self._queue.job(id), self._queue.spec(id.number)
-        async with self._open_scheduler(id) as scheduler:
-            # Only the dispatcher knows which inputs are cached and which nodes are reserved.
-            inputs = await self._dispatcher.engine.inputs(spec) if self._dispatcher and spec.inputs else {}
-            now = time.time()
-            avoid = next((lot.avoid for lot in self._queue.ready_jobs(now) if lot.number == id.number), NO_FAILURES)
-            (progress,) = self._queue.progress(numbers=[id.number])
-            running = sum(count for state, count in progress.counts.items() if state in PLACED) - (job.state in PLACED)
-            lot = ReadyJobs(id.number, job.user, job.priority, spec, job.submitted, (id.index,), running, avoid)
-            return self._explain(scheduler, lot, inputs)
+        """Explain why each node of the job's engine can or cannot run it now. Raises SelectionError or EngineError."""
+        async with self._open_survey() as survey:
+            return await survey.explain(id)
 
     async def preview(self, spec: Spec) -> Sequence[placement.NodeExplanation]:
         """Like `explain`, for a job that is not submitted yet."""
-        async with self._open_scheduler() as scheduler:
-            return self._explain(scheduler, ReadyJobs(0, "", spec.priority, spec, time.time(), (None,)), {})
+        async with self._open_survey() as survey:
+            return await survey.preview(spec)
 
-    def _explain(
-        self, scheduler: Scheduler, lot: ReadyJobs, inputs: Mapping[str, int]
-    ) -> Sequence[placement.NodeExplanation]:
-        from . import placement
+    async def forward_drain(self, names: Sequence[str], drained: bool, why: str = "") -> Mapping[str, str]:
+        """Close or open nodes in their self-placing engines, for all users, and return the reasons of refusals by node.
 
-        now = time.time()
-        offers = scheduler.offers(self._fleet.nodes, self._queue.node_restrictions(), now)
-        if reason := placement.limit_obstacle(lot, scheduler.licences()):
-            return [placement.NodeExplanation(offer.node, "no", 0.0, reason) for offer in offers]
-        held = self._dispatcher.reserved_nodes if self._dispatcher else {}
-        kept = {
-            node: placement.NodeReservation(number, self._queue.spec(number).needs) for number, node in held.items()
-        }
-        return placement.explain(lot, offers, scheduler.match(), now, lot.ready[0], inputs, kept)
+        Call it after `drain` or `undrain` instead of waiting for the dispatcher. It opens only nodes that this queue has closed.
+        """
+        self._fleet.require_writable()
+        if not self.engine_names():
+            return {}  # without loading an engine
+        from .cluster.drains import forward_drain
+
+        async with self._open_engines() as engines:
+            return await forward_drain(self._fleet, self._queue, engines, names, drained, why)
 
     async def logs(
         self, id: JobId, attempt: int | None = None, follow: bool = False, silent: Callable[[str], None] | None = None
@@ -438,8 +430,8 @@ class Jobs:
         """
         from .logs import JobLogStore, read_log
 
-        async with self._open_engine() as engine:
-            async for chunk in read_log(self._queue, JobLogStore(self._queue.id), engine, id, attempt, follow, silent):
+        async with self._open_engines() as engines:
+            async for chunk in read_log(self._queue, JobLogStore(self._queue.id), engines, id, attempt, follow, silent):
                 yield chunk
 
     def leftovers(self, ids: Sequence[JobId]) -> Sequence[Attempt]:
@@ -471,112 +463,24 @@ class Jobs:
     async def _open_collector(self) -> AsyncIterator[collector.FileCollector]:
         from .collector import FileCollector
 
-        async with self._open_engine() as engine:
-            yield FileCollector(self._queue, engine, self._fleet.settings.jobs.fetches)
+        async with self._open_engines() as engines:
+            yield FileCollector(self._queue, engines, self._fleet.settings.jobs.fetches)
 
     @asynccontextmanager
-    async def _open_engine(self) -> AsyncIterator[GuardedEngine]:
-        """Yield the dispatcher's engine, or a temporary one."""
-        from . import engines
-        from .engines.guarded import GuardedEngine
+    async def _open_survey(self) -> AsyncIterator[NodeSurvey]:
+        from .survey import NodeSurvey
 
-        if self._dispatcher is not None:
-            yield self._dispatcher.engine
-            return
-        engine = GuardedEngine(engines.create_engine(self._fleet.settings.jobs.engine, self._fleet), self._warn)
-        try:
-            yield engine
-        finally:
-            await engine.close()
+        async with self._open_engines() as engines:
+            yield NodeSurvey(
+                self._fleet, self._queue, engines, self._dispatcher.reserved_nodes if self._dispatcher else {}
+            )
 
-    @asynccontextmanager
-    async def _open_scheduler(self, exclude: JobId | None = None) -> AsyncIterator[Scheduler]:
-        """Yield a scheduler with current node data. The resources of job `exclude` count as free."""
-        from .context import AttemptTracker
-        from .scheduler import Scheduler
+    def _open_engines(self, queue: str = "") -> EngineSet:
+        """Return a set that uses the dispatcher's engines where it can."""
+        from .engine_set import EngineSet
+        from .engines import create_engine
 
-        tracker = AttemptTracker()
-        tracker.restore(self._queue, [one for one in self._queue.placed() if one.attempt.ended is None], 0.0)
-        for attempt in tracker:
-            if attempt.order.key.id == exclude:
-                tracker.mark_ended(attempt)  # its load is still attributed to this queue
-        async with self._fleet.monitoring(), self._open_engine() as engine:
-            if self._dispatcher is None or engine is not self._dispatcher.engine:
-                await self._poll_nodes(engine)
-            yield Scheduler(engine, self._fleet, tracker, self._fleet.settings.jobs.licences)
-
-    async def _poll_nodes(self, engine: engines.Engine) -> None:
-        async def one(name: str) -> None:
-            while True:
-                status = self._fleet.status(name)
-                if status.reach.failed is not None:
-                    return
-                if status.reach.up and status.sample is not None and status.facts is not None:
-                    await engine.poll(name, ())
-                    return
-                await asyncio.sleep(0.05)
-
-        tasks = [asyncio.create_task(one(name)) for name in self._fleet.nodes]
-        try:
-            if tasks:
-                await asyncio.wait(tasks, timeout=NODE_TIMEOUT)
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
-
-
-def _check_output_conflict(one: Submission) -> None:
-    """Raise UsageError if all elements of an array would write the same file."""
-    from .staging.outputs import is_shared_path
-    from .staging.patterns import is_single_file
-
-    into = one.spec.into
-    if one.count > 1 and is_shared_path(into) and (file := next(filter(is_single_file, one.spec.outputs), "")):
-        raise UsageError(
-            f"all {one.count:,} jobs would write {clean(file, 100)} to {clean(into, 200)}",
-            hint=f"use one directory per job: --into {quote(os.path.join(into, '{index}'))}; or write {clean(file, 100)}/ if it is a directory",
+        fleet, borrowed = self._fleet, self._dispatcher.engines.loaded if self._dispatcher else {}
+        return EngineSet(
+            lambda name: create_engine(name, fleet, queue), fleet.settings.jobs.engine, self._warn, borrowed
         )
-
-
-class _JobWaiter:
-    """Tracks the jobs of one `Jobs.wait` call."""
-
-    def __init__(self, queue: Queue, ids: Sequence[JobId], on_progress: ProgressCallback | None) -> None:
-        self._queue, self._on_progress = queue, on_progress
-        self._whole = {id.number for id in ids if id.index is None}
-        self._single = {id for id in ids if id.index is not None and id.number not in self._whole}
-        for id in ids:
-            queue.job(id) if id.index is not None else queue.spec(id.number)  # raises for an unknown job
-        if not ids:
-            self._whole = {one.number for one in queue.active_submissions()}
-        self._known: dict[int, SubmissionProgress] = {}
-        self._pending = sorted({*self._whole, *(id.number for id in self._single)})
-        """Submissions that had not ended at the last check."""
-
-    def done(self) -> bool:
-        """Whether all jobs have ended. Stops at the first batch with an unfinished submission."""
-        changed = False
-        while batch := self._pending[:BATCH]:
-            found = {one.number: one for one in self._queue.progress(numbers=batch)}
-            changed = changed or any(self._known.get(number) != one for number, one in found.items())
-            self._known.update(found)
-            self._pending = [
-                number for number in batch if number in found and found[number].group is not SubmissionStage.ENDED
-            ] + self._pending[BATCH:]
-            if self._pending and self._pending[0] in batch:
-                break
-        if changed and self._on_progress:
-            self._on_progress([self._known[number] for number in sorted(self._known)])
-        if any(number in self._whole for number in self._pending):
-            return False
-        return all(self._queue.job(id).state in ENDED for id in self._single)
-
-    def jobs(self) -> list[Job]:
-        whole = sorted(self._whole)
-        found = [
-            job
-            for start in range(0, len(whole), BATCH)
-            for job in self._queue.jobs(numbers=whole[start : start + BATCH])
-        ]
-        return sorted([*found, *map(self._queue.job, self._single)], key=lambda job: job.id)

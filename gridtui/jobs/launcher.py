@@ -10,62 +10,69 @@ import asyncio
 import contextlib
 import time
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from ..errors import EngineError, GridtuiError, InputError, StateError
+from ..errors import EngineError, GridtuiError, InputError, OutputError
 from ..model import clean
-from .context import DispatchContext, TrackedAttempt
+from .context import DispatchContext, TrackedAttempt, loop_time
 from .model import AttemptKey, AttemptReport, Cause, Phase, Placement, ReadyJobs, Spec
-from .scheduler import Scheduler, plan_round_robin
+from .placement import explain_wait, limit_obstacle
+from .scheduler import Scheduler
 from .staging import snapshots
 
 RESERVE_INTERVAL = 2.0
 """Seconds between renewals of reservations, which expire on the node after 10 s."""
-MAX_ENGINE_QUEUE = 1000
-"""Attempts in a self-placing engine's own queue. The limit leaves priorities and fair shares to gridtui."""
 SNAPSHOT_RETRY = 10.0
 """Seconds before a failed snapshot is retried. Until then, all elements get the same error."""
-LOCK_RETRY = 0.1
 
 
 class AttemptLauncher:
     """Plans placements, commits them in batches and sends the orders."""
 
-    def __init__(self, context: DispatchContext, scheduler: Scheduler) -> None:
-        self._context, self._scheduler = context, scheduler
+    def __init__(self, context: DispatchContext, scheduler: Scheduler, reachable: Collection[str]) -> None:
+        """`reachable` is kept up to date by the poller."""
+        self._context, self._scheduler, self._reachable = context, scheduler, reachable
         self._queue, self._engine, self._tracker = context.queue, context.engine, context.tracker
         self._planned: list[Placement] = []
         self._users: Mapping[int, str] = {}
         """By submission number."""
         self._inputs: dict[int, Mapping[str, int] | None] = {}
         """Input sizes by submission and digest; None while they are being read."""
-        self._snapshot_lock = asyncio.Lock()
-        self._snapshot_errors: dict[int, tuple[float, GridtuiError]] = {}
-        """The time and error of each submission's last failed snapshot."""
+        self._orders = OrderSender(context)
         self._reserved_at = 0.0
 
     @property
-    def reading_inputs(self) -> frozenset[int]:
-        """Submissions that cannot be placed yet because their inputs are being read."""
-        return frozenset(number for number, found in self._inputs.items() if found is None)
+    def has_plan(self) -> bool:
+        """Whether some placements are not committed yet."""
+        return bool(self._planned)
 
-    def plan(self, reachable: Collection[str]) -> None:
+    def explain(self, lots: Sequence[ReadyJobs]) -> Iterator[tuple[int, str]]:
+        """Yield why each submission is waiting. Raises StateError."""
+        now, scheduler = time.time(), self._scheduler
+        offers = scheduler.offers(self._context.fleet.nodes, self._queue.node_restrictions(), now)
+        for lot in lots:
+            reading = self._inputs.get(lot.number, {}) is None
+            reason = "inputs are being read" if reading else limit_obstacle(lot, scheduler.licences())
+            reason = reason or explain_wait(lot, offers, scheduler.match(), now)
+            if node := scheduler.reserved_nodes.get(lot.number):
+                reason = f"resources reserved on {node}; {reason}"
+            yield lot.number, reason
+
+    def plan(self, lots: Sequence[ReadyJobs]) -> None:
         """Plan new placements once the previous plan is used up. Raises StateError."""
         if self._planned:
             return
         now = time.time()
-        lots = self._queue.ready_jobs(now)
         known = self._with_known_inputs(lots)
-        if known and self._engine.places:
+        if known:
             inputs = {number: found for number, found in self._inputs.items() if found}
-            self._planned = list(self._scheduler.plan(known, reachable, self._queue.node_restrictions(), inputs, now))
-        elif known:
-            capacity = MAX_ENGINE_QUEUE - sum(attempt.engine_queued or not attempt.started for attempt in self._tracker)
-            self._planned = plan_round_robin(known, capacity, self._scheduler.licences())
+            self._planned = list(
+                self._scheduler.plan(known, self._reachable, self._queue.node_restrictions(), inputs, now)
+            )
         if self._planned:
             self._users = {lot.number: lot.user for lot in lots}
-        if self._engine.places and (clock := asyncio.get_running_loop().time()) - self._reserved_at >= RESERVE_INTERVAL:
+        if (clock := loop_time()) - self._reserved_at >= RESERVE_INTERVAL:
             self._reserved_at = clock
             for node, ahead in self._scheduler.reserve_ahead(known, self._planned, now).items():
                 self._context.spawn(self._engine.reserve(node, ahead))
@@ -79,8 +86,10 @@ class AttemptLauncher:
         restrictions = self._queue.node_restrictions()
         closed = {node for node, one in restrictions.items() if one.closed(now)}  # may be drained since planning
         by_node: dict[str, list[TrackedAttempt]] = defaultdict(list)
-        for order in self._queue.place([one for one in planned[:limit] if one.node not in closed], now):
-            attempt = self._tracker.add(order, self._users[order.key.id.number], asyncio.get_running_loop().time(), now)
+        for order in self._queue.place(
+            [one for one in planned[:limit] if one.node not in closed], now, self._engine.name
+        ):
+            attempt = self._tracker.add(order, self._users[order.key.id.number], loop_time(), now)
             by_node[attempt.node].append(attempt)
         for attempts in by_node.values():
             self.send(attempts)
@@ -92,7 +101,6 @@ class AttemptLauncher:
         """Return the submissions whose inputs are known, and start reading the inputs of the others."""
         for number in self._inputs.keys() - {lot.number for lot in lots}:
             del self._inputs[number]
-            self._snapshot_errors.pop(number, None)
         for lot in lots:
             if lot.spec.inputs and lot.number not in self._inputs:
                 self._inputs[lot.number] = None
@@ -102,38 +110,10 @@ class AttemptLauncher:
     async def _read_inputs(self, lot: ReadyJobs) -> None:
         found: Mapping[str, int] = {}
         with contextlib.suppress(GridtuiError):  # reported when a job starts
-            found = await self._engine.inputs(await self._ensure_snapshot(lot.number, lot.spec))
+            found = await self._engine.inputs(await self._orders.ensure_snapshot(lot.number, lot.spec))
         if lot.number in self._inputs:
             self._inputs[lot.number] = found
             self._context.inbox.has_work.set()
-
-    async def _ensure_snapshot(self, number: int, spec: Spec) -> Spec:
-        """Return the specification with its input snapshot, taking one if necessary. Raises InputError or StateError."""
-        if not spec.inputs or spec.late_inputs or spec.snapshot:
-            return spec
-        async with self._snapshot_lock:
-            clock = asyncio.get_running_loop().time
-            if number in self._snapshot_errors and clock() - self._snapshot_errors[number][0] < SNAPSHOT_RETRY:
-                raise self._snapshot_errors[number][1]
-            spec = await self._retry_locked(
-                lambda: self._queue.spec(number)
-            )  # another element may have taken the snapshot
-            if not spec.snapshot:
-                try:
-                    async with snapshots.take_snapshots([spec.inputs]) as found:
-                        snapshot = found[spec.inputs]
-                        spec = await self._retry_locked(lambda: self._queue.pin_snapshot(number, snapshot))
-                except GridtuiError as error:
-                    self._snapshot_errors[number] = clock(), error
-                    raise
-        return spec
-
-    async def _retry_locked(self, operation: Callable[[], Spec]) -> Spec:
-        """Retry a queue operation until the file is unlocked, without blocking the event loop."""
-        while True:
-            with contextlib.suppress(StateError), self._queue.nonblocking():
-                return operation()
-            await asyncio.sleep(LOCK_RETRY)
 
     def send(self, attempts: Sequence[TrackedAttempt]) -> None:
         """Send orders without inputs as one batch, and the others separately, so that a transfer delays only its own job."""
@@ -141,29 +121,66 @@ class AttemptLauncher:
         for batch in ([without_inputs] if without_inputs else []) + [
             [attempt] for attempt in attempts if attempt.order.spec.inputs
         ]:
-            task = self._context.spawn(self._send_orders(batch))
-            keys = tuple(attempt.order.key for attempt in batch)
-            for attempt in batch:
-                attempt.send_task, attempt.batch, attempt.start_error = task, keys, ""
+            self._orders.send(batch)
 
-    async def _send_orders(self, attempts: Sequence[TrackedAttempt]) -> None:
+
+class OrderSender:
+    """Sends orders with their submission's input snapshot, and puts the replies in the inbox."""
+
+    def __init__(self, context: DispatchContext) -> None:
+        self._context, self._queue, self._engine = context, context.queue, context.engine
+        self._snapshot_lock = asyncio.Lock()
+        self._snapshot_errors: dict[int, tuple[float, GridtuiError]] = {}
+        """The time and error of each submission's last failed snapshot."""
+
+    async def ensure_snapshot(self, number: int, spec: Spec) -> Spec:
+        """Return the specification with its input snapshot, taking one if necessary. Raises InputError or StateError."""
+        if not spec.inputs or spec.late_inputs or spec.snapshot:
+            return spec
+        async with self._snapshot_lock:
+            self._snapshot_errors = {
+                key: one for key, one in self._snapshot_errors.items() if loop_time() - one[0] < SNAPSHOT_RETRY
+            }
+            if number in self._snapshot_errors:
+                raise self._snapshot_errors[number][1]
+            spec = await self._context.retry_locked(
+                lambda: self._queue.spec(number)
+            )  # another element may have taken the snapshot
+            if not spec.snapshot:
+                try:
+                    async with snapshots.take_snapshots([spec.inputs]) as found:
+                        snapshot = found[spec.inputs]
+                        spec = await self._context.retry_locked(lambda: self._queue.pin_snapshot(number, snapshot))
+                except GridtuiError as error:
+                    self._snapshot_errors[number] = loop_time(), error
+                    raise
+        return spec
+
+    def send(self, attempts: Sequence[TrackedAttempt]) -> asyncio.Task[None]:
+        """Start attempts with one call. If they have inputs, they must belong to one submission."""
+        task = self._context.spawn(self._send(attempts))
+        keys = tuple(attempt.order.key for attempt in attempts)
+        for attempt in attempts:
+            attempt.send_task, attempt.batch, attempt.start_error = task, keys, ""
+        return task
+
+    async def _send(self, attempts: Sequence[TrackedAttempt]) -> None:
+        orders = [attempt.order for attempt in attempts]
         try:
-            orders = [
-                replace(
-                    attempt.order, spec=await self._ensure_snapshot(attempt.order.key.id.number, attempt.order.spec)
-                )
-                for attempt in attempts
-            ]
-        except GridtuiError as error:  # affects one attempt: orders with inputs are sent alone
+            if orders[0].spec.inputs:
+                spec = await self.ensure_snapshot(orders[0].key.id.number, orders[0].spec)
+                orders = [replace(order, spec=spec) for order in orders]
+        except GridtuiError as error:
             cause = Cause.EXIT if isinstance(error, InputError) else Cause.REFUSED
             self._context.inbox.add_reports(
                 AttemptReport(attempt.order.key, Phase.ENDED, attempt.node, cause=cause, why=clean(str(error)))
                 for attempt in attempts
             )
             return
+        asked_at = loop_time()
         try:
-            self._context.inbox.add_reports(await self._engine.start(orders))
-        except EngineError as error:
+            self._context.add_replies(await self._engine.start(orders), asked_at)
+        except (EngineError, OutputError) as error:
             for attempt in attempts:
                 attempt.start_error = str(error)
 
@@ -185,21 +202,27 @@ class RequestSender:
 
     def send(self, now: float) -> None:
         """`now` is event loop time. Raises StateError."""
+        self._send_cancels(now)
+        self._send_holds(now)
+
+    def _send_cancels(self, now: float) -> None:
         to_terminate: dict[str, list[AttemptKey]] = defaultdict(list)
-        to_freeze: dict[tuple[str, bool], list[AttemptKey]] = defaultdict(list)
-        cancelled, held = self._queue.cancel_requests(), set(self._queue.hold_requests())
-        for key in cancelled:
+        for key in self._queue.cancel_requests():
             attempt = self._tracker.get(key)
             if attempt is None or (attempt.cancel_sent_at is not None and now - attempt.cancel_sent_at < RESEND_AFTER):
                 continue
             attempt.cancel_sent_at = now
             if attempt.ended:
                 continue
-            if attempt.send_task and len(attempt.batch) == 1:
+            if attempt.send_task and len(attempt.batch) == 1 and self._engine.places:
                 attempt.send_task.cancel()  # abort the input transfer
             to_terminate[attempt.node].append(key)
         for node, keys in to_terminate.items():
             self._context.spawn(self._terminate(node, keys))
+
+    def _send_holds(self, now: float) -> None:
+        to_freeze: dict[tuple[str, bool], list[AttemptKey]] = defaultdict(list)
+        held = set(self._queue.hold_requests())
         for attempt in self._tracker:
             hold = attempt.order.key in held
             # Also resume attempts that the node froze. Only the node reliably knows whether a hold or its owner is the cause.
@@ -210,7 +233,13 @@ class RequestSender:
                 attempt.hold_requested, attempt.hold_sent_at = hold, now
                 to_freeze[attempt.node, hold].append(attempt.order.key)
         for (node, frozen), keys in to_freeze.items():
-            self._context.spawn(self._engine.freeze(node, keys, frozen))
+            self._context.spawn(self._freeze(node, keys, frozen))
+
+    async def _freeze(self, node: str, keys: Sequence[AttemptKey], frozen: bool) -> None:
+        try:
+            await self._engine.freeze(node, keys, frozen)
+        except EngineError as error:
+            await self._context.show_note(keys, describe_refusal(frozen, error))
 
     async def _terminate(self, node: str, keys: Sequence[AttemptKey]) -> None:
         """Wait for orders in flight first: a termination that overtakes its start would be lost."""
@@ -218,3 +247,8 @@ class RequestSender:
         if sending := {attempt.send_task for attempt in attempts if attempt.send_task and attempt.in_flight}:
             await asyncio.wait(sending)
         await self._engine.end(node, keys, grace=self._context.settings.grace)
+
+
+def describe_refusal(hold: bool, error: EngineError) -> str:
+    text = str(error)
+    return text if text.startswith("cannot ") else f"cannot {'hold' if hold else 'release'} the job: {text}"

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ..errors import SshError, StateError, UsageError
+from ..errors import EngineError, SshError, StateError, UsageError
 from ..model import clean
 from ..store import ensure_state_dir
 from .model import ENDED, PLACED, Attempt, AttemptKey, JobId, JobState, Spec
@@ -22,7 +22,7 @@ from .staging import expand_placeholders
 from .staging.outputs import is_shared_path
 
 if TYPE_CHECKING:
-    from .engines.protocol import Engine
+    from .engine_set import EngineSet
     from .queue import Queue
 
 
@@ -101,7 +101,7 @@ FOLLOW_TIMEOUT = 60.0
 async def read_log(
     queue: Queue,
     logs: JobLogStore,
-    engine: Engine,
+    engines: EngineSet,
     id: JobId,
     number: int | None,
     follow: bool,
@@ -122,21 +122,22 @@ async def read_log(
             await asyncio.sleep(MIN_INTERVAL)  # not placed yet
             continue
         current = attempt.key.attempt
-        if current != job.attempt or job.state not in PLACED:
+        if current != job.attempt or (job.state not in PLACED and attempt.ended is not None):
             for chunk in _read_stored(logs, attempt, offset):
                 yield chunk
             if number is not None or not follow:
                 return
             offset, delay, since, finished, current = 0, MIN_INTERVAL, None, current, None
             continue
-        if job.state is not JobState.STARTING:
+        if job.state in (JobState.RUNNING, JobState.FROZEN):
+            engine = engines.get(attempt.engine)
             try:
                 while data := await engine.read(attempt.node, attempt.key, offset, CHUNK_SIZE):
                     offset += len(data)
                     delay = MIN_INTERVAL
                     yield data
                 since = None
-            except SshError as error:
+            except (SshError, EngineError) as error:
                 if not follow or on_unreachable is None or (since is not None and clock() - since > FOLLOW_TIMEOUT):
                     raise
                 if since is None:

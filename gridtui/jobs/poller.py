@@ -6,16 +6,16 @@ controller is probably offline and the jobs are still running.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import socket
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable
 
 from ..errors import StateError
 from ..events import StatusUpdated
 from ..model import Node, Status
-from .context import DispatchContext
+from .context import DispatchContext, TrackedAttempt, loop_time
 from .model import AttemptKey, AttemptReport, Phase
+from .routing import accepts_engine
 
 POLL_INTERVAL = 30.0
 """Seconds without a report before a node is polled; less if `jobs.lost_after` is short."""
@@ -70,7 +70,7 @@ class NodePoller:
 
     def check(self, elapsed: float) -> dict[str, list[AttemptKey]]:
         """Poll quiet nodes, and return the lost attempts by node. `elapsed` is seconds since the last check, without stalls."""
-        now = _clock()
+        now = loop_time()
         interval = min(POLL_INTERVAL, self._lost_after / 4)
         responsive = self._take_responsive()
         remote = responsive - self._local
@@ -94,7 +94,7 @@ class NodePoller:
                 else:
                     remaining.append(attempt)
             unconfirmed = any(not attempt.started and not attempt.in_flight for attempt in remaining)
-            needs_capabilities = node in self.up and self._engine.places and self._engine.ground(node) is None
+            needs_capabilities = node in self.up and self._engine.ground(node) is None
             # Back off: a node that cannot run jobs fails every poll.
             needs_capabilities = needs_capabilities and now - (record.polled_at or 0.0) >= min(
                 POLL_INTERVAL, POLL_RETRY * 2 ** min(record.failed_polls, 10)
@@ -107,7 +107,7 @@ class NodePoller:
         """Return the nodes that responded since the last check."""
         self.up.intersection_update(self._fleet.nodes)  # the inventory may have been reloaded
         found, self._tracker.responded = self._tracker.responded, set()
-        return found | self.up if self._engine.places else found
+        return found | self.up
 
     def _report_outage(self, responsive: Collection[str], elapsed: float, interval: float) -> None:
         """Warn when no node responds while jobs are running, and when that ends."""
@@ -126,35 +126,30 @@ class NodePoller:
             )
 
     def _start_poll(self, node: str) -> None:
-        now = _clock()
+        now = loop_time()
         record = self._tracker.node(node, now)
+        if not record.attempts and not accepts_engine(self._fleet.nodes.get(node), self._engine.name):
+            return
         if not record.polling and (record.polled_at is None or now - record.polled_at >= POLL_RETRY):
             record.polling, record.polled_at = True, now
             self._context.spawn(self._poll(node))
 
     async def _poll(self, node: str) -> None:
         record = self._tracker.node(node)
-        polled = {key: attempt.send_task for key, attempt in record.attempts.items() if not attempt.in_flight}
         reports: list[AttemptReport] = []
         try:
-            found = await self._engine.poll(node, list(polled))
-            # UNKNOWN is outdated for an order that was sent after the poll began.
-            reports = [one for one in found if one.phase is not Phase.UNKNOWN or self._is_current(one.key, polled)]
+            reports = await poll_attempts(self._context, node, record.attempts.values())
             if (capabilities := self._engine.ground(node)) is not None:
                 self._record_session_bound(node, capabilities.fleeting)
                 if capabilities.degraded and node not in self._degraded:
                     self._degraded.add(node)
                     self._context.on_warning(node, capabilities.degraded)
-                self._tracker.record_contact(node, _clock())
+                self._tracker.record_contact(node, loop_time())
                 record.failed_polls = -1
         finally:
             record.failed_polls += 1
             record.polling = False
             self._context.inbox.add_reports(reports)
-
-    def _is_current(self, key: AttemptKey, polled: Mapping[AttemptKey, asyncio.Task[None] | None]) -> bool:
-        attempt = self._tracker.get(key)
-        return attempt is None or (key in polled and attempt.send_task is polled[key])
 
     def _record_session_bound(self, node: str, current: str) -> None:
         """Publish the nodes whose jobs end with the dispatcher's connection."""
@@ -166,10 +161,21 @@ class NodePoller:
                 )
 
 
+async def poll_attempts(context: DispatchContext, node: str, attempts: Iterable[TrackedAttempt]) -> list[AttemptReport]:
+    """Poll the engine, omitting UNKNOWN for an order that was sent after the poll began."""
+    polled = {attempt.order.key: attempt.send_task for attempt in attempts if not attempt.in_flight}
+
+    def is_current(key: AttemptKey) -> bool:
+        attempt = context.tracker.get(key)
+        return attempt is None or (key in polled and attempt.send_task is polled[key])
+
+    return [
+        one
+        for one in await context.engine.poll(node, list(polled))
+        if one.phase is not Phase.UNKNOWN or is_current(one.key)
+    ]
+
+
 def _is_local(node: Node) -> bool:
     """Whether the node is reachable without a network."""
     return node.local or node.address in ("localhost", "::1", socket.gethostname()) or node.address.startswith("127.")
-
-
-def _clock() -> float:
-    return asyncio.get_running_loop().time()

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -36,7 +36,11 @@ MAX_RETRY_DELAY = 60.0
 class OutputPublisher:
     """Fetches outputs in the background and puts the results in the inbox."""
 
-    def __init__(self, context: DispatchContext, logs: JobLogStore) -> None:
+    def __init__(
+        self, context: DispatchContext, logs: JobLogStore, is_available: Callable[[], Awaitable[bool]] | None = None
+    ) -> None:
+        """`is_available` checks a self-placing engine's scheduler. Errors during its outage do not count."""
+        self._is_available = is_available
         self._context, self._engine, self._inbox, self._logs = context, context.engine, context.inbox, logs
         self._slots = asyncio.Semaphore(context.settings.fetches)
         self._active: set[AttemptKey] = set()
@@ -53,7 +57,8 @@ class OutputPublisher:
             return
         # A short function result is part of the log.
         has_outputs = order.spec.outputs and (order.spec.outputs != FUNCTION_OUTPUTS or report.files is None)
-        if not (has_outputs or order.spec.log or report.files) and len(report.tail) == report.output:
+        has_log = len(report.tail) == report.output if report.output else report.silent
+        if has_log and not (has_outputs or order.spec.log or report.files):
             with contextlib.suppress(StateError):  # on error, fall back to a fetch, which retries
                 if report.tail:
                     self._logs.write(key, report.tail)
@@ -96,7 +101,11 @@ class OutputPublisher:
                         else await asyncio.to_thread(find_unmatched, spec.outputs, fetched)
                     )
                     remaining = await self._list_remaining(attempt, report, fetched, counted, bool(missing or reason))
-            except SshError:
+            except SshError as error:
+                if self._is_available and await self._is_available():  # only the node is unreachable
+                    await self._context.show_note([key], f"cannot fetch the outputs yet: {error}")
+                    if attempt.cancel_sent_at is not None:
+                        self._finish(AttemptOutputs(key, "", False, str(error), KeptFiles(files=report.files or 0)))
                 await asyncio.sleep(RETRY_DELAY)  # until the node responds or is considered lost
             except (StateError, OutputError) as error:
                 if not self._unwritable:
@@ -110,6 +119,8 @@ class OutputPublisher:
                         break
                 delay = min(2 * delay, MAX_RETRY_DELAY)
             except GridtuiError as error:
+                if self._is_available and not await self._is_available():
+                    continue
                 failures += 1
                 if failures < MAX_FAILURES:
                     await asyncio.sleep(RETRY_DELAY)

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections import Counter
-from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from ..errors import SelectionError
 from ..model import NOTHING
-from .context import AttemptTracker, DispatchContext, MonitoredFleet
+from .context import AttemptTracker, MonitoredFleet
 from .engines.protocol import Engine, Reservation
 from .model import JobId, Placement, ReadyJobs
 from .placement import (
@@ -19,14 +18,13 @@ from .placement import (
     NodeOffer,
     Planner,
     build_offer,
-    explain_wait,
-    limit_obstacle,
     reserve_ahead,
 )
 from .placement.fairness import MAX_RESERVED_NODES
 from .placement.offers import other_reservations, running_cpus
 from .placement.rules import LicencePool, array_allowance
-from .queue import NodeRestriction
+from .queue import NodeRestriction, Queue
+from .routing import accepts_engine
 
 _EXHAUSTED = -1
 _LOAD_SETTLED = 600.0
@@ -55,9 +53,13 @@ class Scheduler:
         """Reservations for waiting jobs, by node."""
 
     def offers(self, names: Iterable[str], restrictions: Mapping[str, NodeRestriction], now: float) -> list[NodeOffer]:
-        """Return the offers of those nodes that are still in the inventory."""
-        known = self._fleet.nodes
-        return [self._offer(name, restrictions.get(name), now) for name in names if name in known]
+        """Return the offers of those nodes that are still in the inventory, and not assigned to another engine."""
+        known, engine = self._fleet.nodes, self._engine.name
+        return [
+            self._offer(name, restrictions.get(name), now)
+            for name in names
+            if name in known and accepts_engine(known[name], engine)
+        ]
 
     def _offer(self, name: str, restrictions: NodeRestriction | None, now: float) -> NodeOffer:
         status, capabilities, record = self._fleet.status(name), self._engine.ground(name), self._tracker.node(name)
@@ -135,12 +137,7 @@ class Scheduler:
 
     def licences(self) -> Licences:
         """Return the total and used units of each licence."""
-        used: Counter[str] = Counter()
-        if self._licences:
-            for attempt in self._tracker:
-                if not attempt.ended:
-                    used.update(attempt.order.spec.licences)
-        return {name: LicenceUnits(total, used[name]) for name, total in self._licences.items()}
+        return {name: LicenceUnits(total, self._tracker.licences[name]) for name, total in self._licences.items()}
 
     @property
     def reserved_nodes(self) -> Mapping[int, str]:
@@ -190,18 +187,18 @@ MAX_CHECKS = 10_000
 class WaitReasons:
     """Stores in the queue why ready jobs have not started, at a limited rate and oldest reason first."""
 
-    def __init__(self, context: DispatchContext, scheduler: Scheduler) -> None:
-        self._queue, self._fleet, self._scheduler = context.queue, context.fleet, scheduler
+    def __init__(
+        self, queue: Queue, fleet: MonitoredFleet, explain: Callable[[Sequence[ReadyJobs]], Mapping[int, str]]
+    ) -> None:
+        self._queue, self._fleet, self._explain = queue, fleet, explain
         self._ready_since: dict[int, float] = {}
         """When each submission was first seen ready."""
         self._stored: dict[int, tuple[float, str]] = {}
-        self._next_update: float | None = None
+        self._next_update = 0.0
 
-    def update(self, reading: Container[int], clock: float) -> None:
-        """Refresh some reasons. `reading` has the submissions whose inputs are being read; `clock` is monotonic. Raises StateError."""
-        if self._next_update is None:
-            self._queue.clear_wait_reasons()
-        elif clock < self._next_update:
+    def update(self, clock: float) -> None:
+        """Refresh some reasons. `clock` is monotonic. Raises StateError."""
+        if clock < self._next_update:
             return
         now = time.time()
         lots = self._queue.ready_jobs(now)
@@ -220,13 +217,7 @@ class WaitReasons:
         names = self._fleet.nodes
         due.sort(key=lambda number: self._stored[number][0] if number in self._stored else -1.0)
         if chosen := due[: max(1, MAX_CHECKS // max(1, len(names)))]:
-            offers, match = self._scheduler.offers(names, self._queue.node_restrictions(), now), self._scheduler.match()
-            reserved, licences = self._scheduler.reserved_nodes, self._scheduler.licences()
-            for number in chosen:
-                reason = "inputs are being read" if number in reading else limit_obstacle(ready[number], licences)
-                reason = reason or explain_wait(ready[number], offers, match, now)
-                if number in reserved:
-                    reason = f"resources reserved on {reserved[number]}; {reason}"
+            for number, reason in self._explain([ready[number] for number in chosen]).items():
                 if number not in self._stored or self._stored[number][1] != reason:
                     changes[number] = reason
                 self._stored[number] = clock, reason

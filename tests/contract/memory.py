@@ -143,6 +143,7 @@ class World:
             output=len(output),
             tail=output if len(output) <= 4096 else b"",
             files=len(held.left),
+            silent=not output,
         )
 
     def reboot(self, name: str) -> None:

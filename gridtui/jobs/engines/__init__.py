@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from importlib import import_module
-from importlib.metadata import entry_points
+from importlib.metadata import EntryPoint, entry_points
 
 from ...aliases import install_aliases
 from ...errors import UsageError
@@ -16,18 +15,30 @@ BUILT_IN = ("ssh", "slurm", "htcondor", "kubernetes")
 __all__ = ["ENTRY_POINT_GROUP", "Engine", "Ground", "NodeCapabilities", "NodeSource", "Nodes", "create_engine"]
 
 
+def find_plugins() -> dict[str, EntryPoint]:
+    """Return the engines of other packages. They replace built-in engines of the same name, except `ssh`."""
+    points = entry_points(group=ENTRY_POINT_GROUP)
+    return {
+        point.name: point
+        for point in points
+        if point.name != "ssh" and not point.value.startswith(f"{__name__}.{point.name}:")
+    }
+
+
 def create_engine(name: str, nodes: NodeSource, queue: str = "") -> Engine:
     """Create an engine that reports the attempts of `queue` (empty for read-only use). Raises UsageError."""
-    if name in BUILT_IN:
-        engine: Engine = getattr(import_module(f".{name}", __name__), f"{name.title()}Engine")(nodes, queue)
-        return engine
-    found = {point.name: point for point in entry_points(group=ENTRY_POINT_GROUP)}
+    found = {one: EntryPoint(one, f"{__name__}.{one}:{one.title()}Engine", ENTRY_POINT_GROUP) for one in BUILT_IN}
+    if name != "ssh":
+        found |= find_plugins()
     if name not in found:
         raise UsageError(
-            f"unknown job engine {name!r}", hint=f"set jobs.engine to one of {', '.join(sorted({*BUILT_IN, *found}))}"
+            f"unknown job engine {name!r}",
+            hint=f"set --engine, gridtui_engine or jobs.engine to one of {', '.join(sorted(found))}",
         )
     try:
-        engine = found[name].load()(nodes, queue)
+        engine: Engine = found[name].load()(nodes, queue)
+    except UsageError:
+        raise
     except Exception as error:  # third-party code may raise anything
         raise UsageError(f"cannot load engine {name!r} ({found[name].value}): {error}") from error
     return engine

@@ -10,9 +10,9 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from ...errors import EngineError, GridtuiError, OutputError, SshError
+from ...errors import EngineError, GridtuiError, OutputError, SshError, UsageError
 from ...model import clean
-from ..model import AttemptKey, AttemptReport, KeptFiles, Order, Spec
+from ..model import AttemptKey, AttemptReport, EngineNode, KeptFiles, Order, Spec
 from .protocol import Engine, NodeCapabilities, Reservation
 
 RESTART_DELAY = 5.0
@@ -26,13 +26,11 @@ WarningCallback = Callable[[str | None, str], None]
 class GuardedEngine:
     """Wraps an engine so that it raises only SshError, EngineError and OutputError, and supplies defaults for optional members."""
 
-    def __init__(self, engine: Engine, on_warning: WarningCallback) -> None:
+    def __init__(self, engine: Engine, on_warning: WarningCallback, name: str = "") -> None:
+        """`name` is the registered name, which may differ from the engine's own."""
+        self.name = name or engine.name
         self._engine, self._on_warning = engine, on_warning
         self._reported: set[tuple[str, str]] = set()
-
-    @property
-    def name(self) -> str:
-        return self._engine.name
 
     @property
     def places(self) -> bool:
@@ -65,7 +63,39 @@ class GuardedEngine:
     def trouble(self, node: str) -> str:
         """Return why a reachable node cannot start jobs, or "" if unknown."""
         get_error: Callable[[str], str] = getattr(self._engine, "trouble", lambda _: "")
-        return clean(get_error(node), 300)
+        with suppress(SshError, EngineError), self._translate_errors("trouble", node):
+            return clean(get_error(node), 300)
+        return ""
+
+    @property
+    def can_hold(self) -> bool:
+        return bool(getattr(self._engine, "can_hold", True))
+
+    @property
+    def can_drain(self) -> bool:
+        return hasattr(self._engine, "drain")
+
+    async def validate(self, order: Order) -> UsageError | None:
+        """Return why the job can never run, if the engine knows."""
+        if (validate := getattr(self._engine, "validate", None)) is not None:
+            with self._translate_errors("validate"):
+                try:
+                    await validate(order)
+                except UsageError as error:
+                    return error
+        return None
+
+    async def list_nodes(self) -> Sequence[EngineNode] | None:
+        """Return the scheduler's nodes, or None if the engine cannot list them."""
+        if (list_nodes := getattr(self._engine, "list_nodes", None)) is None:
+            return None
+        with self._translate_errors("list_nodes"):
+            return list(await list_nodes())
+
+    async def drain(self, node: str, drained: bool, reason: str) -> None:
+        if (drain := getattr(self._engine, "drain", None)) is not None:
+            with self._translate_errors("drain", node):
+                await drain(node, drained, reason)
 
     async def changes(self) -> AsyncIterator[AttemptReport]:
         while True:

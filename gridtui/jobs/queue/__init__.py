@@ -4,7 +4,7 @@
     starting, running, frozen -> succeeded, failed, cancelled, lost, or queued again
 
 `starting` is committed before the order is sent, so a new dispatcher can resend it under the same key. `running` lasts until the outputs
-are fetched.
+are fetched. An attempt in a self-placing engine's own queue is stored as `engine_queued` or `engine_held`, and shown as `queued` or `held`.
 
 WAL with `synchronous=FULL` makes each transaction survive SIGKILL and power cuts. A damaged file is never replaced automatically, because
 nodes may still run its jobs. Submission numbers are never reused, so attempt keys are unique unless a backup is restored.

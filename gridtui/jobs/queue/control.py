@@ -8,10 +8,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from ...errors import UsageError
-from ..model import PLACED, JobId, JobState
+from ..model import JobId, JobState
 from . import submissions
 from .model import unknown_job_error
-from .transaction import QueueTransaction, element_of, job_id
+from .schema import attempt_column
+from .transaction import ACTIVE, QueueTransaction, element_of, job_id
 
 PRIORITIES = range(-1000, 1001)
 _WAITING = (JobState.QUEUED, JobState.HELD)
@@ -60,7 +61,7 @@ def hold(tx: QueueTransaction, ids: Sequence[JobId]) -> list[JobId]:
     changed = []
     for id in _validate_ids(tx, ids):
         changed += _change_state(tx, id, (JobState.QUEUED,), JobState.HELD, "why = ''", ())
-        changed += _store_request(tx, id, "hold", "wish = ''")
+        changed += _store_request(tx, id, "hold", "wish IN ('', 'release')")
     return changed
 
 
@@ -68,6 +69,9 @@ def release(tx: QueueTransaction, ids: Sequence[JobId]) -> list[JobId]:
     changed = []
     for id in _validate_ids(tx, ids):
         changed += _change_state(tx, id, (JobState.HELD,), JobState.QUEUED, "why = ''", ())
+        # A scheduler's administrator may hold jobs too, so the absence of a hold request must not release them.
+        held = "(wish = 'hold' OR wish = '' AND state IN ('engine_held', 'frozen'))"
+        changed += _store_request(tx, id, "release", f"{held} AND {attempt_column('self_placed')}")
         changed += _store_request(tx, id, "", "wish = 'hold'")
     return changed
 
@@ -133,14 +137,16 @@ def _change_state(
 
 def _store_request(tx: QueueTransaction, id: JobId, request: str, only: str) -> list[JobId]:
     where, keys = _where(id)
-    placed = ", ".join("?" * len(PLACED))
+    placed = ", ".join("?" * len(ACTIVE))
     rows = tx.cursor.execute(
-        f"SELECT element FROM job WHERE {where} AND state IN ({placed}) AND {only}", (*keys, *PLACED)
+        f"SELECT element FROM job WHERE {where} AND state IN ({placed}) AND {only}", (*keys, *ACTIVE)
     ).fetchall()
     if not rows:
         return []
+    # Resetting `why` removes the refusal of an earlier request.
     tx.cursor.execute(
-        f"UPDATE job SET wish = ? WHERE {where} AND state IN ({placed}) AND {only}", (request, *keys, *PLACED)
+        f"UPDATE job SET wish = ?, why = {attempt_column('why')} WHERE {where} AND state IN ({placed}) AND {only}",
+        (request, *keys, *ACTIVE),
     )
     tx.touch(id.number)
     return [job_id(id.number, row[0]) for row in rows]

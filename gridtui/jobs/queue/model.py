@@ -59,7 +59,7 @@ class SubmissionProgress:
     ended: float | None = None
     """When a job last ended."""
     why: str = ""
-    """Why jobs are waiting: a dependency, or the running dispatcher's latest reason."""
+    """Why jobs are waiting: a dependency, the engine's reason, or the running dispatcher's latest reason."""
 
     @property
     def jobs(self) -> int:
@@ -79,7 +79,7 @@ class JobUsage:
 
 @dataclass(frozen=True, slots=True)
 class PlacedAttempt:
-    """An attempt that is on a node, according to the queue."""
+    """An attempt that is on a node or in an engine's own queue, according to the queue."""
 
     attempt: Attempt
     """If `attempt.ended` is set, the outputs are still to be fetched."""

@@ -81,10 +81,12 @@ def drain(step: QueueTransaction, node: str, why: str) -> None:
         " ON CONFLICT (name) DO UPDATE SET drained = 1, drained_why = excluded.drained_why",
         (node, clean(why, 200)),
     )
+    step.cursor.execute("REPLACE INTO drain_request VALUES (?, 1, ?)", (node, clean(why, 200)))
 
 
 def undrain(tx: QueueTransaction, node: str) -> None:
     tx.cursor.execute("DELETE FROM node WHERE name = ?", (node,))
+    tx.cursor.execute("REPLACE INTO drain_request VALUES (?, 0, '')", (node,))
 
 
 def parse_restrictions(rows: Iterable[tuple[Any, ...]]) -> dict[str, NodeRestriction]:

@@ -36,21 +36,26 @@ from .model import (
     SubmissionQuery,
     unknown_job_error,
 )
-from .transaction import STATES, element_of, job_id
+from .schema import attempt_column
+from .transaction import ACTIVE, SHOWN_STATES, STATES, PendingState, element_of, job_id
 from .transitions import decode_files, decode_item, is_due
 
 if TYPE_CHECKING:
     import sqlite3
 
-_JOB = "number, element, state, item, attempt, node, exit, why, started, ended, not_before"
+_JOB = "number, element, state, item, attempt, node, exit, why, started, ended, not_before, " + attempt_column("engine")
 _ATTEMPT = "a.number, a.element, a.attempt, a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.level, a.cpu, a.memory, a.fetched, a.kept"
+_ATTEMPT += ", a.engine, a.engine_id, a.earlier_nodes"
 _PROGRESS = "number, name, user, priority, submitted, stage, is_array, cpus, awaited, started, ended, waits, "
 _PROGRESS += ", ".join(STATES)
 _LABELLED = "(labels <> '{}' AND EXISTS (SELECT 1 FROM json_each(labels) one WHERE instr(lower(one.key || '=' || one.value), ?)))"
 MAX_WORDS, MAX_WORD_LENGTH = 16, 200
 _PLACED_STATES = ", ".join(f"'{state}'" for state in sorted(PLACED))
+_ACTIVE_STATES = ", ".join(f"'{state}'" for state in sorted(ACTIVE))
+# Without the index hints SQLite scans whole arrays (13 ms for 100,000 elements).
+_ACTIVE_JOBS = "submission s INDEXED BY submission_active CROSS JOIN job j INDEXED BY job_state USING (number)"
+_IS_ACTIVE = f"(stage = 'running' OR engine_queued + engine_held > 0) AND j.state IN ({_ACTIVE_STATES})"
 _MAX_STEPS = 100_000
-_STATES = {state.value: state for state in STATES}
 
 
 class _SubmissionFields:
@@ -58,6 +63,7 @@ class _SubmissionFields:
 
     def __init__(self, cursor: sqlite3.Cursor) -> None:
         self._cursor = cursor
+        self.outages = _select_outages(cursor)
         self._known: dict[int, tuple[str, str, float, int, float, str, Mapping[str, str], str]] = {}
 
     def __getitem__(self, number: int) -> tuple[str, str, float, int, float, str, Mapping[str, str], str]:
@@ -72,6 +78,19 @@ class _SubmissionFields:
         return self._known[number]
 
 
+def _select_outages(cursor: sqlite3.Cursor) -> dict[str, str]:
+    return dict(cursor.execute("SELECT engine, why FROM outage"))
+
+
+def merge_counts(stored: Iterable[tuple[str, int]]) -> dict[JobState, int]:
+    """Sum counts of stored states by the state that users see, without zeros."""
+    counts: dict[JobState, int] = {}
+    for state, count in stored:
+        if count:
+            counts[SHOWN_STATES[state]] = counts.get(SHOWN_STATES[state], 0) + count
+    return counts
+
+
 def _page(query: PageQuery) -> tuple[int, int]:
     """Return the values for LIMIT and OFFSET."""
     limit = query.get("limit")
@@ -79,7 +98,8 @@ def _page(query: PageQuery) -> tuple[int, int]:
 
 
 def select_jobs(cursor: sqlite3.Cursor, query: JobQuery) -> list[Job]:
-    numbers, states = query.get("numbers", ()), query.get("states", ())
+    numbers, states = query.get("numbers", ()), list[str](query.get("states", ()))
+    states += [state for state in PendingState if SHOWN_STATES[state] in states]
     where, values, index = [], list[Any](), ""
     if numbers:
         where.append(f"number IN ({_placeholders(numbers)})")
@@ -129,7 +149,7 @@ def select_job(cursor: sqlite3.Cursor, id: JobId) -> Job:
 
 
 def _build_job(row: tuple[Any, ...], submissions: _SubmissionFields) -> Job:
-    number, element, state, item, attempt, node, exit_status, reason, started, ended, not_before = row
+    number, element, state, item, attempt, node, exit_status, reason, started, ended, not_before, engine = row
     name, user, submitted, priority, cpus, wait_reason, labels, waits = submissions[number]
     if waits and state in ("queued", "held"):
         reason = waits
@@ -137,11 +157,13 @@ def _build_job(row: tuple[Any, ...], submissions: _SubmissionFields) -> Job:
         if not_before and not is_due(not_before, time.time()):
             wait_reason = time.strftime("retry at %H:%M:%S", time.localtime(not_before))
         reason = f"{reason}; {wait_reason}" if reason and wait_reason else reason or wait_reason
+    elif state in ACTIVE:
+        reason = submissions.outages.get(engine, reason)
     return Job(
         id=job_id(number, element),
         name=name,
         user=user,
-        state=_STATES[state],
+        state=SHOWN_STATES[state],
         submitted=submitted,
         priority=priority,
         node=node,
@@ -153,6 +175,7 @@ def _build_job(row: tuple[Any, ...], submissions: _SubmissionFields) -> Job:
         ended=ended,
         cpus=cpus,
         labels=labels,
+        engine=engine or "",
     )
 
 
@@ -198,9 +221,8 @@ def select_leftovers(cursor: sqlite3.Cursor, queue: str, number: int) -> list[At
 
 
 def _build_attempt(queue: str, row: tuple[Any, ...]) -> Attempt:
-    number, element, attempt, node, placed_at, started, ended, status, cause, reason, level, cpu, memory, path, kept = (
-        row
-    )
+    number, element, attempt, node, placed_at, started, ended, status, cause, reason, level, cpu, memory, *rest = row
+    path, kept, engine, engine_id, earlier_nodes = rest
     key = AttemptKey(queue, job_id(number, element), attempt)
     cause = Cause(cause) if cause else None
     return Attempt(
@@ -217,27 +239,36 @@ def _build_attempt(queue: str, row: tuple[Any, ...]) -> Attempt:
         memory,
         path,
         decode_files(kept),
+        engine,
+        engine_id,
+        tuple(json.loads(earlier_nodes)),
     )
 
 
 def select_placed(cursor: sqlite3.Cursor, queue: str) -> list[PlacedAttempt]:
-    # Without the index hint SQLite scans whole arrays (13 ms for 100,000 elements).
     rows = cursor.execute(
-        f"SELECT j.state, s.user, j.wish, {_ATTEMPT} FROM submission s JOIN job j INDEXED BY job_state USING (number)"
-        " JOIN attempt a USING (number, element, attempt)"
-        f" WHERE s.stage = 'running' AND j.state IN ({_PLACED_STATES}) ORDER BY number, element"
+        f"SELECT j.state, s.user, j.wish, {_ATTEMPT} FROM {_ACTIVE_JOBS} CROSS JOIN attempt a USING (number, element, attempt)"
+        f" WHERE {_IS_ACTIVE} ORDER BY number, element"
     )
     return [
-        PlacedAttempt(_build_attempt(queue, tuple(row)), JobState(state), user, request == "cancel", request == "hold")
+        PlacedAttempt(
+            _build_attempt(queue, tuple(row)), SHOWN_STATES[state], user, request == "cancel", request == "hold"
+        )
         for state, user, request, *row in rows
     ]
+
+
+def select_engines(cursor: sqlite3.Cursor) -> list[str]:
+    rows = cursor.execute(
+        f"SELECT DISTINCT engine FROM {_ACTIVE_JOBS} CROSS JOIN attempt USING (number, element, attempt) WHERE {_IS_ACTIVE}"
+    )
+    return [engine for (engine,) in rows]
 
 
 def select_requests(cursor: sqlite3.Cursor, queue: str, request: str) -> list[AttemptKey]:
     """Return the placed attempts that have this request."""
     rows = cursor.execute(
-        "SELECT number, element, attempt FROM submission s JOIN job j INDEXED BY job_state USING (number)"
-        f" WHERE s.stage = 'running' AND j.state IN ({_PLACED_STATES}) AND j.wish = ?",
+        f"SELECT number, element, attempt FROM {_ACTIVE_JOBS} WHERE {_IS_ACTIVE} AND j.wish = ?",
         (request,),
     )
     return [AttemptKey(queue, job_id(number, element), attempt) for number, element, attempt in rows]
@@ -267,30 +298,37 @@ def select_progress(cursor: sqlite3.Cursor, query: SubmissionQuery) -> list[Subm
     sql = f"SELECT number FROM submission{index} WHERE {' AND '.join(where)} ORDER BY {order} LIMIT ? OFFSET ?"
     rows = cursor.execute(
         f"SELECT {_PROGRESS} FROM submission WHERE number IN ({sql}) ORDER BY {order}", (*values, *_page(query))
-    )
-    return [_build_progress(cursor, row) for row in rows.fetchall()]
+    ).fetchall()
+    outages = _select_outages(cursor)
+    return [_build_progress(cursor, row, outages) for row in rows]
 
 
-def _build_progress(cursor: sqlite3.Cursor, row: tuple[Any, ...]) -> SubmissionProgress:
-    number, name, user, priority, submitted, stage, array, cpus, waits, started, ended, reason, *counts = row
+def _build_progress(cursor: sqlite3.Cursor, row: tuple[Any, ...], outages: Mapping[str, str]) -> SubmissionProgress:
+    number, name, user, priority, submitted, stage, array, cpus, waits, started, ended, reason, *values = row
+    counts = dict(zip(STATES, values, strict=True))
+    reason = "" if not counts[JobState.QUEUED] else _describe_dependencies(cursor, number) if waits else reason
+    # The first job that an engine has represents the others.
+    telling = (PendingState.HELD, PendingState.QUEUED, *(sorted(PLACED) if outages else ()))
+    if state := next((one for one in telling if counts[one]), None):
+        engine, why = cursor.execute(
+            f"SELECT {attempt_column('engine')}, why FROM job INDEXED BY job_state WHERE number = ? AND state = ? LIMIT 1",
+            (number, state),
+        ).fetchone()
+        reason = outages.get(engine) or (reason if state in PLACED else why)
     return SubmissionProgress(
         number=number,
         name=name,
         user=user,
         priority=priority,
         submitted=submitted,
-        counts={state: count for state, count in zip(STATES, counts, strict=True) if count},
+        counts=merge_counts(counts.items()),
         group=SubmissionStage(stage),
         array=bool(array),
         cpus=cpus,
         waits=bool(waits),
         started=started,
         ended=ended,
-        why=""
-        if not counts[STATES.index(JobState.QUEUED)]
-        else _describe_dependencies(cursor, number)
-        if waits
-        else reason,
+        why=reason,
     )
 
 
@@ -300,7 +338,7 @@ def build_word_filter(words: Collection[str]) -> tuple[str, list[str]]:
     for word in list(words)[:MAX_WORDS]:
         lower = "".join(char.lower() if char.isascii() else char for char in word[:MAX_WORD_LENGTH])
         conditions = ["instr(lower(name), ?)", "instr(lower(user), ?)", _LABELLED, "number = ?"]
-        conditions += [f"{state} > 0" for state in STATES if lower in state]
+        conditions += [f"{state} > 0" for state in STATES if lower in SHOWN_STATES[state]]
         parts.append(f"({' OR '.join(conditions)})")
         values += [lower] * 4
     return " AND ".join(parts) or "1", values

@@ -33,6 +33,7 @@ from ..model import (
     SubmissionStage,
 )
 from . import control, lease, nodes, queries, schema, submissions, transitions
+from .engines import EngineRecords
 from .lease import DispatcherInfo, WakeSocket
 from .model import (
     JobDependency,
@@ -46,8 +47,9 @@ from .model import (
     unknown_job_error,
 )
 from .ready import ReadyCache, SpecCache
+from .reports import apply_reports
 from .schema import MIGRATIONS
-from .transaction import QueueTransaction, element_of
+from .transaction import STATES, QueueTransaction, element_of
 
 if TYPE_CHECKING:
     from ..spec import Submission
@@ -66,6 +68,7 @@ class Queue:
         self._directory = folder
         self._specs = SpecCache()
         self._ready: ReadyCache | None = None
+        self.engines = EngineRecords(database)
         self.id: str = database.value("SELECT id FROM queue")
         """Eight hexadecimal digits that prefix all attempt keys."""
 
@@ -147,7 +150,7 @@ class Queue:
 
         Opens its own connection, so that it can run in a thread: 100,000 submissions take about 100 ms.
         """
-        starts = " + ".join(state for state in JobState if state is not JobState.SUCCEEDED)
+        starts = " + ".join(state for state in STATES if state is not JobState.SUCCEEDED)
         # Python writes these values, but SQLite rejects them as malformed JSON.
         body = "replace(replace(body, 'Infinity', '0'), 'NaN', '0')"
         with contextlib.closing(Database.open(NAME, MIGRATIONS, self._directory)) as database:
@@ -230,12 +233,12 @@ class Queue:
             self._ready = ReadyCache(self._database, self._specs)
         return self._ready.lots(now)
 
-    def place(self, placements: Sequence[Placement], now: float) -> list[Order]:
+    def place(self, placements: Sequence[Placement], now: float, engine: str = "") -> list[Order]:
         """Commit attempts and return their orders. Jobs that can no longer start are skipped."""
         if not placements:
             return []
         with self._transaction(now) as tx:
-            return transitions.place(tx, placements, lambda number: self._specs.get(tx.cursor, number))
+            return transitions.place(tx, placements, lambda number: self._specs.get(tx.cursor, number), engine)
 
     def orders(self, keys: Sequence[AttemptKey]) -> list[Order]:
         """Rebuild the orders of placed attempts, to send them again."""
@@ -244,7 +247,7 @@ class Queue:
             return transitions.load_orders(tx, keys, lambda number: self._specs.get(cursor, number))
 
     def placed(self) -> list[PlacedAttempt]:
-        """Return the attempts that are on nodes."""
+        """Return the attempts that are on nodes or in an engine's own queue."""
         with self._database.read() as cursor:
             return queries.select_placed(cursor, self.id)
 
@@ -256,12 +259,16 @@ class Queue:
         with self._database.read() as cursor:
             return queries.select_requests(cursor, self.id, "hold")
 
-    def apply_reports(self, reports: Sequence[AttemptReport], now: float) -> ReportActions:
+    def release_requests(self) -> list[AttemptKey]:
+        with self._database.read() as cursor:
+            return queries.select_requests(cursor, self.id, "release")
+
+    def apply_reports(self, reports: Sequence[AttemptReport], now: float, engine: str = "") -> ReportActions:
         """Apply engine reports. An ended attempt stays `running` until `publish`; refused, evicted and lost ones are requeued."""
         if not reports:
             return ReportActions()
         with self._transaction(now) as tx:
-            return transitions.apply_reports(tx, reports)
+            return apply_reports(tx, reports, engine)
 
     def publish(
         self,
@@ -336,9 +343,10 @@ class Queue:
                 cursor.executemany("UPDATE submission SET waits = ? WHERE number = ?", rows)
 
     def clear_wait_reasons(self) -> None:
-        if self._database.value("SELECT 1 FROM submission WHERE waits <> '' LIMIT 1"):
+        if self._database.value("SELECT 1 FROM submission WHERE waits <> '' UNION ALL SELECT 1 FROM outage LIMIT 1"):
             with self._database.write() as cursor:
                 cursor.execute("UPDATE submission SET waits = '' WHERE waits <> ''")
+                cursor.execute("DELETE FROM outage")
 
     # ---- queries ----
 
@@ -398,7 +406,7 @@ class Queue:
     def counts(self) -> dict[JobState, int]:
         """Count jobs by state, from stored totals."""
         found = queries.extract_totals(self._database.rows("SELECT what, jobs FROM total"), "jobs")
-        return {JobState(word): count for word, count in found.items()}
+        return queries.merge_counts(found.items())
 
     def usage(self, since: float, until: float, step: float) -> list[float]:
         """Return the mean reserved CPUs per `step` seconds. Raises UsageError for an invalid range."""

@@ -13,9 +13,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from ..model import NO_FAILURES, JobState, ReadyJobs, Spec
+from ..model import NO_FAILURES, ReadyJobs, Spec
 from . import schema
-from .transaction import NO_INDEX, QueueTransaction
+from .transaction import ACTIVE, NO_INDEX, QueueTransaction, StoredState
 from .transitions import is_due
 
 if TYPE_CHECKING:
@@ -130,7 +130,7 @@ class ReadyCache:
     def _read(self, cursor: sqlite3.Cursor, number: int, now: float) -> None:
         self._forget(number)
         row = cursor.execute(
-            "SELECT user, priority, submitted, starting + running + frozen FROM submission"
+            "SELECT user, priority, submitted, starting + running + frozen + engine_queued + engine_held FROM submission"
             " WHERE number = ? AND queued > 0 AND awaited = 0",
             (number,),
         ).fetchone()
@@ -181,7 +181,7 @@ class ReadyCache:
         for not_before, number, element in tx.requeued:
             heapq.heappush(self._delayed, (not_before, number, element))
 
-    def _dequeue(self, number: int, left: Sequence[int], counts: Mapping[JobState, int] | None) -> None:
+    def _dequeue(self, number: int, left: Sequence[int], counts: Mapping[StoredState, int] | None) -> None:
         lot = self._lots.get(number)
         if lot is None:
             return
@@ -192,7 +192,7 @@ class ReadyCache:
         if left and not ready:
             self._forget(number)
         elif counts is not None:
-            running = counts[JobState.STARTING] + counts[JobState.RUNNING] + counts[JobState.FROZEN]
+            running = sum(counts[state] for state in ACTIVE)
             if running != lot.running:
                 self._lots[number] = replace(lot, running=running)
 

@@ -1,6 +1,6 @@
 """The tables of `queue.db`, and the stored form of a specification. Never change a released migration; add a new one.
 
-`element` is the array index, or -1 for a single job. States are `JobState` values. `wish` is a pending request: "cancel" or "hold".
+`element` is the array index, or -1 for a single job. States are `StoredState` values. `wish` is a pending request: "cancel", "hold" or "release".
 `transaction.py` maintains the counts by state, per submission and in `total`.
 """
 
@@ -146,7 +146,38 @@ CREATE TABLE output (
 ) WITHOUT ROWID;
 """
 
-MIGRATIONS = (FIRST, SECOND, THIRD)
+FOURTH = """
+-- empty for attempts of earlier versions, until a dispatcher has found their engine
+ALTER TABLE attempt ADD COLUMN engine TEXT NOT NULL DEFAULT '';
+ALTER TABLE attempt ADD COLUMN engine_id TEXT NOT NULL DEFAULT '';
+ALTER TABLE attempt ADD COLUMN self_placed INTEGER NOT NULL DEFAULT 0;
+-- a JSON list
+ALTER TABLE attempt ADD COLUMN earlier_nodes TEXT NOT NULL DEFAULT '[]';
+ALTER TABLE submission ADD COLUMN engine_queued INTEGER NOT NULL DEFAULT 0;
+ALTER TABLE submission ADD COLUMN engine_held INTEGER NOT NULL DEFAULT 0;
+CREATE INDEX submission_active ON submission (number) WHERE stage = 'running' OR engine_queued + engine_held > 0;
+-- engines that the running dispatcher cannot use
+CREATE TABLE outage (
+  engine TEXT PRIMARY KEY,
+  why TEXT NOT NULL
+) WITHOUT ROWID;
+-- drains and undrains that have not reached the engines yet
+CREATE TABLE drain_request (
+  node TEXT PRIMARY KEY,
+  drained INTEGER NOT NULL,
+  why TEXT NOT NULL
+) WITHOUT ROWID;
+-- nodes that this queue has drained in an engine
+CREATE TABLE engine_drain (
+  engine TEXT NOT NULL,
+  node TEXT NOT NULL,
+  -- the engine shows gridtui's reason
+  marked INTEGER NOT NULL,
+  PRIMARY KEY (engine, node)
+) WITHOUT ROWID;
+"""
+
+MIGRATIONS = (FIRST, SECOND, THIRD, FOURTH)
 
 
 _MAPPINGS = ("labels", "env", "licences", "engine_options")
@@ -203,3 +234,8 @@ def decode_spec(text: str) -> Spec:
 def to_utf8(text: str) -> str:
     """Replace surrogates, which SQLite cannot store. For columns that are only shown or searched."""
     return text.encode("utf-8", "replace").decode()
+
+
+def attempt_column(name: str) -> str:
+    """Return SQL for a column of the current attempt, in a statement on the table `job`."""
+    return f"(SELECT a.{name} FROM attempt a WHERE a.number = job.number AND a.element = job.element AND a.attempt = job.attempt)"

@@ -18,7 +18,7 @@ from ..model import ENDED, After, AfterCondition, JobId, JobState, Spec
 from ..spec.script import normalise_text
 from . import schema
 from .schema import to_utf8
-from .transaction import NO_INDEX, STATES, QueueTransaction, element_of
+from .transaction import NO_INDEX, STATES, QueueTransaction, StoredState, element_of
 
 if TYPE_CHECKING:
     import sqlite3
@@ -123,7 +123,7 @@ def _evaluate_dependency(tx: QueueTransaction, after: After) -> tuple[bool | Non
     return False, f"depends on the failure of {after.id}, which {_STATE_PHRASES[state]}"
 
 
-def _final_counts(tx: QueueTransaction, id: JobId) -> dict[JobState, int] | None:
+def _final_counts(tx: QueueTransaction, id: JobId) -> dict[StoredState, int] | None:
     """Count jobs by state; None until all have ended."""
     if id.index is not None:
         (word,) = tx.cursor.execute(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
+from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from ..model import PLACED, AttemptKey, JobId, JobState, SubmissionStage
@@ -11,11 +12,25 @@ from ..model import PLACED, AttemptKey, JobId, JobState, SubmissionStage
 if TYPE_CHECKING:
     import sqlite3
 
+
+class PendingState(StrEnum):
+    """The state of a job whose attempt waits in a self-placing engine's own queue."""
+
+    QUEUED = "engine_queued"
+    HELD = "engine_held"
+
+
+StoredState = JobState | PendingState
+
 NO_INDEX = -1
 """The stored element of a job that is not part of an array."""
-STATES = tuple(JobState)
+STATES: tuple[StoredState, ...] = (*JobState, *PendingState)
+SHOWN_STATES: dict[str, JobState] = {state: JobState[state.name] for state in STATES}
+"""How users see each stored state."""
+ACTIVE = frozenset[StoredState]({*PLACED, *PendingState})
+"""States in which an engine has the job."""
 _COUNTS = ", ".join(STATES)
-_WAITING = (JobState.QUEUED, JobState.HELD)
+_WAITING = (JobState.QUEUED, JobState.HELD, *PendingState)
 
 
 def element_of(id: JobId) -> int:
@@ -26,7 +41,7 @@ def job_id(number: int, element: int) -> JobId:
     return JobId(number, None if element == NO_INDEX else element)
 
 
-def stage_of(counts: dict[JobState, int]) -> SubmissionStage:
+def stage_of(counts: dict[StoredState, int]) -> SubmissionStage:
     if any(counts[state] for state in PLACED):
         return SubmissionStage.RUNNING
     return SubmissionStage.WAITING if any(counts[state] for state in _WAITING) else SubmissionStage.ENDED
@@ -41,7 +56,7 @@ class QueueTransaction:
         self.now = now
         self.change = 0
         """The queue's change number for this transaction; 0 if nothing changed."""
-        self.counts: dict[int, dict[JobState, int]] = {}
+        self.counts: dict[int, dict[StoredState, int]] = {}
         """The written counts of each changed submission."""
         self.dequeued: dict[int, list[int]] = defaultdict(list)
         """Elements that are no longer ready because they were placed."""
@@ -52,7 +67,7 @@ class QueueTransaction:
         self.ended: set[int] = set()
         """Submissions with ended jobs whose dependants are not evaluated yet."""
         self._longest = 0.0
-        self._moves: dict[int, dict[JobState, int]] = defaultdict(lambda: defaultdict(int))
+        self._moves: dict[int, dict[StoredState, int]] = defaultdict(lambda: defaultdict(int))
         self._touched: set[int] = set()
         self._spans: dict[int, tuple[float | None, float | None]] = {}
 
@@ -63,7 +78,7 @@ class QueueTransaction:
         """Mark a submission as changed."""
         self._touched.add(number)
 
-    def count_change(self, number: int, old: JobState | None, new: JobState, jobs: int = 1) -> None:
+    def count_change(self, number: int, old: StoredState | None, new: StoredState, jobs: int = 1) -> None:
         """Count a state change; `old` is None for new jobs. The caller updates the job rows."""
         self._touched.add(number)
         if old is not None:
@@ -96,7 +111,7 @@ class QueueTransaction:
             )
         self._spans.clear()
 
-    def _count(self, number: int, moves: dict[JobState, int]) -> None:
+    def _count(self, number: int, moves: dict[StoredState, int]) -> None:
         row = self.cursor.execute(f"SELECT stage, {_COUNTS} FROM submission WHERE number = ?", (number,)).fetchone()
         counts = dict(zip(STATES, row[1:], strict=True))
         old, new_one = row[0], not any(counts.values())

@@ -31,7 +31,7 @@ KEYS_PER_REQUEST = 60
 MAX_NOISE_BYTES = 64 << 10
 """Close the channel after this many consecutive bytes that are not a reply."""
 
-_CAUSES = {cause.value: cause for cause in Cause}
+_CAUSES = {cause.value: cause for cause in Cause if cause is not Cause.INVALID}
 _LEVELS = {level.word: level for level in SandboxLevel}
 _PHASES = {phase.value: phase for phase in Phase}
 _NUMBER = re.compile(r"[0-9]{1,18}", re.ASCII)
@@ -112,7 +112,7 @@ def parse_report(rest: bytes, node: str) -> AttemptReport | None:
     fields = rest.decode("utf-8", "replace").split(" ", 2)
     key = AttemptKey.parse(fields[0])
     phase = _PHASES.get(fields[1]) if len(fields) > 1 else None
-    if key is None or phase is None or phase is Phase.WAITING:
+    if key is None or phase is None or phase in (Phase.WAITING, Phase.HELD):
         return None
     text = fields[2] if len(fields) > 2 else ""
     if phase in (Phase.LOST, Phase.UNKNOWN):
@@ -137,6 +137,7 @@ def parse_report(rest: bytes, node: str) -> AttemptReport | None:
         memory=_parse_number(values.get("memory")),
         output=_parse_number(values.get("wrote")) or 0,
         files=_parse_number(values.get("files")),
+        silent=values.get("wrote") == "0",
     )
 
 

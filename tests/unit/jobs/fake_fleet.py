@@ -12,6 +12,7 @@ from typing import Any
 
 from gridtui.errors import SelectionError
 from gridtui.events import Event, StatusUpdated
+from gridtui.inventory import Selection
 from gridtui.model import Facts, Layer, Node, PingMethod, Reach, RoundTrips, Sample, State, Status, Verdict
 from gridtui.settings import Settings
 from gridtui.ssh import Pool
@@ -43,6 +44,9 @@ class FakeFleet:
         if text not in self.nodes:
             raise SelectionError(f"nothing is called {text}")
         return [text]
+
+    def candidates(self, chosen: Selection) -> list[str]:
+        return self.select(chosen.text)
 
     async def events(self) -> AsyncIterator[Event]:
         queue: asyncio.Queue[Event] = asyncio.Queue()

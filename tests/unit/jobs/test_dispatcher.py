@@ -19,8 +19,9 @@ import pytest
 
 from gridtui.errors import ConnectError, EngineError, OutputError, StateError
 from gridtui.fanout import Stop
-from gridtui.jobs import dispatcher, launcher, poller, publisher, scheduler
+from gridtui.jobs import dispatcher, driver, launcher, poller, publisher, scheduler
 from gridtui.jobs.dispatcher import Dispatcher
+from gridtui.jobs.engine_set import EngineSet
 from gridtui.jobs.engines import guarded
 from gridtui.jobs.logs import JobLogStore
 from gridtui.jobs.model import (
@@ -39,7 +40,7 @@ from gridtui.jobs.model import (
     SandboxLevel,
     Spec,
 )
-from gridtui.jobs.queue import Queue, transitions
+from gridtui.jobs.queue import Queue, WakeSocket, transitions
 from gridtui.jobs.queue.schema import MIGRATIONS
 from gridtui.store.database import Database
 from tests.contract.memory import MemoryEngine, World
@@ -79,12 +80,17 @@ def queue() -> Iterator[Queue]:
         yield queue
 
 
+def build_dispatcher(queue: Queue, waker: WakeSocket, engine: MemoryEngine, grid: FakeFleet) -> Dispatcher:
+    """The engine stands in for `ssh`."""
+    return Dispatcher(queue, waker, EngineSet(lambda _: engine, "ssh", grid.alarm), grid, grid.alarm)
+
+
 @asynccontextmanager
 async def dispatching(queue: Queue, world: World, grid: FakeFleet) -> AsyncIterator[Dispatcher]:
     """Run a dispatcher for the duration of the context."""
     stop, engine = Stop(), MemoryEngine(world)
     with queue.lease() as waker:
-        made = Dispatcher(queue, waker, engine, grid, grid.settings.jobs, grid.alarm)
+        made = build_dispatcher(queue, waker, engine, grid)
         task = asyncio.create_task(made.run(stop))
         try:
             yield made
@@ -225,11 +231,11 @@ async def test_a_flood_of_reports_uses_no_memory(queue: Queue, world: World, gri
         await until(lambda: state(queue, number) is JobState.RUNNING)
         [held] = [held for machine in world.machines.values() for held in machine.spool.values()]
         report = world.report(world.machines[queue.job(JobId(number)).node], held)
-        made._inbox.add_reports(
+        made._driver("ssh")._inbox.add_reports(
             replace(report, phase=phase) for _ in range(5000) for phase in (Phase.FROZEN, Phase.RUNNING)
         )
-        assert len(made._inbox.reports) == 1
-        made._inbox.add_reports([replace(report, phase=Phase.ENDED, exit=3, cause=Cause.EXIT), report])
+        assert len(made._driver("ssh")._inbox.reports) == 1
+        made._driver("ssh")._inbox.add_reports([replace(report, phase=Phase.ENDED, exit=3, cause=Cause.EXIT), report])
         await until(lambda: state(queue, number) is JobState.FAILED)
 
 
@@ -259,8 +265,8 @@ async def test_a_poll_that_predates_a_resent_order_is_ignored(
     number = queue.submit(Spec("sleep 600", where="n1"))
     async with dispatching(queue, world, grid) as made:
         await asked.wait()
-        [attempt] = made._tracker
-        made._launcher.send([attempt])
+        [attempt] = made._driver("ssh")._tracker
+        made._driver("ssh").launcher.send([attempt])
         await until(lambda: state(queue, number) is JobState.RUNNING)
         gate.set()
         await asyncio.sleep(0.1)
@@ -316,7 +322,7 @@ async def test_a_locked_queue_warns_once_and_does_not_block_the_loop(
 async def test_a_damaged_queue_ends_the_dispatching(
     queue: Queue, world: World, grid: FakeFleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def place(self: Queue, what: Sequence[object], now: float) -> object:
+    def place(self: Queue, what: Sequence[object], now: float, engine: str) -> object:
         error = sqlite3.DatabaseError("database disk image is malformed")
         error.sqlite_errorcode = sqlite3.SQLITE_CORRUPT
         raise StateError("queue.db is damaged") from error
@@ -325,7 +331,7 @@ async def test_a_damaged_queue_ends_the_dispatching(
     queue.submit(Spec("true"))
     with queue.lease() as waker, pytest.raises(StateError, match="damaged"):
         async with asyncio.timeout(20):
-            await Dispatcher(queue, waker, MemoryEngine(world), grid, grid.settings.jobs, grid.alarm).run()
+            await build_dispatcher(queue, waker, MemoryEngine(world), grid).run()
 
 
 async def test_wait_reasons_are_stored(
@@ -410,7 +416,7 @@ async def test_a_job_moves_to_another_node_if_start_raises(
     refused = [one for job in queue.jobs() for one in queue.attempts(job.id) if one.node == "n1"]
     assert refused and {one.cause for one in refused} == {Cause.REFUSED}
     [(node, text)] = grid.alarms
-    assert node == "n1" and text.startswith("the engine memory failed: start: KeyError: ")
+    assert node == "n1" and text.startswith("the engine ssh failed: start: KeyError: ")
 
 
 async def test_the_dispatcher_survives_a_failing_engine(
@@ -456,7 +462,7 @@ async def test_outputs_stay_on_their_nodes_until_they_can_be_written_here(
     made = queue.submit(Spec("echo made > result", outputs=("result",), into=str(tmp_path / "into")))
     printed = queue.submit(Spec("echo said"))
     async with dispatching(queue, world, grid) as dispatcher:
-        await until(lambda: len(dispatcher._publisher._unwritable) == 2)
+        await until(lambda: dispatcher._drivers and len(dispatcher._driver("ssh")._publisher._unwritable) == 2)
         await asyncio.sleep(0.2)  # ten tries
         assert not ended(queue)
         assert sum(len(machine.spool) for machine in world.machines.values()) == 2, "it is still on its node"
@@ -749,7 +755,7 @@ async def test_one_attempt_is_published_whatever_nodes_and_dispatchers_do(
         while not ended(queue):
             engine = MemoryEngine(world)
             with queue.lease() as waker:
-                task = asyncio.create_task(Dispatcher(queue, waker, engine, grid, grid.settings.jobs).run())
+                task = asyncio.create_task(build_dispatcher(queue, waker, engine, grid).run())
                 for _ in range(rng.randint(1, 4)):
                     await asyncio.wait([task], timeout=rng.uniform(0.0, 0.4))
                     for name in NAMES:
@@ -950,7 +956,7 @@ async def test_long_lived_objects_are_frozen_for_the_garbage_collector(
 
 async def test_many_short_jobs(queue: Queue, world: World, grid: FakeFleet) -> None:
     """More than one batch."""
-    number = queue.submit(Spec("true"), array=range(1, dispatcher.BATCH_SIZE + 21))
+    number = queue.submit(Spec("true"), array=range(1, driver.BATCH_SIZE + 21))
     async with dispatching(queue, world, grid):
         await until(lambda: ended(queue), 60)
     assert {job.state for job in queue.jobs(numbers=[number])} == {JobState.SUCCEEDED}
@@ -970,9 +976,7 @@ async def test_each_job_succeeds_exactly_once_whatever_is_lost(
             while not ended(queue):
                 engine = MemoryEngine(world)
                 with queue.lease() as waker:
-                    task = asyncio.create_task(
-                        Dispatcher(queue, waker, engine, grid, grid.settings.jobs, grid.alarm).run()
-                    )
+                    task = asyncio.create_task(build_dispatcher(queue, waker, engine, grid).run())
                     await asyncio.wait([task], timeout=rng.uniform(0.0, 0.4))
                     task.cancel()  # without any cleanup
                     await asyncio.gather(task, return_exceptions=True)

@@ -11,7 +11,7 @@ import pytest
 
 from gridtui.errors import LockedError, SelectionError, SshError, UsageError
 from gridtui.fanout import Stop
-from gridtui.jobs import dispatcher, engines, jobs
+from gridtui.jobs import dispatcher, engines, jobs, waiter
 from gridtui.jobs.download import download
 from gridtui.jobs.jobs import Jobs
 from gridtui.jobs.model import AttemptReport, Cause, Input, JobId, JobState, Needs, Order, Phase, Spec
@@ -72,7 +72,7 @@ async def test_wait_dispatches_if_the_lease_is_free(here: Jobs, fleet: FakeFleet
 
 
 async def test_waiting_for_many(here: Jobs, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(jobs, "BATCH", 3)
+    monkeypatch.setattr(waiter, "BATCH", 3)
     numbers = [await here.submit(Spec("true")) for _ in range(10)]
     reported: list[list[int]] = []
     found = await here.wait(told=lambda progress: reported.append([one.number for one in progress]))

@@ -1,4 +1,4 @@
-"""A self-placing engine gets a limited number of jobs, and reports their nodes."""
+"""A self-placing engine for the released protocol gets a limited number of jobs, and reports their nodes."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from typing import ClassVar
 import pytest
 
 from gridtui.fanout import Stop
-from gridtui.jobs import dispatcher, launcher, poller
-from gridtui.jobs.dispatcher import Dispatcher
+from gridtui.jobs import dispatcher, poller
+from gridtui.jobs.cluster import launcher
 from gridtui.jobs.model import AttemptKey, AttemptReport, Cause, JobId, JobState, Order, Phase, ReadyJobs, Spec
 from gridtui.jobs.queue import Queue
 from gridtui.jobs.scheduler import plan_round_robin
 from tests.contract.memory import MemoryEngine, World
 
 from .fake_fleet import FakeFleet
-from .test_dispatcher import ended, state, until
+from .test_dispatcher import build_dispatcher, ended, state, until
 
 HOSTS = ("c1", "c2")
 """Not in our inventory."""
@@ -76,7 +76,7 @@ class Elsewhere(MemoryEngine):
 def _quick(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.setattr(dispatcher, "TICK", 0.02)
-    monkeypatch.setattr(launcher, "MAX_ENGINE_QUEUE", 5)
+    monkeypatch.setattr(launcher, "MAX_ARRAY", 5)
     monkeypatch.setattr(poller, "POLL_INTERVAL", 0.2)
     monkeypatch.setattr(poller, "POLL_RETRY", 0.05)
 
@@ -99,24 +99,24 @@ async def test_the_engine_gets_a_few_jobs_at_a_time_and_reports_their_nodes(queu
     number = queue.submit(Spec("echo $GRIDTUI_INDEX"), array=range(1, 21))
     stop, engine = Stop(), Elsewhere(world, waiting)
     with queue.lease() as waker:
-        made = Dispatcher(queue, waker, engine, grid, grid.settings.jobs, grid.alarm)
+        made = build_dispatcher(queue, waker, engine, grid)
         task = asyncio.create_task(made.run(stop))
         await until(lambda: len(waiting) == 5)
-        there = made._tracker.node("")
+        there = made._driver("ssh")._tracker.node("")
         since = there.last_contact
         await until(lambda: there.last_contact > since + 0.3)  # polled jobs that wait in the engine are never lost
         assert (len(waiting), engine.most) == (5, 5)
-        assert queue.counts() == {JobState.STARTING: 5, JobState.QUEUED: 15}
+        assert queue.counts() == {JobState.QUEUED: 20}
         cancelled = next(iter(waiting)).id
         queue.cancel([cancelled])
         await until(lambda: queue.job(cancelled).state is JobState.CANCELLED)
-        await until(lambda: len(waiting) == 5)
+        assert len(waiting) == 4  # refilled only in large batches
         stop.ask()
         await task
     await engine.close()
     with queue.lease() as waker:  # a new dispatcher takes over the waiting jobs
         stop, engine = Stop(), Elsewhere(world, waiting)
-        task = asyncio.create_task(Dispatcher(queue, waker, engine, grid, grid.settings.jobs, grid.alarm).run(stop))
+        task = asyncio.create_task(build_dispatcher(queue, waker, engine, grid).run(stop))
         while not ended(queue):
             await engine.admit(2)
             await asyncio.sleep(0.02)

@@ -294,7 +294,7 @@ def test_an_engine_that_places_by_itself(queue: Queue) -> None:
     number = queue.submit(TRUE)
     (order,) = queue.place([Placement(JobId(number), "", SandboxLevel.PLAIN)], NOW)
     queue.apply_reports([AttemptReport(order.key, Phase.WAITING)], NOW)
-    assert (queue.job(JobId(number)).state, queue.job(JobId(number)).node) == (JobState.STARTING, "")
+    assert (queue.job(JobId(number)).state, queue.job(JobId(number)).node) == (JobState.QUEUED, "")
     queue.apply_reports([AttemptReport(order.key, Phase.RUNNING, "node\x1b7")], NOW)
     assert queue.job(JobId(number)).node == "node·7" == queue.attempts(JobId(number))[0].node
 

@@ -1,0 +1,104 @@
+"""Poll a self-placing engine for all attempts at once, and report its outages. Silence never loses an attempt."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import defaultdict
+
+from ...errors import GridtuiError
+from ...model import clean
+from .. import poller
+from ..context import DispatchContext, TrackedAttempt, loop_time
+from ..model import AttemptKey, AttemptReport, Phase
+
+MAX_BACKOFF = 4
+"""Factor by which the delay between polls grows during an outage."""
+
+
+class ClusterPoller:
+    """Polls in the background and puts the reports in the inbox."""
+
+    def __init__(self, context: DispatchContext) -> None:
+        self._context, self._engine, self._tracker = context, context.engine, context.tracker
+        self.checked = False
+        """The first poll has ended."""
+        self.outage = ""
+        """Why the scheduler is unavailable, as of the last poll."""
+        self.jobs_waiting = False
+        """The launcher has jobs for this engine."""
+        self._reported = ""
+        self._failures = 0
+        self._polled_at = -math.inf
+        self._leftovers = False
+        """The engine may still have attempts whose removal failed."""
+        self._due = asyncio.Event()
+        self._next_poll: asyncio.Event | None = None
+        """Exists while a caller of `refresh` waits."""
+
+    async def watch(self) -> None:
+        """Poll now, and then whenever `check` finds it due."""
+        while True:
+            done, self._next_poll = self._next_poll, None
+            await self._poll()
+            if done:
+                done.set()
+            self._due.clear()
+            await self._due.wait()
+
+    async def refresh(self) -> bool:
+        """Wait for a new poll, which all callers share, and return whether the scheduler answered."""
+        self._next_poll = self._next_poll or asyncio.Event()
+        await self._next_poll.wait()
+        return not self.outage
+
+    def check(self, elapsed: float) -> dict[str, list[AttemptKey]]:
+        """Start a poll if one is due, and publish an outage. Returns no lost attempts. Raises StateError."""
+        needed = bool(self._tracker) or self.jobs_waiting or self._next_poll is not None
+        self._leftovers = self._leftovers or needed
+        unsure = any(not one.in_flight and (not one.started or one.cancel_sent_at is not None) for one in self._tracker)
+        if needed and (self.outage or self._next_poll or unsure or self._engine.trouble("")):
+            delay = poller.POLL_RETRY * min(max(1, self._failures), MAX_BACKOFF)
+        else:
+            delay = min(poller.POLL_INTERVAL, self._context.settings.lost_after / 4) if self._leftovers else math.inf
+        if loop_time() - self._polled_at >= delay:
+            self._due.set()
+        if self.outage != self._reported and (needed or self._reported):
+            self._context.queue.engines.set_outage(self._engine.name, self.outage)
+            if not (self.outage and self._reported):
+                self._context.on_warning(None, self.outage or f"the engine {self._engine.name} is available again")
+            self._reported = self.outage
+        return {}
+
+    async def _poll(self) -> None:
+        asked_at, asked = loop_time(), {one: one.send_task for one in self._tracker if not one.in_flight}
+        try:
+            reports = await self._query(list(asked))
+            expected = any(one.order.key in self._tracker and one.send_task is task for one, task in asked.items())
+            reason = "" if reports else self._engine.trouble("") or ("no response" if expected else "")
+        except GridtuiError as error:
+            reports, reason = [], clean(str(error), 300)
+        if self.outage and not reason:
+            for attempt in self._tracker:
+                if attempt.cancel_sent_at is not None:
+                    attempt.cancel_sent_at = -math.inf  # send it again at once
+        self.outage = reason and f"the engine {self._engine.name} is unavailable: {reason}"
+        self._failures = self._failures + 1 if reason else 0
+        self._leftovers = self._leftovers if reason else bool(reports)
+        self.checked, self._polled_at = True, loop_time()
+        self._context.add_replies(reports, asked_at)
+
+    async def _query(self, attempts: list[TrackedAttempt]) -> list[AttemptReport]:
+        found = {one.key: one for one in await poller.poll_attempts(self._context, "", attempts)}
+        if not found and self._engine.trouble(""):
+            return []
+        # Engines for the released protocol may report an attempt only when they are asked about its node.
+        missing: dict[str, list[TrackedAttempt]] = defaultdict(list)
+        for attempt in attempts:
+            key = attempt.order.key
+            if attempt.node and key in self._tracker and (key not in found or found[key].phase is Phase.UNKNOWN):
+                found.pop(key, None)
+                missing[attempt.node].append(attempt)
+        for node, there in missing.items():
+            found |= {one.key: one for one in await poller.poll_attempts(self._context, node, there)}
+        return list(found.values())

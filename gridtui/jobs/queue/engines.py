@@ -1,0 +1,82 @@
+"""What the queue stores about engines: their outages, their answers to requests, and the drains that were forwarded to them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from ...model import clean
+from ...store.database import Database
+from ..model import AttemptKey
+from .queries import select_engines
+from .transaction import ACTIVE, element_of
+
+_KEY = "number = ? AND element = ? AND attempt = ?"
+
+
+class EngineRecords:
+    """`Queue.engines`. Nothing here changes the state of a job. Methods raise StateError."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+
+    def _write(self, sql: str, rows: Iterable[tuple[object, ...]]) -> None:
+        if values := list(rows):
+            with self._database.write() as cursor:
+                cursor.executemany(sql, values)
+
+    def active(self) -> list[str]:
+        """Return the engines that have attempts."""
+        with self._database.read() as cursor:
+            return select_engines(cursor)
+
+    def adopt(self, keys: Iterable[AttemptKey], engine: str, self_placed: bool) -> None:
+        """Set the engine of those attempts that were stored without one."""
+        self._write(
+            f"UPDATE attempt SET engine = ?, self_placed = ? WHERE {_KEY} AND engine = ''",
+            ((engine, self_placed, *_columns(key)) for key in keys),
+        )
+
+    def set_outage(self, engine: str, reason: str) -> None:
+        """Store why an engine is unavailable, which its jobs then show. An empty reason ends the outage."""
+        if reason:
+            self._write("REPLACE INTO outage VALUES (?, ?)", [(engine, clean(reason, 400))])
+        else:
+            self._write("DELETE FROM outage WHERE engine = ?", [(engine,)])
+
+    def set_notes(self, notes: Mapping[AttemptKey, str]) -> None:
+        """Show notes as the reasons of active jobs, until the next change or request."""
+        self._write(
+            f"UPDATE job SET why = ? WHERE {_KEY} AND state IN ({', '.join('?' * len(ACTIVE))})",
+            ((clean(note, 300), *_columns(key), *ACTIVE) for key, note in notes.items()),
+        )
+
+    def drop_requests(self, keys: Iterable[AttemptKey], request: str) -> None:
+        """Stop sending a request that the engine has answered."""
+        self._write(f"UPDATE job SET wish = '' WHERE {_KEY} AND wish = ?", ((*_columns(key), request) for key in keys))
+
+    def drain_requests(self) -> dict[tuple[bool, str], list[str]]:
+        """Return the nodes whose drain or undrain is not forwarded yet, by (drained, reason)."""
+        found: dict[tuple[bool, str], list[str]] = {}
+        for node, drained, why in self._database.rows("SELECT node, drained, why FROM drain_request"):
+            found.setdefault((bool(drained), why), []).append(node)
+        return found
+
+    def drop_drain_requests(self, nodes: Iterable[str], drained: bool) -> None:
+        self._write("DELETE FROM drain_request WHERE node = ? AND drained = ?", ((node, drained) for node in nodes))
+
+    def own_drains(self) -> dict[str, dict[str, bool]]:
+        """Return the nodes that this queue has drained, by engine, and for each whether the engine showed gridtui's reason."""
+        found: dict[str, dict[str, bool]] = {}
+        for engine, node, marked in self._database.rows("SELECT engine, node, marked FROM engine_drain"):
+            found.setdefault(engine, {})[node] = bool(marked)
+        return found
+
+    def add_own_drains(self, engine: str, marked: Mapping[str, bool]) -> None:
+        self._write("REPLACE INTO engine_drain VALUES (?, ?, ?)", ((engine, *one) for one in marked.items()))
+
+    def drop_own_drains(self, engine: str, nodes: Iterable[str]) -> None:
+        self._write("DELETE FROM engine_drain WHERE engine = ? AND node = ?", ((engine, node) for node in nodes))
+
+
+def _columns(key: AttemptKey) -> tuple[int, int, int]:
+    return key.id.number, element_of(key.id), key.attempt

@@ -1,0 +1,137 @@
+"""Ask nodes and schedulers what they have free, and explain where a job can run. Works with and without a dispatcher."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+
+from ..errors import EngineError, SshError
+from . import placement
+from .cluster.constraints import NodeConstraints, is_checked, is_live
+from .context import AttemptTracker, MonitoredFleet
+from .engine_set import EngineSet
+from .engines.guarded import GuardedEngine
+from .model import NO_FAILURES, EngineNode, JobId, ReadyJobs, Spec
+from .queue import Queue
+from .routing import EngineRouter, accepts_engine, engines_in_use, find_candidates
+from .scheduler import Scheduler
+
+NODE_TIMEOUT = 15.0
+"""Seconds that `offers` and `explain` wait for nodes."""
+
+
+class NodeSurvey:
+    """Implements the methods of `Jobs` with the same names."""
+
+    def __init__(self, fleet: MonitoredFleet, queue: Queue, engines: EngineSet, reserved: Mapping[int, str]) -> None:
+        """`reserved` has the node that this process's dispatcher reserves for each large submission."""
+        self._fleet, self._queue, self._engines, self._reserved = fleet, queue, engines, reserved
+
+    async def offers(self) -> list[placement.NodeOffer]:
+        found: dict[str, placement.NodeOffer] = {}
+        for engine in map(self._engines.get_or_unavailable, engines_in_use(self._fleet, self._queue)):
+            if engine.places:
+                async with self._fleet.monitoring():
+                    found = {
+                        one.node: one for one in await self._read_offers(engine, self._build_scheduler(engine))
+                    } | found
+        return [found[name] for name in self._fleet.nodes if name in found]
+
+    async def explain(self, id: JobId) -> Sequence[placement.NodeExplanation]:
+        job, spec = self._queue.job(id), self._queue.spec(id.number)
+        active = {one.attempt.key.id for one in self._queue.placed() if one.attempt.key.id.number == id.number}
+        avoid = next((lot.avoid for lot in self._queue.ready_jobs(time.time()) if lot.number == id.number), NO_FAILURES)
+        lot = ReadyJobs(
+            id.number, job.user, job.priority, spec, job.submitted, (job.id.index,), len(active - {job.id}), avoid
+        )
+        if job.id in active:
+            return await self._explain(lot, job.engine, job.node)
+        return await self._explain(lot, EngineRouter(self._fleet).engine_for(spec))
+
+    async def preview(self, spec: Spec) -> Sequence[placement.NodeExplanation]:
+        lot = ReadyJobs(0, "", spec.priority, spec, time.time(), (None,))
+        return await self._explain(lot, EngineRouter(self._fleet).engine_for(spec))
+
+    async def _explain(self, lot: ReadyJobs, name: str, current: str = "") -> Sequence[placement.NodeExplanation]:
+        engine = self._engines.get(name)
+        scheduler = self._build_scheduler(engine, JobId(lot.number, lot.ready[0]))
+        limit = placement.limit_obstacle(lot, scheduler.licences())
+        async with self._fleet.monitoring():
+            if not engine.places:
+                nodes = await _list_nodes(engine)
+                if is_live(lot.spec.where):
+                    await self._check_nodes(engine, find_candidates(self._fleet, lot.spec.where))
+                return NodeConstraints(engine.name, self._fleet, self._queue).explain(lot.spec, nodes, current, limit)
+            offers = await self._read_offers(engine, scheduler)
+            if limit:
+                return [placement.NodeExplanation(offer.node, "no", 0.0, limit) for offer in offers]
+            # Only the dispatcher knows which inputs are cached.
+            inputs = (
+                await engine.inputs(lot.spec) if lot.number and lot.spec.inputs and self._is_dispatching(engine) else {}
+            )
+            kept = {
+                node: placement.NodeReservation(number, self._queue.spec(number).needs)
+                for number, node in self._reserved.items()
+            }
+            return placement.explain(lot, offers, scheduler.match(), time.time(), lot.ready[0], inputs, kept)
+
+    def _is_dispatching(self, engine: GuardedEngine) -> bool:
+        return engine.name not in self._engines.loaded
+
+    def _build_scheduler(self, engine: GuardedEngine, exclude: JobId | None = None) -> Scheduler:
+        """The resources of job `exclude` count as free."""
+        tracker = AttemptTracker()
+        tracker.restore(self._queue, [one for one in self._queue.placed() if one.attempt.ended is None], 0.0)
+        for attempt in tracker:
+            if attempt.order.key.id == exclude:
+                tracker.mark_ended(attempt)  # its load is still attributed to this queue
+        return Scheduler(engine, self._fleet, tracker, self._fleet.settings.jobs.licences)
+
+    async def _read_offers(self, engine: GuardedEngine, scheduler: Scheduler) -> list[placement.NodeOffer]:
+        if not self._is_dispatching(engine):
+            await self._check_nodes(engine, self._fleet.nodes)
+        return scheduler.offers(self._fleet.nodes, self._queue.node_restrictions(), time.time())
+
+    async def _check_nodes(self, engine: GuardedEngine, names: Iterable[str]) -> None:
+        """Wait for the first samples, and for the capabilities of nodes that gridtui places on."""
+
+        async def one(name: str) -> None:
+            while not is_checked(status := self._fleet.status(name)):  # noqa: ASYNC110 - there is no event for one node
+                await asyncio.sleep(0.05)
+            if engine.places and status.reach.up:
+                await engine.poll(name, ())
+
+        tasks = [
+            asyncio.create_task(one(name)) for name in names if accepts_engine(self._fleet.nodes[name], engine.name)
+        ]
+        try:
+            if tasks:
+                await asyncio.wait(tasks, timeout=NODE_TIMEOUT)
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def list_engine_nodes(
+    engines: EngineSet, names: Iterable[str], on_unavailable: Callable[[str, str], None]
+) -> list[EngineNode]:
+    """Implement `Jobs.engine_nodes`."""
+
+    async def ask(name: str) -> Sequence[EngineNode]:
+        try:
+            return await _list_nodes(engines.get_or_unavailable(name))
+        except EngineError as error:
+            on_unavailable(name, str(error))
+            return ()
+
+    return [node for nodes in await asyncio.gather(*map(ask, names)) for node in nodes]
+
+
+async def _list_nodes(engine: GuardedEngine) -> Sequence[EngineNode]:
+    """Raises EngineError."""
+    try:
+        return await asyncio.wait_for(engine.list_nodes(), NODE_TIMEOUT) or ()
+    except (SshError, EngineError, TimeoutError) as error:
+        raise EngineError(f"cannot list the nodes of {engine.name}: {str(error) or 'timed out'}") from error

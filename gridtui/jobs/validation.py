@@ -1,0 +1,112 @@
+"""Reject at submission what can never run. Jobs for `ssh` are checked without loading an engine."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from shlex import quote
+from typing import TYPE_CHECKING
+
+from ..errors import EngineError, SshError, UsageError
+from ..model import clean
+from .model import AttemptKey, JobId, Order, Spec, with_absolute_paths
+from .routing import EngineRouter, accepts_engine, find_candidates
+from .spec.submission import Submission, check_licences
+
+if TYPE_CHECKING:
+    from .context import MonitoredFleet
+    from .engine_set import EngineSet
+
+ENGINE_TIMEOUT = 15.0
+"""Seconds that each engine gets for all submissions of one call."""
+
+
+async def validate_submissions(
+    submissions: Sequence[Submission],
+    fleet: MonitoredFleet,
+    open_engines: Callable[[], EngineSet],
+    on_warning: Callable[[str], None],
+) -> list[Submission]:
+    """Return the submissions as they are to be stored. Raises UsageError or SelectionError."""
+    for where in dict.fromkeys(one.spec.where for one in submissions):  # thousands of jobs may share one selection
+        if where.strip():
+            fleet.select(where)
+    router, valid = EngineRouter(fleet), []
+    samples: dict[str, dict[object, Submission]] = {}
+    for one in submissions:
+        spec, engine = _validate(one, fleet), router.engine_for(one.spec)
+        if spec.engine_options:
+            if engine == "ssh":
+                raise UsageError(
+                    f"invalid engine option {clean(min(spec.engine_options), 60)}: the engine ssh has no options",
+                    hint="remove it, or choose another engine with --engine",
+                )
+            spec = replace(spec, engine=engine)  # a later default engine would not understand them
+        valid.append(replace(one, spec=spec))
+        if engine != "ssh":
+            samples.setdefault(engine, {}).setdefault(_describe_requirements(spec), valid[-1])
+    for engine, distinct in samples.items():
+        async with open_engines() as engines:
+            loaded = engines.get(engine)
+            try:
+                async with asyncio.timeout(ENGINE_TIMEOUT):
+                    for one in distinct.values():
+                        if rejection := await loaded.validate(_build_order(one, engine, fleet)):
+                            raise rejection
+            except (SshError, EngineError, TimeoutError) as error:
+                on_warning(f"cannot check the job with {engine}, queuing it anyway: {str(error) or 'timed out'}")
+    return valid
+
+
+def _describe_requirements(spec: Spec) -> object:
+    """Submissions with equal requirements share one check. An engine rejects other faults when it gets the job."""
+    options = frozenset(spec.engine_options.items())
+    return (
+        spec.where,
+        spec.needs,
+        repr(spec.sandbox),
+        spec.idle,
+        spec.pack,
+        bool(spec.inputs),
+        bool(spec.outputs),
+        options,
+    )
+
+
+def _build_order(one: Submission, engine: str, fleet: MonitoredFleet) -> Order:
+    spec, index = one.spec, one.array[0] if one.array else 1 if one.each else None
+    names = find_candidates(fleet, spec.where) if spec.where.strip() else ()
+    allowed = tuple(name for name in names if accepts_engine(fleet.nodes[name], engine))
+    key = AttemptKey("00000000", JobId(1, index), 1)
+    return Order(key, spec, one.each[0] if one.each else "", level=spec.sandbox.least, engine=engine, allowed=allowed)
+
+
+def _validate(one: Submission, fleet: MonitoredFleet) -> Spec:
+    """Validate a submission and return its specification with absolute paths."""
+    if one.requirements:
+        raise UsageError("the job's Python environment is missing", hint="submit the result of `Fleet.equip`")
+    spec = with_absolute_paths(one.spec)
+    check_licences(spec.licences, fleet.settings.jobs.licences)
+    if spec.outputs or spec.into or spec.log:
+        from . import staging
+
+        staging.parse_patterns(spec.outputs)
+        staging.check_placeholders(spec.into)
+        staging.check_placeholders(spec.log)
+        _check_output_conflict(one)
+    return spec
+
+
+def _check_output_conflict(one: Submission) -> None:
+    """Raise UsageError if all elements of an array would write the same file."""
+    from .staging.outputs import is_shared_path
+    from .staging.patterns import is_single_file
+
+    into = one.spec.into
+    if one.count > 1 and is_shared_path(into) and (file := next(filter(is_single_file, one.spec.outputs), "")):
+        raise UsageError(
+            f"all {one.count:,} jobs would write {clean(file, 100)} to {clean(into, 200)}",
+            hint=f"use one directory per job: --into {quote(os.path.join(into, '{index}'))}; or write {clean(file, 100)}/ if it is a directory",
+        )
