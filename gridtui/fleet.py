@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from . import background_import
 from . import inventory as inventories
-from .errors import ShellError, StateError
+from .errors import ShellError, StateError, UsageError
 from .events import Event, MessageLogged
 from .model import NOTHING, Mute, MuteKind, Node, PingMethod, Reach, RoundTrips, State, Status, Verdict
 from .settings import Settings, load, scale_intervals
@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from .monitor import Examination, Monitor
     from .monitor.mutes import FleetAlerts
     from .monitor.oneshot import ExtraQuery
+    from .monitor.prometheus.reader import PrometheusReader
     from .playbooks.guard import GuardResult
     from .posture import PostureReport
     from .probes import Containers, Journal, Process
@@ -99,15 +100,27 @@ class Fleet:
         self._files: NodeFiles | None = None
         self._forwards: Forwards | None = None
         self._recorder: Recorder | None = None
+        self.prometheus: PrometheusReader | None = None
+        """The source of samples, unless that is SSH. For the front ends; not a stable interface."""
+        if settings.monitor.source != "ssh":
+            from .monitor.prometheus import reader
+
+            self.prometheus = reader.PrometheusReader(settings, self.reload)
+            intervals = replace(self.settings.intervals, fast=self.prometheus.interval)
+            self.settings = replace(self.settings, intervals=intervals)
 
     @classmethod
     def open(
         cls, sources: Sequence[str | Path] = (), settings: Settings | None = None, ask: SecretPrompt | None = None
     ) -> Self:
-        """Read the inventory from `sources` or the default locations; without any, use this machine. Raises InventoryError."""
+        """Read the inventory from `sources` or the default locations, else use Prometheus's targets or this machine. Raises InventoryError."""
         paths = inventories.find([Path(source) for source in sources])
         inventory = inventories.load(paths) if paths else inventories.localhost()
-        return cls(inventory, settings or load(), ask)
+        fleet = cls(inventory, settings or load(), ask)
+        if fleet.prometheus and not paths:
+            fleet.inventory = fleet.prometheus.discover()
+            fleet.warnings = fleet.inventory.warnings
+        return fleet
 
     @property
     def nodes(self) -> Mapping[str, Node]:
@@ -122,7 +135,8 @@ class Fleet:
         from .inventory import reload
 
         paths = self.inventory.sources if sources is None else tuple(map(Path, sources))
-        loaded = await asyncio.to_thread(reload.load_again, self.inventory, paths)
+        discovered = self.prometheus.inventory if self.prometheus and not paths else None
+        loaded = discovered or await asyncio.to_thread(reload.load_again, self.inventory, paths)
         if self._recorder and self._started and paths != self.inventory.sources:  # which have another recording
             await self._recorder.close()
             self._recorder = None
@@ -156,13 +170,21 @@ class Fleet:
         await background_import.load(f"{__package__}.monitor.monitor")
         from .monitor import Monitor
 
+        source = None
+        if self.prometheus:
+            from .monitor.prometheus.live import PrometheusSource
+
+            self.prometheus.require_nodes()
+            source = PrometheusSource(self.prometheus)
         self._started = True
         self._pool = self._pool or self._make_pool()
         nodes = {name: node.for_jobs() for name, node in self.nodes.items()}
-        self._monitor = monitor = Monitor(nodes, self.settings, self._pool, self.alerts.store)
+        self._monitor = monitor = Monitor(nodes, self.settings, self._pool, self.alerts.store, source)
         await monitor.start()
         if self.settings.history.on:
             await self._start_recorder(monitor)
+        if source:
+            source.start(monitor)
 
     async def close(self) -> None:
         """Stop dispatching and monitoring, and close all connections."""
@@ -195,7 +217,7 @@ class Fleet:
 
         sources = self.inventory.sources
         self._recorder = recorder.Recorder(
-            lambda: recorder.path_for(sources, self.nodes),
+            lambda: recorder.path_for(sources, self.prometheus.identity if self.prometheus else self.nodes),
             self.settings.history,
             self.nodes,
             monitor.create_averager(recorder.RECORDED),
@@ -210,7 +232,7 @@ class Fleet:
         """The path of this inventory's recording, or None if there is none. Raises StateError."""
         from . import recorder
 
-        path = recorder.path_for(self.inventory.sources, self.nodes)
+        path = recorder.path_for(self.inventory.sources, self.prometheus.identity if self.prometheus else self.nodes)
         return path if path.exists() else None
 
     @property
@@ -277,6 +299,8 @@ class Fleet:
         live = self._monitor.history(name, metric)
         past = self._recorder.recent if self._recorder else None
         missing = self._monitor.length - len(live)
+        if missing > 0 and self.prometheus and (earlier := self.prometheus.charts.get((name, metric))):
+            return [*earlier[-missing:], *live]
         if past is None or missing <= 0:
             return live
         node, intervals = self._monitor.watch(name).node, self.settings.intervals
@@ -346,13 +370,13 @@ class Fleet:
 
     async def _connect_admin(self, name: str) -> Connection:
         """Return a connection to a monitored node as the admin login, which may use sudo. Raises SshError."""
-        connection = self._monitor.watch(name).connection if self._monitor else None
-        if connection is None or self._pool is None:
+        watch = self._monitor.watch(name) if self._monitor else None
+        if watch is None or self._pool is None or not (watch.connection or watch.reach.up or self.prometheus):
             raise ShellError(f"{name} is not connected")
-        if (node := self.nodes[name]).job_user:
+        if (node := self.nodes[name]).job_user or watch.connection is None:
             self._pool.wake(node)
-            connection = await self._pool.connect(node)
-        return connection
+            return await self._pool.connect(node)
+        return watch.connection
 
     def explain_verdict(self, name: str) -> Sequence[ReasonDetail]:
         """Return the threshold and sample counts behind each reason of a node's verdict."""
@@ -361,13 +385,15 @@ class Fleet:
         if not self._monitor:
             return ()
         watch = self._monitor.watch(name)
-        return explain_verdict(watch.published, watch.state, watch.rules)
+        return explain_verdict(watch.status().verdict, watch.state, watch.rules)
 
     grounds = explain_verdict  # released name
 
     @property
     def ping_method(self) -> PingMethod:
         """How round trips are measured."""
+        if self.prometheus:
+            return PingMethod.NONE
         return self._monitor.method if self._monitor else PingMethod.ICMP
 
     # ---- alerts ----
@@ -676,6 +702,9 @@ class Fleet:
         """
         from . import playbooks as books
 
+        if self.prometheus and not self.inventory.sources:
+            fix = f"fix: gridtui --source prometheus={self.prometheus.url} inventory import > inventory.yaml"
+            raise UsageError("cannot run playbooks without an inventory file", hint=fix)
         if not plan.check:
             self.require_writable()
             ended = self._with_refresh(ended)
@@ -910,6 +939,8 @@ class Fleet:
 
     def candidates(self, chosen: Selection) -> list[str]:
         """Return the nodes that may match a selection; exact if it needs no live values. Raises SelectionError."""
+        if self.prometheus:
+            self.prometheus.require_nodes()
         if chosen.needs:
             return chosen.candidates(self.inventory)
         matcher = chosen.bind(self.inventory)
@@ -921,7 +952,7 @@ class Fleet:
         """Build the status that selections use while the fleet is not started."""
         now, node = time.time(), self.nodes[name]
         reach = exam.reach if exam else Reach(now, pending=True)
-        state = State.UNKNOWN if exam is None else State.OK if reach.up else State.CRITICAL
+        state = State.UNKNOWN if reach.pending else State.OK if reach.up else State.CRITICAL
         verdict = Verdict(name, state, now, reach.failed, maintenance=node.maintenance)
         if self._alerts:  # not imported just for this: the dashboard's first paint asks for every node
             verdict = self._alerts.store.apply(verdict, now)
@@ -956,7 +987,16 @@ class Fleet:
             facts or inventories.RequiredData.FACTS in chosen.needs,
         )
         make_pool, timeout = partial(self._make_pool, last=last), self.settings.intervals.ping_timeout
-        results = await examine_nodes(nodes, make_pool, sample, facts, counters or {}, also, timeout, max_runtime, seen)
+        if self.prometheus:
+            found = await self.prometheus.examine(self.nodes, max_runtime)
+            results: dict[str, Examination | None] = {node.name: found[node.name] for node in nodes}
+            if seen:
+                for node in nodes:
+                    seen(found[node.name])
+        else:
+            results = await examine_nodes(
+                nodes, make_pool, sample, facts, counters or {}, also, timeout, max_runtime, seen
+            )
         if not chosen.needs:
             return results
         names = chosen.resolve(self.inventory, lambda name: self._build_status(name, results.get(name)))

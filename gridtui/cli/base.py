@@ -37,6 +37,7 @@ class CliContext:
     verbosity: int = 0
     warnings: list[str] = field(default_factory=list)
     """Warnings about ignored settings."""
+    monitor_source: str | None = None
 
     def settings(self) -> Settings:
         """Load the settings and apply command-line overrides."""
@@ -48,10 +49,10 @@ class CliContext:
             settings = replace(settings, ssh=replace(settings.ssh, host_keys=self.host_keys))
         if self.read_only:
             settings = replace(settings, guard=replace(settings.guard, read_only=True))
-        return settings
+        return settings if self.monitor_source is None else _apply_source(settings, self.monitor_source)
 
     def fleet(self, *, warn: bool = True, **options: Any) -> Fleet:
-        """Open the fleet and, with `warn`, print its warnings."""
+        """Open the fleet and, with `warn`, print its warnings and raise if its nodes are unknown."""
         from ..fleet import Fleet
 
         fleet = Fleet.open(self.sources, self.settings(), **options)
@@ -59,7 +60,9 @@ class CliContext:
         fleet.warnings = (*self.warnings, *fleet.warnings)
         for text in fleet.warnings if warn else ():
             output.warning(text)
-        if not fleet.inventory.sources and output.live():
+        if fleet.prometheus and warn:
+            fleet.prometheus.require_nodes()
+        if not fleet.inventory.sources and not fleet.prometheus and output.live():
             from ..inventory import notice
 
             output.note(notice(self.sources))
@@ -72,6 +75,17 @@ class CliContext:
 
         if warning := filesystem.network_warning(state_folder()):
             output.warning(f"{warning}; fix: {filesystem.NETWORK_FIX}")
+
+
+def _apply_source(settings: Settings, source: str) -> Settings:
+    """Override the source. Credentials belong to the server that the settings name, if they name one."""
+    configured, options = settings.monitor.source, settings.prometheus
+    if options.credentials_file and "ssh" not in (source, configured):
+        from ..monitor.prometheus.client import parse_source
+
+        if parse_source(source, secure=True) != parse_source(configured, secure=True):
+            options = replace(options, credentials_file="")
+    return replace(settings, monitor=replace(settings.monitor, source=source), prometheus=options)
 
 
 def _sources(ctx: click.Context, _: click.Parameter, value: tuple[Path, ...]) -> None:

@@ -100,14 +100,16 @@ class LazyGroup(click.Group):
     type=click.Choice(("strict", "accept-new")),
     help="Reject unknown host keys (`strict`) or store them (`accept-new`). Changed keys are always rejected.",
 )
+@click.option("--source", metavar="SOURCE", help="Monitor through `ssh` or `prometheus=URL`.")
 @click.option("--read-only", is_flag=True, help="Refuse all operations that can change a node.")
 @click.version_option(package_name="gridtui", message="gridtui %(version)s")
 @click.pass_context
-def cli(ctx: click.Context, config: Path | None, host_keys: str | None, read_only: bool) -> None:
+def cli(ctx: click.Context, config: Path | None, host_keys: str | None, source: str | None, read_only: bool) -> None:
     """See, check and use a fleet of plain Linux machines over SSH. Nothing is installed on them."""
     context = ctx.ensure_object(CliContext)
     context.config = config
     context.host_keys = host_keys
+    context.monitor_source = source
     context.read_only = read_only
     if ctx.invoked_subcommand is None:
         from .commands.dashboard import dashboard
@@ -166,7 +168,7 @@ def _report_error(error: GridtuiError, context: CliContext, checking: bool, stat
 
 def _is_check(args: Sequence[str]) -> bool:
     """Whether the command follows the monitoring-plugins guidelines, where usage errors are UNKNOWN (3)."""
-    takes_value = {"-i", "--inventory", "-c", "--config", "--host-keys"}
+    takes_value = {"-i", "--inventory", "-c", "--config", "--host-keys", "--source"}
     skip = False
     for arg in args:
         if skip:

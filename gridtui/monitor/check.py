@@ -13,18 +13,20 @@ from typing import TYPE_CHECKING, Any, Protocol
 from .. import health, store
 from .. import inventory as inventories
 from ..errors import LockedError, NewerFormatError, StateError
-from ..model import Layer, Reach, State, Verdict
+from ..model import Layer, PingMethod, Reach, State, Verdict
 from ..settings import Settings
 from . import posture_schedule, shortage
 from .mutes import FleetAlerts, MuteStore
 from .oneshot import Examination
 from .posture_schedule import PostureDigest, PostureSchedule
-from .watcher import trip_metrics
+from .prometheus import PrometheusError
+from .state import trip_metrics
 
 if TYPE_CHECKING:
     from ..inventory import Inventory
     from ..inventory.selections import Selection
     from .posture import PostureRound
+    from .prometheus.reader import PrometheusReader
 
 SCHEMA = 1
 _HUNG_LAYERS = (Layer.BANNER, Layer.LOGIN, Layer.SHELL)
@@ -143,6 +145,7 @@ class CheckedFleet(Protocol):
     settings: Settings
     warnings: Sequence[str]
     note: Callable[[str, str], None] | None
+    prometheus: PrometheusReader | None
 
     @property
     def alerts(self) -> FleetAlerts: ...
@@ -166,15 +169,19 @@ async def run_check(
 ) -> health.CheckReport:
     """Implement `Fleet.check`."""
     inventory, on_error = fleet.inventory, on_error or _ignore
-    names = fleet.candidates(inventories.combine_selections(where, leave, inventory))
+    outage = fleet.prometheus.discovery_error if fleet.prometheus else None
+    names = [] if outage else fleet.candidates(inventories.combine_selections(where, leave, inventory))
     rules = health.rules_by_node((inventory.nodes[name] for name in names), fleet.settings, warn, crit)
     identity = [*(str(source.resolve()) for source in inventory.sources), where, leave]
+    identity += fleet.prometheus.identity if fleet.prometheus else []
     started = time.time()
     with CheckState.open(identity, on_error, keep) as stored:
         for text in fleet.warnings:
             if on_warning and stored.is_new(text):
                 on_warning(text)
-        posture = _plan_posture(fleet, stored, names, max_runtime, on_error) if keep else None
+        if outage:
+            return _report_outage(started, outage, names, stored)
+        posture = _plan_posture(fleet, stored, names, max_runtime, on_error) if keep and not fleet.prometheus else None
         also, last = posture.build_queries() if posture else {}, stored.list_hung()
         # Hold back connection notices: cron must not mail those that are old or already in the report.
         notes: list[tuple[str, str]] = []
@@ -183,6 +190,8 @@ async def run_check(
             exams = await fleet.examine(
                 where, leave, counters=stored.counters, max_runtime=max_runtime, seen=on_result, also=also, last=last
             )
+        except PrometheusError as error:
+            return _report_outage(started, error, names, stored)
         finally:
             fleet.note = on_note
         reported = {exam.reach.error for exam in exams.values() if exam}
@@ -207,6 +216,23 @@ async def run_check(
         if mutes.error:
             on_error(mutes.error)
         return replace(report, left_out=inventory.left_out)
+
+
+def _report_outage(
+    started: float, error: PrometheusError, names: Sequence[str], stored: CheckState
+) -> health.CheckReport:
+    """Raise one alert. The stored states of the nodes stay, so their alerts are not repeated afterwards."""
+    before = previous.verdict if (previous := stored.states.get(health.CONTROLLER)) else None
+    controller = health.evaluate_controller({}, 0, None, started, before, [str(error)])
+    stored.states[health.CONTROLLER] = health.HealthState(controller, started)
+    reach = Reach(started, None, "no data", PingMethod.NONE, pending=True)
+    nodes = (Verdict(name, State.UNKNOWN, controller.since, blamed=health.CONTROLLER) for name in names)
+    return health.CheckReport(
+        started,
+        time.time() - started,
+        tuple(health.NodeReport(verdict, reach) for verdict in nodes),
+        health.NodeReport(controller, changed=health.has_changed(before, controller)),
+    )
 
 
 def _plan_posture(
@@ -281,9 +307,14 @@ def build_report(
         before[name], times[name] = (previous.verdict, previous.time) if previous else (None, 0.0)
         blank = health.HealthState.blank(name, started)
         observation = _build_observation(exam, started, stored.posture.summaries.get(name))
-        stored.states[name] = after = health.evaluate(previous or blank, observation, rules[name])
-        verdicts[name] = after.verdict
-        if after.verdict.reasons and not damp:  # without reasons, debouncing made no difference
+        # A scrape that the previous run has seen confirms nothing.
+        repeated = exam and exam.counters and exam.counters.get("scrape") and exam.counters == stored.counters.get(name)
+        if repeated and previous:
+            after = replace(previous, verdict=replace(previous.verdict, maintenance=rules[name].maintenance, mute=None))
+        else:
+            after = health.evaluate(previous or blank, observation, rules[name])
+        stored.states[name], verdicts[name] = after, after.verdict
+        if (repeated or after.verdict.reasons) and not damp:  # without reasons, debouncing made no difference
             immediate[name] = health.evaluate(
                 previous if previous and exam else blank, observation, undamped[id(rules[name])]
             ).verdict

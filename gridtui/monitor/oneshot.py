@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 from .. import health, ping, probes
 from ..errors import NameServerError, PingError, ProbeError, ShellError, SshError
 from ..model import Facts, Layer, Node, PingMethod, Reach, RoundTrips, Sample
-from ..ssh.login import MIN_TIMEOUT
 from .channel import NO_SHELL, SHELL_HINT, find_hung_probes
 from .watcher import as_setup_error, find_failed_layer, read_facts
 
@@ -216,6 +215,8 @@ async def _query_node(
 
 def _choose_timeout(longest: float, until: float) -> float:
     """Return the seconds to wait for a reply. If too few are left, wait past the deadline, so the node is unknown instead of down."""
+    from ..ssh.login import MIN_TIMEOUT  # loads asyncssh, which a check through Prometheus does not need
+
     left = until - asyncio.get_running_loop().time()
     return min(longest, left) if left >= MIN_TIMEOUT else longest
 
@@ -227,6 +228,8 @@ async def _take_sample(
 
     A probe that hangs on a file system or driver is skipped in a retry, so it does not make the whole node unknown.
     """
+    from ..ssh.login import MIN_TIMEOUT
+
     skip: frozenset[str] = frozenset()
     while True:
         receiver = _SampleReceiver(node, counters)

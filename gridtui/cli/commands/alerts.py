@@ -37,7 +37,7 @@ def command(context: CliContext, where: str, leave: str, as_json: bool, max_runt
         output.warning(f"{error}; continuing without stored state")
 
     report = run(fleet.check(where, leave, max_runtime=max_runtime, problem=on_error, keep=False))
-    grouped = group_alerts(node.verdict for node in report.nodes)
+    grouped = group_alerts(node.verdict for node in report.all)
     names = {node.name for node in report.nodes}
     mutes = [mute for mute in fleet.alerts.mutes() if mute.node in names]
     if as_json:

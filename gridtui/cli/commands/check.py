@@ -137,6 +137,8 @@ def _build_accept_command(context: CliContext, fleet: Fleet, where: str, leave: 
             argv += ["-i", str(source)]
     if context.config:
         argv += ["-c", str(context.config)]
+    if context.monitor_source:
+        argv += ["--source", context.monitor_source]
     argv += ["--host-keys", "accept-new", "check"]
     for option, selection in (("-w", where), ("-x", leave)):
         argv += [option, selection] if selection else []

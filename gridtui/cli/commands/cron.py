@@ -97,6 +97,8 @@ def _build_command(context: CliContext, fleet: Fleet) -> str:
         argv += ["-c", os.path.abspath(context.config)]
     if context.host_keys:
         argv += ["--host-keys", context.host_keys]
+    if context.monitor_source:
+        argv += ["--source", f"prometheus={fleet.prometheus.url}" if fleet.prometheus else "ssh"]
     variables = [
         f"{name}={quote(os.environ[name])}" for name in ("XDG_STATE_HOME", "XDG_CONFIG_HOME") if os.environ.get(name)
     ]
@@ -127,7 +129,7 @@ async def _collect_warnings(fleet: Fleet) -> list[str]:
     if not shutil.which("sendmail", path="/usr/sbin:/usr/lib:/usr/bin"):
         notes.append("no sendmail found: cron discards the output; fix: install a mail server, such as postfix")
     remote = [node for node in fleet.nodes.values() if not node.local]
-    if remote:
+    if remote and not fleet.prometheus:
         from ...ssh.keys import Keyring
         from ...ssh.route import RouteCache
 

@@ -21,7 +21,10 @@ def dashboard(context: CliContext) -> int:
     fleet = context.fleet()
     context.warn_of_network_state()
     banner, notice = "", inventory.notice(context.sources)
-    if not fleet.inventory.sources:
+    if fleet.prometheus:
+        banner = f"Prometheus {fleet.prometheus.url.split('/')[2]}"
+        notice = notice if fleet.inventory.sources else "\n".join(fleet.inventory.warnings)
+    elif not fleet.inventory.sources:
         banner, notice = "no inventory", f"{notice}\nor type :add_node"
     elif not fleet.nodes:
         banner, notice = "no machines", "\n".join(fleet.inventory.warnings)

@@ -38,7 +38,7 @@ def command(context: CliContext, where: str, leave: str, as_json: bool) -> int:
             output.table(
                 ("NODE", "OS", "KERNEL", "ARCH", "CPUS", "MEMORY", "VIRT", "GPUS", "CPU"), map(_row, known), (4, 5)
             )
-        if len(known) == 1:
+        if len(known) == 1 and not fleet.prometheus:
             output.data("capabilities: " + " ".join(sorted(known[0].capabilities)))
     failed = [name for name, result in results.items() if result is None or not result.facts]
     for name in failed:

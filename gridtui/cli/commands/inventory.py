@@ -96,9 +96,14 @@ def import_inventory(context: CliContext, ssh_config: Path | None, known_hosts: 
     """Print a YAML inventory of the hosts in ssh_config and known_hosts.
 
     Save it with `gridtui inventory import > inventory.yaml`. Hashed names and code hosts such as github.com are skipped.
+
+    With Prometheus as the source, print its targets instead.
     """
     from ...inventory.from_ssh import EMPTY, import_hosts
 
+    if not (ssh_config or known_hosts) and context.settings().monitor.source != "ssh":
+        output.data(_import_targets(context))
+        return exits.OK
     text = import_hosts(ssh_config, known_hosts)
     output.data(text)
     if text.endswith(EMPTY):
@@ -133,8 +138,31 @@ def graph(context: CliContext, group: str, as_json: bool) -> int:
     return exits.OK
 
 
+def _import_targets(context: CliContext) -> str:
+    import yaml
+
+    from ...monitor.prometheus.reader import PrometheusReader
+
+    reader = PrometheusReader(context.settings())
+    found = reader.build_inventory(reader.list_targets())
+    for text in found.warnings:
+        output.warning(text)
+    groups: dict[str, dict[str, dict[str, object]]] = {}
+    for name, node in found.nodes.items():
+        if node.problem:
+            output.warning(f"skipped: {node.problem}")
+            continue
+        # Ansible would evaluate a template in a label.
+        labels = {key: value for key, value in node.labels.items() if "{" not in key + value}
+        variables = {"gridtui_labels": labels, **({"ansible_connection": "local"} if node.local else {})}
+        groups.setdefault(node.groups[0], {"hosts": {}})["hosts"][name] = variables
+    return yaml.safe_dump({"all": {"children": groups}})
+
+
 def _load(context: CliContext) -> inventory.Inventory:
     sources = inventory.find(context.sources)
+    if not sources and context.settings().monitor.source != "ssh":
+        return context.fleet().inventory
     loaded = inventory.load(sources) if sources else inventory.localhost()
     for text in loaded.warnings:
         output.warning(text)

@@ -18,6 +18,8 @@ def summarise(report: CheckReport) -> str:
     """Return a summary such as `1 of 3 nodes down, 2 warning` or `3 nodes up`."""
     counts = report.counts
     total = counts["total"]
+    if report.here and report.here.verdict.state is State.UNKNOWN:
+        return "no data from Prometheus"
     if not total:
         return "no node was selected"
     parts = []
@@ -156,6 +158,8 @@ def render(
         if changed
         else [node for node in report.all if describe_problem(node)]
     )
+    if report.here and report.here.verdict.state is State.UNKNOWN:
+        shown = shown[:1]  # the source is unavailable, which says nothing about any node
     if changed and not shown:
         return ""
     state = report.state

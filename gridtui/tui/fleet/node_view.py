@@ -10,6 +10,7 @@ from typing import cast
 from textual.widget import Widget
 
 from ...errors import SelectionError, UsageError
+from ...model import PingMethod
 from ..context import DashboardContext
 from ..kit import text
 from ..kit.completion import suggest
@@ -152,7 +153,8 @@ class NodeView:
             "trips": lossy or total.unsteady,
             "labels": self._groups[-1].startswith("label:"),
         }
-        self.table.hide_columns({name for name in self.table.hidden_columns if not filled.get(name)})
+        hidden = {name for name in self.table.hidden_columns - {"rtt"} if not filled.get(name)}
+        self.table.hide_columns(hidden | {"rtt"} if self.context.fleet.ping_method is PingMethod.NONE else hidden)
 
     # ---- filter ----
 
@@ -206,7 +208,7 @@ class NodeView:
         return LatencyBoard(
             context.feed.fresh_status,
             self.history,
-            lambda name, metric: history_interval(context.fleet.nodes[name], context.fleet.settings, metric),
+            lambda name, metric: history_interval(context.feed.status(name).node, context.fleet.settings, metric),
             context.clock,
             context.marks.__contains__,
             id="board",

@@ -34,7 +34,7 @@ def node_row(
 ) -> StyledText:
     """`interval` is the time between fast samples, in seconds."""
     sample = status.sample
-    stale = sample is not None and now - sample.time > STALE_AFTER * interval + 1
+    stale = sample is not None and now - sample.time > STALE_AFTER * (status.node.interval or interval) + 1
     data = CellData(status, display_state(status), now, trips, stale, posture, history, depth)
     parts: list[Span] = []
     gap = (" " * layout.gap, "text")

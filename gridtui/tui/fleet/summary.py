@@ -21,6 +21,7 @@ METHODS = {
     PingMethod.TCP: ("tcp connect", "ICMP is not permitted"),
     PingMethod.SSH: ("over ssh", "behind a jump host"),
     PingMethod.LOCAL: ("none", "only this machine"),
+    PingMethod.NONE: ("none", "metrics come from Prometheus"),
 }
 """The label of each ping method, and the reason for using it."""
 

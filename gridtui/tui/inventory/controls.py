@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ...errors import GridtuiError, InventoryError, UsageError
+from ...fleet import Fleet
 from ..context import DashboardContext
 from ..editor import open_editor
 from ..feed import DataChanged
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from ...inventory.patch import InventoryPatch
 
 MAX_UNDO = 20
+_DISCOVERED = "the nodes come from Prometheus; to edit them, save them with `gridtui inventory import`"
 _EMPTY_BANNERS = ("no inventory", "no machines")
 
 
@@ -34,6 +36,10 @@ class InventoryControls:
         self._reloading = asyncio.Lock()
         self._editing = False
         self._written: list[tuple[InventoryPatch, Sequence[str]]] = []
+        self._discovered = False
+        """Whether the nodes are the targets of Prometheus."""
+        if isinstance(self._fleet, Fleet) and self._fleet.prometheus and self._fleet.prometheus.inventory:
+            self._discovered, self._fleet.prometheus.reload = True, self.reload
 
     # ---- reloading ----
 
@@ -69,7 +75,7 @@ class InventoryControls:
                 context.feed.reload_nodes()
                 context.marks.set_order(self._fleet.nodes)
                 self._navigator.home.reload_nodes()
-                if self._error or not before.sources:  # their notices are outdated
+                if self._error or not (before.sources or self._discovered):  # their notices are outdated
                     self._app.clear_notifications()
                 if changes or always_report or self._error:
                     self._app.notify(plain(f"{changes or 'no changes'}{hint}"), title="Inventory reloaded")
@@ -93,7 +99,9 @@ class InventoryControls:
             self._app.run_worker(self.reload(always_report=True), group="inventory")
 
     def _has_files(self) -> bool:
-        if not self._fleet.inventory.sources:
+        if self._discovered:
+            self._app.warn(_DISCOVERED)
+        elif not self._fleet.inventory.sources:
             self._app.warn(f"no inventory file; press {self._context.key('add_node')} to add the first node")
         return bool(self._fleet.inventory.sources)
 
@@ -181,7 +189,9 @@ class InventoryControls:
                 else:
                     self._start(partial(self._review, result, [new.name], back), back)
 
-        if self._fleet.inventory.dynamic:
+        if self._discovered:
+            self._app.warn(_DISCOVERED)
+        elif self._fleet.inventory.dynamic:
             self._offer_editor(InventoryError("cannot edit an inventory with scripts, plugins or TOML"), lambda: None)
         elif not self._editing:
             self._app.push_screen(build_form(self._fleet.inventory, old, shown, plan), proceed)

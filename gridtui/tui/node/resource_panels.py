@@ -140,6 +140,8 @@ def format_connection(status: Status, cells: int) -> list[StyledText]:
         cost = sample.cost
         cpu_time = "CPU unknown" if cost.node_cpu is None else f"{cost.node_cpu * 1000:.1f} ms node CPU"
         summary = f"{cpu_time}, {in_bytes(cost.bytes)}, in {text.seconds(cost.seconds)}"
+        if trips.method is PingMethod.NONE:
+            summary = f"from Prometheus {text.plain(sample.parts.get('target', ''))}"
         lines += [
             format_pair("sample" if not at else "", part)
             for at, part in enumerate(text.wrap(summary, max(12, cells - 10)))

@@ -11,6 +11,7 @@ from typing import ClassVar, Generic, TypeVar
 from textual.app import ComposeResult
 
 from ...errors import GridtuiError
+from ...model import PingMethod
 from ..kit import text
 from ..kit.bars import TextLine
 from ..kit.table import RowT, TableColumn
@@ -135,6 +136,8 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
         if node not in self.context.fleet.nodes:
             return "no longer in the inventory"
         reach = self.context.feed.status(node).reach
+        if reach.method is PingMethod.NONE:  # Prometheus does not know whether SSH works
+            return ""
         return "" if reach.up else "still connecting" if reach.pending else "unreachable"
 
     def _poll(self) -> None:
