@@ -81,7 +81,7 @@ class LoginHost:
             hint=f"check the setting jobs.{self._engine}.login, or: gridtui playbook run {self._engine}",
         )
 
-    async def _connect(self, node: Node | None) -> Connection:
+    async def connect(self, node: Node | None) -> Connection:
         async with self._pool_lock:
             self._pool = pool = self._pool or await self._stack.enter_async_context(self._nodes.holding())
         try:
@@ -101,7 +101,7 @@ class LoginHost:
         limit: int = 1 << 26,
     ) -> Completed:
         """Run a POSIX script on the login host, or as the login `node`. Script and arguments are visible in `ps` and limited to 100 kB."""
-        connection = await self._connect(node)
+        connection = await self.connect(node)
         done = await connection.run(_build_command(script, arguments), input=input, timeout=timeout, limit=limit)
         _, mark, stdout = done.stdout.partition(f"{_MARK}\n".encode())
         if done.truncated or not mark:
@@ -123,7 +123,7 @@ class LoginHost:
         An interrupted input looks complete to the script, so let it check the size.
         """
         receiver = _FileReceiver(target)
-        channel = await (await self._connect(node)).open(_build_command(script, arguments), receiver)
+        channel = await (await self.connect(node)).open(_build_command(script, arguments), receiver)
         receiver.stop = channel.close
         try:
             while source and not receiver.ended.done() and (data := await asyncio.to_thread(source.read, _CHUNK)):
