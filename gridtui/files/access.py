@@ -16,7 +16,7 @@ from ..errors import SshError
 from ..exec import ExecResult, ExecStatus, Task
 from ..exec.execution import Execution, OutputBudget
 from ..exec.sudo import Ask, SudoPassword
-from ..model import Node, Status, clean, size
+from ..model import Layer, Node, Status, clean, size
 from ..ssh import portable
 from . import model
 from .model import DirectoryListing, FileContent, FileError, FileVersion, hash_content
@@ -139,7 +139,7 @@ class NodeFiles:
             raise FileError("failed", f"invalid path: more than {MAX_PATH} characters, or a NUL character")
         if node not in self._fleet.nodes:
             raise FileError("unreachable", f"{node} is no longer in the inventory")
-        if (reach := self._fleet.status(node).reach).failed:
+        if (reach := self._fleet.status(node).reach).failed not in (None, Layer.EXPORTER):
             raise FileError("unreachable", reach.error or f"{node} is down")
         command = portable(load_script("write" if verb == "write" else "read"), "gridtui-files", *arguments)
         task = Task(f"exec {command}", data, sudo is not None, TIMEOUT, MAX_REPLY if verb == "open" else 1 << 16)

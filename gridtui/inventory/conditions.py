@@ -9,7 +9,7 @@ import difflib
 import fnmatch
 import operator
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
@@ -17,7 +17,7 @@ from typing import Any
 from .. import amounts
 from ..errors import SelectionError, UsageError
 from ..metrics import MEASURED_BY_MONITOR, METRICS, Unit
-from ..model import Facts, Layer, Node, State, Status, clean
+from ..model import Facts, Layer, Node, PingMethod, State, Status, clean
 from .gridtui_vars import FACTS
 
 
@@ -202,7 +202,9 @@ def _compile_list(condition: Condition, text: str) -> NodePredicate:
     def test(_: str, status: Status | None) -> bool:
         if status is None or status.facts is None:
             return False
-        values: Iterable[str] = status.facts.gpus if gpus else status.facts.capabilities
+        values = status.facts.gpus if gpus else status.facts.capabilities
+        if not values and status.reach.method is PingMethod.NONE:  # not known to Prometheus
+            return False
         return any(matches(value) for value in values) is equal
 
     return test

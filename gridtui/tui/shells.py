@@ -13,7 +13,7 @@ from functools import partial
 from textual.notifications import SeverityLevel
 
 from ..errors import GridtuiError, UsageError
-from ..model import Node
+from ..model import Layer, Node
 from .feed import StatusFeed
 from .kit import text, tmux
 from .kit.base_app import BaseApp
@@ -86,7 +86,8 @@ class Shells:
     def open_panes(self, names: Sequence[str]) -> None:
         """Open shells side by side with synchronised input, after confirmation if some nodes are unreachable."""
         fleet = self._feed.source
-        down = [name for name in names if name not in fleet.nodes or fleet.status(name).reach.failed is not None]
+        usable = (None, Layer.EXPORTER)
+        down = [name for name in names if name not in fleet.nodes or fleet.status(name).reach.failed not in usable]
         up = [name for name in names if name not in down]
         limit = tmux.count_fitting_panes(*self._app.size)
         if not up:

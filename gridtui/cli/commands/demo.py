@@ -40,7 +40,7 @@ async def _run_demo(context: CliContext, nodes: int, seed: int) -> int:
         async with start_process(nodes, Path(folder), seed=seed, with_local=True) as running:
             # Use temporary state, so that the user's jobs are never dispatched to simulated nodes.
             os.environ["XDG_STATE_HOME"] = str(Path(folder, "state"))
-            settings = context.settings()
+            settings = replace(context, monitor_source="ssh").settings()
             settings = replace(settings, dashboard=replace(settings.dashboard, dispatch=True))
             fleet = Fleet.open([running.inventory], settings)
             if not settings.guard.read_only:

@@ -84,6 +84,9 @@ def _check_setup(context: CliContext) -> Iterator[SetupFinding]:
         if fleet.inventory.sources:
             where = ", ".join(str(source) for source in fleet.inventory.sources)
             yield SetupFinding("inventory", True, f"{nodes} nodes from {where}")
+        elif fleet.prometheus:
+            problem = fleet.prometheus.discovery_error
+            yield SetupFinding("inventory", not problem, str(problem or f"{nodes} nodes from {fleet.prometheus.url}"))
         else:
             yield SetupFinding(
                 "inventory",

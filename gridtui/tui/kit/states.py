@@ -97,7 +97,10 @@ def display_state(status: Status) -> DisplayState:
     """A verdict takes several samples to confirm. Until then, an unreachable node is shown as `failing`."""
     reach, verdict = status.reach, status.verdict
     if reach.pending and verdict.layer is None:
-        return _PENDING
+        if not verdict.reasons:
+            return _PENDING
+        kind = StateKind.MAINTENANCE if verdict.maintenance else StateKind.UNKNOWN
+        return DisplayState(kind, STATE_LABELS[kind], no_data=True)
     layer = verdict.layer or reach.failed
     if layer is not None:
         if verdict.maintenance:
