@@ -430,6 +430,7 @@ class Job:
     labels: Mapping[str, str] = field(default_factory=lambda: NOTHING)
     engine: str = ""
     """The engine of the current or last attempt."""
+    engine_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)
