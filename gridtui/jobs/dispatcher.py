@@ -227,7 +227,7 @@ class Dispatcher:
         """Ask engines for attempts that were stored without one. Guessing would run a job twice if `jobs.engine` has changed."""
         deadline, silent = self._loop.time() + self._settings.lost_after, list(names)
         while keys:
-            with contextlib.suppress(StateError):
+            with contextlib.suppress(StateError, UsageError):
                 for name in tuple(silent):
                     with contextlib.suppress(SshError, EngineError, UsageError):
                         if keys and (reports := await self.engines.get(name).poll(node, list(keys))):
@@ -236,7 +236,8 @@ class Dispatcher:
                                 keys -= found
                             silent.remove(name)
                 if keys and (not silent or self._loop.time() > deadline):
-                    self._driver((silent or names)[0]).adopt(keys)
+                    engine = self.engines.get((silent or names)[0])  # a misspelt name must not get the attempts
+                    self._driver(engine.name).adopt(keys)
                     return
             await asyncio.sleep(poller.POLL_RETRY)
 

@@ -36,7 +36,9 @@ async def validate_submissions(
     router, valid = EngineRouter(fleet), []
     samples: dict[str, dict[object, Submission]] = {}
     for one in submissions:
-        spec, engine = _validate(one, fleet), router.engine_for(one.spec)
+        engine = router.engine_for(one.spec)
+        one = one.for_engine(engine, on_warning)
+        spec = _validate(one, fleet)
         if spec.engine_options:
             if engine == "ssh":
                 raise UsageError(
