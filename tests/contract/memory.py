@@ -97,6 +97,7 @@ class World:
         (held.folder / "output").touch()
         self.ran[order.key.id] += 1
         env = os.environ | dict(order.spec.env) | {"GRIDTUI_ITEM": order.item, "GRIDTUI_INDEX": str(order.key.id.index)}
+        env["GRIDTUI_NODE"] = machine.name
         with (held.folder / "output").open("ab") as output:
             held.process = await asyncio.create_subprocess_exec(
                 "sh",

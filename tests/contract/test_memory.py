@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from .engines import Bench, EngineContract
+from .engines import Bench, ClusterContract, EngineContract
 from .memory import World, engine
+from .memory_cluster import MemoryCluster, MemoryClusterEngine
 
 
 class TestMemory(EngineContract):
@@ -21,3 +22,11 @@ class TestMemory(EngineContract):
 
         yield Bench(lambda: engine(world), "n1", away)
         await world.close()
+
+
+class TestMemoryCluster(ClusterContract):
+    @pytest.fixture
+    async def bench(self, tmp_path: Path) -> AsyncIterator[Bench]:
+        cluster = MemoryCluster(tmp_path / "cluster", ["c1", "c2"])
+        yield Bench(lambda: MemoryClusterEngine(cluster), "", lambda gone: setattr(cluster, "down", gone), tails=False)
+        await cluster.close()
