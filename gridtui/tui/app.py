@@ -74,7 +74,8 @@ class Dashboard(BaseApp):
     def __init__(self, fleet: FleetSource, banner: str = "", clock: Callable[[], float] = time.time) -> None:
         settings = fleet.settings.dashboard
         validate_columns(settings.columns)
-        super().__init__(settings.keys)
+        custom_keys = tuple(one.get("key") for one in settings.commands.values() if isinstance(one, Mapping))
+        super().__init__(settings.keys, custom_keys)
         if settings.theme not in self.available_themes:
             raise SettingsError(
                 f"dashboard.theme: unknown theme `{settings.theme}`",

@@ -71,6 +71,8 @@ class FleetScreen(Page):
         match action:
             case "fold":
                 return bool(nodes.headers and (nodes.grouping or nodes.foldable))
+            case "nodes":
+                return self.context.queue.has_cluster(self.context.fleet)
             case "fold_all":
                 return bool(nodes.headers)
             case "clear":

@@ -61,9 +61,9 @@ class BaseApp(App[int]):
     guard: ExitGuard | None = None
     """Terminates the program if the event loop hangs."""
 
-    def __init__(self, keys: Mapping[str, str]) -> None:
-        """`keys` maps action names to the user's keys. Raises SettingsError."""
-        self.keys = build_keymap(keys)
+    def __init__(self, keys: Mapping[str, str], custom: tuple[object, ...] = ()) -> None:
+        """`keys` maps action names to the user's keys, and `custom` has those of custom commands. Raises SettingsError."""
+        self.keys = build_keymap(keys, custom)
         self.cursor_keys = {
             key for action in actions_for("list") for key in self.keys.get(action.name, action.key).split(",")
         }

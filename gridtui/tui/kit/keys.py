@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from itertools import product
 from typing import get_args
 
@@ -61,8 +61,11 @@ _SCREENS = frozenset(get_args(Scope)) - {
 """The screens on which the global keys and the keys of lists are active."""
 
 
-def build_keymap(keys: Mapping[str, str]) -> dict[str, str]:
-    """Convert `dashboard.keys` for `App.set_keymap`. Raises SettingsError for unknown actions, invalid keys and conflicts."""
+def build_keymap(keys: Mapping[str, str], custom: Collection[object] = ()) -> dict[str, str]:
+    """Convert `dashboard.keys` for `App.set_keymap`. Raises SettingsError for unknown actions, invalid keys and conflicts.
+
+    `custom` has the keys of custom commands. The action `nodes` is younger than they are, so its default key yields to them.
+    """
     checked: dict[str, str] = {}
     for name, key in keys.items():
         where = f"dashboard.keys.{name}"
@@ -79,6 +82,7 @@ def build_keymap(keys: Mapping[str, str]) -> dict[str, str]:
         wanted = checked.get(name, action.key).split(",")
         if name in ADDED_ACTIONS and name not in checked:
             free = [key for key in wanted if not any(taken.get((scope, key)) in checked for scope in screens)]
+            free = [key for key in free if name != "nodes" or key not in custom]
             if free != wanted:
                 keymap[name], wanted = ",".join(free) or _NO_KEY, free
         for key, scope in product(wanted, screens):
