@@ -204,8 +204,8 @@ class Jobs:
         return EngineRouter(self._fleet).engine_for(spec)
 
     def engine_names(self) -> Sequence[str]:
-        """Return the engines other than `ssh` that the settings, the inventory or active jobs use. Does not create the queue."""
-        return [name for name in engines_in_use(self._fleet, self._queue if queue_exists() else None) if name != "ssh"]
+        """Return the engines that the settings, the inventory or active jobs use. Does not create the queue."""
+        return engines_in_use(self._fleet, self._queue if queue_exists() else None)
 
     # ---- changes ----
 
@@ -388,14 +388,17 @@ class Jobs:
         async with self._open_survey() as survey:
             return await survey.offers()
 
-    async def engine_nodes(self, on_unavailable: Callable[[str, str], None] | None = None) -> Sequence[EngineNode]:
-        """Return the nodes of all self-placing engines in use. Failures go to `on_unavailable(engine, why)`, else to `on_warning`."""
-        from .survey import list_engine_nodes
+    async def engine_nodes(self, engine: str = "") -> Sequence[EngineNode]:
+        """Return the nodes of all self-placing engines in use, and report unavailable ones to `on_warning`.
+
+        With `engine`, ask only that one, and raise EngineError or UsageError.
+        """
+        from .survey import list_all_nodes, list_nodes
 
         async with self._open_engines() as engines:
-            return await list_engine_nodes(
-                engines, self.engine_names(), on_unavailable or (lambda _, why: self.on_warning(why))
-            )
+            if engine:
+                return await list_nodes(engines.get(engine))
+            return await list_all_nodes(engines, self.engine_names(), self.on_warning)
 
     async def explain(self, id: JobId) -> Sequence[placement.NodeExplanation]:
         """Explain why each node of the job's engine can or cannot run it now. Raises SelectionError or EngineError."""
@@ -413,7 +416,7 @@ class Jobs:
         Call it after `drain` or `undrain` instead of waiting for the dispatcher. It opens only nodes that this queue has closed.
         """
         self._fleet.require_writable()
-        if not self.engine_names():
+        if self.engine_names() == ["ssh"]:
             return {}  # without loading an engine
         from .cluster.drains import forward_drain
 

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable
 
 from ..errors import StateError
 from ..events import StatusUpdated
-from ..model import Node, Status
+from ..model import Node, PingMethod, Status
 from .context import DispatchContext, TrackedAttempt, loop_time
 from .model import AttemptKey, AttemptReport, Phase
 from .routing import accepts_engine
@@ -35,6 +35,8 @@ class NodePoller:
         )
         self._lost_after = context.settings.lost_after
         self.up: set[str] = set()
+        self._indirect = False
+        """Samples come from Prometheus, so a node that is up may be unreachable from this machine."""
         self._removed: set[str] = set()
         """Nodes that left the inventory. A last poll without attempts lets the engine disconnect."""
         self._session_bound: dict[str, str] = {}
@@ -59,7 +61,7 @@ class NodePoller:
                 self._update_reachability(event.status)
 
     def _update_reachability(self, status: Status) -> None:
-        name = status.node.name
+        name, self._indirect = status.node.name, status.reach.method is PingMethod.NONE
         if name not in self._fleet.nodes:
             self._removed.add(name)
         if not status.reach.up:
@@ -107,7 +109,7 @@ class NodePoller:
         """Return the nodes that responded since the last check."""
         self.up.intersection_update(self._fleet.nodes)  # the inventory may have been reloaded
         found, self._tracker.responded = self._tracker.responded, set()
-        return found | self.up
+        return found.union(filter(self._engine.ground, self.up) if self._indirect else self.up)
 
     def _report_outage(self, responsive: Collection[str], elapsed: float, interval: float) -> None:
         """Warn when no node responds while jobs are running, and when that ends."""

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from .. import inventory
 from ..errors import SelectionError, UsageError
 from ..model import Node, clean
+from .configured import configured_engines
 from .model import Spec
 
 if TYPE_CHECKING:
@@ -35,12 +36,9 @@ def find_candidates(fleet: MonitoredFleet, where: str) -> list[str]:
 
 
 def engines_in_use(fleet: MonitoredFleet, queue: Queue | None) -> list[str]:
-    """Return the default engine, then those of the inventory, of active attempts and of forwarded drains."""
-    found = set(map(assigned_engine, fleet.nodes.values()))
-    if queue is not None:
-        found |= {*queue.engines.active(), *queue.engines.own_drains()}
-    default = fleet.settings.jobs.engine
-    return [default, *sorted(found - {"", default})]
+    """Return the configured engines, the default first, then those of active attempts and of forwarded drains."""
+    stored = sorted({*queue.engines.active(), *queue.engines.own_drains()} - {""}) if queue else []
+    return list(dict.fromkeys([*configured_engines(fleet.settings.jobs, fleet.nodes), *stored]))
 
 
 class EngineRouter:

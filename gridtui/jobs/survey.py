@@ -59,7 +59,7 @@ class NodeSurvey:
         limit = placement.limit_obstacle(lot, scheduler.licences())
         async with self._fleet.monitoring():
             if not engine.places:
-                nodes = await _list_nodes(engine)
+                nodes = await list_nodes(engine)
                 if is_live(lot.spec.where):
                     await self._check_nodes(engine, find_candidates(self._fleet, lot.spec.where))
                 return NodeConstraints(engine.name, self._fleet, self._queue).explain(lot.spec, nodes, current, limit)
@@ -114,23 +114,23 @@ class NodeSurvey:
             await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def list_engine_nodes(
-    engines: EngineSet, names: Iterable[str], on_unavailable: Callable[[str, str], None]
+async def list_all_nodes(
+    engines: EngineSet, names: Iterable[str], on_warning: Callable[[str], None]
 ) -> list[EngineNode]:
     """Implement `Jobs.engine_nodes`."""
 
     async def ask(name: str) -> Sequence[EngineNode]:
         try:
-            return await _list_nodes(engines.get_or_unavailable(name))
+            return await list_nodes(engines.get_or_unavailable(name))
         except EngineError as error:
-            on_unavailable(name, str(error))
+            on_warning(str(error))
             return ()
 
     return [node for nodes in await asyncio.gather(*map(ask, names)) for node in nodes]
 
 
-async def _list_nodes(engine: GuardedEngine) -> Sequence[EngineNode]:
-    """Raises EngineError."""
+async def list_nodes(engine: GuardedEngine) -> Sequence[EngineNode]:
+    """Return the nodes of a self-placing engine. Raises EngineError."""
     try:
         return await asyncio.wait_for(engine.list_nodes(), NODE_TIMEOUT) or ()
     except (SshError, EngineError, TimeoutError) as error:

@@ -30,7 +30,7 @@ async def test_a_waiting_job_is_queued_with_the_reason_and_gets_its_log(site):
     site.cluster.paused = False
     [job] = await jobs.wait()
     assert not site.cluster.jobs and set(site.cluster.polled) == {""} and not site.warnings
-    assert (job.state, job.why, jobs.show(id).attempts[0].engine_id) == ("succeeded", "", "1_0")
+    assert (job.state, job.why, job.engine_id) == ("succeeded", "", "1_0")
     assert await following == await site.log(id) == b"hi\n"
 
 

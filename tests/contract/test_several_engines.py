@@ -7,7 +7,7 @@ from importlib.metadata import EntryPoint
 import pytest
 
 from gridtui import Fleet
-from gridtui.errors import InventoryError, UsageError
+from gridtui.errors import EngineError, InventoryError, UsageError
 from gridtui.jobs import JobId, Needs, Spec, engines, validation
 from gridtui.jobs.queue.schema import MIGRATIONS
 from gridtui.jobs.spec import Submission
@@ -24,7 +24,7 @@ async def test_the_choice_of_the_engine(site):
     for where, engine in {"": "ssh", "n1,c1": "ssh", "@cluster": "batch", "@cluster&load>9": "batch"}.items():
         assert site.jobs.engine_for(Spec("true", where=where)) == engine
     site.fleet.change("c2", vars={"gridtui_engine": "pbs"})
-    assert site.jobs.engine_names() == ["batch", "pbs"]
+    assert site.jobs.engine_names() == ["ssh", "batch", "pbs"]
     for values, message in (
         ({"engine": "", "where": "@cluster"}, "cannot choose an engine: .* batch or pbs"),
         ({"engine": "ssh", "where": "c1"}, "cannot use the engine ssh"),
@@ -122,6 +122,8 @@ async def test_validation_is_shared_and_bounded(site, monkeypatch):
     site.cluster.down = True
     await site.submit()
     assert not await site.jobs.engine_nodes()
+    with pytest.raises(EngineError, match="cannot list the nodes of batch"):
+        await site.jobs.engine_nodes("batch")
     monkeypatch.setattr(validation, "ENGINE_TIMEOUT", 0.01)
     monkeypatch.setattr(MemoryClusterEngine, "validate", lambda *_: asyncio.Event().wait())
     await site.submit()

@@ -25,10 +25,10 @@ def is_live(where: str) -> bool:
 
 
 def is_checked(status: Status) -> bool:
-    """Whether a node has its first sample, or is known to be down."""
-    return status.reach.failed is not None or (
-        status.reach.up and status.sample is not None and status.facts is not None
-    )
+    """Whether a node has its first sample, or is known to be down or unobservable."""
+    if status.reach.up:
+        return status.sample is not None and status.facts is not None
+    return status.reach.failed is not None or bool(status.reach.error)
 
 
 class NodeConstraints:

@@ -126,7 +126,7 @@ class FunctionCalls:
         **options: Any,
     ) -> list[JobFuture[Any]]:
         """Like `submit`, for pickled calls. If `function` is None, each call includes its own."""
-        submission = _parse_options(options, getattr(function, "__name__", "function"))
+        submission = _parse_options(options, getattr(function, "__name__", "function"), self._jobs)
         if requirements:
             submission = await self._add_environment(submission, requirements)
         self._prune_payloads()
@@ -157,7 +157,7 @@ class FunctionCalls:
         spec = one.spec
         found = await self.environment(requirements, spec.where)
         sandbox = replace(spec.sandbox, mounts=(*spec.sandbox.mounts, found.mount))
-        where = f"({spec.where}) & ({found.where})"
+        where = f"({spec.where}) & ({found.where})" if spec.where else found.where
         return replace(
             one, spec=replace(spec, command=payload.COMMAND.format(found.python), where=where, sandbox=sandbox)
         )
@@ -355,7 +355,7 @@ def _make_payload_root() -> Path:
     return found
 
 
-def _parse_options(options: Mapping[str, Any], name: str) -> Submission:
+def _parse_options(options: Mapping[str, Any], name: str, jobs: Jobs) -> Submission:
     """Parse job options, which are the fields of a job file. Raises UsageError."""
     for word in ("run", "script", "jobs", "defaults", "array", "each"):
         if word in options:
@@ -367,7 +367,10 @@ def _parse_options(options: Mapping[str, Any], name: str) -> Submission:
         [found] = parse_yaml(json.dumps(fields, default=str, ensure_ascii=False), "options", Path.cwd())
     except SpecError as error:
         raise UsageError(error.message, hint=error.hint) from None
-    where = f"({found.spec.where}) & {payload.WHERE}" if found.spec.where else payload.WHERE
+    where = found.spec.where
+    # A scheduler's nodes need not be in the inventory, and its jobs may get Python from an image.
+    if jobs.engine_for(found.spec) not in ("slurm", "htcondor", "kubernetes"):
+        where = f"({where}) & {payload.WHERE}" if where else payload.WHERE
     # The payload never changes, so it needs no snapshot.
     late = found.spec.late_inputs or not found.spec.inputs
     return replace(

@@ -254,6 +254,8 @@ def _closed_reason(status: Status, cpus: float, capabilities: NodeCapabilities |
         return "in maintenance"
     if reach.failed is not None:
         return f"down: {reach.error or reach.failed.value}"
+    if reach.pending and reach.error:
+        return reach.error
     if reach.pending or status.sample is None:
         return PENDING_REASONS[0]
     if (age := now - status.sample.time) > max(MAX_SAMPLE_AGE, 3 * (status.node.interval or 0.0)):

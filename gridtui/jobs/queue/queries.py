@@ -43,7 +43,8 @@ from .transitions import decode_files, decode_item, is_due
 if TYPE_CHECKING:
     import sqlite3
 
-_JOB = "number, element, state, item, attempt, node, exit, why, started, ended, not_before, " + attempt_column("engine")
+_JOB = "number, element, state, item, attempt, node, exit, why, started, ended, not_before, "
+_JOB += ", ".join(map(attempt_column, ("engine", "engine_id")))
 _ATTEMPT = "a.number, a.element, a.attempt, a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.level, a.cpu, a.memory, a.fetched, a.kept"
 _ATTEMPT += ", a.engine, a.engine_id, a.earlier_nodes"
 _PROGRESS = "number, name, user, priority, submitted, stage, is_array, cpus, awaited, started, ended, waits, "
@@ -149,7 +150,9 @@ def select_job(cursor: sqlite3.Cursor, id: JobId) -> Job:
 
 
 def _build_job(row: tuple[Any, ...], submissions: _SubmissionFields) -> Job:
-    number, element, state, item, attempt, node, exit_status, reason, started, ended, not_before, engine = row
+    number, element, state, item, attempt, node, exit_status, reason, started, ended, not_before, engine, engine_id = (
+        row
+    )
     name, user, submitted, priority, cpus, wait_reason, labels, waits = submissions[number]
     if waits and state in ("queued", "held"):
         reason = waits
@@ -176,6 +179,7 @@ def _build_job(row: tuple[Any, ...], submissions: _SubmissionFields) -> Job:
         cpus=cpus,
         labels=labels,
         engine=engine or "",
+        engine_id=engine_id or "",
     )
 
 
