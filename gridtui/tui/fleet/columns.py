@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Literal
 
 from ...errors import SettingsError
-from ...model import PingMethod, State, Status
+from ...model import Layer, PingMethod, State, Status
 from ..kit import text
 from ..kit.completion import suggest
 from ..kit.states import (
@@ -171,6 +171,7 @@ def _role(data: CellData, name: str, value: float | None) -> str:
 def _state(data: CellData, cells: int) -> StyledText:
     state = data.state
     label = STATE_LABELS[state.kind] if state.kind is StateKind.EXPLAINED else state.label
+    label = label.removesuffix(f": {Layer.EXPORTER}")  # too wide, and the only layer of its source
     role = "dim" if state.kind is StateKind.UP else state.role
     return ((state.glyph, state.role), (text.fit(f" {label}", cells - 1), role))
 

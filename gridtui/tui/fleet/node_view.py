@@ -227,6 +227,8 @@ class NodeView:
         if layout != "table" and layout not in self._metric_panes:
             pane = self._metric_panes[layout] = self.create_pane(layout)
             self._page.mount(cast("Widget", pane), after="#table")
+            if layout == "board" and self.context.fleet.ping_method is PingMethod.NONE:
+                pane.set_metric(find_metric("cpu"))
         self.table.display = self._page.query_one(TableHeader).display = layout == "table"
         for name, pane in self._metric_panes.items():
             cast("Widget", pane).display = name == layout

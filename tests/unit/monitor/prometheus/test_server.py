@@ -22,6 +22,7 @@ from gridtui.monitor.prometheus import reader
 from gridtui.monitor.prometheus.client import PrometheusClient
 from gridtui.settings import MonitorSettings, PrometheusSettings, Settings
 from gridtui.tui import Dashboard
+from gridtui.tui.kit.states import display_state
 from tests.e2e.program import Program
 from tests.tui.screens import screen_text
 
@@ -173,6 +174,8 @@ async def test_monitoring(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
         await until(lambda: len(fleet.history("a", "cpu")) > 3)
         for metric, value in {"cpu": 25, "mem": 25, "net.rx": 300, "temp": 50}.items():
             assert fleet.history("a", metric)[0] == pytest.approx(value, rel=1e-4)
+        assert display_state(fleet.status("b")).label == "unknown"
+        assert not fleet.select("has!=docker")
         assert await fleet.top("b")  # connects although it is not scraped
         site.scrape("a", f"{FULL}\nnode_boot_time_seconds {site.now - 25}", [20])
         await until(lambda: fleet.status("a").verdict.reasons)
@@ -194,11 +197,14 @@ async def test_new_targets_appear_in_the_dashboard(site: Site) -> None:
     fleet = Fleet.open((), site.settings)
     app = Dashboard(fleet)
     try:
-        async with app.run_test(size=(120, 40)):
+        async with app.run_test(size=(120, 40)) as pilot:
             await until(lambda: "25%" in screen_text(app) and "RTT" not in screen_text(app))
             recording = fleet.recording
             site.write("second.invalid:9100", "up 0")
-            await until(lambda: "down: exporter" in screen_text(app))
+            await until(lambda: "cannot scrape second.invalid" in screen_text(app))
+            await pilot.press("v", "v")
+            await until(lambda: "P95" in screen_text(app))
+            assert "round trip" not in screen_text(app)
             assert recording
             assert fleet.recording == recording
     finally:
@@ -219,6 +225,7 @@ def test_commands_without_an_inventory(site: Site, tmp_path: Path) -> None:
         for command in ("check", "alerts"):
             failed = program.run("--source", f"prometheus={site.address}/wrong", command)
             assert (failed.status, failed.stdout.count("HTTP 404")) == (3, 1)
+        assert "inventory import" in program.run("playbook", "run", "baseline", "--check").stderr
         imported = program.run("inventory", "import").stdout
         assert "{" not in imported
         assert program.run("-i", program.inventory(imported), "check", "-w", "rack=r1").status == 0
