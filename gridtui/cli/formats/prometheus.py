@@ -55,7 +55,7 @@ def _is_muted(node: NodeReport, kind: MuteKind) -> bool:
 
 
 _NODE_GAUGES: tuple[tuple[str, str, Callable[[NodeReport], float | None]], ...] = (
-    ("gridtui_up", "Whether the node is reachable and runs a shell, or is scraped.", lambda n: None if n.unknown else n.up),
+    ("gridtui_up", "Whether the node runs a shell, or is scraped.", lambda n: None if n.unknown else n.up),
     ("gridtui_state", "State of the node: 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN.", lambda n: n.verdict.state),
     ("gridtui_alert", "Whether the node has an active alert.", lambda n: n.verdict.alert),
     ("gridtui_state_since_seconds", "When the state began, seconds since the epoch.", lambda n: n.verdict.since),

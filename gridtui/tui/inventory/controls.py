@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ...errors import GridtuiError, InventoryError, UsageError
-from ...fleet import Fleet
 from ..context import DashboardContext
 from ..editor import open_editor
 from ..feed import DataChanged
@@ -38,8 +37,8 @@ class InventoryControls:
         self._written: list[tuple[InventoryPatch, Sequence[str]]] = []
         self._discovered = False
         """Whether the nodes are the targets of Prometheus."""
-        if isinstance(self._fleet, Fleet) and self._fleet.prometheus and self._fleet.prometheus.inventory:
-            self._discovered, self._fleet.prometheus.reload = True, self.reload
+        if (reader := getattr(self._fleet, "prometheus", None)) and reader.inventory:  # a replay has no source
+            self._discovered, reader.reload = True, self.reload
 
     # ---- reloading ----
 

@@ -62,7 +62,7 @@ class Site:
 
 
 @pytest.fixture
-def site(address: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Site:
+def site(address: str, monkeypatch: pytest.MonkeyPatch) -> Site:
     monkeypatch.setattr(reader, "MIN_STALE_AGE", 200.0)
     monkeypatch.setattr(reader, "CONTACT_TIMEOUT", 60.0)
     monkeypatch.setattr("gridtui.inventory.find", lambda paths: [])
@@ -225,7 +225,7 @@ def test_commands_without_an_inventory(site: Site, tmp_path: Path) -> None:
         for command in ("check", "alerts"):
             failed = program.run("--source", f"prometheus={site.address}/wrong", command)
             assert (failed.status, failed.stdout.count("HTTP 404")) == (3, 1)
-        assert "inventory import" in program.run("playbook", "run", "baseline", "--check").stderr
+        assert "inventory import" in program.run("playbook", "run", "base", "--check").stderr
         imported = program.run("inventory", "import").stdout
         assert "{" not in imported
         assert program.run("-i", program.inventory(imported), "check", "-w", "rack=r1").status == 0
