@@ -1,0 +1,198 @@
+"""The engine `slurm`. See `protocol.py` for the meaning of its methods."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections import defaultdict
+from collections.abc import AsyncIterator, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import ClassVar, Literal
+
+from ....errors import EngineError, SshError
+from ....model import clean
+from ...model import AttemptKey, AttemptReport, EngineNode, KeptFiles, Order, Phase, Spec
+from ..protocol import NodeCapabilities, NodeSource
+from .commands import SlurmCommands
+from .files import AttemptFiles
+from .inputs import InputUploader
+from .journal import SlurmJournal, SlurmTask
+from .submitter import ArraySubmitter
+from .tracker import TaskTracker
+
+MIN_INTERVAL, MAX_INTERVAL = 1.0, 30.0
+"""Seconds between calls of squeue. The interval is a fifth of the time since the last change."""
+_RESUME = ("scancel --signal=CONT", "scancel --batch --signal=CONT")
+_FREEZE = ("scancel --batch --signal=URG", "scancel --signal=STOP")
+"""`batch.sh` stops the job. Slurm stops its steps, and shows it as STOPPED."""
+
+
+class SlurmEngine:
+    """Use it within one event loop, and call `close` at the end."""
+
+    name: ClassVar[str] = "slurm"
+    places: ClassVar[bool] = False
+    can_hold: ClassVar[bool] = True
+
+    def __init__(self, nodes: NodeSource, queue: str = "") -> None:
+        settings, self._guard = nodes.settings.jobs, nodes.settings.guard
+        self._commands, self._journal = SlurmCommands(nodes), SlurmJournal()
+        self._files = AttemptFiles(nodes, self._commands.login)
+        uploader = InputUploader(self._commands.login, self._files, self._journal)
+        parts = (self._commands, self._journal, self._files, uploader)
+        self._submitter = ArraySubmitter(settings.slurm, *parts)
+        self._tracker = TaskTracker(queue, settings.lost_after, *parts)
+        self._last_change = time.monotonic()
+        self._submit_error = ""
+
+    async def inputs(self, spec: Spec) -> Mapping[str, int]:
+        return {}
+
+    def ground(self, node: str) -> NodeCapabilities | None:
+        return None
+
+    def trouble(self, node: str) -> str:
+        return self._tracker.trouble or self._submit_error
+
+    async def validate(self, order: Order) -> None:
+        await self._submitter.validate(order)
+
+    async def start(self, orders: Sequence[Order]) -> Sequence[AttemptReport]:
+        groups: dict[object, list[Order]] = defaultdict(list)
+        for order in orders:
+            groups[order.key.id.number, order.allowed, order.excluded].append(order)
+        rejected: list[AttemptReport] = []
+        try:
+            for group in groups.values():
+                rejected += await self._submitter.submit(group)
+        except (SshError, EngineError) as error:
+            self._submit_error = str(error)
+            return rejected
+        self._submit_error = ""
+        if not await self._refresh():
+            return rejected
+        await self._tracker.wait_for_results(order.key for order in orders)
+        reports = self._tracker.build_reports()
+        return rejected + [reports[order.key] for order in orders if order.key in reports]
+
+    async def _refresh(self) -> bool:
+        """Ask Slurm now, and again soon."""
+        self._last_change = time.monotonic()
+        return await self._tracker.refresh()
+
+    async def poll(self, node: str, keys: Sequence[AttemptKey]) -> Sequence[AttemptReport]:
+        untracked = [key for key in keys if key not in self._tracker.tasks]
+        if not await self._tracker.refresh(0 if untracked else MIN_INTERVAL):
+            return ()
+        if not untracked:
+            self._submit_error = ""
+        unknown = await self._journal.abandon(untracked)
+        unknown += [task.key for task in await self._journal.find(keys) if task.state != "open"]
+        return list(
+            (self._tracker.build_reports() | {key: AttemptReport(key, Phase.UNKNOWN) for key in unknown}).values()
+        )
+
+    async def changes(self) -> AsyncIterator[AttemptReport]:
+        tracker = self._tracker
+        sent: dict[AttemptKey, object] = {}
+        while True:
+            interval = min(MAX_INTERVAL, max(MIN_INTERVAL, (time.monotonic() - self._last_change) / 5))
+            try:
+                async with asyncio.timeout(
+                    max(0.1, tracker.refreshed + interval - time.monotonic()) if tracker.tasks else None
+                ):
+                    await tracker.changed.wait()
+            except TimeoutError:
+                await tracker.refresh(interval)
+            tracker.changed.clear()
+            reports = tracker.build_reports()
+            before, sent = sent, {key: (one.phase, one.node, one.why) for key, one in reports.items()}
+            for key, report in reports.items():
+                if before.get(key) != sent[key]:
+                    self._last_change = time.monotonic()
+                    yield report
+
+    async def end(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
+        await self._journal.abandon(keys)
+        if not await self._refresh():
+            return
+        chosen = [(task, job) for task, job in self._tracker.select(keys) if task.kill_at is None]
+        await self._journal.update("kill_at", {task.key: time.time() + grace * job.on_node for task, job in chosen})
+        with contextlib.suppress(SshError, EngineError):  # the tracker kills them in any case
+            await self._commands.apply([task for task, job in chosen if not job.on_node], "scancel")
+            await self._commands.apply([task for task, job in chosen if job.state == "STOPPED"], *_RESUME)
+            running = [task for task, job in chosen if job.state in ("RUNNING", "STOPPED")]
+            await self._commands.apply(running, "scancel --batch --signal=TERM")
+
+    async def freeze(self, node: str, keys: Sequence[AttemptKey], frozen: bool) -> None:
+        if not await self._refresh():
+            return
+        chosen = self._tracker.select(keys)
+        waiting = [task for task, job in chosen if job.phase is (Phase.WAITING if frozen else Phase.HELD)]
+        running = [task for task, job in chosen if job.state == ("RUNNING" if frozen else "STOPPED")]
+        with contextlib.suppress(SshError):
+            await self._commands.apply(waiting, "scontrol uhold" if frozen else "scontrol release")
+            await self._commands.apply(running, *(_FREEZE if frozen else _RESUME))
+
+    async def _find(self, key: AttemptKey) -> SlurmTask | None:
+        return next((task for task in await self._journal.find([key]) if task.state != "forgotten"), None)
+
+    async def read(self, node: str, key: AttemptKey, offset: int, limit: int) -> bytes:
+        return await self._files.read(task, offset, limit) if (task := await self._find(key)) else b""
+
+    async def fetch(
+        self, node: str, key: AttemptKey, patterns: Sequence[str], into: Path, log: Path, limit: int
+    ) -> Sequence[str]:
+        if (task := await self._find(key)) is None:
+            raise EngineError(f"the files of job {key.id} no longer exist")
+        return await self._files.fetch(task, patterns, into, log, limit)
+
+    async def files(self, node: str, key: AttemptKey) -> KeptFiles:
+        return await self._files.list_files(task) if (task := await self._find(key)) else KeptFiles()
+
+    async def keep(self, node: str, keys: Sequence[AttemptKey]) -> None:
+        await self._set_state(keys, "kept")
+        for key in keys:
+            self._files.drop(key)
+        await self._tracker.clean_up(())
+
+    async def forget(self, node: str, keys: Sequence[AttemptKey]) -> None:
+        await self._journal.abandon(keys)
+        tasks = {task.key: task for task in await self._journal.find(keys)}
+        ended = {key: task for key, task in tasks.items() if task.state == "kept" or key in self._tracker.results}
+        await self._set_state(list(ended), "forgotten")
+        removals = await self._tracker.clean_up(list(ended.values()))
+        if (active := list(tasks.keys() - ended.keys())) and await self._refresh():
+            await self._journal.update("kill_at", dict.fromkeys(active, 0))
+            await self._set_state(active, "forgotten")
+            await self._refresh()
+        if removals:
+            await asyncio.wait(removals)
+
+    async def _set_state(self, keys: Sequence[AttemptKey], state: Literal["kept", "forgotten"]) -> None:
+        await self._journal.update("state", dict.fromkeys(keys, state))
+        tasks = self._tracker.tasks
+        tasks.update({key: replace(tasks[key], state=state) for key in keys if key in tasks})
+
+    async def list_nodes(self) -> Sequence[EngineNode]:
+        cluster = await self._commands.describe(max_age=0)
+        return [replace(node.summary, name=cluster.names.to_inventory(name)) for name, node in cluster.nodes.items()]
+
+    async def drain(self, node: str, drained: bool, reason: str) -> None:
+        self._guard.allow_changes()
+        cluster = await self._commands.describe(max_age=0)
+        if (name := cluster.names.to_scheduler(node)) not in cluster.nodes:
+            raise EngineError(f"Slurm has no node {clean(node, 100)}")
+        if drained:
+            await self._commands.update_node(
+                name, "state=drain", f"reason={clean(reason, 200) or 'drained by gridtui'}"
+            )
+        elif "drain" in cluster.nodes[name].summary.state:
+            await self._commands.update_node(name, "state=undrain")
+
+    async def close(self) -> None:
+        await self._tracker.close()
+        await self._commands.login.close()
+        await self._journal.close()
