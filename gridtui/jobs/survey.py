@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 
 from ..errors import EngineError, SshError
 from . import placement
@@ -33,9 +34,8 @@ class NodeSurvey:
         for engine in map(self._engines.get_or_unavailable, engines_in_use(self._fleet, self._queue)):
             if engine.places:
                 async with self._fleet.monitoring():
-                    found = {
-                        one.node: one for one in await self._read_offers(engine, self._build_scheduler(engine))
-                    } | found
+                    for offer in await self._read_offers(engine, self._build_scheduler(engine)):
+                        found.setdefault(offer.node, replace(offer, engine=engine.name))
         return [found[name] for name in self._fleet.nodes if name in found]
 
     async def explain(self, id: JobId) -> Sequence[placement.NodeExplanation]:

@@ -8,6 +8,7 @@ from gridtui.errors import EngineError, UsageError
 from gridtui.fanout import Stop
 from gridtui.jobs import Cause, Input, JobId, JobState, poller
 from gridtui.jobs.cluster import launcher
+from gridtui.jobs.model import AttemptReport, Phase
 from tests.unit.jobs.test_dispatcher import until
 
 from .memory_cluster import MemoryClusterEngine
@@ -214,6 +215,27 @@ async def test_arrays_stay_arrays_and_starve_nothing(site, monkeypatch):
         await site.until(JobId(1, 1499), "queued", "PENDING Resources")
         await site.until(JobId(1, 1500), "queued", "earlier jobs are waiting in batch")
     assert list(map(len, site.cluster.starts)) == [1000, 3, 1, 500]
+
+
+async def test_arrays_shrink_to_the_limit_of_the_site(site, monkeypatch):
+    start, sizes = MemoryClusterEngine.start, []
+
+    async def limit(self, orders):
+        sizes.append(len(orders))
+        if len(orders) + len(site.cluster.jobs) > 5:
+            return [AttemptReport(one.key, Phase.ENDED, cause=Cause.REFUSED, why="too many jobs") for one in orders]
+        return await start(self, orders)
+
+    monkeypatch.setattr(MemoryClusterEngine, "start", limit)
+    for name, value in {"MAX_ARRAY": 16, "REFUSAL_DELAY": 0, "FULL_DELAY": 600}.items():
+        monkeypatch.setattr(launcher, name, value)
+    site.cluster.paused = True
+    await site.submit(array=range(100))
+    async with site.dispatching():
+        await until(lambda: len(sizes) >= 9)
+        await site.until(JobId(1, 99), "queued", "too many jobs")
+        await site.polls()
+    assert (sizes, len(site.cluster.jobs)) == ([16, 8, 4, 8, 4, 2, 1, 2, 1], 5)
 
 
 async def test_the_dispatcher_forwards_drains_after_an_outage(site):

@@ -11,7 +11,7 @@ import math
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from ...errors import GridtuiError
 from ..context import DispatchContext, TrackedAttempt, loop_time
@@ -34,6 +34,17 @@ SAMPLE_TIMEOUT = 10.0
 """Seconds for which selections with facts or metrics wait for the first samples."""
 NODE_LIST_AGE = 60.0
 """Seconds for which the scheduler's node names are reused."""
+REFUSAL_DELAY, FULL_DELAY = 3.0, 30.0
+"""Seconds for which a submission pauses after the refusal of an array, and of a single job."""
+
+
+@dataclass(slots=True)
+class _ArrayThrottle:
+    """Sites limit the jobs per user, so a refusal halves the size of the next array. Each array that is sent doubles it."""
+
+    size: int
+    until: float
+    reason: str
 
 
 class ClusterLauncher:
@@ -50,6 +61,7 @@ class ClusterLauncher:
         self._users: dict[int, str] = {}
         self._unsent: dict[TrackedAttempt, None] = {}
         """An ordered set."""
+        self._throttles: dict[int, _ArrayThrottle] = {}
         self._starts: set[asyncio.Task[None]] = set()
         self._constraints: NodeConstraints | None = None
         self._obstacles: dict[str, str] = {}
@@ -67,6 +79,7 @@ class ClusterLauncher:
         pending = [one for one in self._tracker if one.engine_queued or not one.started]
         waiting = Counter(one.order.key.id.number for one in pending)
         eligible = {one.order.key.id.number for one in pending if not one.frozen}
+        unconfirmed = {one.order.key.id.number for one in pending if not one.started}
         share = max(1, min(MAX_ARRAY, SHARED_CAPACITY // len(eligible | {lot.number for lot in lots})))
         licences, chosen, total = self._scheduler.licences(), list[ReadyJobs](), 0
         for lot in sorted(lots, key=lambda lot: (-lot.priority, lot.number)):
@@ -77,6 +90,13 @@ class ClusterLauncher:
                 continue
             if limit_obstacle(lot, licences) or self._find_obstacle(lot.spec.where):
                 continue
+            if throttle := self._throttles.get(lot.number):
+                if loop_time() < throttle.until or lot.number in unconfirmed:
+                    continue
+                room = min(room, throttle.size)
+                throttle.size *= 2
+                if throttle.size > min(MAX_ARRAY, 2 * len(lot.ready)):
+                    del self._throttles[lot.number]
             chosen.append(replace(lot, ready=lot.ready[:room]))
             eligible.add(lot.number)
             total += len(chosen[-1].ready)
@@ -107,6 +127,12 @@ class ClusterLauncher:
         )
         self._unsent |= dict.fromkeys(attempts)
 
+    def slow_down(self, attempt: TrackedAttempt, reason: str) -> None:
+        """Pause the submission of a refused attempt. Otherwise all of its elements would be refused in turn."""
+        size = len(attempt.batch) // 2
+        until = loop_time() + (REFUSAL_DELAY if size else FULL_DELAY)
+        self._throttles[attempt.order.key.id.number] = _ArrayThrottle(max(1, size), until, reason)
+
     def _send_array(self, attempts: Sequence[TrackedAttempt]) -> None:
         constraints = self._current_constraints()
         allowed, excluded = constraints.allowed(attempts[0].order.spec.where), tuple(constraints.excluded)
@@ -121,6 +147,8 @@ class ClusterLauncher:
         """Yield why each submission is not handed over."""
         for lot in lots:
             reason = limit_obstacle(lot, self._scheduler.licences()) or self._find_obstacle(lot.spec.where)
+            if throttle := self._throttles.get(lot.number):
+                reason = reason or throttle.reason
             yield lot.number, reason or f"earlier jobs are waiting in {self._engine.name}"
 
     def _current_constraints(self) -> NodeConstraints:

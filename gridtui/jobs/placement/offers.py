@@ -155,6 +155,7 @@ class NodeOffer:
     """How many more jobs the node accepts."""
     degraded: str = ""
     """Why jobs get a weaker sandbox than the node has installed, if they do."""
+    engine: str = "ssh"
 
     @property
     def cpus_reserved(self) -> float:

@@ -159,7 +159,7 @@ def _build_job(row: tuple[Any, ...], submissions: _SubmissionFields) -> Job:
     elif state == "queued" and (wait_reason or not_before):
         if not_before and not is_due(not_before, time.time()):
             wait_reason = time.strftime("retry at %H:%M:%S", time.localtime(not_before))
-        reason = f"{reason}; {wait_reason}" if reason and wait_reason else reason or wait_reason
+        reason = f"{reason}; {wait_reason}" if reason and wait_reason not in ("", reason) else reason or wait_reason
     elif state in ACTIVE:
         reason = submissions.outages.get(engine, reason)
     return Job(
