@@ -22,6 +22,7 @@ Scope = Literal[
     "posture",
     "jobs",
     "job",
+    "nodes",
     "activity",
     "alerts",
     "help",
@@ -83,7 +84,7 @@ REGISTRY: tuple[Action, ...] = (
         "enter",
         "open",
         "Open the selected node",
-        ("fleet", "processes", "events", "alerts", "compare"),
+        ("fleet", "processes", "events", "alerts", "compare", "nodes"),
         footer=True,
     ),
     Action("filter", "slash", "filter", "Filter nodes by words or a selection", ("fleet",), footer=True, prompt=True),
@@ -156,6 +157,7 @@ REGISTRY: tuple[Action, ...] = (
             "posture",
             "jobs",
             "job",
+            "nodes",
             "alerts",
             "activity",
             "help",
@@ -343,6 +345,7 @@ REGISTRY: tuple[Action, ...] = (
             "events",
             "custom",
             "jobs",
+            "nodes",
             "services",
             "unit",
             "processes",
@@ -380,7 +383,9 @@ REGISTRY: tuple[Action, ...] = (
         ("exec", "unit", "push", "playbook", "jobs", "job", "activity", "logs"),
         footer=True,
     ),
-    Action("drain", "D", "drain", "Drain or undrain the node", ("jobs", "job", "node"), changes=True),
+    Action("drain", "D", "drain", "Drain or undrain the node", ("jobs", "job", "node", "nodes"), changes=True),
+    Action("nodes", "N", "cluster", "List the nodes of all job engines", ("fleet", "jobs"), footer=True),
+    Action("refresh_nodes", "R", "refresh", "Query the engines again now", ("nodes",), footer=True),
     Action("command", "x", "command", "Enter another command", ("exec",), footer=True, changes=True, prompt=True),
     Action(
         "edit_paths",
@@ -629,7 +634,7 @@ RENAMED: Mapping[str, str] = {
 # Adding an action or a screen must not invalidate a user's keys or `:` abbreviations. List additions here, and they yield instead.
 ADDED_SCOPES = frozenset(
     {
-        *("custom", "services", "unit", "processes", "logs", "forwards", "form", "menu"),
+        *("custom", "services", "unit", "processes", "logs", "forwards", "form", "menu", "nodes"),
         *("files", "file_versions", "download", "file", "file_review", "file_diff"),
     }
 )
@@ -637,7 +642,7 @@ ADDED_ACTIONS = frozenset(
     {
         *("logs", "services", "files", "forwards", "panes", "custom", "process_tree", "submit", "download_job"),
         *("add_node", "edit_node", "delete_node", "undo_inventory", "edit_inventory", "reload"),
-        *("save_command", "preview_push", "menu", "copy_row", "copy", "redraw"),
+        *("save_command", "preview_push", "menu", "copy_row", "copy", "redraw", "nodes"),
         *(action.name for action in REGISTRY if ADDED_SCOPES.issuperset(action.scopes)),
     }
 )
@@ -670,6 +675,7 @@ TITLES: Mapping[Scope, str] = {
     "posture": "Posture",
     "jobs": "Jobs",
     "job": "Job",
+    "nodes": "Nodes of job engines",
     "activity": "Activity",
     "alerts": "Alerts",
     "forwards": "Port forwards",
@@ -719,6 +725,8 @@ LIVE_ONLY = frozenset(
         "follow_file",
         "reload_file",
         "jobs",
+        "nodes",
+        "refresh_nodes",
         "posture",
         "playbooks",
         "runs",

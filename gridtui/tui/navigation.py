@@ -47,6 +47,7 @@ LAZY_SCREENS = (
         "runs.history_screen",
     ),
     "jobs.forms",
+    "jobs.nodes_screen",
 )
 
 
@@ -240,6 +241,11 @@ class Navigator:
         from .jobs.job_screen import JobScreen
 
         self._app.push_screen(JobScreen(id))
+
+    def action_nodes(self) -> None:
+        from .jobs.nodes_screen import EngineNodesScreen
+
+        self._show_once(EngineNodesScreen)
 
     # ---- exec, push and playbooks ----
 

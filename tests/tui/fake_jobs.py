@@ -7,7 +7,7 @@ import atexit
 import os
 import shutil
 import tempfile
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Unpack
 
@@ -21,6 +21,7 @@ from gridtui.jobs.model import (
     AttemptKey,
     AttemptReport,
     Cause,
+    EngineNode,
     Input,
     Job,
     JobId,
@@ -33,7 +34,7 @@ from gridtui.jobs.model import (
     Spec,
     SubmissionStage,
 )
-from gridtui.jobs.placement import NodeExplanation
+from gridtui.jobs.placement import NodeExplanation, NodeOffer
 from gridtui.jobs.queue import DispatcherInfo, NodeRestriction, Queue, SubmissionProgress, SubmissionQuery
 from gridtui.jobs.results import find_leftovers
 from gridtui.jobs.spec import Submission
@@ -61,6 +62,12 @@ class FakeJobs:
         self.explanations: list[NodeExplanation] = []
         self.reads = 0
         self.asked: list[JobId] = []
+        self.on_warning: Callable[[str], None] = lambda text: None
+        self.offered: Sequence[NodeOffer] = ()
+        self.clusters: dict[str, Sequence[EngineNode] | GridtuiError | None] = {}
+        """Each engine's nodes or error. None never replies."""
+        self.forwarded: list[tuple[Sequence[str], bool]] = []
+        self.drain_refusals: Mapping[str, str] = {}
 
     @property
     def queue(self) -> Queue:
@@ -144,6 +151,24 @@ class FakeJobs:
         self._changes()
         self.queue.undrain(node)
 
+    async def forward_drain(self, names: Sequence[str], drained: bool, why: str = "") -> Mapping[str, str]:
+        self.forwarded.append((names, drained))
+        return self.drain_refusals
+
+    def engine_names(self) -> Sequence[str]:
+        return [*self.clusters]
+
+    def engine_for(self, spec: Spec) -> str:
+        return spec.engine or "ssh"
+
+    async def engine_nodes(self, engine: str = "") -> Sequence[EngineNode]:
+        if isinstance(reply := self.clusters[engine], GridtuiError):
+            raise reply
+        return await asyncio.Future[Sequence[EngineNode]]() if reply is None else reply
+
+    async def offers(self) -> Sequence[NodeOffer]:
+        return self.offered
+
     async def explain(self, id: JobId) -> Sequence[NodeExplanation]:
         self.asked.append(id)
         return self.explanations
@@ -153,6 +178,8 @@ class FakeJobs:
 
     async def submit_all(self, submissions: Sequence[Submission]) -> Sequence[int]:
         self._changes()
+        if isinstance(error := self.clusters.get(submissions[0].spec.engine), GridtuiError):
+            self.on_warning(str(error))
         return self.queue.submit_all(submissions, user="ada", now=self._now())
 
     def leftovers(self, ids: Sequence[JobId]) -> Sequence[Attempt]:
@@ -247,6 +274,17 @@ RENDER = Spec(
     retries=2,
 )
 
+CLUSTERS = {
+    "kubernetes": [
+        EngineNode("kubernetes", "pool-a-10", "NotReady", "[red]kubelet[/]\x1b[2J stopped", 16, None, 64 << 30),
+        EngineNode("kubernetes", "pool-a-9", "Ready", "", 16, 11.5, 64 << 30, 40 << 30, 0, 0, {"zone": "east"}),
+    ],
+    "slurm": [
+        EngineNode("slurm", "gpu05", "mixed", "", 64, 16, 512 << 30, 128 << 30, 8, 2, {"partition": "gpu"}),
+        EngineNode("slurm", "web01", "idle", "", 8, 8, 32 << 30, 32 << 30, 0, 0, {"partition": "all"}),
+        EngineNode("slurm", "web07", "drained", "a new fan", 8, 8, 32 << 30, 32 << 30, 0, 0, {"partition": "all"}),
+    ],
+}
 
 _templates: dict[float, Path] = {}
 

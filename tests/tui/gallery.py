@@ -14,6 +14,7 @@ from textual.screen import Screen
 from textual.widgets import Input
 
 from gridtui.forwards import PortForward
+from gridtui.jobs.placement import NodeOffer
 from gridtui.model import MuteKind
 from gridtui.playbooks.artefacts import StoredRun
 from gridtui.settings import GuardSettings, Settings
@@ -33,6 +34,7 @@ from gridtui.tui.history.controls import Playhead
 from gridtui.tui.inventory.dialogs import PatchScreen
 from gridtui.tui.jobs.job_list import JobLines
 from gridtui.tui.jobs.job_screen import JobScreen
+from gridtui.tui.jobs.nodes_screen import EngineNodesScreen
 from gridtui.tui.jobs.screen import JobsScreen
 from gridtui.tui.kit.dialogs import ConfirmScreen, SecretScreen
 from gridtui.tui.kit.forms import FormField, FormScreen, MenuScreen
@@ -58,7 +60,7 @@ from gridtui.tui.services.unit_screen import UnitScreen
 
 from .fake import FakeFleet, mixed_fleet
 from .fake_inventory import form_scene, patch_scene
-from .fake_jobs import fill_queue
+from .fake_jobs import CLUSTERS, fill_queue
 from .fake_services import show_processes, show_services, show_unit
 from .recorded import OUTAGE, recording
 from .scenes_files import FILE_SCENES, FILE_SCREENS
@@ -473,6 +475,15 @@ async def _waiting_job(app: Dashboard, pilot: Pilot[int]) -> None:
     await until(pilot, lambda: isinstance(app.screen, JobScreen) and app.screen._table.rows)
 
 
+async def _engine_nodes(app: Dashboard, pilot: Pilot[int]) -> None:
+    fleet = app.context.fleet
+    assert isinstance(fleet, FakeFleet)
+    fleet.jobs.clusters = {**CLUSTERS}
+    fleet.jobs.offered = [NodeOffer("db02", cpus=8, cpus_placed=2), NodeOffer(list(fleet.nodes)[-1], "down: tcp")]
+    await act(pilot, "nodes")
+    await until(pilot, lambda: isinstance(app.screen, EngineNodesScreen) and len(app.screen.rows) == 7)
+
+
 async def _cancel(app: Dashboard, pilot: Pilot[int]) -> None:
     await _jobs(app, pilot)
     await act(pilot, "cancel")
@@ -560,6 +571,7 @@ SCENES: dict[str, Scene] = {
     "array": _array,
     "job": _job,
     "job-waiting": _waiting_job,
+    "engine-nodes": _engine_nodes,
     "cancel": _cancel,
     "activity": _activity,
     "replay": _replay,
@@ -618,6 +630,7 @@ SCREEN_CLASSES: dict[str, type[Screen[Any]]] = {
     "posture": PostureScreen,
     "jobs": JobsScreen,
     "job": JobScreen,
+    "engine-nodes": EngineNodesScreen,
     "inventory-diff": PatchScreen,
     **FILE_SCREENS,
     "forwards": ForwardsScreen,

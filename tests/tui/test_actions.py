@@ -30,6 +30,7 @@ from gridtui.tui.help_screen import HelpScreen
 from gridtui.tui.history.controls import ReplayControls
 from gridtui.tui.inventory.controls import InventoryControls
 from gridtui.tui.jobs.job_screen import JobScreen
+from gridtui.tui.jobs.nodes_screen import EngineNodesScreen
 from gridtui.tui.jobs.screen import JobsScreen
 from gridtui.tui.kit import keys as keys_
 from gridtui.tui.kit.dialogs import ConfirmScreen, SecretScreen
@@ -81,6 +82,7 @@ OWNERS = {
     "posture": PostureScreen,
     "jobs": JobsScreen,
     "job": JobScreen,
+    "nodes": EngineNodesScreen,
     "activity": ActivityScreen,
     "alerts": AlertsScreen,
     "muting": MuteScreen,
@@ -104,8 +106,8 @@ CONTROLLERS = {
     "unit": [ServiceKeys, NodeActions],
     "processes": [NodeActions],
     "replay": [ReplayControls],
-    "jobs": [CommandRunner],
-    "fleet": [NodeView, FilterControls, MarkControls, ViewControls, NodeActions],
+    "jobs": [CommandRunner, Navigator],
+    "fleet": [NodeView, FilterControls, MarkControls, ViewControls, NodeActions, Navigator],
     "alerts": [MuteControls, NodeActions],
     **{scope: [NodeActions] for scope in ("node", "exec", "push", "playbook", "activity")},
 }

@@ -13,8 +13,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ...errors import GridtuiError
+from ...model import clean
 from .. import exits, output
-from ..base import CliContext, as_json, verb
+from ..base import CliContext, as_json, run, verb
 
 if TYPE_CHECKING:
     from ...fleet import Fleet
@@ -22,6 +23,11 @@ if TYPE_CHECKING:
 
 DESCRIPTORS_PER_NODE = 2
 DESCRIPTORS_SPARE = 64
+_ENGINE_FIXES = {
+    "slurm": "set jobs.slurm.login to a node where sinfo works, or: gridtui playbook run slurm",
+    "htcondor": "set jobs.htcondor.login to a node where condor_q works, or: gridtui playbook run htcondor",
+    "kubernetes": "check [jobs.kubernetes] in the settings, and: kubectl get nodes",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +63,7 @@ def command(context: CliContext, as_json: bool) -> int:
     for finding in findings:
         word, style = ("ok", "green") if finding.ok else ("MISSING", "red") if finding.needed else ("note", "yellow")
         mark = output.styled(f"{word:<8}", style)
-        output.data(f"{mark}{finding.name:<19}{finding.text}")
+        output.data(f"{mark}{finding.name:<18} {finding.text}")
         if finding.fix and not finding.ok:
             output.data(f"{'':27}fix: {finding.fix}")
     return exits.FAILED if missing else exits.OK
@@ -65,7 +71,7 @@ def command(context: CliContext, as_json: bool) -> int:
 
 def _check_setup(context: CliContext) -> Iterator[SetupFinding]:
     yield _check_python()
-    settings, nodes, route = None, 0, None
+    settings, nodes, route, fleet = None, 0, None, None
     try:
         settings = context.settings()
         if context.warnings:
@@ -104,6 +110,36 @@ def _check_setup(context: CliContext) -> Iterator[SetupFinding]:
     yield _check_state()
     yield _check_terminal()
     yield from _check_cron()
+    if fleet is not None:
+        yield from _check_engines(fleet)
+
+
+def _check_engines(fleet: Fleet) -> list[SetupFinding]:
+    """Ask each configured engine other than `ssh` for its nodes."""
+    import asyncio
+
+    from ...jobs.configured import configured_engines
+    from ..prompts import passphrase_prompt
+
+    async def check(engine: str) -> SetupFinding:
+        name, fix = clean(f"engine {engine}"), _ENGINE_FIXES.get(engine, "check jobs.engine and gridtui_engine")
+        try:
+            nodes = await fleet.jobs.engine_nodes(engine)
+        except GridtuiError as error:
+            return SetupFinding(name, False, clean(error.message), error.hint or fix)
+        if not nodes and engine not in _ENGINE_FIXES:
+            return SetupFinding(name, True, "loaded")  # a plug-in need not list nodes
+        ready = sum(not node.closed for node in nodes)
+        text = f"{ready:,} of {len(nodes):,} nodes accept jobs"
+        return SetupFinding(name, ready > 0, text, "gridtui job nodes", needed=False)
+
+    async def check_all() -> list[SetupFinding]:
+        fleet.ask = passphrase_prompt()
+        with contextlib.closing(fleet.jobs):
+            return await asyncio.gather(*map(check, engines))
+
+    engines = [name for name in configured_engines(fleet.settings.jobs, fleet.nodes) if name != "ssh"]
+    return run(check_all()) if engines else []
 
 
 def _check_python() -> SetupFinding:

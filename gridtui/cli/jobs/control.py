@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -10,9 +11,11 @@ import click
 from ...errors import UsageError
 from ...jobs.model import JobId
 from ...jobs.spec.arrays import parse_ids as read_ids
+from ...jobs.summaries import notable_engine
+from ...model import clean
 from .. import exits, output
 from ..base import CliContext, as_json, verb
-from . import open_queue
+from . import formats, open_queue
 
 if TYPE_CHECKING:
     from ...jobs.queue import Queue
@@ -40,7 +43,7 @@ def _apply_change(
     everything: bool,
     as_json: bool,
     label: str,
-    change: Callable[[Queue, Sequence[JobId]], list[JobId]],
+    change: Callable[[Queue, Sequence[JobId]], Sequence[JobId]],
 ) -> int:
     if bool(words) is everything:
         raise UsageError("specify either job ids or --all", hint="`gridtui job list` lists them")
@@ -51,12 +54,20 @@ def _apply_change(
         changed = change(queue, ids) if ids else []
         waiting = len(queue.cancel_requests()) if changed else 0
         no_dispatcher = queue.dispatcher_info() is None
+        active = {one.attempt.key.id: notable_engine(one.attempt.engine) for one in queue.placed()}
+        engines = clean(" and ".join(sorted({active.get(id, "") for id in changed} - {""})))
     if as_json:
         output.document({"schema": 1, "changed": [str(id) for id in sorted(changed)]})
     else:
         output.note(f"{label}: {_format_ids(changed)}" if changed else "no jobs changed")
     if waiting and no_dispatcher:
         output.note("no dispatcher is running to terminate the jobs; run `gridtui job dispatch` or the dashboard")
+    elif engines and label.startswith("priority"):
+        output.note(f"jobs that {engines} already has keep their place in its queue")
+    elif engines and no_dispatcher:
+        output.note(f"no dispatcher is running to tell {engines}; run `gridtui job dispatch` or the dashboard")
+    elif engines and label != "cancelled":
+        output.note(f"the dispatcher is asking {engines}; `gridtui job list` shows the answer")
     return exits.OK
 
 
@@ -95,7 +106,14 @@ def retry_command(context: CliContext, words: Sequence[str], as_json: bool) -> i
 @_job_options
 def hold_command(context: CliContext, words: Sequence[str], everything: bool, as_json: bool) -> int:
     """Hold jobs until they are released. Running jobs are frozen and keep their memory."""
-    return _apply_change(context, words, everything, as_json, "held", lambda queue, ids: queue.hold(ids))
+
+    def hold(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
+        if not formats.list_busy_engines(queue):
+            return queue.hold(ids)  # works without a readable inventory
+        with contextlib.closing(context.fleet().jobs) as jobs:
+            return jobs.hold(ids)
+
+    return _apply_change(context, words, everything, as_json, "held", hold)
 
 
 @verb("release")

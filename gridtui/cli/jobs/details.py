@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import fields, is_dataclass
+from dataclasses import fields, is_dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SandboxLevel, Spec
 from ...jobs.results import find_leftovers, format_files
+from ...jobs.summaries import format_engine, format_options, format_requeues, notable_engine
 from ...model import clean, duration, size
 from .. import exits, output
 from ..base import CliContext, as_json, run, verb
@@ -42,6 +43,8 @@ def show_command(context: CliContext, word: str, as_yaml: bool, as_json: bool) -
         jobs = queue.jobs(numbers=[id.number]) if whole else [queue.job(id)]
         attempts = [] if whole else queue.attempts(jobs[0].id)
         kept = [each for each in find_leftovers(queue, [id]) if each.kept]
+        if any(job.state not in ENDED for job in jobs):
+            formats.note_if_outdated(queue)
     if as_json:
         output.document(
             {
@@ -57,7 +60,8 @@ def show_command(context: CliContext, word: str, as_yaml: bool, as_json: bool) -
             ascii_only=True,
         )
         return exits.OK
-    _print_summary(one, spec, after, None if whole else jobs[0], attempts)
+    engine = next((job.engine for job in jobs if job.engine), spec.engine)
+    _print_summary(one, replace(spec, engine=notable_engine(engine)), after, None if whole else jobs[0], attempts)
     if whole:
         _print_elements(one, jobs)
     elif attempts:
@@ -104,6 +108,9 @@ def _print_summary(
     lines = [
         ("state", output.styled(state, style) if (style := formats.STYLES.get(state)) else state),
         ("why" if job else "jobs", clean(reason)),
+        ("why", clean(one.why) if spec.engine and not job else ""),
+        ("engine", clean((format_engine(job) if job else "") or spec.engine)),
+        ("options", clean(format_options(spec.engine_options))),
         ("node", clean(job.node) if job else ""),
         ("item", clean(job.item) if job else ""),
         ("submitted", f"{_format_time(one.submitted)} by {clean(one.user)}"),
@@ -137,6 +144,8 @@ def _spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
     requested += [f"{size(needs.disk)} of disk"] if needs.disk else []
     requested += [f"{duration(needs.wall)} at most"] if needs.wall else []
     kept = [format_sandbox(sandbox.least, sandbox.most), "network" if sandbox.network else "no network"]
+    if spec.engine:
+        kept = [f"decided by {spec.engine}"]
     kept += [sandbox.image] if sandbox.image else []
     kept += [f"mount {format_mount(mount)}" for mount in sandbox.mounts]
     idle_text = ""
@@ -177,6 +186,7 @@ def _print_attempts(spec: Spec, attempts: Sequence[Attempt]) -> None:
             (
                 str(one.key.attempt),
                 one.node,
+                format_engine(one) or one.engine,
                 _format_time(one.placed),
                 formats.format_run_time(one.started, one.ended, time.time(), over=one.ended is not None),
                 "" if one.cpu is None else duration(one.cpu),
@@ -186,9 +196,10 @@ def _print_attempts(spec: Spec, attempts: Sequence[Attempt]) -> None:
                 one.fetched,
             )
         )
-    output.table(("ATTEMPT", "NODE", "PLACED", "TIME", "CPU", "MEMORY", "SANDBOX", "RESULT", "OUTPUTS"), rows, (0,))
+    head = ("ATTEMPT", "NODE", "ENGINE", "PLACED", "TIME", "CPU", "MEMORY", "SANDBOX", "RESULT", "OUTPUTS")
+    formats.print_table(head, rows, (0,))
     for one in attempts:
-        for hint in formats.usage_hints(spec, one):
+        for hint in filter(None, (format_requeues(one), *formats.usage_hints(spec, one))):
             output.note(f"attempt {one.key.attempt}: {hint}")
 
 
@@ -218,9 +229,12 @@ def _print_elements(one: SubmissionProgress, jobs: Sequence[Job]) -> None:
     if not notable:
         return
     output.data("")
-    output.table(
-        ("JOB", "STATE", "NODE", "WHY"),
-        [(str(job.id), job.state, job.node, formats.format_reason(job)) for job in notable[:_MAX_ROWS]],
+    formats.print_table(
+        ("JOB", "STATE", "NODE", "ENGINE", "WHY"),
+        [
+            (str(job.id), job.state, job.node, format_engine(job), formats.format_reason(job))
+            for job in notable[:_MAX_ROWS]
+        ],
     )
     if len(notable) > _MAX_ROWS:
         output.note(f"and {len(notable) - _MAX_ROWS:,} more: gridtui job list {one.number} --elements")
@@ -247,6 +261,8 @@ def explain_command(context: CliContext, word: str, as_json: bool) -> int:
         if found and found[0].array and id.index is None:
             # All elements have the same requirements.
             (job,) = queue.jobs(numbers=[id.number], limit=1)
+            if notable_engine(job.engine):  # only a waiting element has the scheduler's reason
+                (job,) = queue.jobs(numbers=[id.number], states=[JobState.QUEUED], limit=1) or [job]
             id = job.id
         else:
             job = queue.job(id)
@@ -264,10 +280,15 @@ def explain_command(context: CliContext, word: str, as_json: bool) -> int:
 
 
 def _print_explanations(job: Job, reasons: Sequence[NodeExplanation]) -> None:
-    if job.state is not JobState.QUEUED:
+    if engine := format_engine(job):
+        output.note(clean(f"{job.id} ({engine}) is {job.state}{f': {job.why}' if job.why else ''}"))
+    elif job.state is not JobState.QUEUED:
         output.note(f"{job.id} ({job.state}), if it started now:")
     elif job.why:
         output.note(clean(f"{job.id} is waiting: {job.why}"))
+    if engine and not any(reason.score for reason in reasons):
+        output.table(("NODE", "ANSWER", "WHY"), [(one.node, one.answer, one.reason) for one in reasons])
+        return
     output.table(
         ("NODE", "ANSWER", "SCORE", "WHY"),
         [

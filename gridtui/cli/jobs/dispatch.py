@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import getpass
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -29,6 +30,8 @@ UNIT_NAME = "gridtui-jobs.service"
 _TEMPLATE = Path(__file__).with_name(UNIT_NAME)
 _INHERITED_VARIABLES = ("XDG_STATE_HOME", "XDG_CONFIG_HOME", "GRIDTUI_CONFIG", "GRIDTUI_HOST_KEYS")
 """Environment variables that select the queue and the settings."""
+_ENGINE_VARIABLES = ("KUBECONFIG", "SLURM_CONF", "CONDOR_CONFIG")
+"""Without these, the unit could send jobs to another cluster than this shell does."""
 _SYSTEMCTL_TIMEOUT = 30.0
 
 
@@ -43,10 +46,17 @@ def _build_unit(context: CliContext) -> str:
         args += ["-c", str(context.config.absolute())]
     if context.host_keys:
         args += ["--host-keys", context.host_keys]
+    if context.monitor_source:
+        if context.monitor_source != "ssh":
+            from ...monitor.prometheus.client import parse_source
+
+            parse_source(context.monitor_source, secure=True)  # a password must not reach the file
+        args += ["--source", context.monitor_source]
     args += ["job", "dispatch", "--standby"]
-    lines = [
-        f"Environment={_quote(f'{name}={os.environ[name]}')}" for name in _INHERITED_VARIABLES if os.environ.get(name)
-    ]
+    names = [*_INHERITED_VARIABLES, *_ENGINE_VARIABLES]
+    if any(map(shutil.which, ("sbatch", "condor_submit"))) or os.environ.get("KUBECONFIG"):
+        names.append("PATH")  # schedulers and credential plug-ins are often outside systemd's
+    lines = [f"Environment={_quote(f'{name}={os.environ[name]}')}" for name in names if os.environ.get(name)]
     found = _TEMPLATE.read_text().replace("@COMMAND@", " ".join(_quote(word, dollar=True) for word in args))
     return found.replace("@ENVIRONMENT@\n", "".join(f"{line}\n" for line in lines))
 

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ...jobs.model import ENDED, PLACED, Attempt, Job, JobState, Spec, SubmissionStage
-from ...model import duration, size
+from ...jobs.summaries import notable_engine
+from ...model import clean, duration, size
+from .. import output
 
 if TYPE_CHECKING:
-    from ...jobs.queue import JobUsage, SubmissionProgress
+    from ...jobs.queue import JobUsage, Queue, SubmissionProgress
 
 STYLES: Mapping[JobState, str] = {
     **dict.fromkeys(PLACED, "cyan"),
@@ -38,6 +40,25 @@ _MIN_HINT_SECONDS = 60.0
 ACTIVE = frozenset(JobState) - ENDED
 
 
+def print_table(head: Sequence[str], rows: Sequence[Sequence[str]], right: Iterable[int] = ()) -> None:
+    """Print a table, without its column ENGINE if that names only `ssh`. Right-aligned columns must come before it."""
+    at = head.index("ENGINE")
+    if not any(notable_engine(row[at]) for row in rows):
+        head, *rows = ([*row[:at], *row[at + 1 :]] for row in (head, *rows))
+    output.table(head, rows, right)
+
+
+def list_busy_engines(queue: Queue) -> list[str]:
+    """Return the engines other than `ssh` that have jobs of the queue."""
+    return sorted({notable_engine(one.attempt.engine) for one in queue.placed()} - {""})
+
+
+def note_if_outdated(queue: Queue) -> None:
+    """A scheduler starts and ends jobs by itself, but only a dispatcher records that."""
+    if queue.dispatcher_info() is None and (engines := " and ".join(list_busy_engines(queue))):
+        output.note(clean(f"no dispatcher is running, so states from {engines} may be outdated; run gridtui job wait"))
+
+
 def submission_state(one: SubmissionProgress) -> JobState:
     """Choose one state for a submission: running, else waiting, else the worst result."""
     return next(state for state in _ORDER if one.counts.get(state)) if one.counts else JobState.QUEUED
@@ -54,9 +75,7 @@ def format_counts(counts: Mapping[JobState, int]) -> str:
 
 def wait_reason(one: SubmissionProgress) -> str:
     """Return why a submission without running jobs is waiting, or "" if unknown."""
-    if one.group is not SubmissionStage.WAITING or not one.counts.get(JobState.QUEUED):
-        return ""
-    return one.why
+    return one.why if one.group is SubmissionStage.WAITING else ""
 
 
 def format_reason(job: Job) -> str:
@@ -129,6 +148,8 @@ def job_document(job: Job, usage: JobUsage | None = None) -> dict[str, Any]:
         "submitted": job.submitted,
         "started": job.started,
         "ended": job.ended,
+        "engine": job.engine or None,
+        "engine_id": job.engine_id or None,
         **used,
     }
 
@@ -173,4 +194,7 @@ def attempt_document(one: Attempt) -> dict[str, Any]:
         "cpu": one.cpu,
         "memory": one.memory,
         "outputs": one.fetched or None,
+        "engine": one.engine or None,
+        "engine_id": one.engine_id or None,
+        "earlier_nodes": list(one.earlier_nodes),
     }

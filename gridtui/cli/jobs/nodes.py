@@ -2,26 +2,29 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...errors import InventoryError, UsageError
-from ...jobs.model import JobState, Needs
-from ...model import clean, duration, size
+from ...errors import InventoryError, SelectionError, UsageError
+from ...jobs.model import EngineNode, JobState, Needs
+from ...jobs.summaries import describe_refusals, format_free, summarise_offer
+from ...model import Node, clean, duration, size
 from .. import exits, output
 from ..base import CliContext, Duration, as_json, run, verb
 from . import formats, open_queue
 
 if TYPE_CHECKING:
+    from ...fleet import Fleet
     from ...jobs.placement import NodeOffer
     from ...jobs.queue.model import PlacedAttempt
 
 _BAR_WIDTH = 40
 _MAX_STEPS = 10_000
-_RESOURCE_KEYS = ("closed", "cpus_total", "cpus_free", "memory_total", "memory_free", "gpus_total", "gpus_free")
 
 
 @verb("drain")
@@ -29,7 +32,10 @@ _RESOURCE_KEYS = ("closed", "cpus_total", "cpus_free", "memory_total", "memory_f
 @as_json
 @click.argument("selection", nargs=-1, required=True, metavar="SEL")
 def drain_command(context: CliContext, selection: Sequence[str], why: str, as_json: bool) -> int:
-    """Stop placing jobs on nodes. Running jobs continue. SEL is a selection, as for -w: `web[01-04]`, `@render`."""
+    """Stop placing jobs on nodes. Running jobs continue. SEL is a selection, as for -w: `web[01-04]`, `@render`.
+
+    A node of Slurm, HTCondor or Kubernetes is also closed there, for all users, if you are permitted to. It need not be in the inventory.
+    """
     return _set_drained(context, selection, as_json, drained=True, reason=why)
 
 
@@ -42,39 +48,83 @@ def undrain_command(context: CliContext, selection: Sequence[str], as_json: bool
 
 
 def _set_drained(context: CliContext, selection: Sequence[str], as_json: bool, *, drained: bool, reason: str) -> int:
+    from ..prompts import passphrase_prompt
+
     where = ",".join(selection)
     if not where.strip():
         raise UsageError("the selection is empty", hint="`@*` selects all nodes")
-    fleet = context.fleet()
+    fleet = context.fleet(ask=passphrase_prompt())
     fleet.require_writable()
-    names = run(fleet.choose(where))
+    names, engines, refusals = run(_apply_drain(fleet, where, drained, clean(reason, 200)))
     if not names:
         output.warning("no nodes selected")
         return exits.NOTHING
-    with open_queue(context, changes=True) as queue:
-        for name in names:
-            if drained:
-                queue.drain(name, clean(reason, 200))
-            else:
-                queue.undrain(name)
     if as_json:
-        output.document({"schema": 1, "nodes": names, "drained": drained})
+        answers = {"engines": engines, "refused": dict(refusals)} if engines or refusals else {}
+        output.document({"schema": 1, "nodes": names, "drained": drained, **answers})
     else:
-        output.note(f"{'drained' if drained else 'undrained'}: {fleet.fold(names)}")
+        output.note(clean(f"{'drained' if drained else 'undrained'}: {fleet.fold(names)}", 100_000))
+        for engine, nodes in engines.items():
+            output.note(clean(f"{'closed' if drained else 'open'} in {engine} for all users: {fleet.fold(nodes)}"))
+    for line in describe_refusals(refusals, drained, fleet.fold):
+        output.warning(clean(line))
     return exits.OK
 
 
+async def _apply_drain(
+    fleet: Fleet, where: str, drained: bool, reason: str
+) -> tuple[list[str], dict[str, list[str]], Mapping[str, str]]:
+    """Return the selected nodes, those that each engine now shows in the wanted state, and the refusals by node."""
+    with contextlib.closing(fleet.jobs) as jobs:
+        names = await _select_nodes(fleet, where)
+        for name in names:
+            jobs.drain(name, reason) if drained else jobs.undrain(name)
+        refusals = await jobs.forward_drain(names, drained, reason)
+        accepted, engines = set(names) - refusals.keys(), dict[str, list[str]]()
+        for node in await _list_engine_nodes(fleet) if accepted else ():
+            if node.name in accepted and bool(node.closed) == drained:
+                engines.setdefault(node.engine, []).append(node.name)
+        return names, engines, refusals
+
+
+async def _list_engine_nodes(fleet: Fleet) -> Sequence[EngineNode]:
+    fleet.jobs.on_warning = output.warning
+    return await fleet.jobs.engine_nodes() if set(fleet.jobs.engine_names()) - {"ssh"} else ()
+
+
+async def _select_nodes(fleet: Fleet, where: str) -> list[str]:
+    """Select from the inventory. If that fails or finds nothing, add the nodes that only an engine or the queue knows."""
+    from ...inventory import select
+
+    failure = None
+    try:
+        if names := await fleet.choose(where):
+            return names
+    except SelectionError as error:
+        failure = error
+    known = [*(node.name for node in await _list_engine_nodes(fleet)), *fleet.jobs.node_restrictions()]
+    outside = {name: Node(name, name) for name in known if name not in fleet.nodes}
+    wider = replace(fleet.inventory, nodes={**fleet.nodes, **outside})
+    if outside and (static := select(where, wider).bind(wider).static) is not None:
+        return [name for name in wider.nodes if name in static]
+    if failure:
+        raise failure
+    return []
+
+
 @verb("nodes")
+@click.option("--engine", default="", metavar="NAME", help="List only this engine's nodes.")
 @as_json
-def nodes_command(context: CliContext, as_json: bool) -> int:
+def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
     """List the free and total CPUs, memory and GPUs of each node, and the users who hold the rest.
 
     Also shows why a node gets no jobs: down, drained, in quarantine or failing. Connects to the nodes.
     """
-    offers = _fetch_offers(context)
+    offers, listed = _fetch_nodes(context, engine)
     now = time.time()
     with open_queue(context) as queue:
-        restrictions, placed = queue.node_restrictions(), [one for one in queue.placed() if one.attempt.ended is None]
+        restrictions = queue.node_restrictions()
+        placed = [one for one in queue.placed() if one.attempt.ended is None and one.attempt.node]
         specs = {number: queue.spec(number) for number in {one.attempt.key.id.number for one in placed}}
         holder = queue.dispatcher_info()
     ours: dict[str, list[tuple[PlacedAttempt, Needs]]] = {}
@@ -82,8 +132,16 @@ def nodes_command(context: CliContext, as_json: bool) -> int:
         ours.setdefault(one.attempt.node, []).append((one, specs[one.attempt.key.id.number].needs))
     session_bound = holder.fleeting if holder is not None else {}
     rows = []
-    for name in sorted({*offers, *restrictions, *ours, *session_bound}):
-        restriction, jobs, offer = restrictions.get(name), ours.get(name, []), offers.get(name)
+    nodes, schedulers = [*map(summarise_offer, offers.values()), *listed], {node.engine for node in listed}
+    if not engine:
+        unlisted = {*restrictions, *ours, *session_bound} - {node.name for node in nodes}
+        nodes += [EngineNode("", name, "") for name in unlisted]
+    for node in sorted(nodes, key=lambda node: node.name):
+        name, scheduler = node.name, {node.engine} & schedulers
+        restriction, offer = restrictions.get(name), None if scheduler else offers.get(name)
+        jobs = [
+            one for one in ours.get(name, ()) if not node.engine or {one[0].attempt.engine} & schedulers == scheduler
+        ]
         rows.append(
             {
                 "node": name,
@@ -97,7 +155,7 @@ def nodes_command(context: CliContext, as_json: bool) -> int:
                 "fleeting": session_bound.get(name),
                 "session_bound": session_bound.get(name),
                 "degraded": (offer.degraded if offer else "") or None,
-                **_resource_fields(offer),
+                **_node_fields(node),
                 "held": _usage_by_user(jobs, offer),
             }
         )
@@ -106,7 +164,7 @@ def nodes_command(context: CliContext, as_json: bool) -> int:
         output.document({"schema": 1, "time": now, "nodes": rows, "dispatcher": dispatcher}, ascii_only=True)
         return exits.OK
     if rows:
-        _print_table(rows, now, with_resources=bool(offers))
+        _print_table(rows, now, with_resources=bool(offers or listed))
     else:
         output.note("no node has jobs, and none is drained or in quarantine")
     if session_bound:
@@ -122,33 +180,42 @@ def nodes_command(context: CliContext, as_json: bool) -> int:
     return exits.OK
 
 
-def _fetch_offers(context: CliContext) -> dict[str, NodeOffer]:
-    """Return the current offers; empty if the inventory is unreadable."""
+def _fetch_nodes(context: CliContext, engine: str) -> tuple[dict[str, NodeOffer], Sequence[EngineNode]]:
+    """Return the current offers and the nodes of schedulers; neither if the inventory is unreadable."""
+    import asyncio
+
     from ..prompts import passphrase_prompt
 
     try:
         fleet = context.fleet(ask=passphrase_prompt())
     except InventoryError as problem:
         output.warning(output.format_error(problem))  # the queue's data is still shown
-        return {}
-    found = run(fleet.jobs.offers())
-    fleet.jobs.close()
-    return {offer.node: offer for offer in found}
+        return {}, ()
+
+    async def ask() -> tuple[Sequence[NodeOffer], Sequence[EngineNode]]:
+        if not engine:
+            return await asyncio.gather(jobs.offers(), _list_engine_nodes(fleet))
+        return (await jobs.offers(), ()) if engine == "ssh" else ((), await jobs.engine_nodes(engine))
+
+    with contextlib.closing(fleet.jobs) as jobs:
+        offers, listed = run(ask())
+    return {offer.node: offer for offer in offers}, listed
 
 
-def _resource_fields(offer: NodeOffer | None) -> dict[str, Any]:
-    """Return total and free resources, with None for unknown values."""
-    found: dict[str, Any] = dict.fromkeys(_RESOURCE_KEYS)
-    if offer is None:
-        return found
-    found["closed"] = offer.closed or None
-    if offer.cpus:
-        free = [gpu for gpu in offer.gpus if not gpu.taken and not gpu.busy]
-        found |= {"cpus_total": offer.cpus, "cpus_free": max(0.0, offer.cpus_free)}
-        found |= {"gpus_total": len(offer.gpus), "gpus_free": len(free)}
-    if offer.memory_free is not None:
-        found |= {"memory_total": offer.memory, "memory_free": max(0, offer.memory_free)}
-    return found
+def _node_fields(node: EngineNode) -> dict[str, Any]:
+    """Return what the node's engine reports, with None for unknown values."""
+    return {
+        "engine": node.engine or None,
+        "engine_state": node.state or None,
+        "labels": dict(node.labels),
+        "closed": node.closed or None,
+        "cpus_total": node.cpus,
+        "cpus_free": node.free_cpus,
+        "memory_total": node.memory,
+        "memory_free": node.free_memory,
+        "gpus_total": node.gpus,
+        "gpus_free": node.free_gpus,
+    }
 
 
 def _usage_by_user(jobs: Sequence[tuple[PlacedAttempt, Needs]], offer: NodeOffer | None) -> list[dict[str, Any]]:
@@ -168,17 +235,18 @@ def _print_table(rows: Sequence[dict[str, Any]], now: float, *, with_resources: 
         head += ["FREE CPUS", "FREE MEMORY", "FREE GPUS", "HELD BY"]
         for row, line in zip(rows, lines, strict=True):
             line += [
-                "" if row["cpus_total"] is None else f"{row['cpus_free']:.3g} of {row['cpus_total']:g}",
-                "" if row["memory_free"] is None else f"{size(row['memory_free'])} of {size(row['memory_total'])}",
-                f"{row['gpus_free']} of {row['gpus_total']}" if row["gpus_total"] else "",
+                format_free(row["cpus_free"], row["cpus_total"], lambda cpus: f"{cpus:.{3 if cpus < 999 else 6}g}"),
+                format_free(row["memory_free"], row["memory_total"], size),
+                format_free(row["gpus_free"], row["gpus_total"], str),
                 clean(", ".join(f"{one['user']} {one['cpus']:g}" for one in row["held"])),
             ]
     for row, line in zip(rows, lines, strict=True):
         line += [
+            row["engine"] or "",
             _format_state(row, now),
             clean(row["why"] or (row["closed"] or row["degraded"] or "").removeprefix("down: ")),
         ]
-    output.table([*head, "STATE", "WHY"], lines, range(1, 6) if with_resources else (1, 2))
+    formats.print_table([*head, "ENGINE", "STATE", "WHY"], lines, range(1, 6) if with_resources else (1, 2))
 
 
 def _format_state(row: dict[str, Any], now: float) -> str:
@@ -189,6 +257,8 @@ def _format_state(row: dict[str, Any], now: float) -> str:
         return f"quarantine, {duration(until - now)} left"
     if row["frozen"]:
         return f"{row['frozen']} frozen"
+    if row["engine_state"]:
+        return str(row["engine_state"])
     if row["closed"]:
         return "down" if row["closed"].startswith("down: ") else "closed"
     return "failing" if row["failures"] else "session-bound" if row["session_bound"] else ""

@@ -13,6 +13,7 @@ from ...jobs.model import ENDED, Job, JobState, SubmissionStage
 from ...jobs.queue import JobUsage, Queue, SubmissionProgress
 from ...jobs.queue.model import unknown_job_error
 from ...jobs.spec.arrays import parse_ids as read_ids
+from ...jobs.summaries import format_engine
 from .. import exits, output
 from ..base import CliContext, as_json, verb
 from . import formats, open_queue
@@ -47,6 +48,7 @@ def list_command(
     wanted = _parse_states(states)
     ids = read_ids(words)
     with open_queue(context) as queue:
+        formats.note_if_outdated(queue)
         default_reason = "" if queue.dispatcher_info() else "no dispatcher"
         found = _select_submissions(queue, [id.number for id in ids], everything or bool(wanted), name)
         if as_json or elements or node or label or any(id.index is not None for id in ids):
@@ -139,6 +141,7 @@ def _job_row(job: Job, default_reason: str) -> tuple[str, ...]:
         job.state,
         "",
         job.node,
+        format_engine(job) or job.engine,
         formats.format_run_time(job.started, job.ended, time.time(), over=ended),
         ": ".join(part for part in (job.item, reason) if part),
     )
@@ -161,6 +164,7 @@ def _array_row(queue: Queue, one: SubmissionProgress, default_reason: str) -> tu
         state,
         f"{done}/{jobs}",
         "",
+        "".join(job.engine for job in queue.jobs(numbers=[one.number], states=[state], limit=1)),
         formats.format_submission_time(one, time.time()),
         text,
     )
@@ -170,7 +174,7 @@ def _print_table(rows: Sequence[tuple[str, ...]]) -> None:
     if not rows:
         output.note("no jobs")
         return
-    output.table(("JOB", "NAME", "USER", "STATE", "DONE", "NODE", "TIME", "WHY"), rows, (4,))
+    formats.print_table(("JOB", "NAME", "USER", "STATE", "DONE", "NODE", "ENGINE", "TIME", "WHY"), rows, (4,))
 
 
 def _print_json(queue: Queue, jobs: Sequence[Job], found: Sequence[SubmissionProgress]) -> None:

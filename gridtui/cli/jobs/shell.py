@@ -12,6 +12,7 @@ import signal
 import sys
 import termios
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -33,7 +34,12 @@ if TYPE_CHECKING:
     from ...jobs.queue import SubmissionProgress
     from ...ssh import Pool
 
-_OPTIONS = ("name", "where", "cpus", "memory", "gpus", "gpu-memory", "disk", "wall", "priority")
+_OPTIONS = ("name", "where", "cpus", "memory", "gpus", "gpu-memory", "disk", "wall", "priority", "engine")
+_OWN_SHELLS = {
+    "slurm": "`srun --pty bash` on a login node",
+    "htcondor": "`condor_submit -interactive` on a submit node",
+    "kubernetes": "`kubectl run shell -it --rm --image=IMAGE`",
+}
 _HEARTBEAT_INTERVAL = 5.0
 """Seconds. The job ends after 30 to 60 seconds without a heartbeat."""
 _EXIT_TIMEOUT = 3.0
@@ -64,10 +70,16 @@ def shell_command(context: CliContext, words: Sequence[str], **values: Any) -> i
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise UsageError("a shell needs a terminal", hint="use gridtui job submit --wait -- COMMAND")
     fleet = context.fleet(ask=passphrase_prompt())
-    if fleet.settings.jobs.engine != "ssh":
-        raise UsageError("shells need the engine `ssh`", hint="change jobs.engine in the settings")
     values |= {"name": values["name"] or "shell", "sandbox": (SandboxLevel.PLAIN, SandboxLevel.PLAIN)}
     (submission,) = resolve_sbatch_options(fleet, [build_submission(SHELL_JOB, values, Path.cwd())])
+    if (engine := fleet.jobs.engine_for(submission.spec)) != "ssh":
+        own = f"run {_OWN_SHELLS[engine]}, or " if engine in _OWN_SHELLS else ""
+        raise UsageError(
+            f"shells need the engine `ssh`, not {engine}", hint=f"{own}use --engine ssh on nodes outside {engine}"
+        )
+    submission = replace(
+        submission, spec=replace(submission.spec, engine="ssh")
+    )  # whatever the dispatcher's default is
     return run(_run_session(fleet, submission, " ".join(words)))
 
 

@@ -115,11 +115,11 @@ class SubmitCommand(click.Command):
 
 def resolve_sbatch_options(fleet: Fleet, submissions: Sequence[Submission]) -> list[Submission]:
     """Add the options that `SubmitCommand` could not translate, and apply them for each job's engine. Raises UsageError."""
-    given = click.get_current_context().meta.get(_SBATCH, ())
+    from ...jobs.routing import EngineRouter
+
+    given, router = click.get_current_context().meta.get(_SBATCH, ()), EngineRouter(fleet)
     return [
-        replace(one, sbatch=(*one.sbatch, *given)).for_engine(
-            one.spec.engine or fleet.settings.jobs.engine, output.warning
-        )
+        replace(one, sbatch=(*one.sbatch, *given)).for_engine(router.engine_for(one.spec), output.warning)
         if one.sbatch or given
         else one
         for one in submissions
@@ -333,10 +333,14 @@ async def _submit(
     """Submit, and append the numbers to `numbers` once they are printed."""
     import asyncio
 
-    jobs = fleet.jobs
+    from ...jobs.routing import EngineRouter
+
+    jobs, router = fleet.jobs, EngineRouter(fleet)
     jobs.on_warning = output.warning
     no_dispatcher = jobs.dispatcher_info() is None
     if any(one.requirements for one in submissions):
+        if any(one.requirements and router.engine_for(one.spec) == "kubernetes" for one in submissions):
+            raise UsageError("cannot install requirements with kubernetes", hint="use an --image that has the packages")
         output.progress("installing Python packages on nodes")
         try:
             submissions = await fleet.prepare_environments(submissions)
@@ -358,7 +362,11 @@ async def _submit(
     if not wait:
         await fleet.close()
         if no_dispatcher:
-            output.note("no dispatcher is running; start gridtui job dispatch, gridtui job wait or the dashboard")
+            engines = " or ".join(sorted({router.engine_for(one.spec) for one in submissions} - {"ssh"}))
+            unsent = engines and f"not sent to {engines} yet: "
+            output.note(
+                f"{unsent}no dispatcher is running; start gridtui job dispatch, gridtui job wait or the dashboard"
+            )
         return exits.OK
     from .wait import wait as wait_for
 

@@ -156,6 +156,8 @@ def _format_progress(one: SubmissionProgress) -> str:
         text = formats.format_submission_time(one, time.time())
         if not text and state is JobState.QUEUED:
             text = formats.wait_reason(one) or f"see gridtui job explain {one.number}"
+        elif one.why:  # an engine holds the job, has requeued it or is unavailable
+            text = f"{text}, {one.why}".removeprefix(", ")
         return f"{state}, {text}" if text else state
     done = formats.count_ended(one.counts)
     rest: dict[JobState, int] = {state: count for state, count in one.counts.items() if state is not JobState.SUCCEEDED}

@@ -6,12 +6,15 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 
 from ...errors import GridtuiError
 from ...jobs.model import ENDED, PLACED, Job, JobId, JobState
+from ...jobs.routing import accepts_engine
+from ...jobs.summaries import describe_refusals
 from ..context import DashboardContext
 from ..kit import text
 from ..kit.dialogs import confirm
 from ..kit.text import Span
 from ..page import DetailPage
 
+DRAIN_REASON = "from the dashboard"
 PRIORITY_STEP = 10
 MAX_PRIORITY = 1000
 _LIVE = frozenset(JobState) - ENDED
@@ -63,25 +66,41 @@ def confirm_change(
 
 
 def toggle_drain(context: DashboardContext, node: str, on_message: MessageCallback) -> None:
-    """Drain a node, or undrain it if it is drained or quarantined."""
-    known = context.queue.availability.get(node)
-    if known is not None and (known.drained or known.quarantined):
-        reason = text.plain(known.why)
-        lines = [(f"{node} accepts jobs again", "strong"), *([(f"excluded: {reason}", "dim")] if reason else [])]
+    """Drain a node, or undrain it if it is drained or quarantined. The change is then forwarded to the node's engines."""
+    queue, engines = context.queue, ""
+    known = queue.availability.get(node)
+    drain = known is None or not (known.drained or known.quarantined)
+    with queue.reading():
+        host = context.fleet.nodes.get(node)
+        engines = " or ".join(one for one in queue.jobs.engine_names() if one != "ssh" and accepts_engine(host, one))
+    if drain:
+        done = f"{text.plain(node)} is drained; its running jobs continue"
+        lines = [(node, "strong"), ("The node gets no new jobs; running jobs continue.", "text")]
+    else:
+        done = f"{text.plain(node)} accepts jobs again"
+        lines = [(done, "strong"), *([(f"excluded: {text.plain(known.why)}", "dim")] if known and known.why else [])]
+    if engines:
+        lines.append((f"This also {'closes' if drain else 'opens'} it in {engines}, for all users.", "warning"))
 
-        def undrain() -> str:
-            context.queue.jobs.undrain(node)
-            return f"{text.plain(node)} accepts jobs again"
+    async def forward() -> None:
+        try:
+            refusals = await queue.jobs.forward_drain([node], drain, DRAIN_REASON)
+        except GridtuiError as error:
+            refusals = {node: str(error)}
+        if refusals:
+            context.activity.record_change(f"{'drain' if drain else 'undrain'} {node} in {engines}", [node], refusals)
+            on_message(describe_refusals(refusals, drain, "".join)[0], "critical")
+        else:
+            on_message(done, "ok")
 
-        confirm_change(context, "Undrain this node?", lines, undrain, on_message, [node])
-        return
+    def change() -> str:
+        queue.jobs.drain(node, DRAIN_REASON) if drain else queue.jobs.undrain(node)
+        if not engines:
+            return done
+        context.app.run_worker(forward(), group="drain")
+        return f"{text.plain(node)} is {'drained' if drain else 'undrained'} in this queue; asking {engines}"
 
-    def drain() -> str:
-        context.queue.jobs.drain(node, "from the dashboard")
-        return f"{text.plain(node)} is drained; its running jobs continue"
-
-    lines = [(node, "strong"), ("The node gets no new jobs; running jobs continue.", "text")]
-    confirm_change(context, "Drain this node?", lines, drain, on_message, [node])
+    confirm_change(context, f"{'Drain' if drain else 'Undrain'} this node?", lines, change, on_message, [node])
 
 
 class JobPage(DetailPage):
@@ -118,7 +137,9 @@ class JobPage(DetailPage):
 
     def applies(self, action: str) -> bool:
         job = self.selected_job()
-        if action in ("show_node", "shell", "drain", "mark"):
+        if action == "drain":
+            return bool(self.selected_node())
+        if action in ("show_node", "shell", "mark"):
             return self.selected_node() in self.context.fleet.nodes
         if job is not None and (action == "download_job" or (action == "retry_job" and job.state is JobState.QUEUED)):
             return job.attempt > 0  # a retry skips the delay after a failed attempt

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from ...jobs.model import ENDED, AfterCondition, Attempt, Idle, Job, SandboxLevel, Spec
 from ...jobs.results import format_files
+from ...jobs.summaries import format_engine, format_options, format_requeues, notable_engine
 from ...model import size as in_bytes
 from ..kit import text
 from ..kit.text import Span, StyledText, format_elapsed
@@ -85,10 +86,13 @@ def format_attempts(found: Sequence[Attempt], chosen: int, now: float, cells: in
         )
         if attempt.key.attempt == chosen and (usage := _format_usage(attempt)):
             lines.append(((f"    used {usage}", "dim"),))
-        if attempt.why:
-            lines += [
-                ((" " * 4, "dim"), (line, role)) for line in text.wrap(text.plain(attempt.why), max(8, cells - 4))
-            ]
+        for note, style in (
+            (format_engine(attempt), "dim"),
+            (format_requeues(attempt), "warning"),
+            (attempt.why, role),
+        ):
+            if note:
+                lines += [((" " * 4, "dim"), (line, style)) for line in text.wrap(text.plain(note), max(8, cells - 4))]
     if len(found) > MAX_LINES - 2:
         lines.append(((f" and {len(found) - MAX_LINES + 2} earlier", "faint"),))
     return lines
@@ -96,6 +100,8 @@ def format_attempts(found: Sequence[Attempt], chosen: int, now: float, cells: in
 
 def format_result(attempt: Attempt) -> Span:
     """A short label for an attempt's result, and its style role."""
+    if attempt.ended is None and not attempt.node:
+        return "queued", "dim"
     if attempt.ended is None:
         return ("running", "accent") if attempt.started is not None else ("starting", "accent")
     if attempt.cause is not None and attempt.cause != "exit":
@@ -122,7 +128,7 @@ def format_reasons(job: Job, cells: int) -> list[StyledText]:
 # ---- requirements ----
 
 
-def format_requirements(spec: Spec, cells: int) -> list[StyledText]:
+def format_requirements(spec: Spec, cells: int, engine: str = "") -> list[StyledText]:
     needs, box = spec.needs, spec.sandbox
     resources = [f"{needs.cpus:g} CPU{'' if needs.cpus == 1 else 's'}"]
     resources += [f"{in_bytes(needs.memory)} of memory"] if needs.memory else []
@@ -140,6 +146,9 @@ def format_requirements(spec: Spec, cells: int) -> list[StyledText]:
         levels if (box.least, box.most) != (SandboxLevel.PLAIN, SandboxLevel.CONTAINER) else "strongest available"
     ]
     sandbox += ["with network" if box.network else "no network"]
+    if engine := notable_engine(engine or spec.engine):
+        sandbox = [f"decided by {engine}"]
+        lines += _labelled_lines("engine", f"{engine} {format_options(spec.engine_options)}".rstrip(), cells)
     sandbox += [f"image {box.image}"] if box.image else []
     sandbox += [f"{item.path}{' (writable)' if item.writable else ''}" for item in box.mounts]
     lines += _labelled_lines("sandbox", ", ".join(sandbox), cells)

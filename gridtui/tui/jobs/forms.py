@@ -9,11 +9,13 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from ...errors import GridtuiError, UsageError
+from ...errors import EngineError, GridtuiError, UsageError
+from ...jobs.configured import configured_engines
 from ...jobs.download import JobDownload, download
 from ...jobs.model import ENDED, JobId, Spec
 from ...jobs.spec import FIELDS, Submission
 from ...jobs.spec.form import parse_form
+from ...jobs.summaries import notable_engine
 from ..context import DashboardContext
 from ..fleet import completion
 from ..kit.completion import Completion, complete_path
@@ -61,6 +63,14 @@ class SubmitForm:
         command, file = ("", arguments[3:].strip()) if arguments.startswith("-f ") else (arguments, "")
         # The demo also has a real node.
         default = "@simulated" if any(map(is_simulated, context.fleet.nodes.values())) else ""
+        engines = configured_engines(context.fleet.settings.jobs, context.fleet.nodes)
+        engine_field = FormField(
+            "engine",
+            hint=f"as configured; or {', '.join(engines)}",
+            complete=lambda typed: [Completion(name, name) for name in engines if typed],
+        )
+        cluster = engines != ["ssh"]
+        examples = "--engine-option KEY=VALUE" if cluster else "--after 12 --network"
         fields = (
             FormField("command", command, "shell command"),
             FormField(
@@ -77,7 +87,8 @@ class SubmitForm:
             FormField("array", hint="one job; or indices for $GRIDTUI_INDEX such as 1-100"),
             FormField("inputs", hint="local files and directories to send", complete=_complete_inputs),
             FormField("outputs", hint="files to fetch at the end, such as *.png"),
-            FormField("options", hint="others, such as --retries 2 --after 12 --network", complete=_complete_options),
+            *([engine_field] if cluster else []),
+            FormField("options", hint=f"others, such as --retries 2 {examples}", complete=_complete_options),
             FormField("file", file, "a YAML job file instead of a command", complete=complete_path),
         )
         context.app.push_screen(FormScreen("Submit a job", fields, self._submit, self._preview), self._closed)
@@ -86,7 +97,8 @@ class SubmitForm:
         found = await asyncio.to_thread(parse_form, values, _current_directory(), warnings.append)
         if (count := sum(one.count for one in found)) > MAX_JOBS:
             raise UsageError(f"too many jobs: {count:,}, the limit is {MAX_JOBS:,}", hint="use `gridtui job submit`")
-        return found
+        engine_for = self._context.queue.jobs.engine_for
+        return [one.for_engine(engine_for(one.spec), warnings.append) if one.sbatch else one for one in found]
 
     async def _preview(self, values: FormValues) -> Sequence[Span]:
         await asyncio.sleep(PREVIEW_DELAY)
@@ -100,7 +112,7 @@ class SubmitForm:
             lines.append((f"{count:,} jobs" + (f"; the first is {first.name}" if found[1:] else ""), "text"))
         # Only these fields decide the placement.
         spec = Spec("true", where=first.where, needs=first.needs, sandbox=first.sandbox, idle=first.idle)
-        spec = replace(spec, licences=first.licences)
+        spec = replace(spec, licences=first.licences, engine=first.engine, engine_options=first.engine_options)
         if spec != self._previewed[0] or time.monotonic() > self._previewed[1] + PREVIEW_LIFETIME:
             described = await self._describe_nodes(spec)
             self._previewed = spec, time.monotonic(), described
@@ -110,10 +122,15 @@ class SubmitForm:
         fleet = self._context.fleet
         if spec.where and not fleet.select(spec.where):
             return [(f"no node matches `{spec.where}` now: the job would wait", "warning")]
-        rows = placement.group_nodes(await self._context.queue.jobs.preview(spec), spec.where, fleet.fold)
-        first = ("no node can start it now: the job would wait", "warning")
+        jobs = self._context.queue.jobs
+        try:
+            rows = placement.group_nodes(await jobs.preview(spec), spec.where, fleet.fold)
+        except EngineError as error:
+            return [(f"the job would wait: {error}", "warning")]
+        noun = f"{notable_engine(jobs.engine_for(spec))} node".lstrip()
+        first = (f"no {noun} can start it now: the job would wait", "warning")
         if names := placement.list_eligible(rows):
-            first = (f"{plural(len(names), 'node')} can start it now: {fleet.fold(names)}", "ok")
+            first = (f"{plural(len(names), noun)} can start it now: {fleet.fold(names)}", "ok")
         others = [(f"✖ {fit(row.folded, 24).rstrip()}: {row.reason}", "dim") for row in rows if row.answer == "no"]
         return [(fit(line, 74).rstrip(), role) for line, role in (first, *others[:2])]
 
@@ -122,7 +139,12 @@ class SubmitForm:
         found: Sequence[Submission] = await self._parse(values, [])
         if any(one.requirements for one in found):  # takes minutes, and may ask for a passphrase
             raise UsageError("cannot install `requirements` from the dashboard", hint="use `gridtui job submit`")
-        self._submitted = list(zip(await context.queue.jobs.submit_all(found), found, strict=True))
+        jobs = context.queue.jobs
+        before, jobs.on_warning = jobs.on_warning, context.app.warn
+        try:
+            self._submitted = list(zip(await jobs.submit_all(found), found, strict=True))
+        finally:
+            jobs.on_warning = before
         context.queue.invalidate()
 
     def _closed(self, values: FormValues | None) -> None:

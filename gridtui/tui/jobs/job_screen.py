@@ -28,7 +28,7 @@ from ..kit.text import StyledText
 from ..page import SearchablePage
 from . import details, placement
 from .controls import JobPage
-from .text import WAITING
+from .text import WAITING, format_engine_id
 
 if TYPE_CHECKING:
     from ...jobs.jobs import JobDetails
@@ -38,7 +38,7 @@ REDRAW_INTERVAL = 0.2
 OUTPUT_RETRY_DELAY = 5.0
 """Seconds before a failed read of the output is retried."""
 PLACEMENT_INTERVAL, POLLED_PLACEMENT_INTERVAL = 3.0, 30.0
-"""Seconds between updates of the table of nodes: from this dashboard's dispatcher, or by asking every node."""
+"""Seconds between updates of the table of nodes: from this dashboard's dispatcher, or by asking every node or a scheduler."""
 _OUTPUT_ACTIONS = frozenset({"search", "next_match", "previous_match", "shift_left", "shift_right"})
 
 
@@ -127,6 +127,7 @@ class JobScreen(SearchablePage, JobPage):
             second = [
                 (("by ", "dim"), (text.plain(job.user), "text")),
                 (("submitted ", "dim"), (f"{text.age(now - job.submitted)} ago", "text")),
+                *format_engine_id(job),
             ]
             if job.priority:
                 second.append((("priority ", "dim"), (str(job.priority), "text")))
@@ -152,7 +153,7 @@ class JobScreen(SearchablePage, JobPage):
         self._panel("row").show(self._format_selected_row)
         self._panel("why").show(lambda cells: details.format_reasons(shown.job, cells))
         self._panel("command").show(lambda cells: details.format_command(shown.spec, shown.job.item, cells))
-        self._panel("asks").show(lambda cells: details.format_requirements(shown.spec, cells))
+        self._panel("asks").show(lambda cells: details.format_requirements(shown.spec, cells, shown.job.engine))
         self._panel("outputs").show(lambda cells: details.format_outputs(shown, attempt, cells))
 
     def _panel(self, name: str) -> Panel:
@@ -317,7 +318,8 @@ class JobScreen(SearchablePage, JobPage):
             self._placement_error = str(error)
         finally:
             self._explaining = False
-        own = queue.holder is not None and queue.holder.pid == os.getpid()
+        job = self.selected_job()
+        own = queue.holder is not None and queue.holder.pid == os.getpid() and not (job and format_engine_id(job))
         self._next_explanation = time.monotonic() + (PLACEMENT_INTERVAL if own else POLLED_PLACEMENT_INTERVAL)
         if self.is_mounted:
             self._table.placeholder = (("no nodes", "dim"),)

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from ...jobs.model import AfterCondition, JobState
+from ...jobs.summaries import notable_engine
 from ..kit import text
 from ..kit.table import TableColumn
 from ..kit.text import Span
@@ -65,6 +66,11 @@ def list_eligible(rows: Iterable[PlacementRow]) -> list[str]:
 def describe_wait(shown: JobDetails, dispatched: bool, release_key: str) -> str:
     """The first obstacle of a job that has not ended. `release_key` is empty in read-only mode."""
     job = shown.job
+    in_engine = notable_engine(job.engine) and shown.attempts and shown.attempts[-1].ended is None
+    if in_engine and job.state in (JobState.QUEUED, JobState.HELD):
+        reason = f": {job.why}" if job.why else ""
+        outdated = "" if dispatched else " This may be outdated: no dispatcher is running."
+        return f"{'Held in' if job.state is JobState.HELD else 'Waiting for'} {job.engine}{reason}.{outdated}"
     if job.state is JobState.HELD:
         return "Held until it is released" + (f": press {release_key}." if release_key else ".")
     if job.state is not JobState.QUEUED:

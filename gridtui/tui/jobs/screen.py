@@ -219,6 +219,7 @@ class JobsScreen(JobPage):
             ((f"{job_text.GLYPHS[state]} {row.id} {state}", job_text.ROLES[state]),),
             *([((words, role),)] if words else []),
             *([((text.plain(row.item), "accent"),)] if row.item else []),
+            *job_text.format_engine_id(row),
         ]
 
     def _empty_message(self) -> str:
@@ -237,7 +238,12 @@ class JobsScreen(JobPage):
         chunks: list[StyledText] = [((f"{job_text.GLYPHS[state]} ", job_text.ROLES[state]), (title, "strong"))]
         if job is not None:
             words, role = job_text.describe_job(job)
-            return [*chunks, ((str(job.state), job_text.ROLES[job.state]),), ((words, role),)]
+            return [
+                *chunks,
+                ((str(job.state), job_text.ROLES[job.state]),),
+                ((words, role),),
+                *job_text.format_engine_id(job),
+            ]
         chunks += job_text.format_counts(progress.counts)
         if progress.why:
             chunks.append(((text.plain(progress.why), "dim"),))
@@ -307,6 +313,8 @@ class JobsScreen(JobPage):
     # ---- keys ----
 
     def applies(self, action: str) -> bool:
+        if action == "nodes":
+            return self.context.queue.has_cluster(self.context.fleet)
         if action == "filter_lines" and self.number is not None:
             return False
         if action in ("filter_lines", "next_tab", "previous_tab"):

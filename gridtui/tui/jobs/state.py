@@ -17,12 +17,13 @@ from typing import TYPE_CHECKING
 
 from ...errors import GridtuiError, LockedError
 from ...fanout import Stop
+from ...jobs.configured import configured_engines
 from ...model import Status
 
 if TYPE_CHECKING:
     from ...jobs.model import Job, JobState, SubmissionStage
     from ...jobs.queue import DispatcherInfo, NodeRestriction
-    from ..feed import JobSource
+    from ..feed import FleetSource, JobSource
 
 USAGE_STEP = 10
 """Seconds per step of the usage history."""
@@ -157,6 +158,13 @@ class QueueSnapshot:
         self.holder: DispatcherInfo | None = None
         self.availability: Mapping[str, NodeRestriction] = {}
         self.usage = CpuUsageHistory()
+        self._cluster: tuple[object, bool] = None, False
+
+    def has_cluster(self, fleet: FleetSource) -> bool:
+        """Whether an engine other than `ssh` is configured. Computed once per inventory, without the queue."""
+        if self._cluster[0] is not fleet.nodes:
+            self._cluster = fleet.nodes, configured_engines(fleet.settings.jobs, fleet.nodes) != ["ssh"]
+        return self._cluster[1]
 
     @property
     def jobs(self) -> JobSource:

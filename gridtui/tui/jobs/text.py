@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from ...jobs.model import ENDED, PLACED, Job, JobState, SubmissionStage
+from ...jobs.summaries import format_engine, notable_engine
 from ..kit import text
 from ..kit.text import Span, StyledText
 
@@ -202,6 +203,8 @@ def format_submission(
         parts.append((text.fit(text.age(now - progress.submitted), layout.age - 2, right=True) + "  ", "dim"))
     if layout.note:
         content, role = describe_job(job) if job else (_describe_array(progress, now, not layout.counts), "dim")
+        if job and notable_engine(job.engine):
+            content = f"{content} ({job.engine})".lstrip()
         parts.append((text.fit(content, layout.note), role))
     return tuple(parts)
 
@@ -224,6 +227,11 @@ def describe_job(job: Job) -> Span:
     if job.state in FAILED_STATES and job.exit is not None:
         return f"exit {job.exit} on {text.plain(job.node)}", "critical"
     return (f"on {text.plain(job.node)}" if job.node else ""), "dim"
+
+
+def format_engine_id(job: Job) -> list[StyledText]:
+    """A chunk such as `slurm 41_7`; none for `ssh`."""
+    return [((text.plain(engine), "text"),)] if (engine := format_engine(job)) else []
 
 
 # ---- array elements ----

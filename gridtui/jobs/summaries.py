@@ -1,0 +1,65 @@
+"""Describe engines and their nodes, in the same words for the command line and the dashboard."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from .model import Attempt, EngineNode, Job
+
+if TYPE_CHECKING:
+    from .placement import NodeOffer
+
+
+def notable_engine(name: str) -> str:
+    """Return an engine's name, or "" for `ssh`, which needs no mention."""
+    return "" if name == "ssh" else name
+
+
+def format_engine(one: Job | Attempt) -> str:
+    """Return `slurm 41_7`, or "" for `ssh`."""
+    return notable_engine(one.engine) and f"{one.engine} {one.engine_id}".rstrip()
+
+
+def format_options(options: Mapping[str, str]) -> str:
+    """Return `partition=gpu, exclusive`."""
+    return ", ".join(f"{key}={value}" if value else key for key, value in options.items())
+
+
+def format_requeues(attempt: Attempt) -> str:
+    """Name the nodes that an attempt has left; "" if there are none."""
+    nodes = ", ".join(attempt.earlier_nodes)
+    return nodes and f"requeued by {attempt.engine} after running on {nodes}"
+
+
+def summarise_offer(offer: NodeOffer) -> EngineNode:
+    """Describe a node on which gridtui itself places jobs like a scheduler's node."""
+    known = bool(offer.cpus)
+    return EngineNode(
+        "ssh",
+        offer.node,
+        "",
+        offer.closed,
+        offer.cpus if known else None,
+        max(0.0, offer.cpus_free) if known else None,
+        None if offer.memory_free is None else offer.memory,
+        None if offer.memory_free is None else max(0, offer.memory_free),
+        len(offer.gpus) if known else None,
+        sum(not gpu.taken and not gpu.busy for gpu in offer.gpus) if known else None,
+    )
+
+
+def format_free(free: float | None, total: float | None, unit: Callable[[float], str], separator: str = " of ") -> str:
+    """Return `2 of 8`, or "" if the node has none or the total is unknown."""
+    return f"{'?' if free is None else unit(free)}{separator}{unit(total)}" if total else ""
+
+
+def describe_refusals(
+    refusals: Mapping[str, str], drained: bool, fold: Callable[[Iterable[str]], str]
+) -> Sequence[str]:
+    """Turn the result of `Jobs.forward_drain` into one line per reason."""
+    groups: dict[str, list[str]] = {}
+    for node, reason in refusals.items():
+        groups.setdefault(reason, []).append(node)
+    done = "drained" if drained else "undrained"
+    return [f"{fold(nodes)}: {done} only in this queue: {reason}" for reason, nodes in groups.items()]

@@ -1,0 +1,306 @@
+"""The nodes of all job engines, including those outside the inventory, with their free resources."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import ClassVar
+
+from textual import on
+from textual.app import ComposeResult
+from textual.binding import BindingType
+
+from ...errors import GridtuiError
+from ...jobs.model import PLACED, EngineNode, Job
+from ...jobs.summaries import format_engine, format_free, format_options, summarise_offer
+from ..actions import BY_NAME, bindings
+from ..kit import text
+from ..kit.bars import KeyBar, TextLine, key_bar_actions
+from ..kit.forms import MenuEntry, MenuScreen
+from ..kit.lines import Lines
+from ..kit.table import TableColumn
+from ..kit.text import Span, StyledText
+from ..node.query import REST_FACTOR
+from ..page import TablePage
+from .controls import toggle_drain
+
+MIN_INTERVAL, MAX_INTERVAL = 5.0, 60.0
+"""Seconds between queries of one engine. A slow engine is asked less often."""
+JOBS_PER_READ = 250
+"""Reading the queue delays key presses."""
+MAX_MENU_JOBS = 100
+_NUMBER = re.compile(r"[0-9]+")
+
+
+@dataclass(frozen=True, slots=True)
+class EngineListing:
+    """An engine's last successful reply, and the error of the last query."""
+
+    nodes: Sequence[EngineNode] = ()
+    time: float | None = None
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class EngineNodeRow:
+    node: EngineNode
+    state: str
+    closed: str
+    """The reason of the engine, or else of this queue."""
+    jobs: Sequence[Job]
+    stale: bool
+    labels: str
+
+    def span(self, content: str, role: str = "text") -> Span:
+        return content, "faint" if self.stale else role
+
+
+def _format_count(value: float) -> str:
+    return f"{value:,.1f}".removesuffix(".0")
+
+
+def _format_state(row: EngineNodeRow) -> Span:
+    glyph, role = ("▲", "warning") if row.closed else ("●", "ok")
+    return row.span(f"stale: {row.state}" if row.stale else f"{glyph} {row.state}", role)
+
+
+def _resource_column(title: str, name: str) -> TableColumn[EngineNodeRow]:
+    unit = text.amount if name == "memory" else _format_count
+
+    def cell(row: EngineNodeRow) -> Span:
+        free = getattr(row.node, f"free_{name}")
+        content = format_free(free, getattr(row.node, name), unit, "/")
+        return row.span(content, "text" if free and not row.closed else "dim")
+
+    return TableColumn(title, cell, right=True, optional=True)
+
+
+COLUMNS: Sequence[TableColumn[EngineNodeRow]] = (
+    TableColumn("NODE", lambda row: row.span(row.node.name), min_width=12),
+    TableColumn("ENGINE", lambda row: row.span(row.node.engine, "dim"), min_width=6, optional=True),
+    TableColumn("STATE", _format_state, min_width=9),
+    _resource_column("FREE CPU", "cpus"),
+    _resource_column("FREE MEM", "memory"),
+    _resource_column("FREE GPU", "gpus"),
+    TableColumn("JOBS", lambda row: row.span(str(len(row.jobs) or ""), "accent"), right=True, optional=True),
+    TableColumn("WHY CLOSED", lambda row: row.span(row.closed), min_width=12),
+    TableColumn("LABELS", lambda row: row.span(row.labels, "dim"), min_width=30, optional=True),
+)
+
+
+def build_rows(
+    listings: Mapping[str, EngineListing], jobs: Sequence[Job], restricted: Mapping[str, str]
+) -> list[EngineNodeRow]:
+    """Sort by engine and name, so that no row moves when its state changes. `restricted` has this queue's reasons by node."""
+    ours: dict[tuple[str, str], list[Job]] = {}
+    for job in jobs:
+        ours.setdefault((job.engine or "ssh", job.node), []).append(job)
+    rows = []
+    for listing in listings.values():
+        for node in listing.nodes:
+            closed = node.closed or restricted.get(node.name, "")
+            state = node.state or ("down" if closed.startswith("down: ") else "closed" if closed else "ready")
+            on_node = ours.get((node.engine, node.name), ())
+            rows.append(EngineNodeRow(node, state, closed, on_node, bool(listing.error), format_options(node.labels)))
+    return sorted(
+        rows,
+        key=lambda row: (
+            row.node.engine == "ssh",
+            row.node.engine,
+            _NUMBER.sub(lambda match: match[0].zfill(9), row.node.name),
+        ),
+    )
+
+
+def format_totals(rows: Sequence[EngineNodeRow]) -> list[StyledText]:
+    """Closed nodes offer nothing, and stale ones are not counted. A machine in two engines counts once, with the lower offer."""
+    current = [row for row in rows if not row.stale]
+    counts = {"closed": sum(bool(row.closed) for row in current), "stale": len(rows) - len(current)}
+    chunks: list[StyledText] = [((f"{count:,} {word}", "warning"),) for word, count in counts.items() if count]
+    for label, name in (("CPUs", "cpus"), ("GPUs", "gpus")):
+        machines: dict[str, tuple[float, float]] = {}
+        for row in current:
+            if (free := getattr(row.node, f"free_{name}")) is not None:
+                offer = 0 if row.closed else free, getattr(row.node, name) or 0
+                machines[row.node.name] = min(offer, machines.get(row.node.name, offer))
+        if total := sum(total for _, total in machines.values()):
+            free = sum(free for free, _ in machines.values())
+            chunks.append(((f"{int(free):,}/{_format_count(total)}", "text"), (f" {label} free", "dim")))
+    return chunks
+
+
+class EngineNodesScreen(TablePage[EngineNodeRow]):
+    """Engines are queried independently of each other, and only while the page is visible."""
+
+    BINDINGS: ClassVar[list[BindingType]] = [*bindings("nodes")]
+    DEFAULT_CSS = "EngineNodesScreen { #notes { height: 0; } &.-tiny #notes { display: none; } }"
+    breadcrumb = "nodes"
+
+    def __init__(self) -> None:
+        super().__init__(COLUMNS, lambda row: (row.node.engine, row.node.name))
+        self.listings: dict[str, EngineListing] = {}
+        self._due: dict[str, float] = {}
+        self._asking: set[str] = set()
+        self._outdated = asyncio.Event()
+        self._totals: list[StyledText] = []
+        self._titles = {"NODE", "STATE"}
+        """Columns appear with their first value, and then stay."""
+        self._notes = TextLine("raised", cut=True, id="notes")
+
+    def compose(self) -> ComposeResult:
+        summary, *rest = super().compose()
+        yield from (summary, self._notes, *rest)
+
+    def on_mount(self) -> None:
+        keys = key_bar_actions("nodes")
+        self.query_one(KeyBar).set_actions([keys[0], BY_NAME["drain"], *keys[1:]])
+        self._outdated.set()
+        self.run_worker(self._merge, group="engines")  # type: ignore[arg-type]
+
+    # ---- queries ----
+
+    def update_view(self, changed: bool) -> None:
+        self._poll()
+        self.show()
+
+    def _poll(self) -> None:
+        if not self.is_current or self.context.feed.replay is not None:
+            return
+        for engine in self.listings.keys() - self._asking:
+            if self._due.get(engine, 0.0) <= time.monotonic():
+                self._asking.add(engine)
+                self.run_worker(partial(self._ask, engine), group="engines")  # type: ignore[arg-type]
+
+    async def _ask(self, engine: str) -> None:
+        jobs, before = self.context.queue.jobs, self.listings.get(engine, EngineListing())
+        started = self._due[engine] = time.monotonic()
+        try:
+            nodes = [*map(summarise_offer, await jobs.offers())] if engine == "ssh" else await jobs.engine_nodes(engine)
+            self.listings[engine] = EngineListing(nodes, self.context.clock())
+        except GridtuiError as error:
+            self.listings[engine] = replace(before, error=str(error))
+        if engine in self._due:  # otherwise a refresh was requested meanwhile
+            now = time.monotonic()
+            self._due[engine] = now + min(MAX_INTERVAL, max(MIN_INTERVAL, REST_FACTOR * (now - started)))
+        self._asking.discard(engine)
+        self._outdated.set()
+
+    async def _read_queue(self) -> list[Job]:
+        """Update the engines and the restrictions, and return the jobs that are on nodes."""
+        queue, found = self.context.queue, list[Job]()
+        try:
+            names = (*queue.jobs.engine_names(), "ssh")
+            self.listings = {name: self.listings.get(name, EngineListing()) for name in names}
+            queue.availability = queue.jobs.node_restrictions()
+            while page := queue.jobs.list(states=PLACED, limit=JOBS_PER_READ, skip=len(found)):
+                found += page
+                await asyncio.sleep(0.01)
+        except GridtuiError as error:
+            self.set_message(str(error))
+        return found
+
+    async def _merge(self) -> None:
+        while await self._outdated.wait():
+            self._outdated.clear()
+            jobs, now = await self._read_queue(), self.context.clock()
+            self._poll()
+            restricted = {name: one.closed(now) for name, one in self.context.queue.availability.items()}
+            listings = dict(self.listings)
+            rows = await asyncio.to_thread(build_rows, listings, jobs, restricted)
+            self._totals = await asyncio.to_thread(format_totals, rows)
+            columns = await asyncio.to_thread(self._choose_columns, rows)
+            if len(self.query("#summary, #notes, #detail")) < 3:
+                return  # the page is being removed
+            if columns != self.table.columns:
+                self.table.set_columns(columns)
+            waiting = any(one == EngineListing() for one in listings.values())
+            empty = f"no engine has listed a node: press {self.context.key('refresh_nodes')} to ask again"
+            self.set_rows(rows, "loading …" if waiting else empty)
+
+    def _choose_columns(self, rows: Sequence[EngineNodeRow]) -> list[TableColumn[EngineNodeRow]]:
+        self._titles |= {column.title for column in COLUMNS if any(column.cell(row)[0] for row in rows)}
+        if len({row.node.engine for row in rows}) < 2:
+            self._titles.discard("ENGINE")
+        return [column for column in COLUMNS if column.title in self._titles]
+
+    # ---- display ----
+
+    def summary(self) -> list[StyledText]:
+        count = f"{len(self.table.rows):,} of " * bool(self.filter) + f"{len(self.rows):,}"
+        engines = text.plain(", ".join(one.nodes[0].engine for one in self.listings.values() if one.nodes))
+        return [(("nodes ", "title"), (count, "text")), *self._totals, ((engines, "dim"),)]
+
+    def show(self) -> None:
+        notes: list[Span] = []
+        for engine, one in self.listings.items():
+            if one.error:
+                age = "" if one.time is None else f" (last reply {text.age(self.context.clock() - one.time)} ago)"
+                lines = text.wrap(text.plain(one.error + age), max(8, self.size.width - 2))
+                notes += [(line, "warning") for line in (*lines[:2], " ".join(lines[2:])) if line]
+            elif one.time is None and self.rows:
+                notes.append((f"asking {text.plain(engine)} …", "dim"))
+        self._notes.styles.height = len(notes)
+        self._notes.show(*(([(note,)], ()) for note in notes))
+        super().show()
+
+    def search_text(self, row: EngineNodeRow) -> str:
+        flags = "closed " * bool(row.closed) + "stale " * row.stale + "gpus " * bool(row.node.gpus)
+        return f"{row.node.name} {row.node.engine} {row.state} {flags}{row.closed} {row.labels}"
+
+    def default_detail(self) -> list[StyledText]:
+        if (row := self.table.selected) is None:
+            return []
+        ids = " ".join(str(job.id) for job in row.jobs[:5]) + " …" * (len(row.jobs) > 5)
+        spans = (
+            (row.node.name, "strong"),
+            _format_state(row),
+            (row.closed, "warning"),
+            (ids and f"our jobs: {ids}", "accent"),
+            (row.labels, "dim"),
+        )
+        return [((text.plain(content), role),) for content, role in spans if content]
+
+    # ---- keys ----
+
+    @property
+    def selected_nodes(self) -> Sequence[str]:
+        return [row.node.name] if (row := self.table.selected) else []
+
+    def applies(self, action: str) -> bool:
+        row = self.table.selected
+        if action == "open":
+            return row is not None and (bool(row.jobs) or row.node.name in self.context.fleet.nodes)
+        return row is not None or action != "drain"
+
+    @on(Lines.Chosen)
+    def action_open(self) -> None:
+        """A node outside the inventory has no page, so offer its jobs."""
+        row, navigator = self.table.selected, self.context.navigator
+        if row is None:
+            return
+        if row.node.name in self.context.fleet.nodes:
+            navigator.open_node(row.node.name)
+        elif row.jobs:
+            entries = [
+                MenuEntry(str(job.id), partial(navigator.open_job, job.id), f"{job.name}  {format_engine(job)}")
+                for job in row.jobs[:MAX_MENU_JOBS]
+            ]
+            self.app.push_screen(MenuScreen(f"Jobs on {row.node.name}", entries))
+        else:
+            self.show_message(f"{row.node.name} is not in the inventory and has no jobs of this queue", "text")
+
+    def action_refresh_nodes(self) -> None:
+        self._due.clear()
+        self._outdated.set()
+
+    def action_drain(self) -> None:
+        def report(message: str, role: str) -> None:
+            self.show_message(message, role)
+            self.action_refresh_nodes()
+
+        if row := self.table.selected:
+            toggle_drain(self.context, row.node.name, report)
