@@ -11,13 +11,16 @@ import math
 import os
 import re
 import tomllib
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields, is_dataclass, replace
 from pathlib import Path
-from typing import Annotated, Any, get_type_hints
+from typing import TYPE_CHECKING, Annotated, Any, get_type_hints
 
 from . import amounts
 from .errors import SettingsError, UsageError
+
+if TYPE_CHECKING:
+    from .model import Node
 
 MIN_INTERVAL, MAX_INTERVAL = 0.05, 7 * 86400.0
 """Bounds of every interval, in seconds. Shorter intervals would saturate the controller."""
@@ -447,3 +450,15 @@ Dashboard = DashboardSettings
 Playbooks = PlaybookSettings
 Jobs = JobSettings
 History = HistorySettings
+
+
+def configured_engines(settings: JobSettings, nodes: Mapping[str, Node]) -> list[str]:
+    """Return the default engine, then those of the inventory, of `$GRIDTUI_ENGINE`, and those that have settings."""
+    default = JobSettings()
+    found = {
+        *(str(node.vars.get("gridtui_engine") or "") for node in nodes.values()),
+        os.environ.get("GRIDTUI_ENGINE", "").strip(),
+        *(name for name in ("slurm", "htcondor", "kubernetes") if getattr(settings, name) != getattr(default, name)),
+        *settings.engines,
+    }
+    return [settings.engine, *sorted(found - {"", settings.engine})]

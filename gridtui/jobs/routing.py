@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from .. import inventory
 from ..errors import SelectionError, UsageError
 from ..model import Node, clean
-from .configured import configured_engines
+from ..settings import configured_engines
 from .model import Spec
 
 if TYPE_CHECKING:

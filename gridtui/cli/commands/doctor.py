@@ -118,7 +118,7 @@ def _check_engines(fleet: Fleet) -> list[SetupFinding]:
     """Ask each configured engine other than `ssh` for its nodes."""
     import asyncio
 
-    from ...jobs.configured import configured_engines
+    from ...settings import configured_engines
     from ..prompts import passphrase_prompt
 
     async def check(engine: str) -> SetupFinding:

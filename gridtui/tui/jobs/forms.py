@@ -10,12 +10,12 @@ from dataclasses import replace
 from pathlib import Path
 
 from ...errors import EngineError, GridtuiError, UsageError
-from ...jobs.configured import configured_engines
 from ...jobs.download import JobDownload, download
 from ...jobs.model import ENDED, JobId, Spec
 from ...jobs.spec import FIELDS, Submission
 from ...jobs.spec.form import parse_form
 from ...jobs.summaries import notable_engine
+from ...settings import configured_engines
 from ..context import DashboardContext
 from ..fleet import completion
 from ..kit.completion import Completion, complete_path

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING
 
 from ...errors import GridtuiError, LockedError
 from ...fanout import Stop
-from ...jobs.configured import configured_engines
 from ...model import Status
+from ...settings import configured_engines
 
 if TYPE_CHECKING:
     from ...jobs.model import Job, JobState, SubmissionStage
