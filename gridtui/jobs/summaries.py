@@ -36,7 +36,7 @@ def summarise_offer(offer: NodeOffer) -> EngineNode:
     """Describe a node on which gridtui itself places jobs like a scheduler's node."""
     known = bool(offer.cpus)
     return EngineNode(
-        "ssh",
+        offer.engine,
         offer.node,
         "",
         offer.closed,

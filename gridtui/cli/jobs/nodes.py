@@ -132,16 +132,14 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
         ours.setdefault(one.attempt.node, []).append((one, specs[one.attempt.key.id.number].needs))
     session_bound = holder.fleeting if holder is not None else {}
     rows = []
-    nodes, schedulers = [*map(summarise_offer, offers.values()), *listed], {node.engine for node in listed}
+    nodes = [*map(summarise_offer, offers.values()), *listed]
     if not engine:
         unlisted = {*restrictions, *ours, *session_bound} - {node.name for node in nodes}
         nodes += [EngineNode("", name, "") for name in unlisted]
     for node in sorted(nodes, key=lambda node: node.name):
-        name, scheduler = node.name, {node.engine} & schedulers
-        restriction, offer = restrictions.get(name), None if scheduler else offers.get(name)
-        jobs = [
-            one for one in ours.get(name, ()) if not node.engine or {one[0].attempt.engine} & schedulers == scheduler
-        ]
+        name, restriction = node.name, restrictions.get(node.name)
+        offer = offers[name] if name in offers and offers[name].engine == node.engine else None
+        jobs = [one for one in ours.get(name, ()) if not node.engine or one[0].attempt.engine in ("", node.engine)]
         rows.append(
             {
                 "node": name,
