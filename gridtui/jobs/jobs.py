@@ -187,6 +187,10 @@ class Jobs:
         """Return the mean number of reserved CPUs in each interval of `step` seconds."""
         return self._queue.usage(since, until, step)
 
+    async def by_node(self) -> Mapping[tuple[str, str], Sequence[JobId]]:
+        """Return the jobs that are on nodes, by (engine, node)."""
+        return await asyncio.to_thread(self._queue.by_node)
+
     def node_restrictions(self) -> dict[str, NodeRestriction]:
         """Return the nodes that are drained, failing or in quarantine."""
         return self._queue.node_restrictions()

@@ -11,6 +11,7 @@ from .fake import FakeFleet
 
 FLEET = ("exec", "push", "signal", "shell", "rollback_playbook", "mute", "unmute")
 JOBS = ("cancel", "retry", "hold", "release", "prioritise", "drain", "undrain", "dispatch", "submit_all", "fetch")
+JOBS += ("forward_drain",)
 
 
 def record_changes(fleet: FakeFleet) -> list[str]:

@@ -269,6 +269,16 @@ def select_engines(cursor: sqlite3.Cursor) -> list[str]:
     return [engine for (engine,) in rows]
 
 
+def select_by_node(cursor: sqlite3.Cursor) -> dict[tuple[str, str], list[JobId]]:
+    found: dict[tuple[str, str], list[JobId]] = {}
+    for engine, node, number, element in cursor.execute(
+        f"SELECT a.engine, a.node, number, element FROM {_ACTIVE_JOBS} CROSS JOIN attempt a USING (number, element, attempt)"
+        f" WHERE {_IS_ACTIVE} AND a.node <> '' AND a.ended IS NULL ORDER BY number, element"
+    ):
+        found.setdefault((engine or "ssh", node), []).append(job_id(number, element))
+    return found
+
+
 def select_requests(cursor: sqlite3.Cursor, queue: str, request: str) -> list[AttemptKey]:
     """Return the placed attempts that have this request."""
     rows = cursor.execute(

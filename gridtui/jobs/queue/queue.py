@@ -246,6 +246,12 @@ class Queue:
             tx = QueueTransaction(cursor, self.id, 0.0)
             return transitions.load_orders(tx, keys, lambda number: self._specs.get(cursor, number))
 
+    def by_node(self) -> dict[tuple[str, str], list[JobId]]:
+        """See `Jobs.by_node`. Opens its own connection, so that it can run in a thread."""
+        database = Database.open(NAME, MIGRATIONS, self._directory)
+        with contextlib.closing(database), database.read() as cursor:
+            return queries.select_by_node(cursor)
+
     def placed(self) -> list[PlacedAttempt]:
         """Return the attempts that are on nodes or in an engine's own queue."""
         with self._database.read() as cursor:
