@@ -166,6 +166,9 @@ class FakeJobs:
             raise reply
         return await asyncio.Future[Sequence[EngineNode]]() if reply is None else reply
 
+    async def by_node(self) -> Mapping[tuple[str, str], Sequence[JobId]]:
+        return self.queue.by_node()
+
     async def offers(self) -> Sequence[NodeOffer]:
         return self.offered
 

@@ -55,7 +55,7 @@ async def test_nodes_are_listed_filtered_and_opened() -> None:
     report_job(fleet, "kubernetes", (Phase.RUNNING, "pool-a-9", ""))
     async with app.run_test(size=WIDE) as pilot:
         screen = await open_nodes(pilot, app)
-        await shows(pilot, app, "pool-a-9 kubernetes ● Ready 11.5/16", "?/16", "2/8 GPUs free", "our jobs: 1")
+        await shows(pilot, app, "pool-a-9 kubernetes ● Ready 1 11.5/16", "?/16", "2/8 GPUs free", "our jobs: 1")
         await pilot.press("enter")
         await shows(pilot, app, "Jobs on pool-a-9")
         await pilot.press("enter")
@@ -134,4 +134,4 @@ def test_the_key_yields_to_configured_keys(settings: DashboardSettings) -> None:
 def test_a_machine_in_two_engines_counts_once() -> None:
     free = {"slurm": 2, "ssh": 7}
     listings = {name: EngineListing([EngineNode(name, "a", "", cpus=8, free_cpus=free[name])]) for name in free}
-    assert format_totals(build_rows(listings, [], {})) == [(("2/8", "text"), (" CPUs free", "dim"))]
+    assert format_totals(build_rows(listings, {}, {})) == [(("2/8", "text"), (" CPUs free", "dim"))]

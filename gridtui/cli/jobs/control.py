@@ -54,7 +54,8 @@ def _apply_change(
         changed = change(queue, ids) if ids else []
         waiting = len(queue.cancel_requests()) if changed else 0
         no_dispatcher = queue.dispatcher_info() is None
-        active = {one.attempt.key.id: notable_engine(one.attempt.engine) for one in queue.placed()}
+        placed = queue.placed() if formats.list_busy_engines(queue) else ()
+        active = {one.attempt.key.id: notable_engine(one.attempt.engine) for one in placed}
         engines = clean(" and ".join(sorted({active.get(id, "") for id in changed} - {""})))
     if as_json:
         output.document({"schema": 1, "changed": [str(id) for id in sorted(changed)]})

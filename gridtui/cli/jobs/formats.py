@@ -50,7 +50,7 @@ def print_table(head: Sequence[str], rows: Sequence[Sequence[str]], right: Itera
 
 def list_busy_engines(queue: Queue) -> list[str]:
     """Return the engines other than `ssh` that have jobs of the queue."""
-    return sorted({notable_engine(one.attempt.engine) for one in queue.placed()} - {""})
+    return sorted(filter(notable_engine, queue.engines.active()))
 
 
 def note_if_outdated(queue: Queue) -> None:

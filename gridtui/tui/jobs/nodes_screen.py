@@ -15,8 +15,8 @@ from textual.app import ComposeResult
 from textual.binding import BindingType
 
 from ...errors import GridtuiError
-from ...jobs.model import PLACED, EngineNode, Job
-from ...jobs.summaries import format_engine, format_free, format_options, summarise_offer
+from ...jobs.model import EngineNode, JobId
+from ...jobs.summaries import format_free, format_options, summarise_offer
 from ..actions import BY_NAME, bindings
 from ..kit import text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
@@ -30,9 +30,8 @@ from .controls import toggle_drain
 
 MIN_INTERVAL, MAX_INTERVAL = 5.0, 60.0
 """Seconds between queries of one engine. A slow engine is asked less often."""
-JOBS_PER_READ = 250
-"""Reading the queue delays key presses."""
 MAX_MENU_JOBS = 100
+JobsByNode = Mapping[tuple[str, str], Sequence[JobId]]
 _NUMBER = re.compile(r"[0-9]+")
 
 
@@ -51,7 +50,7 @@ class EngineNodeRow:
     state: str
     closed: str
     """The reason of the engine, or else of this queue."""
-    jobs: Sequence[Job]
+    jobs: Sequence[JobId]
     stale: bool
     labels: str
 
@@ -82,29 +81,26 @@ def _resource_column(title: str, name: str) -> TableColumn[EngineNodeRow]:
 COLUMNS: Sequence[TableColumn[EngineNodeRow]] = (
     TableColumn("NODE", lambda row: row.span(row.node.name), min_width=12),
     TableColumn("ENGINE", lambda row: row.span(row.node.engine, "dim"), min_width=6, optional=True),
-    TableColumn("STATE", _format_state, min_width=9),
-    _resource_column("FREE CPU", "cpus"),
-    _resource_column("FREE MEM", "memory"),
-    _resource_column("FREE GPU", "gpus"),
+    TableColumn("STATE", _format_state, min_width=10),
     TableColumn("JOBS", lambda row: row.span(str(len(row.jobs) or ""), "accent"), right=True, optional=True),
-    TableColumn("WHY CLOSED", lambda row: row.span(row.closed), min_width=12),
+    _resource_column("FREE CPU", "cpus"),
+    _resource_column("FREE GPU", "gpus"),
+    _resource_column("FREE MEM", "memory"),
+    TableColumn("WHY CLOSED", lambda row: row.span(row.closed), min_width=17),
     TableColumn("LABELS", lambda row: row.span(row.labels, "dim"), min_width=30, optional=True),
 )
 
 
 def build_rows(
-    listings: Mapping[str, EngineListing], jobs: Sequence[Job], restricted: Mapping[str, str]
+    listings: Mapping[str, EngineListing], jobs: JobsByNode, restricted: Mapping[str, str]
 ) -> list[EngineNodeRow]:
     """Sort by engine and name, so that no row moves when its state changes. `restricted` has this queue's reasons by node."""
-    ours: dict[tuple[str, str], list[Job]] = {}
-    for job in jobs:
-        ours.setdefault((job.engine or "ssh", job.node), []).append(job)
     rows = []
     for listing in listings.values():
         for node in listing.nodes:
             closed = node.closed or restricted.get(node.name, "")
             state = node.state or ("down" if closed.startswith("down: ") else "closed" if closed else "ready")
-            on_node = ours.get((node.engine, node.name), ())
+            on_node = jobs.get((node.engine, node.name), ())
             rows.append(EngineNodeRow(node, state, closed, on_node, bool(listing.error), format_options(node.labels)))
     return sorted(
         rows,
@@ -189,19 +185,17 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
         self._asking.discard(engine)
         self._outdated.set()
 
-    async def _read_queue(self) -> list[Job]:
+    async def _read_queue(self) -> JobsByNode:
         """Update the engines and the restrictions, and return the jobs that are on nodes."""
-        queue, found = self.context.queue, list[Job]()
+        queue = self.context.queue
         try:
             names = (*queue.jobs.engine_names(), "ssh")
             self.listings = {name: self.listings.get(name, EngineListing()) for name in names}
             queue.availability = queue.jobs.node_restrictions()
-            while page := queue.jobs.list(states=PLACED, limit=JOBS_PER_READ, skip=len(found)):
-                found += page
-                await asyncio.sleep(0.01)
+            return await queue.jobs.by_node()
         except GridtuiError as error:
             self.set_message(str(error))
-        return found
+            return {}
 
     async def _merge(self) -> None:
         while await self._outdated.wait():
@@ -254,7 +248,7 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
     def default_detail(self) -> list[StyledText]:
         if (row := self.table.selected) is None:
             return []
-        ids = " ".join(str(job.id) for job in row.jobs[:5]) + " …" * (len(row.jobs) > 5)
+        ids = " ".join(map(str, row.jobs[:5])) + " …" * (len(row.jobs) > 5)
         spans = (
             (row.node.name, "strong"),
             _format_state(row),
@@ -285,10 +279,7 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
         if row.node.name in self.context.fleet.nodes:
             navigator.open_node(row.node.name)
         elif row.jobs:
-            entries = [
-                MenuEntry(str(job.id), partial(navigator.open_job, job.id), f"{job.name}  {format_engine(job)}")
-                for job in row.jobs[:MAX_MENU_JOBS]
-            ]
+            entries = [MenuEntry(f"job {id}", partial(navigator.open_job, id)) for id in row.jobs[:MAX_MENU_JOBS]]
             self.app.push_screen(MenuScreen(f"Jobs on {row.node.name}", entries))
         else:
             self.show_message(f"{row.node.name} is not in the inventory and has no jobs of this queue", "text")
