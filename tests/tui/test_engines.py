@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
@@ -90,6 +91,19 @@ async def test_drains_are_confirmed_and_forwarded() -> None:
         fleet.jobs.drain_refusals = {}
         await agree(pilot, app, "D")
         await until(pilot, lambda: fleet.jobs.forwarded == [(["pool-a-9"], True), (["pool-a-9"], False)])
+
+
+async def test_a_late_refusal_reaches_the_user_on_another_screen(monkeypatch: pytest.MonkeyPatch) -> None:
+    fleet, app = cluster_board()
+    answer = asyncio.Future[dict[str, str]]()
+    monkeypatch.setattr(fleet.jobs, "forward_drain", lambda *_: answer)
+    async with app.run_test(size=WIDE) as pilot:
+        screen = await open_nodes(pilot, app)
+        await agree(pilot, app, "D")
+        await pilot.press("escape", "J")
+        await until(pilot, lambda: not screen.is_attached)
+        answer.set_result({"pool-a-9": "forbidden"})
+        await until(pilot, lambda: "forbidden" in str(notifications(app)))
 
 
 async def test_read_only_mode_refuses_a_drain() -> None:

@@ -67,7 +67,7 @@ def confirm_change(
 
 def toggle_drain(context: DashboardContext, node: str, on_message: MessageCallback) -> None:
     """Drain a node, or undrain it if it is drained or quarantined. The change is then forwarded to the node's engines."""
-    queue, engines = context.queue, ""
+    queue, page, engines = context.queue, context.app.screen, ""
     known = queue.availability.get(node)
     drain = known is None or not (known.drained or known.quarantined)
     with queue.reading():
@@ -89,9 +89,11 @@ def toggle_drain(context: DashboardContext, node: str, on_message: MessageCallba
             refusals = {node: str(error)}
         if refusals:
             context.activity.record_change(f"{'drain' if drain else 'undrain'} {node} in {engines}", [node], refusals)
-            on_message(describe_refusals(refusals, drain, "".join)[0], "critical")
-        else:
-            on_message(done, "ok")
+        message = "".join(describe_refusals(refusals, drain, "".join)) or done
+        if page.is_attached and page.is_current:
+            on_message(message, "critical" if refusals else "ok")
+        elif refusals:  # the answer can take longer than the user stays
+            context.app.warn(message)
 
     def change() -> str:
         queue.jobs.drain(node, DRAIN_REASON) if drain else queue.jobs.undrain(node)

@@ -79,7 +79,7 @@ def format_attempts(found: Sequence[Attempt], chosen: int, now: float, cells: in
                 (mark, "primary"),
                 (text.fit(str(attempt.key.attempt), 3), "strong"),
                 (text.fit(attempt.node, node) + " ", "text"),
-                (text.fit(attempt.level.word if attempt.level is not None else "", 10), "dim"),
+                (text.fit(attempt.level.word if attempt.level is not None and attempt.node else "", 10), "dim"),
                 (text.fit(format_elapsed(seconds) if seconds is not None else "", 7, right=True) + " ", "dim"),
                 (text.fit(label, 10), role),
             )
