@@ -64,6 +64,8 @@ class Selection:
     needs: frozenset[RequiredData]
     _root: _Operand
     _leave: Selection | None = None
+    fields: frozenset[str] = frozenset()
+    """The metrics, facts and labels that its conditions test."""
 
     def bind(self, inventory: Inventory) -> NodeMatcher:
         """Resolve names, groups and labels once. Raises SelectionError for unknown ones."""
@@ -92,7 +94,7 @@ class Selection:
         """Return this selection without the nodes that `leave` selects."""
         if self._leave is not None:
             raise ValueError("a selection can have only one exclusion")
-        return Selection(self.text, self.needs | leave.needs, self._root, leave)
+        return Selection(self.text, self.needs | leave.needs, self._root, leave, self.fields | leave.fields)
 
     def _bounds(self, inventory: Inventory) -> _Bounds:
         bounds = _bounds(self._root, self.text, inventory)
@@ -132,9 +134,8 @@ def select(text: str, inventory: Inventory | None = None) -> Selection:
         raise parser.build_error("unmatched `)`")
     for condition in parser.conditions:
         conditions.check(condition, text)
-    parsed = Selection(
-        text, frozenset(need for condition in parser.conditions for need in conditions.required_data(condition)), root
-    )
+    needs = frozenset(need for condition in parser.conditions for need in conditions.required_data(condition))
+    parsed = Selection(text, needs, root, fields=frozenset(condition.field for condition in parser.conditions))
     if inventory is not None:
         parsed.bind(inventory)
     return parsed
