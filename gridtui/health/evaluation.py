@@ -79,6 +79,39 @@ class Observation:
 
 def evaluate(health: HealthState, observation: Observation, rules: Rules) -> HealthState:
     """Return the node's next health state, which includes its verdict."""
+    return _evaluate_healthy(health, observation, rules) or _evaluate_fully(health, observation, rules)
+
+
+def _evaluate_healthy(health: HealthState, observation: Observation, rules: Rules) -> HealthState | None:
+    """A short path for a node that was and remains healthy; None for any other. It reuses the verdict object."""
+    verdict, levels, metrics, history = health.verdict, health.levels, observation.metrics, health.history
+    pause = observation.time - health.time
+    if (
+        health.source_rules is not rules.metrics  # also excludes stored states
+        or verdict.state is not State.OK
+        or verdict.reasons  # without any, all triggers are off and none is counting
+        or verdict.mute
+        or verdict.blamed
+        or verdict.maintenance != rules.maintenance
+        or any(history)
+        or not (health.time and 0 <= pause <= _MIN_GAP and observation.reach.up)
+        or metrics is None
+        or len(metrics) <= len(MEASURED_BY_MONITOR)
+    ):
+        return None
+    get = metrics.get
+    for name, (low, high) in rules.zones.items():
+        if (value := get(name)) is not None and not (low <= value <= high and name in levels):
+            return None
+    if len(history) < FLAP_WINDOW:
+        history = (*history, int(State.OK))
+    pace = max(0.9 * health.pace, pause)
+    return HealthState(
+        verdict, observation.time, pace, True, INACTIVE, INACTIVE, levels, history, health.limits, rules.metrics
+    )
+
+
+def _evaluate_fully(health: HealthState, observation: Observation, rules: Rules) -> HealthState:
     now = observation.time or observation.reach.time
     health = _advance_time(_reset_changed_rules(health, rules), now)
     reach, metrics = observation.reach, observation.metrics
@@ -135,6 +168,8 @@ def has_changed(before: Verdict | None, after: Verdict) -> bool:
     """
     if before is None:
         return after.state is not State.OK
+    if before is after:
+        return False
     if before.flapping and after.flapping:
         return _is_muted(before) != _is_muted(after) or (before.blamed is None) != (after.blamed is None)
     return _change_key(before) != _change_key(after)
@@ -160,7 +195,7 @@ def _reset_changed_rules(health: HealthState, rules: Rules) -> HealthState:
     """Drop the state of rules whose thresholds changed, so that new thresholds apply immediately."""
     if health.source_rules is rules.metrics:
         return health
-    limits = {name: f"{rule.warn or ''}/{rule.crit or ''}" for name, rule in rules.metrics.items()}
+    limits = rules.limits
     levels = {
         name: level
         for name, level in health.levels.items()

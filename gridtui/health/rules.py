@@ -153,6 +153,8 @@ class Rules:
     """`Node.maintenance`."""
     zones: Mapping[str, tuple[float, float]] = field(init=False, default_factory=dict)
     """The acceptable interval of each metric, so that most values need only one comparison."""
+    limits: Mapping[str, str] = field(init=False, default_factory=dict)
+    """The thresholds of each metric as text."""
 
     def undamped(self) -> Rules:
         """Return the same thresholds without debouncing or margins."""
@@ -162,6 +164,8 @@ class Rules:
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "zones", {name: _zone(rule) for name, rule in self.metrics.items()})
+        limits = {name: f"{rule.warn or ''}/{rule.crit or ''}" for name, rule in self.metrics.items()}
+        object.__setattr__(self, "limits", limits)
 
 
 def _zone(rule: Rule) -> tuple[float, float]:

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Protocol
 
 from .. import probes
 from ..errors import ProbeError, ShellError, SshError
-from ..model import Node, Sample, duration
+from ..model import Node, PingMethod, Sample, duration
+from ..ping.icmp import run_callback
 
 if TYPE_CHECKING:
     from ..settings import Intervals
@@ -25,10 +26,18 @@ SKIP_DURATION = 600.0
 """Seconds for which a hung probe is skipped."""
 REFRESH_GAP = 0.5
 """Minimum seconds between a refresh and other samples. Rates over a shorter time are mostly noise."""
+BATCH_SLOT = 0.1
+"""Seconds. Requests are sent at multiples of this, because work in batches finds its code in the CPU's caches.
+
+Requests that also measure the round trip are not batched.
+"""
+MAX_BATCH = 64
+"""Replies that are processed without a pause: about 10 ms."""
 
 
 class SampleListener(Protocol):
     node: Node
+    method: PingMethod
 
     @property
     def logins_pending(self) -> bool:
@@ -41,15 +50,47 @@ class SampleListener(Protocol):
         """Check whether a silent node is still reachable."""
 
 
+class ReplyBatch:
+    """Parses the replies of many channels in a row, and then evaluates them in a row. One at a time costs twice the CPU."""
+
+    def __init__(self) -> None:
+        self.enabled = False
+        self._channels: list[ProbeChannel] = []
+        self._timer: asyncio.TimerHandle | None = None
+
+    def add(self, channel: ProbeChannel) -> None:
+        self._channels.append(channel)
+        if not self.enabled or len(self._channels) >= MAX_BATCH:
+            self.flush()
+        elif self._timer is None:
+            loop = asyncio.get_running_loop()
+            # Just before the next requests, whose replies should be read promptly.
+            self._timer = loop.call_at((loop.time() // BATCH_SLOT + 0.999) * BATCH_SLOT, self.flush)
+
+    def flush(self) -> None:
+        if self._timer:
+            self._timer.cancel()
+        channels, self._channels, self._timer = self._channels, [], None
+        loop = asyncio.get_running_loop()
+        for step in (ProbeChannel.parse_reply, ProbeChannel.deliver_sample):
+            for channel in channels:
+                run_callback(loop, step, channel)
+
+
 class ProbeChannel:
     """The probe loop on one connection. Detects overdue replies."""
 
-    def __init__(self, watch: SampleListener, intervals: Intervals, skip: frozenset[str]) -> None:
+    def __init__(self, watch: SampleListener, intervals: Intervals, skip: frozenset[str], batch: ReplyBatch) -> None:
         self.hung_probes: frozenset[str] = frozenset()
         """After a ProbeError: the probes that hung."""
         self.answered_at = -1.0
         self._watch = watch
         self._skip = skip
+        self._batch = batch
+        self._reply: tuple[probes.Block, float] | None = None
+        """A block that waits in the batch, and the time of its request."""
+        self._sample: Sample | None = None
+        self._round_trip = 0.0
         self._intervals = intervals
         self._loop = asyncio.get_running_loop()
         self._nonce = probes.new_nonce()
@@ -59,7 +100,7 @@ class ProbeChannel:
         self._channel: Channel | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._pending: tuple[probes.Tier, float, float] | None = None
-        self._slow_at = self._gpu_at = -1e9
+        self._slow_at = self._gpu_at = self._due = -1e9
         self._gpus = False
         self._refresh_timer: asyncio.TimerHandle | None = None
         self._refresh_wanted = self._refresh_sent = False
@@ -77,6 +118,7 @@ class ProbeChannel:
 
     def close(self) -> None:
         """End the loop on the node by closing its input."""
+        self._reply = self._sample = None
         for timer in (self._timer, self._refresh_timer):
             if timer:
                 timer.cancel()
@@ -136,12 +178,16 @@ class ProbeChannel:
         intervals = self._intervals
         now = self._loop.time()
         interval = watch.node.interval or intervals.fast
-        self._timer = self._loop.call_at(now + interval, self._on_timer)
+        # Keep the pace despite late timers, but do not catch up on missed samples.
+        self._due = self._due + interval if abs(now - self._due) < interval / 2 else now + interval
+        batched = self._batch.enabled and interval >= 10 * BATCH_SLOT and watch.method is not PingMethod.SSH
+        self._timer = self._loop.call_at(self._due - self._due % BATCH_SLOT if batched else self._due, self._on_timer)
+        soon = now + min(BATCH_SLOT, interval / 2)  # the previous timer may have been later than this one
         if self._pending:
             requested_at = self._pending[1]
             if now - requested_at > SILENCE_TIMEOUT:
                 watch.verify_reach()
-            if now - requested_at > intervals.overdue:
+            if soon - requested_at > intervals.overdue:
                 self.hung_probes = find_hung_probes(self._decoder) - self._skip
                 self._end(ProbeError(f"no sample received for {duration(now - requested_at)}"))
             return
@@ -151,16 +197,18 @@ class ProbeChannel:
             self._ended.set_result(None)
             return
         slow = watch.node.slow_interval or intervals.slow
-        if now - self._slow_at >= slow:
+        if soon - self._slow_at >= slow:
             self._slow_at = self._gpu_at = now
             self._request(probes.Tier.SLOW)
-        elif self._gpus and now - self._gpu_at >= intervals.gpu:
+        elif self._gpus and soon - self._gpu_at >= intervals.gpu:
             self._gpu_at = now
             self._request(probes.Tier.GPU)
         else:
             self._request(probes.Tier.FAST)
 
     def _request(self, tier: probes.Tier) -> None:
+        if self._reply:
+            self._batch.flush()
         if self._refresh_timer:
             self._refresh_timer.cancel()
             self._refresh_timer = None
@@ -172,20 +220,29 @@ class ProbeChannel:
             self._channel.write(self._decoder.tick(tier))
 
     def _on_reply(self, block: probes.Block) -> None:
-        now = self._loop.time()
-        wall = time.time()
-        self.answered_at = now
-        pending = self._pending
-        self._pending = None
-        seconds = now - pending[1] if pending else 0.0
-        sample = self._reading.sample(block, wall, pending[2] if pending else wall)
-        if block.tier is probes.Tier.SLOW:
-            self._gpus = sample.metrics.get("gpu.count", 0) > 0
-        self._watch.on_sample(sample, seconds, self._reading.slow_metrics if self._refresh_sent else ())
+        self.answered_at = now = self._loop.time()
+        pending, self._pending = self._pending, None
+        self._round_trip = now - pending[1] if pending else 0.0
+        self._reply = block, pending[2] if pending else block.ended
+        self._batch.add(self)
         if self._refresh_wanted:
             self.refresh()
 
+    def parse_reply(self) -> None:
+        if self._reply:
+            (block, sent), self._reply = self._reply, None
+            self._sample = self._reading.sample(block, block.ended, sent)
+            if block.tier is probes.Tier.SLOW:
+                self._gpus = self._sample.metrics.get("gpu.count", 0) > 0
+
+    def deliver_sample(self) -> None:
+        if sample := self._sample:
+            self._sample = None
+            self._watch.on_sample(sample, self._round_trip, self._reading.slow_metrics if self._refresh_sent else ())
+
     def _end(self, error: SshError | ProbeError) -> None:
+        if self._reply:
+            self._batch.flush()
         if not self._ended.done():
             self._ended.set_exception(error)
 

@@ -13,7 +13,8 @@ BUFFER_LENGTH = 300
 """Values per metric: ten minutes at the default interval of 2 s."""
 
 _INDEX = {name: index for index, name in enumerate(PLOTTED_METRICS)}
-_EMPTY = array("f", [math.nan]) * (BUFFER_LENGTH * len(PLOTTED_METRICS))
+_WIDTH = len(PLOTTED_METRICS)
+_EMPTY = array("f", [math.nan]) * (BUFFER_LENGTH * _WIDTH)
 
 
 class PingBuffer:
@@ -22,38 +23,31 @@ class PingBuffer:
     __slots__ = ("_values", "count")
 
     def __init__(self) -> None:
-        self._values = array("d")
+        self._values = array("d", [math.nan]) * BUFFER_LENGTH
         self.count = 0
         """Total number of values added."""
 
     def add(self, rtt: float | None) -> None:
         """Add a round trip; None means lost."""
-        self._append(math.inf if rtt is None else rtt)
+        self._values[self.count % BUFFER_LENGTH] = math.inf if rtt is None else rtt
+        self.count += 1
 
     def add_gap(self, count: int) -> None:
         """Record `count` pings as not sent."""
         for _ in range(min(count, BUFFER_LENGTH)):
-            self._append(math.nan)
-
-    def _append(self, value: float) -> None:
-        if self.count < BUFFER_LENGTH:
-            self._values.append(value)
-        else:
-            self._values[self.count % BUFFER_LENGTH] = value
-        self.count += 1
+            self.add(math.nan)
 
     def values(self, unsent: int = 0) -> Sequence[float]:
         """Return the buffered values, oldest first, followed by `unsent` NaNs."""
-        at = self.count % BUFFER_LENGTH if self.count > BUFFER_LENGTH else 0
-        values = self._values[at:] + self._values[:at]
+        values = _read_ring(self._values, self.count, BUFFER_LENGTH)
         return (values + array("d", [math.nan]) * min(unsent, BUFFER_LENGTH))[-BUFFER_LENGTH:] if unsent else values
 
     def newest(self, count: int) -> Sequence[float]:
-        return self.values()[-count:] if count > 0 else array("d")
+        return _read_ring(self._values, self.count, count)
 
 
 class MetricBuffer:
-    """Recent values of all metrics in one flat float32 array: 10.8 kB per node."""
+    """Recent values of all metrics in one flat float32 array, one row per sample: 10.8 kB per node."""
 
     __slots__ = ("_count", "_values")
 
@@ -63,12 +57,12 @@ class MetricBuffer:
 
     def add(self, metrics: Mapping[str, float]) -> None:
         """Add one sample; absent metrics become NaN."""
-        at = self._count % BUFFER_LENGTH
+        at = self._count % BUFFER_LENGTH * _WIDTH
         values = self._values
         get = metrics.get
         for name in PLOTTED_METRICS:
             values[at] = get(name, math.nan)
-            at += BUFFER_LENGTH
+            at += 1
         self._count += 1
 
     @property
@@ -83,18 +77,15 @@ class MetricBuffer:
 
     def values(self, metric: str) -> Sequence[float]:
         """Return the values of `metric`, oldest first. Raises KeyError if it is not buffered."""
-        start = _INDEX[metric] * BUFFER_LENGTH
-        ring = self._values[start : start + BUFFER_LENGTH]
-        if self._count < BUFFER_LENGTH:
-            return ring[: self._count]
-        at = self._count % BUFFER_LENGTH
-        return ring[at:] + ring[:at]
+        return self.newest(metric, BUFFER_LENGTH)
 
     def newest(self, metric: str, count: int) -> Sequence[float]:
-        """Return the newest `count` values in no particular order. Raises KeyError if `metric` is not buffered."""
-        start, at = _INDEX[metric] * BUFFER_LENGTH, self._count % BUFFER_LENGTH
-        count = min(count, BUFFER_LENGTH, self._count)
-        found = self._values[start + max(0, at - count) : start + at]
-        return (
-            found if at >= count else found + self._values[start + BUFFER_LENGTH - (count - at) : start + BUFFER_LENGTH]
-        )
+        """Like `values`, for the newest `count` values."""
+        return _read_ring(self._values, self._count, count, _INDEX[metric], _WIDTH)
+
+
+def _read_ring(ring: array[float], added: int, count: int, column: int = 0, width: int = 1) -> array[float]:
+    """Return one column of the newest `count` rows, oldest first."""
+    end = added % BUFFER_LENGTH * width
+    start = end - min(count, added, BUFFER_LENGTH) * width + column
+    return ring[start:end:width] if start >= 0 else ring[start::width] + ring[column:end:width]

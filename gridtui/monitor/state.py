@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from .. import health, ping
 from ..events import Event, FactsReceived, NodeRebooted
 from ..health.rules import PROBE
 from ..model import Facts, Layer, Node, PingMethod, Reach, Reason, RoundTrips, Sample, State, Status, Verdict
+from ..probes.sampler import SampleMetrics
 from .history import MetricBuffer, PingBuffer
 
 if TYPE_CHECKING:
@@ -50,30 +51,6 @@ class NodeSource(Protocol):
     async def close(self) -> None: ...
 
 
-class _MergedMetrics(Mapping[str, float]):
-    """Ping and sample metrics as one mapping. Avoids a copy for every sample of every node."""
-
-    __slots__ = ("_sampled", "_trips")
-
-    def __init__(self, trips: dict[str, float], sampled: Mapping[str, float]) -> None:
-        self._trips = trips
-        self._sampled = sampled
-
-    def __getitem__(self, name: str) -> float:
-        return self._trips[name] if name in self._trips else self._sampled[name]
-
-    def get(self, name: str, default: Any = None) -> Any:
-        value = self._trips.get(name)
-        return self._sampled.get(name, default) if value is None else value
-
-    def __iter__(self) -> Iterator[str]:
-        yield from self._trips
-        yield from self._sampled
-
-    def __len__(self) -> int:
-        return len(self._trips) + len(self._sampled)
-
-
 def trip_metrics(trips: RoundTrips) -> dict[str, float]:
     """Return the known ping metrics: times in seconds, `loss` in percent."""
     values = {
@@ -87,8 +64,18 @@ def trip_metrics(trips: RoundTrips) -> dict[str, float]:
     return {name: value for name, value in values.items() if value is not None}
 
 
+def _get_eager_metrics(sample: Sample) -> Mapping[str, float]:
+    """Return at least all metrics but `cpu.core`, as a plain dictionary where possible."""
+    return sample.metrics.eager if type(sample.metrics) is SampleMetrics else sample.metrics
+
+
 class MonitoredNode:
     """One node's reachability, sample, facts, history and verdict."""
+
+    __slots__ = (
+        "_host", "_last_ping_at", "_recent", "facts", "history", "method", "node", "outage", "published", "reach", "ring", "rules",
+        "sample", "state",
+    )  # fmt: skip
 
     def __init__(self, node: Node, rules: health.Rules, host: NodeHost, method: PingMethod = PingMethod.ICMP) -> None:
         self.node = node
@@ -161,29 +148,35 @@ class MonitoredNode:
         self._host.on_change(self)
 
     def add_ping(self, rtt: float | None) -> None:
-        self.ring.add_gap(self._count_unsent())
-        self._last_ping_at = time.time()
+        now = time.time()
+        if now - self._last_ping_at > GAP_MARGIN:
+            self.ring.add_gap(self._count_unsent())
+        self._last_ping_at = now
         self.ring.add(rtt)
         self._recent.add(rtt)
 
     def add_sample(self, sample: Sample, rechecked: Container[str] = ()) -> None:
         """Record a sample, which also marks the node as up. `rechecked`: see `health.Observation`."""
-        previous = self.sample
-        if previous and previous.boot_id and sample.boot_id and previous.boot_id != sample.boot_id:
+        self._store_sample(sample)
+        if not self.reach.up:
+            self.reach = Reach(sample.time, method=self.method)
+        metrics = trip_metrics(self.trips())
+        metrics.update(sample.metrics if "cpu.core" in self.rules.zones else _get_eager_metrics(sample))
+        if self._host.skew and "clock" in metrics:
+            metrics["clock"] -= self._host.skew
+        self.evaluate(health.Observation(self.reach, metrics, sample.parts, sample.time, False, rechecked))
+
+    def _store_sample(self, sample: Sample) -> None:
+        previous, self.sample = self.sample, sample
+        if previous and previous.boot_id != sample.boot_id and previous.boot_id and sample.boot_id:
             self._host.emit(NodeRebooted(sample.time, self.node.name))
-        self.sample = sample
-        if previous and not self.reach.failed:  # while down, each failed attempt already added a gap
-            self.history.add_gap(self._count_missed(previous.time, self.sample_interval))
-        self.history.add(sample.metrics)
+        # While the node was down, each failed attempt already added a gap.
+        if previous and not self.reach.failed and (missed := self._count_missed(previous.time, self.sample_interval)):
+            self.history.add_gap(missed)
+        self.history.add(_get_eager_metrics(sample))
         if not self.reach.up:
             # Pings lost while the node was down must not raise a loss alert.
             self._recent = ping.RoundTripRing(PING_WINDOW)
-            self.reach = Reach(sample.time, method=self.method)
-        ping_metrics = trip_metrics(self.trips())
-        if self._host.skew and "clock" in sample.metrics:
-            ping_metrics["clock"] = sample.metrics["clock"] - self._host.skew
-        metrics = _MergedMetrics(ping_metrics, sample.metrics)
-        self.evaluate(health.Observation(self.reach, metrics, sample.parts, sample.time, rechecked=rechecked))
 
     def mark_down(self, layer: Layer, error: str) -> None:
         now = time.time()

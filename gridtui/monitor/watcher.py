@@ -16,7 +16,7 @@ from .. import health, ping, probes
 from ..errors import NameServerError, PingError, ProbeError, ResolveError, ShellError, SshError
 from ..events import MessageLogged
 from ..model import Facts, Layer, Node, PingMethod, Reach, Sample
-from .channel import SHELL_HINT, ProbeChannel
+from .channel import SHELL_HINT, ProbeChannel, ReplyBatch
 from .state import NETWORK_LAYERS, MonitoredNode, NodeHost
 from .state import trip_metrics as trip_metrics
 
@@ -53,15 +53,19 @@ MAX_INITIAL_LOSSES = 3
 PROBE_PAUSE = 30.0
 """Seconds before a failed channel is reopened; the cause is the shell, not the network."""
 FACTS_TIMEOUT = 20.0
+MIN_BATCH_NODES = 100
 
 
 class NodeWatcher(MonitoredNode):
     """Monitors one node. `run` is its main task; the rest runs in callbacks from the event loop."""
 
-    def __init__(self, node: Node, rules: health.Rules, host: NodeHost, pool: Pool, pinger: ping.Pinger | None) -> None:
+    def __init__(
+        self, node: Node, rules: health.Rules, host: NodeHost, pool: Pool, pinger: ping.Pinger | None, batch: ReplyBatch
+    ) -> None:
         super().__init__(node, rules, host, PingMethod.LOCAL if node.local else PingMethod.ICMP)
         self._pool = pool
         self._pinger = pinger
+        self._batch = batch
         self._loop = asyncio.get_running_loop()
         self._endpoint: Endpoint | None = None
         self._address = ""
@@ -76,7 +80,7 @@ class NodeWatcher(MonitoredNode):
         self._pings_lost = 0
         self._ping_answered = False
         self._verification: asyncio.Task[None] | None = None
-        self._retry = asyncio.Event()
+        self._retry: asyncio.Event | None = None
 
     @property
     def logins_pending(self) -> bool:
@@ -142,8 +146,12 @@ class NodeWatcher(MonitoredNode):
 
     def retry(self) -> None:
         self._pool.forget(self.node)
-        self._pool.wake(self.node)
-        self._retry.set()
+        self._end_waiting()
+
+    def _end_waiting(self) -> None:
+        self.wake()
+        if self._retry:
+            self._retry.set()
 
     def wake(self) -> None:
         self._pool.wake(self.node)
@@ -205,7 +213,7 @@ class NodeWatcher(MonitoredNode):
         self._skip = frozenset()
         try:
             while connection.is_open:
-                channel = self._channel = ProbeChannel(self, self._host.intervals, self._skip)
+                channel = self._channel = ProbeChannel(self, self._host.intervals, self._skip, self._batch)
                 try:
                     await channel.follow(connection)
                     self._skip = frozenset()
@@ -244,7 +252,7 @@ class NodeWatcher(MonitoredNode):
 
     async def _wait(self, seconds: float | None, connection: Connection | None = None) -> None:
         """Wait for a retry, for `seconds`, or until `connection` closes."""
-        self._retry.clear()
+        self._retry = asyncio.Event()
         waits: list[asyncio.Future[object]] = [asyncio.ensure_future(self._retry.wait())]
         if connection is not None:
             waits.append(asyncio.ensure_future(connection.closed()))
@@ -262,8 +270,7 @@ class NodeWatcher(MonitoredNode):
             self._ping_answered = True
             self._pings_lost = 0
             if self.reach.failed in NETWORK_LAYERS:
-                self._pool.wake(self.node)
-                self._retry.set()
+                self._end_waiting()
             return
         self._pings_lost += 1
         if self._ping_answered or self._pings_lost <= MAX_INITIAL_LOSSES:
@@ -330,6 +337,7 @@ class SshSource:
         self._pool = pool
         self._pinger: ping.Pinger | None = None
         self._pinger_tried = False
+        self._batch = ReplyBatch()
         self._runs: dict[str, tuple[NodeWatcher, asyncio.Task[None]]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -344,10 +352,11 @@ class SshSource:
                 self._pinger = ping.Pinger.open()
             except PingError as error:
                 host.emit(MessageLogged(time.time(), None, str(error)))
-        watch = NodeWatcher(node, rules, host, self._pool, self._pinger)
+        watch = NodeWatcher(node, rules, host, self._pool, self._pinger, self._batch)
         task = asyncio.create_task(self._run(watch, host))
         self._runs[node.name] = watch, task
         self._tasks.add(task)
+        self._batch.enabled = len(self._runs) >= MIN_BATCH_NODES
         return watch
 
     def remove(self, name: str) -> None:

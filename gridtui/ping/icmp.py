@@ -387,7 +387,7 @@ class IcmpTransport:
 
 
 def run_callback(loop: asyncio.AbstractEventLoop, deliver: Callable[..., None], *arguments: Any) -> None:
-    """Run a callback and pass exceptions to the loop's handler, so that other echoes continue."""
+    """Run a callback and pass exceptions to the loop's handler, so that other callbacks still run."""
     try:
         deliver(*arguments)
     except Exception as error:

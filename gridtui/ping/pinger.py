@@ -24,6 +24,9 @@ _GOLDEN: Final = 0.6180339887498949
 _BATCH_RATE: Final = 25.0
 """Echoes per second above which replies are read once per tick: waking the loop costs ten times more than reading."""
 
+_BATCH_SLOT: Final = 0.1
+"""Above `_BATCH_RATE`, echoes are sent at multiples of this many seconds, so that the loop wakes less often."""
+
 _MAX_DELAY: Final = 0.25
 """Echoes that are more seconds late are skipped, to avoid a burst after the loop was blocked."""
 
@@ -146,6 +149,8 @@ class Pinger:
         self._watches[key] = watch
         self._phase = (self._phase + _GOLDEN) % 1.0
         watch.next = loop.time() + self._phase * interval
+        if self._rate > _BATCH_RATE and interval >= 10 * _BATCH_SLOT and self.method is not PingMethod.TCP:
+            watch.next += _BATCH_SLOT - watch.next % _BATCH_SLOT - TICK / 2
         self._wheel.add(watch.next, self._send_due, watch, None)
         self._rate += 1 / interval
         self._update_read_mode()

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections import deque
-from itertools import islice
+from array import array
 
 from ..model import PingMethod, RoundTrips
 
@@ -11,9 +10,9 @@ _NAN = float("nan")
 
 
 class RoundTripRing:
-    """The newest `size` echoes. `add` and `trips` cost about a microsecond each, whatever the size."""
+    """The newest `size` echoes. `add` and `trips` cost about a microsecond each."""
 
-    __slots__ = ("_answered", "_jitter", "_last", "_max", "_min", "_sum", "_window", "count", "size")
+    __slots__ = ("_answered", "_jitter", "_last", "_max", "_min", "_sum", "_trips", "_window", "count", "size")
 
     def __init__(self, size: int) -> None:
         if size < 1:
@@ -21,9 +20,9 @@ class RoundTripRing:
         self.size = size
         self.count = 0
         """The total number of echoes added."""
-        self._window: deque[float] = deque()
+        self._window = array("d")
         """Every echo in seconds, oldest first, NaN where lost."""
-        self._answered: deque[int] = deque()
+        self._answered = array("q")
         """Only the answered echoes, in nanoseconds."""
         self._sum = 0
         self._jitter = 0
@@ -31,6 +30,7 @@ class RoundTripRing:
         self._min: int | None = None
         self._max: int | None = None
         self._last: float | None = None
+        self._trips: RoundTrips | None = None
 
     def __len__(self) -> int:
         return len(self._window)
@@ -39,10 +39,10 @@ class RoundTripRing:
         """Add a round trip in seconds, or None for a loss. Drops the oldest entry when full."""
         window, answered = self._window, self._answered
         if len(window) == self.size:
-            oldest = window.popleft()
+            oldest = window.pop(0)
             if oldest == oldest:  # not NaN
                 self._forget()
-        self._last = rtt
+        self._last, self._trips = rtt, None
         self.count += 1
         if rtt is None:
             window.append(_NAN)
@@ -62,7 +62,7 @@ class RoundTripRing:
 
     def _forget(self) -> None:
         answered = self._answered
-        value = answered.popleft()
+        value = answered.pop(0)
         self._sum -= value
         if answered:
             self._jitter -= abs(value - answered[0])
@@ -74,6 +74,11 @@ class RoundTripRing:
 
     def trips(self, method: PingMethod) -> RoundTrips:
         """Return the statistics. Jitter compares consecutive answered echoes, and is None with fewer than two."""
+        if self._trips is None or self._trips.method is not method:
+            self._trips = self._compute_trips(method)
+        return self._trips
+
+    def _compute_trips(self, method: PingMethod) -> RoundTrips:
         answered = self._answered
         count = len(answered)
         if not count:
@@ -99,4 +104,4 @@ class RoundTripRing:
 
     def newest(self, count: int) -> list[float]:
         """The newest `count` values, in unspecified order."""
-        return list(islice(reversed(self._window), count))
+        return self.values()[::-1][:count]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, MutableMapping
 from dataclasses import dataclass
+from operator import sub
 
 from ..model import Unsupported
 from .frame import Tier
@@ -67,9 +68,9 @@ def count(text: bytes) -> int:
 
 def measure(out: MutableMapping[str, float], before: Times, after: Times) -> None:
     """Write usage between two samples into `out`. Times that decrease (iowait can, see proc(5)) count as 0."""
-    user, nice, system, idle, iowait, irq, softirq, steal = (
-        new - old if new > old else 0 for new, old in zip(after, before, strict=True)
-    )
+    user, nice, system, idle, iowait, irq, softirq, steal = [
+        ticks if ticks > 0 else 0 for ticks in map(sub, after, before)
+    ]
     total = user + nice + system + idle + iowait + irq + softirq + steal
     if total:
         out["cpu"] = 100.0 * (total - idle - iowait) / total

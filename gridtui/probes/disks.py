@@ -17,9 +17,9 @@ from .probe import Probe, malformed
 Counters = dict[bytes, tuple[int, int, int]]
 """Name to sectors read, sectors written, milliseconds in I/O, all since the boot."""
 
+# A pattern that starts with a literal is found much faster than one with `^`.
 _LINE = re.compile(
-    rb"^ *\d{1,7} +\d{1,7} (\S{1,64}) \d{1,20} \d{1,20} (\d{1,20}) \d{1,20} \d{1,20} \d{1,20} (\d{1,20}) \d{1,20} \d{1,20} (\d{1,20}) ",
-    re.M,
+    rb"\n *\d{1,7} +\d{1,7} (\S{1,64}) \d{1,20} \d{1,20} (\d{1,20}) \d{1,20} \d{1,20} \d{1,20} (\d{1,20}) \d{1,20} \d{1,20} (\d{1,20}) ",
 )
 _NVME_PATH = re.compile(rb" ((nvme\d{1,7})c\d{1,7}(n\d{1,7})) ")
 
@@ -42,11 +42,11 @@ def counters(text: bytes, devices: Devices) -> Counters:
     wanted = devices.disk
     found = {
         name: (int(read), int(written), int(busy))
-        for name, read, written, busy in _LINE.findall(text)[: 4 * MAX_DEVICES]
+        for name, read, written, busy in _LINE.findall(b"\n" + text)[: 4 * MAX_DEVICES]
         if wanted(name)
     }
     # NVMe multipath lists a namespace (nvme0n1) and each path to it (nvme0c0n1). New kernels count on both, old ones on the paths only.
-    for path, subsystem, number in _NVME_PATH.findall(text):
+    for path, subsystem, number in _NVME_PATH.findall(text) if b"nvme" in text else ():
         if path in found:
             namespace = subsystem + number
             found.pop(path if any(found.get(namespace, ())) else namespace, None)
@@ -76,7 +76,7 @@ def parse(
     if not text:
         return Unsupported("no /proc/diskstats")
     after = counters(text, devices or Devices())
-    if not after and _LINE.search(text) is None:
+    if not after and _LINE.search(b"\n" + text) is None:
         return malformed(text) if text.strip() else Unsupported("no disks")
     found: list[Disk] = []
     for name, new in list(after.items())[:MAX_DEVICES]:

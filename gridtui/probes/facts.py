@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from functools import lru_cache
 from types import MappingProxyType
 
 from ..model import Facts, Unsupported, clean
@@ -307,4 +308,10 @@ def _capabilities(parts: Mapping[str, bytes]) -> frozenset[str]:
     if flags & {b"vmx", b"svm"}:
         found.add("hardware-virtualisation")
     found.discard("")
-    return frozenset(found)
+    return _share(frozenset(found))
+
+
+@lru_cache(256)
+def _share(capabilities: frozenset[str]) -> frozenset[str]:
+    """Return an equal set that another node already has, if any."""
+    return capabilities

@@ -83,7 +83,7 @@ def new_nonce() -> str:
 
 def tick(tier: Tier, number: int) -> bytes:
     """Encode the request for a block."""
-    return b"%d %s\n" % (number, tier.value.encode())
+    return b"%d %s\n" % (number, tier.encode())
 
 
 _TIERS = {tier.value.encode(): tier for tier in Tier}
@@ -132,18 +132,30 @@ class Decoder:
         """Add data received at wall-clock time `now` and return the completed blocks."""
         if self._error is not None:
             raise ProbeError(self._error)
+        data, now = data.replace(NEWLINE_SUBSTITUTE, b"\n"), time.time() if now is None else now
         try:
-            return self._feed(data, time.time() if now is None else now)
+            return self._read_whole(data, now) or self._feed(data, now)
         except ProbeError as error:
             self._error = error.message
             self._buffer.clear()
             raise
 
+    def _read_whole(self, data: bytes, now: float) -> list[Block] | None:
+        """A short path for data that is exactly the expected FAST block; None for any other."""
+        number = self._answered + 1
+        if self._buffer or self._header or number > self._requested or len(data) > self._limit:
+            return None
+        head, tail = b"%s%d fast -\n" % (self._begin, number), b"%s%d\n" % (self._end, number)
+        if not data.startswith(head) or not data.endswith(tail) or b"@" in (body := data[len(head) : -len(tail)]):
+            return None
+        self._answered, self._stray = number, 0
+        return [Block(number, Tier.FAST, MappingProxyType({FAST_SECTION: body}), None, 0.0, now, now, len(data))]
+
     def _feed(self, data: bytes, now: float) -> list[Block]:
         buffer = self._buffer
-        buffer += data.replace(NEWLINE_SUBSTITUTE, b"\n")
+        buffer += data
         blocks: list[Block] = []
-        while True:
+        while buffer:
             if self._header is None and not self._find_header(now):
                 break
             block = self._find_end(now)

@@ -47,7 +47,7 @@ def parse(text: bytes, arcstats: bytes = b"") -> MemoryUsage | Unsupported:
     top = _TOP.match(text)
     if top is None:
         return malformed(text) if text else Unsupported("no /proc/meminfo")
-    total, unused, available, buffers, cached = (int(group or 0) * 1024 for group in top.groups())
+    total, unused, available, buffers, cached = [int(group or 0) * 1024 for group in top.groups()]
     if not total:
         return malformed("MemTotal is 0")
     estimated = top[3] is None

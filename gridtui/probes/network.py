@@ -19,9 +19,8 @@ Counters = dict[bytes, tuple[int, int, int]]
 
 # face | bytes packets errs drop fifo frame compressed multicast | bytes packets errs drop fifo colls carrier compressed
 _LINE = re.compile(
-    rb"^ *([^\s:]{1,15}): *(\d{1,20}) +\d{1,20} +(\d{1,20}) +(\d{1,20}) +\d{1,20} +\d{1,20} +\d{1,20} +\d{1,20}"
+    rb"\n *([^\s:]{1,15}): *(\d{1,20}) +\d{1,20} +(\d{1,20}) +(\d{1,20}) +\d{1,20} +\d{1,20} +\d{1,20} +\d{1,20}"
     rb" +(\d{1,20}) +\d{1,20} +(\d{1,20}) +(\d{1,20}) ",
-    re.M,
 )
 
 
@@ -43,7 +42,7 @@ def counters(text: bytes, devices: Devices) -> Counters:
     wanted = devices.net
     return {
         name: (int(received), int(sent), int(a) + int(b) + int(c) + int(d))
-        for name, received, a, b, sent, c, d in _LINE.findall(text)[: 4 * MAX_DEVICES]
+        for name, received, a, b, sent, c, d in _LINE.findall(b"\n" + text)[: 4 * MAX_DEVICES]
         if wanted(name)
     }
 

@@ -6,13 +6,12 @@ controller, so details such as single cores are parsed on first access.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from dataclasses import dataclass
-from functools import partial
 from types import MappingProxyType
 from typing import Any
 
-from ..model import Cost, Sample, Unsupported
+from ..model import NOTHING, Cost, Sample, Unsupported
 from . import clock, cpu, devices, disks, load, memory, network, overhead, pressure, uptime
 from .catalogue import PROBES
 from .cpu import CORES, Times, cores
@@ -101,35 +100,95 @@ _SLOW = tuple(probe for probe in PROBES if probe.sections and probe is not devic
 _COST_WINDOW = 100  # blocks in the moving average of the cost
 _COST_MIN_BLOCKS = 8  # blocks needed to average out the 10 ms resolution
 _FILES = len(FAST_FILES)
+_FAST_PARTS = ("uptime", "load", "memory", "pressure", "cpu", "disks", "network")
 
 
-class LazyMapping(Mapping[str, Any]):
-    """A read-only mapping that computes some values on first access."""
+def _split_files(text: bytes) -> list[bytes]:
+    pieces = (text + b"\n").split(SEPARATOR)
+    return pieces if len(pieces) == _FILES else [b"wrong number of files"] * _FILES
 
-    __slots__ = ("_factories", "_values")
 
-    def __init__(self, values: dict[str, Any], factories: Mapping[str, Callable[[], Any]]) -> None:
-        self._values = values
-        self._factories = factories
+@dataclass(slots=True, eq=False, repr=False)
+class SampleParts(Mapping[str, Any]):
+    """`Sample.parts`. The fast parts are parsed on first access."""
 
-    def __getitem__(self, key: str) -> Any:
-        try:
-            return self._values[key]
-        except KeyError:
-            value = self._values[key] = self._factories[key]()
-            return value
+    text: bytes
+    before: Counters | None
+    """The baseline for rates, which is `seconds` old."""
+    seconds: float
+    known_devices: devices.Devices
+    slow: Mapping[str, Any]
+    _parsed: dict[str, Any] | None = None
 
-    def __contains__(self, key: object) -> bool:
-        return key in self._values or key in self._factories
+    def __getitem__(self, name: str) -> Any:
+        if name not in _FAST_PARTS:
+            return self.slow[name]
+        parsed = self._parsed = self._parsed or {}
+        if name not in parsed:
+            parsed[name] = self._parse(name)
+        return parsed[name]
+
+    def _parse(self, name: str) -> Any:
+        boot, up, loadavg, stat, meminfo, arcstats, diskstats, netdev, *stalls, _ = _split_files(self.text)
+        before = self.before
+        match name:
+            case "uptime":
+                return uptime.parse(boot, up)
+            case "load":
+                return load.parse(loadavg)
+            case "memory":
+                return memory.parse(meminfo, arcstats)
+            case "pressure":
+                return pressure.parse(*stalls)
+            case "cpu":
+                return cpu.parse(stat, (before.times, before.cores()) if before and before.times else None)
+            case "disks":
+                return disks.parse(diskstats, self.known_devices, before.disks if before else None, self.seconds)
+        return network.parse(netdev, self.known_devices, before.nets if before else None, self.seconds)
 
     def __iter__(self) -> Iterator[str]:
-        return iter({**self._values, **self._factories})
+        return iter((*_FAST_PARTS, *self.slow))
 
     def __len__(self) -> int:
-        return len(self._values.keys() | self._factories.keys())
+        return len(_FAST_PARTS) + len(self.slow)
 
     def __repr__(self) -> str:
-        return f"{type(self).__name__}({dict(self)!r})"
+        return repr(dict(self))
+
+
+class SampleMetrics(Mapping[str, float]):
+    """`Sample.metrics`: the values in `eager`, and `cpu.core`, which needs every core to be parsed."""
+
+    __slots__ = ("_parts", "eager")
+
+    def __init__(self, eager: dict[str, float], parts: SampleParts) -> None:
+        self.eager = eager
+        self._parts = parts
+
+    def get(self, name: str, default: Any = None) -> Any:
+        if name != "cpu.core" or "cpu" not in self.eager:
+            return self.eager.get(name, default)
+        return max(
+            (core.share for core in self._parts["cpu"].cores if core.share is not None), default=self.eager["cpu"]
+        )
+
+    def __getitem__(self, name: str) -> float:
+        value: float | None = self.get(name)
+        if value is None:
+            raise KeyError(name)
+        return value
+
+    def __contains__(self, name: object) -> bool:
+        return ("cpu" if name == "cpu.core" else name) in self.eager
+
+    def __iter__(self) -> Iterator[str]:
+        return iter((*self.eager, "cpu.core") if "cpu" in self.eager else self.eager)
+
+    def __len__(self) -> int:
+        return len(self.eager) + ("cpu" in self.eager)
+
+    def __repr__(self) -> str:
+        return repr(dict(self))
 
 
 class Sampler:
@@ -139,10 +198,9 @@ class Sampler:
         self.node = node
         self._before: Counters | None = from_json(counters)
         self._devices = devices.Devices()
-        self._slow_parts: dict[str, Any] = {}
+        self._slow_parts: dict[str, Any] = {"taken": NOTHING}
         self._slow_metrics: dict[str, Mapping[str, float]] = {}
         self._slow: dict[str, float] = {}
-        self._taken: dict[str, float] = {}
         self._overhead: tuple[Tier, float] | None = None
         self._means: dict[Tier, tuple[int, float]] = {}
 
@@ -161,28 +219,23 @@ class Sampler:
         Invalid output never raises: it is `Unsupported` in `parts` and missing from `metrics`. `parts["taken"]` holds the time of each slow
         part.
         """
-        pieces = (block.sections.get(FAST_SECTION, b"") + b"\n").split(SEPARATOR)
-        if len(pieces) != _FILES:
-            pieces = [b"wrong number of files"] * _FILES
-        boot, up, loadavg, stat, meminfo, arcstats, diskstats, netdev, psi_cpu, psi_memory, psi_io, own = pieces
+        text = block.sections.get(FAST_SECTION, b"")
+        boot, up, loadavg, stat, meminfo, arcstats, diskstats, netdev, *stalls, own = _split_files(text)
         if (section := block.sections.get("devices")) is not None:
             self._devices = devices.parse(section)
 
         out: dict[str, float] = {}
         age = uptime.parse(boot, up)
         averages = load.parse(loadavg)
-        parts: dict[str, Any] = {
-            "uptime": age,
-            "load": averages,
-            "memory": _put(out, memory.parse(meminfo, arcstats), memory.metrics),
-            "pressure": _put(out, pressure.parse(psi_cpu, psi_memory, psi_io), pressure.metrics),
-        }
+        if isinstance(usage := memory.parse(meminfo, arcstats), memory.MemoryUsage):
+            out.update(memory.metrics(usage))
+        if isinstance(stalled := pressure.parse(*stalls), pressure.Pressure):
+            out.update(pressure.metrics(stalled))
         if isinstance(averages, load.Load):
             out.update(load.metrics(averages))
             if cpus := cpu.count(stat):
                 out["load.cpu"] = averages.one / cpus
-        boot_id = ""
-        lazy: dict[str, Callable[[], float]] = {}
+        boot_id, before, seconds = "", None, 0.0
         if isinstance(age, uptime.Uptime):
             out["uptime"] = age.seconds
             boot_id = age.boot_id
@@ -194,48 +247,18 @@ class Sampler:
                 disks.counters(diskstats, self._devices),
                 network.counters(netdev, self._devices),
             )
-            factories = self._rates(out, lazy, after, diskstats, netdev)
-        else:
-            factories = {
-                "cpu": partial(cpu.parse, stat),
-                "disks": partial(disks.parse, diskstats),
-                "network": partial(network.parse, netdev),
-            }
+            before, seconds = self._advance_baseline(after)
+            if before is not None:
+                disks.measure(out, before.disks, after.disks, seconds)
+                network.measure(out, before.nets, after.nets, seconds)
+                if before.times is not None and after.times is not None:
+                    cpu.measure(out, before.times, after.times)
         if block.tier is not Tier.FAST or len(block.sections) > 1:
             self._take_slow(block, now, sent)
-        parts.update(self._slow_parts)
-        parts["taken"] = MappingProxyType(self._taken)
         out.update(self._slow)
+        parts = SampleParts(text, before, seconds, self._devices, self._slow_parts)
         cost = Cost(self._cost(block.tier, own), block.size, max(0.0, block.ended - sent))
-        return Sample(self.node, now, boot_id, LazyMapping(parts, factories), LazyMapping(out, lazy), cost)
-
-    def _rates(
-        self,
-        out: dict[str, float],
-        lazy: dict[str, Callable[[], float]],
-        after: Counters,
-        diskstats: bytes,
-        netdev: bytes,
-    ) -> dict[str, Callable[[], Any]]:
-        before, seconds = self._advance_baseline(after)
-        known = self._devices
-        if before is None:
-            return {
-                "cpu": partial(cpu.parse, after.stat),
-                "disks": partial(disks.parse, diskstats, known),
-                "network": partial(network.parse, netdev, known),
-            }
-        disks.measure(out, before.disks, after.disks, seconds)
-        network.measure(out, before.nets, after.nets, seconds)
-        if before.times is not None and after.times is not None:
-            cpu.measure(out, before.times, after.times)
-            if (total := out.get("cpu")) is not None:
-                lazy["cpu.core"] = partial(_busiest, before, after, total)
-        return {
-            "cpu": partial(_cpu, before, after),
-            "disks": partial(disks.parse, diskstats, known, before.disks, seconds),
-            "network": partial(network.parse, netdev, known, before.nets, seconds),
-        }
+        return Sample(self.node, now, boot_id, parts, SampleMetrics(out, parts), cost)
 
     def _advance_baseline(self, after: Counters) -> tuple[Counters | None, float]:
         """Return the baseline for rates and its age in seconds. None at first, after a reboot, or if the uptime did not advance."""
@@ -247,14 +270,14 @@ class Sampler:
             self._before = after
             return (before, seconds) if seconds > 0 else (None, 0.0)
         if before is not None:
-            self._slow_parts, self._slow_metrics, self._slow, self._taken = {}, {}, {}, {}
+            self._slow_parts, self._slow_metrics, self._slow = {"taken": NOTHING}, {}, {}
             self._overhead = None
         self._before = after
         return None, 0.0
 
     def _take_slow(self, block: Block, now: float, sent: float) -> None:
         # Copy, so that earlier samples do not change.
-        parts, taken = dict(self._slow_parts), dict(self._taken)
+        parts, taken = dict(self._slow_parts), dict(self._slow_parts["taken"])
         for probe in _SLOW:
             if probe.sections[0] in block.sections:
                 value = parse_safely(probe, *(block.sections.get(name, b"") for name in probe.sections))
@@ -269,7 +292,7 @@ class Sampler:
             offset = parts["clock"] = clock.measure(block, sent)
             taken["clock"] = now
             self._slow_metrics["clock"] = {} if isinstance(offset, Unsupported) else clock.metrics(offset)
-        self._slow_parts, self._taken = parts, taken
+        self._slow_parts = {**parts, "taken": MappingProxyType(taken)}
         self._slow = {name: value for found in self._slow_metrics.values() for name, value in found.items()}
 
     def _cost(self, tier: Tier, own: bytes) -> float | None:
@@ -287,19 +310,3 @@ class Sampler:
         self._overhead = (tier, spent)
         count, mean = self._means.get(tier, (0, 0.0))
         return mean if count >= (_COST_MIN_BLOCKS if tier is Tier.FAST else 1) else None
-
-
-def _put(out: dict[str, float], value: Any, metrics: Callable[[Any], Mapping[str, float]]) -> Any:
-    if not isinstance(value, Unsupported):
-        out.update(metrics(value))
-    return value
-
-
-def _busiest(before: Counters, after: Counters, total: float) -> float:
-    return max(cpu.shares(before.cores(), after.cores()).values(), default=total)
-
-
-def _cpu(before: Counters, after: Counters) -> Any:
-    if after.times is None or before.times is None:
-        return cpu.parse(after.stat)
-    return cpu.parse(after.stat, (before.times, before.cores()))

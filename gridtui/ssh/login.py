@@ -12,7 +12,6 @@ from functools import cache
 from typing import Any
 
 import asyncssh
-from asyncssh.constants import MSG_IGNORE
 from asyncssh.encryption import get_encryption_algs
 from asyncssh.kex import get_kex_algs
 from asyncssh.mac import get_mac_algs
@@ -26,26 +25,7 @@ from .keys import AgentBinding, KeyOffer, Keyring, bind_agent, negotiate_signatu
 from .route import Route
 from .throttle import LoginThrottle
 from .transport import Dialer, ProxyProcess
-
-AEAD = frozenset({"aes128-gcm@openssh.com", "aes256-gcm@openssh.com", "chacha20-poly1305@openssh.com"})
-
-
-def disable_ignore_packets(connection: asyncssh.SSHClientConnection) -> None:
-    """Stop sending SSH_MSG_IGNORE before every packet if the cipher is AEAD.
-
-    asyncssh sends them to protect the chained IVs of CBC ciphers (RFC 4251, 9.3.1). AEAD ciphers have none, and OpenSSH omits the packets.
-    With 1,000 nodes sampled every 2 s they cost 500 system calls per second, a sixth of the controller's work.
-    """
-    if connection.get_extra_info("send_cipher") not in AEAD:
-        return
-    send = connection.send_packet
-
-    def send_packet(kind: int, *parts: bytes, handler: Any = None) -> None:
-        if kind != MSG_IGNORE:
-            send(kind, *parts, handler=handler)
-
-    connection.send_packet = send_packet  # type: ignore[method-assign, assignment]  # asyncssh has no option for this
-
+from .tuning import defer_keepalive_timer, disable_ignore_packets
 
 CIPHERS = "^aes128-gcm@openssh.com"
 """Preferred because it needs less CPU per packet than asyncssh's default, ChaCha20."""
@@ -93,6 +73,7 @@ class LoginClient(asyncssh.SSHClient):
 
     def connection_made(self, conn: asyncssh.SSHClientConnection) -> None:
         self.connection = conn
+        defer_keepalive_timer(conn)
         check = conn.validate_server_host_key
 
         def validate(key_data: bytes) -> asyncssh.SSHKey:

@@ -305,8 +305,10 @@ class RemoteChannel(BaseChannel, asyncssh.SSHClientSession[bytes]):
 
     def write(self, data: bytes) -> None:
         if self._channel and data:
-            with contextlib.suppress(OSError):  # it has just closed, which `closed` reports
+            try:
                 self._channel.write(data)
+            except OSError:
+                return  # it has just closed, which `closed` reports
 
     def write_eof(self) -> None:
         if self._channel:

@@ -106,6 +106,7 @@ class Dialer:
 
     def close(self) -> None:
         """Close the socket unless a connection has taken it over."""
+        del self._begin  # asyncssh keeps this object, which would keep 4 kB of the login's state
         if self._socket:
             self._socket.close()
 

@@ -1,4 +1,4 @@
-"""SSH_MSG_IGNORE packets are omitted for AEAD ciphers only."""
+"""The savings of `ssh.tuning` apply to the installed asyncssh."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from asyncssh.connection import SSHConnection
 from asyncssh.constants import MSG_CHANNEL_REQUEST, MSG_IGNORE
 
-from gridtui.ssh import Pool
+from gridtui.ssh import Pool, tuning
 
 from .conftest import MakeSshd
 
@@ -44,3 +44,21 @@ async def test_ignore_packets(
         assert (await connection.run("echo well")).stdout == b"well\n"
         assert MSG_CHANNEL_REQUEST in sent
         assert (MSG_IGNORE in sent) is ignores
+
+
+@pytest.mark.parametrize("supported", [True, False])
+async def test_packets_keep_the_keepalive_timer(
+    supported: bool, make_sshd: MakeSshd, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Fails if asyncssh changes the internals that `defer_keepalive_timer` uses."""
+    if not supported:
+        monkeypatch.setattr(tuning, "_KEEPALIVE_INTERNALS", ("_renamed",))
+    sshd = make_sshd()
+    async with Pool(sshd.settings(keepalive=1000)) as pool:
+        connection: Any = await pool.connect(sshd.node())
+        timer = connection.ssh._keepalive_timer
+        assert (await connection.run("echo well")).stdout == b"well\n"
+        assert (connection.ssh._keepalive_timer is timer) is supported
+        connection.ssh._keepalive_timer_callback()
+        assert connection.ssh._keepalive_count == (0 if supported else 1), "a recent packet postpones the keepalive"
+    assert connection.ssh._keepalive_timer is None

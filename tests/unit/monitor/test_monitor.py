@@ -17,7 +17,7 @@ from gridtui import sim
 from gridtui.events import FactsReceived, MessageLogged, NodeRebooted, StatusUpdated, VerdictChanged
 from gridtui.fleet import Fleet
 from gridtui.model import Layer, Node, PingMethod, State
-from gridtui.monitor import monitor, oneshot
+from gridtui.monitor import monitor, oneshot, watcher
 from gridtui.settings import Settings, SshSettings
 
 from ...ssh.openssh import MISSING, PROGRAM, Sshd, keygen
@@ -42,7 +42,10 @@ def servers(tmp_path: Path) -> Iterator[list[Sshd]]:
         yield [first, *more]
 
 
-async def test_a_simulated_node_dies_comes_back_and_has_rebooted(tmp_path: Path) -> None:
+async def test_a_simulated_node_dies_comes_back_and_has_rebooted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watcher, "MIN_BATCH_NODES", 5)
     async with sim.start_process(5, tmp_path, cycle=(6, 4)) as running:
         fleet = Fleet.open([running.inventory], Settings(intervals=QUICK, thresholds=CALM))
         # The fifth is the one that dies.
@@ -144,6 +147,7 @@ async def test_verification_uses_the_open_channel(servers: list[Sshd]) -> None:
         before = servers[0].log().count("Connection from")
         assert fleet._monitor
         watch = fleet._monitor.watch("n1")
+        assert isinstance(watch, watcher.NodeWatcher)
         for _ in range(3):
             watch._on_ping("n1", 0.001)
             watch._on_ping("n1", None)
@@ -161,6 +165,7 @@ async def test_a_node_that_filters_pings_is_verified_only_at_first(servers: list
         await watched.all_up(["n1"])
         assert fleet._monitor
         watch = fleet._monitor.watch("n1")
+        assert isinstance(watch, watcher.NodeWatcher)
         watch._ping_answered, watch._pings_lost = False, 0
         doubted = []
         for _ in range(5):

@@ -136,3 +136,32 @@ def test_any_bytes_give_blocks_or_a_probe_error_in_bounded_memory(chunks: list[b
             assert len(decoder._buffer) <= 1024 + 512
     except ProbeError:
         assert not decoder._buffer
+
+
+_PIECES = [
+    frame(1),
+    frame(2),
+    frame(1, body=b""),
+    frame(1, trailer=2),
+    frame(2, body=MARK + b"units\n"),
+    frame(1)[:60],
+    b"x" * 150,
+]
+
+
+@given(
+    st.lists(st.sampled_from(_PIECES) | st.binary().map(lambda body: frame(body=body + b"\n")), max_size=4),
+    st.integers(0, 2),
+)
+def test_the_short_path_agrees_with_the_full_one(pieces: list[bytes], requests: int) -> None:
+    def decode() -> object:
+        decoder = asked(requests, 200)
+        try:
+            return [decoder.feed(piece, 1.0) for piece in pieces]
+        except ProbeError as error:
+            return str(error)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Decoder, "_read_whole", lambda *_: None)
+        expected = decode()
+    assert decode() == expected
