@@ -21,6 +21,8 @@ from .history import BUFFER_LENGTH, PLOTTED_METRICS
 from .mutes import MuteStore
 from .state import MonitoredNode, NodeSource
 from .watcher import SshSource
+from .workers import choose_worker_count
+from .workers.source import WorkerSource
 
 NAN = math.nan
 MAX_SAMPLE_AGE = 3.0
@@ -96,6 +98,11 @@ CHILD_GRACE = 10.0
 """Seconds that a node has to recover after its parent, before it raises its own alert."""
 
 
+def _create_ssh_source(nodes: int, settings: Settings, pool: Pool) -> NodeSource:
+    count = choose_worker_count(settings.monitor.workers, nodes)
+    return WorkerSource(count, settings.ssh, pool) if count > 1 else SshSource(pool)
+
+
 class Monitor:
     """Monitors `nodes` between `start` and `close`. Use it only from the event loop."""
 
@@ -111,7 +118,7 @@ class Monitor:
         self.mutes = mutes or MuteStore(nodes)
         self.intervals = settings.intervals
         self.pool = pool
-        self._source = source or SshSource(pool)
+        self._source = source or _create_ssh_source(len(nodes), settings, pool)
         self.bus = EventBus(self.status)
         self._settings = settings
         self._watchers: dict[str, MonitoredNode] = {}
@@ -119,6 +126,8 @@ class Monitor:
         """Idle watchers without data, for readers that still hold the name of a removed node."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._parents: dict[str, str] = {}
+        self._gateways: set[str] = set()
+        """The values of `_parents`."""
         self._deferred: dict[str, asyncio.TimerHandle] = {}
         self._muted: set[str] = set()
         self.controller = Verdict(health.CONTROLLER, State.OK, time.time())
@@ -141,6 +150,7 @@ class Monitor:
         rules = health.rules_by_node(nodes.values(), self._settings, live=self._source.method is not PingMethod.NONE)
         self.nodes = nodes
         children, self._parents = self._parents, {name: node.parent for name, node in nodes.items() if node.parent}
+        self._gateways = set(self._parents.values())
         self._only_local = all(node.local for node in nodes.values())
         for name in self._watchers.keys() - nodes.keys():
             old = self._stop_watcher(name)
@@ -258,7 +268,7 @@ class Monitor:
             if health.CONTROLLER not in (after.blamed, before.blamed if after.state is State.OK else None):
                 self.emit(VerdictChanged(time.time(), name, before, after))  # else the controller's alert covers it
             self.bus.notify_status(name)
-        if (before.layer is None) != (after.layer is None):
+        if (before.layer is None) != (after.layer is None) and name in self._gateways:
             self._update_blame(self._parents)
 
     def _update_blame(self, names: Iterable[str]) -> None:
@@ -291,10 +301,10 @@ class Monitor:
     def _check_controller(self) -> None:
         """Update the controller's verdict and the set of nodes that are blamed on it."""
         remote = [watch for watch in self._watchers.values() if not watch.node.local]
-        samples = [watch.sample.metrics for watch in remote if watch.sample]
-        self.skew = health.estimate_skew([metrics["clock"] for metrics in samples if "clock" in metrics])
-        silent = frozenset(watch.node.name for watch in remote if watch.silent)
+        clocks = [watch.sample.metrics.get("clock") for watch in remote if watch.sample]
+        self.skew = health.estimate_skew([clock for clock in clocks if clock is not None])
         down = [watch.node.name for watch in remote if watch.state.verdict.layer]
+        silent = frozenset(name for name in down if self._watchers[name].silent)
         lost = health.find_lost_routes(silent, self._watchers, lambda name: self._watchers[name].route)
         lost = lost or shortage.find_shortages(down, len(remote))
         clock = next((watch.rules.metrics.get("clock") for watch in remote), None)

@@ -178,10 +178,16 @@ class _LockedKey(asyncssh.SSHKeyPair):
 
 
 class Keyring:
-    """The keys of one pool. `ask` prompts for a passphrase, and returns None to skip the key."""
+    """The keys of one pool. `ask` prompts for a passphrase, and returns None to skip the key.
 
-    def __init__(self, ask: PassphrasePrompt | None = None) -> None:
-        self._ask = ask
+    A worker process has `fetch` instead, which calls `export` in the main process.
+    """
+
+    def __init__(
+        self, ask: PassphrasePrompt | None = None, fetch: Callable[[Path], Awaitable[tuple[bytes, str]]] | None = None
+    ) -> None:
+        self._ask, self._fetch = ask, fetch
+        self.can_unlock = bool(ask or fetch)
         self._files: dict[Path, _IdentityFile] = {}
         self._locks: dict[Path, asyncio.Lock] = {}
         self._agents: dict[str, SharedAgent] = {}
@@ -237,6 +243,9 @@ class Keyring:
         """Prompt for a file's passphrase, once for all waiting logins. The key is then either loaded or skipped."""
         async with self._locks.setdefault(path, asyncio.Lock()):
             file = self._read(path)
+            if self._fetch and file.encrypted:
+                key, file.problem = await self._fetch(path)
+                file.encrypted, file.private = None, asyncssh.import_private_key(key) if key else None
             question = f"Passphrase for {path}: "
             for _ in range(PASSPHRASE_ATTEMPTS):
                 if self._ask is None or file.encrypted is None:
@@ -259,6 +268,15 @@ class Keyring:
                     question = f"Incorrect passphrase. Passphrase for {path}: "
             if file.private is None:
                 file.encrypted, file.problem = None, f"encrypted, and {PASSPHRASE_ATTEMPTS} passphrases were wrong"
+
+    async def export(self, path: Path) -> tuple[bytes, str]:
+        """Unlock a file. Return its unencrypted key, or b"" and the reason."""
+        try:
+            await self.unlock(path)
+        except Exception as error:  # raised by `ask`; the worker must get an answer
+            return b"", f"cannot ask for the passphrase: {clean(str(error), 100)}"
+        file = self._read(path)
+        return file.private.export_private_key() if file.private else b"", file.problem
 
     async def close(self) -> None:
         """Discard all keys and disconnect from the agents."""
@@ -287,7 +305,7 @@ class Keyring:
         """Offer the key of a file that the agent does not hold."""
         if file.private:
             offer.add(str(path), asyncssh.load_keypairs([file.private])[0])
-        elif file.encrypted and self._ask:
+        elif file.encrypted and self.can_unlock:
             if file.public:
                 offer.add(str(path), _LockedKey(path, file.public, None, offer))
             else:
@@ -316,7 +334,7 @@ class Keyring:
         for path, file in files.items():
             if file.blob == blob and file.private:
                 return asyncssh.load_keypairs([(file.private, cert)])[0]
-            if file.blob == blob and file.encrypted and self._ask:
+            if file.blob == blob and file.encrypted and self.can_unlock:
                 return _LockedKey(path, cert.key, cert, offer)
         return None
 

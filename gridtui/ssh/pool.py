@@ -25,6 +25,7 @@ from .connection import Connection
 from .keys import Keyring, PassphrasePrompt
 from .local import LocalConnection
 from .login import login
+from .registry import LoginRegistry
 from .remote import RemoteConnection
 from .route import Endpoint, Route, RouteCache, build_jump_node, resolve
 from .throttle import Backoff, LoginThrottle
@@ -53,7 +54,6 @@ class _PoolEntry:
     connection: RemoteConnection | LocalConnection | None = None
     attempt: asyncio.Task[RemoteConnection | LocalConnection] | None = None
     waiting: int = 0
-    refused: LoginError | None = None
     watch: asyncio.Task[None] | None = None
     retirement: asyncio.Task[None] | None = None
 
@@ -73,13 +73,12 @@ class Pool:
         until: float = math.inf,
         last: Container[str] = (),
     ) -> None:
-        self._settings, self._note, self._until, self._last = settings, note, until, last
-        self._keys = Keyring(ask)
+        self._settings, self._until, self._last = settings, until, last
+        self.keys = Keyring(ask)
         self._routes = RouteCache(settings)
-        self._gate = LoginThrottle(settings.logins, settings.logins_per_host)
+        self.logins = LoginRegistry(LoginThrottle(settings.logins, settings.logins_per_host), note)
         self._entries: dict[object, _PoolEntry] = {}
         """By `login_key`."""
-        self._reported: set[str] = set()
         self._closed = False
         descriptors.raise_limit()
 
@@ -92,7 +91,7 @@ class Pool:
     @property
     def has_backlog(self) -> bool:
         """Whether many responsive nodes are waiting for a login slot."""
-        return self._gate.waiting > self._settings.logins
+        return self.logins.throttle.waiting > self._settings.logins
 
     async def locate(self, node: Node) -> Endpoint:
         """Resolve the node's endpoint through ssh_config. Raises ResolveError."""
@@ -122,13 +121,13 @@ class Pool:
             nodes += [build_jump_node(spec, jump[:at], node) for at, spec in enumerate(jump)]
         for found in nodes:
             self._routes.forget(found.name)
-            if entry := self._entries.get(login_key(found)):
-                entry.refused = None
-                entry.backoff.wake()
+            self.logins.forget(login_key(found))
+            self.wake(found)
 
     def retire(self, nodes: Iterable[Node]) -> None:
         """Close the connections of these logins once their commands have ended, unless they are requested again."""
         for node in nodes:
+            self.logins.forget(login_key(node))
             if (entry := self._entries.get(login_key(node))) and entry.retirement is None:
                 entry.retirement = asyncio.create_task(_close_when_idle(entry), name=f"retire {node.name}")
 
@@ -146,7 +145,7 @@ class Pool:
         await asyncio.gather(*(connection.close() for connection in nodes))
         for connection in jumps:
             await connection.close()
-        await self._keys.close()
+        await self.keys.close()
 
     async def _connect(self, node: Node, chain: tuple[Node, ...]) -> RemoteConnection | LocalConnection:
         """`chain`: the nodes whose login waits for this jump host."""
@@ -155,8 +154,7 @@ class Pool:
         entry = self._entry(node)
         if entry.connection and entry.connection.is_open:
             return entry.connection
-        if entry.refused:
-            raise entry.refused.with_traceback(None)  # else each call would add to the same traceback
+        self.logins.check(login_key(node))
         if entry.attempt is None:
             entry.attempt = asyncio.create_task(self._attempt(entry, chain), name=f"login {node.name}")
             entry.attempt.add_done_callback(lambda task: _forget_attempt(entry, task))
@@ -181,7 +179,7 @@ class Pool:
             self._entries[login_key(node)] = entry
         elif entry.retirement:
             entry.retirement.cancel()
-            entry.retirement = entry.refused = None
+            entry.retirement = None
             entry.backoff.wake()
         entry.node = node
         return entry
@@ -195,11 +193,11 @@ class Pool:
             )
         except SshError as error:
             if isinstance(error, LoginError) and not error.retry:
-                entry.refused = error
+                self.logins.reject(login_key(node), error)
             else:
                 entry.backoff.failed()
             if isinstance(error, HostKeyChanged):
-                self._notify(entry, str(error))
+                self.logins.notify(node.name, str(error))
             raise
         if entry.connection:
             await entry.connection.close()  # clean up the old connection's proxy process and tasks
@@ -213,21 +211,19 @@ class Pool:
         node = entry.node
         route = await self._routes.find(node)
         for text in route.notes:
-            if text not in self._reported:
-                self._reported.add(text)
-                self._notify(entry, text)
+            self.logins.notify(node.name, text, once=True)
         tunnel = await self._jump(node, route, (*chain, node)) if route.jump else None
         address = (route.endpoint.host, route.endpoint.port)
         dropped = 0
         while True:
             try:
-                async with self._gate.for_address(address).acquire():
+                async with self.logins.admit(login_key(node), address):
                     try:
                         result = await login(
                             route,
-                            self._keys,
+                            self.keys,
                             self._settings.login_timeout,
-                            self._gate,
+                            self.logins.throttle,
                             tunnel=tunnel.ssh if tunnel else None,
                             until=self._until,
                             last=node.name in self._last,
@@ -235,7 +231,7 @@ class Pool:
                         break
                     except BannerError as error:
                         dropped += 1
-                        crowded = failures.is_abrupt_close(error.__cause__) and self._gate.record_drop(address)
+                        crowded = failures.is_abrupt_close(error.__cause__) and await self.logins.record_drop(address)
                         if not crowded or dropped >= MAX_DROPS:
                             raise
                 await asyncio.sleep(dropped * random.uniform(0.02, 0.1))  # noqa: S311 - spreading load, not a secret
@@ -246,7 +242,9 @@ class Pool:
         more = partial(self._login, entry, chain, extra - 1) if extra else None
         connection = RemoteConnection(result, route.where, node.name, self._settings.sessions, more)
         if connection.pinned:
-            self._notify(entry, f"pinned the new host key {connection.pinned} of {route.where} in {route.pins}")
+            self.logins.notify(
+                node.name, f"pinned the new host key {connection.pinned} of {route.where} in {route.pins}"
+            )
         return connection
 
     async def _jump(self, node: Node, route: Route, chain: tuple[Node, ...]) -> RemoteConnection:
@@ -279,10 +277,6 @@ class Pool:
             else:
                 entry.backoff.lost()
             await connection.close()
-
-    def _notify(self, entry: _PoolEntry, text: str) -> None:
-        if self._note:
-            self._note(entry.node.name, text)
 
 
 def _forget_attempt(entry: _PoolEntry, task: asyncio.Task[RemoteConnection | LocalConnection]) -> None:

@@ -1,0 +1,38 @@
+"""Monitor a large fleet in several processes, with a single view.
+
+Workers ping, log in, sample and evaluate rules (`child`). The main process supervises them (`source`) and keeps a copy of each node
+(`reports`). Blame, mutes, history, recording, prompts and the admission of logins stay in the main process. `link` connects the two.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from ...errors import SettingsError
+from ...settings import LARGE_FLEET
+
+MAX_WORKERS = 64
+MIN_SHARE = 500
+"""Nodes that justify the 50 MB of another process."""
+
+
+def choose_worker_count(setting: int, nodes: int) -> int:
+    """Return the number of processes that sample nodes; 1 means the main process. Raises SettingsError."""
+    if not 0 <= setting <= MAX_WORKERS:
+        raise SettingsError(f"monitor.workers: invalid count {setting}", hint=f"use 1 to {MAX_WORKERS}")
+    return setting or (min(count_usable_cores(), nodes // MIN_SHARE, MAX_WORKERS) if nodes > LARGE_FLEET else 1)
+
+
+def count_usable_cores(root: Path = Path("/")) -> int:
+    """Count the cores that the CPU affinity and the quotas of cgroup v2 allow."""
+    cores = len(os.sched_getaffinity(0))
+    with suppress(OSError):
+        own = Path((root / "proc/self/cgroup").read_text().partition("0::/")[2].strip())
+        for group in (own, *own.parents):
+            with suppress(OSError, ValueError):  # no quota
+                quota, period = map(int, (root / "sys/fs/cgroup" / group / "cpu.max").read_text().split())
+                cores = min(cores, math.ceil(quota / period))
+    return cores

@@ -1,0 +1,188 @@
+"""A worker process: monitor the nodes that the main process assigns, until the link closes."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import itertools
+import signal
+import socket
+import time
+from collections import deque
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from ... import health
+from ...errors import LoginError, SshError
+from ...events import Event, MessageLogged
+from ...model import Node, clean
+from ...settings import Intervals, SshSettings
+from ...ssh import Pool
+from ...ssh.keys import Keyring
+from ...ssh.registry import LoginRegistry
+from ...ssh.throttle import LoginThrottle
+from ..bus import LOG_SIZE
+from ..history import MetricBuffer
+from ..state import MonitoredNode
+from ..watcher import SshSource
+from .link import HEARTBEAT, Message, WorkerLink
+from .reports import NodeReporter
+
+_PR_SET_PDEATHSIG = 1  # <linux/prctl.h>
+
+
+class RemoteRegistry(LoginRegistry):
+    """Leaves the decisions about logins to the main process."""
+
+    def __init__(self, throttle: LoginThrottle, link: WorkerLink) -> None:
+        super().__init__(throttle)
+        self._link = link
+        self._tickets = itertools.count()
+        self._replies: dict[int, asyncio.Future[Any]] = {}
+
+    @asynccontextmanager
+    async def _request(self, *request: Any) -> AsyncIterator[Any]:
+        """Yield the reply, and tell the main process how the block ended."""
+        ticket = next(self._tickets)
+        self._replies[ticket] = asyncio.get_running_loop().create_future()
+        self._link.send("request", ticket, request)
+        try:
+            yield await self._replies[ticket]
+        except SshError as error:
+            self._link.send("fail", ticket, error)
+            raise
+        finally:
+            del self._replies[ticket]
+            self._link.send("end", ticket)
+
+    def on_reply(self, ticket: int, value: Any) -> None:
+        if (reply := self._replies.get(ticket)) and not reply.done():
+            reply.set_result(value)
+
+    @asynccontextmanager
+    async def admit(self, key: object, address: tuple[str, int]) -> AsyncIterator[None]:
+        async with self._request("admit", key, address) as error:
+            if error:
+                raise error
+            yield
+
+    async def record_drop(self, address: tuple[str, int]) -> bool:
+        async with self._request("drop", address) as retry:
+            return bool(retry)
+
+    async def fetch_key(self, path: Path) -> tuple[bytes, str]:
+        async with self._request("unlock", path) as (key, problem):
+            return key, problem
+
+    def reject(self, key: object, error: LoginError) -> None:
+        self._link.send("reject", key, error)
+
+    def forget(self, key: object) -> None:
+        self._link.send("forget", key)
+
+    def notify(self, node: str, text: str, once: bool = False) -> None:
+        self._link.send("notify", node, text, once)
+
+
+class WorkerMonitor:
+    """The `NodeHost` of a worker. While the link is congested, it keeps only the newest state of each node."""
+
+    def __init__(self, link: WorkerLink, intervals: Intervals, ssh: SshSettings, prompts: bool) -> None:
+        self.intervals, self.skew = intervals, 0.0
+        self._link = link
+        self._pool = Pool(ssh)
+        self._pool.logins = self._logins = RemoteRegistry(self._pool.logins.throttle, link)
+        self._pool.keys = Keyring(fetch=self._logins.fetch_key if prompts else None)
+        self._source = SshSource(self._pool)
+        self._reporters: dict[str, NodeReporter] = {}
+        self._unreported: set[str] = set()
+        self._messages: deque[MessageLogged] = deque(maxlen=LOG_SIZE)
+        self._unread_history = MetricBuffer()
+        """Shared by all nodes: the main process keeps the history."""
+        self._heartbeat = asyncio.create_task(self._run_heartbeat())
+        asyncio.get_running_loop().set_exception_handler(self._on_exception)
+
+    def handle(self, message: Message) -> None:
+        match message:
+            case "reply", ticket, value:
+                self._logins.on_reply(ticket, value)
+            case "add", number, node, rules, state:
+                self._add(number, node, rules, state)
+            case "remove", name:
+                self._source.remove(name)
+                self._pool.retire([self._reporters.pop(name).watch.node])
+                self._unreported.discard(name)
+            case "call", name, method, *arguments if name in self._reporters:
+                getattr(self._reporters[name].watch, method)(*arguments)
+            case "skew", skew:
+                self.skew = skew
+
+    def _add(self, number: int, node: Node, rules: health.Rules, state: object) -> None:
+        watch = self._source.add(node, rules, self)
+        watch.history = self._unread_history
+        if state:
+            watch.state = health.HealthState.from_json(node.name, state)
+        self._reporters[node.name] = NodeReporter(number, watch, self._link)
+
+    async def close(self) -> None:
+        self._heartbeat.cancel()
+        await self._source.close()
+        await self._pool.close()
+
+    def emit(self, event: Event) -> None:
+        if isinstance(event, MessageLogged):  # the main process derives other events from reports
+            self._messages.append(event)
+            self._send_pending()
+
+    def on_change(self, watch: MonitoredNode) -> None:
+        if watch.node.name in self._reporters:
+            self._unreported.add(watch.node.name)
+            self._send_pending()
+
+    def _send_pending(self) -> None:
+        while self._messages and not self._link.congested:
+            self._link.send("log", self._messages.popleft())
+        while self._unreported and not self._link.congested:
+            self._reporters[self._unreported.pop()].report()
+            self._link.split()
+
+    async def _run_heartbeat(self) -> None:
+        while True:
+            self._send_pending()
+            if not self._link.congested:
+                self._link.send("alive")
+            await asyncio.sleep(HEARTBEAT)
+
+    def _on_exception(self, _: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        cause = f"{type(error).__name__}: {error}" if (error := context.get("exception")) else context["message"]
+        self.emit(MessageLogged(time.time(), None, f"internal error in a worker process: {clean(cause, 300)}"))
+
+
+async def _serve(end: socket.socket) -> None:
+    # Unlike SIG_IGN, a handler is not inherited by the programs that this process starts.
+    signal.signal(signal.SIGINT, lambda *_: None)
+    link, monitor = await WorkerLink.open(end), None
+    async for messages in link.receive():
+        for message in messages:
+            if monitor is None:
+                monitor = WorkerMonitor(link, *message[1:])
+            else:
+                monitor.handle(message)
+    link.close()
+    if monitor:
+        await monitor.close()
+
+
+def main(descriptor: int) -> None:
+    # A frozen worker would not notice that the link closes.
+    with suppress(ImportError, OSError, AttributeError):
+        import ctypes
+
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
+    gc.freeze()
+    gc.set_threshold(20_000)  # logins create many objects that stay
+    end = socket.socket(fileno=descriptor)
+    end.set_inheritable(False)
+    asyncio.run(_serve(end))

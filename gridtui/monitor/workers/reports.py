@@ -1,0 +1,136 @@
+"""Copy the state of a node from its worker to the main process. A report has only what changed since the previous one."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from ... import health
+from ...model import NOTHING, Cost, Node, PingMethod, Reach, Sample
+from ...probes.devices import Devices
+from ...probes.sampler import Counters, SampleMetrics, SampleParts
+from ..history import PingBuffer
+from ..state import MonitoredNode, NodeHost
+from .link import WorkerLink
+
+if TYPE_CHECKING:
+    from ...ssh import Pool
+
+PackedSample = tuple[Any, ...]
+"""Built-in types only, which pickle ten times faster than data classes."""
+
+
+class NodeReporter(PingBuffer):
+    """Reports one node of a worker. It replaces the node's ping buffer, to forward each round trip."""
+
+    __slots__ = ("_link", "_number", "_sample", "_sent", "watch")
+
+    def __init__(self, number: int, watch: MonitoredNode, link: WorkerLink) -> None:
+        self.watch, self._number, self._link = watch, number, link
+        self._sent: dict[str, Any] = {}
+        self._sample: Sample | None = None
+        watch.ring = self
+
+    def add(self, rtt: float | None) -> None:
+        if not self._link.congested and not (rtt and math.isnan(rtt)):  # the main process finds gaps itself
+            self._link.send("ping", self._number, rtt)
+
+    def report(self) -> None:
+        watch, sent, packed = self.watch, self._sent, None
+        state, sample = watch.state, watch.sample
+        current: dict[str, Any] = {
+            "reach": (watch.reach, watch.method, watch.route),
+            "facts": watch.facts,
+            "state": (state.verdict, state.reach, state.probe, state.levels),  # the rest changes with every sample
+        }
+        if sample is not None and sample is not self._sample:
+            self._sample, parts, metrics, cost = sample, sample.parts, sample.metrics, sample.cost
+            assert type(parts) is SampleParts
+            assert type(metrics) is SampleMetrics
+            current["slow"] = parts.known_devices, parts.slow
+            old = parts.before
+            before = old and (old.boot_id, old.uptime, old.times, old.stat, old.disks, old.nets)
+            spent = cost.node_cpu, cost.bytes, cost.seconds
+            packed = sample.time, sample.boot_id, metrics.eager, spent, parts.text, before, parts.seconds
+        changes = {
+            key: value for key, value in current.items() if value is not (last := sent.get(key)) and value != last
+        }
+        sent.update(current)
+        if "state" in changes:
+            changes["state"] = replace(state, source_rules=None)
+        self._link.send("report", self._number, changes, packed)
+
+
+class MirroredNode(MonitoredNode):
+    """A node that a worker monitors. `send` passes a message to that worker."""
+
+    def __init__(self, node: Node, rules: health.Rules, host: NodeHost, pool: Pool, send: Callable[..., None]) -> None:
+        super().__init__(node, rules, host, PingMethod.LOCAL if node.local else PingMethod.ICMP)
+        self._pool, self._send = pool, send
+        self._reported = self.reach
+        """Differs from `reach` during an outage."""
+        self._route: str | None = None
+        self._slow = Devices(), NOTHING
+
+    def assign(self, number: int) -> None:
+        """Start monitoring in a new worker, which continues the node's alerts."""
+        self._reported = Reach(self.reach.time, pending=True)
+        state = self.state.to_json() if self.state.seen else None
+        self._send("add", number, _strip(self.node), self.rules, state)
+
+    def apply(self, changes: dict[str, Any], packed: PackedSample | None) -> None:
+        """Apply a report. An empty one ends an outage, if the current worker has observed the node."""
+        if changes:
+            self._reported, self.method, self._route = changes.get("reach", (self._reported, self.method, self._route))
+            self._slow = changes.get("slow", self._slow)
+            self.state = changes.get("state", self.state)
+            if self.state.verdict.maintenance != self.node.maintenance:  # the report crossed an update
+                self.state = replace(self.state, verdict=replace(self.state.verdict, maintenance=self.node.maintenance))
+        if packed:
+            time, boot_id, metrics, cost, text, before, seconds = packed
+            parts = SampleParts(text, before and Counters(*before), seconds, *self._slow)
+            self._store_sample(Sample(self.node.name, time, boot_id, parts, SampleMetrics(metrics, parts), Cost(*cost)))
+        if self._reported is not self.reach and not self._reported.pending:
+            self.reach, self.outage = self._reported, ""
+            if self.reach.up:
+                self._pool.wake(self.node)  # for this process's own connection, which runs jobs
+        if self.reach.failed:
+            self.history.add_gap()
+        if "facts" in changes:
+            self.set_facts(changes["facts"])
+        self._host.on_change(self)
+
+    @property
+    def route(self) -> str | None:
+        return self._route
+
+    @property
+    def answering(self) -> bool:
+        return self._route != health.NO_DNS and math.inf not in self.ring.newest(1)
+
+    def update(self, node: Node, rules: health.Rules) -> None:
+        self._send("call", node.name, "update", _strip(node), rules)
+        super().update(node, rules)
+
+    def refresh(self) -> None:
+        self._send("call", self.node.name, "refresh")
+
+    def retry(self) -> None:
+        self._pool.forget(self.node)
+        self._send("call", self.node.name, "retry")
+
+    def wake(self) -> None:
+        self._send("call", self.node.name, "wake")
+
+    def verify_reach(self) -> None:
+        self._send("call", self.node.name, "verify_reach")
+
+    def on_resume(self) -> None:
+        self._send("call", self.node.name, "on_resume")
+
+
+def _strip(node: Node) -> Node:
+    """Remove what a worker does not need. Variables may hold secrets."""
+    return replace(node, vars=NOTHING, labels=NOTHING, thresholds=NOTHING, groups=())
