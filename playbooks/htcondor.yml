@@ -2,7 +2,7 @@
 # HTCondor: a pool of servers and idle workstations
 #
 # One node, the head, holds the queue, and every node runs jobs. Idle jobs yield to a node's owner.
-# Run it again to add or remove nodes. The head learns of them even if it is outside the selection.
+# Run it again to add or remove nodes. The head admits new nodes even if it is outside the selection.
 #
 # gridtui: can be undone
 - name: Set up an HTCondor pool

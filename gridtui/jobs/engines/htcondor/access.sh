@@ -1,4 +1,4 @@
-# shellcheck shell=sh
+# shellcheck shell=sh disable=SC2016,SC2164 # awk programs; callers check `enter`
 # Requests to the access point: access.sh QUEUE FUNCTION [ARGUMENT...]. Lists of keys arrive on standard input.
 #
 # An attempt's directory is named by its key, and moves to kept/ when the attempt is over. HTCondor writes `events` (the user log) and `live`

@@ -121,7 +121,7 @@ class HtcondorEngine:
             return Cause.EXIT, str(error)
         except UsageError as error:
             return Cause.INVALID, str(error)
-        except _CondorRejectionError as error:
+        except EngineError as error:
             # The pool's SUBMIT_REQUIREMENTS fail the commit with a second message. Limits such as MAX_JOBS_PER_OWNER fail earlier.
             permanent = re.search(r"Failed to commit job submission into the queue\. \S", str(error))
             return Cause.INVALID if permanent else Cause.REFUSED, str(error)
@@ -142,7 +142,8 @@ class HtcondorEngine:
         interval = MIN_INTERVAL
         while True:
             try:
-                await asyncio.wait_for(self._changed.wait(), interval)
+                async with asyncio.timeout(interval):
+                    await self._changed.wait()
             except TimeoutError:
                 interval = min(interval * 1.3, MAX_INTERVAL)
                 if any(report.phase not in (Phase.ENDED, Phase.LOST) for report in self._reports.values()):

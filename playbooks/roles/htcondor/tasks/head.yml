@@ -29,6 +29,7 @@
   delegate_to: "{{ htcondor_chosen }}"
   register: htcondor_head_inspection
   run_once: true
+  ignore_unreachable: true
   changed_when: false
   check_mode: false
 
@@ -42,6 +43,8 @@
 
 - name: Check that the head is set up
   ansible.builtin.assert:
-    that: htcondor_chosen in ansible_play_batch or htcondor_pool.head == htcondor_chosen
-    fail_msg: "the head {{ htcondor_chosen }} is not set up; fix: run the playbook there first"
+    that:
+      - htcondor_head_inspection is reachable
+      - htcondor_chosen in ansible_play_batch or htcondor_pool.head == htcondor_chosen
+    fail_msg: "the head {{ htcondor_chosen }} is unreachable or not set up; fix: run the playbook there first"
     quiet: true
