@@ -202,6 +202,10 @@ class AnsibleEventReader:
     def _count(self, result: TaskResult, stdout: str) -> None:
         count = self.counts[result.node]
         count.seconds += result.seconds
+        if count.unreachable:  # the play continued, so the task had `ignore_unreachable`
+            count.unreachable = False
+            if not count.failed:
+                count.first_failure, count.origin = None, ""
         match result.state:
             case TaskState.OK | TaskState.IGNORED:
                 count.ok += 1
@@ -240,12 +244,13 @@ def extract_message(payload: Mapping[str, Any], state: TaskState) -> str:
     if failed or payload.get("_ansible_verbose_always") is True:
         lines += _clean_lines(payload.get("msg"))
     if failed:
-        for item in _items(payload):
-            if "censored" not in item and item.get("failed") is True:
-                lines += [
-                    f"{_label(item)}{line}"
-                    for line in (*_clean_lines(item.get("msg")), *_clean_lines(item.get("stderr"))[-5:])
-                ]
+        # A loop's own message is only "One or more items failed".
+        lines = [
+            f"{_label(item)}{line}"
+            for item in _items(payload)
+            if "censored" not in item and True in (item.get("failed"), item.get("unreachable"))
+            for line in (*_clean_lines(item.get("msg")), *_clean_lines(item.get("stderr"))[-5:])
+        ] or lines
         for stream in ("stderr", "module_stderr", "stdout", "module_stdout"):
             found = _clean_lines(payload.get(stream))[-10:]
             lines += [line for line in found if line not in lines]

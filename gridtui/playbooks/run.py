@@ -353,6 +353,8 @@ class PlaybookRun:
             ours |= {"gridtui_window": round(self._plan.window), "gridtui_confirm": False, "gridtui_serial": "100%"}
         if self._plan.undo:
             ours["gridtui_undo"] = True
+        if down := [name for name, one in self._outcomes.items() if one.status is PlaybookStatus.UNREACHABLE]:
+            ours["gridtui_unreachable"] = down  # a role that delegates need not wait for them again
         return {**ours, **self._plan.extra}
 
     async def _terminate_tasks(self, names: Sequence[str]) -> None:

@@ -43,7 +43,7 @@ def result(kind: str, answer: Mapping[str, Any], uuid: str = "t1", **more: Any) 
         ("failed", CENSORED, {}, TaskState.FAILED, ""),
         (
             "failed",
-            {"results": [{"failed": True, "item": "a", "msg": "bad"}, {"item": "b", "msg": "fine"}]},
+            {"msg": "loop", "results": [{"failed": True, "item": "a", "msg": "bad"}, {"item": "b", "msg": "fine"}]},
             {},
             TaskState.FAILED,
             "a: bad",
@@ -56,6 +56,14 @@ def test_a_result(kind: str, answer: Mapping[str, Any], more: dict[str, Any], st
     assert list(reader.feed(task())) == [TaskStarted(1, "Do it", "", "All")]
     (seen,) = reader.feed(result(kind, answer, **more))
     assert seen == TaskResult("n1", 1, "Do it", state, "", 0.5, text, "")
+
+
+def test_an_ignored_unreachable_host_does_not_hide_a_later_failure() -> None:
+    reader = AnsibleEventReader(["n1"])
+    (seen,) = reader.feed(result("unreachable", {"results": [{"unreachable": True, "item": "n2", "msg": "gone"}]}))
+    assert isinstance(seen, TaskResult) and seen.text == "n2: gone"
+    (failure,) = reader.feed(result("failed", {"msg": "no"}))
+    assert reader.counts["n1"].first_failure == failure and not reader.counts["n1"].unreachable
 
 
 def test_counts_and_first_failure() -> None:
