@@ -68,6 +68,7 @@ def test_list_and_show(program: Program, own: Path) -> None:
         "can_be_undone": True,
     }
     assert found["firewall"]["cuts_the_link"] and found["firewall"]["shipped"]
+    assert all(found[name]["shipped"] and found[name]["can_be_undone"] for name in ("slurm", "htcondor"))
     shown = program.run("playbook", "show", "note")
     assert "Writes a file." in shown.stdout and "ansible.builtin.copy" in shown.stdout and shown.is_clean()
     missing = program.run("playbook", "show", "notes")

@@ -281,7 +281,6 @@ class ClusterPlanner:
         candidates = [name for name in [*reversed(controllers), *self.staying] if name in self.staying]
         if not candidates:
             self.common["accounting"] = False
-            self.notes.append("warning: accounting and limits are off until the next run")
         return next(iter(candidates), "")
 
     def define(self) -> Data:
@@ -310,6 +309,8 @@ class ClusterPlanner:
             cluster["enforce"] = bool(self.common["users"] or self.common["limits"])
         if cluster["accounting"] and not self.old.get("accounting"):
             refuse({cluster["database"]} - self.reachable.keys(), "cannot reach the database on {}; fix: start it")
+        if self.old.get("accounting") and not cluster["accounting"]:
+            self.notes.append("warning: switching off accounting, fair share and limits")
         if cluster != self.old:
             # A controller that returned with an old list of nodes would terminate the jobs on the new ones.
             refuse(

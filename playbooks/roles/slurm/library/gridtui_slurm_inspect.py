@@ -129,7 +129,7 @@ def main():
         "address": find_address(module),
         "cpus": len(os.sched_getaffinity(0)),
         "memory": int(read("/proc/meminfo").split()[1]) // 1024,
-        "disk": shutil.disk_usage("/tmp").total >> 20,
+        "disk": shutil.disk_usage("/tmp").total >> 20,  # noqa: S108 - the default of Slurm's TmpFS
         "gpus": find_gpus(module),
         "cgroups": find_cgroups(),
         "users": find_users([*listed, *logins, "slurm"]),

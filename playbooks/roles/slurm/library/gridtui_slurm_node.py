@@ -40,7 +40,7 @@ INPUTS = {
     "slurmd": ["slurm.conf", "cgroup.conf", "gres.conf"],
 }
 """The files that each service reads at its start, relative to /etc/slurm."""
-PATIENCE = 120
+PATIENCE = 180
 
 
 def read(path):

@@ -1,7 +1,7 @@
 ---
 # The selected nodes share the work on the other nodes, because a loop is sequential.
 slurm_unselected: >-
-  {{ (groups[slurm_group] | default([]) | difference(ansible_play_hosts_all) | sort)
+  {{ (groups[slurm_group] | default([]) | difference(ansible_play_hosts_all + gridtui_unreachable | default([])) | sort)
      [ansible_play_hosts.index(inventory_hostname)::ansible_play_hosts | length] }}
 slurm_targets: "{{ slurm_plan.targets[inventory_hostname] }}"
 slurm_files: "{{ slurm_plan.cluster | gridtui_slurm_files(item) }}"
