@@ -17,7 +17,8 @@ from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
 from ..errors import GridtuiError, LockedError, StateError
-from ..events import Event, FactsReceived
+from ..events import Event, FactsReceived, MessageLogged
+from ..health import CONTROLLER
 from ..model import Node, Status, clean
 from ..settings import HistorySettings
 from . import codec
@@ -123,6 +124,8 @@ class Recorder:
         self._began = 0.0
         self._last_slot = 0
         self._has_snapshot = False
+        self._controller_changed = False
+        """An outage of the source changes the nodes' states without an event for each."""
         self._chunk_pause = CHUNK_PAUSE
         self._steady_since = self._flushed_at = time.monotonic()
         self._pruned_at = self._steady_since - PRUNE_INTERVAL / 2
@@ -170,6 +173,8 @@ class Recorder:
             if event.node in self._nodes:
                 self._batch.facts[event.node] = event.facts
             return
+        if isinstance(event, MessageLogged) and event.node is None and event.text.startswith(CONTROLLER):
+            self._controller_changed = True
         reach = self._source.status(event.node).reach if event.node in self._nodes and event.node else None
         self._batch.events.append((event, reach))
         del self._batch.events[:-MAX_PENDING_EVENTS]
@@ -215,6 +220,9 @@ class Recorder:
             self._queue_batch()
         if not self._has_snapshot or slot * STEP // DAY != self._last_slot * STEP // DAY:
             await self._snapshot_states(slot * STEP)
+        elif self._controller_changed:
+            self._controller_changed = False
+            await self._snapshot_states(self._clock())
         encoded = {name: codec.encode(self._source.read_values(name)) async for name in self._iter_names()}
         if not self._batch.slots:
             self._batch.start = slot

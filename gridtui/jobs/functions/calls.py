@@ -90,8 +90,9 @@ class _PendingCalls:
 class FunctionCalls:
     """The calls of one fleet."""
 
-    def __init__(self, jobs: Jobs, run: RunOnNodes) -> None:
-        self._jobs, self._run = jobs, run
+    def __init__(self, jobs: Jobs, run: RunOnNodes, probed: bool = True) -> None:
+        """`probed` means that the fleet knows which nodes have Python."""
+        self._jobs, self._run, self._probed = jobs, run, probed
         self._pending: set[_PendingCalls] = set()
         self._to_cancel: set[JobId] = set()
         self._environments: dict[tuple[str, str], tuple[float, Environment]] = {}
@@ -126,7 +127,7 @@ class FunctionCalls:
         **options: Any,
     ) -> list[JobFuture[Any]]:
         """Like `submit`, for pickled calls. If `function` is None, each call includes its own."""
-        submission = _parse_options(options, getattr(function, "__name__", "function"), self._jobs)
+        submission = _parse_options(options, getattr(function, "__name__", "function"), self._jobs, self._probed)
         if requirements:
             submission = await self._add_environment(submission, requirements)
         self._prune_payloads()
@@ -355,7 +356,7 @@ def _make_payload_root() -> Path:
     return found
 
 
-def _parse_options(options: Mapping[str, Any], name: str, jobs: Jobs) -> Submission:
+def _parse_options(options: Mapping[str, Any], name: str, jobs: Jobs, probed: bool) -> Submission:
     """Parse job options, which are the fields of a job file. Raises UsageError."""
     for word in ("run", "script", "jobs", "defaults", "array", "each"):
         if word in options:
@@ -369,7 +370,7 @@ def _parse_options(options: Mapping[str, Any], name: str, jobs: Jobs) -> Submiss
         raise UsageError(error.message, hint=error.hint) from None
     where = found.spec.where
     # A scheduler's nodes need not be in the inventory, and its jobs may get Python from an image.
-    if jobs.engine_for(found.spec) not in ("slurm", "htcondor", "kubernetes"):
+    if probed and jobs.engine_for(found.spec) not in ("slurm", "htcondor", "kubernetes"):
         where = f"({where}) & {payload.WHERE}" if where else payload.WHERE
     # The payload never changes, so it needs no snapshot.
     late = found.spec.late_inputs or not found.spec.inputs

@@ -7,6 +7,7 @@ import sqlite3
 import subprocess
 import sys
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -65,6 +66,24 @@ async def test_events_and_states_are_stored_exactly(tmp_path: Path) -> None:
         assert then["web01"].facts is not None and then["web01"].facts.os_name == "Debian"
         assert then["web02"].sample is not None and then["web02"].sample.metrics["cpu"] == 50.0
         assert recording.at(START - 4000)["web01"].reach.pending
+
+
+async def test_an_outage_of_the_source_is_recorded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    field = FakeSource()
+    unknown = replace(field.status("web01"), verdict=Verdict("web01", State.UNKNOWN, START))
+    recorder = field.recorder(tmp_path / "a.db")
+    await recorder.start()
+    await field.slot(3)
+    with monkeypatch.context() as patch:
+        patch.setattr(field, "status", lambda name: unknown)
+        recorder.add_event(MessageLogged(field.now, None, "this machine: cannot query Prometheus", alarm=True))
+        await field.slot(3)
+    recorder.add_event(MessageLogged(field.now, None, "this machine: resolved"))
+    await field.slot(3)
+    await recorder.close()
+    with Recording.open(tmp_path / "a.db") as recording:
+        states = [recording.at(START + time)["web01"].verdict.state for time in (25, 55, 85)]
+    assert states == [State.OK, State.UNKNOWN, State.OK]
 
 
 async def test_the_clock_set_back_loses_nothing(tmp_path: Path) -> None:
