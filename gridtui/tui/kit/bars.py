@@ -23,10 +23,10 @@ _KEY_ORDER: dict[Scope, tuple[str, ...]] = {
     "fleet": (
         "open",
         "filter",
-        "nodes",
         "mark",
         "exec",
         "shell",
+        "nodes",
         "logs",
         "services",
         "files",
