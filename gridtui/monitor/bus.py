@@ -25,7 +25,7 @@ class EventBus:
         self._closed = False
         self.log: deque[Event] = deque(maxlen=LOG_SIZE)
         self.listener: Callable[[Event], None] | None = None
-        """Called synchronously for every event except status updates."""
+        """Called synchronously for every event except status updates, and by `record_status`."""
 
     def close(self) -> None:
         """End every reader once it has drained its queue."""
@@ -37,6 +37,11 @@ class EventBus:
         for reader in self._readers:
             reader.updated[node] = None
             reader.wake.set()
+
+    def record_status(self, node: str) -> None:
+        """Pass the listener a change of state that no event reports."""
+        if self.listener:
+            self.listener(StatusUpdated(node, self._status(node)))
 
     def emit(self, event: Event) -> None:
         self.log.append(event)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import time
-from collections.abc import Container
+from collections.abc import Callable, Container
 from typing import TYPE_CHECKING, Protocol
 
 from .. import probes
@@ -50,37 +51,56 @@ class SampleListener(Protocol):
         """Check whether a silent node is still reachable."""
 
 
-class ReplyBatch:
-    """Parses the replies of many channels in a row, and then evaluates them in a row. One at a time costs twice the CPU."""
+class ProbeBatch:
+    """Does each step for many channels in a row: parse, evaluate, request. One node at a time costs twice the CPU."""
 
     def __init__(self) -> None:
         self.enabled = False
-        self._channels: list[ProbeChannel] = []
-        self._timer: asyncio.TimerHandle | None = None
+        self._loop = asyncio.get_running_loop()
+        self._replied: list[ProbeChannel] = []
+        self._slots: dict[int, tuple[asyncio.TimerHandle, list[Callable[[], None]]]] = {}
 
-    def add(self, channel: ProbeChannel) -> None:
-        self._channels.append(channel)
-        if not self.enabled or len(self._channels) >= MAX_BATCH:
+    def find_slot(self, when: float) -> list[Callable[[], None]]:
+        """Return the list of callbacks that run at the last multiple of `BATCH_SLOT` before `when`."""
+        number = int(when / BATCH_SLOT)
+        if number not in self._slots:
+            self._slots[number] = self._loop.call_at(number * BATCH_SLOT, self._run_slot, number), []
+        return self._slots[number][1]
+
+    def _run_slot(self, number: int) -> None:
+        self.flush()
+        for callback in self._slots.pop(number)[1]:
+            run_callback(self._loop, callback)
+
+    def add_reply(self, channel: ProbeChannel) -> None:
+        self._replied.append(channel)
+        if not self.enabled or len(self._replied) >= MAX_BATCH:
             self.flush()
-        elif self._timer is None:
-            loop = asyncio.get_running_loop()
-            # Just before the next requests, whose replies should be read promptly.
-            self._timer = loop.call_at((loop.time() // BATCH_SLOT + 0.999) * BATCH_SLOT, self.flush)
+        elif len(self._replied) == 1:
+            self.find_slot(self._loop.time() + BATCH_SLOT)
 
     def flush(self) -> None:
-        if self._timer:
-            self._timer.cancel()
-        channels, self._channels, self._timer = self._channels, [], None
-        loop = asyncio.get_running_loop()
-        for step in (ProbeChannel.parse_reply, ProbeChannel.deliver_sample):
-            for channel in channels:
-                run_callback(loop, step, channel)
+        channels, self._replied = self._replied, []
+        # Old and new samples exist together for a moment. The collections that this would start find nothing.
+        collecting = gc.isenabled()
+        gc.disable()
+        try:
+            for step in (ProbeChannel.parse_reply, ProbeChannel.deliver_sample):
+                for channel in channels:
+                    run_callback(self._loop, step, channel)
+        finally:
+            if collecting:
+                gc.enable()
+
+    def close(self) -> None:
+        while self._slots:
+            self._slots.popitem()[1][0].cancel()
 
 
 class ProbeChannel:
     """The probe loop on one connection. Detects overdue replies."""
 
-    def __init__(self, watch: SampleListener, intervals: Intervals, skip: frozenset[str], batch: ReplyBatch) -> None:
+    def __init__(self, watch: SampleListener, intervals: Intervals, skip: frozenset[str], batch: ProbeBatch) -> None:
         self.hung_probes: frozenset[str] = frozenset()
         """After a ProbeError: the probes that hung."""
         self.answered_at = -1.0
@@ -99,6 +119,8 @@ class ProbeChannel:
         self._ended: asyncio.Future[None] = self._loop.create_future()
         self._channel: Channel | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._slot: list[Callable[[], None]] | None = None
+        """Replaces `_timer` for batched requests."""
         self._pending: tuple[probes.Tier, float, float] | None = None
         self._slow_at = self._gpu_at = self._due = -1e9
         self._gpus = False
@@ -119,9 +141,9 @@ class ProbeChannel:
     def close(self) -> None:
         """End the loop on the node by closing its input."""
         self._reply = self._sample = None
-        for timer in (self._timer, self._refresh_timer):
-            if timer:
-                timer.cancel()
+        self._cancel_timer()
+        if self._refresh_timer:
+            self._refresh_timer.cancel()
         if self._channel:
             self._channel.close()
             self._channel = None
@@ -136,16 +158,17 @@ class ProbeChannel:
     def refresh(self) -> None:
         """Request a full sample within a second. A pending request does not count: the node may have answered it already."""
         self._refresh_wanted = True
-        if self._timer and not self._pending and not self._refresh_timer:
+        if self._channel and not self._pending and not self._refresh_timer:
             at = max(self._loop.time(), self.answered_at + REFRESH_GAP)
-            if at + REFRESH_GAP < self._timer.when():
+            if at + REFRESH_GAP < self._due:
                 self._refresh_timer = self._loop.call_at(at, self.request_now)
 
     def reschedule(self) -> None:
         """Apply a new sampling interval without waiting for the end of the old one."""
-        if self._timer:
-            self._timer.cancel()
-            self._timer = self._loop.call_later(REFRESH_GAP, self._on_timer)
+        if self._channel:
+            self._cancel_timer()
+            self._due = self._loop.time() + REFRESH_GAP
+            self._timer = self._loop.call_at(self._due, self._on_timer)
 
     def reset_timeout(self) -> None:
         """Restart the timeout of the pending request, or request a sample."""
@@ -173,6 +196,13 @@ class ProbeChannel:
 
     # ---- scheduling ----
 
+    def _cancel_timer(self) -> None:
+        if self._timer:
+            self._timer.cancel()
+        if self._slot:
+            self._slot.remove(self._on_timer)
+        self._timer = self._slot = None
+
     def _on_timer(self) -> None:
         watch = self._watch
         intervals = self._intervals
@@ -180,8 +210,12 @@ class ProbeChannel:
         interval = watch.node.interval or intervals.fast
         # Keep the pace despite late timers, but do not catch up on missed samples.
         self._due = self._due + interval if abs(now - self._due) < interval / 2 else now + interval
-        batched = self._batch.enabled and interval >= 10 * BATCH_SLOT and watch.method is not PingMethod.SSH
-        self._timer = self._loop.call_at(self._due - self._due % BATCH_SLOT if batched else self._due, self._on_timer)
+        self._timer = self._slot = None
+        if self._batch.enabled and interval >= 10 * BATCH_SLOT and watch.method is not PingMethod.SSH:
+            self._slot = self._batch.find_slot(self._due)
+            self._slot.append(self._on_timer)
+        else:
+            self._timer = self._loop.call_at(self._due, self._on_timer)
         soon = now + min(BATCH_SLOT, interval / 2)  # the previous timer may have been later than this one
         if self._pending:
             requested_at = self._pending[1]
@@ -224,7 +258,7 @@ class ProbeChannel:
         pending, self._pending = self._pending, None
         self._round_trip = now - pending[1] if pending else 0.0
         self._reply = block, pending[2] if pending else block.ended
-        self._batch.add(self)
+        self._batch.add_reply(self)
         if self._refresh_wanted:
             self.refresh()
 

@@ -129,6 +129,7 @@ class Monitor:
         self._gateways: set[str] = set()
         """The values of `_parents`."""
         self._deferred: dict[str, asyncio.TimerHandle] = {}
+        self._unobserved: set[str] = set()
         self._muted: set[str] = set()
         self.controller = Verdict(health.CONTROLLER, State.OK, time.time())
         """Problems of the controller that make nodes appear unhealthy."""
@@ -253,6 +254,9 @@ class Monitor:
             else:
                 self._publish(name)
         self.bus.notify_status(name)
+        if bool(watch.outage) != (name in self._unobserved):
+            self._unobserved ^= {name}
+            self.bus.record_status(name)
 
     # ---- verdicts ----
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Protocol
 from .. import health, ping
 from ..events import Event, FactsReceived, NodeRebooted
 from ..health.rules import PROBE
+from ..metrics import MEASURED_BY_MONITOR
 from ..model import Facts, Layer, Node, PingMethod, Reach, Reason, RoundTrips, Sample, State, Status, Verdict
 from ..probes.sampler import SampleMetrics
 from .history import MetricBuffer, PingBuffer
@@ -24,6 +25,8 @@ GAP_MARGIN = 3.0
 """Seconds, beyond three intervals and a timeout, before late values count as a gap."""
 NETWORK_LAYERS = (Layer.ICMP, Layer.TCP)
 """After a failure at these layers, a ping reply suggests that the node is back."""
+_COSTLY_METRICS = ("cpu.core", *MEASURED_BY_MONITOR - {"loss"})
+"""Computed for each sample only if one of them has a rule."""
 
 
 class NodeHost(Protocol):
@@ -160,8 +163,12 @@ class MonitoredNode:
         self._store_sample(sample)
         if not self.reach.up:
             self.reach = Reach(sample.time, method=self.method)
-        metrics = trip_metrics(self.trips())
-        metrics.update(sample.metrics if "cpu.core" in self.rules.zones else _get_eager_metrics(sample))
+        if self.rules.zones.keys().isdisjoint(_COSTLY_METRICS):
+            metrics = dict(_get_eager_metrics(sample))
+            if (loss := self._recent.loss) is not None:
+                metrics["loss"] = loss
+        else:
+            metrics = {**sample.metrics, **trip_metrics(self.trips())}
         if self._host.skew and "clock" in metrics:
             metrics["clock"] -= self._host.skew
         self.evaluate(health.Observation(self.reach, metrics, sample.parts, sample.time, False, rechecked))

@@ -10,15 +10,15 @@ import asyncio
 import random
 import time
 from collections.abc import Container
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 from .. import health, ping, probes
 from ..errors import NameServerError, PingError, ProbeError, ResolveError, ShellError, SshError
 from ..events import MessageLogged
 from ..model import Facts, Layer, Node, PingMethod, Reach, Sample
-from .channel import SHELL_HINT, ProbeChannel, ReplyBatch
+from .channel import SHELL_HINT, ProbeBatch, ProbeChannel
 from .state import NETWORK_LAYERS, MonitoredNode, NodeHost
-from .state import trip_metrics as trip_metrics
 
 if TYPE_CHECKING:
     from ..ssh import Connection, Endpoint, Pool
@@ -60,7 +60,7 @@ class NodeWatcher(MonitoredNode):
     """Monitors one node. `run` is its main task; the rest runs in callbacks from the event loop."""
 
     def __init__(
-        self, node: Node, rules: health.Rules, host: NodeHost, pool: Pool, pinger: ping.Pinger | None, batch: ReplyBatch
+        self, node: Node, rules: health.Rules, host: NodeHost, pool: Pool, pinger: ping.Pinger | None, batch: ProbeBatch
     ) -> None:
         super().__init__(node, rules, host, PingMethod.LOCAL if node.local else PingMethod.ICMP)
         self._pool = pool
@@ -337,13 +337,16 @@ class SshSource:
         self._pool = pool
         self._pinger: ping.Pinger | None = None
         self._pinger_tried = False
-        self._batch = ReplyBatch()
         self._runs: dict[str, tuple[NodeWatcher, asyncio.Task[None]]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
     @property
     def method(self) -> PingMethod:
         return self._pinger.method if self._pinger else PingMethod.TCP
+
+    @cached_property
+    def _batch(self) -> ProbeBatch:
+        return ProbeBatch()  # needs a running event loop
 
     def add(self, node: Node, rules: health.Rules, host: NodeHost) -> MonitoredNode:
         if not node.local and not self._pinger_tried:
@@ -372,6 +375,7 @@ class SshSource:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self._tasks.clear()
+        self._batch.close()
         if self._pinger:
             self._pinger.close()
             self._pinger = None

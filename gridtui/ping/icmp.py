@@ -291,13 +291,13 @@ class IcmpTransport:
             self.queue_overflows += 1
             self._retry((target, timeout, key, deliver, deadline), os.strerror(error))
         else:
-            self._loop.call_soon(self._deliver, deliver, key, None, _describe_send_error(error))
+            self._loop.call_soon(run_callback, self._loop, deliver, key, None, _describe_send_error(error))
 
     def _retry(self, waiting: tuple[PingTarget, float, Any, EchoCallback, float], why: str) -> None:
         _, _, key, deliver, deadline = waiting
         now = self._loop.time()
         if now >= deadline:
-            self._loop.call_soon(self._deliver, deliver, key, None, why)
+            self._loop.call_soon(run_callback, self._loop, deliver, key, None, why)
         else:
             self._wheel.add(now, self._relaunch, waiting, None)
 
@@ -307,14 +307,14 @@ class IcmpTransport:
     def _expire(self, low: int, echo: PendingEcho) -> None:
         if self._pending.get(low) is echo:
             del self._pending[low]
-            self._deliver(echo[6], echo[5], None, UNANSWERED)
+            run_callback(self._loop, echo[6], echo[5], None, UNANSWERED)
 
     def abandon(self) -> None:
         """Finish all pending echoes with `SUSPENDED`."""
         pending = list(self._pending.values())
         self._pending.clear()
         for echo in pending:
-            self._deliver(echo[6], echo[5], None, SUSPENDED)
+            run_callback(self._loop, echo[6], echo[5], None, SUSPENDED)
 
     def drain(self) -> None:
         """Read a bounded number of replies, so that a flood cannot block the loop."""
@@ -352,7 +352,7 @@ class IcmpTransport:
             rtt = _compute_rtt(echo[2], echo[3], read_timestamp(ancillary))
             if rtt <= echo[4]:
                 del pending[low]
-                self._deliver(echo[6], echo[5], rtt, "")
+                run_callback(self._loop, echo[6], echo[5], rtt, "")
 
     def _read_errors(self) -> bool:
         """Process an unprivileged socket's error queue (ip(7), IP_RECVERR). Returns False if it was empty."""
@@ -380,10 +380,7 @@ class IcmpTransport:
         echo = self._pending.get(low)
         if echo is not None and echo[1] == host:
             del self._pending[low]
-            self._deliver(echo[6], echo[5], None, why)
-
-    def _deliver(self, deliver: EchoCallback, key: Any, rtt: float | None, why: str) -> None:
-        run_callback(self._loop, deliver, key, rtt, why)
+            run_callback(self._loop, echo[6], echo[5], None, why)
 
 
 def run_callback(loop: asyncio.AbstractEventLoop, deliver: Callable[..., None], *arguments: Any) -> None:
@@ -391,7 +388,7 @@ def run_callback(loop: asyncio.AbstractEventLoop, deliver: Callable[..., None], 
     try:
         deliver(*arguments)
     except Exception as error:
-        loop.call_exception_handler({"message": f"echo callback {deliver!r} raised", "exception": error})
+        loop.call_exception_handler({"message": f"callback {deliver!r} raised", "exception": error})
 
 
 def _compute_rtt(sent: int, clock: float, stamped: int | None) -> float:

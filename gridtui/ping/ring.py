@@ -72,6 +72,12 @@ class RoundTripRing:
         if value == self._max:
             self._max = None
 
+    @property
+    def loss(self) -> float | None:
+        """`RoundTrips.loss`, or None before the first echo."""
+        sent = len(self._window)
+        return 100.0 * (sent - len(self._answered)) / sent if sent else None
+
     def trips(self, method: PingMethod) -> RoundTrips:
         """Return the statistics. Jitter compares consecutive answered echoes, and is None with fewer than two."""
         if self._trips is None or self._trips.method is not method:

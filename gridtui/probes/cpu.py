@@ -18,7 +18,7 @@ Times = tuple[int, ...]
 """user, nice, system, idle, iowait, irq, softirq, steal. Guest time is included in user."""
 
 # Kernels before 2.6.11 lack steal, but their sshd is too old to log in to anyway.
-_TOTAL = re.compile(rb"cpu +" + rb" ".join([rb"(\d{1,19})"] * 8) + rb"(?: \d{1,19}){0,4}\n")
+_TOTAL = re.compile(rb"cpu +" + rb" ".join([rb"([0-9]{1,19}+)"] * 8) + rb"(?: [0-9]{1,19}+){0,4}\n")
 _CORE = re.compile(rb"^cpu(\d{1,5}) " + rb" ".join([rb"(\d{1,19})"] * 8) + rb"(?: \d{1,19}){0,4}$", re.M)
 
 

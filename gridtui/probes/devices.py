@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from functools import lru_cache
 
 from .frame import Tier
 from .probe import Probe, lines, marker
@@ -41,6 +42,7 @@ class Devices:
         return name in self.disks if self.disks else NOT_A_DISK.fullmatch(name) is None
 
 
+@lru_cache(16)  # most nodes have the same devices
 def parse(text: bytes) -> Devices:
     """The section's lines `net NAME` and `disk NAME`."""
     found: dict[bytes, set[bytes]] = {b"net": set(), b"disk": set()}

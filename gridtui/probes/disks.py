@@ -17,10 +17,8 @@ from .probe import Probe, malformed
 Counters = dict[bytes, tuple[int, int, int]]
 """Name to sectors read, sectors written, milliseconds in I/O, all since the boot."""
 
-# A pattern that starts with a literal is found much faster than one with `^`.
-_LINE = re.compile(
-    rb"\n *\d{1,7} +\d{1,7} (\S{1,64}) \d{1,20} \d{1,20} (\d{1,20}) \d{1,20} \d{1,20} \d{1,20} (\d{1,20}) \d{1,20} \d{1,20} (\d{1,20}) ",
-)
+# A literal first character and possessive quantifiers make the search much faster.
+_LINE = re.compile(rb"\n *+\d{1,7}+ ++\d{1,7}+ (\S{1,64}+) N N (N) N N N (N) N N (N) ".replace(b"N", rb"[0-9]{1,20}+"))
 _NVME_PATH = re.compile(rb" ((nvme\d{1,7})c\d{1,7}(n\d{1,7})) ")
 
 

@@ -35,6 +35,12 @@ def parse(text: bytes) -> Load | Unsupported:
     return Load(float(one), float(five), float(fifteen), int(running), int(tasks))
 
 
+def measure(out: dict[str, float], text: bytes) -> None:
+    """Write the metrics into `out`."""
+    if match := _LOAD.match(text):
+        out["load"], out["load5"], out["load15"], out["procs.running"], out["procs"] = map(float, match.groups())
+
+
 def metrics(value: Load) -> Mapping[str, float]:
     return {
         "load": value.one,

@@ -16,10 +16,10 @@ from .frame import Tier
 from .probe import Probe, malformed
 
 _TOP = re.compile(
-    rb"MemTotal: +(\d{1,15}) kB\nMemFree: +(\d{1,15}) kB\n(?:MemAvailable: +(\d{1,15}) kB\n)?"
-    rb"(?:Buffers: +(\d{1,15}) kB\n)?(?:Cached: +(\d{1,15}) kB\n)?"
+    rb"MemTotal: ++([0-9]{1,15}+) kB\nMemFree: ++([0-9]{1,15}+) kB\n(?:MemAvailable: ++([0-9]{1,15}+) kB\n)?"
+    rb"(?:Buffers: ++([0-9]{1,15}+) kB\n)?(?:Cached: ++([0-9]{1,15}+) kB\n)?"
 )
-_SWAP = re.compile(rb"\nSwapTotal: +(\d{1,15}) kB\nSwapFree: +(\d{1,15}) kB\n")
+_SWAP = re.compile(rb"\nSwapTotal: ++([0-9]{1,15}+) kB\nSwapFree: ++([0-9]{1,15}+) kB\n")
 _SLAB = re.compile(rb"\nSReclaimable: +(\d{1,15}) kB\n")
 _SHARED = re.compile(rb"\nShmem: +(\d{1,15}) kB\n")
 _ARC = re.compile(rb"^(size|c_min) +4 +(\d{1,18})$", re.M)
@@ -44,6 +44,11 @@ class MemoryUsage:
 
 def parse(text: bytes, arcstats: bytes = b"") -> MemoryUsage | Unsupported:
     """/proc/meminfo, and ZFS's arcstats."""
+    fields = _read_fields(text, arcstats)
+    return fields if isinstance(fields, Unsupported) else MemoryUsage(*fields)
+
+
+def _read_fields(text: bytes, arcstats: bytes) -> tuple[int, int, int, int, int, int, int, bool] | Unsupported:
     top = _TOP.match(text)
     if top is None:
         return malformed(text) if text else Unsupported("no /proc/meminfo")
@@ -61,26 +66,33 @@ def parse(text: bytes, arcstats: bytes = b"") -> MemoryUsage | Unsupported:
         cached += reclaimable
     swap = _SWAP.search(text)
     swap_total, swap_free = (int(swap[1]) * 1024, int(swap[2]) * 1024) if swap else (0, 0)
-    return MemoryUsage(
-        total, min(available, total), unused, buffers, cached, swap_total, min(swap_free, swap_total), estimated
-    )
+    return total, min(available, total), unused, buffers, cached, swap_total, min(swap_free, swap_total), estimated
+
+
+def measure(out: dict[str, float], text: bytes, arcstats: bytes) -> None:
+    """Write the metrics into `out`."""
+    if isinstance(fields := _read_fields(text, arcstats), tuple):
+        total, available, unused, _, _, swap_total, swap_free, _ = fields
+        _write_metrics(out, total, available, unused, swap_total, swap_free)
 
 
 def metrics(value: MemoryUsage) -> Mapping[str, float]:
-    used = value.total - value.available
-    out = {
-        "mem": 100.0 * used / value.total,
-        "mem.total": float(value.total),
-        "mem.free": float(value.available),
-        "mem.unused": float(value.unused),
-        "mem.used": float(used),
-        "swap.total": float(value.swap_total),
-        "swap.free": float(value.swap_free),
-        "swap.used": float(value.swap_total - value.swap_free),
-    }
-    if value.swap_total:  # without swap the percentage is undefined
-        out["swap"] = 100.0 * (value.swap_total - value.swap_free) / value.swap_total
+    out: dict[str, float] = {}
+    _write_metrics(out, value.total, value.available, value.unused, value.swap_total, value.swap_free)
     return out
+
+
+def _write_metrics(out: dict[str, float], total: int, available: int, unused: int, swap: int, swap_free: int) -> None:
+    out["mem"] = 100.0 * (total - available) / total
+    out["mem.total"] = float(total)
+    out["mem.free"] = float(available)
+    out["mem.unused"] = float(unused)
+    out["mem.used"] = float(total - available)
+    out["swap.total"] = float(swap)
+    out["swap.free"] = float(swap_free)
+    out["swap.used"] = float(swap - swap_free)
+    if swap:  # without swap the percentage is undefined
+        out["swap"] = 100.0 * (swap - swap_free) / swap
 
 
 PROBE = Probe("memory", Tier.FAST, parse, metrics, files=("/proc/meminfo", "/proc/spl/kstat/zfs/arcstats"))

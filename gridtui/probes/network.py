@@ -19,8 +19,9 @@ Counters = dict[bytes, tuple[int, int, int]]
 
 # face | bytes packets errs drop fifo frame compressed multicast | bytes packets errs drop fifo colls carrier compressed
 _LINE = re.compile(
-    rb"\n *([^\s:]{1,15}): *(\d{1,20}) +\d{1,20} +(\d{1,20}) +(\d{1,20}) +\d{1,20} +\d{1,20} +\d{1,20} +\d{1,20}"
-    rb" +(\d{1,20}) +\d{1,20} +(\d{1,20}) +(\d{1,20}) ",
+    rb"\n *+([^\s:]{1,15}+): *+(N) ++N ++(N) ++(N) ++N ++N ++N ++N ++(N) ++N ++(N) ++(N) ".replace(
+        b"N", rb"[0-9]{1,20}+"
+    )
 )
 
 

@@ -12,7 +12,9 @@ from .frame import Tier
 from .probe import Probe, malformed
 
 # pid (comm) state ppid pgrp session tty tpgid flags minflt cminflt majflt cmajflt utime stime cutime cstime
-_STAT = re.compile(rb"\d+ \([^\n]{0,64}\) [A-Za-z](?: -?\d{1,20}){10} (\d{1,15}) (\d{1,15}) (\d{1,15}) (\d{1,15}) ")
+_STAT = re.compile(
+    rb"\d+ \([^\n]{0,64}\) [A-Za-z](?: -?[0-9]{1,20}+){10} ([0-9]{1,15}+) ([0-9]{1,15}+) ([0-9]{1,15}+) ([0-9]{1,15}+) "
+)
 _TICK = 0.01  # USER_HZ is 100 on every architecture but alpha and ia64
 
 

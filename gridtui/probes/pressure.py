@@ -10,6 +10,7 @@ from ..model import Unsupported
 from .frame import Tier
 from .probe import Probe, malformed
 
+_NAMES = ("psi.cpu", "psi.mem", "psi.io", "psi.mem.full", "psi.io.full")
 _SOME = re.compile(rb"some avg10=(\d{1,3}\.\d\d) ")
 _FULL = re.compile(rb"\nfull avg10=(\d{1,3}\.\d\d) ")
 
@@ -27,25 +28,25 @@ class Pressure:
 
 def parse(cpu: bytes, memory: bytes, io: bytes) -> Pressure | Unsupported:
     """/proc/pressure/cpu, memory and io."""
-    values = (_value(_SOME.match(cpu)), _value(_SOME.match(memory)), _value(_SOME.match(io)))
-    if values == (None, None, None):
+    out: dict[str, float] = {}
+    measure(out, cpu, memory, io)
+    if not out:
         return malformed(cpu) if cpu.strip() else Unsupported("the kernel has no pressure information")
-    return Pressure(*values, _value(_FULL.search(memory)), _value(_FULL.search(io)))
+    return Pressure(*map(out.get, _NAMES))
 
 
-def _value(match: re.Match[bytes] | None) -> float | None:
-    return min(100.0, float(match[1])) if match else None
+def measure(out: dict[str, float], cpu: bytes, memory: bytes, io: bytes) -> None:
+    """Write the metrics into `out`."""
+    found = _SOME.match(cpu), _SOME.match(memory), _SOME.match(io), _FULL.search(memory), _FULL.search(io)
+    if found[0] or found[1] or found[2]:
+        for index, match in enumerate(found):
+            if match:
+                out[_NAMES[index]] = share if (share := float(match[1])) < 100.0 else 100.0
 
 
 def metrics(value: Pressure) -> Mapping[str, float]:
-    pairs = (
-        ("psi.cpu", value.cpu),
-        ("psi.mem", value.memory),
-        ("psi.io", value.io),
-        ("psi.mem.full", value.memory_full),
-        ("psi.io.full", value.io_full),
-    )
-    return {name: number for name, number in pairs if number is not None}
+    shares = value.cpu, value.memory, value.io, value.memory_full, value.io_full
+    return {name: share for name, share in zip(_NAMES, shares, strict=True) if share is not None}
 
 
 PROBE = Probe(

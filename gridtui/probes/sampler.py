@@ -33,7 +33,7 @@ class Counters:
     uptime: float
     times: Times | None
     stat: bytes
-    """The per-core lines of /proc/stat, parsed on demand. Empty when restored from JSON."""
+    """/proc/stat, whose cores are parsed on demand. Empty when restored from JSON."""
     disks: DeviceCounters
     nets: DeviceCounters
     parsed_cores: Mapping[int, tuple[int, int]] | None = None
@@ -221,20 +221,16 @@ class Sampler:
         """
         text = block.sections.get(FAST_SECTION, b"")
         boot, up, loadavg, stat, meminfo, arcstats, diskstats, netdev, *stalls, own = _split_files(text)
-        if (section := block.sections.get("devices")) is not None:
-            self._devices = devices.parse(section)
+        if "devices" in block.sections:
+            self._devices = devices.parse(block.sections["devices"])
 
         out: dict[str, float] = {}
         age = uptime.parse(boot, up)
-        averages = load.parse(loadavg)
-        if isinstance(usage := memory.parse(meminfo, arcstats), memory.MemoryUsage):
-            out.update(memory.metrics(usage))
-        if isinstance(stalled := pressure.parse(*stalls), pressure.Pressure):
-            out.update(pressure.metrics(stalled))
-        if isinstance(averages, load.Load):
-            out.update(load.metrics(averages))
-            if cpus := cpu.count(stat):
-                out["load.cpu"] = averages.one / cpus
+        memory.measure(out, meminfo, arcstats)
+        pressure.measure(out, *stalls)
+        load.measure(out, loadavg)
+        if "load" in out and (cpus := cpu.count(stat)):
+            out["load.cpu"] = out["load"] / cpus
         boot_id, before, seconds = "", None, 0.0
         if isinstance(age, uptime.Uptime):
             out["uptime"] = age.seconds
@@ -243,7 +239,7 @@ class Sampler:
                 boot_id,
                 age.seconds,
                 cpu.totals(stat),
-                stat[: stat.find(b"\nintr") + 1] or stat,
+                stat,
                 disks.counters(diskstats, self._devices),
                 network.counters(netdev, self._devices),
             )

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
 from ..errors import GridtuiError, LockedError, StateError
-from ..events import Event, FactsReceived, MessageLogged
+from ..events import Event, FactsReceived, MessageLogged, StatusUpdated
 from ..health import CONTROLLER
 from ..model import Node, Status, clean
 from ..settings import HistorySettings
@@ -175,6 +175,10 @@ class Recorder:
             return
         if isinstance(event, MessageLogged) and event.node is None and event.text.startswith(CONTROLLER):
             self._controller_changed = True
+        if isinstance(event, StatusUpdated):
+            if event.node in self._nodes:
+                self._batch.states.append((self._clock(), event.node, (event.status.verdict, event.status.reach)))
+            return
         reach = self._source.status(event.node).reach if event.node in self._nodes and event.node else None
         self._batch.events.append((event, reach))
         del self._batch.events[:-MAX_PENDING_EVENTS]

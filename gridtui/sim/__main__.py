@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import gc
 import select
 import signal
 import sys
@@ -100,4 +101,5 @@ def _parser() -> argparse.ArgumentParser:
 
 
 if __name__ == "__main__":
+    gc.set_threshold(50_000)  # with thousands of nodes, full collections would delay all replies for seconds
     sys.exit(main())

@@ -23,6 +23,7 @@ from asyncssh.constants import MSG_IGNORE
 
 from .. import descriptors
 from ..ssh import preamble
+from ..ssh.tuning import disable_packet_log
 from . import files as files
 from .commands import CommandHandler, create_handler
 from .machine import Machine
@@ -50,6 +51,7 @@ class SimChannel(asyncssh.SSHServerSession[bytes]):
 
     def connection_made(self, chan: asyncssh.SSHServerChannel[bytes]) -> None:
         self._channel = chan
+        disable_packet_log(chan)
 
     def shell_requested(self) -> bool:
         return False

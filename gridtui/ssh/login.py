@@ -25,7 +25,7 @@ from .keys import AgentBinding, KeyOffer, Keyring, bind_agent, negotiate_signatu
 from .route import Route
 from .throttle import LoginThrottle
 from .transport import Dialer, ProxyProcess
-from .tuning import defer_keepalive_timer, disable_ignore_packets
+from .tuning import defer_keepalive_timer, disable_ignore_packets, release_login_data
 
 CIPHERS = "^aes128-gcm@openssh.com"
 """Preferred because it needs less CPU per packet than asyncssh's default, ChaCha20."""
@@ -212,6 +212,7 @@ async def _login(
         if not isinstance(error, Exception):
             raise
         raise _build_error(error, client, route, offer.names, offer.skipped, login_timeout, detail) from error
+    release_login_data(connection)
     return LoginResult(connection, client, time.monotonic() - begun, proxy)
 
 

@@ -20,6 +20,7 @@ from ..model import clean
 from . import failures, preamble, refusals
 from .connection import BaseChannel, Completed, OutputCollector, Receiver
 from .login import LoginResult
+from .tuning import disable_packet_log
 
 _FULL = (
     asyncssh.OPEN_ADMINISTRATIVELY_PROHIBITED,
@@ -369,6 +370,7 @@ class RemoteChannel(BaseChannel, asyncssh.SSHClientSession[bytes]):
 
     def connection_made(self, chan: asyncssh.SSHClientChannel[bytes]) -> None:
         self._channel = chan
+        disable_packet_log(chan)
 
     def data_received(self, data: bytes, datatype: Any) -> None:
         is_error = datatype == asyncssh.EXTENDED_DATA_STDERR

@@ -1,8 +1,9 @@
-"""Savings per packet for which asyncssh has no option. Connections work without them, and tests notice if one stops applying."""
+"""Savings for which asyncssh has no option. Connections work without them, and tests notice if one stops applying."""
 
 from __future__ import annotations
 
 import asyncio
+import logging
 from typing import Any
 
 import asyncssh
@@ -57,3 +58,18 @@ def defer_keepalive_timer(connection: Any) -> None:
             send_keepalive()
 
     connection._reset_keepalive_timer, connection._keepalive_timer_callback = on_packet, on_timer
+
+
+def disable_packet_log(channel: Any) -> None:
+    """Stop formatting a log message for every packet, unless asyncssh's debug log is on."""
+    if not asyncssh.logger.isEnabledFor(logging.DEBUG):
+        channel.log_sent_packet = channel.log_received_packet = _ignore
+
+
+def _ignore(*_: object, **__: object) -> None:
+    pass
+
+
+def release_login_data(connection: Any) -> None:
+    """Free the 3 kB of arguments that asyncssh keeps to derive further options from those of a connection."""
+    getattr(getattr(connection, "_options", None), "kwargs", {}).clear()

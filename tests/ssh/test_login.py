@@ -8,7 +8,8 @@ from typing import Any
 import asyncssh
 import pytest
 from asyncssh.connection import SSHConnection
-from asyncssh.constants import MSG_CHANNEL_REQUEST, MSG_IGNORE
+from asyncssh.constants import MSG_CHANNEL_DATA, MSG_CHANNEL_REQUEST, MSG_IGNORE
+from asyncssh.packet import SSHPacketLogger
 
 from gridtui.ssh import Pool, tuning
 
@@ -62,3 +63,14 @@ async def test_packets_keep_the_keepalive_timer(
         connection.ssh._keepalive_timer_callback()
         assert connection.ssh._keepalive_count == (0 if supported else 1), "a recent packet postpones the keepalive"
     assert connection.ssh._keepalive_timer is None
+
+
+async def test_no_log_messages_or_arguments_are_kept(make_sshd: MakeSshd, monkeypatch: pytest.MonkeyPatch) -> None:
+    logged: list[int] = []
+    monkeypatch.setattr(SSHPacketLogger, "_log_packet", lambda self, text, kind, *_: logged.append(kind))
+    sshd = make_sshd()
+    async with Pool(sshd.settings()) as pool:
+        connection: Any = await pool.connect(sshd.node())
+        assert (await connection.run("cat", input=b"well")).stdout == b"well"
+        assert logged and MSG_CHANNEL_DATA not in logged
+        assert connection.ssh._options.kwargs == {}

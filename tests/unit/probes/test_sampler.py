@@ -310,3 +310,10 @@ def test_nvme_multipath_counts_once(namespace: int, listed: bool) -> None:
         disks = {name: (count * second, 0, 0) for name, count in sectors.items()}
         sample = take(reading, Machine(uptime=second, disks=disks).block(devices=devices))
     assert sample.metrics["disk.read"] == 35 * 512
+
+
+def test_metrics_agree_with_the_parts() -> None:
+    sample = take(Sampler("n"), Machine().block())
+    for probe in PROBES:
+        if probe.name in ("uptime", "load", "memory", "pressure"):
+            assert {}.items() < probe.metrics(sample.parts[probe.name]).items() <= dict(sample.metrics).items()
