@@ -39,11 +39,14 @@ explain() { # expression, job ids: prints the expression's values on all machine
     expression=$1
     shift
     trap 'rm -f batch.$$' EXIT
+    machines -long >batch.$$ || exit 1
     for id; do
-        limited condor_q -long "$id" >batch.$$ || exit 1
-        [ -s batch.$$ ] || continue
-        found=$(machines -target batch.$$ -af Machine "$expression") || exit 1
-        printf '%s\n' "$found" | sort -u | sed "s/^[^ ]*/$id/"
+        job=$(limited condor_q -long "$id") || exit 1
+        [ -n "$job" ] || continue
+        echo "$id"
+        # The job is nested in each slot, because `condor_status -target` has no effect in 23.9.
+        printf '%s\n' "$job" | awk 'NR == FNR { job = job ";" $0; next } /^Machine =/ { print "TARGET = [TARGET = parent" job "]" } 1' - batch.$$ |
+            condor_status -ads - -af Machine "$expression" | sort -u | sed "s/^[^ ]*/$id/"
     done
 }
 

@@ -170,9 +170,9 @@ class HtcondorEngine:
         """Add reasons to idle jobs, analysing one job per cluster."""
         ids = {_cluster_of(report): report.engine_id for report in idle}
         known = self._obstacles = {cluster: text for cluster, text in self._obstacles.items() if cluster in ids}
-        if ids and time.monotonic() - self._explained_at > (
-            EXPLAIN_INTERVAL if len(known) == len(ids) else MIN_INTERVAL
-        ):
+        # An analysis reads every machine's ad, so large pools get fewer.
+        interval = (EXPLAIN_INTERVAL if len(known) == len(ids) else MIN_INTERVAL) + len(self._names) / 10
+        if ids and time.monotonic() - self._explained_at > interval:
             self._explained_at = time.monotonic()
             due = [*(ids.keys() - known.keys()), *known][:MAX_EXPLAINED]
             try:
