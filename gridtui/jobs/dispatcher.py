@@ -35,6 +35,7 @@ from .engines.guarded import WarningCallback
 from .logs import JobLogStore
 from .model import AttemptKey, Phase, ReadyJobs
 from .queue import Queue, WakeSocket
+from .queue.queue import DAY
 from .routing import EngineRouter
 from .scheduler import WaitReasons
 from .staging import snapshots
@@ -130,7 +131,8 @@ class Dispatcher:
         names = {default, *(one.engine for one in attempts)}
         if names | self._route(self._queue.ready_jobs(time.time()))[0].keys() == {default}:
             self.engines.get(default)
-        for name in sorted(names - {""}):
+        used = self._queue.engines.used(time.time() - self._settings.keep * DAY)
+        for name in sorted(names.union(used) - {""}):
             self._driver(name)
         unassigned: dict[str, set[AttemptKey]] = defaultdict(set)
         for attempt in attempts:

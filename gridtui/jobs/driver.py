@@ -63,11 +63,9 @@ class EngineDriver:
     @property
     def is_current(self) -> bool:
         """Whether the queue reflects what happened in a scheduler while no dispatcher was running."""
-        return (
-            isinstance(self._poller, NodePoller)
-            or not self._tracker
-            or (self._poller.checked and not self._inbox.reports)
-        )
+        if isinstance(self._poller, NodePoller) or not self._poller.has_attempts:
+            return True
+        return self._poller.checked and not self._inbox.reports
 
     async def _watch_engine(self) -> None:
         async for report in self.engine.changes():
@@ -80,7 +78,12 @@ class EngineDriver:
         self._tracker.discount_stall(stalled, loop_time())
         self.requests_pending = True
         for node, keys in self._poller.check(elapsed).items():
-            self._mark_lost(keys, f"no contact with {node or self.engine.name} for too long")
+            if self.engine.places:
+                self._mark_lost(keys, f"no contact with {node} for too long")
+            else:
+                reason = f"cancelled, but may still run: {self.engine.name} was unavailable"
+                self._queue.abandon(keys, reason, time.time())
+                self._remove_from_nodes(keys)
         self._queue.set_start_progress(self.engine.progress)
 
     # ---- steps of a round, each limited in size ----
@@ -205,7 +208,7 @@ class EngineDriver:
             attempt = self._tracker.get(key)
             node = attempt.node if attempt else (reported_by or {}).get(key)
             if node is not None:  # otherwise already removed
-                by_node[node].append(key)
+                by_node[self.engine.address(node)].append(key)
             self._untrack(key)
         for node, old in by_node.items():
             task = self._context.spawn((self.engine.keep if keep_files else self.engine.forget)(node, old))

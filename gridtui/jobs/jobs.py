@@ -268,7 +268,7 @@ class Jobs:
         return self._queue.release(ids)
 
     def prioritise(self, ids: Sequence[JobId], priority: int) -> Sequence[JobId]:
-        """Set the priority, which orders the jobs of one user."""
+        """Set the priority, which orders the jobs of one user. Skips submissions that wait entirely in a scheduler."""
         self._fleet.require_writable()
         return self._queue.prioritise(ids, priority)
 

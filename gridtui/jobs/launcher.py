@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from ..errors import EngineError, GridtuiError, InputError, OutputError
+from ..errors import EngineError, GridtuiError, InputError, OutputError, SshError
 from ..model import clean
 from .context import DispatchContext, TrackedAttempt, loop_time
 from .model import AttemptKey, AttemptReport, Cause, Phase, Placement, ReadyJobs, Spec
@@ -180,9 +180,13 @@ class OrderSender:
         asked_at = loop_time()
         try:
             self._context.add_replies(await self._engine.start(orders), asked_at)
+            problem = "" if self._engine.places else self._engine.trouble("")
+        except SshError as error:
+            problem = "" if self._engine.places else str(error)  # an unreachable node has refused nothing
         except (EngineError, OutputError) as error:
-            for attempt in attempts:
-                attempt.start_error = str(error)
+            problem = str(error)
+        for attempt in attempts:
+            attempt.start_error = problem
 
 
 RESEND_AFTER = 30.0
@@ -216,7 +220,7 @@ class RequestSender:
                 continue
             if attempt.send_task and len(attempt.batch) == 1 and self._engine.places:
                 attempt.send_task.cancel()  # abort the input transfer
-            to_terminate[attempt.node].append(key)
+            to_terminate[self._engine.address(attempt.node)].append(key)
         for node, keys in to_terminate.items():
             self._context.spawn(self._terminate(node, keys))
 

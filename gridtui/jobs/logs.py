@@ -110,7 +110,7 @@ async def read_log(
     """Implement `Jobs.logs`."""
     queue.job(id)  # raises UsageError for an unknown job
     offset, delay, finished = 0, MIN_INTERVAL, 0
-    current = number
+    current, requeues = number, 0
     clock = asyncio.get_running_loop().time
     since: float | None = None
     while True:
@@ -122,6 +122,8 @@ async def read_log(
             await asyncio.sleep(MIN_INTERVAL)  # not placed yet
             continue
         current = attempt.key.attempt
+        if requeues != len(attempt.earlier_nodes):  # the scheduler has started the attempt again, with a new log
+            offset, requeues = 0, len(attempt.earlier_nodes)
         if current != job.attempt or (job.state not in PLACED and attempt.ended is not None):
             for chunk in _read_stored(logs, attempt, offset):
                 yield chunk

@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from .context import MonitoredFleet
     from .queue import Queue
 
+SCHEDULERS = ("slurm", "htcondor", "kubernetes")
+
 
 def assigned_engine(node: Node) -> str:
     """Return the node's `gridtui_engine`, or "" if it has none."""

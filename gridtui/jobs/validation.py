@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from ..errors import EngineError, SshError, UsageError
 from ..model import clean
 from .model import AttemptKey, JobId, Order, Spec, with_absolute_paths
-from .routing import EngineRouter, accepts_engine, find_candidates
+from .routing import SCHEDULERS, EngineRouter, accepts_engine, find_candidates
 from .spec.submission import Submission, check_licences
 
 if TYPE_CHECKING:
@@ -39,13 +39,13 @@ async def validate_submissions(
         engine = router.engine_for(one.spec)
         one = one.for_engine(engine, on_warning)
         spec = _validate(one, fleet)
-        if spec.engine_options:
-            if engine == "ssh":
-                raise UsageError(
-                    f"invalid engine option {clean(min(spec.engine_options), 60)}: the engine ssh has no options",
-                    hint="remove it, or choose another engine with --engine",
-                )
-            spec = replace(spec, engine=engine)  # a later default engine would not understand them
+        if spec.engine_options and engine == "ssh":
+            raise UsageError(
+                f"invalid engine option {clean(min(spec.engine_options), 60)}: the engine ssh has no options",
+                hint="remove it, or choose another engine with --engine",
+            )
+        if spec.engine_options or engine in SCHEDULERS:
+            spec = replace(spec, engine=engine)  # a dispatcher with other settings must not bypass the scheduler
         valid.append(replace(one, spec=spec))
         if engine != "ssh":
             samples.setdefault(engine, {}).setdefault(_describe_requirements(spec), valid[-1])

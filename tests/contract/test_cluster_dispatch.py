@@ -1,6 +1,7 @@
 """What the dispatcher promises to users and to a self-placing engine."""
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -9,6 +10,7 @@ from gridtui.fanout import Stop
 from gridtui.jobs import Cause, Input, JobId, JobState, poller
 from gridtui.jobs.cluster import launcher
 from gridtui.jobs.model import AttemptReport, Phase
+from gridtui.jobs.queue import Queue
 from tests.unit.jobs.test_dispatcher import until
 
 from .memory_cluster import MemoryClusterEngine
@@ -27,6 +29,8 @@ async def test_a_waiting_job_is_queued_with_the_reason_and_gets_its_log(site):
     assert (progress.counts, progress.why, progress.group) == ({"queued": 1}, "PENDING Resources", "waiting")
     assert jobs.counts() == {"queued": 1} and not jobs.progress(words=["engine"])
     assert [state for state in JobState if jobs.list(states=[state])] == ["queued"]
+    with pytest.raises(UsageError, match="already waits in its engine"):
+        site.jobs.prioritise([id], 5)
     following = asyncio.create_task(site.log(id, follow=True))
     site.cluster.paused = False
     [job] = await jobs.wait()
@@ -100,16 +104,65 @@ async def test_an_outage_loses_nothing(site, monkeypatch):
             patch.setattr(MemoryClusterEngine, "fetch", fail_at_fetch)
             site.gate.touch()
             await site.until(fetched, "running", OUTAGE)
-        site.jobs.cancel([cancelled])
         await site.until(await site.submit(), "queued", OUTAGE)
         await site.polls(6)
         assert site.jobs.counts() == {"running": 2, "queued": 1}
         assert {one.why for one in site.jobs.progress()} == {OUTAGE}
         site.cluster.down = False
-        jobs = await site.jobs.wait()
+        await site.until(fetched, "succeeded")
+        site.jobs.cancel([cancelled])
+        await site.jobs.wait()
+    jobs = site.jobs.list()
     assert [(job.state, job.attempt) for job in jobs] == [("succeeded", 1), ("cancelled", 1), ("succeeded", 1)]
     assert site.fleet.alarms == [(None, OUTAGE), (None, "the engine batch is available again")]
     assert await site.log(fetched) == b"begun\n"
+
+
+@pytest.mark.parametrize("short_outage", [False, True])
+async def test_cancelling_during_an_outage(site, short_outage):
+    site.fleet.with_jobs(lost_after=600 if short_outage else 0.01)
+    id = await site.submit("exec sleep 600")
+    async with site.dispatching():
+        await site.until(id, "running")
+        site.cluster.down = True
+        site.jobs.cancel([id])
+        await site.polls()
+        site.cluster.down = not short_outage
+        why = "cancelled" if short_outage else "cancelled, but may still run: batch was unavailable"
+        await site.until(id, "cancelled", why)
+    site.cluster.down = False
+    await site.jobs.dispatch(until_done=True)  # `batch` is not the default, and has no active job
+    assert not site.cluster.jobs
+    async with site.dispatching():
+        with Queue.open() as queue:
+            await until(lambda: not queue.engines.used())
+
+
+async def test_an_omitted_report_is_no_outage_and_calls_cover_all_nodes(site, monkeypatch):
+    ids = [await site.submit("exec sleep 600", where=node) for node in ("c1", "c2")]
+    poll, end = AsyncMock(return_value=[]), AsyncMock()
+    async with site.dispatching():
+        await until(lambda: site.jobs.counts() == {"running": 2})
+        monkeypatch.setattr(MemoryClusterEngine, "poll", poll)
+        monkeypatch.setattr(MemoryClusterEngine, "end", end)
+        site.jobs.cancel(ids)
+        await until(lambda: poll.call_count > 3 and end.called)
+    assert {call.args[0] for call in poll.call_args_list} == {""} and not site.warnings
+    assert len(end.call_args.args[1]) == 2
+
+
+async def test_a_start_without_reports_shows_the_trouble(site, monkeypatch):
+    start = AsyncMock(return_value=[])
+    monkeypatch.setattr(MemoryClusterEngine, "start", start)
+    monkeypatch.setattr(MemoryClusterEngine, "trouble", lambda *_: "disk full" * start.called)
+    async with site.dispatching():
+        await site.until(await site.submit(), "starting", "disk full")
+
+
+async def test_failing_jobs_quarantine_no_node_of_a_scheduler(site):
+    await site.submit('[ "$GRIDTUI_INDEX" = 0 ]', range(7), at_once=1)
+    await site.jobs.wait()
+    assert site.jobs.counts() == {"succeeded": 1, "failed": 6} and not site.jobs.node_restrictions()
 
 
 async def test_a_start_that_timed_out_is_repeated_with_its_keys(site, monkeypatch):
@@ -130,9 +183,16 @@ async def test_a_start_that_timed_out_is_repeated_with_its_keys(site, monkeypatc
 
 
 async def test_a_requeue_is_recorded(site):
-    id = await site.submit(site.gated)
+    id, chunks = await site.submit(site.gated), []
+
+    async def follow():
+        async for chunk in site.jobs.logs(id, follow=True, silent=site.warnings.append):
+            chunks.append(chunk)  # noqa: PERF401 - read meanwhile
+
     async with site.dispatching():
         await site.until(id, "running")
+        following = asyncio.create_task(follow())
+        await until(lambda: chunks)
         site.cluster.paused = True
         await site.cluster.requeue(*site.cluster.jobs)
         await site.until(id, "queued", "PENDING Resources")
@@ -146,6 +206,8 @@ async def test_a_requeue_is_recorded(site):
     await site.jobs.wait()
     [attempt] = site.jobs.show(id).attempts
     assert (attempt.node, attempt.earlier_nodes, attempt.exit) == ("c1", ("c1", "c2"), 0)
+    await following
+    assert set(chunks[1:]) == {b"begun\n"}
 
 
 async def test_a_late_reply_is_no_requeue(site, monkeypatch):
@@ -261,3 +323,9 @@ async def test_an_administrators_drain_stays(site):
     closed["c1"] = "drained: memory"
     assert (await site.jobs.forward_drain(["c1", "c2"], False)).keys() == {"c1", "c2"}
     assert closed == {"c1": "drained: memory", "c2": "drained: disk"}
+
+
+async def test_an_undrain_reaches_a_node_that_vanished(site):
+    async with site.jobs.drained(["c1"], site.warnings.append, Stop()):
+        del site.cluster.closed["c1"]
+    assert site.cluster.closed["c1"] == "" and not site.warnings

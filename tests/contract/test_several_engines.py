@@ -2,15 +2,23 @@
 
 import asyncio
 import contextlib
+import random
+import sqlite3
+from collections import Counter
+from dataclasses import replace
 from importlib.metadata import EntryPoint
 
 import pytest
 
 from gridtui import Fleet
 from gridtui.errors import EngineError, InventoryError, UsageError
-from gridtui.jobs import JobId, Needs, Spec, engines, validation
+from gridtui.jobs import JobId, Needs, Spec, engines, launcher, survey, validation
+from gridtui.jobs.functions import calls
+from gridtui.jobs.model import ENDED, After, AfterCondition, Placement, SandboxLevel
+from gridtui.jobs.queue import Queue, transitions
 from gridtui.jobs.queue.schema import MIGRATIONS
 from gridtui.jobs.spec import Submission
+from gridtui.model import PingMethod
 from gridtui.store.database import Database
 from tests.unit.jobs.test_dispatcher import until
 
@@ -99,6 +107,98 @@ async def test_changing_the_default_engine_runs_nothing_twice(site, tmp_path, mo
     assert site.world.ran + site.cluster.world.ran == {id: 1, later: 1}
     [result] = await site.jobs.fetch([id], into=str(tmp_path / "out"))
     assert result.brought.names == ("result",)
+
+
+async def test_a_dispatcher_with_other_settings_does_not_bypass_the_scheduler(site):
+    site.fleet.with_jobs(engine="slurm")
+    await site.submit(engine="")
+    site.fleet.with_jobs(engine="ssh")
+    assert [job.engine for job in await site.jobs.wait()] == ["slurm"]
+
+
+async def test_an_older_dispatcher_gets_no_job_with_an_engine(site, tmp_path):
+    with Queue.open() as queue, queue.lease():
+        id = await site.submit()
+        with pytest.raises(sqlite3.IntegrityError, match="restart this process"):
+            queue.place([Placement(id, "n1", SandboxLevel.PLAIN)], 0)
+        holder = tmp_path / "state" / "gridtui" / "dispatcher.json"
+        holder.write_text(holder.read_text().replace('"engines"', '"other"'))
+        with pytest.raises(UsageError, match="is an older gridtui"):
+            await site.submit()
+        await site.submit(engine="")
+
+
+async def test_functions_select_python_only_without_a_scheduler(site):
+    found = [calls._parse_options({"engine": engine}, "f", site.jobs, True).spec.where for engine in ("ssh", "slurm")]
+    assert found == ["has=python3", ""]
+
+
+async def test_with_prometheus_an_offline_controller_loses_nothing(site, monkeypatch):
+    site.fleet.with_jobs(lost_after=0.01).change("c1", vars={})
+    status = site.fleet.status
+
+    def scraped(name):
+        reach = replace(status(name).reach, method=PingMethod.NONE)
+        return replace(status(name), reach=reach)
+
+    monkeypatch.setattr(site.fleet, "status", scraped)
+    site.world.machines["c1"].reachable = False
+    id = await site.submit(site.gated, engine="ssh")
+    async with site.dispatching():
+        await site.until(id, "running")
+        site.warnings.clear()
+        site.world.machines["n1"].reachable = False
+        await until(lambda: any("all nodes are unreachable" in text for text in site.warnings))
+    assert (site.job(id).state, site.job(id).attempt) == ("running", 1)
+
+
+async def test_a_node_that_prometheus_lacks_is_closed(site, monkeypatch):
+    status = site.fleet.status("n1")
+    reach = replace(status.reach, pending=True, error="not scraped by Prometheus")
+    monkeypatch.setattr(site.fleet, "status", lambda _: replace(status, reach=reach))
+    monkeypatch.setattr(survey, "NODE_TIMEOUT", None)
+    assert [one.closed for one in await site.jobs.offers()] == [reach.error]
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_random_requests_outages_and_crashes(site, monkeypatch, seed):
+    monkeypatch.setattr(transitions, "retry_delay", lambda _: 0)
+    monkeypatch.setattr(launcher, "RESEND_AFTER", 0.2)
+    rng, jobs, cluster, cancelled = random.Random(seed), site.jobs, site.cluster, set()
+    first, failing = await site.submit(array=range(8), at_once=3), await site.submit("false", range(3), retries=1)
+    await site.submit(array=range(2), engine="ssh")
+    last = await jobs.submit(Spec("true", engine="batch"), array=range(3), after=[After(first, AfterCondition.ANY)])
+    ids = [job.id for job in jobs.list()]
+
+    def check():
+        listed = jobs.list()
+        assert jobs.counts() == Counter(job.state for job in listed)
+        for one in jobs.progress():
+            assert one.counts == Counter(job.state for job in listed if job.id.number == one.number)
+        unfinished = [job for job in listed if job.id.number == first.number and job.state not in ENDED]
+        assert sum(one.ended is None for job in unfinished for one in jobs.show(job.id).attempts) <= 3
+        assert not (unfinished and any(id.number == last for id in cluster.world.ran))
+
+    for _ in range(8):
+        task = asyncio.create_task(jobs.dispatch())
+        for _ in range(5):
+            cluster.down, cluster.paused = rng.random() < 0.2, rng.random() < 0.4
+            rng.choice([jobs.hold, jobs.release, jobs.release])(rng.sample(ids, 4))
+            if rng.random() < 0.1:
+                cancelled.update(jobs.cancel([rng.choice(ids)]))
+            await asyncio.sleep(rng.random() * 0.04)
+            check()
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+    cluster.down = cluster.paused = False
+    jobs.release(ids)
+    await jobs.wait()
+    check()
+    for job in jobs.list():
+        state, runs = ("failed", 2) if job.id.number == failing.number else ("succeeded", 1)
+        ran = (site.world.ran + cluster.world.ran)[job.id]
+        assert ran <= runs if job.id in cancelled else (job.state, ran) == (state, runs)
 
 
 async def test_a_broken_engine_stops_only_its_own_jobs(site, monkeypatch):

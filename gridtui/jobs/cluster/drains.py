@@ -60,7 +60,9 @@ async def _undrain(queue: Queue, engine: GuardedEngine, names: Sequence[str]) ->
         for node, closed in before.items()
         if closed and (node not in own or (own[node] and MARK not in closed))
     }
-    errors = await _send(engine, [node for node, closed in before.items() if closed and node not in foreign], False, "")
+    # Also nodes that look open, or are gone during a reboot: the engine may have its own record of the drain.
+    wanted = [node for node in names if (node in before or node in own) and node not in foreign]
+    errors = await _send(engine, wanted, False, "")
     after = await _read_closed(engine, list(errors), "state unknown")  # another process may have been faster
     refused = foreign | {node: error for node, error in errors.items() if after.get(node)}
     queue.engines.drop_own_drains(engine.name, set(names) - refused.keys())

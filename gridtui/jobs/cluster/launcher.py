@@ -108,6 +108,8 @@ class ClusterLauncher:
     def place(self, limit: int) -> None:
         """Commit the whole plan, because `limit` would split arrays, and send all orders that can be sent."""
         now = time.time()
+        if self._planned:
+            self._poller.record_handover()
         for order in self._queue.place(self._planned, now, self._engine.name):
             self._unsent[self._tracker.add(order, self._users[order.key.id.number], loop_time(), now)] = None
         arrays: dict[int, list[TrackedAttempt]] = defaultdict(list)

@@ -32,7 +32,7 @@ class ClusterRequestSender(launcher.RequestSender):
                     continue
                 recent = attempt.hold_sent_at is not None and now - attempt.hold_sent_at < launcher.RESEND_AFTER
                 if not (hold and (attempt.frozen or recent)):
-                    groups[attempt.node, attempt.engine_queued, hold].append(attempt)
+                    groups[self._engine.address(attempt.node), attempt.engine_queued, hold].append(attempt)
         for (node, _, hold), attempts in groups.items():
             self._busy.update(attempts)
             self._context.spawn(self._request(node, attempts, hold))

@@ -75,6 +75,15 @@ class GuardedEngine:
     def can_drain(self) -> bool:
         return hasattr(self._engine, "drain")
 
+    @property
+    def ignores_nodes(self) -> bool:
+        """Whether one call covers all nodes. Self-placing engines for the released protocol may need one per node."""
+        return not self.places and hasattr(self._engine, "list_nodes")
+
+    def address(self, node: str) -> str:
+        """Return the node by which to group keys for one call."""
+        return "" if self.ignores_nodes else node
+
     async def validate(self, order: Order) -> UsageError | None:
         """Return why the job can never run, if the engine knows."""
         if (validate := getattr(self._engine, "validate", None)) is not None:

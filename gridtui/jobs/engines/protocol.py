@@ -1,7 +1,7 @@
 """The engine protocol, and how to write an engine.
 
 An engine starts, monitors, terminates and removes attempts. The queue, the order of jobs and retries stay with gridtui. Register a callable
-that takes a `NodeSource` and a queue id (empty for read-only use) and returns an `Engine`, then select it with the setting `jobs.engine`:
+that takes a `NodeSource` and a queue id (empty for read-only use) and returns an `Engine`, then select it with `--engine` or `jobs.engine`:
 
     [project.entry-points."gridtui.engines"]
     pbs = "my_package:PbsEngine"
@@ -11,7 +11,7 @@ The value types are in `gridtui.jobs.model`. Every engine must pass `tests/contr
 - Start a key only once. Any call may be repeated, concurrently or after a crash of either side. With an external scheduler, put the key
   in the job's name and look it up before submitting.
 - No response means no report, not an exception. `UNKNOWN` means that the attempt does not exist: gridtui then sends an unconfirmed order
-  again, and considers a confirmed attempt lost. If `start` raised, the attempt counts as refused.
+  again, and considers a confirmed attempt lost. If `start` raised EngineError, an attempt that gridtui placed counts as refused.
 - Store an ended attempt's report, log and outputs until `forget`.
 - `ground` returns tested capabilities. gridtui places no jobs on a node without them.
 - `changes` may lose reports; `poll` repeats them.
@@ -22,10 +22,13 @@ A self-placing engine (`places` is false) hands attempts to a scheduler:
 
 - It reports `WAITING` or `HELD` with the scheduler's reason until a node is chosen. It does not retry by itself. If the scheduler requeues
   an attempt anyway, it reports the new phase and node.
-- `poll("", keys)` covers all attempts of the queue. In other calls, `node` is the last reported one, or empty.
+- `poll("", keys)` covers all attempts of the queue. In other calls, `node` is the last reported one, or empty. If the engine has
+  `list_nodes`, calls with several keys cover all nodes at once.
+- It reports `UNKNOWN` only from the scheduler that got the attempt. If settings now lead to another one, that is an outage.
 - While the scheduler is unavailable, `poll` returns nothing and `trouble("")` says why. No attempt is lost by silence: report `LOST`.
+  Cancelled attempts are given up after `jobs.lost_after`; `forget` is called then, and whenever they are reported again.
 - One `start` gets up to 1,000 elements of one submission, with equal `spec`, `allowed` and `excluded`. Submit them as one array. After a
-  crash, orders are resent in other groupings.
+  crash or a failed `start`, the same keys are sent again, possibly in other groupings.
 - It ends an attempt that it can never run with `Cause.INVALID`, and one that it cannot take now with `Cause.REFUSED`.
 
 Optional members are those of `ClusterEngine`, `ReservingEngine` and `FileStoringEngine`, `progress` (a message per starting key) and

@@ -25,6 +25,7 @@ from ...fanout import Stop
 from ...store import ensure_state_dir
 from ..logs import JobLogStore
 from ..model import ENDED, AttemptKey, Input, Job, JobId, JobState, Spec, SubmissionStage
+from ..routing import SCHEDULERS
 from ..spec import Submission, parse_yaml
 from ..spec.parsers import suggest_name
 from . import environments, payload, results
@@ -370,7 +371,7 @@ def _parse_options(options: Mapping[str, Any], name: str, jobs: Jobs, probed: bo
         raise UsageError(error.message, hint=error.hint) from None
     where = found.spec.where
     # A scheduler's nodes need not be in the inventory, and its jobs may get Python from an image.
-    if probed and jobs.engine_for(found.spec) not in ("slurm", "htcondor", "kubernetes"):
+    if probed and jobs.engine_for(found.spec) not in SCHEDULERS:
         where = f"({where}) & {payload.WHERE}" if where else payload.WHERE
     # The payload never changes, so it needs no snapshot.
     late = found.spec.late_inputs or not found.spec.inputs

@@ -79,14 +79,24 @@ def release(tx: QueueTransaction, ids: Sequence[JobId]) -> list[JobId]:
 def prioritise(tx: QueueTransaction, ids: Sequence[JobId], priority: int) -> list[JobId]:
     if priority not in PRIORITIES:
         raise UsageError(f"invalid priority {priority}: must be {PRIORITIES[0]} to {PRIORITIES[-1]}")
-    changed = []
+    changed, handed_over = [], []
     for number in dict.fromkeys(id.number for id in _validate_ids(tx, ids)):
         if tx.cursor.execute(
+            "SELECT 1 FROM submission WHERE number = ? AND queued + held = 0 AND engine_queued + engine_held > 0",
+            (number,),
+        ).fetchone():
+            handed_over.append(number)
+        elif tx.cursor.execute(
             "UPDATE submission SET priority = ? WHERE number = ? AND priority <> ?", (priority, number, priority)
         ).rowcount:
             tx.touch(number)
             tx.reload.add(number)
             changed.append(JobId(number))
+    if handed_over and not changed:
+        raise UsageError(
+            f"cannot change the priority of job {handed_over[0]}: it already waits in its engine's own queue",
+            hint=f"use the scheduler's commands; `gridtui job show {handed_over[0]}` has its id there",
+        )
     return changed
 
 

@@ -29,6 +29,16 @@ class EngineRecords:
         with self._database.read() as cursor:
             return select_engines(cursor)
 
+    def used(self, since: float = 0.0) -> list[str]:
+        """Return the self-placing engines that got attempts after `since`, and may still have some."""
+        return [name for (name,) in self._database.rows("SELECT engine FROM engine_use WHERE last > ?", (since,))]
+
+    def add_use(self, engine: str, now: float) -> None:
+        self._write("REPLACE INTO engine_use VALUES (?, ?)", [(engine, now)])
+
+    def drop_use(self, engine: str) -> None:
+        self._write("DELETE FROM engine_use WHERE engine = ?", [(engine,)])
+
     def adopt(self, keys: Iterable[AttemptKey], engine: str, self_placed: bool) -> None:
         """Set the engine of those attempts that were stored without one."""
         self._write(

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
 
-from ...errors import StateError
+from ...errors import StateError, UsageError
 from ...store import files, lock
 
 NAME = "dispatcher"
@@ -45,6 +45,7 @@ def hold_lease(directory: Path) -> Iterator[None]:
             "host": socket.gethostname(),
             "since": time.time(),
             "born": _start_time(os.getpid()),
+            "engines": True,
         }
         files.write_json(directory / f"{NAME}.json", document)
         try:
@@ -82,6 +83,16 @@ def read_holder(directory: Path) -> DispatcherInfo | None:
         # A killed process leaves the file behind. The start time detects a reused pid.
         return found if _start_time(found.pid) == document.get("born") else None
     return found if time.time() - heartbeat < _HEARTBEAT_TIMEOUT else None
+
+
+def require_engine_support(directory: Path) -> None:
+    """Raise UsageError if the lease holder is of a version that ignores `Spec.engine`."""
+    holder = read_holder(directory)
+    if holder and (document := files.read_json(directory / f"{NAME}.json")) and "engines" not in document:
+        raise UsageError(
+            f"cannot choose an engine: the dispatcher (pid {holder.pid} on {holder.host}) is an older gridtui",
+            hint="restart it; running jobs continue",
+        )
 
 
 def _start_time(pid: int) -> int:

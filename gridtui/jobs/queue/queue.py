@@ -118,6 +118,8 @@ class Queue:
 
     def submit_all(self, batch: Sequence[Submission], *, user: str = "", now: float | None = None) -> list[int]:
         """Submit all or nothing, and return the numbers. `follows` may name earlier entries."""
+        if any(one.spec.engine not in ("", "ssh") for one in batch):
+            lease.require_engine_support(self._directory)
         user = user or _login()
         numbers: dict[str, int] = {}
         found = []
@@ -320,6 +322,11 @@ class Queue:
         """Requeue jobs whose node rebooted or was unreachable for too long, at most 20 times each."""
         with self._transaction(now) as tx:
             return transitions.mark_lost(tx, keys, reason)
+
+    def abandon(self, keys: Sequence[AttemptKey], reason: str, now: float) -> None:
+        """Cancel jobs without the confirmation of their engine."""
+        with self._transaction(now) as tx:
+            transitions.abandon(tx, keys, reason)
 
     def prune(self, now: float, *, days: float = 30.0, most: int = 100_000, limit: int | None = None) -> list[int]:
         """Delete up to `limit` ended submissions: those older than `days`, and the oldest beyond `most` jobs.

@@ -132,7 +132,7 @@ def _apply_report(tx: QueueTransaction, row: JobRow, report: AttemptReport, acti
     if report.phase is Phase.ENDED:
         _record_end(tx, row, report, actions)
     elif report.phase is Phase.LOST:
-        record_loss(tx, row, report.why or "lost with its node")
+        record_loss(tx, row, report.why or "lost with its node", may_return=not row.self_placed)
         if row.self_placed:
             actions.forget.append(report.key)  # before the scheduler can requeue it
     elif report.phase is Phase.UNKNOWN:

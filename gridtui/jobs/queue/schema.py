@@ -156,6 +156,17 @@ ALTER TABLE attempt ADD COLUMN earlier_nodes TEXT NOT NULL DEFAULT '[]';
 ALTER TABLE submission ADD COLUMN engine_queued INTEGER NOT NULL DEFAULT 0;
 ALTER TABLE submission ADD COLUMN engine_held INTEGER NOT NULL DEFAULT 0;
 CREATE INDEX submission_active ON submission (number) WHERE stage = 'running' OR engine_queued + engine_held > 0;
+-- A process of an earlier version may still have the file open. It would run these jobs with its own engine.
+CREATE TRIGGER attempt_engine BEFORE INSERT ON attempt WHEN NEW.engine = '' AND (
+  SELECT json_extract(replace(replace(body, 'Infinity', '0'), 'NaN', '0'), '$.engine') FROM spec WHERE number = NEW.number
+) NOT IN ('', 'ssh') BEGIN
+  SELECT RAISE(ABORT, 'gridtui was upgraded; restart this process');
+END;
+-- self-placing engines that may have attempts to remove
+CREATE TABLE engine_use (
+  engine TEXT PRIMARY KEY,
+  last REAL NOT NULL
+) WITHOUT ROWID;
 -- engines that the running dispatcher cannot use
 CREATE TABLE outage (
   engine TEXT PRIMARY KEY,

@@ -177,9 +177,9 @@ def _count_rejections(tx: QueueTransaction, row: JobRow) -> int:
     return sum(1 for _ in takewhile(lambda end: end[0] in REJECTED and end[1] < QUICK_REJECTION, ends))
 
 
-def record_loss(tx: QueueTransaction, row: JobRow, reason: str) -> None:
+def record_loss(tx: QueueTransaction, row: JobRow, reason: str, *, may_return: bool = True) -> None:
     reason = clean(reason, 500)
-    close_attempt(tx, row, None, reason, bad=False, lost=True)
+    close_attempt(tx, row, None, reason, bad=False, lost=may_return)
     losses = row.losses + 1
     if row.request == "cancel":
         finish_job(tx, row, JobState.CANCELLED, "cancelled")
@@ -198,6 +198,13 @@ def mark_lost(tx: QueueTransaction, keys: Sequence[AttemptKey], reason: str) -> 
             record_loss(tx, row, reason)
             lost.append(key.id)
     return lost
+
+
+def abandon(tx: QueueTransaction, keys: Sequence[AttemptKey], reason: str) -> None:
+    for key in keys:
+        if (row := load_row(tx, key.id)) and row.attempt == key.attempt and row.state in ACTIVE:
+            close_attempt(tx, row, Cause.CANCELLED, reason, bad=False)
+            finish_job(tx, row, JobState.CANCELLED, reason)
 
 
 def publish(
@@ -239,7 +246,8 @@ def _finish_or_retry(tx: QueueTransaction, row: JobRow, succeeded: bool, failed:
         return finish_job(tx, row, JobState.SUCCEEDED, "")
     if row.cause is Cause.CANCELLED or row.request == "cancel":
         return finish_job(tx, row, JobState.CANCELLED, reason if row.cause is not Cause.CANCELLED else "cancelled")
-    if not succeeded and row.exit != nodes.EX_DATAERR:
+    # A scheduler checks its own nodes, and an exclusion would outlast the quarantine for all jobs that wait there.
+    if not succeeded and row.exit != nodes.EX_DATAERR and not row.self_placed:
         nodes.record_failure(tx, row.node, row.number, row.cause, reason)
     failures = row.failures + 1
     if failures > row.retries:
