@@ -7,7 +7,7 @@
 (umask 077 && mkdir -p "$gt_root/$gt_key") && [ -O "$gt_root" ] && cd "$gt_root/$gt_key" || exit 73
 # A backup controller with outdated state may start a job again.
 [ ! -e node ] || [ -n "$SLURM_RESTART_COUNT" ] || exit 0
-echo "$SLURMD_NODENAME" >node && gt_write_inputs || { rm -rf "$PWD"; exit 73; }
+{ echo "$SLURMD_NODENAME" >node && gt_write_inputs; } || { rm -rf "$PWD"; exit 73; }
 exec >>log 2>&1
 
 # Otherwise srun would inherit --export=NONE.

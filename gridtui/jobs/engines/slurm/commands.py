@@ -31,7 +31,7 @@ printf 'User = %s\nHome = %s\n' "$(id -un)" "$HOME"
 scontrol show config && exec sinfo --noheader --Node --all '--Format={replies.NODE_FORMAT}'
 """
 _UNAVAILABLE = re.compile(
-    r"unable to contact|timed out|zero bytes|connect|standby|munge|authenticat|communication|try again|unexpected m",
+    r"unable to contact|timed out|zero bytes|connection|standby mode|munge|authenticat|communication|try again|unexpected m",
     re.I,
 )
 _BUSY = re.compile(r"submit_?job|temporarily|inactive or drain|submissions disabled|i/o error", re.I)

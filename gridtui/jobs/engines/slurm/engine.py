@@ -15,7 +15,7 @@ from ....errors import EngineError, SshError
 from ....model import clean
 from ...model import AttemptKey, AttemptReport, EngineNode, KeptFiles, Order, Phase, Spec
 from ..protocol import NodeCapabilities, NodeSource
-from .commands import SlurmCommands
+from .commands import SlurmBusyError, SlurmCommands
 from .files import AttemptFiles
 from .inputs import InputUploader
 from .journal import SlurmJournal, SlurmTask
@@ -57,7 +57,8 @@ class SlurmEngine:
         return self._tracker.trouble or self._submit_error
 
     async def validate(self, order: Order) -> None:
-        await self._submitter.validate(order)
+        with contextlib.suppress(SlurmBusyError):
+            await self._submitter.validate(order)
 
     async def start(self, orders: Sequence[Order]) -> Sequence[AttemptReport]:
         groups: dict[object, list[Order]] = defaultdict(list)

@@ -117,7 +117,8 @@ class SlurmJournal:
     async def confirm(self, name: str, id: int) -> bool:
         """Return whether this job is the one that may run."""
         await self._write(("UPDATE array SET id = ? WHERE name = ? AND NOT id", [(id, name)]))
-        return await self._call(lambda database: database.value("SELECT id FROM array WHERE name = ?", (name,)) == id)
+        sql = "SELECT 1 FROM array WHERE name = ? AND id = ?"
+        return bool(await self._call(lambda database: database.value(sql, (name, id))))
 
     async def abandon(self, keys: Sequence[AttemptKey]) -> list[AttemptKey]:
         """Drop the unconfirmed arrays of these keys. Return the keys that are now certain not to run."""

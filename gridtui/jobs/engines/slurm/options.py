@@ -56,7 +56,11 @@ def _reject_unsupported(spec: Spec) -> None:
     for used, option, hint in (
         (spec.sandbox.image, "--image", "start the container in the job's command"),
         (spec.sandbox.least > SandboxLevel.PLAIN, "--sandbox", "use --engine ssh"),
-        (spec.sandbox.mounts, "--mount", "Slurm's jobs see all directories of their node"),
+        (
+            any(one.inside not in ("", one.path) for one in spec.sandbox.mounts),
+            "--mount with another path",
+            "Slurm's jobs see all directories of their node",
+        ),
         (spec.idle, "--idle", "use a preemptible partition, or --engine ssh"),
         (spec.needs.gpu_memory, "--gpu-memory", "use --engine-option gres=gpu:TYPE:1, or --where"),
     ):

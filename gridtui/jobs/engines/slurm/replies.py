@@ -162,7 +162,11 @@ def explain_end(report: AttemptReport, job: SlurmJob | None, *, began: bool, can
             " or add the node to the inventory with the same user",
         )
     if job.exit == EXIT_UNWRITABLE:
-        return replace(report, cause=Cause.BROKEN, why="cannot write the job directory; check jobs.slurm.directory")
+        return replace(
+            report,
+            cause=Cause.BROKEN,
+            why="cannot create the job directory or read the inputs; check jobs.slurm.directory",
+        )
     if job.reason == "JobLaunchFailure":
         return replace(report, cause=Cause.BROKEN, why=f"{lost.why} {job.reason}")
     return replace(report, why=f"{lost.why} {job.reason}".strip() + ", but the job's directory is missing")

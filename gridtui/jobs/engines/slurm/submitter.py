@@ -43,7 +43,7 @@ class ArraySubmitter:
         self._files, self._uploader = files, uploader
 
     async def validate(self, order: Order) -> tuple[SlurmCluster, dict[str, str], set[str]]:
-        """Return the cluster, the options and the allowed nodes. Raises UsageError."""
+        """Return the cluster, the options and the allowed nodes. Raises UsageError or SlurmBusyError."""
         options = build_options(order.spec, self._settings)
         cluster = await self._commands.describe(max_age=2)
         allowed = cluster.nodes.keys() & (
@@ -55,8 +55,6 @@ class ArraySubmitter:
             await self._commands.submit(
                 ["--test-only", *format_options(options)], cluster.nodes.keys() - allowed, b":\n"
             )
-        except SlurmBusyError:
-            pass
         except UsageError as error:
             # The message is the same whether nodes are too small or merely down.
             if not re.search(r"node (configuration is )?not available|nodes are busy", error.message):
@@ -103,14 +101,14 @@ class ArraySubmitter:
             raise StagingError(error.message, hint="check jobs.slurm.directory") from None
         targets = self._choose_targets(cluster, usable & allowed, options, len(left))
         inputs, supplied = await self._uploader.deliver(first, root, cluster.login, targets)
+        names = {cluster.names.to_scheduler(name): name for name in self._files.list_reachable(cluster)}
         if supplied is not None:
-            allowed &= set(map(cluster.names.to_scheduler, supplied))
+            allowed -= {theirs for theirs, ours in names.items() if ours not in supplied}
             if not usable & allowed:
                 raise SlurmBusyError("cannot deliver the inputs to a suitable node")
-        size, reachable = max(1, cluster.max_array), self._files.list_reachable(cluster)
+        size = max(1, cluster.max_array)
         while orders := left[:size]:
             indices = choose_indices(orders, cluster.max_array)
-            names = {cluster.names.to_scheduler(name): name for name in reachable}
             script = await asyncio.to_thread(build_script, orders, indices, root, inputs, names)
             if len(script) > MAX_SCRIPT and orders[1:]:
                 size = len(orders) // 2

@@ -93,12 +93,14 @@ class TaskTracker:
             if f".gridtui-{self._queue}-" in name and not await self._journal.confirm(name, id):
                 await self._commands.apply_to_ids([str(id)], "scancel")
         jobs = _match_jobs(tasks, listed)
-        if new := [task for task in tasks if not task.array.released]:
-            await self._commands.apply(
-                [task for task in new if task.key in jobs and jobs[task.key].phase is Phase.HELD], "scontrol release"
-            )
-            await self._journal.mark_released({task.array.name for task in new})
-            jobs |= {task.key: replace(jobs[task.key], reason="") for task in new if task.key in jobs}
+        if new := {task.array.name for task in tasks if not task.array.released}:
+            own = [task for task in tasks if task.array.name in new and task.key in jobs]
+            own = [
+                task for task in own if jobs[task.key].state == "PENDING" and jobs[task.key].reason != "JobHeldAdmin"
+            ]
+            await self._commands.apply(own, "scontrol release")
+            await self._journal.mark_released(new)
+            jobs |= {task.key: replace(jobs[task.key], reason="") for task in own}
         seen = {key: cluster.names.to_inventory(job.node) for key, job in jobs.items() if job.node}
         moved = {task.key: seen[task.key] for task in tasks if seen.get(task.key, task.node) != task.node}
         await self._journal.update("node", moved)
@@ -157,7 +159,7 @@ class TaskTracker:
             with contextlib.suppress(EngineError):  # slurmdbd only adds detail
                 history = await self._commands.list_history(tasks[0].array.id)
                 jobs = _match_jobs(tasks, history) | jobs
-                array_listed |= any(job.name == tasks[0].array.name for job in history)
+                array_listed |= any((job.name, job.state) == (tasks[0].array.name, "CANCELLED") for job in history)
         # Such a task may have run anywhere while no dispatcher was watching.
         unseen = {task.key for task in tasks if task.key not in self.jobs and task.kill_at is None}
         found, error = await self._files.locate(tasks, self._files.list_reachable(cluster) if unseen else ())
