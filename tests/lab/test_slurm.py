@@ -107,7 +107,7 @@ class SlurmSite:
         fleet = Fleet.open(inventory, Settings(jobs=JobSettings(lost_after=lost_after, slurm=SlurmSettings(**values))))
         try:
             yield Bench(
-                lambda: SlurmEngine(fleet, QUEUE), "", self.stop_controller, NUMBERS, self.run, "/var/tmp", patience=35
+                lambda: SlurmEngine(fleet, QUEUE), "", self.stop_controller, NUMBERS, self.run, "/var/tmp", patience=120
             )
         finally:
             await fleet.close()

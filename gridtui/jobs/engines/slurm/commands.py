@@ -63,7 +63,7 @@ class SlurmCommands:
     def __init__(self, nodes: NodeSource) -> None:
         self._nodes, self._settings = nodes, nodes.settings.jobs.slurm
         # If the controller is down, sinfo is slow on every node.
-        test = "command -v sbatch >/dev/null && timeout 5 sinfo --summarize || [ $? = 124 ]"
+        test = _PREAMBLE + "command -v sbatch >/dev/null && timeout 5 sinfo --summarize || [ $? = 124 ]"
         self.login = LoginHost(nodes, "slurm", self._settings.login, "sbatch", test, failover=True)
         self._cluster: SlurmCluster | None = None
         self._described = 0.0
