@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from . import background_import
 from . import inventory as inventories
-from .errors import ShellError, StateError, UsageError
+from .errors import SelectionError, ShellError, StateError, UsageError
 from .events import Event, MessageLogged
 from .model import NOTHING, Mute, MuteKind, Node, PingMethod, Reach, RoundTrips, State, Status, Verdict
 from .settings import Settings, load, scale_intervals
@@ -111,14 +111,22 @@ class Fleet:
 
     @classmethod
     def open(
-        cls, sources: Sequence[str | Path] = (), settings: Settings | None = None, ask: SecretPrompt | None = None
+        cls,
+        sources: Sequence[str | Path] = (),
+        settings: Settings | None = None,
+        ask: SecretPrompt | None = None,
+        *,
+        timeout: float | None = None,
     ) -> Self:
-        """Read the inventory from `sources` or the default locations, else use Prometheus's targets or this machine. Raises InventoryError."""
+        """Read the inventory from `sources` or the default locations, else use Prometheus's targets or this machine.
+
+        `timeout` limits the seconds spent waiting for the targets. Raises InventoryError.
+        """
         paths = inventories.find([Path(source) for source in sources])
         inventory = inventories.load(paths) if paths else inventories.localhost()
         fleet = cls(inventory, settings or load(), ask)
         if fleet.prometheus and not paths:
-            fleet.inventory = fleet.prometheus.discover()
+            fleet.inventory = fleet.prometheus.discover(timeout)
             fleet.warnings = fleet.inventory.warnings
         return fleet
 
@@ -283,7 +291,16 @@ class Fleet:
 
     def select(self, text: str) -> list[str]:
         """Resolve a selection against current values, in inventory order. Raises SelectionError."""
-        return inventories.select(text, self.inventory).resolve(self.inventory, self.status)
+        chosen = inventories.select(text, self.inventory)
+        self._validate_selection(chosen)
+        return chosen.resolve(self.inventory, self.status)
+
+    def _validate_selection(self, chosen: Selection) -> None:
+        if self.prometheus:
+            from .monitor.prometheus import require_fields
+
+            self.prometheus.require_nodes()
+            require_fields(chosen.fields)
 
     def fold(self, names: Iterable[str]) -> str:
         """Fold names into a node set such as `web[01-20]`."""
@@ -926,7 +943,9 @@ class Fleet:
         if self._monitor and (where.strip() or leave.strip()):
             left = set(self.select(leave)) if leave.strip() else set()
             found = self.select(where) if where.strip() else list(self.nodes)
-            return [name for name in found if name not in left]
+            names = [name for name in found if name not in left]
+            self._require_samples(where, leave, (name for name in names if not self.status(name).reach.up))
+            return names
         return list(await self._select_once(where, leave))
 
     async def _resolve_nodes(self, names: Iterable[str] | None, where: str, leave: str) -> list[Node]:
@@ -935,12 +954,25 @@ class Fleet:
 
     async def _select_once(self, where: str, leave: str) -> Sequence[str]:
         chosen = inventories.combine_selections(where, leave, self.inventory)
-        return list(await self.examine(where, leave, sample=False)) if chosen.needs else self.candidates(chosen)
+        if not chosen.needs:
+            return self.candidates(chosen)
+        exams = await self.examine(where, leave, sample=False)
+        self._require_samples(where, leave, (name for name, exam in exams.items() if not (exam and exam.reach.up)))
+        return list(exams)
+
+    def _require_samples(self, where: str, leave: str, unmeasured: Iterable[str]) -> None:
+        """A node that Prometheus does not scrape may accept SSH, and must not slip through `-x cpu>50`."""
+        if self.prometheus and (names := list(unmeasured)):
+            from .inventory.conditions import is_live
+
+            fields = inventories.combine_selections(where.strip(), leave.strip()).fields - {"state", "layer"}
+            if field := min(filter(is_live, fields), default=""):
+                hint = "add `state=up` to the selection, or use `gridtui --source ssh`"
+                raise SelectionError(f"cannot test `{field}` on {self.fold(names)}: no data in Prometheus", hint=hint)
 
     def candidates(self, chosen: Selection) -> list[str]:
         """Return the nodes that may match a selection; exact if it needs no live values. Raises SelectionError."""
-        if self.prometheus:
-            self.prometheus.require_nodes()
+        self._validate_selection(chosen)
         if chosen.needs:
             return chosen.candidates(self.inventory)
         matcher = chosen.bind(self.inventory)

@@ -51,8 +51,8 @@ class CliContext:
             settings = replace(settings, guard=replace(settings.guard, read_only=True))
         return settings if self.monitor_source is None else _apply_source(settings, self.monitor_source)
 
-    def fleet(self, *, warn: bool = True, **options: Any) -> Fleet:
-        """Open the fleet and, with `warn`, print its warnings and raise if its nodes are unknown."""
+    def fleet(self, *, warn: bool = True, need_nodes: bool = True, **options: Any) -> Fleet:
+        """Open the fleet and, with `warn`, print its warnings. With `need_nodes`, raise if Prometheus cannot list them."""
         from ..fleet import Fleet
 
         fleet = Fleet.open(self.sources, self.settings(), **options)
@@ -60,7 +60,7 @@ class CliContext:
         fleet.warnings = (*self.warnings, *fleet.warnings)
         for text in fleet.warnings if warn else ():
             output.warning(text)
-        if fleet.prometheus and warn:
+        if fleet.prometheus and need_nodes:
             fleet.prometheus.require_nodes()
         if not fleet.inventory.sources and not fleet.prometheus and output.live():
             from ..inventory import notice

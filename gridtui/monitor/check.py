@@ -19,7 +19,7 @@ from . import posture_schedule, shortage
 from .mutes import FleetAlerts, MuteStore
 from .oneshot import Examination
 from .posture_schedule import PostureDigest, PostureSchedule
-from .prometheus import PrometheusError
+from .prometheus import PrometheusError, require_fields
 from .state import trip_metrics
 
 if TYPE_CHECKING:
@@ -173,13 +173,16 @@ async def run_check(
     names = [] if outage else fleet.candidates(inventories.combine_selections(where, leave, inventory))
     rules = health.rules_by_node((inventory.nodes[name] for name in names), fleet.settings, warn, crit)
     identity = [*(str(source.resolve()) for source in inventory.sources), where, leave]
-    identity += fleet.prometheus.identity if fleet.prometheus else []
+    if fleet.prometheus:
+        require_fields(name for name, limit in (*warn.items(), *crit.items()) if limit is not None)
+        identity += fleet.prometheus.identity
     started = time.time()
     with CheckState.open(identity, on_error, keep) as stored:
         for text in fleet.warnings:
             if on_warning and stored.is_new(text):
                 on_warning(text)
         if outage:
+            stored.warnings |= stored.previous_warnings
             return _report_outage(started, outage, names, stored)
         posture = _plan_posture(fleet, stored, names, max_runtime, on_error) if keep and not fleet.prometheus else None
         also, last = posture.build_queries() if posture else {}, stored.list_hung()
@@ -307,14 +310,13 @@ def build_report(
         before[name], times[name] = (previous.verdict, previous.time) if previous else (None, 0.0)
         blank = health.HealthState.blank(name, started)
         observation = _build_observation(exam, started, stored.posture.summaries.get(name))
-        # A scrape that the previous run has seen confirms nothing.
-        repeated = exam and exam.counters and exam.counters.get("scrape") and exam.counters == stored.counters.get(name)
-        if repeated and previous:
+        held = exam and _is_inconclusive(exam.counters or {}, stored.counters.get(name, {}))
+        if held and previous:
             after = replace(previous, verdict=replace(previous.verdict, maintenance=rules[name].maintenance, mute=None))
         else:
             after = health.evaluate(previous or blank, observation, rules[name])
         stored.states[name], verdicts[name] = after, after.verdict
-        if (repeated or after.verdict.reasons) and not damp:  # without reasons, debouncing made no difference
+        if (held or after.verdict.reasons) and not damp:  # without reasons, debouncing made no difference
             immediate[name] = health.evaluate(
                 previous if previous and exam else blank, observation, undamped[id(rules[name])]
             ).verdict
@@ -357,6 +359,11 @@ def build_report(
         else None
     )
     return health.CheckReport(started, time.time() - started, nodes, controller_report)
+
+
+def _is_inconclusive(counters: Mapping[str, Any], before: Mapping[str, Any]) -> bool:
+    """Whether the previous run saw the same scrape, or this is the first run without one, as after a restart of Prometheus."""
+    return bool(before.get("scrape")) and counters.get("scrape") in (0, before["scrape"])
 
 
 def _correct_clocks(exams: Mapping[str, Examination | None]) -> tuple[Mapping[str, Examination | None], float]:

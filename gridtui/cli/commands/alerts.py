@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...errors import StateError, UsageError
-from ...model import Mute, MuteKind, clean, duration
+from ...errors import GridtuiError, StateError, UsageError
+from ...model import Mute, MuteKind, State, clean, duration
 from .. import exits, output
 from ..base import CliContext, Duration, as_json, run, selection_options, verb
 
@@ -31,7 +32,9 @@ def command(context: CliContext, where: str, leave: str, as_json: bool, max_runt
     from ...health.report import group_alerts
     from ..prompts import passphrase_prompt
 
-    fleet = context.fleet(ask=passphrase_prompt())
+    started = time.monotonic()
+    fleet = context.fleet(ask=passphrase_prompt(), need_nodes=False, timeout=max_runtime)
+    max_runtime = max(1.0, max_runtime - (time.monotonic() - started))
 
     def on_error(error: StateError) -> None:
         output.warning(f"{error}; continuing without stored state")
@@ -168,7 +171,10 @@ def _change_mutes(
     fleet = context.fleet()
     fleet.require_writable()
     if kind is MuteKind.ACKNOWLEDGED and not end:
-        verdicts = {node.name: node.verdict for node in run(fleet.check(where, leave, keep=False)).nodes}
+        report = run(fleet.check(where, leave, keep=False))
+        if report.here and report.here.verdict.state is State.UNKNOWN:
+            raise GridtuiError(report.here.verdict.reasons[0].text)
+        verdicts = {node.name: node.verdict for node in report.nodes}
         names = list(verdicts)
     else:
         verdicts, names = {}, run(fleet.choose(where, leave))

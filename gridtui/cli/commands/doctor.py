@@ -19,6 +19,7 @@ from ..base import CliContext, as_json, run, verb
 
 if TYPE_CHECKING:
     from ...fleet import Fleet
+    from ...monitor.prometheus.reader import PrometheusReader
     from ...ssh.route import Route
 
 DESCRIPTORS_PER_NODE = 2
@@ -90,10 +91,7 @@ def _check_setup(context: CliContext) -> Iterator[SetupFinding]:
         if fleet.inventory.sources:
             where = ", ".join(str(source) for source in fleet.inventory.sources)
             yield SetupFinding("inventory", True, f"{nodes} nodes from {where}")
-        elif fleet.prometheus:
-            problem = fleet.prometheus.discovery_error
-            yield SetupFinding("inventory", not problem, str(problem or f"{nodes} nodes from {fleet.prometheus.url}"))
-        else:
+        elif not fleet.prometheus:
             yield SetupFinding(
                 "inventory",
                 False,
@@ -103,6 +101,8 @@ def _check_setup(context: CliContext) -> Iterator[SetupFinding]:
             )
     except GridtuiError as error:
         yield SetupFinding("inventory", False, str(error), "gridtui inventory validate")
+    if fleet and fleet.prometheus:
+        yield _check_prometheus(fleet.prometheus)
     yield from _check_programs()
     yield from _check_keys(route)
     yield _check_ping()
@@ -140,6 +140,14 @@ def _check_engines(fleet: Fleet) -> list[SetupFinding]:
 
     engines = [name for name in configured_engines(fleet.settings.jobs, fleet.nodes) if name != "ssh"]
     return run(check_all()) if engines else []
+
+
+def _check_prometheus(reader: PrometheusReader) -> SetupFinding:
+    try:
+        reader.require_nodes()
+        return SetupFinding("prometheus", True, f"{len(reader.list_targets().targets):,} targets at {reader.url}")
+    except GridtuiError as error:
+        return SetupFinding("prometheus", False, error.message, error.hint)
 
 
 def _check_python() -> SetupFinding:

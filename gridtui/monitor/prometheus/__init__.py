@@ -6,8 +6,23 @@
 
 from __future__ import annotations
 
-from ...errors import GridtuiError
+from collections.abc import Iterable
+
+from ...errors import GridtuiError, SelectionError
+from ...metrics import MEASURED_BY_MONITOR, METRICS
+
+_UNAVAILABLE = {
+    "has",
+    *MEASURED_BY_MONITOR,
+    *(name for name in METRICS if name.startswith(("users", "ids", "posture"))),
+}
 
 
 class PrometheusError(GridtuiError):
     """The server gave no complete answer."""
+
+
+def require_fields(fields: Iterable[str]) -> None:
+    """Raise SelectionError for a field that only SSH provides. Otherwise `-x users>0` would exclude no node."""
+    if missing := _UNAVAILABLE.intersection(fields):
+        raise SelectionError(f"`{min(missing)}` is not available from Prometheus", hint="use `gridtui --source ssh`")

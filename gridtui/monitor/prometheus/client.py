@@ -6,6 +6,7 @@ It uses no proxy and follows no redirect, so credentials reach only the configur
 from __future__ import annotations
 
 import base64
+import codecs
 import http.client
 import json
 import re
@@ -99,7 +100,7 @@ class PrometheusClient:
         self._request("query_range", form, convert, TIMEOUT / 6)
 
     def build_error(self, reason: str, hint: str = "") -> PrometheusError:
-        return PrometheusError(f"cannot query Prometheus at {self.url}: {clean(reason, 200)}", hint=hint)
+        return PrometheusError(f"cannot query Prometheus: {clean(reason, 200)} ({self.url})", hint=hint)
 
     def _request(
         self, path: str, form: Mapping[str, str], add: Callable[[Labels, Mapping[str, Any]], None], timeout: float
@@ -178,10 +179,13 @@ class PrometheusClient:
         """Read for each request, because tokens are rotated."""
         try:
             with Path(self._credentials).expanduser().open("rb") as file:
-                secret = file.read(1 << 16).strip()
+                secret = file.read(1 << 16)
         except OSError as error:
             raise self.build_error(f"cannot read {self._credentials}: {error.strerror}") from None
-        if re.fullmatch(rb".*:.*", secret):
+        if secret.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):  # as PowerShell writes
+            secret = secret.decode("utf-16", "replace").encode()
+        secret = secret.removeprefix(codecs.BOM_UTF8).strip()
+        if b":" in secret and not re.search(rb"^Bearer |[\0\r\n]", secret):
             return f"Basic {base64.b64encode(secret).decode()}"
         if token := re.fullmatch(rb"(?:Bearer )?([!-~]+)", secret):
             return f"Bearer {token[1].decode()}"

@@ -39,11 +39,11 @@ MAX_CHART_POINTS = 12_000
 """Per metric, for all nodes together."""
 MIN_CHART_POINTS = 24
 """Per node."""
+_LATE = "no reply within the time limit"
 _NO_TRIPS = RoundTrips(PingMethod.NONE)
 
 
-async def run_detached(work: Callable[[], T]) -> T:
-    """Like `asyncio.to_thread`, but a server that does not answer cannot delay the exit."""
+def _start_thread(work: Callable[[], T]) -> Future[T]:
     future: Future[T] = Future()
     future.set_running_or_notify_cancel()
 
@@ -54,7 +54,12 @@ async def run_detached(work: Callable[[], T]) -> T:
             future.set_exception(error)
 
     threading.Thread(target=run, name="prometheus", daemon=True).start()
-    return await asyncio.wrap_future(future)
+    return future
+
+
+async def run_detached(work: Callable[[], T]) -> T:
+    """Like `asyncio.to_thread`, but a server that does not answer cannot delay the exit."""
+    return await asyncio.wrap_future(_start_thread(work))
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,11 +102,13 @@ class PrometheusReader:
         if not MIN_INTERVAL <= self.interval <= MAX_INTERVAL:
             raise SettingsError(f"invalid prometheus.interval {self.interval:g}", hint="try 15")
 
-    def discover(self) -> Inventory:
+    def discover(self, timeout: float | None = None) -> Inventory:
         """Use the targets as the inventory. A failure is stored instead of raised, because a check reports it as its result."""
         self.inventory = from_nodes(())
         try:
-            self.inventory = self.build_inventory(self.list_targets())
+            self.inventory = self.build_inventory(_start_thread(self.list_targets).result(timeout))
+        except TimeoutError:
+            self.discovery_error = self._client.build_error(_LATE)
         except PrometheusError as error:
             self.discovery_error = error
         return self.inventory
@@ -113,8 +120,6 @@ class PrometheusReader:
     def build_inventory(self, listing: TargetListing) -> Inventory:
         nodes, skipped = build_nodes(listing.targets.values(), self._label)
         warnings = [f"{self.url}: skipped target `{clean(key, 80)}`: invalid node name" for key in skipped[:10]]
-        if not listing.targets:
-            warnings.append(f"{self.url}: no node_exporter found; check prometheus.selector and prometheus.label")
         built = from_nodes(nodes)
         return replace(built, nodes=MappingProxyType(ReloadedNodes(built.nodes)), warnings=tuple(warnings))
 
@@ -136,6 +141,9 @@ class PrometheusReader:
         self._client.query(self._queries.build_targets(), now, add)
         names |= self._recall_names({one.key for one in scrapes if one.state != "up"} - names.keys(), now)
         targets = find_targets(scrapes, names, self._client.host)
+        if all(target.state == "gone" for target in targets.values()):
+            hint = "wait for the first scrape, or check prometheus.selector and prometheus.label"
+            raise self._client.build_error("no node_exporter is scraped", hint)
         if len(targets) > MAX_TARGETS:
             raise self._client.build_error(f"more than {MAX_TARGETS} nodes", "set prometheus.selector")
         # One long pause is a missed scrape, not a new interval.
@@ -176,7 +184,7 @@ class PrometheusReader:
             async with asyncio.timeout(max_runtime):
                 return await run_detached(lambda: self.read(self.list_targets(), nodes.values()))
         except TimeoutError:
-            raise self._client.build_error("no reply within the time limit") from None
+            raise self._client.build_error(_LATE) from None
 
     def read(self, listing: TargetListing, nodes: Collection[Node]) -> dict[str, Examination]:
         """In `counters`, `scrape` identifies the scrape (0 if there is none) and `target` is the target's key."""

@@ -126,6 +126,15 @@ def test_https_and_credentials(tmp_path: Path) -> None:
     assert requests == ["/p/api/v1/query Bearer token", "/p/api/v1/query Basic YTpi"]
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize(("text", "header"), [("t", "Bearer t"), ("a:b", "Basic YTpi"), ("Bearer a:b", "Bearer a:b")])
+def test_credentials_from_windows(tmp_path: Path, encoding: str, text: str, header: str) -> None:
+    (tmp_path / "secret").write_text(f"{text}\r\n", encoding)
+    with serve(RESULT % b"") as (address, requests):
+        query(f"http://{address}", str(tmp_path / "secret"))
+    assert requests == [f"/api/v1/query {header}"]
+
+
 @pytest.mark.parametrize(("url", "file"), [("https://a/graph", "secret"), ("https://b", ""), ("http://a", "")])
 def test_credentials_stay_with_the_configured_server(tmp_path: Path, url: str, file: str) -> None:
     config = tmp_path / "config.toml"

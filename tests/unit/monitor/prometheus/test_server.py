@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -15,10 +17,11 @@ import pytest
 
 from benchmarks.prometheus_server import build_series, describe_machine, run_prometheus, run_server, write_series
 from gridtui import Fleet, health
+from gridtui.errors import SelectionError
 from gridtui.events import NodeRebooted
 from gridtui.inventory import from_nodes, localhost
 from gridtui.model import Layer, Node, State, Unsupported
-from gridtui.monitor.prometheus import reader
+from gridtui.monitor.prometheus import PrometheusError, reader
 from gridtui.monitor.prometheus.client import PrometheusClient
 from gridtui.settings import MonitorSettings, PrometheusSettings, Settings
 from gridtui.tui import Dashboard
@@ -168,6 +171,41 @@ async def test_checks_count_scrapes_and_report_an_outage_once(site: Site, monkey
     assert await check() == (State.CRITICAL, [health.CONTROLLER])
 
 
+async def test_missing_data_is_a_change_in_the_second_check(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    site.scrape("a", ages=(31, 30))
+    await site.open("a").check(damp=True)
+    monkeypatch.setattr(reader, "MIN_STALE_AGE", 10.0)
+    assert (await site.open("a").check(keep=False)).state is State.UNKNOWN
+    assert [(await site.open("a").check(damp=True)).nodes[0].changed for _ in range(3)] == [False, True, False]
+
+
+@pytest.mark.parametrize("names", [(), ("a", "b")])
+async def test_a_server_without_targets_is_one_alert(site: Site, names: Sequence[str]) -> None:
+    report = await (site.open(*names) if names else Fleet.open((), site.settings)).check(damp=True)
+    assert [node.name for node in report.all if node.changed] == [health.CONTROLLER]
+
+
+async def test_discovery_has_a_time_limit(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    opened = threading.Event()
+    monkeypatch.setattr(reader.PrometheusReader, "list_targets", lambda _: opened.wait())
+    fleet = Fleet.open((), site.settings, timeout=0.01)
+    opened.set()
+    assert "time limit" in (await fleet.check()).all[0].verdict.reasons[0].text
+
+
+async def test_conditions_without_data_are_rejected(site: Site) -> None:
+    site.scrape("a")
+    site.write("b:9100", "up 0")
+    fleet = site.open("a", "b", "c")
+    for leave, error in {"users>0": "`users` is not available", "cpu>50": "cannot test `cpu` on b,c"}.items():
+        with pytest.raises(SelectionError, match=error):
+            await fleet.choose(leave=leave)
+    with pytest.raises(SelectionError, match="`rtt` is not available"):
+        await fleet.check(crit=health.parse_thresholds(["rtt=1ms"]))
+    assert await fleet.choose("state=up", "cpu>50") == await fleet.choose("cpu<50") == ["a"]
+    assert await fleet.choose("state=down") == ["b"]
+
+
 async def test_monitoring(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     site.scrape("a", ages=(60, 50, 40, 30))
     async with site.open("a", "b") as fleet:
@@ -175,7 +213,9 @@ async def test_monitoring(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
         for metric, value in {"cpu": 25, "mem": 25, "net.rx": 300, "temp": 50}.items():
             assert fleet.history("a", metric)[0] == pytest.approx(value, rel=1e-4)
         assert display_state(fleet.status("b")).label == "unknown"
-        assert not fleet.select("has!=docker")
+        for leave in ("has=docker", "cpu>1"):
+            with pytest.raises(SelectionError, match="Prometheus"):
+                await fleet.choose(leave=leave)
         assert await fleet.top("b")  # connects although it is not scraped
         site.scrape("a", f"{FULL}\nnode_boot_time_seconds {site.now - 25}", [20])
         await until(lambda: fleet.status("a").verdict.reasons)
@@ -222,19 +262,27 @@ def test_commands_without_an_inventory(site: Site, tmp_path: Path) -> None:
         assert found == [("a.invalid", "OK", "none"), ("b.invalid", "CRITICAL", "none")]
         assert "Debian" in program.run("facts", "-w", "@node & rack=r1 & label.os=linux & cpu>20").stdout
         assert f"--source prometheus=http://{site.address} check" in program.run("cron").stdout
+        wrong = ("--source", f"prometheus={site.address}/wrong")
+        assert program.run(*wrong, "events").status == 0
         for command in ("check", "alerts"):
-            failed = program.run("--source", f"prometheus={site.address}/wrong", command)
+            failed = program.run(*wrong, command)
             assert (failed.status, failed.stdout.count("HTTP 404")) == (3, 1)
         assert "inventory import" in program.run("playbook", "run", "base", "--check").stderr
         imported = program.run("inventory", "import").stdout
         assert "{" not in imported
         assert program.run("-i", program.inventory(imported), "check", "-w", "rack=r1").status == 0
+        for words in (["doctor"], ["ack", "b.invalid"]):
+            failed = program.run("-i", program.inventory(imported), *wrong, *words)
+            assert "HTTP 404" in failed.stdout + failed.stderr
 
 
 async def test_node_exporter_agrees_with_the_probes(site: Site) -> None:
     fleet = Fleet(localhost(), replace(site.settings, prometheus=PrometheusSettings('job="real"')))
-    while not ((theirs := (await fleet.examine())["localhost"]) and theirs.sample and "cpu" in theirs.sample.metrics):  # noqa: ASYNC110
+    theirs = None
+    while not (theirs and theirs.sample and "cpu" in theirs.sample.metrics):
         await asyncio.sleep(0.3)
+        with suppress(PrometheusError):  # until the first scrape
+            theirs = (await fleet.examine())["localhost"]
     ours = (await Fleet(localhost(), Settings()).examine(facts=True))["localhost"]
     assert ours
     assert ours.sample
