@@ -860,7 +860,7 @@ class Fleet:
         """This fleet's pending function calls."""
         from .jobs.functions import FunctionCalls
 
-        self._calls = self._calls or FunctionCalls(self.jobs, self._exec_as_job_user)
+        self._calls = self._calls or FunctionCalls(self.jobs, self._exec_as_job_user, probed=not self.prometheus)
         return self._calls
 
     async def environment(self, requirements: str | Path | Sequence[str], where: str = "") -> Environment:

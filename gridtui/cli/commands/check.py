@@ -73,7 +73,7 @@ def command(
     from ..prompts import passphrase_prompt
 
     started = time.process_time()
-    timeout = max(MIN_RUNTIME, max_runtime - _get_process_age())
+    timeout = max(MIN_RUNTIME, max_runtime - _get_process_age() - 1)  # a second for the report
     fleet = context.fleet(ask=passphrase_prompt(), warn=False, need_nodes=False, timeout=timeout)
     reserve = RESERVE_FACTOR * (time.process_time() - started)
     warning, critical = health.parse_thresholds(warn, "--warn"), health.parse_thresholds(crit, "--crit")

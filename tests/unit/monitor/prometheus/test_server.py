@@ -206,6 +206,13 @@ async def test_conditions_without_data_are_rejected(site: Site) -> None:
     assert await fleet.choose("state=down") == ["b"]
 
 
+async def test_functions_run_as_jobs(site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    site.scrape("a", ages=(60, 0))
+    async with site.open("a") as fleet:
+        assert await fleet.map(abs, [-2]) == [2]
+
+
 async def test_monitoring(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     site.scrape("a", ages=(60, 50, 40, 30))
     async with site.open("a", "b") as fleet:
