@@ -303,6 +303,18 @@ async def test_a_result_survives_when_its_job_id_is_reused(site: SlurmSite, benc
     assert (report.node, report.exit, report.tail) == ("node3", 4, b"done\n")
 
 
+async def test_jobs_of_another_cluster_are_not_lost(site: SlurmSite, bench: Bench) -> None:
+    order = bench.order("true")
+    async with watched(bench) as watcher:
+        await watcher.engine.start([order])
+    with site.intercept("scontrol", '/usr/bin/scontrol "$@" | sed s/node1/other/'):
+        async with watched(bench) as watcher:
+            assert await watcher.poll(order.key) is None
+            assert "another cluster" in cast(SlurmEngine, watcher.engine).trouble("")
+            await watcher.engine.forget("", [order.key])
+            await watcher.until(order.key, Phase.UNKNOWN)
+
+
 async def test_scancel_by_hand_cancels(site: SlurmSite, bench: Bench) -> None:
     running, waiting, _ = orders = bench.array(LONG, (1, 2, 3), engine_options={"exclusive": "", "nodelist": "node2"})
     async with watched(bench) as watcher:

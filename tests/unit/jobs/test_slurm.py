@@ -81,6 +81,7 @@ def test_array_indices(own: list[int | None], limit: int, expected: str) -> None
 def test_queue() -> None:
     output = b"""h|11|N/A|CANCELLED|n/a|0|0:00|JobHeldUser
 a|10|0|FAILED|node1|768|0:01|NonZeroExitCode
+a|10|1|FAILED|node1|0:9|0:07|RaisedSignal:9(Killed)
 a|10|8|PENDING|n/a|0|0:00|Resources
 a|10|9|PENDING|n/a|0|0:00|JobHeldUser
 a|10|2|STOPPED|node2|0|1-02:03:04|None
@@ -90,6 +91,7 @@ other|name|12|N/A|RUNNING|node1|0|0:00|None
     assert [(job.task, job.phase, job.node, job.exit, job.elapsed) for job in replies.parse_queue(output)] == [
         (None, Phase.ENDED, "", 0, 0),
         (0, Phase.ENDED, "node1", 3, 1),
+        (1, Phase.ENDED, "node1", 137, 7),
         (8, Phase.WAITING, "", 0, 0),
         (9, Phase.HELD, "", 0, 0),
         (2, Phase.FROZEN, "node2", 0, 93784),
@@ -144,6 +146,12 @@ def test_end_states(wrapper: tuple[Cause, int] | None, state: str, expected: obj
     job = replies.SlurmJob("a", 1, None, state, exit=137) if state else None
     found = replies.explain_end(report, job, began=True, cancelled=False)
     assert (None if found.phase is Phase.LOST else (found.cause, found.exit)) == expected
+
+
+def test_no_success_without_a_report() -> None:
+    job = replies.SlurmJob("a", 1, None, "COMPLETED")
+    found = replies.explain_end(AttemptReport(KEY, Phase.UNKNOWN), job, began=True, cancelled=False)
+    assert found.exit is None and "COMPLETED" in found.why
 
 
 @pytest.mark.parametrize(

@@ -47,6 +47,7 @@ class SlurmCluster:
     """A cluster as seen from one login."""
 
     name: str
+    """`CLUSTER@HOST` for each controller, with spaces between them. Many clusters have the same name."""
     login: str
     user: str
     directory: str
@@ -88,9 +89,10 @@ class SlurmCommands:
         text = output.decode("utf-8", "replace")
         config = defaultdict(str, re.findall(r"^(\w+) += (.*)$", text, re.MULTILINE))
         limits = re.findall(r"(?:^MaxArraySize += |max_array_tasks=)([0-9]{1,9})", text, re.MULTILINE)
+        controllers = re.findall(r"^SlurmctldHost\S* += (\S+)", text, re.MULTILINE) or [""]
         nodes = replies.parse_nodes(output)
         return SlurmCluster(
-            clean(config["ClusterName"], 100),
+            clean(" ".join(f"{config['ClusterName']}@{host}" for host in controllers)),
             login,
             clean(config["User"], 100),
             posixpath.join(config["Home"], self._settings.directory.removeprefix("~/") or ".local/state/gridtui/slurm"),

@@ -161,6 +161,8 @@ class SlurmEngine:
 
     async def forget(self, node: str, keys: Sequence[AttemptKey]) -> None:
         await self._journal.abandon(keys)
+        chosen = set(keys)
+        await self._journal.remove([task for task in self._tracker.foreign if task.key in chosen])
         tasks = {task.key: task for task in await self._journal.find(keys)}
         ended = {key: task for key, task in tasks.items() if task.state == "kept" or key in self._tracker.results}
         await self._set_state(list(ended), "forgotten")

@@ -18,6 +18,8 @@ NODE_FORMAT = (
 EXIT_UNWRITABLE, EXIT_UNSHARED = 73, 78
 """Exit statuses of `batch.sh` before the attempt has a directory."""
 
+_EXIT_LAUNCH_FAILED = 128 + 53
+"""Slurm records `0:53` if it cannot start the batch script."""
 _NODE_NAME = re.compile(r"\w[\w.-]{0,254}", re.ASCII)
 _CAUSES = {
     "COMPLETED": Cause.EXIT,
@@ -36,9 +38,7 @@ _PHASES = {
     **dict.fromkeys(("SUSPENDED", "STOPPED"), Phase.FROZEN),
     **dict.fromkeys(("REQUEUE_HOLD", "RESV_DEL_HOLD", "SPECIAL_EXIT"), Phase.HELD),
 }
-_CLOSED = re.compile(
-    r"down(?<!power_down)(?<!powered_down)(?<!powering_down)|drain|fail|maint|respond|inval|future|unk|\*"
-)
+_CLOSED = re.compile(r"\bdown|drain|fail|maint|respond|inval|future|unk|\*")
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,12 +80,11 @@ class SlurmNode:
 
 
 def parse_queue(output: bytes) -> list[SlurmJob]:
-    """Parse `squeue --array --Format=QUEUE_FORMAT`. Its exit code is a wait(2) status."""
+    """Parse `squeue --array --Format=QUEUE_FORMAT`."""
     jobs = []
     for name, array, task, state, node, code, elapsed, reason in _split_lines(output, 8):
-        status = _parse_number(code) or 0
         if number := _parse_number(array):
-            details = (parse_node_name(node), _join_status(status >> 8, status & 127), _parse_time(elapsed))
+            details = (parse_node_name(node), _parse_status(code), _parse_time(elapsed))
             jobs.append(SlurmJob(name, number, _parse_number(task), state, *details, _drop_placeholder(reason)))
     return jobs
 
@@ -95,8 +94,7 @@ def parse_history(output: bytes) -> list[SlurmJob]:
     jobs = []
     for name, id, state, node, code, elapsed in _split_lines(output, 6):
         array, task = map(_parse_number, id.partition("_")[::2])
-        status, signal = (_parse_number(text) or 0 for text in code.partition(":")[::2])
-        details = (parse_node_name(node), _join_status(status, signal), _parse_time(elapsed))
+        details = (parse_node_name(node), _parse_status(code), _parse_time(elapsed))
         jobs.append(SlurmJob(name, array or 0, task, state.partition(" ")[0], *details))
     return [job for job in jobs if not job.active]
 
@@ -151,9 +149,12 @@ def explain_end(report: AttemptReport, job: SlurmJob | None, *, began: bool, can
         return lost
     report = replace(report, phase=Phase.ENDED, cause=cause, silent=not began, files=None if began else 0, why="")
     if job and began:
-        return replace(report, exit=job.exit if cause is Cause.EXIT else None, elapsed=job.elapsed)
+        report = replace(report, elapsed=job.elapsed)
     if job is None or cause is not Cause.EXIT:
         return report
+    if began:  # without cgroups, Slurm does not name the memory limit as the reason
+        detail = "killed; check its memory limit" if job.exit == 137 else "no report; check the node's disk space"
+        return replace(report, exit=job.exit or None, why=f"{lost.why}: {detail}")
     if job.exit == EXIT_UNSHARED:
         return replace(
             report,
@@ -167,7 +168,7 @@ def explain_end(report: AttemptReport, job: SlurmJob | None, *, began: bool, can
             cause=Cause.BROKEN,
             why="cannot create the job directory or read the inputs; check jobs.slurm.directory",
         )
-    if job.reason == "JobLaunchFailure":
+    if job.reason == "JobLaunchFailure" or job.exit == _EXIT_LAUNCH_FAILED:
         return replace(report, cause=Cause.BROKEN, why=f"{lost.why} {job.reason}")
     return replace(report, why=f"{lost.why} {job.reason}".strip() + ", but the job's directory is missing")
 
@@ -187,7 +188,11 @@ def _parse_number(text: str) -> int | None:
     return int(text) if re.fullmatch(r"[0-9]{1,15}", text) else None
 
 
-def _join_status(status: int, signal: int) -> int:
+def _parse_status(text: str) -> int:
+    """Parse `STATUS:SIGNAL`, or the wait(2) status that squeue 22.05 prints."""
+    status, signal = (_parse_number(part) or 0 for part in text.partition(":")[::2])
+    if ":" not in text:
+        status, signal = status >> 8, status & 127
     return 128 + signal if signal else status & 255
 
 

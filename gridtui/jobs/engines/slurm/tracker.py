@@ -48,6 +48,8 @@ class TaskTracker:
         self.jobs: dict[AttemptKey, SlurmJob] = {}
         """Slurm's records in the last round."""
         self.results: dict[AttemptKey, AttemptReport] = {}
+        self.foreign: list[SlurmTask] = []
+        """Tasks of another cluster. They would seem lost, so rounds fail until they are forgotten."""
         self.changed = asyncio.Event()
         self.refreshed = -math.inf
         """When the last round began."""
@@ -81,9 +83,14 @@ class TaskTracker:
         self._files.current_login = cluster.login
         # Read the journal first: a task that squeue lacks has then left Slurm's queue.
         tasks = await self._journal.list_tasks(self._queue)
-        if other := {task.array.cluster for task in tasks if task.state == "open"} - {cluster.name}:
+        controllers = set(cluster.name.split())
+        self.foreign = [
+            one for one in tasks if one.state == "open" and controllers.isdisjoint(one.array.cluster.split())
+        ]
+        if self.foreign:
             raise EngineError(
-                f"unfinished jobs belong to the cluster {min(other)}, not {cluster.name}", hint="set jobs.slurm.login"
+                f"job {self.foreign[0].key.id.number} is on another cluster, {self.foreign[0].array.cluster}",
+                hint="set jobs.slurm.login back, or cancel the job",
             )
         listed = await self._commands.list_jobs({cluster.user, *(task.array.user for task in tasks)})
         arrays = {(job.name, job.array) for job in listed}
