@@ -115,6 +115,13 @@ def test_a_requeued_job(inside: Inside) -> None:
     assert [row["node"] for row in inside.run("job", "nodes", "--json").json["nodes"]] == ["c1", "c2"]
 
 
+def test_the_priority_of_an_array_that_is_partly_handed_over(inside: Inside) -> None:
+    submitted(inside, "--array", "1-2", "--", "true")
+    with Queue.open() as queue:
+        queue.place([Placement(JobId(1, 1), "", SandboxLevel.PLAIN)], time.time(), "slurm")
+    assert "keep their place" in inside.run("job", "priority", "1", "--to", "5").stderr
+
+
 def test_nodes_outside_the_inventory(inside: Inside, scheduler: ScriptedScheduler) -> None:
     assert " ".join(inside.run("job", "nodes").stdout.split()).endswith("c2 0 0 6 of 8 ? of 8.0 GB slurm idle")
     assert inside.run("job", "drain", "c[1-2]").stderr.splitlines() == [

@@ -56,6 +56,7 @@ def _apply_change(
         no_dispatcher = queue.dispatcher_info() is None
         placed = queue.placed() if formats.list_busy_engines(queue) else ()
         active = {one.attempt.key.id: notable_engine(one.attempt.engine) for one in placed}
+        active |= {JobId(id.number): engine for id, engine in active.items() if engine}
         engines = clean(" and ".join(sorted({active.get(id, "") for id in changed} - {""})))
     if as_json:
         output.document({"schema": 1, "changed": [str(id) for id in sorted(changed)]})
