@@ -363,7 +363,11 @@ class FakeCluster:
     async def launch(self, pod, name, command, **streams):
         [container] = [one for one in pod["spec"]["initContainers"] + pod["spec"]["containers"] if one["name"] == name]
         marker = self.resolve(pod, f"/{name}")
-        env = {"PATH": os.defpath, "CONTAINER": str(marker), "JOB_COMPLETION_INDEX": pod["metadata"]["labels"][INDEX]}
+        env = {
+            "PATH": os.environ["PATH"],
+            "CONTAINER": str(marker),
+            "JOB_COMPLETION_INDEX": pod["metadata"]["labels"][INDEX],
+        }
         env |= {one["name"]: one.get("value", pod["spec"]["nodeName"]) for one in container.get("env", ())}
         process = await asyncio.create_subprocess_exec(
             *command, cwd=self.resolve(pod, container["workingDir"]), env=env, **streams

@@ -191,7 +191,10 @@ class RealKubernetesContract(KubernetesContract):
             )
 
     async def test_the_memory_limit_is_enforced(self, bench, engine):
-        order = bench.order("echo begun; dd if=/dev/zero of=/dev/null bs=200M count=1", needs=Needs(0.5, 40 << 20))
+        # With cgroup v1, containerd can miss the event if the container ends at the same moment.
+        order = bench.order(
+            "dd if=/dev/zero of=/dev/null bs=200M count=1 || { sleep 3; exit 137; }", needs=Needs(0.5, 40 << 20)
+        )
         await engine.engine.start([order])
         report = await engine.until(order.key, Phase.ENDED)
         assert (report.cause, report.exit) == (Cause.MEMORY, 137)

@@ -12,9 +12,10 @@ from dataclasses import replace
 
 import pytest
 
+from gridtui import Fleet
 from gridtui.errors import EngineError, UsageError
 from gridtui.jobs.model import Cause, Phase, Sandbox
-from gridtui.settings import KubernetesSettings
+from gridtui.settings import JobSettings, KubernetesSettings, Settings
 
 from .engines import LONG, watched
 from .fake_kubernetes import FakeCluster, wait_for
@@ -53,6 +54,13 @@ class TestFakeCluster(KubernetesContract):
     def bench(self, fake, settings):
         return make_bench(settings, lambda gone: setattr(fake, "away", gone))
 
+    async def test_functions_run_as_jobs(self, settings, fake, tmp_path):
+        (tmp_path / "hosts").write_text("here ansible_connection=local\n")
+        jobs = JobSettings(engine="kubernetes", kubernetes=settings)
+        async with Fleet.open([tmp_path / "hosts"], Settings(jobs=jobs)) as fleet:
+            assert list(map(len, await fleet.map(os.urandom, [1, 100_000]))) == [1, 100_000]
+        assert not fake.objects["jobs"]
+
     async def test_throttling_and_expired_versions_lose_nothing(self, bench, engine, fake):
         fake.faults += [("POST .*/jobs$", 429), ("continue=", 410)]
         orders = bench.array("true", range(5), engine_options={"node-selector": "no=such"})
@@ -73,7 +81,7 @@ class TestFakeCluster(KubernetesContract):
             assert len(await engine.engine.start(orders[:2])) == 2
         assert [job["spec"]["completions"] for job in fake.objects["jobs"].values()] == [2, 1]
 
-    @pytest.mark.parametrize("step", ["POST .*/jobs$", "PATCH .*/configmaps", "DELETE .*/pods", "DELETE .*/jobs"])
+    @pytest.mark.parametrize("step", ["POST .*/jobs$", "PATCH .*/configmaps", "DELETE .*/configmaps", "DELETE .*/jobs"])
     async def test_interrupted_changes_leave_nothing(self, bench, engine, fake, api, step):
         fake.faults.append((step, 503))
         order = bench.order("true", engine_options={"node-selector": "no=such"})
@@ -82,6 +90,16 @@ class TestFakeCluster(KubernetesContract):
         assert len(fake.objects["jobs"]) == 1
         await engine.engine.forget("", [order.key])
         assert (await engine.poll(order.key)).phase is Phase.UNKNOWN and not fake.faults
+        await await_no_leftovers(api)
+
+    async def test_cancelling_an_array_needs_few_requests(self, bench, engine, fake, api):
+        orders = bench.array("true", range(20), engine_options={"node-selector": "no=such"})
+        await engine.engine.start(orders)
+        fake.requests.clear()
+        await engine.engine.end("", [order.key for order in orders], grace=1)
+        await engine.engine.forget("", [order.key for order in orders])
+        changes = [one for one in fake.requests if not one.startswith("GET")]
+        assert len(changes) == 6 and not any("/pods" in one for one in changes), "deleting 1,000 pods takes a minute"
         await await_no_leftovers(api)
 
     async def test_a_batch_is_split_to_fit(self, bench, engine, fake):

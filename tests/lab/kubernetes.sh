@@ -5,7 +5,7 @@ mkdir -p /srv/k8s
 cd /srv/k8s
 
 if [ "$1" = image ]; then
-    for mount in /sys/fs/cgroup/*/; do mount -o remount,bind,rw "${mount%/}" 2>/dev/null || true; done
+    for mount in /sys/fs/cgroup /sys/fs/cgroup/*/; do mount -o remount,bind,rw "${mount%/}" 2>/dev/null || true; done
     printf '[storage]\ndriver = "vfs"\nrunroot = "/run/containers"\ngraphroot = "/var/lib/containers"\n' >/etc/containers/storage.conf
     cat >/etc/containers/containers.conf <<'EOF'
 [containers]
@@ -23,7 +23,7 @@ EOF
 fi
 
 address=$2
-start() { systemd-run --quiet --unit="$1" --same-dir --property=Restart=always --property=RestartSec=2 "$@"; }
+start() { systemd-run --quiet --unit="$1" --same-dir --setenv=GOGC=400 --property=Restart=always --property=RestartSec=2 "$@"; }
 
 # The kubelet wants these values, but the kernel is the host's. It gets private files, and protectKernelDefaults forbids writing.
 for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \

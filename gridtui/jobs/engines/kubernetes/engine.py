@@ -55,6 +55,8 @@ class KubernetesEngine:
         self._upload_slots = asyncio.Semaphore(MAX_UPLOADS)
         self._upload_errors: dict[str, str] = {}
         self._removals: set[asyncio.Task[None]] = set()
+        self._to_remove: dict[BatchStore, set[AttemptKey]] = defaultdict(set)
+        self._removal_lock = asyncio.Lock()
 
     def _get_store(self, queue: str) -> BatchStore:
         """An engine without a queue still reads the attempts of any."""
@@ -226,7 +228,7 @@ class KubernetesEngine:
                 waiting = [at for at in positions if at not in pods or not pods[at].started]
                 await self._store.prevent_start(batch, waiting)
                 await self._store.mark(batch, positions, CANCELLED)
-                await self._store.delete_pods(batch, waiting)
+                await self._store.delete_pods(batch, [at for at, pod in pods.items() if pod.node and not pod.started])
                 running += [pod for pod in pods.values() if pod.get_state("job", "running")]
                 for at in waiting:
                     self._announce(batch.id, at)
@@ -256,9 +258,8 @@ class KubernetesEngine:
         if pod and (pod.available or pod.released):
             await pod.save_log(log, limit + 4096)
             return await pod.save_outputs(patterns, into) if patterns and pod.available else ()
-        for batch, [position, *_] in store.find([key]):
-            if position in batch.cancelled:
-                return ()
+        if any(batch.cancelled.issuperset(positions) for batch, positions in store.find([key])):
+            return ()
         return await asyncio.to_thread(store.local.unpack, key, patterns, into) if patterns else ()
 
     async def files(self, node: str, key: AttemptKey) -> KeptFiles:
@@ -271,19 +272,18 @@ class KubernetesEngine:
     async def keep(self, node: str, keys: Sequence[AttemptKey]) -> None:
         """Delete the pods whose files are on this machine. The others stay, and are reported again."""
 
-        async def release() -> None:
-            for key in keys:
-                with contextlib.suppress(ConnectError, EngineError):
-                    store, written = self._get_store(key.queue), await self.files(node, key)
-                    if await asyncio.to_thread(store.local.list_kept, key) or not written.files:
-                        await self._remove(store, [key])
+        async def release(key: AttemptKey) -> None:
+            with contextlib.suppress(ConnectError, EngineError):
+                store, written = self._get_store(key.queue), await self.files(node, key)
+                if await asyncio.to_thread(store.local.list_kept, key) or not written.files:
+                    await self._remove(store, [key])
 
-        await self._run_until_close(release())
+        await asyncio.gather(*(self._run_until_close(release(key)) for key in keys))
 
     async def forget(self, node: str, keys: Sequence[AttemptKey]) -> None:
         async def remove(store: BatchStore) -> None:
             await asyncio.to_thread(store.local.discard, keys)
-            with self._record_trouble():
+            with contextlib.suppress(ConnectError):  # the next poll reports them again
                 await self._remove(store, keys)
 
         if keys:
@@ -296,12 +296,17 @@ class KubernetesEngine:
         await asyncio.shield(task)
 
     async def _remove(self, store: BatchStore, keys: Sequence[AttemptKey]) -> None:
-        for batch, positions in await store.locate(keys):
-            unseen = [at for at in positions if (batch.id, at) not in self._watch.pods and at not in batch.cancelled]
-            await store.prevent_start(batch, unseen)
-            await store.mark(batch, positions, FORGOTTEN)
-            await store.delete_pods(batch, positions)
-        await store.delete_forgotten()
+        """Remove these attempts together with those of concurrent calls."""
+        self._to_remove[store].update(keys)
+        async with self._removal_lock:
+            for batch, positions in await store.locate(self._to_remove.pop(store, set())):
+                pods = {at: self._watch.pods.get((batch.id, at)) for at in positions}
+                await store.prevent_start(batch, [at for at in positions if not pods[at] and at not in batch.cancelled])
+                await store.mark(batch, positions, FORGOTTEN)
+                if len(positions) == len(batch.keys):  # the cluster deletes the Job's pods, but with a grace period
+                    positions = [at for at, pod in pods.items() if not pod or pod.get_state("job", "running")]
+                await store.delete_pods(batch, positions)
+            await store.delete_forgotten()
 
     async def close(self) -> None:
         await self._watch.close()

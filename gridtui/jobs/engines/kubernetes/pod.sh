@@ -30,7 +30,16 @@ run_job() { # 1 if the job declares outputs
 stop_job() { # grace period
     : >stop
     pid=$(cat pid) && kill "$pid" || exit 0
-    { sleep "$1" && kill -9 "$pid"; } </dev/null >/dev/null 2>&1 &
+    {
+        sleep "$1"
+        # Spare the wrapper, which lists the job's files. The job is its child with a session of its own, if the image has setsid.
+        for process in /proc/[0-9]*; do
+            read -r line <"$process/stat"
+            case ${line##*) } in ?" $pid ${process##*/} "*) kill -9 "${process##*/}" ;; esac
+        done
+        sleep 60
+        kill -9 "$pid"
+    } </dev/null >/dev/null 2>&1 &
 }
 
 await_file() {

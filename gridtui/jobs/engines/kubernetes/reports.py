@@ -154,8 +154,9 @@ def _report_pod(report: AttemptReport, pod: PodState, cancelled: bool, warning: 
         return _end(report, Cause.CANCELLED) if cancelled else _report_removal(report, pod, disruption)
     if ended:
         return _report_exit(report, pod, ended, cancelled)
-    if pod.started:
-        return replace(report, phase=Phase.RUNNING)
+    if running := pod.get_state("job", "running"):
+        elapsed = (datetime.now(UTC) - datetime.fromisoformat(running["startedAt"])).total_seconds()
+        return replace(report, phase=Phase.RUNNING, elapsed=max(0.0, elapsed))
     if stopped:
         reason = describe(pod.get_state("inputs", "terminated") or {})
         return _end(report, Cause.BROKEN, f"the pod failed before the job started: {reason}")
@@ -194,12 +195,13 @@ def _report_exit(report: AttemptReport, pod: PodState, ended: Json, cancelled: b
     if ended.get("reason") == "ContainerStatusUnknown":
         return replace(report, phase=Phase.LOST, why=describe(ended))
     helper = pod.get_state("files", "terminated")
+    parsed = parse_report(report.key, "", message.removeprefix("released ").encode(errors="replace"))
     if not cancelled:
         if helper and helper["exitCode"]:
             return replace(report, phase=Phase.LOST, why=f"the container with the results ended: {describe(helper)}")
         if not helper and (message.startswith("released ") or not pod.get_state("files", "running")):
-            return replace(report, phase=Phase.RUNNING, why=describe(pod.get_state("files", "waiting") or {}))
-    parsed = parse_report(report.key, "", message.removeprefix("released ").encode(errors="replace"))
+            why = describe(pod.get_state("files", "waiting") or {})
+            return replace(report, phase=Phase.RUNNING, why=why, elapsed=parsed.elapsed)
     report = parsed if parsed.phase is Phase.ENDED else replace(_end(report, Cause.EXIT), exit=code)
     if ended.get("reason") == "OOMKilled" and code:
         return _end(report, Cause.MEMORY)
