@@ -5,6 +5,7 @@ mkdir -p /srv/k8s
 cd /srv/k8s
 
 if [ "$1" = image ]; then
+    mount -t tmpfs | grep -q ' /sys/fs/cgroup ' && mount -o remount,rw /sys/fs/cgroup # the node's own directory of cgroup v1 mounts
     for mount in /sys/fs/cgroup /sys/fs/cgroup/*/; do mount -o remount,bind,rw "${mount%/}" 2>/dev/null || true; done
     printf '[storage]\ndriver = "vfs"\nrunroot = "/run/containers"\ngraphroot = "/var/lib/containers"\n' >/etc/containers/storage.conf
     cat >/etc/containers/containers.conf <<'EOF'
