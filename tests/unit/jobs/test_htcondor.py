@@ -37,7 +37,7 @@ EVENTS = {
     ("state", "events", "result", "expected"),
     [
         ((1,), "", "", "waiting Idle"),
-        ((2,), "", "", "waiting Transferring inputs"),
+        ((2,), "", "", "waiting Starting"),
         ((2,), "run", "", "running A"),
         ((6,), "run", "exit=0 cause=exit", "running A"),
         ((7,), "run suspend", "", "frozen A Suspended"),

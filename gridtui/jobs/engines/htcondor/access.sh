@@ -22,6 +22,7 @@ lock() {
 limited() { timeout -s KILL 40 "$@"; }
 query() { limited condor_q -constraint "$mine" "$@"; }
 machines() { limited condor_status -constraint 'DynamicSlot =!= true' "$@"; }
+identify() { printf %s@ "$(id -un)" && condor_config_val FULL_HOSTNAME; }
 enter() { cd "$1" 2>/dev/null || cd "kept/$1" 2>/dev/null; }
 
 # The queue comes first: a job that has left it has its last event in the user log.

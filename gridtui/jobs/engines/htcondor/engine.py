@@ -18,6 +18,8 @@ from typing import ClassVar
 
 from ....errors import EngineError, InputError, OutputError, SshError, UsageError
 from ....model import clean
+from ....settings import state_folder
+from ....store import write
 from ...model import AttemptKey, AttemptReport, Cause, EngineNode, KeptFiles, Order, Phase, Spec
 from .. import archives
 from ..login import LoginHost, NodeNames
@@ -66,7 +68,7 @@ class HtcondorEngine:
         """Why clusters are idle, the least recently analysed first."""
         self._named_at = self._explained_at = -math.inf
         self._reports: dict[AttemptKey, AttemptReport] = {}
-        self._trouble = ""
+        self._trouble, self._pinned = "", False
         self._query_lock, self._changed = asyncio.Lock(), asyncio.Event()
 
     async def inputs(self, spec: Spec) -> Mapping[str, int]:
@@ -93,6 +95,7 @@ class HtcondorEngine:
             groups[order.key.id.number, order.allowed, order.excluded][order.key] = order
         found: dict[AttemptKey, AttemptReport] = {}
         try:
+            await self._pin_login(replace=False)
             for group in groups.values():
                 if rejection := await self._submit(list(group.values())):
                     cause, why = rejection
@@ -131,11 +134,29 @@ class HtcondorEngine:
 
     async def poll(self, node: str, keys: Sequence[AttemptKey]) -> Sequence[AttemptReport]:
         try:
+            await self._pin_login(replace=not keys)
             found = await self._query()
         except (SshError, EngineError) as error:
             self._trouble = str(error)
             return ()
         return [*found.values(), *(AttemptReport(key, Phase.UNKNOWN) for key in keys if key not in found)]
+
+    async def _pin_login(self, *, replace: bool) -> None:
+        """Refuse another user or access point while attempts exist: they would seem lost there, and run again."""
+        if self._pinned or not self._queue:
+            return
+        path, login = state_folder() / "htcondor" / self._queue, clean((await self._ask("identify")).strip(), 200)
+
+        def compare() -> None:
+            if replace or not path.exists():
+                path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+                write(path, login)
+            elif (pinned := path.read_text("utf-8")) != login:
+                hint = f"switch back until they end, or delete {path}"
+                raise EngineError(f"earlier HTCondor jobs belong to {pinned}, not {login}", hint=hint)
+
+        await asyncio.to_thread(compare)
+        self._pinned = True
 
     async def changes(self) -> AsyncIterator[AttemptReport]:
         sent: Mapping[AttemptKey, AttemptReport] = {}

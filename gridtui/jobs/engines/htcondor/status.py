@@ -132,7 +132,7 @@ def _report_queued(key: AttemptKey, node: str, ad: ClassAd, log: _UserLog) -> At
             key, Phase.WAITING, why=f"Idle{after}" + (f" ({log.detail})" if after and log.detail else "")
         )
     if not node or log.event in _REQUEUES:
-        return AttemptReport(key, Phase.WAITING, why="Removed" if status == _REMOVED else "Transferring inputs")
+        return AttemptReport(key, Phase.WAITING, why="Removed" if status == _REMOVED else "Starting")
     if log.event == _SUSPEND:
         return AttemptReport(key, Phase.FROZEN, node, why="Suspended")
     return AttemptReport(key, Phase.RUNNING, node, why="Disconnected" if log.event == _DISCONNECTED else "")

@@ -1,12 +1,19 @@
 ---
+# With run_once, an unreachable delegate would end the play without an error.
+- name: Choose one node to ask on behalf of all
+  ansible.builtin.set_fact:
+    htcondor_asker: "{{ inventory_hostname }}"
+    htcondor_outside: "{{ [] if htcondor_known_heads else (htcondor_members | reject('in', ansible_play_hosts_all) | list)[:8] }}"
+  run_once: true
+
 - name: Ask members outside the selection for their head
   ansible.builtin.command:
     argv: "{{ htcondor_command + ['current_head'] }}"
     expand_argument_vars: false
-  loop: "{{ [] if htcondor_known_heads else (htcondor_members | reject('in', ansible_play_hosts_all) | list)[:8] }}"
+  loop: "{{ htcondor_outside }}"
   delegate_to: "{{ item }}"
   register: htcondor_others
-  run_once: true
+  when: inventory_hostname == htcondor_asker
   ignore_unreachable: true
   changed_when: false
   failed_when: false
@@ -28,7 +35,8 @@
     htcondor_at: "{{ hostvars[htcondor_chosen] }}"
   delegate_to: "{{ htcondor_chosen }}"
   register: htcondor_head_inspection
-  run_once: true
+  when: inventory_hostname == htcondor_asker
+  failed_when: false
   ignore_unreachable: true
   changed_when: false
   check_mode: false
@@ -44,7 +52,7 @@
 - name: Check that the head is set up
   ansible.builtin.assert:
     that:
-      - htcondor_head_inspection is reachable
+      - htcondor_pool.address is defined
       - htcondor_chosen in ansible_play_batch or htcondor_pool.head == htcondor_chosen
     fail_msg: "the head {{ htcondor_chosen }} is unreachable or not set up; fix: run the playbook there first"
     quiet: true

@@ -5,7 +5,7 @@ htcondor_forced: "{{ htcondor_force | bool | ternary('1', '0') }}"
 htcondor_user: gridtui-condor
 htcondor_members: "{{ groups[htcondor_group] | default([]) }}"
 htcondor_here: "{{ htcondor_inspection.stdout | from_json }}"
-htcondor_pool: "{{ htcondor_head_inspection.stdout | from_json }}"
+htcondor_pool: "{{ hostvars[htcondor_asker].htcondor_head_inspection.stdout | default('{}', true) | from_json }}"
 htcondor_selected: "{{ htcondor_members | select('in', ansible_play_batch) | list }}"
 htcondor_known_heads: >-
   {{ htcondor_selected | map('extract', hostvars, ['htcondor_inspection', 'stdout']) | map('from_json') | map(attribute='head') | select | list }}
