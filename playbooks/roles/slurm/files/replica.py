@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -71,11 +72,19 @@ def call(*command: object) -> bool:
 
 
 def is_running() -> bool:
-    try:
-        pid = int(Path("/run/slurmctld/slurmctld.pid").read_text())
-    except (OSError, ValueError):
-        return False
-    return Path(f"/proc/{pid}").exists()
+    """Whether slurmctld runs. Version 24.11 writes no pid file under systemd."""
+    command = ["systemctl", "show", "-p", "MainPID", "--value", "slurmctld"]
+    return subprocess.run(command, capture_output=True, check=False).stdout.strip() != b"0"
+
+
+def release_control() -> None:
+    """Let slurmctld save its state and exit. Its restart waits for permission."""
+    call("systemctl", "restart", "--no-block", "slurmctld")
+    time.sleep(2)
+    # It ignores the signal while it returns to standby for a primary that was frozen.
+    while is_running():
+        call("systemctl", "kill", "--kill-who=main", "slurmctld")
+        time.sleep(2)
 
 
 def is_reachable(address: str) -> bool:
@@ -136,12 +145,23 @@ class StateReplica:
         write(ROLE, role)
         self.role, self.copied = role, ""
 
-    def fetch(self, source: str, target: Path, *options: str) -> bool:
-        return call("rsync", "--contimeout=2", f"--password-file={SECRET}", *options, f"{self.url}/{source}", target)
+    def fetch(self, source: str, target: Path, seconds: float, *options: str) -> bool:
+        # rsync's own timeouts do not cover the greeting of a frozen server.
+        deadline = time.monotonic() + seconds
+        command = ["rsync", f"--password-file={SECRET}", *options, f"{self.url}/{source}", str(target)]
+        with subprocess.Popen(command, stderr=subprocess.DEVNULL, start_new_session=True) as process:
+            while process.poll() is None:
+                # A late copy must not replace the state after a takeover.
+                if time.monotonic() > deadline or (PROMOTED.exists() and not self.primary):
+                    os.killpg(process.pid, signal.SIGKILL)
+                time.sleep(0.05)
+        return process.returncode == 0
 
     def copy(self, version: str) -> bool:
         options = ("-rptogH", "--chown=slurm:slurm", "--modify-window=-1", "--exclude=*.new", "--timeout=10", "--fsync")
-        if version != self.copied and not self.fetch("state/", STATE, *options, "--delay-updates", "--delete-delay"):
+        if version != self.copied and not self.fetch(
+            "state/", STATE, 60, *options, "--delay-updates", "--delete-delay"
+        ):
             return False
         self.copied, self.current_at = version, time.monotonic()
         return True
@@ -160,7 +180,7 @@ class StateReplica:
             self.ran_at = time.monotonic()
         if self.uptime > 5:
             self.asked_at = float("-inf")
-        if self.fetch("status/status", RUN / "peer", "--ignore-times", "--timeout=3"):
+        if self.fetch("status/status", RUN / "peer", 4, "--ignore-times"):
             self.misses = self.isolation = 0
             FORCE.unlink(missing_ok=True)
             peer, version = (RUN / "peer").read_text().split()
@@ -168,7 +188,7 @@ class StateReplica:
         else:
             self.misses += 1
             allowed = self.continue_alone()
-        if self.role == "standby" and time.monotonic() - self.current_at > STALE_AFTER:
+        if self.role not in OWNERS and (self.primary or time.monotonic() - self.current_at > STALE_AFTER):
             self.fence("the copy of the state is too old")
         if starting and allowed:
             GRANT.touch()
@@ -179,8 +199,7 @@ class StateReplica:
         current = self.role not in OWNERS and peer in (*OWNERS, "released") and self.copy(version)
         if role != self.role and (current or self.role in OWNERS):
             if role == "released":
-                call("systemctl", "stop", "slurmctld")
-                call("systemctl", "start", "--no-block", "slurmctld")
+                release_control()
             elif role == "ready":
                 self.asked_at = time.monotonic()
             elif role == "standby" and self.role in OWNERS:
