@@ -57,6 +57,11 @@ def is_replicated(cluster: Data) -> bool:
     return len(cluster["controllers"]) == 2 and not cluster["state_directory"]
 
 
+def locate_state(cluster: Data) -> str:
+    shared = cluster["state_directory"]
+    return f"{shared}/slurm-{cluster['id']}" if shared else "/var/lib/gridtui-slurm/state"
+
+
 def render_network(cluster: Data) -> str:
     ipv6 = any(":" in node["address"] for node in cluster["nodes"].values())
     return "CommunicationParameters=EnableIPv6\n" if ipv6 else ""
@@ -65,9 +70,8 @@ def render_network(cluster: Data) -> str:
 def render_slurm(cluster: Data, own: Data) -> str:
     nodes = cluster["nodes"]
     workers = {name: node for name, node in nodes.items() if node["cpus"]}
-    shared = cluster["state_directory"]
     settings = DEFAULTS | {
-        "StateSaveLocation": f"{shared}/slurm-{cluster['id']}" if shared else "/var/lib/gridtui-slurm/state",
+        "StateSaveLocation": locate_state(cluster),
         # Without a default, a job reserves all of a node's memory.
         "DefMemPerCPU": max(1, min(node["memory"] // node["cpus"] for node in workers.values())),
     }
@@ -157,6 +161,9 @@ def render_files(definition: str, name: str) -> list[Data]:
         )
     elif cluster["state_directory"]:
         units["slurmctld"] += f"[Unit]\nRequiresMountsFor={cluster['state_directory']}\n"
+    if cluster["accounting"]:
+        # Slurm 24.11 refuses a state whose cluster id predates the database. No other cluster uses this directory.
+        units["slurmctld"] += f"[Service]\nExecStartPre=/bin/rm -f {locate_state(cluster)}/clustername\n"
     for unit, text in units.items():
         files.append({"path": f"{UNITS}/{unit}.service.d"})
         add(f"{UNITS}/{unit}.service.d/gridtui.conf", f"[Unit]\n{text}")
