@@ -35,6 +35,17 @@
       - path: /etc/systemd/system/gridtui-condor-owner.service
         content: "{{ lookup('ansible.builtin.file', 'gridtui-condor-owner.service', rstrip=false) }}"
 
+# Before the first start, at which the collector would create a key of its own.
+- name: Admit the members on the head
+  ansible.builtin.command:
+    argv: "{{ htcondor_command + ['admit'] + htcondor_names }}"
+    expand_argument_vars: false
+  delegate_to: "{{ htcondor_chosen }}"
+  register: htcondor_admitted
+  run_once: true
+  changed_when: htcondor_admitted.stdout | length > 0
+  check_mode: false
+
 - name: Install HTCondor
   ansible.builtin.import_role:
     name: record
@@ -46,16 +57,6 @@
     record_users: ["{{ htcondor_user }}"]
     # The result depends on the head's state.
     record_always: true
-
-- name: Admit the members on the head
-  ansible.builtin.command:
-    argv: "{{ htcondor_command + ['admit'] + htcondor_names }}"
-    expand_argument_vars: false
-  delegate_to: "{{ htcondor_chosen }}"
-  register: htcondor_admitted
-  run_once: true
-  changed_when: htcondor_admitted.stdout | length > 0
-  check_mode: false
 
 - name: Give the node a token
   when: not ansible_check_mode and htcondor_here.token != htcondor_name ~ ' ' ~ htcondor_pool.key
