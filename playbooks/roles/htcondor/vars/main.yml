@@ -20,5 +20,6 @@ htcondor_paths:
   - /etc/condor/config.d/51-gridtui-members.conf
   - /etc/condor/passwords.d
   - /etc/condor/tokens.d
+  - /etc/condor/known_hosts
   - /etc/condor/gridtui-owner
   - /etc/systemd/system/gridtui-condor-owner.service
