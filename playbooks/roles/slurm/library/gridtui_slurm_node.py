@@ -257,6 +257,8 @@ class SlurmMember:
             self.run("mariadb", "-e", f"DROP DATABASE {DATABASE}; DROP USER IF EXISTS slurm@localhost")
         if HOME.exists() and self.change(f"remove {HOME}"):
             shutil.rmtree(HOME)
+        if not self.module.check_mode:
+            Path("/run/systemd/system/slurmd.service.d/gridtui-install.conf").unlink(missing_ok=True)
 
 
 def main():

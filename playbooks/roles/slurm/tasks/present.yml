@@ -1,4 +1,16 @@
 ---
+# Debian 13 starts slurmd during the installation, which then searches for a configuration for 90 s.
+- name: Keep slurmd from starting before it is configured
+  ansible.builtin.import_role:
+    name: record
+    tasks_from: write
+  vars:
+    record_for: slurm
+    record_write:
+      - path: /run/systemd/system/slurmd.service.d/gridtui-install.conf
+        content: "[Unit]\nConditionPathExists=/etc/slurm/slurm.conf\n"
+  when: inventory_hostname in slurm_plan.keyless
+
 - name: Record the original state and install Slurm
   ansible.builtin.import_role:
     name: record
