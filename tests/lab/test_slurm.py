@@ -319,7 +319,7 @@ async def test_scancel_by_hand_cancels(site: SlurmSite, bench: Bench) -> None:
     running, waiting, _ = orders = bench.array(LONG, (1, 2, 3), engine_options={"exclusive": "", "nodelist": "node2"})
     async with watched(bench) as watcher:
         await watcher.engine.start(orders)
-        await watcher.read(running.key, 6)
+        await cast(Any, watcher).read(running.key, 6)
         for order, phase in ((waiting, Phase.WAITING), (running, Phase.RUNNING)):
             site.run(f"scancel {(await watcher.until(order.key, phase)).engine_id}", "node1")
             assert (await watcher.until(order.key, Phase.ENDED, Phase.LOST)).cause is Cause.CANCELLED

@@ -133,9 +133,11 @@ class SlurmEngine:
         chosen = self._tracker.select(keys)
         waiting = [task for task, job in chosen if job.phase is (Phase.WAITING if frozen else Phase.HELD)]
         running = [task for task, job in chosen if job.state == ("RUNNING" if frozen else "STOPPED")]
-        with contextlib.suppress(SshError):
+        try:
             await self._commands.apply(waiting, "scontrol uhold" if frozen else "scontrol release")
             await self._commands.apply(running, *(_FREEZE if frozen else _RESUME))
+        except SshError as error:  # also a timeout, while scancel retries
+            raise EngineError(f"no confirmation from Slurm: {error}") from error
 
     async def _find(self, key: AttemptKey) -> SlurmTask | None:
         return next((task for task in await self._journal.find([key]) if task.state != "forgotten"), None)
