@@ -56,7 +56,8 @@ read -r me each </proc/self/stat
 rm -f door.* alive.*
 mkfifo "door.$me" "alive.$me" && exec 3<>"door.$me" 4<>"alive.$me" || exit 1
 watch
-echo "$me" >holder
+# A caller that finds the file empty would start a second holder.
+echo "$me" >holder.new && mv -f holder.new holder || exit 1
 busy=''
 while read -r asking folder <&3; do
     case $asking:$folder in
