@@ -62,6 +62,8 @@ all:
           gridtui_posture_accept: [ssh-x11, ids-missing]
           # Jobs may use four CPUs in total, regardless of load. Default: all CPUs minus other load.
           gridtui_slots: 4
+          # The engine that runs jobs here: ssh, slurm, htcondor or kubernetes. Default: any of them.
+          gridtui_engine: ssh
       vars:
         gridtui_thresholds:
           disk: {warn: 90, crit: 97}

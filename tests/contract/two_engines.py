@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from gridtui import Fleet
+from gridtui import Fleet, inventory
 from gridtui.fanout import Stop
 from gridtui.jobs import JobId, Jobs, Spec, dispatcher, engines, poller, publisher, scheduler
 from tests.unit.jobs.fake_fleet import FakeFleet
@@ -30,13 +30,14 @@ all:
 class InventoryFleet(FakeFleet):
     """A real inventory and real selections."""
 
-    select = Fleet.select
-
     def __init__(self, path):
         super().__init__(())
         real = Fleet.open([path])
         self.inventory, self.nodes, self.candidates = real.inventory, real.nodes, real.candidates
         self.unsampled = set()
+
+    def select(self, text):
+        return inventory.select(text, self.inventory).resolve(self.inventory, self.status)
 
     def status(self, name):
         status = super().status(name)

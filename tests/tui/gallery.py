@@ -571,7 +571,6 @@ SCENES: dict[str, Scene] = {
     "array": _array,
     "job": _job,
     "job-waiting": _waiting_job,
-    "engine-nodes": _engine_nodes,
     "cancel": _cancel,
     "activity": _activity,
     "replay": _replay,
@@ -583,8 +582,9 @@ SCENES: dict[str, Scene] = {
     "form": _form,
     "inventory-form": form_scene,
     "inventory-diff": patch_scene,
+    "engine-nodes": _engine_nodes,
 }
-"""Scenes by name."""
+"""Scenes by name. Add new ones at the end: the position chooses the theme of a snapshot."""
 
 DIALOG_SCENES = (
     "inventory-form",
