@@ -1,6 +1,6 @@
 """The controller's cost of monitoring many simulated nodes, relative to plain SSH streams.
 
-    python -m benchmarks.scale [--nodes 1000] [--seconds 30] [--workers N]
+    python -m benchmarks.scale [--nodes 1000] [--seconds 30] [--workers N] [--ping SECONDS]
 
 Each client runs in its own process, and is measured once all nodes have answered. The simulator's CPU time is not counted.
 
@@ -87,7 +87,8 @@ async def run_gridtui(options: argparse.Namespace) -> None:
                 if len(seen) == nodes:
                     connected.set()
 
-    async with Fleet.open([options.inventory], Settings(monitor=MonitorSettings(workers=options.workers))) as fleet:
+    settings = Settings(intervals=Intervals(ping=options.ping), monitor=MonitorSettings(workers=options.workers))
+    async with Fleet.open([options.inventory], settings) as fleet:
         counting = asyncio.create_task(count(fleet))
         await asyncio.wait_for(connected.wait(), CONNECT_TIMEOUT)
         await meter.measure()
@@ -179,6 +180,7 @@ def main() -> int:
     parser.add_argument("--nodes", type=int, default=1000)
     parser.add_argument("--seconds", type=float, default=30.0)
     parser.add_argument("--workers", type=int, default=0, help="the setting monitor.workers")
+    parser.add_argument("--ping", type=float, default=Intervals().ping, help="the setting intervals.ping")
     parser.add_argument("--client", choices=CLIENTS, help=argparse.SUPPRESS)
     parser.add_argument("--inventory", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
