@@ -56,7 +56,7 @@ def setting_rows(section: object, prefix: str = "") -> Rows:
             name = ast.unparse(field.target)
             default = getattr(section, name)
             if is_dataclass(default):
-                yield from setting_rows(default, f"{name}.")
+                yield from setting_rows(default, f"{prefix}{name}.")
             else:
                 assert isinstance(docstring, ast.Expr), f"{prefix}{name} needs a docstring"
                 yield f"`{prefix}{name}`", f"`{json.dumps(default)}`", ast.literal_eval(docstring.value)
@@ -66,7 +66,7 @@ def key_rows() -> Rows:
     scopes: dict[str, list[str]] = {"app": [], "list": []}
     for action in REGISTRY:
         keys = " ".join(f"`{format_key(key)}`" for key in action.key.split(",") if key)
-        name = "" if action.name == action.text else f" (*{action.name}*)"
+        name = "" if action.name == action.text.replace(" ", "_") else f" (*{action.name}*)"
         for scope in action.scopes:
             scopes.setdefault(scope, []).append(f"{keys} {action.text}{name}")
     for title, entries in scopes.items():
