@@ -156,5 +156,5 @@ class TestFakeCluster(KubernetesContract):
         fake.kubeconfig.unlink()
         assert "cannot find kubeconfig" in await get_trouble()
         monkeypatch.setitem(sys.modules, "lightkube", None)
-        assert "gridtui[kubernetes]" in await get_trouble()
+        assert ".[kubernetes]" in await get_trouble()
         assert not fake.requests

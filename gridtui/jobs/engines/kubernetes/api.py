@@ -99,7 +99,8 @@ def open_session(kubeconfig: str, context: str, namespace: str) -> ApiSession:
         from lightkube.config.kubeconfig import SingleConfig
     except ImportError:
         raise KubeconfigError(
-            "the engine kubernetes needs lightkube", hint="run `pip install 'gridtui[kubernetes]'`"
+            "the engine kubernetes needs lightkube",
+            hint="in gridtui's clone, run `pipx install --force '.[kubernetes]'`",
         ) from None
     source = kubeconfig or os.environ.get("KUBECONFIG") or "~/.kube/config"
     paths = [Path(name).absolute() for name in map(os.path.expanduser, source.split(":")) if os.path.exists(name)]
