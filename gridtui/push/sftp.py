@@ -100,7 +100,7 @@ async def _start_client(ssh: asyncssh.SSHClientConnection) -> asyncssh.SFTPClien
         return await ssh.start_sftp_client()
     except asyncssh.SFTPBadMessage:
         try:
-            return await asyncssh.SSHClientConnection.start_sftp_client(_SftpCommandProxy(ssh))
+            return await asyncssh.SSHClientConnection.start_sftp_client(_SftpCommandProxy(ssh))  # type: ignore[arg-type]
         except (EOFError, TimeoutError, asyncssh.SFTPError):
             raise _SftpTransferError(
                 "the login shell prints text before SFTP begins, and sftp-server was not found"

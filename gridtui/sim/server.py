@@ -248,6 +248,7 @@ async def serve(
         x11_forwarding=False,
         allow_scp=False,
         login_timeout=30,
+        max_startups=None,  # all nodes would share one limit
     )
     now = time.time()
     sockets = _listen_all([profile.address for profile in profiles])

@@ -321,11 +321,13 @@ class HostKeyVerifier:
                 f"ALARM: {text}, which is not the known authority ({places})", fingerprint=fingerprint
             )
         reason = ""
+        # As in OpenSSH 9, a certificate without principals is for any host. asyncssh would reject it.
+        cert.principals = cert.principals or [self._host]
         try:
             cert.validate(CERT_TYPE_HOST, None)
         except ValueError as error:
             reason = str(error)
-        if cert.principals and self._host not in cert.principals:
+        if self._host not in cert.principals:
             reason = f"it is for {', '.join(cert.principals)}"
         if not reason:
             return None

@@ -15,6 +15,7 @@ import asyncssh
 from asyncssh.encryption import get_encryption_algs
 from asyncssh.kex import get_kex_algs
 from asyncssh.mac import get_mac_algs
+from asyncssh.public_key import get_signature_alg
 
 from ..errors import LoginError, ResolveError, SshError
 from ..model import clean
@@ -76,9 +77,11 @@ class LoginClient(asyncssh.SSHClient):
         defer_keepalive_timer(conn)
         check = conn.validate_server_host_key
 
-        def validate(key_data: bytes) -> asyncssh.SSHKey:
+        def validate(key_data: bytes, sig: bytes) -> asyncssh.SSHKey:
             # asyncssh would reject an invalid host certificate without checking its plain key.
-            key = check(self.trust.unwrap_certificate(key_data))
+            if (plain := self.trust.unwrap_certificate(key_data)) != key_data:
+                conn.set_server_host_key_alg(get_signature_alg(conn._server_host_key_alg))
+            key = check(plain, sig)
             verify = key.verify
 
             def remember(data: bytes, sig: bytes) -> bool:
@@ -262,10 +265,8 @@ async def _connect(
         transport = Dialer(route, tunnel, proxy, min(BANNER_WAIT, route.connect_timeout / 4), begin)
         try:
             await transport.open(endpoint.host, endpoint.port)
-            options = _build_options(route, client)
-            return await asyncssh.connect(
-                endpoint.host, endpoint.port, options=_base_options(), tunnel=transport, **options
-            )
+            options: dict[str, Any] = {**_build_options(route, client), "tunnel": transport}
+            return await asyncssh.connect(endpoint.host, endpoint.port, options=_base_options(), **options)
         finally:
             timer.cancel()
             transport.close()

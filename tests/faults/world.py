@@ -79,7 +79,9 @@ async def world(folder: Path, healthy: int, hanging: int, layers: Sequence[str] 
             stack.push_async_callback(server.wait_closed)
             stack.callback(server.close)
             ports[layer] = server.sockets[0].getsockname()[1]
-        listener = await asyncssh.listen("0.0.0.0", 0, server_factory=_Server, server_host_keys=[key], backlog=1000)
+        listener = await asyncssh.listen(
+            "0.0.0.0", 0, server_factory=_Server, server_host_keys=[key], backlog=1000, max_startups=None
+        )
         stack.callback(listener.close)
         ports["shell"] = listener.get_port()
         found = {}

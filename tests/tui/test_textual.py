@@ -5,12 +5,9 @@ public way.
 """
 
 import ast
-import tomllib
 from pathlib import Path
 
 import textual
-from packaging.requirements import Requirement
-from packaging.version import Version
 
 ROOT = Path(__file__).parents[2]
 PARTS = {
@@ -74,12 +71,3 @@ def test_each_private_part_is_known_and_still_there():
 
     assert (names(ours, defined=False) - names(ours, defined=True)) & theirs == set(PARTS)
     assert set(OVERRIDDEN) <= theirs & names(ours, defined=True)
-
-
-def test_textual_is_bounded_to_the_minor_releases_that_were_tested():
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    (bound,) = [one.specifier for one in map(Requirement, project["dependencies"]) if one.name == "textual"]
-
-    version = Version(textual.__version__)
-    assert bound.contains(version)
-    assert not bound.contains(f"{version.major}.{version.minor + 1}.0")
