@@ -19,6 +19,8 @@ from .model import Playbook
 
 CUTS, REBOOTS, UNDOABLE = "cuts the link", "reboots nodes", "can be undone"
 SUFFIXES = (".yml", ".yaml")
+ADDED = ("htcondor", "slurm")
+"""Shipped playbooks that yield to a user's playbook of the same name, because that name worked in an earlier release."""
 
 _HEADER_BYTES = 16 << 10
 """Enough for the leading comment and the name of the first play."""
@@ -79,7 +81,8 @@ def read(paths: Sequence[str] = (), own: Path | None = None) -> Catalogue:
         for playbook in _scan_path(location, shipped=False):
             found.setdefault(playbook.name, []).append(playbook)
     for playbook in _scan_path(own or shipped(), shipped=True):
-        found.setdefault(playbook.name, []).append(playbook)
+        if playbook.name not in ADDED or playbook.name not in found:
+            found.setdefault(playbook.name, []).append(playbook)
     duplicates: dict[str, tuple[Path, ...]] = {}
     for name, playbooks in found.items():
         if len({os.path.realpath(one.path) for one in playbooks}) > 1:

@@ -73,6 +73,15 @@ def test_a_duplicate_name_is_reported_and_refused(tmp_path: Path) -> None:
     assert found.find(str(shipped)).path == shipped
 
 
+def test_a_playbook_that_was_shipped_later_yields_to_the_users_own(tmp_path: Path) -> None:
+    released = {"base", "firewall", "ids", "mesh", "reboot", "sandbox", "ssh", "updates"}
+    later = catalogue.read().playbooks.keys() - released
+    own = {name: write(tmp_path / f"{name}.yml") for name in later}
+    found = catalogue.read([str(tmp_path)])
+    assert "slurm" in later and not found.warnings
+    assert {name: found.find(name).path for name in later} == own
+
+
 def test_find(tmp_path: Path) -> None:
     write(tmp_path / "shipped" / "firewall.yml")
     found = catalogue.read([], tmp_path / "shipped")
