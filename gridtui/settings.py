@@ -30,6 +30,7 @@ LARGE_FLEET = 1000
 Days = Annotated[int, "days"]
 Megabytes = Annotated[int, "MB"]
 """10^6 bytes."""
+EngineOptions = Annotated[dict[str, str], "engine options"]
 
 SHELLS = ("auto", "suspend", "tmux")
 """Where the dashboard opens a shell."""
@@ -161,7 +162,7 @@ class SlurmSettings:
     """Default partition."""
     directory: str = ""
     """Directory for job files. Empty: in the login's home."""
-    options: dict[str, str] = field(default_factory=dict)
+    options: EngineOptions = field(default_factory=dict)
     """Default `--engine-option` values."""
 
 
@@ -171,7 +172,7 @@ class HtcondorSettings:
 
     login: str = ""
     """Node that runs `condor_submit`. Empty: detected."""
-    options: dict[str, str] = field(default_factory=dict)
+    options: EngineOptions = field(default_factory=dict)
     """Default `--engine-option` values."""
 
 
@@ -189,7 +190,7 @@ class KubernetesSettings:
     """Image of jobs without `--image`."""
     helper_image: str = "docker.io/library/busybox:stable"
     """Image that transfers files."""
-    options: dict[str, str] = field(default_factory=dict)
+    options: EngineOptions = field(default_factory=dict)
     """Default `--engine-option` values."""
 
 
@@ -360,10 +361,22 @@ def _quoting_hint(text: str, problem: str) -> str:
 
 def _build(kind: type[Any], data: dict[str, Any], source: str, prefix: str, warning: WarningCallback) -> Any:
     hints = get_type_hints(kind, include_extras=True)
-    _drop_unknown(data, {item.name for item in fields(kind)}, f"{source}: {prefix}", "setting", warning)
-    return kind(
+    plugins = _take_plugin_tables(data, hints) if kind is JobSettings else {}
+    _drop_unknown(data, set(hints), f"{source}: {prefix}", "setting", warning)
+    built = kind(
         **{name: _convert(hints[name], value, source, f"{prefix}{name}", warning) for name, value in data.items()}
     )
+    return replace(built, engines=built.engines | plugins) if plugins else built
+
+
+def _take_plugin_tables(jobs: dict[str, Any], known: Mapping[str, object]) -> dict[str, Any]:
+    """Remove and return the tables `[jobs.NAME]` of installed engines. Other unknown names may be typing errors."""
+    if not (names := [name for name, value in jobs.items() if name not in known and isinstance(value, dict)]):
+        return {}
+    from importlib.metadata import entry_points
+
+    installed = entry_points(group="gridtui.engines").names
+    return {name: jobs.pop(name) for name in names if name in installed}
 
 
 def _drop_unknown(data: dict[str, Any], known: set[str], where: str, noun: str, warning: WarningCallback) -> None:
@@ -400,6 +413,13 @@ def _convert(kind: Any, value: Any, source: str, name: str, warning: WarningCall
         and all(type(item) is int and item >= 0 for item in value.values())
     ):
         return value
+    if kind == EngineOptions and isinstance(value, dict):
+        for key, item in value.items():
+            if type(item) not in (str, int, float):
+                raise SettingsError(
+                    f"{source}: {name}.{key} is {item!r}; it must be text or a number", hint='write "" for a flag'
+                )
+        return {key: str(item) for key, item in value.items()}
     if kind == dict[str, Any] and isinstance(value, dict):
         return value
     texts = {

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from importlib import metadata
 from pathlib import Path
 
 import pytest
@@ -22,6 +23,27 @@ def test_a_missing_file_means_the_defaults(tmp_path: Path, monkeypatch: pytest.M
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     monkeypatch.delenv("GRIDTUI_CONFIG", raising=False)
     assert settings.load() == settings.Settings()
+
+
+def test_engines_have_their_own_tables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    points = metadata.EntryPoints(metadata.EntryPoint(name, "a:B", "gridtui.engines") for name in ("pbs", "slurm"))
+    monkeypatch.setattr(metadata, "entry_points", points.select)
+    text = """
+        [jobs.slurm]
+        partition = "gpu"
+        options = {qos = "long", nice = 5, exclusive = ""}
+        [jobs.pbs]
+        queue = "short"
+        [jobs.engines.lsf]
+        slots = 2
+        [jobs.slrum]
+        partition = "gpu"
+    """
+    warnings: list[str] = []
+    jobs = settings.load(path := write(tmp_path, text), warnings.append).jobs
+    assert jobs.slurm == settings.SlurmSettings(partition="gpu", options={"qos": "long", "nice": "5", "exclusive": ""})
+    assert jobs.engines == {"pbs": {"queue": "short"}, "lsf": {"slots": 2}}
+    assert warnings == [f"{path}: jobs.slrum: unknown setting, ignored; did you mean slurm?"]
 
 
 def test_values_are_taken_by_type(tmp_path: Path) -> None:
@@ -67,6 +89,7 @@ def test_values_are_taken_by_type(tmp_path: Path) -> None:
         ('[ssh]\nconfig = "~/no-such-file"', "invalid ssh.config '~/no-such-file': no such file"),
         ("[dashboard.keys]\nquit = 3", "dashboard.keys is {'quit': 3}; it must be a table of text"),
         ('[jobs.licences]\na = "4"', "jobs.licences is {'a': '4'}; it must be a table of whole numbers"),
+        ("[jobs.slurm.options]\nexclusive = true", 'options.exclusive is True; it must be text or a number; write ""'),
         ("[ssh", "not valid TOML"),
         ("[intervals]\nfast = 1h30m # slow", '(at line 2, column 9); fix: fast = "1h30m"'),
         ('[intervals]\nfast = "often"', "intervals.fast: invalid duration `often`; try `90s`, `2h`, `1d`"),
