@@ -79,7 +79,7 @@ while :; do # a signal interrupts `wait`
     gt_status=$?
     kill -0 $gt_pid || break
 done 2>/dev/null
-if [ $gt_status -gt 128 ]; then # the job may have ended between the signal and the test
+if [ "$gt_status" -gt 128 ]; then # the job may have ended between the signal and the test
     wait $gt_pid 2>/dev/null
     gt_code=$?
     [ $gt_code = 127 ] || gt_status=$gt_code
