@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 MIN_INTERVAL, MAX_INTERVAL = 0.05, 7 * 86400.0
 """Bounds of every interval, in seconds. Shorter intervals would saturate the controller."""
+ENTRY_POINT_GROUP = "gridtui.engines"
+"""Where packages register job engines."""
 LARGE_FLEET = 1000
 """Above this many nodes, ping and keepalive intervals grow with the fleet."""
 
@@ -375,7 +377,7 @@ def _take_plugin_tables(jobs: dict[str, Any], known: Mapping[str, object]) -> di
         return {}
     from importlib.metadata import entry_points
 
-    installed = entry_points(group="gridtui.engines").names
+    installed = entry_points(group=ENTRY_POINT_GROUP).names
     return {name: jobs.pop(name) for name in names if name in installed}
 
 

@@ -6,9 +6,9 @@ from importlib.metadata import EntryPoint, entry_points
 
 from ...aliases import install_aliases
 from ...errors import UsageError
+from ...settings import ENTRY_POINT_GROUP
 from .protocol import Engine, NodeCapabilities, NodeSource
 
-ENTRY_POINT_GROUP = "gridtui.engines"
 BUILT_IN = ("ssh", "slurm", "htcondor", "kubernetes")
 """These also work in a checkout that is not installed."""
 
