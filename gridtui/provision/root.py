@@ -83,15 +83,19 @@ class RootShell:
             return self.contact.run(f"exec {portable(text)}", input=input, timeout=timeout, limit=limit)
         handshake = SuHandshake() if self.method == "su" else SudoHandshake()
         on_stderr = self._make_handler(handshake, input, end=True)
-        done = connection.run_command(
-            self.contact.transport,
-            self.contact.wire,
-            self.contact.where,
-            handshake.script(text),
-            timeout=timeout,
-            limit=limit,
-            on_stderr=on_stderr,
-        )
+        try:
+            done = connection.run_command(
+                self.contact.transport,
+                self.contact.wire,
+                self.contact.where,
+                handshake.script(text),
+                timeout=timeout,
+                limit=limit,
+                on_stderr=on_stderr,
+            )
+        except GridtuiError:
+            self.secret.abandon(self.contact.node)
+            raise
         self._check_started(handshake, done.exit_status)
         return done
 
@@ -154,8 +158,11 @@ class RootShell:
             self._held = held = contact.transport.open_session(timeout=connection.CHANNEL_TIMEOUT)
             acquired, error, status = connection.await_line(held, command, _HELD, _LOCK_WAIT, on_stderr)
         except (paramiko.SSHException, EOFError, OSError) as problem:
+            self.secret.abandon(contact.node)
             raise ShellError(f"{contact.where}: cannot open a channel: {clean(str(problem), 200)}") from None
         if acquired:
+            if self.asked:  # the start marker is on the other stream and may arrive later
+                self.secret.accepted(contact.node)
             return
         with suppress(paramiko.SSHException, EOFError, OSError):
             held.close()
