@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-settings.register_profile("gridtui", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("gridtui", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("gridtui")
 
 # Screens consist of many long-lived objects. With the default thresholds, garbage collection takes 7 % of the test time.

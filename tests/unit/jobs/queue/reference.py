@@ -183,16 +183,16 @@ class ReferenceQueue:
         return ""
 
     def over(self, job: ReferenceJob, report: AttemptReport, now: float) -> str:
-        if report.cause not in (Cause.REFUSED, Cause.BROKEN, Cause.EVICTED):
+        if report.cause not in (Cause.REFUSED, Cause.BROKEN, Cause.EVICTED, Cause.INVALID):
             job.state, job.over = JobState.RUNNING, report
             return "fetch"
         job.losses += report.cause is Cause.BROKEN
         soon = now - job.placed[job.attempt] < 60
-        if soon:
+        if soon and report.cause is not Cause.INVALID:
             job.away.add(job.attempt)
         if job.request == "cancel":
             self.end(job, JobState.CANCELLED)
-        elif job.losses >= 20:
+        elif job.losses >= 20 or report.cause is Cause.INVALID:
             self.end(job, JobState.FAILED)
         else:
             at_once = report.cause is Cause.EVICTED and not soon
