@@ -109,6 +109,11 @@ class Node:
     job_user: str | None = None
     """`gridtui_job_user`: the login for jobs and live metrics; None: `user`."""
 
+    @property
+    def owner(self) -> str:
+        """The label `owner`. A node without one counts as an owner of its own."""
+        return self.labels.get("owner") or f"({self.name})"
+
     def for_jobs(self) -> Node:
         """Return this node with its job login as `user`."""
         if self.job_user in (None, self.user):

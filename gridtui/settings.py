@@ -260,6 +260,18 @@ class HistorySettings:
 
 
 @dataclass(frozen=True, slots=True)
+class AuditSettings:
+    """The audit log."""
+
+    key: str = ""
+    """SSH key that signs the log, or `none`. Empty: the agent's first key, else the login key."""
+    signers: str = ""
+    """File with other users' keys. Empty: `allowed_signers` in the configuration directory."""
+    witness: bool = True
+    """Store the log's latest hash on nodes."""
+
+
+@dataclass(frozen=True, slots=True)
 class Settings:
     """All settings."""
 
@@ -275,6 +287,7 @@ class Settings:
     """Health rules for all nodes, in the format of `gridtui_thresholds`."""
     monitor: MonitorSettings = field(default_factory=MonitorSettings)
     prometheus: PrometheusSettings = field(default_factory=PrometheusSettings)
+    audit: AuditSettings = field(default_factory=AuditSettings)
 
 
 WarningCallback = Callable[[str], None]

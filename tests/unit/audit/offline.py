@@ -1,0 +1,14 @@
+"""The audit log of a fake fleet."""
+
+from gridtui.audit import AuditTrail
+from gridtui.audit.signer import DISABLED, SshSigner
+
+
+class OfflineTrail(AuditTrail):
+    """Writes real entries, without signatures or witnesses."""
+
+    def __init__(self, fleet):
+        self._fleet, self._signer, self._warning = fleet, SshSigner(DISABLED), ""
+
+    async def _witness(self, head, nodes):
+        pass
