@@ -15,12 +15,12 @@ WORKERS := $(shell echo $$(( $$(nproc) * 2 )))
 # Programs of the environment (ansible, clush) are found first; sbin is where sshd and dockerd are.
 IN_VENV := PATH="$(CURDIR)/$(BIN):$$PATH:/usr/sbin:/sbin"
 
-TEST_NEEDS := openssl ssh ssh-keygen ssh-agent sshd rsync tmux busybox dash ping free git patch prometheus node_exporter
+TEST_NEEDS := openssl ssh ssh-keygen ssh-agent sshd rsync tmux busybox dash ping free git patch prometheus node_exporter swtpm tpm2_quote
 LAB_NEEDS := ssh ssh-keygen rsync tmux tc debootstrap dockerd
 BENCH_NEEDS := ssh ssh-keygen sshd btop fping pdsh node_exporter parallel debootstrap dockerd
 SCRIPTS := .ci/run tests/needs.sh tests/ansibles.sh tests/lab/lab tests/lab/kubernetes.sh gridtui/posture/scan.sh playbooks/roles/guard/files/guard
 # Run on nodes by whatever their /bin/sh is.
-NODE_SCRIPTS := gridtui/logs/node.sh $(wildcard gridtui/files/*.sh) gridtui/playbooks/drift.sh $(wildcard playbooks/roles/*/files/*.sh) $(foreach room,runner sandbox functions engines engines/*,$(wildcard gridtui/jobs/$(room)/*.sh))
+NODE_SCRIPTS := gridtui/logs/node.sh $(wildcard gridtui/files/*.sh) gridtui/playbooks/drift.sh gridtui/attestation/quote.sh $(wildcard playbooks/roles/*/files/*.sh) $(foreach room,runner sandbox functions engines engines/*,$(wildcard gridtui/jobs/$(room)/*.sh))
 
 .PHONY: demo test lab-test check lint types contracts playbooks scripts bench pictures venv upgrade clean
 .DELETE_ON_ERROR:

@@ -35,6 +35,7 @@ debian() {
         ip | ss | tc) echo iproute2 ;;
         free | ps | uptime) echo procps ;;
         script) echo bsdutils ;;
+        tpm2_quote) echo tpm2-tools ;;
         clush | nodeset) echo clustershell ;;
         docker | dockerd)
             echo docker.io iptables
@@ -57,6 +58,7 @@ fedora() {
         tc) echo iproute-tc ;;
         free | ps | uptime) echo procps-ng ;;
         script) echo util-linux ;;
+        tpm2_quote) echo tpm2-tools ;;
         clush | nodeset) echo clustershell ;;
         docker | dockerd) echo moby-engine docker-cli iptables-nft ;;
         debootstrap) echo debootstrap debian-keyring ;;

@@ -63,11 +63,12 @@ PROGRAMS: tuple[str, ...] = (
     "apk",
     "pacman",
     "zypper",
+    "tpm2_quote",
 )
 """Each installed program is a capability of the same name, unless `_CAPABILITY_NAMES` renames it."""
 
 _CAPABILITY_NAMES: Mapping[str, str] = MappingProxyType(
-    {"systemctl": "", "qemu-system-x86_64": "qemu", "apt-get": "apt", "wg": "wireguard"}
+    {"systemctl": "", "qemu-system-x86_64": "qemu", "apt-get": "apt", "wg": "wireguard", "tpm2_quote": "tpm2-tools"}
 )
 
 _SECTION = "@gridtui-facts"
@@ -81,6 +82,7 @@ _SCRIPT = (
     "s os; cat /etc/os-release || cat /usr/lib/os-release; "
     "s boot; cat /proc/sys/kernel/random/boot_id; "
     "s virt; $T systemd-detect-virt; "
+    "s cvm; $T systemd-detect-virt --cvm; "
     "s container; if [ -e /run/.containerenv ]; then echo podman; elif [ -e /.dockerenv ]; then echo docker; "
     "elif [ -e /run/systemd/container ]; then cat /run/systemd/container; fi; "
     's dmi; for f in sys_vendor product_name product_version; do echo "$f=$(cat /sys/class/dmi/id/$f)"; done; '
@@ -105,7 +107,7 @@ _SCRIPT = (
     "if [ -w /run/containerd/containerd.sock ]; then echo containerd.usable; fi; "
     "if [ -e /dev/tpmrm0 ] || [ -e /dev/tpm0 ] || [ -e /sys/class/tpm/tpm0 ]; then echo tpm; fi; "
     "if [ -e /dev/kvm ] && [ -r /dev/kvm ] && [ -w /dev/kvm ]; then echo kvm; fi; "
-    "if [ -e /dev/sev ]; then echo sev.host; fi; if [ -e /dev/sev-guest ]; then echo sev; fi; "
+    "if [ -e /dev/sev ]; then echo sev.host; fi; if [ -e /dev/sev-guest ]; then echo sev; echo sev-snp; fi; "
     "if [ -e /dev/tdx_guest ] || [ -e /dev/tdx-guest ]; then echo tdx; fi; "
     "if [ -e /dev/sgx_enclave ] || [ -e /dev/sgx/enclave ]; then echo sgx; fi; "
     "if [ -d /proc/pressure ]; then echo psi; fi; if [ -d /sys/firmware/efi ]; then echo efi; fi; "
@@ -138,10 +140,12 @@ def parse_facts(node: str, text: bytes, now: float) -> Facts:
     cpu = _CpuInfo(parts.get("cpu", b""), parts.get("topology", b""), first("online"))
     ram = memory.parse(parts.get("memory", b"").strip(b"\n"))
     boot = uptime.parse(parts.get("boot", b""), b"0.00 ")
+    capabilities = _capabilities(parts)
     extra = {
         name: value
         for name, value in (
             ("container", first("container", 32)),
+            ("confidential", next((f"{kind} (unverified)" for kind in ("sev-snp", "tdx") if kind in capabilities), "")),
             ("product.version", drop_placeholder(dmi.get("product_version", ""))),
         )
         if value
@@ -165,7 +169,7 @@ def parse_facts(node: str, text: bytes, now: float) -> Facts:
         memory=0 if isinstance(ram, Unsupported) else ram.total,
         gpus=_gpus(parts),
         boot_id="" if isinstance(boot, Unsupported) else boot.boot_id,
-        capabilities=_capabilities(parts),
+        capabilities=capabilities,
         shell=first("shell"),
         extra=MappingProxyType(extra),
     )
@@ -305,6 +309,9 @@ def _capabilities(parts: Mapping[str, bytes]) -> frozenset[str]:
     flags = set(parts.get("flags", b"").split())
     if flags & {b"tdx_guest"}:
         found.add("tdx")
+    # Guests behind a paravisor, as on Azure, have no device. systemd 254 and later detect them.
+    if (kind := parts.get("cvm", b"").strip()) in (b"sev-snp", b"tdx"):
+        found.add(kind.decode())
     if flags & {b"vmx", b"svm"}:
         found.add("hardware-virtualisation")
     found.discard("")

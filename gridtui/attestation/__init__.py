@@ -1,0 +1,8 @@
+"""Verify with a node's TPM that it booted as it did at its enrolment. See docs/TRUST.md."""
+
+from __future__ import annotations
+
+from .attest import Attestation, AttestationStatus, attest_node
+from .baselines import forget_baseline, is_enrolled
+
+__all__ = ["Attestation", "AttestationStatus", "attest_node", "forget_baseline", "is_enrolled"]
