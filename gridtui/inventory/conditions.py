@@ -18,7 +18,7 @@ from .. import amounts
 from ..errors import SelectionError, UsageError
 from ..metrics import MEASURED_BY_MONITOR, METRICS, Unit
 from ..model import Facts, Layer, Node, PingMethod, State, Status, clean
-from .gridtui_vars import FACTS
+from .gridtui_vars import ATTESTED, FACTS
 
 
 class RequiredData(StrEnum):
@@ -67,7 +67,7 @@ def required_data(condition: Condition) -> frozenset[RequiredData]:
         return frozenset() if condition.value == "maintenance" else frozenset({RequiredData.REACH, RequiredData.SAMPLE})
     if field == "layer":
         return frozenset({RequiredData.REACH})
-    return frozenset({RequiredData.FACTS}) if field in FACTS and field != "name" else frozenset()
+    return frozenset({RequiredData.FACTS}) if is_live(field) else frozenset()
 
 
 def check(condition: Condition, text: str) -> None:
@@ -78,7 +78,7 @@ def check(condition: Condition, text: str) -> None:
 
 def is_live(field: str) -> bool:
     """Whether a field's value comes from the node rather than the inventory."""
-    return field in METRICS or (field in FACTS and field != "name")
+    return field in METRICS or field == ATTESTED or (field in FACTS and field != "name")
 
 
 def select_static(condition: Condition, text: str, nodes: Mapping[str, Node]) -> frozenset[str]:
@@ -115,6 +115,8 @@ def compile_live(condition: Condition, text: str) -> NodePredicate:
         return _compile_state(condition, text)
     if field == "layer":
         return _compile_layer(condition, text)
+    if field == ATTESTED:
+        return _compile_attested(condition, text)
     if field in ("cpus", "cores"):
         return _compile_number(condition, text)
     if field in ("has", "gpu.name"):
@@ -176,6 +178,16 @@ def _compile_layer(condition: Condition, text: str) -> NodePredicate:
     wanted = Layer(word)
     return lambda _, status: (
         status is not None and status.reach.failed is not None and (status.reach.failed is wanted) is equal
+    )
+
+
+def _compile_attested(condition: Condition, text: str) -> NodePredicate:
+    word, equal = _parse_choice(condition, text, ("true", "false", "yes", "no"))
+    wanted = (word in ("true", "yes")) is equal
+    return lambda _, status: (
+        status is not None
+        and wanted
+        is (status.reach.up and status.facts is not None and status.facts.extra.get("attestation") == ATTESTED)
     )
 
 

@@ -26,6 +26,7 @@ from .gridtui_vars import LABEL
 from .names import PatternError, check_name, expand_pattern, fold
 from .patch import FilePatch, InventoryPatch
 from .reload import reject_pipes
+from .sources import serf_seeds
 from .yaml_editor import YamlEditor
 
 MAX_REMOVALS = 100
@@ -198,6 +199,8 @@ class InventoryDraft:
         """The variables that were set; None if deleted."""
         self._editors: dict[Path, FileEditor] = {}
         reject_pipes(self._sources)
+        if any(map(serf_seeds, self._sources)):
+            raise self.refusal("cannot edit an inventory with a Serf source")
         if not inventory.sources and not self._sources[0].exists():
             editor = self._editors[self._sources[0].resolve()] = YamlEditor(self._sources[0], None)
             editor.text = "all:\n"

@@ -47,6 +47,9 @@ LABEL = "gridtui_label_"
 FACTS = ("name", "state", "layer", "os", "os.version", "kernel", "arch", "virt", "cpus", "cores", "has", "gpu.name")
 """Selection fields other than metrics. Labels cannot use these names."""
 
+ATTESTED = "attested"
+"""A selection field too, unless the inventory has a node or label of that name."""
+
 _LABEL_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.-]*")
 _SLOTS = re.compile(r"[0-9]{1,6}(?:\.[0-9]{1,6})?", re.ASCII)
 

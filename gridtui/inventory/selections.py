@@ -2,7 +2,7 @@
 
 selection = operand { operator operand }      left to right with equal precedence, as in ClusterShell
 operator  = "," or   "&" and   "!" but not   "^" either, not both
-operand   = node set | condition | "(" selection ")" | "!" operand (all but)
+operand   = node set | condition | "attested" | "(" selection ")" | "!" operand (all but)
 node set  = node[01-20] | web* | @group | @*
 condition = field ("=" | "!=" | "<" | "<=" | ">" | ">=" | "~") value; quote values that contain spaces or operators
 """
@@ -22,6 +22,7 @@ from ..model import Status, clean
 from . import conditions, names
 from .conditions import Condition, NodePredicate, RequiredData
 from .contents import Inventory
+from .gridtui_vars import ATTESTED
 
 MAX_LENGTH = 1 << 20
 """Characters per selection; enough for 5,000 names."""
@@ -194,7 +195,9 @@ class _SelectionParser:
         start = self.position
         if char in "\"'=<>~|;":
             raise self.build_error(f"`{char}` cannot begin a node set or a condition")
-        return _NodeSet(self.read_word(), start)
+        if (word := self.read_word()) == ATTESTED:
+            self.conditions.append(Condition(word, "=", "true", start))
+        return _NodeSet(word, start)
 
     def value(self) -> str:
         char = self.text[self.position : self.position + 1]
@@ -247,9 +250,12 @@ class _SelectionParser:
 
 def _compile(operand: _Operand, text: str, inventory: Inventory) -> _Compiled:
     if isinstance(operand, _NodeSet):
+        if operand.text == ATTESTED and ATTESTED not in inventory.nodes:
+            return conditions.compile_live(Condition(ATTESTED, "=", "true", operand.position), text)
         return _look_up(operand, text, inventory)
     if isinstance(operand, Condition):
-        if conditions.is_live(operand.field):
+        is_label = operand.field == ATTESTED and any(ATTESTED in node.labels for node in inventory.nodes.values())
+        if conditions.is_live(operand.field) and not is_label:
             return conditions.compile_live(operand, text)
         return conditions.select_static(operand, text, inventory.nodes)
     if isinstance(operand, _Not):

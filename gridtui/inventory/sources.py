@@ -49,9 +49,9 @@ def notice(paths: Sequence[Path] = ()) -> str:
 
 def _find(paths: Sequence[Path]) -> tuple[list[Path], str]:
     if paths:
-        return [Path(path).expanduser() for path in paths], ""
+        return [_locate(str(path)) for path in paths], ""
     if named := os.environ.get("GRIDTUI_INVENTORY"):
-        return [Path(part).expanduser() for part in named.split(os.pathsep) if part], ""
+        return [_locate(part) for part in re.findall(r"serf:[^:]+(?::[0-9]+(?:,[^:]+)?(?=:|$))*|[^:]+", named)], ""
     for candidate in (Path("inventory.yaml"), settings.config_folder() / "inventory.yaml"):
         if candidate.is_file():
             return [candidate], ""
@@ -62,6 +62,28 @@ def _find(paths: Sequence[Path]) -> tuple[list[Path], str]:
             hint = "correct it there, or name another inventory with -i"
             raise InventoryError(f"the inventory {source} {reason}", file=origin, hint=hint)
     return sources, origin
+
+
+def _locate(source: str) -> Path:
+    """Return a source's file. That of `serf:NODE` is written by `discovery.serf`."""
+    if source.startswith("serf:") and not os.path.lexists(source):
+        from urllib.parse import quote
+
+        if not 0 < len(name := quote(source.removeprefix("serf:"), safe="@")) <= 240:
+            raise InventoryError(
+                "invalid source: name one or a few members", file=source, hint="write serf:NODE[,NODE]"
+            )
+        return settings.state_folder() / "serf" / f"{name}.json"
+    return Path(source).expanduser()
+
+
+def serf_seeds(path: Path) -> str:
+    """Return the members that a Serf source names, or "" for any other source."""
+    if path.parent != settings.state_folder() / "serf":
+        return ""
+    from urllib.parse import unquote
+
+    return unquote(path.stem)
 
 
 def list_files(folder: Path) -> list[Path]:
