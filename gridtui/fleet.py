@@ -26,8 +26,10 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from . import background_import
 from . import inventory as inventories
-from .errors import SelectionError, ShellError, StateError, UsageError
+from .discovery import refresh_members
+from .errors import GridtuiError, SelectionError, ShellError, SshError, StateError, UsageError
 from .events import Event, MessageLogged
+from .inventory.sources import serf_seeds
 from .model import NOTHING, Mute, MuteKind, Node, PingMethod, Reach, RoundTrips, State, Status, Verdict
 from .settings import Settings, load, scale_intervals
 
@@ -36,6 +38,8 @@ if TYPE_CHECKING:
     from . import playbooks as books
     from . import provision as provisions
     from . import push as pushes
+    from .attestation import Attestation
+    from .audit import AuditTrail
     from .exec.services import Services
     from .exec.signals import SignalResult
     from .files.access import NodeFiles
@@ -61,6 +65,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 R = TypeVar("R")
 _Result = TypeVar("_Result", bound="execs.ExecResult | pushes.TransferResult | books.PlaybookOutcome")
+_Outcome = TypeVar("_Outcome", bound="execs.ExecResult | pushes.TransferResult | provisions.ProvisionOutcome")
 
 SecretPrompt = Callable[[str], Awaitable["str | None"]]
 """Prompts the user for a secret, such as a passphrase. Returns None if no user is present."""
@@ -86,6 +91,9 @@ class Fleet:
         self.ask = ask
         self.note: Callable[[str, str], None] | None = None
         """Called with (node, text) for connection notices, such as a pinned host key, while the fleet is not started."""
+        self.on_members_changed: Callable[[], Awaitable[object]] = self.reload
+        """Called while the fleet is started, when the members of a Serf source have changed."""
+        self._members: asyncio.Task[None] | None = None
         self._monitor: Monitor | None = None
         self._pool: Pool | None = None
         self._holders = 0
@@ -97,6 +105,7 @@ class Fleet:
         self._services: Services | None = None
         self._calls: FunctionCalls | None = None
         self._alerts: FleetAlerts | None = None
+        self._audit: AuditTrail | None = None
         self._files: NodeFiles | None = None
         self._forwards: Forwards | None = None
         self._recorder: Recorder | None = None
@@ -123,8 +132,10 @@ class Fleet:
         `timeout` limits the seconds spent waiting for the targets. Raises InventoryError.
         """
         paths = inventories.find([Path(source) for source in sources])
+        warnings = refresh_members(paths, lambda: settings or load())
         inventory = inventories.load(paths) if paths else inventories.localhost()
         fleet = cls(inventory, settings or load(), ask)
+        fleet.warnings = (*warnings, *fleet.warnings)
         if fleet.prometheus and not paths:
             fleet.inventory = fleet.prometheus.discover(timeout)
             fleet.warnings = fleet.inventory.warnings
@@ -193,6 +204,29 @@ class Fleet:
             await self._start_recorder(monitor)
         if source:
             source.start(monitor)
+        if any(map(serf_seeds, self.inventory.sources)):
+            self._members = asyncio.create_task(self._follow_members())
+
+    async def _follow_members(self) -> None:
+        from .discovery.serf import INTERVAL
+
+        reported: Sequence[str] = self.warnings
+        while True:
+            await asyncio.sleep(INTERVAL)
+            try:
+                warnings = await asyncio.to_thread(refresh_members, self.inventory.sources, lambda: self.settings)
+                # Another process may have written the change first.
+                if any(
+                    path.stat().st_mtime >= self.inventory.loaded_at
+                    for path in self.inventory.sources
+                    if serf_seeds(path)
+                ):
+                    await self.on_members_changed()
+            except (GridtuiError, OSError) as error:
+                warnings = [str(error)]
+            for text in set(warnings).difference(reported):
+                self.alarm(None, text)
+            reported = warnings
 
     async def close(self) -> None:
         """Stop dispatching and monitoring, and close all connections."""
@@ -210,6 +244,9 @@ class Fleet:
 
     async def _stop_monitoring(self, held: bool = False) -> None:
         """With `held`, the last `holding` context closes the connections."""
+        if self._members:
+            self._members.cancel()
+            await asyncio.wait([self._members])
         if self._recorder:
             await self._recorder.close()
         if self._monitor:
@@ -514,6 +551,22 @@ class Fleet:
             nodes, stored, every, settings, self.hold_connections, gate, as_root, seen, problem
         )
 
+    async def attest(
+        self, where: str = "", leave: str = "", *, names: Iterable[str] | None = None, enrol: bool = False
+    ) -> dict[str, Attestation]:
+        """Verify a fresh TPM quote of each selected node, as its job login. `enrol` makes it the baseline. Raises SelectionError."""
+        from .attestation import Attestation, AttestationStatus, attest_node
+
+        async def attest(node: Node) -> Attestation:
+            try:
+                return await attest_node(node.name, await pool.connect(node.for_jobs()), enrol=enrol)
+            except SshError as error:
+                return Attestation(node.name, AttestationStatus.UNREACHABLE, str(error))
+
+        nodes = await self._resolve_nodes(names, where, leave)
+        async with self.hold_connections() as pool:
+            return {result.node: result for result in await asyncio.gather(*map(attest, nodes))}
+
     async def stored_posture(self, problem: Callable[[StateError], None] | None = None) -> AsyncIterator[PostureReport]:
         """Yield the stored posture reports without contacting any node. Each takes 1 ms, so other tasks run in between."""
         from .monitor import posture as postures
@@ -560,6 +613,22 @@ class Fleet:
 
     # ---- changes ----
 
+    @property
+    def audit(self) -> AuditTrail:
+        """The log of changes. `gridtui.audit.read_records` lists them."""
+        from .audit import AuditTrail
+
+        self._audit = self._audit or AuditTrail(self)
+        return self._audit
+
+    async def _audited(
+        self, kind: str, what: str, nodes: Sequence[Node], change: Callable[[], Awaitable[dict[str, _Outcome]]]
+    ) -> dict[str, _Outcome]:
+        async with self.audit.record(kind, what, nodes) as statuses:
+            results = await change()
+            statuses.update((name, result.status) for name, result in results.items())
+            return results
+
     async def exec(
         self,
         task: execs.Task | str,
@@ -587,7 +656,12 @@ class Fleet:
             run = execs.ExecRun(
                 task, nodes, pool, plan or execs.ExecPlan(), lines=lines, ended=ended, ask=ask, stop=stop
             )
-            return await run.finish()
+            kind, text, succeeded = task.summary or ("exec", task.command, lambda _: True)
+            async with self.audit.record(kind, f"sudo {text}" if task.sudo else text, nodes) as statuses:
+                results = await run.finish()
+                for name, result in results.items():
+                    statuses[name] = "failed" if result.ok and not succeeded(result) else result.status
+                return results
 
     async def signal(
         self, name: str, process: Process, signal: str, *, sudo: bool = False, ask: SecretPrompt | None = None
@@ -602,7 +676,9 @@ class Fleet:
         self.require_writable()
         command = signals.build_command(process.pid, process.started, process.boot, signal)
         task = execs.Task(command, sudo=sudo, timeout=signals.TIMEOUT_SUDO if sudo else signals.TIMEOUT, limit=4096)
-        outcomes = await self.exec(task, names=[name], ask=ask)
+        text = f"kill -{signal} {process.pid} ({process.name} of {process.user})"
+        summary = execs.model.TaskSummary("signal", text, lambda result: signals.parse_result(result).ok)
+        outcomes = await self.exec(replace(task, summary=summary), names=[name], ask=ask)
         done = signals.parse_result(outcomes[name])
         through = " through sudo" if sudo else ""
         if self._monitor:
@@ -634,19 +710,20 @@ class Fleet:
         """
         from . import push as pushes
 
-        if plan.direction is pushes.Direction.PUSH and not plan.options.dry_run:
+        if changes := plan.direction is pushes.Direction.PUSH and not plan.options.dry_run:
             self.require_writable()
             ended = self._with_refresh(ended)
         nodes = await self._resolve_nodes(names, where, leave)
-        if via_peers:
+
+        async def send_via_peers() -> dict[str, pushes.TransferResult]:
             from .push.peers import broadcast
 
-            async with self.hold_connections() as pool:
-                ssh = self.settings.ssh
-                done = await broadcast(plan, nodes, pool, ssh, told, ended=ended, say=say, stop=stop, timeout=timeout)
-                return {outcome.node: outcome for outcome in done}
-        async with AsyncExitStack() as stack:
-            run = pushes.TransferRun(
+            pool, ssh = await stack.enter_async_context(self.hold_connections()), self.settings.ssh
+            done = await broadcast(plan, nodes, pool, ssh, told, ended=ended, say=say, stop=stop, timeout=timeout)
+            return {outcome.node: outcome for outcome in done}
+
+        async def send() -> dict[str, pushes.TransferResult]:
+            return await pushes.TransferRun(
                 plan,
                 nodes,
                 self.settings.ssh,
@@ -658,8 +735,11 @@ class Fleet:
                 told=told,
                 ended=ended,
                 stop=stop,
-            )
-            return await run.finish()
+            ).finish()
+
+        what = f"{' '.join(plan.sources)} → {plan.destination}{' (--delete)' if plan.options.delete else ''}"
+        async with AsyncExitStack() as stack:
+            return await self._audited("push", what, nodes if changes else (), send_via_peers if via_peers else send)
 
     def shell(self, name: str, command: str = "", *, job_login: bool = False) -> list[str]:
         """Return the arguments for an interactive shell or `command` on a node. Raises KeyError, ResolveError or UsageError.
@@ -670,7 +750,9 @@ class Fleet:
 
         self.require_writable()
         node = self.nodes[name]
-        return system.session_argv(node.for_jobs() if job_login else node, self.settings.ssh, command)
+        argv = system.session_argv(node.for_jobs() if job_login else node, self.settings.ssh, command)
+        self.audit.add_shell(name, "inside a job" if job_login else command or "login shell")
+        return argv
 
     @property
     def files(self) -> NodeFiles:
@@ -740,7 +822,12 @@ class Fleet:
             around=self._get_drain_hook(plan),
             inventory=self.inventory,
         )
-        return await run.finish()
+        # The values of variables may be secrets.
+        words = [*(one.name for one in plan.playbooks), *["--undo"] * plan.undo, *(f"-e {name}" for name in plan.extra)]
+        async with self.audit.record("playbook", " ".join(words), () if plan.check else nodes) as statuses:
+            result = await run.finish()
+            statuses.update((name, outcome.status) for name, outcome in result.outcomes.items())
+            return result
 
     def _get_drain_hook(self, plan: books.PlaybookPlan) -> books.BatchWrapper | None:
         """Return a hook that lets jobs finish before a reboot, if one is needed."""
@@ -795,9 +882,13 @@ class Fleet:
         stored = artefacts.find_guarded(run)
         chosen = await self.choose(where, leave) if where or leave else list(self.nodes)
         nodes = [self.nodes[name] for name in chosen if name in stored.nodes]
-        return await guard.confirm_or_roll_back(
-            verb, nodes, stored.changes, GuardAccess(self.settings.ssh, password, self.ask), on_progress
-        )
+        async with self.audit.record(
+            "playbook", f"{verb} {', '.join(stored.playbooks)} ({stored.run})", nodes
+        ) as statuses:
+            access = GuardAccess(self.settings.ssh, password, self.ask)
+            results = await guard.confirm_or_roll_back(verb, nodes, stored.changes, access, on_progress)
+            statuses.update((name, result.fate) for name, result in results.items())
+            return results
 
     async def provision(
         self,
@@ -831,7 +922,8 @@ class Fleet:
             ask=self.ask,
             stop=stop,
         )
-        return await run.finish()
+        what = f"profile {plan.profile or 'default'}"
+        return await self._audited("provision", what, () if plan.dry_run else nodes, run.finish)
 
     @property
     def jobs(self) -> Jobs:
@@ -873,10 +965,10 @@ class Fleet:
 
         self.require_writable()
         names = self.candidates(inventories.combine_selections(where, "", self.inventory))
+        nodes = [self.nodes[name].for_jobs() for name in names]
         async with self.hold_connections() as pool:
-            return await execs.ExecRun(
-                task, [self.nodes[name].for_jobs() for name in names], pool, execs.ExecPlan()
-            ).finish()
+            run = execs.ExecRun(task, nodes, pool, execs.ExecPlan())
+            return await self._audited("job", "prepare a Python environment", nodes, run.finish)
 
     async def map(
         self,

@@ -56,7 +56,7 @@ class CliContext:
         from ..fleet import Fleet
 
         fleet = Fleet.open(self.sources, self.settings(), **options)
-        fleet.note = lambda node, text: output.note(clean(f"{node}: {text}"))
+        fleet.note = lambda node, text: output.note(clean(f"{node}: {text}" if node else text))
         fleet.warnings = (*self.warnings, *fleet.warnings)
         for text in fleet.warnings if warn else ():
             output.warning(text)

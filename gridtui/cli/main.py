@@ -24,6 +24,8 @@ _MUTE_COMMANDS = ("ack", "silence", "maintenance")
 COMMANDS = {
     "ack": "Acknowledge alerts.",
     "alerts": "List active alerts.",
+    "attest": "Verify how nodes booted, with their TPM.",
+    "audit": "List and verify the log of changes.",
     "check": "Run one health check, for cron or a monitoring system.",
     "cron": "Print or install the crontab line for `gridtui check`.",
     "demo": "Open the dashboard with simulated nodes.",

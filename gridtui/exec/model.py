@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
+from typing import NamedTuple
 
 from ..amounts import invalid, parse_share
 from ..errors import LayerName, UsageError
@@ -29,6 +30,15 @@ class ExecStatus(StrEnum):
     """Never started: the run was stopped, or too many nodes had failed."""
 
 
+class TaskSummary(NamedTuple):
+    """How the audit log describes one of gridtui's own scripts."""
+
+    kind: str
+    text: str
+    succeeded: Callable[[ExecResult], bool]
+    """Reads the outcome from the output of a script that exited with 0."""
+
+
 @dataclass(frozen=True, slots=True)
 class Task:
     """A command for many nodes. Raises UsageError if it is invalid."""
@@ -43,6 +53,7 @@ class Task:
     """Seconds per node, counted after the login. None means no limit."""
     limit: int = LIMIT
     """Bytes stored of standard output, and separately of standard error."""
+    summary: TaskSummary | None = field(default=None, kw_only=True, compare=False)
 
     def __post_init__(self) -> None:
         if not self.command.strip():

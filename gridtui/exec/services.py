@@ -12,7 +12,7 @@ from ..model import Node, clean
 from ..probes import services
 from ..probes.services import VERBS, Service, unit_name
 from ..ssh import Connection, portable
-from .model import ExecResult, ExecStatus, Task
+from .model import ExecResult, ExecStatus, Task, TaskSummary
 from .sudo import Ask
 
 READ_TIMEOUT = 30.0
@@ -112,7 +112,10 @@ class Services:
         groups: dict[Task, list[str]] = {}
         commands = {name: _command(verb, unit_name(name)) for name in {service.name for service in targets.values()}}
         for node, service in targets.items():
-            task = Task(commands[service.name], sudo=service.needs_sudo, timeout=CHANGE_TIMEOUT)
+            summary = TaskSummary(
+                "service", f"systemctl {verb} {service.name}", lambda done: not _parse_result(verb, done).error
+            )
+            task = Task(commands[service.name], sudo=service.needs_sudo, timeout=CHANGE_TIMEOUT, summary=summary)
             groups.setdefault(task, []).append(node)
         change = ServiceChange(verb, frozenset(targets))
         self._changes.setdefault(unit_name(unit), []).append(change)

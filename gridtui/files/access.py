@@ -22,6 +22,7 @@ from . import model
 from .model import DirectoryListing, FileContent, FileError, FileVersion, hash_content
 
 if TYPE_CHECKING:
+    from ..audit import AuditTrail
     from ..ssh import Pool
 
 TIMEOUT = 90.0
@@ -35,6 +36,8 @@ class FileHost(Protocol):
 
     @property
     def nodes(self) -> Mapping[str, Node]: ...
+    @property
+    def audit(self) -> AuditTrail: ...
     def status(self, name: str) -> Status: ...
     def require_writable(self) -> None: ...
     def hold_connections(self) -> AbstractAsyncContextManager[Pool]: ...
@@ -103,13 +106,18 @@ class NodeFiles:
         entry, edit = before.entry, SavedEdit(before, model.short_hash(data))
         attributes = f"{entry.mode:x}/{entry.links}/{entry.owner}/{entry.group}"
         arguments = ["write", before.path, hash_content(before.data), attributes, hash_content(data)]
-        try:
-            reply = await self._request(before.node, arguments, data, sudo)
-        except FileError as error:
-            if error.code == "unconfirmed":
-                self.edits.append(edit)
-            raise
-        self.edits.append(edit)
+        nodes = [self._fleet.nodes[before.node]] if before.node in self._fleet.nodes else []
+        async with self._fleet.audit.record("file", f"{'sudo ' if sudo else ''}write {before.path}", nodes) as statuses:
+            try:
+                reply = await self._request(before.node, arguments, data, sudo)
+            except FileError as error:
+                if error.code == "unconfirmed":
+                    self.edits.append(edit)
+                else:
+                    statuses[before.node] = "failed"
+                raise
+            statuses[before.node] = "ok"
+            self.edits.append(edit)
         return reply == b"saved\0atomic\0"
 
     async def compare(

@@ -10,12 +10,15 @@ import asyncio
 import random
 import time
 from collections.abc import Container
+from dataclasses import replace
 from functools import cached_property
+from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 from .. import health, ping, probes
 from ..errors import NameServerError, PingError, ProbeError, ResolveError, ShellError, SshError
 from ..events import MessageLogged
+from ..inventory.gridtui_vars import ATTESTED
 from ..model import Facts, Layer, Node, PingMethod, Reach, Sample
 from .channel import SHELL_HINT, ProbeBatch, ProbeChannel
 from .state import NETWORK_LAYERS, MonitoredNode, NodeHost
@@ -52,6 +55,8 @@ MAX_INITIAL_LOSSES = 3
 """Lost pings that start a verification although none was ever answered. After that, ICMP is assumed to be filtered."""
 PROBE_PAUSE = 30.0
 """Seconds before a failed channel is reopened; the cause is the shell, not the network."""
+ATTEST_INTERVAL = 60.0
+"""Seconds between quotes of an enrolled node."""
 FACTS_TIMEOUT = 20.0
 MIN_BATCH_NODES = 100
 
@@ -241,6 +246,8 @@ class NodeWatcher(MonitoredNode):
             self._failures = 0
         finally:
             facts.cancel()
+            if self.facts and "attestation" in self.facts.extra:  # the node may be rebooting
+                self.set_facts(_with_attestation(self.facts, ""))
 
     async def _load_facts(self, connection: Connection) -> None:
         try:
@@ -249,6 +256,16 @@ class NodeWatcher(MonitoredNode):
             self._host.emit(MessageLogged(time.time(), self.node.name, f"cannot read facts: {error}"))
             return
         self.set_facts(facts)
+        reported = ATTESTED
+        while "attestation" in facts.extra or "tpm2-tools" in facts.capabilities:  # it may be enrolled later
+            if (text := facts.extra.get("attestation", ATTESTED)) != reported:
+                reported = text
+                self._host.emit(
+                    MessageLogged(time.time(), self.node.name, f"attestation: {text}", alarm=text != ATTESTED)
+                )
+            await asyncio.sleep(ATTEST_INTERVAL)
+            if (facts := await _attest(facts, connection)) != self.facts:
+                self.set_facts(facts)
 
     async def _wait(self, seconds: float | None, connection: Connection | None = None) -> None:
         """Wait for a retry, for `seconds`, or until `connection` closes."""
@@ -398,4 +415,21 @@ async def read_facts(node: Node, connection: Connection, timeout: float) -> Fact
     if not facts.kernel and not facts.memory:
         status = f" (exit status {result.exit_status})" if result.exit_status else ""
         raise ShellError(f"logged in, but the node sent no facts{status}", hint=SHELL_HINT)
-    return facts
+    return await _attest(facts, connection)
+
+
+async def _attest(facts: Facts, connection: Connection) -> Facts:
+    """Attest an enrolled node. The result belongs to this connection, which a reboot would end."""
+    from .. import attestation
+
+    if not attestation.is_enrolled(facts.node):
+        return _with_attestation(facts, "")
+    result = await attestation.attest_node(facts.node, connection, explain=False)
+    return _with_attestation(facts, ATTESTED if result.ok else result.why)
+
+
+def _with_attestation(facts: Facts, text: str) -> Facts:
+    if facts.extra.get("attestation", "") == text:
+        return facts
+    extra = {**facts.extra, "attestation": text}
+    return replace(facts, extra=MappingProxyType({name: value for name, value in extra.items() if value}))

@@ -71,10 +71,12 @@ def test_options_take_durations(name: str) -> None:
 def test_the_durations_of_the_command_line() -> None:
     assert {name for name, option in OPTIONS.items() if isinstance(option.type, Duration)} == {
         "alerts --max-runtime",
+        "audit list --since",
         "check --max-runtime",
         "exec --timeout",
         "exec --timeout-all",
         "history show --step",
+        "inventory discover --timeout",
         "job usage --since",
         "job usage --step",
         "maintenance --for",

@@ -59,6 +59,7 @@ from gridtui.probes.units import Unit
 from gridtui.probes.users import LoginSession
 from gridtui.settings import Settings
 
+from ..unit.audit.offline import OfflineTrail
 from .fake_files import FakeFiles
 from .fake_jobs import FakeJobs
 from .fake_logs import FakeLogs
@@ -267,6 +268,7 @@ class FakeFleet:
         self.fakes = {node.name: FakeNode(node, seed) for seed, node in enumerate([*extra, *nodes(count)])}
         self.nodes: Mapping[str, Node] = {name: fake.node for name, fake in self.fakes.items()}
         self.settings = settings or Settings()
+        self.audit = OfflineTrail(self)
         self.inventory = inventories.localhost()
         self.ran: list[tuple[Task, tuple[str, ...]]] = []
         self.pushed: list[tuple[push.TransferPlan, tuple[str, ...], bool]] = []

@@ -6,7 +6,7 @@ import time
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any
 
-from ...model import Facts, size
+from ...model import Facts, clean, size
 from .. import exits, output
 from ..base import CliContext, as_json, run, selection_options, verb
 
@@ -40,6 +40,10 @@ def command(context: CliContext, where: str, leave: str, as_json: bool) -> int:
             )
         if len(known) == 1 and not fleet.prometheus:
             output.data("capabilities: " + " ".join(sorted(known[0].capabilities)))
+        for facts in known:
+            for name in ("confidential", "attestation"):
+                if name in facts.extra:
+                    output.data(clean(f"{facts.node}: {name}: {facts.extra[name]}"))
     failed = [name for name, result in results.items() if result is None or not result.facts]
     for name in failed:
         result = results[name]

@@ -1,4 +1,4 @@
-"""`gridtui inventory`: read, check and convert inventories without contacting any node."""
+"""`gridtui inventory`: read, check and convert inventories, and discover hosts."""
 
 from __future__ import annotations
 
@@ -7,9 +7,11 @@ from pathlib import Path
 import click
 
 from ... import inventory
+from ...discovery import refresh_members
 from ...errors import UsageError
+from ...model import clean
 from .. import exits, output
-from ..base import CliContext, as_json, selection_options, verb
+from ..base import CliContext, Duration, as_json, run, selection_options, verb
 
 
 @click.group("inventory", short_help="Read, check and convert inventories.", invoke_without_command=True)
@@ -64,7 +66,7 @@ def show(context: CliContext, selection: tuple[str, ...], as_json: bool) -> int:
 @as_json
 def validate(context: CliContext, as_json: bool) -> int:
     """List all errors in the inventory with file, line and column. Exits with 1 on errors, but not on warnings."""
-    sources = inventory.find(context.sources)
+    sources = _find_sources(context)
     if not sources:
         raise UsageError(
             "no inventory found", hint="fix: `gridtui inventory import > inventory.yaml`, or name one with -i"
@@ -113,6 +115,76 @@ def import_inventory(context: CliContext, ssh_config: Path | None, known_hosts: 
     return exits.OK
 
 
+@verb("discover", short_help="Find SSH hosts on the local network, and add them.")
+@click.option(
+    "--timeout", type=Duration(most=600), default="3", metavar="TIME", help="Listen this long.  [default: 3s]"
+)
+@click.option(
+    "--interface",
+    "interfaces",
+    multiple=True,
+    metavar="ADDRESS",
+    help="Listen only on the interface with this IPv4 address.",
+)
+@click.option("--yes", is_flag=True, help="Add all new hosts without asking.")
+@as_json
+def discover(context: CliContext, timeout: float, interfaces: tuple[str, ...], yes: bool, as_json: bool) -> int:
+    """List the hosts that announce SSH by mDNS, and add those that you confirm to the inventory's group `discovered`.
+
+    Anyone on the network can announce any name, so host keys are still verified at the first login. Exits with 3 if no host is found.
+    """
+    import ipaddress
+    from dataclasses import asdict
+
+    from ...discovery.mdns import browse_hosts
+    from ...inventory.edit import NodeFields, plan_node
+    from .. import prompts
+
+    try:
+        interfaces = tuple(str(ipaddress.IPv4Address(one)) for one in interfaces)
+    except ValueError as error:
+        raise UsageError(f"invalid interface: {error}", hint="`ip -4 -brief address` lists the addresses") from None
+    sources, guard = _find_sources(context), context.settings().guard
+    loaded = inventory.load(sources) if sources else inventory.localhost()
+    hosts = run(browse_hosts(timeout, interfaces))
+    places = {(node.address, node.port or 22) for node in loaded.nodes.values()}
+    statuses = {}
+    for host in hosts:
+        if host.name in loaded.nodes or {(host.address, host.port), (f"{host.name}.local", host.port)} & places:
+            statuses[host] = "known"
+        elif sum(other.name == host.name for other in hosts) > 1:
+            statuses[host] = "ambiguous"
+        elif yes or (
+            prompts.has_terminal() and not as_json and prompts.confirm(f"Add {host.name} ({host.address}:{host.port})?")
+        ):
+            fields = NodeFields(
+                host.name, host.address, port="" if host.port == 22 else str(host.port), groups=("discovered",)
+            )
+            patch = plan_node(loaded, NodeFields(), fields)
+            patch.write(guard)
+            loaded, statuses[host] = inventory.load(patch.sources), "added"
+        else:
+            statuses[host] = "new"
+    if as_json:
+        output.document(
+            {"schema": 1, "hosts": [{**asdict(host), "status": status} for host, status in statuses.items()]}
+        )
+    elif hosts:
+        output.table(
+            ("NAME", "ADDRESS", "PORT", "STATUS"),
+            [(one.name, one.address, str(one.port), statuses[one]) for one in hosts],
+            (2,),
+        )
+        output.flush()
+    if "added" in statuses.values():
+        output.note(clean(f"added to {loaded.sources[0]}; next: gridtui provision -w @discovered"))
+    elif "new" in statuses.values():
+        output.note("nothing was added; confirm on a terminal, or use --yes")
+    elif not hosts:
+        output.warning("no host announces SSH; on Linux, avahi-daemon does with ssh.service in /etc/avahi/services")
+    return exits.OK if hosts else exits.NOTHING
+
+
 @verb("graph", short_help="Show groups and nodes as a tree.")
 @click.argument("group", default="all")
 @as_json
@@ -159,8 +231,15 @@ def _import_targets(context: CliContext) -> str:
     return yaml.safe_dump({"all": {"children": groups}})
 
 
-def _load(context: CliContext) -> inventory.Inventory:
+def _find_sources(context: CliContext) -> list[Path]:
     sources = inventory.find(context.sources)
+    for text in refresh_members(sources, context.settings):
+        output.warning(text)
+    return sources
+
+
+def _load(context: CliContext) -> inventory.Inventory:
+    sources = _find_sources(context)
     if not sources and context.settings().monitor.source != "ssh":
         return context.fleet().inventory
     loaded = inventory.load(sources) if sources else inventory.localhost()
@@ -184,5 +263,5 @@ def _selected(loaded: inventory.Inventory, where: str, leave: str) -> list[str]:
     return Fleet(loaded, Settings()).candidates(chosen)
 
 
-for part in (list_nodes, show, validate, import_inventory, graph):
+for part in (list_nodes, show, validate, import_inventory, discover, graph):
     command.add_command(part)

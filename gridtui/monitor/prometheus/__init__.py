@@ -13,6 +13,7 @@ from ...metrics import MEASURED_BY_MONITOR, METRICS
 
 _UNAVAILABLE = {
     "has",
+    "attested",
     *MEASURED_BY_MONITOR,
     *(name for name in METRICS if name.startswith(("users", "ids", "posture"))),
 }
