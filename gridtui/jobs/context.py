@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from .. import settings as settings_
+from ..audit import AuditTrail
 from ..errors import EngineError, SshError, StateError
 from ..events import Event
 from ..inventory import Selection
@@ -24,6 +25,7 @@ from .engines.protocol import NodeSource
 from .model import AttemptKey, AttemptReport, JobState, KeptFiles, Order, Phase
 from .placement import Allocation, LoadTrace
 from .queue import PlacedAttempt, Queue
+from .queue.verification import Ballot
 
 FINAL_PHASES = (Phase.ENDED, Phase.LOST)
 LOCK_RETRY = 0.1
@@ -34,6 +36,8 @@ _Result = TypeVar("_Result")
 class MonitoredFleet(NodeSource, Protocol):
     """The part of `Fleet` that the dispatcher uses."""
 
+    @property
+    def audit(self) -> AuditTrail: ...
     def status(self, name: str) -> Status: ...
     def select(self, text: str) -> list[str]: ...
     def candidates(self, chosen: Selection) -> list[str]: ...
@@ -221,6 +225,7 @@ class AttemptOutputs(NamedTuple):
     note: str = ""
     remaining: KeptFiles | None = None
     final: bool = False
+    ballot: Ballot | None = None
 
 
 class DispatchInbox:

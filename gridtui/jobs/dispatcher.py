@@ -21,6 +21,7 @@ from ..errors import EngineError, GridtuiError, SshError, StateError, UsageError
 from ..fanout import Stop
 from ..store.database import is_damaged
 from . import poller
+from .auditor import JobAuditor
 from .cluster.drains import forward_drain
 from .context import (
     AttemptTracker,
@@ -70,6 +71,7 @@ class Dispatcher:
         self._background, self._has_work = DispatchTasks(), asyncio.Event()
         self._logs, self._router = JobLogStore(queue.id), EngineRouter(fleet)
         self._reasons = WaitReasons(queue, fleet, self._explain)
+        self._auditor = JobAuditor(queue, fleet)
         self._licences: Counter[str] = Counter()
         self._restored = self._drains_forwarded = False
         self._gc_frozen = False
@@ -95,7 +97,7 @@ class Dispatcher:
         try:
             async with self._background.task_group:
                 try:
-                    for part in (self._watch_wakeups, self._forward_drains, self._tick):
+                    for part in (self._watch_wakeups, self._forward_drains, self._tick, self._auditor.run):
                         self._background.spawn(part())
                     while not stop.count:
                         self._has_work.clear()
@@ -109,6 +111,7 @@ class Dispatcher:
                         except StateError as queue_error:
                             await self._handle_queue_error(queue_error)
                         await self._has_work.wait()
+                    await self._auditor.record()
                     if removals := [task for driver in self._drivers.values() for task in driver.removals]:
                         await asyncio.wait(removals, timeout=REMOVAL_TIMEOUT)
                 finally:

@@ -100,8 +100,11 @@ class EngineDriver:
         batch = self._inbox.outputs[:BATCH_SIZE]
         remaining = {one.key: one.remaining for one in batch if one.remaining and one.remaining.files}
         done = [(one.key, one.directory, one.ok, one.note) for one in batch]
-        self._queue.publish(done, time.time(), remaining, {one.key for one in batch if one.final})
+        ballots = {one.key: one.ballot for one in batch if one.ballot}
+        states = self._queue.publish(done, time.time(), remaining, {one.key for one in batch if one.final}, ballots)
         del self._inbox.outputs[:BATCH_SIZE]
+        for key in ballots.keys() & states.keys():
+            self._publisher.verifier.conclude(key, ballots[key])
         self._remove_from_nodes(one.key for one in batch if one.key not in remaining)
         self._remove_from_nodes(remaining, keep_files=True)
         if self._inbox.outputs:

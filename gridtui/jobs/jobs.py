@@ -363,7 +363,7 @@ class Jobs:
             yield
         finally:
             for name in ours:
-                self.undrain(name)
+                self._queue.undrain(name, forgive=False)
             await forward(False)
 
     def _count_placed(self, names: Sequence[str]) -> int:

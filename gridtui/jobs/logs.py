@@ -40,6 +40,10 @@ class JobLogStore:
         """Return the directory for an attempt's outputs."""
         return expand_placeholders(spec.into, key.id, spec.name) if spec.into else self._path(key, "")
 
+    def unverified(self, key: AttemptKey) -> Path:
+        """Return where the outputs of a verified job wait until they are accepted."""
+        return self._path(key, ".unverified")
+
     def write(self, key: AttemptKey, text: bytes) -> None:
         """Store a log. Raises StateError."""
         path = self.prepare(key)

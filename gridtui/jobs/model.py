@@ -19,6 +19,8 @@ from ..errors import UsageError
 from ..model import NOTHING, clean
 
 NO_FAILURES: Mapping[int | None, frozenset[str]] = MappingProxyType({})
+FUNCTION_OUTPUTS = (".gridtui-results/",)
+"""The outputs of a job that calls a function (`functions/on_node.py`)."""
 VARIABLE_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}", re.ASCII)
 """A valid environment variable name (POSIX.1, 8.1)."""
 
@@ -149,6 +151,43 @@ class Idle:
 
 
 @dataclass(frozen=True, slots=True)
+class Verification:
+    """How a job's result is confirmed by running it on nodes of different owners."""
+
+    quorum: int = 2
+    """Results that must agree."""
+    runs: int = 0
+    """The most runs; 0 for twice the quorum plus one."""
+    compare: str = ""
+    """A local shell command that gets two results as arguments and exits with 0 if they agree. Empty: they must be identical."""
+    directory: str = ""
+    """Where that command runs."""
+    sample: float = 1.0
+    """The share of a reliable node's results that is checked."""
+
+    def __post_init__(self) -> None:
+        if not 2 <= self.quorum <= self.limit <= 50 or not 0 < self.sample <= 1:
+            hint = "try `2`, or `2/3` for two equal results in at most three runs"
+            raise UsageError(f"invalid verification {self.quorum}{f'/{self.runs}' if self.runs else ''}", hint=hint)
+
+    @property
+    def limit(self) -> int:
+        return self.runs or 2 * self.quorum + 1
+
+
+class ResultVerdict(StrEnum):
+    """What verification has found out about an attempt's result."""
+
+    PENDING = "pending"
+    CONFIRMED = "confirmed"
+    WRONG = "wrong"
+    UNCHECKED = "unchecked"
+    """Accepted from a reliable node."""
+    UNDECIDED = "undecided"
+    """Too few results agreed."""
+
+
+@dataclass(frozen=True, slots=True)
 class Input:
     """A local file or directory that appears as `name` in the job's directory."""
 
@@ -204,6 +243,7 @@ class Spec:
     """Empty: the `gridtui_engine` of the selected nodes, else the setting `jobs.engine`."""
     engine_options: Mapping[str, str] = field(default_factory=lambda: NOTHING)
     """Options in the engine's own terms, such as Slurm's `partition`. They override its settings."""
+    verify: Verification | None = None
 
     def __post_init__(self) -> None:
         if not self.command.strip():
@@ -404,6 +444,8 @@ class Attempt:
     engine_id: str = ""
     earlier_nodes: tuple[str, ...] = ()
     """Where the attempt ran before its engine requeued it."""
+    verdict: ResultVerdict | None = None
+    """Only for successful attempts of verified jobs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -448,6 +490,8 @@ class ReadyJobs:
     """Jobs of this submission that are on nodes."""
     avoid: Mapping[int | None, frozenset[str]] = field(default_factory=lambda: NO_FAILURES)
     """Nodes on which an earlier attempt of an element failed."""
+    voters: Mapping[int | None, frozenset[str]] = field(default_factory=lambda: NO_FAILURES)
+    """Owners that have computed a result of a verified element, and must not run it again."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,13 +18,13 @@ from ..model import clean
 from . import results
 from .context import AttemptOutputs, DispatchContext, TrackedAttempt
 from .logs import JobLogStore
-from .model import AttemptKey, AttemptReport, Cause, JobId, KeptFiles
+from .model import FUNCTION_OUTPUTS, AttemptKey, AttemptReport, Cause, JobId, KeptFiles, ResultVerdict
 from .queue import Queue
-from .staging.outputs import is_shared_path
+from .queue.transitions import is_success
+from .staging.outputs import ConflictCheck, is_shared_path
 from .staging.patterns import find_unmatched
+from .verifier import ResultVerifier
 
-FUNCTION_OUTPUTS = (".gridtui-results/",)
-"""The outputs of a job that calls a function (`functions/on_node.py`)."""
 MAX_FAILURES = 3
 """Failed fetches allowed per attempt while its node is reachable."""
 RETRY_DELAY = 2.0
@@ -42,6 +42,7 @@ class OutputPublisher:
         """`is_available` checks a self-placing engine's scheduler. Errors during its outage do not count."""
         self._is_available = is_available
         self._context, self._engine, self._inbox, self._logs = context, context.engine, context.inbox, logs
+        self.verifier = ResultVerifier(context, logs)
         self._slots = asyncio.Semaphore(context.settings.fetches)
         self._active: set[AttemptKey] = set()
         self._unwritable: set[AttemptKey] = set()
@@ -58,7 +59,7 @@ class OutputPublisher:
         # A short function result is part of the log.
         has_outputs = order.spec.outputs and (order.spec.outputs != FUNCTION_OUTPUTS or report.files is None)
         has_log = len(report.tail) == report.output if report.output else report.silent
-        if has_log and not (has_outputs or order.spec.log or report.files):
+        if has_log and not (has_outputs or order.spec.log or report.files or order.spec.verify):
             with contextlib.suppress(StateError):  # on error, fall back to a fetch, which retries
                 if report.tail:
                     self._logs.write(key, report.tail)
@@ -89,7 +90,8 @@ class OutputPublisher:
         fetched: Sequence[str] | None = None
         while key in self._active:
             try:
-                into, log = self._logs.outputs(key, spec), self._logs.prepare(key)
+                into = self._logs.unverified(key) if spec.verify else self._logs.outputs(key, spec)
+                log = self._logs.prepare(key)
                 async with self._slots:
                     if self._engine.places and self._engine.ground(attempt.node) is None:
                         raise ConnectError(f"{attempt.node} is unreachable")  # do not hold a slot meanwhile
@@ -101,6 +103,10 @@ class OutputPublisher:
                         else await asyncio.to_thread(find_unmatched, spec.outputs, fetched)
                     )
                     remaining = await self._list_remaining(attempt, report, fetched, counted, bool(missing or reason))
+                    if spec.verify and is_success(report.exit, report.cause) and not (missing or reason):
+                        names, fetched = fetched, None  # after an error, some files may have moved
+                        self._finish(await self._verify(attempt, names, remaining))
+                        return
             except SshError as error:
                 if self._is_available and await self._is_available():  # only the node is unreachable
                     await self._context.show_note([key], f"cannot fetch the outputs yet: {error}")
@@ -145,7 +151,7 @@ class OutputPublisher:
         Array elements that share a directory never overwrite each other's files.
         """
         key, spec = attempt.order.key, attempt.order.spec
-        target = results.incoming_directory(into, key) if _shares_directory(attempt) else into
+        target = results.incoming_directory(into, key) if _shares_directory(attempt) and not spec.verify else into
         fetched = await self._engine.fetch(attempt.node, key, spec.outputs, target, log, spec.output_limit)
         counted = (
             await asyncio.to_thread(results.count_outputs, fetched, spec, target, report.files or 0) if fetched else 0
@@ -157,6 +163,25 @@ class OutputPublisher:
             fetched,
             counted,
             (await asyncio.to_thread(results.move_into_place, into, key, fetched, spec.outputs, taken)).note,
+        )
+
+    async def _verify(
+        self, attempt: TrackedAttempt, fetched: Sequence[str], remaining: KeptFiles | None
+    ) -> AttemptOutputs:
+        """Judge a result, and deliver it if it is accepted."""
+        key, spec = attempt.order.key, attempt.order.spec
+        ballot, source = await self.verifier.judge(attempt), self._logs.unverified(key)
+        if ballot.verdict in (ResultVerdict.PENDING, ResultVerdict.UNDECIDED):
+            return AttemptOutputs(key, str(source) if fetched else "", ballot=ballot)
+        into, notes = self._logs.outputs(key, spec), [ballot.note]
+        if fetched:
+            taken: ConflictCheck = partial(_claim_names, key.id) if _shares_directory(attempt) else lambda _: []
+            notes.append(
+                (await asyncio.to_thread(results.deliver, source, into, key, fetched, spec.outputs, taken)).note
+            )
+        notes.append(await asyncio.to_thread(self._logs.copy, key, spec))
+        return AttemptOutputs(
+            key, str(into) if fetched else "", True, "; ".join(filter(None, notes)), remaining, ballot=ballot
         )
 
     async def _list_remaining(

@@ -122,3 +122,17 @@ def move_into_place(
         gone = [f"{clean(name, 300)} did not arrive" for name in found.missing]
         raise StagingError("; ".join([*found.errors, *gone][:3]))
     return MovedFiles(found.names, {os.fsdecode(old): os.fsdecode(new) for old, new in new_names.items()})
+
+
+def deliver(
+    source: Path, into: Path, key: AttemptKey, fetched: Sequence[str], patterns: Sequence[str], taken: ConflictCheck
+) -> MovedFiles:
+    """Like `move_into_place`, for files in the directory `source`, which may be on another file system."""
+    incoming = incoming_directory(into, key)
+    try:
+        into.mkdir(parents=True, exist_ok=True)
+        shutil.rmtree(incoming, ignore_errors=True)
+        shutil.move(source, incoming)
+    except OSError as error:
+        raise OutputError(f"{clean(str(into), 300)}: {(error.strerror or str(error)).lower()}") from error
+    return move_into_place(into, key, fetched, patterns, taken)

@@ -37,6 +37,12 @@ def find_candidates(fleet: MonitoredFleet, where: str) -> list[str]:
     return fleet.candidates(inventory.select(where)) if where.strip() else list(fleet.nodes)
 
 
+def find_owners(fleet: MonitoredFleet, where: str) -> set[str]:
+    """Return the owners of the nodes on which gridtui may place a job. Raises SelectionError."""
+    nodes = (fleet.nodes[name] for name in find_candidates(fleet, where))
+    return {node.owner for node in nodes if accepts_engine(node, "ssh")}
+
+
 def engines_in_use(fleet: MonitoredFleet, queue: Queue | None) -> list[str]:
     """Return the configured engines, the default first, then those of active attempts and of forwarded drains."""
     stored = sorted({*queue.engines.active(), *queue.engines.own_drains()} - {""}) if queue else []

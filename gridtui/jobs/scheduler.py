@@ -67,13 +67,14 @@ class Scheduler:
         if not barred and capabilities is None and status.reach.up and (error := self._node_error(name)):
             barred = f"cannot start jobs: {error}"
         shunned = restrictions is not None and bool(restrictions.quarantines or restrictions.broken)
+        suspect = restrictions is not None and restrictions.wrong_results > 0
         reach, sample = status.reach, status.sample
         if sample is None or now - sample.time > MAX_SAMPLE_AGE:
             cache_key: tuple[object, ...] = ()  # not cached: the message contains the sample's age
         else:
             cache_key = (
                 *(status.node, sample, status.facts, status.verdict.maintenance),
-                *(reach.failed, reach.error, reach.pending, capabilities, barred, shunned, record.version),
+                *(reach.failed, reach.error, reach.pending, capabilities, barred, shunned, suspect, record.version),
             )
             if name in self._cache and self._cache[name][0] == cache_key:
                 return self._cache[name][1]
@@ -90,6 +91,7 @@ class Scheduler:
             ground=capabilities,
             barred=barred,
             shunned=shunned,
+            suspect=suspect,
             trace=record.trace,
             others=self._other_traces.get(name),
             now=now,

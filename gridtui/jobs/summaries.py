@@ -1,11 +1,12 @@
-"""Describe engines and their nodes, in the same words for the command line and the dashboard."""
+"""Describe jobs, engines and their nodes, in the same words for the command line and the dashboard."""
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from .model import Attempt, EngineNode, Job
+from .model import Attempt, EngineNode, Job, Spec, Verification
 
 if TYPE_CHECKING:
     from .placement import NodeOffer
@@ -63,3 +64,19 @@ def describe_refusals(
         groups.setdefault(reason, []).append(node)
     done = "drained" if drained else "undrained"
     return [f"{fold(nodes)}: {done} only in this queue: {reason}" for reason, nodes in groups.items()]
+
+
+def summarise_command(spec: Spec) -> str:
+    """Describe what a job runs in one line: its command, or the name and hash of its script."""
+    if "\n" not in spec.command.strip():
+        return spec.command.strip()
+    digest = hashlib.sha256(spec.command.encode("utf-8", "surrogateescape")).hexdigest()
+    return f"script {spec.name} (sha256 {digest[:16]}) {spec.arguments}".strip()
+
+
+def describe_verification(rule: Verification | None) -> str:
+    if rule is None:
+        return ""
+    text = f"{rule.quorum} equal results in at most {rule.limit} runs"
+    text += f", compared by {rule.compare}" if rule.compare else ""
+    return text + (f", {rule.sample:.0%} of those from reliable nodes" if rule.sample < 1 else "")

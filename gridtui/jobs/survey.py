@@ -13,7 +13,7 @@ from .cluster.constraints import NodeConstraints, is_checked, is_live
 from .context import AttemptTracker, MonitoredFleet
 from .engine_set import EngineSet
 from .engines.guarded import GuardedEngine
-from .model import NO_FAILURES, EngineNode, JobId, ReadyJobs, Spec
+from .model import EngineNode, JobId, ReadyJobs, Spec
 from .queue import Queue
 from .routing import EngineRouter, accepts_engine, engines_in_use, find_candidates
 from .scheduler import Scheduler
@@ -41,10 +41,9 @@ class NodeSurvey:
     async def explain(self, id: JobId) -> Sequence[placement.NodeExplanation]:
         job, spec = self._queue.job(id), self._queue.spec(id.number)
         active = {one.attempt.key.id for one in self._queue.placed() if one.attempt.key.id.number == id.number}
-        avoid = next((lot.avoid for lot in self._queue.ready_jobs(time.time()) if lot.number == id.number), NO_FAILURES)
-        lot = ReadyJobs(
-            id.number, job.user, job.priority, spec, job.submitted, (job.id.index,), len(active - {job.id}), avoid
-        )
+        lot = ReadyJobs(id.number, job.user, job.priority, spec, job.submitted, (job.id.index,), len(active - {job.id}))
+        if ready := next((one for one in self._queue.ready_jobs(time.time()) if one.number == id.number), None):
+            lot = replace(lot, avoid=ready.avoid, voters=ready.voters)
         if job.id in active:
             return await self._explain(lot, job.engine, job.node)
         return await self._explain(lot, EngineRouter(self._fleet).engine_for(spec))

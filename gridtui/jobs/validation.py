@@ -6,13 +6,14 @@ import asyncio
 import os
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import cache, partial
 from shlex import quote
 from typing import TYPE_CHECKING
 
 from ..errors import EngineError, SshError, UsageError
 from ..model import clean
-from .model import AttemptKey, JobId, Order, Spec, with_absolute_paths
-from .routing import SCHEDULERS, EngineRouter, accepts_engine, find_candidates
+from .model import FUNCTION_OUTPUTS, AttemptKey, JobId, Order, Spec, Verification, with_absolute_paths
+from .routing import SCHEDULERS, EngineRouter, accepts_engine, find_candidates, find_owners
 from .spec.submission import Submission, check_licences
 
 if TYPE_CHECKING:
@@ -33,7 +34,7 @@ async def validate_submissions(
     for where in dict.fromkeys(one.spec.where for one in submissions):  # thousands of jobs may share one selection
         if where.strip():
             fleet.select(where)
-    router, valid = EngineRouter(fleet), []
+    router, valid, owners = EngineRouter(fleet), [], cache(partial(find_owners, fleet))
     samples: dict[str, dict[object, Submission]] = {}
     for one in submissions:
         engine = router.engine_for(one.spec)
@@ -44,7 +45,9 @@ async def validate_submissions(
                 f"invalid engine option {clean(min(spec.engine_options), 60)}: the engine ssh has no options",
                 hint="remove it, or choose another engine with --engine",
             )
-        if spec.engine_options or engine in SCHEDULERS:
+        if spec.verify:
+            _check_verification(spec, spec.verify, engine, owners(spec.where))
+        if spec.engine_options or spec.verify or engine in SCHEDULERS:
             spec = replace(spec, engine=engine)  # a dispatcher with other settings must not bypass the scheduler
         valid.append(replace(one, spec=spec))
         if engine != "ssh":
@@ -60,6 +63,20 @@ async def validate_submissions(
             except (SshError, EngineError, TimeoutError) as error:
                 on_warning(f"cannot check the job with {engine}, queuing it anyway: {str(error) or 'timed out'}")
     return valid
+
+
+def _check_verification(spec: Spec, rule: Verification, engine: str, owners: set[str]) -> None:
+    if engine != "ssh":
+        raise UsageError(
+            f"cannot verify results with the engine {engine}: it chooses the nodes", hint="use --engine ssh"
+        )
+    if spec.late_inputs and FUNCTION_OUTPUTS[0] not in spec.outputs:
+        raise UsageError("cannot verify results with late inputs: they may differ between runs")
+    if len(owners) < rule.quorum:
+        raise UsageError(
+            f"cannot verify with {rule.quorum} results: the selected nodes have {len(owners)} owner{'' if len(owners) == 1 else 's'}",
+            hint="select nodes with other values of the label `owner`; a node without it counts as an owner of its own",
+        )
 
 
 def _describe_requirements(spec: Spec) -> object:

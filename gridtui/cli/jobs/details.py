@@ -11,7 +11,7 @@ import click
 
 from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SandboxLevel, Spec
 from ...jobs.results import find_leftovers, format_files
-from ...jobs.summaries import format_engine, format_options, format_requeues, notable_engine
+from ...jobs.summaries import describe_verification, format_engine, format_options, format_requeues, notable_engine
 from ...model import clean, duration, size
 from .. import exits, output
 from ..base import CliContext, as_json, run, verb
@@ -159,6 +159,7 @@ def _spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
         ("where", clean(spec.where)),
         ("sandbox", clean(", ".join(kept))),
         ("idle", idle_text),
+        ("verify", clean(describe_verification(spec.verify))),
         ("retries", str(spec.retries) if spec.retries else ""),
         ("priority", str(priority) if priority else ""),
         ("labels", clean(", ".join(f"{key}={value}" for key, value in spec.labels.items()))),
@@ -182,6 +183,7 @@ def _print_attempts(spec: Spec, attempts: Sequence[Attempt]) -> None:
     rows = []
     for one in attempts:
         how = one.why or ("" if one.exit is None else f"exit {one.exit}")
+        how = "; ".join(filter(None, (f"result {one.verdict}", one.why))) if one.verdict else how
         rows.append(
             (
                 str(one.key.attempt),

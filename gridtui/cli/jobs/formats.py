@@ -197,4 +197,5 @@ def attempt_document(one: Attempt) -> dict[str, Any]:
         "engine": one.engine or None,
         "engine_id": one.engine_id or None,
         "earlier_nodes": list(one.earlier_nodes),
+        "verdict": one.verdict,
     }

@@ -12,6 +12,7 @@ import click
 
 from ...errors import InventoryError, SelectionError, UsageError
 from ...jobs.model import EngineNode, JobState, Needs
+from ...jobs.queue.model import MAX_WRONG_RESULTS
 from ...jobs.summaries import describe_refusals, format_free, summarise_offer
 from ...model import Node, clean, duration, size
 from .. import exits, output
@@ -149,6 +150,7 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
                 "drained": restriction.drained if restriction else False,
                 "quarantined_until": restriction.quarantined if restriction and restriction.quarantined > now else None,
                 "failures": restriction.failures if restriction else 0,
+                "wrong_results": restriction.wrong_results if restriction else 0,
                 "why": (restriction.why if restriction else "") or None,
                 "fleeting": session_bound.get(name),
                 "session_bound": session_bound.get(name),
@@ -250,6 +252,8 @@ def _print_table(rows: Sequence[dict[str, Any]], now: float, *, with_resources: 
 def _format_state(row: dict[str, Any], now: float) -> str:
     if row["drained"]:
         return "drained"
+    if row["wrong_results"]:
+        return "quarantine" if row["wrong_results"] >= MAX_WRONG_RESULTS else "suspect"
     until = row["quarantined_until"]
     if isinstance(until, float):
         return f"quarantine, {duration(until - now)} left"

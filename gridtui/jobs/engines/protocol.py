@@ -43,7 +43,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from ...model import Node
+from ...model import Node, duration, size
 from ...settings import Settings
 from ...ssh import Pool
 from ..model import AttemptKey, AttemptReport, EngineNode, KeptFiles, Order, SandboxLevel, Spec
@@ -77,6 +77,26 @@ class Reservation:
 
 
 @dataclass(frozen=True, slots=True)
+class OwnerPolicy:
+    """What a node's owner allows the job login. 0 means no limit."""
+
+    cpus: float = 0.0
+    memory: int = 0
+    """Like `cpus`, for all jobs together."""
+    wall: float = 0.0
+    """Per job."""
+    hours: str = "always"
+
+    def __str__(self) -> str:
+        limits = (
+            self.cpus and f"{self.cpus:g} cpus",
+            self.memory and size(self.memory),
+            self.wall and f"{duration(self.wall)} per job",
+        )
+        return ", ".join([*(text for text in limits if isinstance(text, str)), f"hours {self.hours}"])
+
+
+@dataclass(frozen=True, slots=True)
 class NodeCapabilities:
     """Capabilities that an engine has tested on a node, in addition to the probes' data."""
 
@@ -96,6 +116,7 @@ class NodeCapabilities:
     """Reservations of other queues. An engine without a queue reports the running jobs of all queues."""
     degraded: str = ""
     """Why jobs get a weaker sandbox than the node has installed, if they do."""
+    policy: OwnerPolicy | None = None
 
 
 class Engine(Protocol):

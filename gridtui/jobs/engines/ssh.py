@@ -124,6 +124,7 @@ class SshEngine:
             greeting.session_bound,
             tuple(one for one in greeting.reserved if one.queue != self._queue and (self._queue or not one.ahead)),
             channel.degraded,
+            greeting.policy,
         )
 
     def trouble(self, node: str) -> str:

@@ -12,9 +12,19 @@ from ..model import Needs, ReadyJobs
 from ..sandbox import choose_level
 from .index import STEPS, InputSizes, NodeMatcher, input_distance
 from .offers import PENDING_REASONS, NodeOffer
-from .rules import EPSILON, after_reserving, find_obstacles, format_cpus, format_users, hours_obstacle, without_own_jobs
+from .rules import (
+    EPSILON,
+    after_reserving,
+    exceeded_limits,
+    find_obstacles,
+    format_cpus,
+    format_users,
+    hours_obstacle,
+    without_own_jobs,
+)
 
 Answer = Literal["chosen", "could", "no"]
+_VOTED = "its owner has already computed a result"
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,11 +61,15 @@ def explain(
     obstacles = {
         offer.node: find_obstacles(lot.spec, offer, names is None or offer.node in names, now) for offer in offers
     }
+    voters = lot.voters.get(index, frozenset())
+    for offer in offers:
+        if offer.owned_by in voters:
+            obstacles[offer.node].insert(0, _VOTED)
     # After a failure a job waits for other nodes, even full ones, if any are suitable.
     elsewhere = bool(failed) and any(
         not find_obstacles(lot.spec, without_own_jobs(offer), names is None or offer.node in names, now)
         for offer in offers
-        if offer.node not in failed
+        if offer.node not in failed and offer.owned_by not in voters
     )
     found = []
     for offer in offers:
@@ -67,12 +81,13 @@ def explain(
                 reason = ["reserved for this job", *reason] if reason else []
             elif not reason and find_obstacles(lot.spec, after_reserving(offer, reservation.needs), True, now):
                 reason = [f"reserved for job {reservation.number}"]
-        if reason:
-            found.append(NodeExplanation(offer.node, "no", 0.0, "; ".join(reason)))
-        else:
-            found.append(
-                NodeExplanation(offer.node, "could", _score(lot, offer, inputs), _describe_fit(lot, offer, inputs))
+        text = "; ".join(reason) or _describe_fit(lot, offer, inputs)
+        text += f"; policy: {offer.policy}" if offer.policy else ""
+        found.append(
+            NodeExplanation(
+                offer.node, "no" if reason else "could", 0.0 if reason else _score(lot, offer, inputs), text
             )
+        )
     found.sort(key=lambda one: (-one.score, one.node))
     if found and found[0].answer == "could":
         first = found[0]
@@ -154,6 +169,8 @@ def _too_large(needs: Needs, offers: Sequence[NodeOffer], matching: str) -> str:
 def _find_cause(lot: ReadyJobs, offer: NodeOffer, now: float) -> _WaitCause | None:
     """Return why the submission cannot run on the node now, or None if it can."""
     needs = lot.spec.needs
+    if lot.voters and all(offer.owned_by in lot.voters.get(index, ()) for index in lot.ready):
+        return _WaitCause("the result from {} needs another owner", "the results from {} need another owner")
     found = find_obstacles(lot.spec, offer, True, now)
     if not found:
         if any(offer.node not in lot.avoid.get(index, ()) for index in lot.ready):
@@ -166,7 +183,7 @@ def _find_cause(lot: ReadyJobs, offer: NodeOffer, now: float) -> _WaitCause | No
         return _WaitCause("{} is being checked", "{} are being checked")
     if state in _CLOSED_HINTS:
         return _WaitCause(f"{{}} is {state}", f"{{}} are {state}", detail, _CLOSED_HINTS[state])
-    if offer.closed or choose_level(lot.spec.sandbox, offer.levels) is None:
+    if offer.closed or choose_level(lot.spec.sandbox, offer.levels) is None or exceeded_limits(needs, offer):
         return _generic_cause(found[0])
     if offer.cpus_open + EPSILON < needs.cpus <= offer.cpus + EPSILON:
         unplaced = offer.cpus - offer.cpus_placed

@@ -187,6 +187,7 @@ class _ProfileCache:
 
     where: dict[str, int] = field(default_factory=dict)
     sandbox: dict[Sandbox, tuple[int, list[SandboxLevel | None]]] = field(default_factory=dict)
+    owners: dict[frozenset[str], int] = field(default_factory=dict)
     idle: dict[Idle, int] = field(default_factory=dict)
     profiles: dict[tuple[object, ...], JobProfile] = field(default_factory=dict)
 
@@ -226,6 +227,7 @@ class NodeIndex:
         self._fullness = [0] * STEPS
         for at, step in enumerate(self._full):
             self._fullness[step] |= 1 << at
+        self._wall_limits = [(at, one.policy.wall) for at, one in enumerate(offers) if one.policy and one.policy.wall]
         self._cache = _ProfileCache()
 
     def profile(self, spec: Spec, inputs: InputSizes | None) -> JobProfile:
@@ -237,6 +239,7 @@ class NodeIndex:
             needs.gpus,
             needs.gpu_memory,
             needs.disk,
+            needs.wall if self._wall_limits else None,
             spec.where,
             spec.pack,
             sandbox.least + 8 * sandbox.most,
@@ -254,6 +257,8 @@ class NodeIndex:
         if spec.idle is not None:
             nodes &= self._idle_nodes(spec.idle)
         needs = spec.needs
+        if needs.wall and self._wall_limits:
+            nodes &= ~self._set(at for at, wall in self._wall_limits if needs.wall > wall)
         return JobProfile(
             needs,
             spec.pack,
@@ -345,6 +350,16 @@ class NodeIndex:
 
     def node_set(self, names: Iterable[str]) -> int:
         return self._set(at for name in names if (at := self._number.get(name)) is not None)
+
+    def of_other_owners(self, owners: frozenset[str] | None) -> int:
+        """Return the nodes that belong to none of `owners`."""
+        if not owners:
+            return -1
+        if owners not in self._cache.owners:
+            self._cache.owners[owners] = self._set(
+                at for at, one in enumerate(self.offers) if one.owned_by not in owners
+            )
+        return self._cache.owners[owners]
 
     def _reserve(self, needs: Needs, at: int) -> None:
         self._cpus.take(at, needs.cpus)

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 from ...model import Node, Sample, Status, duration
 from ...probes.gpus import Gpu
-from ..engines.protocol import NodeCapabilities, Reservation
+from ..engines.protocol import NodeCapabilities, OwnerPolicy, Reservation
 from ..model import Needs, SandboxLevel
 
 LOAD_TIME_CONSTANT = 60.0
@@ -156,6 +156,9 @@ class NodeOffer:
     degraded: str = ""
     """Why jobs get a weaker sandbox than the node has installed, if they do."""
     engine: str = "ssh"
+    owned_by: str = ""
+    """See `Node.owner`."""
+    policy: OwnerPolicy | None = None
 
     @property
     def cpus_reserved(self) -> float:
@@ -165,13 +168,16 @@ class NodeOffer:
     @property
     def cpus_free(self) -> float:
         """Free CPUs, for display. May be negative."""
-        return self.cpus - self.cpus_placed - self.cpus_reserved - (0.0 if self.slots else self.load)
+        return self._limit(self.cpus - self.cpus_placed - self.cpus_reserved - (0.0 if self.slots else self.load))
 
     @property
     def cpus_open(self) -> float:
         """CPUs that a job may take. A little background load is tolerated, but reservations never exceed the total."""
         free = self.cpus - self.cpus_placed - self.cpus_reserved
-        return free if self.slots else min(free, free - self.load + tolerated_load(self.cpus))
+        return self._limit(free if self.slots else min(free, free - self.load + tolerated_load(self.cpus)))
+
+    def _limit(self, cpus: float) -> float:
+        return min(cpus, self.policy.cpus - self.cpus_placed) if self.policy and self.policy.cpus else cpus
 
     @property
     def cpus_most(self) -> float:
@@ -204,6 +210,7 @@ def build_offer(
     ground: NodeCapabilities | None,
     barred: str = "",
     shunned: bool = False,
+    suspect: bool = False,
     trace: LoadTrace | None = None,
     others: LoadTrace | None = None,
     now: float,
@@ -211,7 +218,7 @@ def build_offer(
     """Build a node's offer. `barred` is a reason to accept no jobs (drained, in quarantine); `ground` comes from the engine.
 
     Without `trace`, the load of recently ended jobs counts as background load. `others` is the trace of other queues; without it, their
-    jobs are assumed to be long-running.
+    jobs are assumed to be long-running. A `suspect` node has returned a wrong result.
     """
     placed = tuple(shares)
     sample, facts = status.sample, status.facts
@@ -222,11 +229,14 @@ def build_offer(
     if sample is not None:
         load = max(0.0, load - (others.load(sample.time) if others is not None else running_cpus(reserved)))
     memory, memory_free = _total_and_free_memory(sample, placed, sum(one.memory for one in reserved))
-    max_jobs = max(16, math.ceil(MAX_JOBS_PER_CPU * cpus))
+    max_jobs = 1 if suspect else max(16, math.ceil(MAX_JOBS_PER_CPU * cpus))
+    policy = ground.policy if ground is not None else None
+    if policy and policy.memory and memory_free is not None:
+        memory_free = min(memory_free, policy.memory - sum(share.needs.memory for share in placed))
     return NodeOffer(
         node=status.node.name,
         closed=barred or _closed_reason(status, cpus, ground, now),
-        shunned=shunned,
+        shunned=shunned or suspect,
         cpus=cpus,
         cpus_placed=sum(share.needs.cpus for share in placed),
         load=load,
@@ -246,6 +256,8 @@ def build_offer(
         jobs=len(placed),
         room=max(0, max_jobs - len(placed)),
         degraded=ground.degraded if ground is not None else "",
+        owned_by=status.node.owner,
+        policy=policy,
     )
 
 

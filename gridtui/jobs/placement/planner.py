@@ -252,7 +252,7 @@ class _PlacementRound:
         nodes = fitting = node_index.fitting(profile)
         if not fitting:
             return False
-        if lot.avoid:
+        if lot.avoid or lot.voters:
             nodes = self._skip(turn, profile, fitting)
             if not nodes:
                 return False
@@ -271,14 +271,14 @@ class _PlacementRound:
         """Advance to the next job that has usable nodes, and return them. A job avoids nodes where it failed, if others exist."""
         node_index, lot = self._nodes, turn.lot
         while turn.next < len(lot.ready):
-            failed = lot.avoid.get(lot.ready[turn.next])
-            if not failed:
-                return fitting
-            others = ~node_index.node_set(failed)
+            index = lot.ready[turn.next]
+            others = allowed = node_index.of_other_owners(lot.voters.get(index))
+            if failed := lot.avoid.get(index):
+                others &= ~node_index.node_set(failed)
             if nodes := fitting & others:
                 return nodes
-            if not node_index.possible(profile) & others:
-                return fitting
+            if fitting & allowed and not node_index.possible(profile) & others:
+                return fitting & allowed
             turn.next += 1
         return 0
 
@@ -293,11 +293,15 @@ class _PlacementRound:
             if self._place(turn, profile):
                 self._licences.take(turn.lot.spec.licences)
             else:
-                nodes = self._nodes.possible(profile)
+                nodes = self._possible(turn, profile)
                 if not nodes:
                     continue
                 self._reserve(turn, profile, self._nodes.closest_fit(profile, nodes, name))
             used[user] = used.get(user, 0.0) + profile.cost
+
+    def _possible(self, turn: SubmissionTurn, profile: JobProfile) -> int:
+        """Return the nodes that are worth reserving for the submission's first job."""
+        return self._nodes.possible(profile) & self._nodes.of_other_owners(turn.lot.voters.get(turn.lot.ready[0]))
 
     def _waits_long(self, lot: ReadyJobs) -> bool:
         return self._now - lot.submitted > self._patience
@@ -308,7 +312,7 @@ class _PlacementRound:
         if len(self.kept) >= self._max_reservations or lot.user in self._reserving_users or not self._waits_long(lot):
             return False
         profile = self._profile(turn)
-        nodes = self._nodes.possible(profile)
+        nodes = self._possible(turn, profile)
         if not nodes or self._nodes.fitting(profile):  # it fits, but has failed there
             return False
         self._reserve(turn, profile, self._nodes.closest_fit(profile, nodes))

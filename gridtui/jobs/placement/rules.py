@@ -78,7 +78,7 @@ def find_obstacles(spec: Spec, offer: NodeOffer, matches: bool, now: float) -> l
         found.append(f"does not match `{spec.where}`")
     if choose_level(spec.sandbox, offer.levels) is None and (offer.levels or not offer.closed):
         found.append(_describe_sandbox(spec.sandbox, offer))
-    found += _find_shortages(spec.needs, offer)
+    found += exceeded_limits(spec.needs, offer) or _find_shortages(spec.needs, offer)
     if (
         spec.idle is not None
         and (not offer.closed or offer.owner.word)
@@ -86,6 +86,24 @@ def find_obstacles(spec: Spec, offer: NodeOffer, matches: bool, now: float) -> l
     ):
         found.append(reason)
     return found
+
+
+def exceeded_limits(needs: Needs, offer: NodeOffer) -> list[str]:
+    """List the limits of the owner's policy that the job exceeds, together with this queue's jobs on the node."""
+    if (policy := offer.policy) is None:
+        return []
+    found = []
+    if policy.cpus and needs.cpus and needs.cpus + offer.cpus_placed > policy.cpus + EPSILON:
+        found.append(
+            f"{format_cpus(policy.cpus)} cpus{f' ({format_cpus(offer.cpus_placed)} in use)' if offer.cpus_placed else ''}"
+        )
+    if policy.memory and needs.memory and needs.memory + offer.memory_placed > policy.memory:
+        found.append(
+            f"{size(policy.memory)} of memory{f' ({size(offer.memory_placed)} in use)' if offer.memory_placed else ''}"
+        )
+    if policy.wall and needs.wall and needs.wall > policy.wall:
+        found.append(f"{duration(policy.wall)} per job")
+    return [f"its owner allows only {' and '.join(found)}"] if found else []
 
 
 def without_own_jobs(offer: NodeOffer) -> NodeOffer:

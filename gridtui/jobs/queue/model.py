@@ -9,6 +9,8 @@ from typing import TypedDict
 from ...errors import UsageError
 from ..model import After, Attempt, AttemptKey, JobId, JobState, SubmissionStage
 
+MAX_WRONG_RESULTS = 3
+
 
 class PageQuery(TypedDict, total=False):
     """Keyword arguments of all listings. Every given filter must match; an empty one matches everything."""
@@ -117,12 +119,19 @@ class NodeRestriction:
     """Consecutive sandboxes that failed to start."""
     quarantines: int = 0
     """Quarantines since the last success. Each lasts twice as long as the previous one."""
+    wrong_results: int = 0
+    """Results that other nodes refuted. The node gets one job at a time."""
+
+    @property
+    def distrusted(self) -> bool:
+        """Whether the node is in quarantine until it is undrained."""
+        return self.wrong_results >= MAX_WRONG_RESULTS
 
     def closed(self, now: float) -> str:
         """Return why the node gets no jobs, or "" if it does."""
         if self.drained:
             return f"drained: {self.why}" if self.why else "drained"
-        if self.quarantined > now:
+        if self.quarantined > now or self.distrusted:
             return f"in quarantine: {self.why}"
         return ""
 

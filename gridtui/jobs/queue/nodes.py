@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
+from dataclasses import replace
 from typing import Any
 
 from ...model import clean
@@ -27,6 +28,7 @@ EX_DATAERR = 65
 """The exit status for invalid input (sysexits.h), which is not the node's fault."""
 
 COLUMNS = "name, drained, drained_why, why, quarantined, failures, broken, quarantines"
+WRONG_RESULTS = "SELECT node, wrong, last_wrong, unchecked FROM reliability WHERE wrong > 0 ORDER BY node"
 
 
 def record_failure(tx: QueueTransaction, node: str, number: int, cause: Cause | None, reason: str) -> None:
@@ -96,4 +98,14 @@ def parse_restrictions(rows: Iterable[tuple[Any, ...]]) -> dict[str, NodeRestric
         if drained or quarantined or failures or bad:
             reason = drained_why if drained else why
             found[name] = NodeRestriction(name, bool(drained), reason, quarantined, failures, bad, quarantines)
+    return found
+
+
+def add_wrong_results(found: dict[str, NodeRestriction], rows: Iterable[tuple[Any, ...]]) -> dict[str, NodeRestriction]:
+    """Add rows of WRONG_RESULTS to the restrictions."""
+    for name, wrong, job, unchecked in rows:
+        known = found.get(name, NodeRestriction(name))
+        reason = f"wrong result in job {job}" if wrong == 1 else f"{wrong} wrong results, the last in job {job}"
+        reason += f"; {unchecked} of its results were accepted unchecked" if unchecked else ""
+        found[name] = replace(known, wrong_results=wrong, why=known.why if known.drained else reason)
     return found

@@ -23,6 +23,7 @@ from ..model import (
     Job,
     JobId,
     JobState,
+    ResultVerdict,
     SandboxLevel,
     SubmissionStage,
 )
@@ -46,7 +47,7 @@ if TYPE_CHECKING:
 _JOB = "number, element, state, item, attempt, node, exit, why, started, ended, not_before, "
 _JOB += ", ".join(map(attempt_column, ("engine", "engine_id")))
 _ATTEMPT = "a.number, a.element, a.attempt, a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.level, a.cpu, a.memory, a.fetched, a.kept"
-_ATTEMPT += ", a.engine, a.engine_id, a.earlier_nodes"
+_ATTEMPT += ", a.engine, a.engine_id, a.earlier_nodes, a.verdict"
 _PROGRESS = "number, name, user, priority, submitted, stage, is_array, cpus, awaited, started, ended, waits, "
 _PROGRESS += ", ".join(STATES)
 _LABELLED = "(labels <> '{}' AND EXISTS (SELECT 1 FROM json_each(labels) one WHERE instr(lower(one.key || '=' || one.value), ?)))"
@@ -226,7 +227,7 @@ def select_leftovers(cursor: sqlite3.Cursor, queue: str, number: int) -> list[At
 
 def _build_attempt(queue: str, row: tuple[Any, ...]) -> Attempt:
     number, element, attempt, node, placed_at, started, ended, status, cause, reason, level, cpu, memory, *rest = row
-    path, kept, engine, engine_id, earlier_nodes = rest
+    path, kept, engine, engine_id, earlier_nodes, verdict = rest
     key = AttemptKey(queue, job_id(number, element), attempt)
     cause = Cause(cause) if cause else None
     return Attempt(
@@ -246,7 +247,32 @@ def _build_attempt(queue: str, row: tuple[Any, ...]) -> Attempt:
         engine,
         engine_id,
         tuple(json.loads(earlier_nodes)),
+        ResultVerdict(verdict) if verdict else None,
     )
+
+
+def select_unaudited(cursor: sqlite3.Cursor, queue: str, limit: int) -> list[tuple[AttemptKey, str, str]]:
+    rows = cursor.execute(
+        "SELECT number, element, attempt, coalesce(nullif(node, ''), engine), ended, exit, cause FROM attempt INDEXED BY attempt_unaudited"
+        " WHERE unaudited > 0 AND (ended IS NOT NULL OR unaudited = 2 AND started IS NOT NULL) LIMIT ?",
+        (limit,),
+    )
+    found = []
+    for number, element, attempt, node, ended, status, cause in rows:
+        if cause in (Cause.CANCELLED, Cause.EVICTED, Cause.REFUSED):
+            word = cause
+        else:
+            word = (
+                "running" if ended is None else "failed" if status or cause not in (None, Cause.EXIT) else "succeeded"
+            )
+        found.append(
+            (
+                AttemptKey(queue, job_id(number, element), attempt),
+                node,
+                "lost" if ended and status is cause is None else word,
+            )
+        )
+    return found
 
 
 def select_placed(cursor: sqlite3.Cursor, queue: str) -> list[PlacedAttempt]:

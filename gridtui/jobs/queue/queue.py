@@ -32,7 +32,7 @@ from ..model import (
     Spec,
     SubmissionStage,
 )
-from . import control, lease, nodes, queries, schema, submissions, transitions
+from . import control, lease, nodes, queries, schema, submissions, transitions, verification
 from .engines import EngineRecords
 from .lease import DispatcherInfo, WakeSocket
 from .model import (
@@ -50,6 +50,7 @@ from .ready import ReadyCache, SpecCache
 from .reports import apply_reports
 from .schema import MIGRATIONS
 from .transaction import STATES, QueueTransaction, element_of
+from .verification import Ballot, Vote
 
 if TYPE_CHECKING:
     from ..spec import Submission
@@ -190,10 +191,12 @@ class Queue:
             nodes.drain(tx, node, why)
         self.wake()
 
-    def undrain(self, node: str) -> None:
-        """Resume placing jobs on a node, and end its quarantine."""
+    def undrain(self, node: str, *, forgive: bool = True) -> None:
+        """Resume placing jobs on a node, and end its quarantine. Without `forgive`, its wrong results still count."""
         with self._transaction() as tx:
             nodes.undrain(tx, node)
+            if forgive:
+                tx.cursor.execute("DELETE FROM reliability WHERE node = ? AND wrong > 0", (node,))
         self.wake()
 
     def wake(self) -> None:
@@ -284,16 +287,36 @@ class Queue:
         now: float,
         kept: Mapping[AttemptKey, KeptFiles] | None = None,
         final: Collection[AttemptKey] = (),
+        ballots: Mapping[AttemptKey, Ballot] | None = None,
     ) -> dict[AttemptKey, JobState]:
         """Complete ended attempts and return the new job states, omitting attempts that are no longer current.
 
         `done` has (key, output directory, whether the fetch succeeded, error or note). `kept` has the files that remain on nodes, and
-        `final` the failures that a retry would not fix.
+        `final` the failures that a retry would not fix. `ballots` has the decisions on verified jobs.
         """
         if not done:
             return {}
         with self._transaction(now) as tx:
-            return transitions.publish(tx, done, kept, final)
+            return transitions.publish(
+                tx, done, kept, final, ballots or {}, lambda number: self._specs.get(tx.cursor, number)
+            )
+
+    def votes(self, key: AttemptKey, node: str) -> tuple[list[Vote], bool]:
+        """Return the unconfirmed results of an attempt's job, and whether `node` is reliable."""
+        with self._database.read() as cursor:
+            return verification.select_votes(cursor, key), verification.is_reliable(cursor, node)
+
+    def unaudited(self, limit: int) -> list[tuple[AttemptKey, str, str]]:
+        """Return the attempts whose start or end is missing from the audit log, each with its node and status."""
+        with self._database.read() as cursor:
+            return queries.select_unaudited(cursor, self.id, limit)
+
+    def mark_audited(self, attempts: Sequence[tuple[AttemptKey, str, str]]) -> None:
+        with self._database.write() as cursor:
+            cursor.executemany(
+                "UPDATE attempt SET unaudited = ? WHERE number = ? AND element = ? AND attempt = ?",
+                [(status == "running", key.id.number, element_of(key.id), key.attempt) for key, _, status in attempts],
+            )
 
     def set_remaining_files(self, key: AttemptKey, kept: KeptFiles | None) -> None:
         """Record the files that remain on an attempt's node."""
@@ -428,7 +451,8 @@ class Queue:
 
     def node_restrictions(self) -> dict[str, NodeRestriction]:
         """Return the nodes that are drained, failing or in quarantine."""
-        return nodes.parse_restrictions(self._database.rows(f"SELECT {nodes.COLUMNS} FROM node ORDER BY name"))
+        found = nodes.parse_restrictions(self._database.rows(f"SELECT {nodes.COLUMNS} FROM node ORDER BY name"))
+        return nodes.add_wrong_results(found, self._database.rows(nodes.WRONG_RESULTS))
 
     def dispatcher_info(self) -> DispatcherInfo | None:
         """Return the running dispatcher, if any."""

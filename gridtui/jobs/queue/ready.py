@@ -17,6 +17,7 @@ from ..model import NO_FAILURES, ReadyJobs, Spec
 from . import schema
 from .transaction import ACTIVE, NO_INDEX, QueueTransaction, StoredState
 from .transitions import is_due
+from .verification import select_voters
 
 if TYPE_CHECKING:
     import sqlite3
@@ -106,6 +107,7 @@ class ReadyCache:
 
     def _release_delayed(self, cursor: sqlite3.Cursor, now: float) -> None:
         """Add the jobs whose retry delay is over."""
+        voters: dict[int, dict[int | None, frozenset[str]]] = {}
         while self._delayed and is_due(self._delayed[0][0], now):
             _, number, element = heapq.heappop(self._delayed)
             if number in self._reload:
@@ -126,6 +128,10 @@ class ReadyCache:
                 if avoid := _failed_nodes(cursor, number, element):
                     lot = self._lots[number]
                     self._lots[number] = replace(lot, avoid={**lot.avoid, **avoid})
+                if self._lots[number].spec.verify:
+                    voters.setdefault(number, {}).update(select_voters(cursor, number, element))
+        for number, found in voters.items():
+            self._lots[number] = replace(self._lots[number], voters={**self._lots[number].voters, **found})
 
     def _read(self, cursor: sqlite3.Cursor, number: int, now: float) -> None:
         self._forget(number)
@@ -150,15 +156,17 @@ class ReadyCache:
         single = ready[0] == NO_INDEX
         if not single:
             self._ready[number] = ready
+        spec = self._specs.get(cursor, number)
         self._lots[number] = ReadyJobs(
             number=number,
             user=user,
             priority=priority,
-            spec=self._specs.get(cursor, number),
+            spec=spec,
             submitted=submitted,
             ready=_SINGLE if single else ready[:],
             running=running,
             avoid=_failed_nodes(cursor, number) or NO_FAILURES,
+            voters=select_voters(cursor, number) if spec.verify else NO_FAILURES,
         )
 
     def _forget(self, number: int) -> None:
@@ -189,6 +197,10 @@ class ReadyCache:
         if left and ready is not None:
             _remove(ready, left)
             self._stale.add(number)
+            if lot.voters:
+                placed = set(left)
+                voters = {index: owners for index, owners in lot.voters.items() if index not in placed}
+                lot = self._lots[number] = replace(lot, voters=voters)
         if left and not ready:
             self._forget(number)
         elif counts is not None:

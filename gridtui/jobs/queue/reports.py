@@ -104,7 +104,7 @@ def _reinstate(
     elif row.state is JobState.QUEUED:
         tx.dequeued[row.number].append(row.element)
     tx.cursor.execute(
-        "UPDATE attempt SET ended = NULL, exit = NULL, cause = NULL, why = '', lost = 0"
+        "UPDATE attempt SET ended = NULL, exit = NULL, cause = NULL, why = '', lost = 0, unaudited = max(1, unaudited)"
         " WHERE number = ? AND element = ? AND attempt = ?",
         (row.number, row.element, key.attempt),
     )

@@ -11,7 +11,7 @@ from dataclasses import fields
 from types import MappingProxyType
 from typing import Any
 
-from ..model import Hours, Idle, Input, Mount, Needs, Sandbox, SandboxLevel, Spec
+from ..model import Hours, Idle, Input, Mount, Needs, Sandbox, SandboxLevel, Spec, Verification
 
 FIRST = """
 CREATE TABLE queue (
@@ -188,12 +188,37 @@ CREATE TABLE engine_drain (
 ) WITHOUT ROWID;
 """
 
-MIGRATIONS = (FIRST, SECOND, THIRD, FOURTH)
+FIFTH = """
+-- for verified jobs: the node's owner, the digest that all equal results share, and a ResultVerdict
+ALTER TABLE attempt ADD COLUMN owner TEXT NOT NULL DEFAULT '';
+ALTER TABLE attempt ADD COLUMN result TEXT NOT NULL DEFAULT '';
+ALTER TABLE attempt ADD COLUMN verdict TEXT NOT NULL DEFAULT '';
+CREATE INDEX attempt_vote ON attempt (number, element) WHERE verdict = 'pending';
+CREATE TABLE reliability (
+  node TEXT PRIMARY KEY,
+  -- consecutive confirmed results
+  series INTEGER NOT NULL DEFAULT 0,
+  wrong INTEGER NOT NULL DEFAULT 0,
+  last_wrong TEXT NOT NULL DEFAULT '',
+  unchecked INTEGER NOT NULL DEFAULT 0
+) WITHOUT ROWID;
+-- what the audit log still lacks: 2 start and end, 1 the end
+ALTER TABLE attempt ADD COLUMN unaudited INTEGER NOT NULL DEFAULT 0;
+CREATE INDEX attempt_unaudited ON attempt (number, element) WHERE unaudited > 0;
+-- A process of an earlier version would accept the first result of a verified job.
+CREATE TRIGGER attempt_verify BEFORE INSERT ON attempt WHEN NEW.unaudited = 0 AND (
+  SELECT instr(body, '"verify":{"quorum"') FROM spec WHERE number = NEW.number
+) BEGIN
+  SELECT RAISE(ABORT, 'gridtui was upgraded; restart this process');
+END;
+"""
+
+MIGRATIONS = (FIRST, SECOND, THIRD, FOURTH, FIFTH)
 
 
 _MAPPINGS = ("labels", "env", "licences", "engine_options")
 _PLAIN = tuple(
-    item.name for item in fields(Spec) if item.name not in {*_MAPPINGS, "needs", "sandbox", "inputs", "idle"}
+    item.name for item in fields(Spec) if item.name not in {*_MAPPINGS, "needs", "sandbox", "inputs", "idle", "verify"}
 )
 
 
@@ -206,6 +231,7 @@ def encode_spec(spec: Spec) -> str:
         "sandbox": {**_shallow_dict(spec.sandbox), "mounts": [_shallow_dict(one) for one in spec.sandbox.mounts]},
         "inputs": [_shallow_dict(one) for one in spec.inputs],
         "idle": _encode_idle(spec.idle) if spec.idle else None,
+        **({"verify": _shallow_dict(spec.verify)} if spec.verify else {}),
     }
     return json.dumps(document, separators=(",", ":"))
 
@@ -239,6 +265,7 @@ def decode_spec(text: str) -> Spec:
         sandbox=Sandbox(**sandbox),
         inputs=tuple(Input(**one) for one in document["inputs"]),
         idle=idle,
+        verify=Verification(**document["verify"]) if "verify" in document else None,
     )
 
 

@@ -16,12 +16,14 @@ from ..model import (
     KeptFiles,
     Order,
     Placement,
+    ResultVerdict,
     SandboxLevel,
     Spec,
 )
 from . import nodes
 from .schema import to_utf8
 from .transaction import ACTIVE, STATES, QueueTransaction, StoredState, element_of
+from .verification import Ballot, record_ballot
 
 MAX_LOSSES = 20
 """Lost attempts and sandbox failures after which a job is given up."""
@@ -114,8 +116,8 @@ def place(
         attempt += 1
         gpus = " ".join(map(str, one.gpus))
         tx.cursor.execute(
-            "INSERT INTO attempt (number, element, attempt, node, cpus, level, gpus, placed, engine, self_placed)"
-            " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+            "INSERT INTO attempt (number, element, attempt, node, cpus, level, gpus, placed, engine, self_placed, unaudited)"
+            " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 2)",
             (
                 number,
                 element,
@@ -210,8 +212,10 @@ def abandon(tx: QueueTransaction, keys: Sequence[AttemptKey], reason: str) -> No
 def publish(
     tx: QueueTransaction,
     done: Sequence[tuple[AttemptKey, str, bool, str]],
-    kept: Mapping[AttemptKey, KeptFiles] | None = None,
-    final: Collection[AttemptKey] = (),
+    kept: Mapping[AttemptKey, KeptFiles] | None,
+    final: Collection[AttemptKey],
+    ballots: Mapping[AttemptKey, Ballot],
+    spec: Callable[[int], Spec],
 ) -> dict[AttemptKey, JobState]:
     """Implement `Queue.publish`."""
     states = {}
@@ -236,8 +240,27 @@ def publish(
                 row.attempt,
             ),
         )
-        states[key] = _finish_or_retry(tx, row._replace(retries=0) if key in final else row, succeeded, failed, reason)
+        if (ballot := ballots.get(key)) and not failed:
+            states[key] = _apply_ballot(tx, row, key, ballot)
+            continue
+        rule = spec(row.number).verify
+        retries = (0 if key in final else row.retries) + (
+            rule.quorum - 1 if rule else 0
+        )  # one node cannot fail a verified job
+        states[key] = _finish_or_retry(tx, row._replace(retries=retries), succeeded, failed, reason)
     return states
+
+
+def _apply_ballot(tx: QueueTransaction, row: JobRow, key: AttemptKey, ballot: Ballot) -> JobState:
+    record_ballot(tx, key, ballot)
+    nodes.record_success(tx, row.node)
+    if ballot.verdict is ResultVerdict.UNDECIDED:
+        return finish_job(tx, row, JobState.FAILED, clean(ballot.note, 500))
+    if ballot.verdict is not ResultVerdict.PENDING:
+        return finish_job(tx, row, JobState.SUCCEEDED, "")
+    if row.request == "cancel":
+        return finish_job(tx, row, JobState.CANCELLED, "cancelled")
+    return _requeue(tx, row._replace(exit=None), 0.0, clean(ballot.note, 500))
 
 
 def _finish_or_retry(tx: QueueTransaction, row: JobRow, succeeded: bool, failed: bool, reason: str) -> JobState:

@@ -31,7 +31,7 @@ each_claim() { # command: runs it for each claim with claim_queue, claim_user, .
         case $# in 9) set -- "$@" 0 0 ;; 11) ;; *) continue ;; esac
         case $3$4$9 in *[!A-Za-z0-9._+-]*) continue ;; esac
         case ,$5,$6,$7,$8,${10},${11}, in *[!0-9,]* | *,,* | *,0[0-9]*) continue ;; esac
-        claim_queue=${3%%.*} claim_user=$4 claim_id=$5 claim_born=$6 claim_cpus=$7 claim_memory=$8 claim_gpus=$9 claim_ahead=${10}
+        claim_uid=$2 claim_queue=${3%%.*} claim_user=$4 claim_id=$5 claim_born=$6 claim_cpus=$7 claim_memory=$8 claim_gpus=$9 claim_ahead=${10}
         if [ "$claim_ahead" != 0 ] && { [ "$claim_queue" = "${me%%.*}" ] || [ "$now" -ge "${11}" ] || [ "$claim_ahead" -ge "${ahead_since:-$((claim_ahead + 1))}" ]; }; then
             continue
         fi
@@ -92,7 +92,7 @@ reserve_ahead() { # millicores, bytes, GPUs: replaces our advance reservation fo
 }
 
 check_room() { # which claims count (all, living, earlier): sets closed if the job does not fit
-    which=$1 closed='' cpus_held=0 memory_held=0 cpus_by='' memory_by='' gpu_held='' gpu_by=''
+    which=$1 closed='' cpus_held=0 memory_held=0 cpus_by='' memory_by='' gpu_held='' gpu_by='' own_cpus=$need_cpus own_memory=$need_memory
     each_claim count_claim
     if [ "$gpu_held" ]; then
         closed="its GPU $gpu_held is reserved by $gpu_by"
@@ -100,6 +100,10 @@ check_room() { # which claims count (all, living, earlier): sets closed if the j
         closed="its CPUs are reserved: $(decimal $cpus_held) of $(decimal "$slots") by $cpus_by"
     elif [ "$need_memory" != 0 ] && [ $((memory_held + need_memory)) -gt "$node_memory" ]; then
         closed="its memory is reserved: $(((memory_held + 536870912) >> 30)) of $(((node_memory + 536870912) >> 30)) GB by $memory_by"
+    elif [ "$policy_cpus" != 0 ] && [ "$own_cpus" -gt "$policy_cpus" ]; then
+        closed="its owner allows only $(decimal "$policy_cpus") cpus"
+    elif [ "$policy_memory" != 0 ] && [ "$own_memory" -gt "$policy_memory" ]; then
+        closed="its owner allows only $((policy_memory >> 20)) MB of memory"
     fi
     return 0
 }
@@ -114,6 +118,7 @@ count_claim() {
             ;;
     esac
     cpus_held=$((cpus_held + claim_cpus)) memory_held=$((memory_held + claim_memory))
+    [ "$claim_uid,$claim_ahead" != "$uid,0" ] || own_cpus=$((own_cpus + claim_cpus)) own_memory=$((own_memory + claim_memory))
     case ", $cpus_by," in *", $claim_user,"*) ;; *) [ "$claim_cpus" = 0 ] || cpus_by=$cpus_by${cpus_by:+, }$claim_user ;; esac
     case ", $memory_by," in *", $claim_user,"*) ;; *) [ "$claim_memory" = 0 ] || memory_by=$memory_by${memory_by:+, }$claim_user ;; esac
     for gpu in $gpu_list; do case +$claim_gpus+ in *"+$gpu+"*) gpu_held=$gpu gpu_by=$claim_user ;; esac done

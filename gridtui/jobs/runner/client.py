@@ -18,11 +18,13 @@ from collections import OrderedDict
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
 
+from ...audit.entries import mask_secrets
 from ...errors import Evidence, ShellError, SshError
 from ...model import clean
 from ...ssh import Channel, Connection
 from ..engines.protocol import Reservation
 from ..model import AttemptKey, AttemptReport, Cause, KeptFiles, Order, Phase
+from ..summaries import summarise_command
 from . import wire
 from .command import build_scripts
 from .installer import SHELL, build_install_command, build_script, build_serve_command
@@ -136,6 +138,7 @@ class RunnerClient:
             idle_closed=clean(first.get("idle_closed", ""), 300),
             session_bound=clean(first.get("fleeting", known.session_bound), 300),
             reserved=_parse_reservations(reply),
+            policy=wire.parse_policy(first.get("policy", "")),
         )
 
     @property
@@ -166,7 +169,10 @@ class RunnerClient:
         ]
         args = f"start {order.key} {' '.join(names)} {wire.encode_limits(order, time.localtime())}"
         self._running.add(order.key)  # its end may arrive before the reply
-        reply = await self._ask(args, b"x " + scripts.extra + f"\nn {wire.encode_needs(order, slots)}\n".encode())
+        about = f"d {clean(mask_secrets(summarise_command(order.spec)), 300)}\n" if self.greeting.policy else ""
+        reply = await self._ask(
+            args, b"x " + scripts.extra + f"\nn {wire.encode_needs(order, slots)}\n{about}".encode()
+        )
         for report in self._parse_reports(reply):
             if report.key == order.key:
                 return await self._attach_output(report)

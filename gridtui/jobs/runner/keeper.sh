@@ -169,6 +169,7 @@ keep() {
     fi
     # Earlier requests are read first, so a job that is already cancelled does not start.
     printf 'begin\n' >&8
+    [ -z "$policy_role" ] || note "started${about:+: $about}"
     printf '' >"$run/live/$key"
     [ "$wall" = - ] || [ "$wall" -gt 1000 ] || eager
     pulse_on there
@@ -231,7 +232,10 @@ keep() {
         fi
     fi
     finish "${ending:-$cause}" "$why"
+    [ -z "$policy_role" ] || note "ended after $(((now - since) / 100)) s: ${ending:-$cause} ${code:--}"
 }
+
+note() { logger -t gridtui-job -- "$login: job $key of $person $1"; } # for the owner, in the system's log
 
 write_order() { # creates the attempt's files
     printf '%s %s %s %s %s\n' "$proc_id" "$proc_born" "$since" "$boot" "$level" >keeper &&
@@ -315,10 +319,10 @@ tick() { # periodic checks; fails if there is nothing left to wait for
         # If they exited normally, their messages precede this one in the FIFO.
         process "$printer" || process "${pid:-0}" || printf 'gone\n' >&8
         [ -e "$mine" ] || claim # logind may have removed it with the login's session (RemoveIPC)
-        if [ "$yields" = - ]; then
-            no jobs
-            [ -z "$closed" ] || stop "$grace" "evicted $closed"
-        else
+        admit
+        if [ "$closed" ]; then
+            stop "$grace" "evicted $closed"
+        elif [ "$yields" != - ]; then
             give_way
         fi
     fi
@@ -341,8 +345,7 @@ stop_copying() { # fails if the copier has exited
 } 2>/dev/null
 
 give_way() { # lowers the weight, freezes, then evicts; resumes if the owner leaves
-    no jobs
-    [ "$closed" ] || no idle-jobs
+    no idle-jobs
     if [ "$closed" ]; then
         stop "$grace" "evicted $closed"
     elif [ "$idle_until" != - ] && [ "$now" -ge $((since + idle_until)) ]; then

@@ -3,6 +3,12 @@
 
 say() { printf '@%s %s\n' "$nonce" "$1"; }
 
+admit() { # sets closed if the owner allows no jobs now, and the policy's limits
+    read_policy "$login"
+    no jobs
+    closed=${closed:-$policy_closed}
+}
+
 look() { # request number, key: reports the attempt's state
     at=$spool/$2
     if [ -e "$at/forgotten" ] || [ ! -e "$at/keeper" ]; then
@@ -98,7 +104,12 @@ start() { # key, texts: launcher, command, script, inputs; wall, grace, output l
     if [ -e "$spool/$key/keeper" ]; then
         look "$number" "$key"
     else
-        if [ "$yields" = - ]; then no jobs; else disturbed; fi
+        admit
+        [ "$closed" ] || [ "$yields" = - ] || disturbed
+        if [ -z "$closed" ] && [ "$policy_wall" != 0 ]; then
+            [ "$wall" != - ] || wall=$((policy_wall * 100))
+            [ "$wall" -le $((policy_wall * 100)) ] || closed="its owner allows only $policy_wall s per job"
+        fi
         [ -z "$closed" ] && [ "$yields" != - ] && [ "$idle_until" = 0 ] && closed='outside the allowed hours'
         if [ -z "$closed" ] && [ "$disk" != 0 ]; then
             value=$(free)
@@ -143,7 +154,8 @@ ground() { # reports free space, opt-outs and claims
     IFS= read -r yielding 2>/dev/null <"$home/yielding"
     [ "$value" = - ] || value=$((value + ${yielding:-0}))
     say "$number free $value"
-    no jobs
+    admit
+    [ "$policy_role" != guest ] || say "$number policy $policy_cpus $policy_memory $policy_wall $policy_hours"
     if [ "$closed" ]; then
         say "$number closed $closed"
     else
@@ -278,7 +290,7 @@ free() { # bytes
 
 listen() { # reads requests and keeper events from one FIFO, in its own session
     me=$2 fleeting=$3 made=0 ready=0 beaten=0 pruned=0 prune_after=0 needs='0 0 -' nonce='' text_0='' extra='' ahead='' ahead_since=''
-    uid=$(id -u)
+    uid=$(id -u) login=$(id -un) about=''
     capacity
     process self && printf '%s %s\n' "$proc_id" "$proc_born" >"$run/ears/$me/main"
     while IFS= read -r line <&3; do
@@ -293,6 +305,10 @@ listen() { # reads requests and keeper events from one FIFO, in its own session
                 ;;
             'n '*)
                 needs=${line#n }
+                continue
+                ;;
+            'd '*)
+                about=${line#d }
                 continue
                 ;;
             bye) break ;;
@@ -328,6 +344,7 @@ listen() { # reads requests and keeper events from one FIFO, in its own session
             start)
                 shift 2
                 start "$@"
+                about=''
                 ;;
             poll) shift 2 && for each; do look "$number" "$each"; done ;;
             list) attempts "$number" ;;

@@ -1,6 +1,7 @@
 """Encode and decode the runner's line protocol.
 
-    controller  NUMBER VERB WORDS...\\n          a request; before a start, `x TEXT\\n` has the element's variables and `n WORDS...\\n` its resources
+    controller  NUMBER VERB WORDS...\\n          a request; before a start, `x TEXT\\n` has the element's variables, `n WORDS...\\n` its resources
+                                                and `d TEXT\\n` a description for the owner's log
                 =TEXT\\n or -TEXT\\n             after `text`: a whole line, or a piece of one
     node        @NONCE NUMBER WORDS...\\n        any number of replies to a request
                 @NONCE NUMBER .\\n               its end
@@ -21,7 +22,7 @@ from dataclasses import dataclass
 
 from ...errors import ShellError
 from ...model import clean
-from ..engines.protocol import Reservation
+from ..engines.protocol import OwnerPolicy, Reservation
 from ..model import AttemptKey, AttemptReport, Cause, Hours, KeptFiles, Order, Phase, SandboxLevel
 
 MAX_LINE_BYTES = 8192
@@ -62,6 +63,7 @@ class Greeting:
     """Why jobs end with the connection; empty if they outlive it."""
     reserved: tuple[Reservation, ...] = ()
     """Reservations of all queues."""
+    policy: OwnerPolicy | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,6 +208,12 @@ def parse_reservation(text: str) -> Reservation | None:
         return None
     gpus = () if match[5] == "-" else tuple(map(int, match[5].split("+")))
     return Reservation(match[1], clean(match[2], 32), int(match[3]) / 1000, int(match[4]), gpus, bool(match[6]))
+
+
+def parse_policy(text: str) -> OwnerPolicy | None:
+    """Parse `MILLICORES BYTES SECONDS HOURS`; None if invalid."""
+    match = re.fullmatch(r"([0-9]{1,18}) ([0-9]{1,18}) ([0-9]{1,18}) (.+)", text, re.ASCII)
+    return OwnerPolicy(int(match[1]) / 1000, int(match[2]), int(match[3]), clean(match[4], 100)) if match else None
 
 
 def _count_seconds_left(hours: Hours, now: time.struct_time) -> int:

@@ -185,6 +185,26 @@ _ALL = (
     ),
     JobField("hold", FLAG, "Hold the job until it is released."),
     JobField(
+        "verify",
+        ONE,
+        "Run on nodes of different owners until N results agree, in at most M runs.",
+        "N[/M]",
+        _ignore_directory(parsers.parse_verification),
+    ),
+    JobField(
+        "verify-with",
+        ONE,
+        "Compare two results with this local command; exit status 0 means equal.",
+        "COMMAND",
+    ),
+    JobField(
+        "verify-sample",
+        ONE,
+        "Check only this share of a reliable node's results: `10%`.",
+        "PERCENT",
+        _ignore_directory(parsers.parse_percentage),
+    ),
+    JobField(
         "engine",
         ONE,
         "Run with this engine: ssh, slurm, htcondor or kubernetes.  [default: $GRIDTUI_ENGINE, or as configured]",

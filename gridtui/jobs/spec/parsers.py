@@ -14,7 +14,7 @@ from pathlib import Path, PurePosixPath
 
 from ...errors import UsageError
 from ...model import clean
-from ..model import VARIABLE_NAME, Hours, Input, Mount, SandboxLevel
+from ..model import VARIABLE_NAME, Hours, Input, Mount, SandboxLevel, Verification
 
 _NAME = re.compile(r"[^\s/.~-][^/]{0,99}")
 _LABEL = re.compile(r"[A-Za-z_][A-Za-z0-9_./-]{0,62}", re.ASCII)
@@ -43,6 +43,26 @@ def parse_cpus(text: str) -> float:
     if not match or not float(match[0]):
         raise UsageError(f"invalid number of CPUs {quote_input(text)}", hint="try `4`, or `0.5` for half of one")
     return float(match[0])
+
+
+def parse_verification(text: str) -> Verification:
+    """Parse `2` or `2/3`."""
+    match = re.fullmatch(r"([0-9]{1,3})(?:\s*/\s*([1-9][0-9]{0,2}))?", text.strip(), re.ASCII)
+    if not match:
+        raise UsageError(f"invalid verification {quote_input(text)}", hint="try `2` or `2/3`")
+    return Verification(int(match[1]), int(match[2] or 0))
+
+
+def format_verification(rule: Verification) -> str:
+    return f"{rule.quorum}/{rule.runs}" if rule.runs else str(rule.quorum)
+
+
+def parse_percentage(text: str) -> float:
+    """Parse `10%` into 0.1."""
+    match = re.fullmatch(r"([0-9]{1,3}(?:\.[0-9]{1,3})?) ?%", text.strip(), re.ASCII)
+    if not match or not 0 < float(match[1]) <= 100:
+        raise UsageError(f"invalid percentage {quote_input(text)}", hint="try `10%`")
+    return float(match[1]) / 100
 
 
 def parse_load(text: str) -> float:

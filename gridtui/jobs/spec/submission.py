@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from ...errors import SpecError, UsageError
 from ...model import clean
-from ..model import After, AfterCondition, Idle, Input, JobId, Needs, Sandbox, SandboxLevel, Spec
+from ..model import After, AfterCondition, Idle, Input, JobId, Needs, Sandbox, SandboxLevel, Spec, Verification
 from . import arrays, parsers, script
 from .fields import FIELDS, FieldShape, JobField
 
@@ -146,6 +146,7 @@ def build_submission(command: str, values: Mapping[str, Any], folder: Path) -> S
         arguments=arguments or "",
         engine=known.get("engine") or read_default_engine(),
         engine_options=known.get("engine_options", {}),
+        verify=_build_verification(known, folder),
         **({"output_limit": known["output_limit"]} if "output_limit" in known else {}),
     )
     return Submission(
@@ -208,6 +209,23 @@ def _build_needs(known: Mapping[str, Any]) -> Needs:
     if needs.gpu_memory and not needs.gpus:
         raise UsageError("`gpu-memory` needs `gpus`", hint="set the number of GPUs")
     return needs
+
+
+def _build_verification(known: Mapping[str, Any], folder: Path) -> Verification | None:
+    rule: Verification | None = known.get("verify")
+    if rule is None:
+        if "verify_with" in known or "verify_sample" in known:
+            raise UsageError("`verify-with` and `verify-sample` need `verify`", hint="add `--verify 2`")
+        return None
+    compare = known.get("verify_with", "").strip()
+    if "\0" in compare:
+        raise UsageError("invalid compare command: contains a NUL character")
+    return replace(
+        rule,
+        compare=compare,
+        directory=str(folder.absolute()) if compare else "",
+        sample=known.get("verify_sample", 1.0),
+    )
 
 
 def _build_sandbox(known: Mapping[str, Any]) -> Sandbox:

@@ -69,6 +69,9 @@ def _format_fields(spec: Spec, array: Sequence[int], each: Sequence[str], after:
         "log": spec.log,
         **_format_sandbox(spec.sandbox),
         "idle": _format_idle(spec.idle) if spec.idle else "",
+        "verify": parsers.format_verification(spec.verify) if spec.verify else "",
+        "verify-with": spec.verify.compare if spec.verify else "",
+        "verify-sample": f"{spec.verify.sample * 100:g}%" if spec.verify and spec.verify.sample < 1 else "",
         "pack": spec.pack or "",
         "output-limit": amounts.format_exact_size(spec.output_limit)
         if spec.output_limit != default.output_limit

@@ -17,6 +17,8 @@ from gridtui.model import Facts, Layer, Node, PingMethod, Reach, RoundTrips, Sam
 from gridtui.settings import Settings
 from gridtui.ssh import Pool
 
+from ..audit.offline import OfflineTrail
+
 
 class FakeFleet:
     """The part of `Fleet` that jobs need."""
@@ -30,6 +32,7 @@ class FakeFleet:
         self._cpus = cpus
         self._readers: list[asyncio.Queue[Event]] = []
         self.watched = 0
+        self.audit = OfflineTrail(self)
         self.alarms: list[tuple[str | None, str]] = []
 
     def status(self, name: str) -> Status:

@@ -1,0 +1,1 @@
+../../../../gridtui/jobs/runner/policy.sh

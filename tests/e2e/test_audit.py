@@ -1,0 +1,116 @@
+"""`gridtui audit` with real SSH servers as witnesses."""
+
+import signal
+import time
+
+import pytest
+
+from ..ssh.openssh import Sshd, keygen
+from ..unit.audit.forgery import rewrite_log, sign
+from .program import Program
+
+WITNESS = ".local/state/gridtui/witness"
+
+
+@pytest.fixture
+def grid(tmp_path):
+    key = keygen(tmp_path / "key")
+    with Program(tmp_path) as program, Sshd(tmp_path / "a", identity=key) as a, Sshd(tmp_path / "b", identity=key) as b:
+        program.env["GRIDTUI_INVENTORY"] = str(
+            program.inventory(f"{a.inventory_line('a')}\n{b.inventory_line('b')}\n", "hosts.ini")
+        )
+        yield program, a, b
+
+
+def verify(program, status, *options):
+    done = program.run("audit", "verify", "--json", *options)
+    assert done.status == status, done
+    return done.json
+
+
+def test_changes_are_listed_without_output_or_secrets(grid):
+    program, _, b = grid
+    program.run("exec", "--", "API_TOKEN=hunter2 printf 'out%s' put")
+    program.run("push", "hosts.ini", "copy", "-w", "a")
+    program.run("push", "hosts.ini", "copy", "--dry-run")
+    program.run("job", "submit", "--wait", "--where", "b", "--env", "X=hunter2", "--", "exit 3")
+    b.stop()
+    program.run("exec", "--", "false")
+    killed = program.start("exec", "-w", "a", "--", "touch began; sleep 3")
+    while b"began" not in (text := next(program.state.glob("gridtui/audit/*.log")).read_bytes()):
+        time.sleep(0.05)
+    killed.send(signal.SIGKILL)
+    assert b"hunter2" not in text and b"output" not in text
+
+    def listed(*options):
+        return [
+            (one["kind"], one["what"], one["results"])
+            for one in program.run("audit", "--json", *options).json["changes"]
+        ]
+
+    changes = listed()
+    assert changes == [
+        ("exec", "API_TOKEN=*** printf 'out%s' put", {"ok": ["a", "b"]}),
+        ("push", "hosts.ini → copy", {"ok": ["a"]}),
+        ("job", "1: exit 3", {"failed": ["b"]}),
+        ("exec", "false", {"failed": ["a"], "unreachable": ["b"]}),
+        ("exec", "touch began; sleep 3", {"started": ["a"]}),
+    ]
+    assert listed("--failed", "-w", "a") == [changes[3]]
+    assert listed("--kind", "push", "--since", "1h") == [changes[1]]
+    assert listed("--limit", "1") == changes[4:]
+    assert listed("--user", "nobody-else") == []
+    assert program.run("audit", "export").stdout.splitlines()[-1].split("\t")[1] != "-"
+
+
+def test_witnesses_reveal_truncation_deletion_and_rewriting(grid):
+    program, a, b = grid
+    for word in ("one", "two", "three"):
+        program.run("exec", "--", f"echo {word}")
+    (path,) = program.state.glob("gridtui/audit/*.log")
+    original = path.read_bytes()
+    (log,) = verify(program, 0)["logs"]
+    assert (log["entries"], log["signed"], log["witnessed"], log["witnesses"]) == (6, 6, 6, ["a", "b"])
+
+    def problems():
+        verify(program, 0, "--offline")
+        return [(one["kind"], one["entry"]) for one in verify(program, 1)["logs"][0]["problems"]]
+
+    b.stop()
+    assert list(verify(program, 4)["unreachable"]) == ["b"]
+    path.write_bytes(b"".join(original.splitlines(keepends=True)[:4]))
+    assert problems() == [("truncated", 5)]
+    path.unlink()
+    assert problems() == [("truncated", 1)]
+    path.write_bytes(original)
+    rewrite_log(path, a.identity, "echo two", "echo 2")
+    program.run("exec", "--", "echo later entries hide nothing")
+    assert problems() == [("rewritten", 3)]
+
+
+def test_a_node_cannot_frame_a_user(grid, tmp_path):
+    program, _, b = grid
+    program.run("exec", "--", "true")
+    statement = f"{verify(program, 0)['logs'][0]['log']} 2 {'0' * 64}"
+    signature = sign(keygen(tmp_path / "own"), f"{statement}\n")
+    with (b.home / WITNESS).open("a") as file:
+        file.write(f"\x1b[2J\n{statement} {signature}\n{statement} AAAA\n")
+    report = verify(program, 1)
+    assert (report["false_witnesses"], report["logs"][0]["problems"]) == (["b"], [])
+
+
+def test_witnesses_and_signatures_can_be_turned_off(grid):
+    program, a, _ = grid
+    program.env["GRIDTUI_CONFIG"] = str(program.settings('[audit]\nwitness = false\nkey = "none"\n'))
+    program.run("exec", "--", "true")
+    done = program.run("audit", "verify")
+    assert done.status == 0 and "the entries after 0 are not signed" in done.stderr
+    assert not (a.home / WITNESS).exists()
+
+
+def test_an_unwritable_log_is_reported_and_stops_nothing(grid):
+    program = grid[0]
+    (program.state / "gridtui").mkdir()
+    (program.state / "gridtui/audit").touch()
+    done = program.run("exec", "--", "true")
+    assert done.status == 0 and done.stderr.count("change missing from the audit log") == 1
