@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import time
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -10,6 +11,8 @@ import pytest
 from textual.pilot import Pilot
 
 from gridtui import exec as execs
+from gridtui.audit import AuditRecord
+from gridtui.audit import log as audit_log
 from gridtui.errors import UsageError
 from gridtui.exec import ExecResult, ExecStatus, Task, log
 from gridtui.playbooks.artefacts import StoredRun
@@ -347,7 +350,7 @@ async def test_tabs() -> None:
         await opened(pilot, app, "drained")
         await pilot.press("v", "v")
         await until(pilot, lambda: "drained" not in screen_text(app) and "hostname" in screen_text(app))
-        await pilot.press("V", "V", "V")
+        await pilot.press("V", "V", "V", "V")
         await until(pilot, lambda: "drained" in screen_text(app) and "hostname" not in screen_text(app))
 
 
@@ -672,3 +675,19 @@ async def test_dry_runs_change_nothing_and_queued_jobs_do_not_run() -> None:
         assert screen_text(app).count("would change") == 2 and "changed" not in screen_text(app)
         running = activity.select_entries(app.context.activity.entries(), "running")
         assert [entry.description for entry in running] == ["5 train", "2[] render"]
+
+
+async def test_the_audit_log_adds_changes_from_outside_the_dashboard() -> None:
+    app = make_dashboard(FakeFleet(4, settings=FREE))
+    names = list(app.context.fleet.nodes)
+    audit_log.append([AuditRecord("provision", "profile gpu", {"changed": names[:1], "failed": names[1:2]})])
+    log.write(Task("uptime"), [ExecResult(names[2], ExecStatus.OK, 0)], time.time(), ())
+    audit_log.append([AuditRecord("exec", "uptime", {"ok": names[2:3]})])
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        await opened(pilot, app, "provision profile gpu")
+        entries = sorted(app.context.activity.entries(), key=lambda entry: entry.kind)
+        assert [(one.kind, one.description, one.failed) for one in entries] == [
+            ("audit", "provision profile gpu", (names[1],)),
+            ("exec", "uptime", ()),
+        ]

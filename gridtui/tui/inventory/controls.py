@@ -37,6 +37,8 @@ class InventoryControls:
         self._written: list[tuple[InventoryPatch, Sequence[str]]] = []
         self._discovered = False
         """Whether the nodes are the targets of Prometheus."""
+        if hasattr(self._fleet, "on_members_changed"):  # not in a replay
+            self._fleet.on_members_changed = self.reload
         if (reader := getattr(self._fleet, "prometheus", None)) and reader.inventory:  # a replay has no source
             self._discovered, reader.reload = True, self.reload
 

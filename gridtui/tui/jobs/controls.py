@@ -69,7 +69,7 @@ def toggle_drain(context: DashboardContext, node: str, on_message: MessageCallba
     """Drain a node, or undrain it if it is drained or quarantined. The change is then forwarded to the node's engines."""
     queue, page, engines = context.queue, context.app.screen, ""
     known = queue.availability.get(node)
-    drain = known is None or not (known.drained or known.quarantined)
+    drain = known is None or not (known.drained or known.quarantined or known.wrong_results)
     with queue.reading():
         host = context.fleet.nodes.get(node)
         engines = " or ".join(one for one in queue.jobs.engine_names() if one != "ssh" and accepts_engine(host, one))

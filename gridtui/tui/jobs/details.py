@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from ...jobs.model import ENDED, AfterCondition, Attempt, Idle, Job, SandboxLevel, Spec
+from ...jobs.model import ENDED, AfterCondition, Attempt, Idle, Job, ResultVerdict, SandboxLevel, Spec
 from ...jobs.results import format_files
-from ...jobs.summaries import format_engine, format_options, format_requeues, notable_engine
+from ...jobs.summaries import describe_verification, format_engine, format_options, format_requeues, notable_engine
 from ...model import size as in_bytes
 from ..kit import text
 from ..kit.text import Span, StyledText, format_elapsed
@@ -108,6 +108,8 @@ def format_result(attempt: Attempt) -> Span:
         return str(attempt.cause), "warning" if attempt.cause in ("cancelled", "evicted", "refused") else "critical"
     if attempt.exit is None:
         return "lost", "critical"
+    if attempt.verdict:
+        return str(attempt.verdict), "critical" if attempt.verdict is ResultVerdict.WRONG else "ok"
     return f"exit {attempt.exit}", "critical" if attempt.exit else "ok"
 
 
@@ -158,6 +160,8 @@ def format_requirements(spec: Spec, cells: int, engine: str = "") -> list[Styled
         lines += _labelled_lines("placement", "fills one node before the next", cells)
     if spec.retries:
         lines += _labelled_lines("retries", str(spec.retries), cells)
+    if spec.verify:
+        lines += _labelled_lines("verify", describe_verification(spec.verify), cells)
     if spec.labels:
         lines += _labelled_lines("labels", ", ".join(f"{name}={value}" for name, value in spec.labels.items()), cells)
     if spec.env:

@@ -36,11 +36,14 @@ STATUS_STYLES: Mapping[str, tuple[str, str]] = {
     "closed": ("●", "ok"),
     "lost": ("▲", "critical"),
     "done": ("●", "ok"),
+    **dict.fromkeys(("confirmed", "unchanged", "opened"), ("●", "ok")),
+    **dict.fromkeys(("started", "unknown"), ("·", "dim")),
     "refused": ("✖", "critical"),
 }
 """The glyph and style role for the statuses of all activity kinds."""
 OK_STATUSES = frozenset(
     {"ok", "changed", playbook_text.WOULD_CHANGE, "matching", "succeeded", "closed", "done", "open", "stopped"}
+    | {"confirmed", "unchanged", "opened"}
 )
 """Statuses that need no retry."""
 _TIME_WIDTH, _KIND_WIDTH, _COUNT_WIDTH, _DURATION_WIDTH = 9, 9, 10, 7
@@ -61,6 +64,8 @@ class ActivityKind(StrEnum):
     CUSTOM = "custom"
     CHANGE = "change"
     """A manual change, such as a signal, a drain or a cancelled job."""
+    AUDIT = "audit"
+    """A change that only an audit log has: from the command line, a script or another user."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,7 @@
-"""Collect activity entries from this dashboard, the joblog, stored playbook runs, the job queue and other dashboards."""
+"""Collect activity entries from the audit logs, and from the sources that have more detail on this user's own changes.
+
+Those are this dashboard, the joblog, stored playbook runs, the job queue and other dashboards.
+"""
 
 from __future__ import annotations
 
@@ -6,11 +9,13 @@ import asyncio
 import contextlib
 import os
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
+from ...audit import AuditRecord
+from ...audit import log as audit_log
 from ...errors import GridtuiError
 from ...exec import Task
 from ...exec import log as joblog
@@ -36,6 +41,10 @@ MAX_OUTPUT_BYTES = 64 << 20
 """The limit for all command output in memory. The newest command always keeps its output."""
 MAX_SUBMISSIONS = 50
 """Per group: running, waiting, ended."""
+AUDIT_BYTES = 256 << 10
+"""Read from the end of each audit log."""
+CLOCK_MARGIN = 2.0
+"""Seconds by which two sources may disagree on the time of one change."""
 POLL_INTERVAL = 2.0
 """Minimum seconds between two polls."""
 POLL_BACKOFF = 20
@@ -55,6 +64,7 @@ class ActivityLog:
         """The entries from the joblog and from stored playbook runs, with their paths."""
         self._stored_entries: Sequence[Activity] = ()
         """The entries from the activity file, including this dashboard's."""
+        self._audited: Sequence[Activity] = ()
         self._saved_keys: set[tuple[object, ...]] = set()
         self._save_task: asyncio.Task[None] | None = None
         self._state: tuple[object, ...] = ()
@@ -164,6 +174,7 @@ class ActivityLog:
         if state != self._state:
             self._state = state  # set first, so that a damaged file is reported once
             self._logged, self._logged_entries, self._stored_entries = await asyncio.to_thread(self._read_files)
+            self._audited = await asyncio.to_thread(_read_audit_entries)
         return changed
 
     def _read_files(self) -> tuple[Sequence[joblog.LoggedRun], Sequence[tuple[Path, Activity]], Sequence[Activity]]:
@@ -187,6 +198,8 @@ class ActivityLog:
             found += [(folder / name / "outcomes.json").exists() for name in names if (folder / name).is_dir()]
         with contextlib.suppress(FileNotFoundError):
             found.append(activity.storage_path().stat().st_mtime_ns)
+        with contextlib.suppress(FileNotFoundError):
+            found += [path.stat().st_size for path in audit_log.list_logs()]
         return tuple(found)
 
     # ---- entries ----
@@ -201,6 +214,7 @@ class ActivityLog:
             entry for place, entry in self._logged_entries if place not in own and not self._is_running_here(entry)
         ]
         entries += [entry for entry in self._stored_entries if activity.entry_key(entry) not in known]
+        entries += _without_duplicates(self._audited, entries)
         return entries + [_submission_entry(item) for item in self._jobs]
 
     def _own_entries(self) -> list[Activity]:
@@ -226,6 +240,8 @@ class ActivityLog:
             statuses = source.statuses()
         elif isinstance(source, joblog.LoggedRun):
             statuses = {item.node: str(item.status) for item in source.outcomes}
+        elif isinstance(source, AuditRecord):
+            return source.results
         elif entry.kind is ActivityKind.PLAYBOOK:
             statuses = _stored_statuses(cast("StoredRun", source))
         elif dict(entry.status_counts).keys() == {"done", "failed"}:
@@ -281,6 +297,44 @@ def operation_from_log(logged: joblog.LoggedRun) -> ExecOperation:
     operation.duration = _longest(logged)
     operation.output_missing, operation.log = True, logged.path
     return operation
+
+
+def _read_audit_entries() -> list[Activity]:
+    """Omits this user's jobs, which the queue lists."""
+    own = audit_log.own_path().stem
+    records = [
+        one for one in audit_log.read_records(AUDIT_BYTES) if one.results and (one.log, one.kind) != (own, "job")
+    ]
+    return [
+        Activity(
+            ("audit", one.log, one.start or one.number),
+            ActivityKind.AUDIT,
+            f"{one.kind} {one.what}",
+            one.time,
+            tuple(one.nodes),
+            len(one.nodes),
+            one.seconds,
+            status_counts=count_statuses(status for status, names in one.results.items() for _ in names),
+            failed=tuple(one.failed),
+            user=one.user,
+            note="" if one.log == own else f"by {one.user}",
+            source=one,
+        )
+        for one in records[-MAX_ENTRIES:]
+    ]
+
+
+def _without_duplicates(audited: Iterable[Activity], entries: Sequence[Activity]) -> Iterator[Activity]:
+    """Omit this user's audit entries that another source has: at the same time, on the same nodes or more."""
+    for one in audited:
+        begin, end = one.started - CLOCK_MARGIN, one.started + (one.seconds or 0.0) + CLOCK_MARGIN
+        overlapping = (
+            other
+            for other in entries
+            if other.started <= end and (other.running or other.started + (other.seconds or 0.0) >= begin)
+        )
+        if one.note or not any(set(one.names).issubset(other.names) for other in overlapping):
+            yield one
 
 
 def _longest(logged: joblog.LoggedRun) -> float:
