@@ -19,7 +19,7 @@ from .lab import Lab, narrate
 HERE = Path(__file__).parent
 NODES = 3
 LONGEST = (
-    *("rack", "guard", "roles", "network_access", "logins", "node_setup", "sshd_socket", "mesh", "provision"),
+    *("rack", "guard", "roles", "owners", "network_access", "logins", "node_setup", "sshd_socket", "mesh", "provision"),
     *("examples", "playbooks", "sandboxes", "updates", "ids", "sshd"),
 )
 """The longest test modules, longest first. They start first, so that all workers end at about the same time."""
