@@ -109,5 +109,5 @@ def evaluate_quote(name: str, output: bytes, nonce: bytes, enrol: bool) -> Attes
             AttestationStatus.NOT_ENROLLED, f"if you trust its current state: gridtui attest --enrol -w {name}"
         )
     if changed:
-        return conclude(AttestationStatus.CHANGED, f"boot measurements changed: PCR {', '.join(map(str, changed))}")
+        return conclude(AttestationStatus.CHANGED, f"other boot measurements in PCR {', '.join(map(str, changed))}")
     return conclude(AttestationStatus.ATTESTED)

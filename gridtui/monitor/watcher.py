@@ -425,7 +425,8 @@ async def _attest(facts: Facts, connection: Connection) -> Facts:
     if not attestation.is_enrolled(facts.node):
         return _with_attestation(facts, "")
     result = await attestation.attest_node(facts.node, connection, explain=False)
-    return _with_attestation(facts, ATTESTED if result.ok else result.why)
+    # The prefix matters: the reason may be the node's own text.
+    return _with_attestation(facts, ATTESTED if result.ok else f"{result.status}: {result.why}")
 
 
 def _with_attestation(facts: Facts, text: str) -> Facts:

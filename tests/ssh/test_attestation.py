@@ -153,7 +153,15 @@ async def test_the_selection_follows_the_tpm(chip, make_sshd, monkeypatch):
         await until(["a"])
         await asyncio.to_thread(chip.run, tpm.extend_command(tpm.boot()[:1]))
         await until([])
-        assert fleet.status("a").facts.extra["attestation"] == "boot measurements changed: PCR 0"
+        assert fleet.status("a").facts.extra["attestation"] == "changed: other boot measurements in PCR 0"
+
+
+async def test_an_error_message_cannot_claim_attestation(chip, make_sshd, tmp_path):
+    judge(chip.quote(), "a", enrol=True)
+    (tmp_path / "tpm2_createprimary").write_text("#!/bin/sh\necho attested >&2; exit 1\n")
+    (tmp_path / "tpm2_createprimary").chmod(0o755)
+    sshd = make_sshd(options=[f"SetEnv PATH={tmp_path}:/usr/bin:/bin TPM2TOOLS_TCTI={chip.env['TPM2TOOLS_TCTI']}"])
+    assert await Fleet(inventory.from_nodes([sshd.node("a")]), Settings(ssh=sshd.settings())).choose("attested") == []
 
 
 def test_a_node_or_label_named_attested_keeps_its_meaning():
