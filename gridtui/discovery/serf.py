@@ -11,6 +11,7 @@ import os
 import re
 import signal
 import subprocess
+import tempfile
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
@@ -18,7 +19,7 @@ from typing import Any
 
 from .. import inventory as inventories
 from ..errors import GridtuiError, InventoryError
-from ..inventory import Inventory, loader
+from ..inventory import Inventory
 from ..inventory.gridtui_vars import ATTESTED, FACTS, LABEL
 from ..inventory.sources import serf_seeds
 from ..metrics import METRICS
@@ -50,58 +51,40 @@ def refresh_sources(paths: Sequence[Path], settings: SshSettings) -> list[str]:
 
 def _refresh(path: Path, static: Sequence[Path], declared: Inventory, settings: SshSettings) -> str:
     source, seeds = f"serf:{serf_seeds(path)}", _parse_seeds(path)
-    before = path.read_text("utf-8") if path.exists() else ""
-    known = dict(inventories.load([*static, path]).nodes) if before else dict(declared.nodes)
-    # Through an inventory, so that a named member gets the variables of `all` and `serf`.
-    stubs = {name: variables for name, variables in seeds.items() if name not in declared.nodes}
-    named = {
-        name: Node(name, own["ansible_host"], own.get("ansible_port"), own.get("ansible_user"))
-        for name, own in stubs.items()
-    }
-    if stubs and not declared.dynamic:
-        draft = {name: {**own, **_known_address(known.get(name), own)} for name, own in stubs.items()}
-        named = dict(
-            loader.parse(
-                [*static, path], {path.resolve(): json.dumps({"serf": {"hosts": draft}}).encode()}
-            ).inventory.nodes
-        )
-    first = [named.get(name) or declared.nodes[name] for name in seeds]
+    files.ensure_state_dir()
+    with files.translate_errors(path, "be read"):
+        path.parent.mkdir(mode=0o700, exist_ok=True)
+        before = path.read_text("utf-8", "replace") if path.exists() else ""
+    known = inventories.load([*static, path]).nodes if before else {}
+    new = {name: variables for name, variables in seeds.items() if name not in known and name not in declared.nodes}
+    named = {**(_load_seeds(new, static, path) if new else {}), **known, **declared.nodes}
     others = [node for name, node in known.items() if name not in seeds and "serf_alive" in node.groups]
     errors: list[str] = []
-    answer = _ask_members(first, settings, errors) or _ask_members(others[:MAX_FALLBACKS], settings, errors)
-    if answer is None:
-        if not before:
-            raise InventoryError(
-                f"no member answers: {errors[0]}", file=source, hint="`gridtui playbook run gossip` installs Serf"
-            )
+    answer = _ask_members([named[name] for name in seeds], settings, errors)
+    answer = answer or _ask_members(others[:MAX_FALLBACKS], settings, errors)
+    if answer is None and before:
         return f"{source}: no member answers, using the last known members: {errors[0]}"
+    if answer is None:
+        hint = "`gridtui playbook run gossip` installs Serf"
+        raise InventoryError(f"no member answers: {errors[0]}", file=source, hint=hint)
     asked, members = answer
     user = next((own["ansible_user"] for own in seeds.values() if "ansible_user" in own), "")
-    document, skipped = build_document(
-        members, declared, user, loopback=asked.local or asked.address.startswith("127.")
-    )
+    document, skipped = build_document(members, declared, user, asked.local or asked.address.startswith("127."))
     if (text := json.dumps(document, indent=1) + "\n") != before:
-        files.ensure_state_dir()
-        with files.translate_errors(path, "be written"):
-            path.parent.mkdir(mode=0o700, exist_ok=True)
         files.write(path, text)
-    return (
-        f"{source}: skipped members with an invalid name or address: {clean(', '.join(skipped), 200)}"
-        if skipped
-        else ""
-    )
+    names = clean(", ".join(skipped), 200)
+    return names and f"{source}: skipped members with an invalid name or address: {names}"
 
 
-def _known_address(node: Node | None, own: Mapping[str, Any]) -> dict[str, Any]:
-    """A member's name need not resolve, once another member has reported its address."""
-    return (
-        {
-            "ansible_host": node.address,
-            **({"ansible_port": node.port} if node.port and "ansible_port" not in own else {}),
-        }
-        if node
-        else {}
-    )
+def _load_seeds(seeds: Mapping[str, object], static: Sequence[Path], path: Path) -> Mapping[str, Node]:
+    """Load named members that no source lists yet, so that they get the variables of `all` and `serf`."""
+    with (
+        files.translate_errors(path, "be written"),
+        tempfile.NamedTemporaryFile(suffix=".json", dir=path.parent) as file,
+    ):
+        file.write(json.dumps({"serf": {"hosts": seeds}}).encode())
+        file.flush()
+        return inventories.load([*static, Path(file.name)]).nodes
 
 
 def _parse_seeds(path: Path) -> dict[str, dict[str, Any]]:
@@ -190,7 +173,7 @@ def build_document(
         groups[f"serf_{status}"][name] = None
         for word in (*tags.get("groups", "").split(","), *(f"{key}_{value}" for key, value in labels.items())):
             group = re.sub(r"\W", "_", word.strip(), flags=re.ASCII)
-            is_reserved = re.match(r"(all|ungrouped|serf|serf_.*)$", group) or declared.groups.get(group)
+            is_reserved = re.match(r"(all|ungrouped|plugin|serf|serf_.*)$", group) or declared.groups.get(group)
             if _TAG.fullmatch(group) and not is_reserved:
                 groups.setdefault(group, {})[name] = None
     return {"serf": {"hosts": hosts}, **{group: {"hosts": names} for group, names in groups.items()}}, skipped

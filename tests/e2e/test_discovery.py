@@ -40,7 +40,14 @@ def test_tags_become_labels_and_groups_but_override_nothing():
     declared = inventory.from_nodes([Node("db", "db", groups=("secret",), labels={"owner": "ann"})])
     members = [
         member("db", owner="eve", site="x"),
-        member("b", "failed", "[2001:db8::1]", role="gpu-box", groups="render, secret,all,serf_alive", ssh_port="2222"),
+        member(
+            "b",
+            "failed",
+            "[2001:db8::1]",
+            role="gpu-box",
+            groups="render, secret,all,plugin,serf_alive",
+            ssh_port="2222",
+        ),
         member("c", ssh_host="-oProxyCommand=x", site="{{ 1 }}", load="0", attested="true", serf="x", ssh_port="99999"),
         *(member(name) for name in ("{{ 1 }}", "web[1:9]", "-x", "attested", "a\n")),
         *(member("left", "left"), member("metadata", address="169.254.169.254"), member("here", address="127.0.0.1")),
@@ -86,7 +93,7 @@ def test_the_variable_may_mix_files_and_sources(monkeypatch):
 
 
 def test_any_member_answers_and_host_keys_are_verified(agent, tmp_path):
-    source = f"serf:{agent.address}:1,{agent.user}@{agent.address}:{agent.port}"
+    source = f"serf:127.0.0.77:1,{agent.user}@{agent.address}:{agent.port}"
     with Program(tmp_path) as program:
         login = {
             "ansible_ssh_private_key_file": str(agent.identity),
@@ -150,3 +157,18 @@ def test_mdns_hosts_are_added_only_when_confirmed(tmp_path):
         assert discover("--yes") == {"nas": "known", "pi": "added"} and path.read_text().startswith("# mine\n")
         nodes = program.run("inventory", "list", "--json", "-w", "@discovered").json["nodes"]
         assert [(one["name"], one["address"], one["port"]) for one in nodes] == [("pi", "192.0.2.7", 2222)]
+
+
+def test_a_source_combines_with_a_script(agent, tmp_path):
+    agent.announce()
+    login = {
+        "ansible_ssh_private_key_file": str(agent.identity),
+        "ansible_ssh_common_args": f"-o UserKnownHostsFile={agent.known_hosts}",
+    }
+    document = {"all": {"hosts": ["scripted"], "vars": login}, "_meta": {"hostvars": {}}}
+    (tmp_path / "script").write_text(f"#!/bin/sh\necho '{json.dumps(document)}'\n")
+    (tmp_path / "script").chmod(0o755)
+    with Program(tmp_path) as program:
+        done = program.run("-i", "script", "-i", f"serf:{agent.address}:{agent.port}", "inventory", "list", "--json")
+        assert done.status == 0, done
+        assert {node["name"] for node in done.json["nodes"]} == {"scripted", "a"}
