@@ -167,6 +167,7 @@ def _expand_range(inside: str, pattern: str) -> list[str]:
 
 _NUMBERED = re.compile(r"([A-Za-z._-]*)(\d{1,15})([A-Za-z._-]*)", re.ASCII)
 """A name with one number in it."""
+_FOLDABLE = re.compile(r"[\w.:+-]{1,255}", re.ASCII)
 _BRACKET = re.compile(r"\[([^\[\]]*)\]")
 _PIECE = re.compile(r"\s*([0-9]{1,15})(?:\s*-\s*([0-9]{1,15})(?:/([0-9]{1,6}))?)?\s*", re.ASCII)
 
@@ -205,9 +206,9 @@ def fold(names: Iterable[str]) -> str:
         return "".join(known)
     from ClusterShell.NodeSet import RESOLVER_NOGROUP, NodeSet
 
-    # ClusterShell accepts non-ASCII digits and treats `%` specially, so such names are not folded.
-    plain = [name for name in known if name.isascii() and "%" not in name]
-    odd = [name for name in known if not (name.isascii() and "%" not in name)]
+    # ClusterShell accepts non-ASCII digits and treats `%` and brackets specially, so such names are not folded.
+    plain = [name for name in known if _FOLDABLE.fullmatch(name)]
+    odd = [name for name in known if not _FOLDABLE.fullmatch(name)]
     folded = [str(NodeSet.fromlist(_merge_ranges(plain), resolver=RESOLVER_NOGROUP))] if plain else []
     return ",".join([*folded, *odd])
 

@@ -16,6 +16,7 @@ from gridtui.audit.signer import SshSigner
 from gridtui.audit.verification import AllowedSigners, check_log, import_log
 from gridtui.audit.witnesses import choose_witnesses
 from gridtui.errors import SettingsError, UsageError
+from gridtui.inventory import fold
 from gridtui.model import Node
 from gridtui.settings import AuditSettings
 
@@ -178,3 +179,7 @@ def test_witnesses_belong_to_different_owners():
     nodes = [Node(f"n{number}", "x", labels={"owner": owner}) for number, owner in enumerate("aaaaaaaabc")]
     assert sorted(one.owner for one in choose_witnesses([*nodes, Node("here", "x", local=True)])) == ["a", "b", "c"]
     assert len(choose_witnesses(nodes[:8])) == 3
+
+
+def test_node_names_of_a_foreign_log_can_be_folded():
+    assert fold(["a[", "@z", "n1", "x y", "n2"]) == "n[1-2],a[,@z,x y"
