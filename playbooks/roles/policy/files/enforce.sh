@@ -99,7 +99,7 @@ fail() {
 
 case ${1-} in
     check) check ;;
-    log) shift && exec journalctl --identifier=gridtui-job --identifier=gridtui-policy "$@" ;;
+    log) shift && exec journalctl "$@" SYSLOG_IDENTIFIER=gridtui-job + _SYSTEMD_UNIT=gridtui-policy.service ;; # any login can use an identifier
     enforce) while :; do enforce; sleep $INTERVAL; done ;;
     release) release '' ;;
     *) fail 'usage: gridtui-policy check | log [OPTIONS OF journalctl]' ;;
