@@ -133,7 +133,9 @@ def test_the_event_log_is_read_like_tpm2_eventlog_and_may_be_damaged(chip):
 
 async def test_the_selection_follows_the_tpm(chip, make_sshd, monkeypatch):
     monkeypatch.setattr(watcher, "ATTEST_INTERVAL", 0.5)
-    sshd = make_sshd(options=["SetEnv " + " ".join(f"{name}={value}" for name, value in chip.env.items())])
+    sshd = make_sshd(
+        options=[f"SetEnv HOME={chip.folder} " + " ".join(f"{name}={value}" for name, value in chip.env.items())]
+    )
     fleet = Fleet(inventory.from_nodes([sshd.node("a"), sshd.node("b")]), Settings(ssh=sshd.settings()))
 
     async def until(selected):
@@ -160,7 +162,9 @@ async def test_an_error_message_cannot_claim_attestation(chip, make_sshd, tmp_pa
     judge(chip.quote(), "a", enrol=True)
     (tmp_path / "tpm2_createprimary").write_text("#!/bin/sh\necho attested >&2; exit 1\n")
     (tmp_path / "tpm2_createprimary").chmod(0o755)
-    sshd = make_sshd(options=[f"SetEnv PATH={tmp_path}:/usr/bin:/bin TPM2TOOLS_TCTI={chip.env['TPM2TOOLS_TCTI']}"])
+    sshd = make_sshd(
+        options=[f"SetEnv HOME={tmp_path} PATH={tmp_path}:/usr/bin:/bin TPM2TOOLS_TCTI={chip.env['TPM2TOOLS_TCTI']}"]
+    )
     assert await Fleet(inventory.from_nodes([sshd.node("a")]), Settings(ssh=sshd.settings())).choose("attested") == []
 
 
