@@ -11,13 +11,15 @@ from .program import Program
 
 WITNESS = ".local/state/gridtui/witness"
 
+pytestmark = pytest.mark.timeout(180)
+
 
 @pytest.fixture
 def grid(tmp_path):
     key = keygen(tmp_path / "key")
     with Program(tmp_path) as program, Sshd(tmp_path / "a", identity=key) as a, Sshd(tmp_path / "b", identity=key) as b:
         program.env["GRIDTUI_INVENTORY"] = str(
-            program.inventory(f"{a.inventory_line('a')}\n{b.inventory_line('b')}\n", "hosts.ini")
+            program.inventory(f"{a.inventory_line('a')}\n{b.inventory_line('b')} gridtui_slots=1\n", "hosts.ini")
         )
         yield program, a, b
 
@@ -36,7 +38,7 @@ def test_changes_are_listed_without_output_or_secrets(grid):
     program.run("job", "submit", "--wait", "--where", "b", "--env", "X=hunter2", "--", "exit 3")
     b.stop()
     program.run("exec", "--", "false")
-    killed = program.start("exec", "-w", "a", "--", "touch began; sleep 3")
+    killed = program.start("exec", "-w", "a", "--", "touch began; sleep 20")
     while b"began" not in (text := next(program.state.glob("gridtui/audit/*.log")).read_bytes()):
         time.sleep(0.05)
     killed.send(signal.SIGKILL)
@@ -54,7 +56,7 @@ def test_changes_are_listed_without_output_or_secrets(grid):
         ("push", "hosts.ini → copy", {"ok": ["a"]}),
         ("job", "1: exit 3", {"failed": ["b"]}),
         ("exec", "false", {"failed": ["a"], "unreachable": ["b"]}),
-        ("exec", "touch began; sleep 3", {"started": ["a"]}),
+        ("exec", "touch began; sleep 20", {"started": ["a"]}),
     ]
     assert listed("--failed", "-w", "a") == [changes[3]]
     assert listed("--kind", "push", "--since", "1h") == [changes[1]]

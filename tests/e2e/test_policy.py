@@ -97,6 +97,7 @@ def test_an_invalid_line_closes_the_node(read, line):
     assert read(f"guests = bob\n{line}\n").startswith("invalid|0|0|0|invalid policy, line 2: ")
 
 
+@pytest.mark.timeout(180)
 def test_the_node_limits_refuses_and_evicts(tmp_path):
     policy = tmp_path / "policy"
     policy.write_text(f"guests = {getpass.getuser()}\ncpus = 1\nmemory = 1G\nwall = 2s\n")

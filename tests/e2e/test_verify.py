@@ -14,6 +14,8 @@ from .program import Program
 OWNERS = {"a1": "ann", "a2": "ann", "b": "bob", "c": "cy"}
 SQUARE = 'n=$((GRIDTUI_INDEX * GRIDTUI_INDEX)); [ "$GRIDTUI_NODE" != b ] || n=-1; echo $n'
 
+pytestmark = pytest.mark.timeout(180)
+
 
 @pytest.fixture
 def program(tmp_path):
