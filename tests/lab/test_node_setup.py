@@ -63,6 +63,8 @@ class Setup:
 @pytest.fixture(scope="module")
 def node(lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Setup]:
     with Program(tmp_path_factory.mktemp("setup")) as program:
+        # A witness's file is meant to outlast an undo.
+        program.env["GRIDTUI_CONFIG"] = str(program.settings("[audit]\nwitness = false\n"))
         node = Setup(lab, program)
         node.sh(LOG_SERVER, "node3")
         node.run_all()

@@ -45,6 +45,9 @@ class Case:
 
     proof: str
     extra: Mapping[str, Any] = field(default_factory=lambda: MappingProxyType({}))
+    prepare: str = "true"
+    """What the node's owner does first."""
+    clean_up: str = "true"
 
 
 # The image is the node's own busybox. Only the vfs storage driver works inside a container.
@@ -90,6 +93,11 @@ CASES = {
     "firewall": Case("nft list ruleset | grep -q 'policy drop'"),
     "ids": Case("fail2ban-client ping"),
     "updates": Case("dpkg -l unattended-upgrades | grep -q ^ii"),
+    "policy": Case(
+        "systemctl is-active gridtui-policy && gridtui-policy check",
+        prepare="mkdir -p /etc/gridtui; echo 'guests = grid' >/etc/gridtui/policy",
+        clean_up="rm /etc/gridtui/policy; rmdir --ignore-fail-on-non-empty /etc/gridtui",
+    ),
 }
 UNDOABLE = sorted(
     path.stem for path in (ROOT / "playbooks").glob("*.yml") if "# gridtui: can be undone" in path.read_text()
@@ -107,6 +115,7 @@ def sh(lab: Lab, node: str, command: str, *, user: str = "root", check: bool = T
 @pytest.mark.parametrize("name", ALONE)
 def test_a_playbook_is_repeatable_and_can_be_undone(lab: Lab, name: str) -> None:
     case = CASES.get(name, Case("true"))
+    sh(lab, "node1", case.prepare)
     before = sh(lab, "node1", STATE)
 
     would = play(lab, name, "--check", "--diff", hosts="node1", **case.extra)
@@ -127,6 +136,7 @@ def test_a_playbook_is_repeatable_and_can_be_undone(lab: Lab, name: str) -> None
     assert left.splitlines() == before.splitlines(), "what was there before is back"
     again = play(lab, name, hosts="node1", gridtui_undo=True, **case.extra)
     assert again.changed["node1"] == 0, again.output
+    sh(lab, "node1", case.clean_up)
 
 
 def test_base_completes_an_interrupted_installation(lab: Lab) -> None:
