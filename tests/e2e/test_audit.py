@@ -19,7 +19,9 @@ def grid(tmp_path):
     key = keygen(tmp_path / "key")
     with Program(tmp_path) as program, Sshd(tmp_path / "a", identity=key) as a, Sshd(tmp_path / "b", identity=key) as b:
         program.env["GRIDTUI_INVENTORY"] = str(
-            program.inventory(f"{a.inventory_line('a')}\n{b.inventory_line('b')} gridtui_slots=1\n", "hosts.ini")
+            program.inventory(
+                f"{a.inventory_line('a')}\n{b.inventory_line('b').strip()} gridtui_slots=1\n", "hosts.ini"
+            )
         )
         yield program, a, b
 
