@@ -1,7 +1,7 @@
 ---
 # First, because the service needs its program to lift the limits.
-- name: Stop the service
-  ansible.builtin.shell: "! systemctl is-active --quiet gridtui-policy.service || systemctl stop gridtui-policy.service"
+- name: Stop and disable the service
+  ansible.builtin.shell: "[ ! -e /etc/systemd/system/gridtui-policy.service ] || systemctl disable --now gridtui-policy.service"
   changed_when: false
   when: not ansible_check_mode
 
