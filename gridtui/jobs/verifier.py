@@ -27,23 +27,22 @@ from .routing import find_owners
 COMPARE_TIMEOUT = 600.0
 """Seconds."""
 _NOT_RUNNABLE = (126, 127)
-_FUNCTION_RESULT_BYTES = 4096
 
 
-def digest_result(spec: Spec, directory: Path, log: Path) -> str:
+def digest_result(spec: Spec, key: AttemptKey, directory: Path, log: Path) -> str:
     """Hash the names and contents of the outputs, or the log of a job without outputs. Blocks. Raises OSError."""
-    digest = hashlib.sha256()
-    is_function = FUNCTION_OUTPUTS[0] in spec.outputs
+    digest, own_file = hashlib.sha256(), ""
     if log.exists() and not spec.outputs:
         digest.update(_digest_file(log))
-    elif log.exists() and is_function:  # a short return value is the log's last line
-        with log.open("rb") as file:
-            file.seek(max(0, file.seek(0, os.SEEK_END) - _FUNCTION_RESULT_BYTES))
-            digest.update(file.read().partition(b"\ngridtui-result:")[2])
+    elif FUNCTION_OUTPUTS[0] in spec.outputs:
+        from .functions.results import read_inline, result_file
+
+        digest.update(repr(read_inline(log)).encode())
+        own_file = result_file(key)
     for parent, directories, files in sorted(os.walk(directory)):
         for path in (Path(parent, name) for name in sorted(directories + files)):
             name = path.relative_to(directory).as_posix()
-            if is_function and name.startswith(FUNCTION_OUTPUTS[0]):
+            if name == own_file:
                 name = ""  # contains the attempt's number
             content = (
                 b"l" + os.fsencode(path.readlink())
@@ -90,7 +89,7 @@ class ResultVerifier:
         key, spec, context = attempt.order.key, attempt.order.spec, self._context
         assert spec.verify
         try:
-            result = await asyncio.to_thread(digest_result, spec, self._logs.unverified(key), self._logs.log(key))
+            result = await asyncio.to_thread(digest_result, spec, key, self._logs.unverified(key), self._logs.log(key))
         except OSError as error:
             raise OutputError(f"cannot read {error.filename}: {error.strerror}") from error
         node = context.fleet.nodes.get(attempt.node)
@@ -153,10 +152,9 @@ class ResultVerifier:
 
     def conclude(self, key: AttemptKey, ballot: Ballot) -> None:
         """After a ballot is stored: delete the copies of an accepted result, and report nodes with wrong ones."""
-        if ballot.verdict is ResultVerdict.CONFIRMED:
-            for number in ballot.copies:
-                path = self._logs.unverified(replace(key, attempt=number))
-                asyncio.get_running_loop().run_in_executor(None, shutil.rmtree, path, True)
+        for number in ballot.copies:
+            path = self._logs.unverified(replace(key, attempt=number))
+            asyncio.get_running_loop().run_in_executor(None, shutil.rmtree, path, True)
         for node in {one.node for one in ballot.wrong}:
             with contextlib.suppress(StateError):
                 state = self._context.queue.node_restrictions().get(node)

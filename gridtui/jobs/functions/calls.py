@@ -405,7 +405,7 @@ def _read_outcomes(queue: str, jobs: Sequence[Job], pending: _PendingCalls) -> l
     logs, found = JobLogStore(queue), []
     for job in jobs:
         key, count = AttemptKey(queue, job.id, job.attempt), len(pending.futures[job.id])
-        log, file = logs.log(key), logs.outputs(key, pending.spec) / RESULTS / f"{job.id}.{job.attempt}"
+        log, file = logs.log(key), logs.outputs(key, pending.spec) / results.result_file(key)
         try:
             outcomes = results.read(log, file, pending.trust)
         except (JobError, OSError) as error:

@@ -23,7 +23,8 @@ from typing import Any, BinaryIO
 
 from ...errors import EngineError
 from ...model import clean
-from .on_node import MARK, MAX_INLINE_BYTES
+from ..model import AttemptKey
+from .on_node import MARK, MAX_INLINE_BYTES, RESULTS
 from .payload import is_own
 
 MAX_RESULT_BYTES = 4 << 30
@@ -144,11 +145,21 @@ def read_last_line(log: Path) -> str:
     return clean(next((line for line in reversed(_read_tail(log, 4096).splitlines()) if line.strip()), b""), 500)
 
 
-def _open_records(log: Path, file: Path) -> BinaryIO | None:
+def result_file(key: AttemptKey) -> str:
+    """Return the name of a long result among the outputs."""
+    return f"{RESULTS}/{key.id}.{key.attempt}"
+
+
+def read_inline(log: Path) -> bytes | None:
+    """Return the short result in a log, in base64. It takes precedence over the file."""
     _, mark, line = _read_tail(log, _TAIL_BYTES).rpartition(b"\n" + MARK)
+    return line.partition(b"\n")[0][: 2 * MAX_INLINE_BYTES] if mark else None
+
+
+def _open_records(log: Path, file: Path) -> BinaryIO | None:
     try:
-        if mark:
-            return io.BytesIO(base64.b64decode(line.partition(b"\n")[0][: 2 * MAX_INLINE_BYTES], validate=True))
+        if (inline := read_inline(log)) is not None:
+            return io.BytesIO(base64.b64decode(inline, validate=True))
     except binascii.Error:
         raise JobError("the result is damaged") from None
     try:

@@ -7,6 +7,7 @@ import sqlite3
 import pytest
 
 from gridtui.jobs.model import (
+    FUNCTION_OUTPUTS,
     AttemptKey,
     AttemptReport,
     Cause,
@@ -60,7 +61,7 @@ def test_the_digest_covers_names_contents_and_links_but_not_the_log(tmp_path):
             (path := tmp_path / str(number) / name).parent.mkdir(parents=True, exist_ok=True)
             path.symlink_to(content[1:]) if content.startswith("@") else path.write_text(content)
         (log := tmp_path / "log").write_text(str(number))
-        return digest_result(Spec("true", outputs=("*",)), tmp_path / str(number), log)
+        return digest_result(Spec("true", outputs=("*",)), AttemptKey("q", JobId(7), 1), tmp_path / str(number), log)
 
     trees = [
         {},
@@ -75,6 +76,35 @@ def test_the_digest_covers_names_contents_and_links_but_not_the_log(tmp_path):
     ]
     assert len({digest(*pair) for pair in enumerate(trees)}) == len(trees)
     assert digest(100, {"a": "1"}) == digest(101, {"a": "1"})
+
+
+GOOD, BAD = b"\ngridtui-result:R09PRA==\n", b"\ngridtui-result:QkFE\n"
+NOISE = b"late output\n" * 500
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "equal"),
+    [
+        ((b"a" + GOOD, None), (b"b" + GOOD + NOISE, None), True),
+        ((GOOD + NOISE, None), (BAD + NOISE, None), False),
+        ((GOOD, None), (GOOD + BAD, None), False),
+        ((b"", "7.1"), (NOISE, "7.2"), True),
+        ((b"", "7.1"), (BAD + NOISE, "7.2"), False),
+        ((b"", "7.1"), (b"", "8.2"), False),
+    ],
+    ids=["same value", "hidden values", "second value", "same file", "value overrides file", "file of another job"],
+)
+def test_the_digest_of_a_function_covers_what_the_caller_will_read(tmp_path, first, second, equal):
+    def digest(attempt, output, file):
+        (directory := tmp_path / str(attempt) / FUNCTION_OUTPUTS[0]).mkdir(parents=True)
+        if file:
+            (directory / file).write_text("long value")
+        (log := tmp_path / "log").write_bytes(output)
+        return digest_result(
+            Spec("true", outputs=FUNCTION_OUTPUTS), AttemptKey("q", JobId(7), attempt), directory.parent, log
+        )
+
+    assert (digest(1, *first) == digest(2, *second)) is equal
 
 
 def run_job(queue, results):
