@@ -691,3 +691,15 @@ async def test_the_audit_log_adds_changes_from_outside_the_dashboard() -> None:
             ("audit", "provision profile gpu", (names[1],)),
             ("exec", "uptime", ()),
         ]
+
+
+async def test_audit_entries_are_not_hidden_by_other_changes_at_the_same_time() -> None:
+    app = make_dashboard(FakeFleet(4, settings=FREE))
+    names = list(app.context.fleet.nodes)
+    audit_log.append([AuditRecord("push", f"file{number}", {"ok": names}) for number in range(3)])
+    log.write(Task("uptime"), [ExecResult(name, ExecStatus.OK, 0) for name in names], time.time(), ())
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        await opened(pilot, app, "push file0")
+        listed = sorted(one.description for one in app.context.activity.entries())
+        assert listed == ["push file0", "push file1", "push file2", "uptime"]

@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import os
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
@@ -324,17 +324,22 @@ def _read_audit_entries() -> list[Activity]:
     ]
 
 
-def _without_duplicates(audited: Iterable[Activity], entries: Sequence[Activity]) -> Iterator[Activity]:
-    """Omit this user's audit entries that another source has: at the same time, on the same nodes or more."""
+def _without_duplicates(audited: Iterable[Activity], entries: Sequence[Activity]) -> list[Activity]:
+    """Omit this user's audit entries that another source has: of the same kind and time, on the same nodes or more."""
+    found = []
     for one in audited:
+        kinds = (cast("AuditRecord", one.source).kind, ActivityKind.CHANGE, ActivityKind.CUSTOM)
         begin, end = one.started - CLOCK_MARGIN, one.started + (one.seconds or 0.0) + CLOCK_MARGIN
         overlapping = (
             other
             for other in entries
-            if other.started <= end and (other.running or other.started + (other.seconds or 0.0) >= begin)
+            if other.kind in kinds
+            and other.started <= end
+            and (other.running or other.started + (other.seconds or 0.0) >= begin)
         )
         if one.note or not any(set(one.names).issubset(other.names) for other in overlapping):
-            yield one
+            found.append(one)
+    return found
 
 
 def _longest(logged: joblog.LoggedRun) -> float:
