@@ -12,7 +12,7 @@ from ..errors import GridtuiError
 from ..model import Node
 from ..settings import Settings
 from . import log, witnesses
-from .entries import STARTED, AuditRecord, LogHead, group_by_status
+from .entries import STARTED, UNSIGNED, AuditRecord, LogHead, group_by_status
 from .signer import DISABLED, SshSigner
 
 if TYPE_CHECKING:
@@ -92,7 +92,7 @@ class AuditTrail:
     def export_log(self) -> bytes:
         """Sign this user's log up to its end if necessary, and return it. Blocks. Raises StateError."""
         lines = list(log.read_lines(log.own_path()))
-        if lines and lines[-1].endswith(b"\t-\n") and self._signer.sign(b"test"):
+        if lines and lines[-1].endswith(f"\t{UNSIGNED}\n".encode()) and self._signer.sign(b"test"):
             log.append([AuditRecord("export", "sign the earlier entries")], self._signer.sign)
             lines = list(log.read_lines(log.own_path()))
         return b"".join(lines)
@@ -102,7 +102,7 @@ class AuditTrail:
         try:
             # Shielded, so that a cancelled run still gets its entry.
             head = await asyncio.shield(asyncio.to_thread(log.append, records, self._signer.sign if signed else None))
-            if signed and head.signature == "-" and self._signer.key not in ("", DISABLED):
+            if signed and head.signature == UNSIGNED and self._signer.key not in ("", DISABLED):
                 warning = f"cannot sign the audit log with {self._signer.key}; fix: ssh-add, or correct audit.key"
         except GridtuiError as error:
             warning = f"change missing from the audit log: {error}"

@@ -23,7 +23,7 @@ from .entries import NAMESPACE, UNSIGNED, LogHead, parse_entry, split_line
 from .signer import SshSigner
 
 MAX_READERS = 16
-"""Nodes whose heads are in memory at once."""
+"""Witness files that are read at once."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,15 +38,14 @@ def choose_witnesses(nodes: Sequence[Node]) -> list[Node]:
     return list({node.name: node for node in (*one_per_owner.values(), *shuffled)}.values())[:PER_CHANGE]
 
 
-async def store_heads(pool: Pool, node: Node, heads: Sequence[LogHead]) -> bool:
-    """Return whether the node has stored the heads."""
+async def store_heads(pool: Pool, node: Node, heads: Sequence[LogHead]) -> None:
+    """Append the heads to the node's file. Failures are ignored: `audit verify` counts the witnesses."""
     from ..ssh import portable
 
     with contextlib.suppress(SshError, TimeoutError):
         async with asyncio.timeout(STORE_TIMEOUT):
             connection, lines = await pool.connect(node), b"".join(head.encode() for head in heads)
-            return not (await connection.run(f"exec {portable(_STORE)}", input=lines, limit=1024)).exit_status
-    return False
+            await connection.run(f"exec {portable(_STORE)}", input=lines, limit=1024)
 
 
 async def read_heads(pool: Pool, node: Node) -> list[LogHead]:
