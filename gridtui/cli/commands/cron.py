@@ -1,4 +1,4 @@
-"""`gridtui cron`: print, install and verify the crontab line for `gridtui check --changed`."""
+"""`gridtui cron`: print, install and verify the crontab line for `gridtui check --changed`, or a systemd timer."""
 
 from __future__ import annotations
 
@@ -7,34 +7,31 @@ import re
 import shlex
 import shutil
 import subprocess
-import sys
 from collections.abc import Iterator
-from itertools import pairwise
-from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
-from ... import __version__, amounts
-from ...errors import GridtuiError, SshError, UsageError
+from ... import amounts
+from ...errors import GridtuiError, UsageError
 from ...model import clean
-from .. import exits, output
-from ..base import CliContext, run, verb
-
-if TYPE_CHECKING:
-    from ...fleet import Fleet
+from .. import exits, invocation, output
+from ..base import CliContext, verb
 
 MARK = "# gridtui cron"
 """Shell comment that identifies the managed line."""
-PATH = "/usr/bin:/bin"
-"""Cron's default, see crontab(5)."""
-TIMEOUT = 10.0
 SCHEDULES = {
     "1m": "* * * * *",
     **{f"{minutes}m": f"*/{minutes} * * * *" for minutes in (2, 5, 10, 15, 30)},
     "1h": "0 * * * *",
     "1d": "0 7 * * *",
 }
+CALENDARS = {
+    **{f"{minutes}m": f"*:0/{minutes}" for minutes in (1, 2, 5, 10, 15, 30)},
+    "1h": "hourly",
+    "1d": "07:00",
+}
+"""The same schedules for systemd."""
 
 
 class _CronInterval(click.ParamType):  # type: ignore[type-arg]  # as in `cli.amounts`
@@ -63,54 +60,39 @@ class _CronInterval(click.ParamType):  # type: ignore[type-arg]  # as in `cli.am
     metavar="TIME",
     help=f"Set the check interval: {', '.join(SCHEDULES)}.",
 )
+@click.option("--systemd", is_flag=True, help="Use a systemd service and timer instead of the crontab.")
 @click.option("--install", is_flag=True, help="Add the line to your crontab, or replace the one added before.")
 @click.option("--remove", is_flag=True, help="Remove the line from your crontab.")
-def command(context: CliContext, every: str, install: bool, remove: bool) -> int:
+def command(context: CliContext, every: str, systemd: bool, install: bool, remove: bool) -> int:
     """Print the crontab line that runs `gridtui check --changed` with the current inventory, settings and state directory.
 
     Cron mails the output: nodes whose state changed. Other lines of the crontab are never changed.
+
+    With --systemd, the output goes to the journal. Installing and removing the units needs root or sudo.
     """
     if install and remove:
         raise UsageError("cannot combine --install and --remove")
+    if systemd:
+        from ..units import manage_check_units
+
+        return manage_check_units(context, "install" if install else "remove" if remove else "print", CALENDARS[every])
     if remove:
         _update_crontab("")
         return exits.OK
     fleet = context.fleet()
-    line = f"{SCHEDULES[every]} {_build_command(context, fleet)} {MARK}"
+    variables = [f"{name}={quote(value)}" for name, value in invocation.inherited_variables().items()]
+    argv = [*invocation.build_argv(context, fleet), "check", "--changed"]
+    line = " ".join([SCHEDULES[every], *variables, *map(quote, argv), MARK])
     if install:
         _update_crontab(line)
         for other, _ in check_lines(read_crontab()):
             if not is_managed(other):
                 output.warning(f"your crontab also calls gridtui in `{other}`; fix: crontab -e")
     output.data(line)
-    for text in run(_collect_warnings(fleet)):
-        output.note(f"note: {text}")
+    if not shutil.which("sendmail", path="/usr/sbin:/usr/lib:/usr/bin"):
+        output.note("note: no sendmail found: cron discards the output; fix: install a mail server, such as postfix")
+    invocation.note_locked_keys(fleet, "cron")
     return exits.OK
-
-
-def _build_command(context: CliContext, fleet: Fleet) -> str:
-    """Build a check command that does not depend on the current directory or environment."""
-    argv = _find_program()
-    for source in fleet.inventory.sources:
-        argv += ["-i", os.path.abspath(source)]
-    if context.config:
-        argv += ["-c", os.path.abspath(context.config)]
-    if context.host_keys:
-        argv += ["--host-keys", context.host_keys]
-    if context.monitor_source:
-        argv += ["--source", f"prometheus={fleet.prometheus.url}" if fleet.prometheus else "ssh"]
-    variables = [
-        f"{name}={quote(os.environ[name])}" for name in ("XDG_STATE_HOME", "XDG_CONFIG_HOME") if os.environ.get(name)
-    ]
-    return " ".join([*variables, *map(quote, argv), "check", "--changed"])
-
-
-def _find_program() -> list[str]:
-    """Return the invoked script, else the one beside the running Python, else `python -m gridtui`."""
-    for script in (Path(sys.argv[0]), Path(sys.executable).with_name("gridtui")):
-        if script.name == "gridtui" and os.access(script, os.X_OK):
-            return [os.path.abspath(script)]
-    return [sys.executable, "-P", "-m", "gridtui"]
 
 
 def quote(word: str) -> str:
@@ -118,41 +100,8 @@ def quote(word: str) -> str:
 
     The `%` is placed outside the quotes, so the command also works when pasted into a shell.
     """
-    if any(ord(char) < 32 for char in word):
-        raise UsageError(f"cannot put `{clean(word, 100)}` in a crontab: it contains control characters")
+    invocation.require_printable(word, "a crontab")
     return r"\%".join(shlex.quote(part) if part else "" for part in word.split("%"))
-
-
-async def _collect_warnings(fleet: Fleet) -> list[str]:
-    """Warn if cron cannot send mail, or if a node has no key that works without an agent."""
-    notes = []
-    if not shutil.which("sendmail", path="/usr/sbin:/usr/lib:/usr/bin"):
-        notes.append("no sendmail found: cron discards the output; fix: install a mail server, such as postfix")
-    remote = [node for node in fleet.nodes.values() if not node.local]
-    if remote and not fleet.prometheus:
-        from ...ssh.keys import Keyring
-        from ...ssh.route import RouteCache
-
-        os.environ.pop("SSH_AUTH_SOCK", None)  # as in cron
-        keyring, routes = Keyring(), RouteCache(fleet.settings.ssh)
-        locked = []
-        for node in remote:
-            try:
-                route = routes.route(node)
-            except SshError:
-                continue  # the check reports it
-            offer = await keyring.offer(
-                route.identities, certificates=route.certificates, only=route.identities_only, agent=route.agent
-            )
-            if not offer.pairs:
-                locked.append(node.name)
-        await keyring.close()
-        if locked:
-            notes.append(
-                f"cron has no SSH agent, and no key without a passphrase was found for {fleet.fold(locked)};"
-                " fix: use such a key, or name an agent's socket with IdentityAgent in ~/.ssh/config"
-            )
-    return notes
 
 
 def read_crontab() -> str:
@@ -199,7 +148,7 @@ def is_managed(line: str) -> bool:
 
 def check_lines(crontab: str) -> Iterator[tuple[str, str]]:
     """Yield each line that calls gridtui, with the reason why it fails in cron, or ''."""
-    path = PATH
+    path = invocation.PATH
     for line in crontab.splitlines():
         if found := re.match(r"\s*PATH\s*=\s*(.*?)\s*$", line):
             path = found[1].strip("\"'")
@@ -211,37 +160,8 @@ def check_lines(crontab: str) -> Iterator[tuple[str, str]]:
                 argv = list(lexer)
             except ValueError:
                 continue  # unclosed quote; sh reports it
-            for at, (word, after) in enumerate(pairwise(argv)):
-                if Path(word).name == "gridtui" and "=" not in word and after[:1] not in tuple("&|;<>()"):
-                    yield line, _diagnose(argv, at, path)
-                    break
-
-
-def _diagnose(argv: list[str], at: int, path: str) -> str:
-    """Return why cron cannot run the gridtui at `argv[at]`, or ''."""
-    start = at
-    if at and argv[at - 1] == "-m":
-        start = max((index for index, word in enumerate(argv[:at]) if not word.startswith("-")), default=0)
-    program, home = argv[start : at + 1], Path.home()
-    try:
-        done = subprocess.run(
-            [*program, "--version"],
-            env={"HOME": str(home), "PATH": path},
-            cwd=home,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            check=False,
-            timeout=TIMEOUT,
-        )
-    except (OSError, subprocess.TimeoutExpired) as error:
-        return f"cron cannot start {program[0]}: {getattr(error, 'strerror', None) or 'timed out'}"
-    version = done.stdout.decode("utf-8", "replace").strip()
-    if version != f"gridtui {__version__}":
-        return f"{program[0]} is {version or 'broken'}, and this is gridtui {__version__}"
-    for option, value in pairwise(argv[at:]):
-        if option in ("-i", "--inventory") and not (home / Path(value).expanduser()).exists():
-            return f"inventory {value} does not exist"
-    return ""
+            if invocation.locate_program(argv) is not None:
+                yield line, invocation.diagnose(argv, "cron", path)
 
 
 def _run_crontab(word: str, text: bytes = b"") -> subprocess.CompletedProcess[bytes]:
@@ -251,7 +171,7 @@ def _run_crontab(word: str, text: bytes = b"") -> subprocess.CompletedProcess[by
             input=text,
             capture_output=True,
             check=False,
-            timeout=TIMEOUT,
+            timeout=invocation.TIMEOUT,
             env={**os.environ, "LC_ALL": "C"},
         )
     except FileNotFoundError:

@@ -1,0 +1,126 @@
+"""The command line with which cron, systemd and monitoring systems call gridtui: how to build it and how to verify it."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Sequence
+from itertools import pairwise
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from .. import __version__
+from ..errors import SshError, UsageError
+from ..model import clean
+from . import output
+from .base import CliContext, run
+
+if TYPE_CHECKING:
+    from ..fleet import Fleet
+
+PATH = "/usr/bin:/bin"
+"""Cron's default, see crontab(5)."""
+TIMEOUT = 10.0
+
+
+def build_argv(context: CliContext, fleet: Fleet) -> list[str]:
+    """Return the program and its global options, independent of the current directory."""
+    argv = _find_program()
+    for source in fleet.inventory.sources:
+        argv += ["-i", os.path.abspath(source)]
+    if context.config:
+        argv += ["-c", os.path.abspath(context.config)]
+    if context.host_keys:
+        argv += ["--host-keys", context.host_keys]
+    if context.monitor_source:
+        argv += ["--source", f"prometheus={fleet.prometheus.url}" if fleet.prometheus else "ssh"]
+    return argv
+
+
+def _find_program() -> list[str]:
+    """Return the invoked script, else the one beside the running Python, else `python -m gridtui`."""
+    for script in (Path(sys.argv[0]), Path(sys.executable).with_name("gridtui")):
+        if script.name == "gridtui" and os.access(script, os.X_OK):
+            return [os.path.abspath(script)]
+    return [sys.executable, "-P", "-m", "gridtui"]
+
+
+def inherited_variables() -> dict[str, str]:
+    """Return the environment variables that locate the state directory and the settings, where they are set."""
+    return {name: os.environ[name] for name in ("XDG_STATE_HOME", "XDG_CONFIG_HOME") if os.environ.get(name)}
+
+
+def require_printable(word: str, place: str) -> None:
+    """Raise UsageError for a word that would break a line of a configuration file."""
+    if any(ord(char) < 32 for char in word):
+        raise UsageError(f"cannot put `{clean(word, 100)}` in {place}: it contains control characters")
+
+
+def note_locked_keys(fleet: Fleet, caller: str) -> None:
+    """Print a note if a node has no key that works without the agent of this login."""
+    if not fleet.prometheus and (locked := run(_find_locked_nodes(fleet))):
+        output.note(
+            f"note: {caller} has no SSH agent, and no key without a passphrase was found for {fleet.fold(locked)};"
+            " fix: use such a key, or name an agent's socket with IdentityAgent in ~/.ssh/config"
+        )
+
+
+async def _find_locked_nodes(fleet: Fleet) -> list[str]:
+    if not (remote := [node for node in fleet.nodes.values() if not node.local]):
+        return []
+    from ..ssh.keys import Keyring
+    from ..ssh.route import RouteCache
+
+    os.environ.pop("SSH_AUTH_SOCK", None)
+    keyring, routes = Keyring(), RouteCache(fleet.settings.ssh)
+    locked = []
+    for node in remote:
+        try:
+            route = routes.route(node)
+        except SshError:
+            continue  # the check reports it
+        offer = await keyring.offer(
+            route.identities, certificates=route.certificates, only=route.identities_only, agent=route.agent
+        )
+        if not offer.pairs:
+            locked.append(node.name)
+    await keyring.close()
+    return locked
+
+
+def locate_program(argv: Sequence[str]) -> int | None:
+    """Return the index of `gridtui` in a command line that calls it with arguments."""
+    for at, (word, after) in enumerate(pairwise(argv)):
+        if Path(word).name == "gridtui" and "=" not in word and after[:1] not in tuple("&|;<>()"):
+            return at
+    return None
+
+
+def diagnose(argv: Sequence[str], caller: str, path: str = PATH) -> str:
+    """Return why `argv` does not run this gridtui with existing files, or ''."""
+    if (at := locate_program(argv)) is None:
+        return f"{caller} does not call gridtui"
+    start = at
+    if at and argv[at - 1] == "-m":
+        start = max((index for index, word in enumerate(argv[:at]) if not word.startswith("-")), default=0)
+    program, home = argv[start : at + 1], Path.home()
+    try:
+        done = subprocess.run(
+            [*program, "--version"],
+            env={"HOME": str(home), "PATH": path},
+            cwd=home,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            check=False,
+            timeout=TIMEOUT,
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        return f"{caller} cannot start {program[0]}: {getattr(error, 'strerror', None) or 'timed out'}"
+    version = done.stdout.decode("utf-8", "replace").strip()
+    if version != f"gridtui {__version__}":
+        return f"{program[0]} is {version or 'broken'}, and this is gridtui {__version__}"
+    for option, value in pairwise(argv[at:]):
+        if option in ("-i", "--inventory") and not os.path.exists(home / os.path.expanduser(value)):
+            return f"inventory {value} does not exist"
+    return ""

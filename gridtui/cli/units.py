@@ -1,0 +1,293 @@
+"""The systemd units of `gridtui watch` and `gridtui cron --systemd`: build, install, remove and verify them.
+
+They are system units that run as the user who installs them. A user unit stops at logout, and gets its sandbox only where the kernel
+permits unprivileged user namespaces.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import pwd
+import re
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from ..errors import GridtuiError, SshError, UsageError
+from ..model import clean
+from . import exits, invocation, output
+
+if TYPE_CHECKING:
+    from ..fleet import Fleet
+    from .base import CliContext
+
+FOLDER = Path("/etc/systemd/system")
+MARK = "# Written by gridtui, which replaces this file. Make changes with `systemctl edit`."
+"""The first line of every unit. A file without it is never changed."""
+MAX_EXPOSURE = 3.0
+"""On the scale of `systemd-analyze security`, from 0 to 10."""
+
+_WATCH = """\
+Type=notify
+ExecReload=/bin/sh -c "kill -HUP $$MAINPID"
+WatchdogSec=60
+Restart=on-failure
+RestartSec=10
+SuccessExitStatus=143
+"""
+_CHECK = """\
+Type=oneshot
+TimeoutStartSec=5min
+# WARNING and CRITICAL are states of nodes.
+SuccessExitStatus=1 2
+"""
+# No ProtectProc, ProcSubset, PrivateDevices or ProtectClock (which closes GPUs), because this machine can be a node.
+# No MemoryDenyWriteExecute, because a ProxyCommand can have a JIT compiler.
+_SANDBOX = """\
+NoNewPrivileges=yes
+ProtectSystem=strict
+ProtectHome=read-only
+PrivateTmp=yes
+PrivateMounts=yes
+ProtectControlGroups=yes
+ProtectHostname=yes
+ProtectKernelLogs=yes
+ProtectKernelModules=yes
+ProtectKernelTunables=yes
+LockPersonality=yes
+RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK
+RestrictNamespaces=yes
+RestrictRealtime=yes
+RestrictSUIDSGID=yes
+SystemCallArchitectures=native
+SystemCallFilter=@system-service
+SystemCallFilter=~@privileged @resources
+SystemCallErrorNumber=EPERM
+UMask=0077
+"""
+
+
+def manage_watch_unit(context: CliContext, action: str) -> int:
+    """`install`, `remove` or `print` the unit of the background monitor."""
+    name = _name_unit("watch", "service")
+    if action == "remove":
+        return _remove([name])
+    fleet = context.fleet()
+    service = _build_service(context, fleet, "background monitor", ["watch"], _WATCH)
+    units = {name: f"{service}\n[Install]\nWantedBy=multi-user.target\n"}
+    return _install(context, fleet, units) if action == "install" else _print(units)
+
+
+def manage_check_units(context: CliContext, action: str, calendar: str) -> int:
+    """`install`, `remove` or `print` a service for `check --changed` and its timer. `calendar` follows systemd.time(7)."""
+    service, timer = _name_unit("check", "service"), _name_unit("check", "timer")
+    if action == "remove":
+        return _remove([timer, service])
+    fleet = context.fleet()
+    units = {
+        service: _build_service(context, fleet, "health check", ["check", "--changed"], _CHECK),
+        timer: f"{MARK}\n[Unit]\nDescription=gridtui health check\n\n"
+        f"[Timer]\nOnCalendar={calendar}\nAccuracySec=1s\n\n[Install]\nWantedBy=timers.target\n",
+    }
+    return _install(context, fleet, units) if action == "install" else _print(units)
+
+
+def _name_user() -> str:
+    """Return the user's name, or the uid if the name is not valid in a unit's name."""
+    with contextlib.suppress(KeyError):
+        if re.fullmatch(r"[a-z_][a-z0-9_-]*", name := pwd.getpwuid(os.geteuid()).pw_name):
+            return name
+    return str(os.geteuid())
+
+
+def _name_unit(purpose: str, kind: str) -> str:
+    return f"gridtui-{purpose}-{_name_user()}.{kind}" if os.geteuid() else f"gridtui-{purpose}.{kind}"
+
+
+def _build_service(context: CliContext, fleet: Fleet, title: str, args: list[str], behaviour: str) -> str:
+    from ..inventory import ansible_cfg
+    from ..settings import state_folder
+
+    program, *options = invocation.build_argv(context, fleet)
+    # systemd expands variables in arguments, but not in the program's path.
+    command = [program, *(word.replace("$", "$$") for word in options + args)]
+    variables = {
+        "HOME": str(Path.home()),
+        "PATH": ":".join(dict.fromkeys(filter(os.path.isabs, os.get_exec_path()))),  # for ProxyCommand and Ansible
+        "ANSIBLE_LOCAL_TEMP": "/tmp",  # noqa: S108 - private to the unit; Ansible's default is in the read-only home
+        **invocation.inherited_variables(),
+    }
+    if config := ansible_cfg.find():
+        variables["ANSIBLE_CONFIG"] = os.path.abspath(config)
+    writable = [str(state_folder()), *(f"-{path}" for path in _find_known_hosts(fleet))]
+    lines = [
+        f"ExecStart={' '.join(map(_quote, command))}",
+        f"User={_name_user()}",
+        *(f"Environment={_quote(f'{name}={value}')}" for name, value in variables.items()),
+        f"ReadWritePaths={' '.join(map(_quote, writable))}",
+        # Root pings through a raw socket, and may use files in another user's home.
+        f"CapabilityBoundingSet={'' if os.geteuid() else 'CAP_NET_RAW CAP_DAC_READ_SEARCH'}",
+    ]
+    return (
+        f"{MARK}\n[Unit]\nDescription=gridtui {title}\nWants=network-online.target\n"
+        "After=network-online.target remote-fs.target nss-user-lookup.target\nStartLimitIntervalSec=0\n\n"
+        f"[Service]\n{behaviour}" + "".join(f"{line}\n" for line in lines) + _SANDBOX
+    )
+
+
+def _quote(word: str) -> str:
+    """Quote a word per systemd.syntax(7), and escape specifiers."""
+    invocation.require_printable(word, "a systemd unit")
+    return '"' + word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%") + '"'
+
+
+def _find_known_hosts(fleet: Fleet) -> list[Path]:
+    """Return the files to which new host keys are added."""
+    if fleet.settings.ssh.host_keys != "accept-new":
+        return []
+    from ..ssh.route import RouteCache
+
+    routes, files = RouteCache(fleet.settings.ssh), set()
+    for node in fleet.nodes.values():
+        with contextlib.suppress(SshError):  # the check reports it
+            if not node.local and (route := routes.route(node)).accept_new and route.pins:
+                files.add(route.pins.absolute())
+    return sorted(files - {Path(os.devnull)})
+
+
+def _print(units: dict[str, str]) -> int:
+    output.data("\n".join(f"{text}# End of {FOLDER / name}\n" for name, text in units.items()))
+    return exits.OK
+
+
+def _install(context: CliContext, fleet: Fleet, units: dict[str, str]) -> int:
+    """Write the units, then enable and start the last one."""
+    from ..store import ensure_state_dir
+
+    if not _is_booted():
+        raise GridtuiError("cannot install a unit: systemd is not running", hint="use cron: gridtui cron --install")
+    for name in units:
+        _require_own(name)
+    for word in [*invocation.build_argv(context, fleet), str(ensure_state_dir())]:
+        if os.path.isabs(word) and os.path.realpath(word).startswith(("/tmp/", "/var/tmp/")):  # noqa: S108
+            raise UsageError(f"cannot use {word}: the unit has its own temporary directories", hint="move it")
+    _require_root("print the unit, and ask an administrator to install it; or use cron: gridtui cron --install")
+    for path in _find_known_hosts(fleet):
+        with contextlib.suppress(OSError):  # only an existing file can be made writable
+            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            os.close(os.open(path, os.O_CREAT | os.O_RDONLY, 0o600))
+    for name, text in units.items():
+        _run_as_root(["install", "-m", "644", "/dev/stdin", str(FOLDER / name)], text)
+        output.note(f"wrote {FOLDER / name}")
+    *_, last = units
+    log = f"{'sudo ' if os.geteuid() else ''}journalctl -u {next(iter(units))}"
+    for args in (["daemon-reload"], ["enable", last], ["restart", last]):
+        _run_as_root(["systemctl", *args], hint=f"see `{log}`")
+    output.note(f"started {last} for the user {_name_user()}; log: {log}")
+    invocation.note_locked_keys(fleet, "the unit")
+    return exits.OK
+
+
+def _remove(names: Sequence[str]) -> int:
+    found = [name for name in names if os.path.lexists(FOLDER / name)]
+    if not found:
+        output.note(f"{names[0]} is not installed")
+        return exits.OK
+    for name in found:
+        _require_own(name)
+    _require_root(f"ask an administrator to disable and delete {FOLDER / found[0]}")
+    _run_as_root(["systemctl", "disable", "--now", *found])
+    _run_as_root(["rm", "--", *(str(FOLDER / name) for name in found)])
+    _run_as_root(["systemctl", "daemon-reload"])
+    for name in found:
+        if _query("systemctl", "is-failed", name) == "failed":
+            _run_as_root(["systemctl", "reset-failed", name])
+        output.note(f"removed {FOLDER / name}")
+    return exits.OK
+
+
+def _is_booted() -> bool:
+    """As in sd_booted(3)."""
+    return os.path.isdir("/run/systemd/system")
+
+
+def _require_own(name: str) -> None:
+    """Raise if a unit of this name exists, in any of systemd's directories, and gridtui did not write it."""
+    path = FOLDER / name
+    if not os.path.lexists(path):
+        other = _query("systemctl", "show", "--property=FragmentPath", "--value", name)
+        if not os.path.exists(other):
+            return
+        path = Path(other)
+    with contextlib.suppress(OSError):
+        if path == FOLDER / name and not path.is_symlink() and path.read_bytes().startswith(MARK.encode()):
+            return
+    raise GridtuiError(f"cannot change {path}: gridtui did not write it", hint="move it away first")
+
+
+def _require_root(hint: str) -> None:
+    try:
+        _run_as_root(["true"])
+    except GridtuiError as error:
+        raise GridtuiError(f"a system unit needs root: {error.message}", hint=hint) from None
+
+
+def _run_as_root(argv: list[str], text: str = "", hint: str = "") -> None:
+    """Run a command, through sudo if needed. No time limit: sudo may prompt, and systemctl has its own."""
+    if os.geteuid():
+        argv = ["sudo", *([] if sys.stdin.isatty() else ["-n"]), *argv]
+    try:
+        done = subprocess.run(argv, input=os.fsencode(text), capture_output=True, check=False)
+    except OSError as error:
+        raise GridtuiError(f"cannot run {argv[0]}: {error.strerror}", hint=hint) from None
+    if done.returncode:
+        reason = done.stderr.decode("utf-8", "replace").strip().partition("\n")[0].rstrip(".")
+        raise GridtuiError(f"`{shlex.join(argv)}` failed: {clean(reason, 300)}", hint=hint)
+
+
+def _query(*argv: str) -> str:
+    """Return a command's output, or '' if it cannot run."""
+    try:
+        done = subprocess.run(argv, capture_output=True, check=False, timeout=30, env={**os.environ, "LC_ALL": "C"})
+    except (OSError, subprocess.TimeoutExpired):
+        return ""
+    return os.fsdecode(done.stdout).strip()
+
+
+def diagnose_units() -> Iterator[tuple[bool, str, str]]:
+    """Yield (ok, text, fix) for each of the user's units that is installed. Overrides from `systemctl edit` count."""
+    for purpose, kind, fix in (
+        ("watch", "service", "gridtui watch --install"),
+        ("check", "timer", "gridtui cron --systemd --install"),
+    ):
+        unit, service = _name_unit(purpose, kind), _name_unit(purpose, "service")
+        if _is_booted() and any(os.path.lexists(FOLDER / name) for name in (unit, service)):
+            yield _diagnose_unit(unit, service, fix)
+
+
+def _diagnose_unit(unit: str, service: str, reinstall: str) -> tuple[bool, str, str]:
+    systemctl = "sudo systemctl" if os.geteuid() else "systemctl"
+    log = f"{'sudo ' if os.geteuid() else ''}journalctl -e -u {service}"
+    commands = re.findall(r"^ExecStart=(.*)", _query("systemctl", "cat", service), re.MULTILINE)
+    argv = []
+    with contextlib.suppress(ValueError, IndexError):
+        program, *args = shlex.split(commands[-1].replace("%%", "%"))
+        argv = [program, *(word.replace("$$", "$") for word in args)]
+    if fault := invocation.diagnose(argv, "systemd"):
+        return False, f"{service}: {fault}", reinstall
+    enabled, active = (_query("systemctl", question, unit) for question in ("is-enabled", "is-active"))
+    if enabled != "enabled" or active == "inactive":
+        return False, f"{unit} is {enabled or 'missing'} and {active}", f"{systemctl} enable --now {unit}"
+    if active not in ("active", "reloading"):
+        return False, f"{unit} is not running: {active}", log
+    if _query("systemctl", "is-failed", service) == "failed":
+        return False, f"the last run of {service} failed", log
+    found = re.search(r"Overall exposure level for \S+ ([\d.]+)", _query("systemd-analyze", "security", service))
+    if found and float(found[1]) >= MAX_EXPOSURE:
+        text = f"{service} has exposure {found[1]}, which should be below {MAX_EXPOSURE:g}"
+        return False, text, f"{systemctl} revert {service} && {reinstall}"
+    return True, f"{unit} is active and calls this gridtui; exposure {found[1] if found else 'not measured'}", ""
