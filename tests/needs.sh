@@ -19,6 +19,7 @@ present() {
         *python*-venv) "${1%-venv}" -c 'import ensurepip, venv' >/dev/null 2>&1 ;;
         node_exporter) command -v node_exporter || command -v prometheus-node-exporter ;;
         debootstrap) command -v debootstrap && ls /usr/share/keyrings/debian-archive-keyring.* ;;
+        nagios4) command -v nagios4 || command -v nagios ;;
         # moreutils has another program of that name.
         parallel) parallel --version | grep GNU ;;
         dockerd) command -v dockerd && command -v docker && command -v iptables ;;
@@ -44,6 +45,16 @@ debian() {
             ;;
         debootstrap) echo debootstrap debian-archive-keyring ;;
         node_exporter) echo prometheus-node-exporter ;;
+        promtool)
+            # From Debian 13 on it is a package of its own.
+            if apt-cache show promtool 2>/dev/null | grep -q .; then echo promtool; else echo prometheus; fi
+            ;;
+        chromedriver) echo chromium-driver ;;
+        man) echo man-db ;;
+        groff) echo groff-base ;;
+        icinga2) echo icinga2-bin ;;
+        nagios4) echo nagios4-core ;;
+        systemd-analyze) echo systemd ;;
         *python*-venv) basename "$1" ;;
         *) echo "$1" ;;
     esac
@@ -63,6 +74,11 @@ fedora() {
         docker | dockerd) echo moby-engine docker-cli iptables-nft ;;
         debootstrap) echo debootstrap debian-keyring ;;
         node_exporter) echo node-exporter ;;
+        promtool) echo prometheus ;;
+        man) echo man-db ;;
+        groff) echo groff-base ;;
+        nagios4) echo nagios ;;
+        systemd-analyze) echo systemd ;;
         pdsh) echo pdsh pdsh-rcmd-ssh ;;
         shellcheck) echo ShellCheck ;;
         *python*-venv) basename "$1" -venv ;;
@@ -75,7 +91,9 @@ services() {
     case $1 in
         sshd) echo ssh.service ssh.socket sshd.service ;;
         dockerd | docker) echo docker.service docker.socket containerd.service ;;
-        prometheus) echo prometheus.service ;;
+        prometheus | promtool) echo prometheus.service ;;
+        icinga2) echo icinga2.service ;;
+        nagios4) echo nagios4.service nagios.service ;;
         node_exporter) echo prometheus-node-exporter.service node_exporter.service ;;
     esac
 }

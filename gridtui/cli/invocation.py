@@ -26,7 +26,7 @@ TIMEOUT = 10.0
 
 def build_argv(context: CliContext, fleet: Fleet) -> list[str]:
     """Return the program and its global options, independent of the current directory."""
-    argv = _find_program()
+    argv = find_program()
     for source in fleet.inventory.sources:
         argv += ["-i", os.path.abspath(source)]
     if context.config:
@@ -38,7 +38,7 @@ def build_argv(context: CliContext, fleet: Fleet) -> list[str]:
     return argv
 
 
-def _find_program() -> list[str]:
+def find_program() -> list[str]:
     """Return the invoked script, else the one beside the running Python, else `python -m gridtui`."""
     for script in (Path(sys.argv[0]), Path(sys.executable).with_name("gridtui")):
         if script.name == "gridtui" and os.access(script, os.X_OK):
@@ -97,14 +97,30 @@ def locate_program(argv: Sequence[str]) -> int | None:
     return None
 
 
-def diagnose(argv: Sequence[str], caller: str, path: str = PATH) -> str:
-    """Return why `argv` does not run this gridtui with existing files, or ''."""
-    if (at := locate_program(argv)) is None:
-        return f"{caller} does not call gridtui"
-    start = at
+def extract_program(argv: Sequence[str]) -> Sequence[str]:
+    """Return the words that start gridtui: its script, or Python with `-m gridtui`."""
+    start = at = locate_program(argv) or 0
     if at and argv[at - 1] == "-m":
         start = max((index for index, word in enumerate(argv[:at]) if not word.startswith("-")), default=0)
-    program, home = argv[start : at + 1], Path.home()
+    return argv[start : at + 1]
+
+
+def list_files(argv: Sequence[str]) -> dict[str, str]:
+    """Return the files that gridtui's options name, each with its kind."""
+    files = {}
+    for option, value in pairwise(argv[locate_program(argv) :]):
+        if option in ("-i", "--inventory"):
+            files[value] = "inventory"
+        elif option in ("-c", "--config") and value.endswith(".toml"):  # `ping -c 3` names no file
+            files[value] = "settings file"
+    return files
+
+
+def diagnose(argv: Sequence[str], caller: str, path: str = PATH) -> str:
+    """Return why `argv` does not run this gridtui with existing files, or ''."""
+    if locate_program(argv) is None:
+        return f"{caller} does not call gridtui"
+    program, home = extract_program(argv), Path.home()
     try:
         done = subprocess.run(
             [*program, "--version"],
@@ -120,7 +136,7 @@ def diagnose(argv: Sequence[str], caller: str, path: str = PATH) -> str:
     version = done.stdout.decode("utf-8", "replace").strip()
     if version != f"gridtui {__version__}":
         return f"{program[0]} is {version or 'broken'}, and this is gridtui {__version__}"
-    for option, value in pairwise(argv[at:]):
-        if option in ("-i", "--inventory") and not os.path.exists(home / os.path.expanduser(value)):
-            return f"inventory {value} does not exist"
+    for name, kind in list_files(argv).items():
+        if not os.path.exists(home / os.path.expanduser(name)):
+            return f"{kind} {name} does not exist"
     return ""

@@ -119,6 +119,7 @@ def _build_service(context: CliContext, fleet: Fleet, title: str, args: list[str
         "HOME": str(Path.home()),
         "PATH": ":".join(dict.fromkeys(filter(os.path.isabs, os.get_exec_path()))),  # for ProxyCommand and Ansible
         "ANSIBLE_LOCAL_TEMP": "/tmp",  # noqa: S108 - private to the unit; Ansible's default is in the read-only home
+        "GRIDTUI_MOUNTINFO": "/proc/1/mountinfo",  # the sandbox shows disks as read-only, and those are not checked
         **invocation.inherited_variables(),
     }
     if config := ansible_cfg.find():

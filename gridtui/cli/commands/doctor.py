@@ -20,6 +20,7 @@ from ..base import CliContext, as_json, run, verb
 if TYPE_CHECKING:
     from ...fleet import Fleet
     from ...monitor.prometheus.reader import PrometheusReader
+    from ...settings import Settings
     from ...ssh.route import Route
 
 DESCRIPTORS_PER_NODE = 2
@@ -110,6 +111,7 @@ def _check_setup(context: CliContext) -> Iterator[SetupFinding]:
     yield _check_state()
     yield _check_terminal()
     yield from _check_cron()
+    yield from _check_integrations(settings)
     if fleet is not None:
         yield from _check_engines(fleet)
 
@@ -285,3 +287,13 @@ def _check_cron() -> Iterator[SetupFinding]:
             "gridtui cron --install" if cron.is_managed(line) else "crontab -e, with the line printed by: gridtui cron"
         )
         yield SetupFinding("cron", not fault, fault or "the crontab calls this gridtui", fix)
+
+
+def _check_integrations(settings: Settings | None) -> Iterator[SetupFinding]:
+    """Check the units, the definitions of monitoring systems and the notifications, where there are any."""
+    from .. import definitions, units
+
+    for ok, text, fix in units.diagnose_units():
+        yield SetupFinding("systemd", ok, clean(text), fix)
+    for kind, ok, text, fix in definitions.diagnose_definitions():
+        yield SetupFinding(kind, ok, clean(text), clean(fix))
