@@ -86,7 +86,8 @@ def _format_help(command: click.Command) -> Iterator[str]:
 
 def _format_options(command: click.Command, context: click.Context) -> Iterator[str]:
     """`-i` and `-v` are listed only once, with the global options."""
-    options = [one for one in command.params if not context.parent or one.name not in ("inventory", "verbose")]
+    shared = ("inventory", "verbose") if context.parent else ()
+    options = [one for one in command.params if isinstance(one, click.Option) and one.name not in shared]
     return _format_list(filter(None, (option.get_help_record(context) for option in options)))
 
 

@@ -162,6 +162,15 @@ PATH={other.parent}
     assert doctor(program)[1][1].startswith(f"{other} is gridtui 0.0.1, and this is gridtui ")
 
 
+def test_doctor_checks_notifications_once_they_are_configured(program: Program) -> None:
+    def findings() -> list[bool]:
+        return [one["ok"] for one in program.run("doctor", "--json").json["findings"] if one["name"] == "notifications"]
+
+    assert findings() == []
+    program.settings(f'[notify]\nfile = "{program.home}/missing.conf"\n')
+    assert findings() == [False]
+
+
 def test_doctor_finds_ansible_beside_the_running_python(program: Program) -> None:
     beside = Path(sys.executable).with_name("ansible-inventory")
     assert os.access(beside, os.X_OK)

@@ -103,6 +103,13 @@ def test_the_timer_checks_nodes(account: Account) -> None:
     assert (account.leftovers(), account.doctor()) == ("", [])
 
 
+@pytest.mark.parametrize("account", ["root"], indirect=True)
+def test_the_sandbox_hides_no_local_disk(account: Account) -> None:
+    account.shell("mkdir gridtui; printf '[thresholds]\\ndisk = {warn = 0.001}\\n' > gridtui/config.toml")
+    account.shell("gridtui cron --systemd --install; systemctl start gridtui-check; gridtui cron --systemd --remove")
+    assert "here,node2  / is" in account.root("journalctl -o cat -u gridtui-check")
+
+
 def test_the_monitor_answers_reloads_and_restarts(account: Account) -> None:
     service = account.unit("watch")
 

@@ -291,9 +291,12 @@ def _check_cron() -> Iterator[SetupFinding]:
 
 def _check_integrations(settings: Settings | None) -> Iterator[SetupFinding]:
     """Check the units, the definitions of monitoring systems and the notifications, where there are any."""
+    from ... import notify
     from .. import definitions, units
 
     for ok, text, fix in units.diagnose_units():
         yield SetupFinding("systemd", ok, clean(text), fix)
     for kind, ok, text, fix in definitions.diagnose_definitions():
         yield SetupFinding(kind, ok, clean(text), clean(fix))
+    for ok, text, fix in notify.diagnose(settings) if settings else ():
+        yield SetupFinding("notifications", ok, text, fix)
