@@ -15,7 +15,8 @@ WORKERS := $(shell echo $$(( $$(nproc) * 2 )))
 # Programs of the environment (ansible, clush) are found first; sbin is where sshd and dockerd are.
 IN_VENV := PATH="$(CURDIR)/$(BIN):$$PATH:/usr/sbin:/sbin"
 
-TEST_NEEDS := openssl ssh ssh-keygen ssh-agent sshd rsync tmux busybox dash ping free git patch prometheus node_exporter swtpm tpm2_quote
+TEST_NEEDS := openssl ssh ssh-keygen ssh-agent sshd rsync tmux busybox dash ping free git patch prometheus node_exporter swtpm tpm2_quote \
+	promtool chromium chromedriver zsh fish man
 LAB_NEEDS := ssh ssh-keygen rsync tmux tc debootstrap dockerd
 BENCH_NEEDS := ssh ssh-keygen sshd btop fping pdsh node_exporter parallel debootstrap dockerd
 SCRIPTS := .ci/run tests/needs.sh tests/ansibles.sh tests/lab/lab tests/lab/kubernetes.sh gridtui/posture/scan.sh playbooks/roles/guard/files/guard

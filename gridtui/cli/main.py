@@ -32,12 +32,16 @@ COMMANDS = {
     "doctor": "Check this machine's setup.",
     "events": "List recorded events.",
     "exec": "Run a command on many nodes.",
+    "export": "Serve the metrics of all nodes to Prometheus.",
     "facts": "Show hardware, system and capabilities of nodes.",
+    "generate": "Print shell completion, the man page or monitoring definitions.",
     "history": "Show or export recorded states and metrics.",
     "inventory": "List, validate and import inventories.",
     "job": "Submit and manage jobs.",
     "logs": "Print the logs of many nodes, merged by time.",
     "maintenance": "Put nodes in maintenance.",
+    "mcp": "Serve tools to AI agents, over the Model Context Protocol.",
+    "notify": "Test notifications and list undelivered ones.",
     "ping": "Measure packet loss and round-trip times.",
     "playbook": "Run Ansible playbooks, with automatic rollback.",
     "posture": "Audit the security of nodes and suggest fixes.",
@@ -45,7 +49,10 @@ COMMANDS = {
     "pull": "Copy files from nodes, into one directory per node.",
     "push": "Copy files to nodes.",
     "replay": "Replay a recording in the dashboard.",
+    "schema": "Print the JSON Schema of a command's --json output.",
+    "serve": "Show the dashboard in a browser.",
     "silence": "Silence alerts for a limited time.",
+    "watch": "Monitor in the background, for `check` and the dashboard.",
 }
 """The summary of each module in `commands/`, so that `--help` imports none of them."""
 
