@@ -14,6 +14,11 @@ def main() -> None:
         sys.stdout.write(f"gridtui {__version__}\n")
         return
     try:
+        if "check" in sys.argv[1:]:
+            from .watch_socket import ask_check
+
+            if (status := ask_check(sys.argv[1:])) is not None:
+                sys.exit(status)
         from . import library_warnings
 
         library_warnings.hide()

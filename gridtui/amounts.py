@@ -12,7 +12,7 @@ import re
 from collections.abc import Mapping
 
 from .errors import UsageError
-from .model import clean
+from .model import Hours, clean
 
 MAX_SECONDS = 10**6 * 604800.0
 """A million weeks. Larger values are typos and overflow timers."""
@@ -166,6 +166,21 @@ def split_duration(text: str, *, most: float = MAX_SECONDS) -> tuple[float, str]
 _NAMED = rf"{_DIGITS}\s*(?:{'|'.join(sorted(_TIMES, key=len, reverse=True))})"
 _LEADING = rf"(?i:{_NAMED}(?:\s*{_NAMED})*)(?!\S)"
 _DURATION_LIKE = r"[0-9][0-9.]*[A-Za-z][0-9.A-Za-z]*"
+
+
+_TIME_OF_DAY = re.compile(r"([01]?[0-9]|2[0-4])(?::([0-5][0-9]))?", re.ASCII)
+
+
+def parse_hours(text: str) -> Hours:
+    """Parse a daily period: `22:00-06:00`, `9-17`."""
+    begin, dash, end = text.strip().partition("-")
+    first, last = _TIME_OF_DAY.fullmatch(begin.strip()), _TIME_OF_DAY.fullmatch(end.strip())
+    if not dash or not first or not last:
+        raise UsageError(f"invalid hours of the day `{clean(text, 60)}`", hint="try `22:00-06:00`")
+    minutes = tuple(int(match[1]) * 60 + int(match[2] or 0) for match in (first, last))
+    if minutes[0] >= 1440 or minutes[1] > 1440:
+        raise UsageError(f"invalid hours of the day `{clean(text, 60)}`", hint="a day goes from 0:00 to 24:00")
+    return Hours(*minutes)
 
 
 def parse_time(text: str, now: float) -> float:

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import os
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
@@ -31,7 +32,7 @@ from .errors import GridtuiError, SelectionError, ShellError, SshError, StateErr
 from .events import Event, MessageLogged
 from .inventory.sources import serf_seeds
 from .model import NOTHING, Mute, MuteKind, Node, PingMethod, Reach, RoundTrips, State, Status, Verdict
-from .settings import Settings, load, scale_intervals
+from .settings import Settings, describe_monitoring, load, scale_intervals
 
 if TYPE_CHECKING:
     from . import exec as execs
@@ -53,6 +54,7 @@ if TYPE_CHECKING:
     from .jobs.spec import Submission
     from .logs import LogLine, LogNotice, LogQuery
     from .monitor import Examination, Monitor
+    from .monitor.attached import AttachedSource
     from .monitor.mutes import FleetAlerts
     from .monitor.oneshot import ExtraQuery
     from .monitor.prometheus.reader import PrometheusReader
@@ -87,13 +89,19 @@ class Fleet:
         self.inventory = inventory
         self.warnings: Sequence[str] = inventory.warnings
         """Warnings about the inventory and settings, one line each."""
+        self.configured = settings
+        """`settings` before they were adapted to the size of the fleet."""
         self.settings = scale_intervals(settings, len(inventory.nodes))
         self.ask = ask
         self.note: Callable[[str, str], None] | None = None
         """Called with (node, text) for connection notices, such as a pinned host key, while the fleet is not started."""
         self.on_members_changed: Callable[[], Awaitable[object]] = self.reload
         """Called while the fleet is started, when the members of a Serf source have changed."""
-        self._members: asyncio.Task[None] | None = None
+        self.notifies = False
+        """Whether to send notifications about alerts while started, if they are configured."""
+        self.attached = False
+        """Whether the samples come from the background monitor."""
+        self._tasks: list[asyncio.Task[None]] = []
         self._monitor: Monitor | None = None
         self._pool: Pool | None = None
         self._holders = 0
@@ -179,8 +187,8 @@ class Fleet:
 
     # ---- continuous monitoring ----
 
-    async def start(self) -> None:
-        """Start monitoring, without waiting for any node."""
+    async def start(self, *, attach: bool = True) -> None:
+        """Start monitoring, without waiting for any node. With `attach`, use the background monitor if it is running."""
         if self._temporary:
             self._temporary = False  # already running; keep running after `watching` ends
             return
@@ -197,15 +205,51 @@ class Fleet:
             source = PrometheusSource(self.prometheus)
         self._started = True
         self._pool = self._pool or self._make_pool()
+        shared = await self._attach(self._pool) if attach and not source and self.settings.monitor.attach else None
         nodes = {name: node.for_jobs() for name, node in self.nodes.items()}
-        self._monitor = monitor = Monitor(nodes, self.settings, self._pool, self.alerts.store, source)
+        self._monitor = monitor = Monitor(nodes, self.settings, self._pool, self.alerts.store, source or shared)
+        if self.attached:
+            monitor.emit(MessageLogged(time.time(), None, "using the background monitor"))
         await monitor.start()
         if self.settings.history.on:
             await self._start_recorder(monitor)
         if source:
             source.start(monitor)
         if any(map(serf_seeds, self.inventory.sources)):
-            self._members = asyncio.create_task(self._follow_members())
+            self._tasks.append(asyncio.create_task(self._follow_members()))
+        if self.notifies:
+            self._tasks.append(asyncio.create_task(self._follow_alerts(monitor)))
+
+    async def _attach(self, pool: Pool) -> AttachedSource | None:
+        from . import watch_socket
+
+        name = watch_socket.identify(map(str, self.inventory.sources))
+        if not await asyncio.to_thread(Path(watch_socket.get_directory(), name).is_socket):
+            return None
+        from .monitor.attached import AttachedSource
+
+        def detach() -> None:
+            self.attached = False
+            if self._monitor:
+                self._monitor.use_ssh()
+                text = "the background monitor is no longer available; connecting to the nodes"
+                self._monitor.emit(MessageLogged(time.time(), None, text))
+
+        request = describe_monitoring(self.configured), os.environ.get("SSH_AUTH_SOCK", "")
+        if source := await AttachedSource.open(name, request, pool):
+            self.attached, source.on_lost = True, detach
+        return source
+
+    async def _follow_alerts(self, monitor: Monitor) -> None:
+        await background_import.load(f"{__package__}.notify.live")
+        from .notify.live import LiveNotifier
+
+        await LiveNotifier(self.settings, lambda: self.inventory, monitor).run()
+
+    @property
+    def monitor(self) -> Monitor | None:
+        """For the background monitor; not a stable interface."""
+        return self._monitor
 
     async def _follow_members(self) -> None:
         from .discovery.serf import INTERVAL
@@ -244,14 +288,14 @@ class Fleet:
 
     async def _stop_monitoring(self, held: bool = False) -> None:
         """With `held`, the last `holding` context closes the connections."""
-        if self._members:
-            self._members.cancel()
-            await asyncio.wait([self._members])
+        while self._tasks:
+            (task := self._tasks.pop()).cancel()
+            await asyncio.wait([task])
         if self._recorder:
             await self._recorder.close()
         if self._monitor:
             await self._monitor.close()
-        self._started = False
+        self._started = self.attached = False
         if self._pool and not held:
             await self._pool.close()
             self._pool = None
@@ -324,7 +368,7 @@ class Fleet:
 
     def status(self, name: str) -> Status:
         """Return a node's current status without blocking; pending before `start`. Raises KeyError."""
-        return self._monitor.status(name) if self._monitor else self._build_status(name)
+        return self._monitor.status(name) if self._monitor else self.build_status(name)
 
     def select(self, text: str) -> list[str]:
         """Resolve a selection against current values, in inventory order. Raises SelectionError."""
@@ -351,7 +395,7 @@ class Fleet:
         if self._monitor is None:
             return ()
         live = self._monitor.history(name, metric)
-        past = self._recorder.recent if self._recorder else None
+        past = self._recorder.recent if self._recorder and not self.attached else None  # it would overlap
         missing = self._monitor.length - len(live)
         if missing > 0 and self.prometheus and (earlier := self.prometheus.charts.get((name, metric))):
             return [*earlier[-missing:], *live]
@@ -371,10 +415,10 @@ class Fleet:
         missing = (live.maxlen or 0) - len(live)
         return (*past.events[-missing:], *live) if past and missing else tuple(live)
 
-    async def events(self) -> AsyncIterator[Event]:
-        """Yield new events until `close`. Each caller has its own bounded queue; status updates coalesce per node."""
+    async def events(self, *, statuses: bool = True) -> AsyncIterator[Event]:
+        """Yield new events until `close`. Each caller has its own bounded queue; updates of `statuses` coalesce per node."""
         if self._monitor:
-            async for event in self._monitor.events():
+            async for event in self._monitor.events(statuses):
                 yield event
 
     def refresh(self, names: Iterable[str]) -> None:
@@ -1070,9 +1114,9 @@ class Fleet:
         matcher = chosen.bind(self.inventory)
         if matcher.static is None:  # depends on maintenance
             self.alerts.store.refresh()
-        return matcher.names(self._build_status)
+        return matcher.names(self.build_status)
 
-    def _build_status(self, name: str, exam: Examination | None = None) -> Status:
+    def build_status(self, name: str, exam: Examination | None = None) -> Status:
         """Build the status that selections use while the fleet is not started."""
         now, node = time.time(), self.nodes[name]
         reach = exam.reach if exam else Reach(now, pending=True)
@@ -1089,6 +1133,7 @@ class Fleet:
         where: str = "",
         leave: str = "",
         *,
+        names: Iterable[str] | None = None,
         sample: bool = True,
         facts: bool = False,
         counters: Mapping[str, Mapping[str, Any]] | None = None,
@@ -1104,8 +1149,8 @@ class Fleet:
         """
         from .monitor.oneshot import examine_nodes
 
-        chosen = inventories.combine_selections(where, leave, self.inventory)
-        nodes = [self.nodes[name] for name in self.candidates(chosen)]
+        chosen = inventories.combine_selections(*((where, leave) if names is None else ("", "")), self.inventory)
+        nodes = [self.nodes[name] for name in (self.candidates(chosen) if names is None else names)]
         sample, facts = (
             sample or inventories.RequiredData.SAMPLE in chosen.needs,
             facts or inventories.RequiredData.FACTS in chosen.needs,
@@ -1123,7 +1168,7 @@ class Fleet:
             )
         if not chosen.needs:
             return results
-        names = chosen.resolve(self.inventory, lambda name: self._build_status(name, results.get(name)))
+        names = chosen.resolve(self.inventory, lambda name: self.build_status(name, results.get(name)))
         return {name: results[name] for name in names if name in results}
 
     def _make_pool(self, until: float = math.inf, last: Container[str] = ()) -> Pool:

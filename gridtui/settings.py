@@ -229,6 +229,8 @@ class MonitorSettings:
     """`ssh` or `prometheus=URL`, as `--source`."""
     workers: int = 0
     """Processes that sample nodes. Unset: one per core for large fleets."""
+    attach: bool = True
+    """Use the background monitor, if it is running."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -272,6 +274,30 @@ class AuditSettings:
 
 
 @dataclass(frozen=True, slots=True)
+class NotifySettings:
+    """Notifications."""
+
+    file: str = ""
+    """File with URLs. Empty: `notify.conf` in the configuration directory."""
+    limit: int = 3
+    """Messages per `period`."""
+    period: float = 300.0
+    """See `limit`."""
+    quiet_hours: str = ""
+    """Local time without messages, e.g. `22:00-07:00`."""
+    wake: bool = True
+    """Send CRITICAL alerts during quiet hours."""
+    escalate_after: float = 1800.0
+    """Time to acknowledge a CRITICAL alert."""
+    timeout: float = 30.0
+    """Time for a service to answer."""
+
+    @property
+    def path(self) -> Path:
+        return Path(self.file).expanduser() if self.file else config_folder() / "notify.conf"
+
+
+@dataclass(frozen=True, slots=True)
 class Settings:
     """All settings."""
 
@@ -288,6 +314,9 @@ class Settings:
     monitor: MonitorSettings = field(default_factory=MonitorSettings)
     prometheus: PrometheusSettings = field(default_factory=PrometheusSettings)
     audit: AuditSettings = field(default_factory=AuditSettings)
+    notify: NotifySettings = field(default_factory=NotifySettings)
+    policies: dict[str, Any] = field(default_factory=dict)
+    """Alert policies, each a table of `nodes`, `problem`, `warn`, `crit`."""
 
 
 WarningCallback = Callable[[str], None]
@@ -303,6 +332,12 @@ def scale_intervals(settings: Settings, nodes: int) -> Settings:
         intervals=replace(settings.intervals, ping=max(settings.intervals.ping, factor)),
         ssh=replace(settings.ssh, keepalive=max(settings.ssh.keepalive, 5 * factor)),
     )
+
+
+def describe_monitoring(settings: Settings) -> str:
+    """Return the settings in which two processes must agree to share a monitor."""
+    parts = ("intervals", "ssh", "thresholds", "monitor", "prometheus", "posture", "history", "policies", "notify")
+    return repr([getattr(settings, name) for name in parts])
 
 
 def load(path: Path | None = None, warning: WarningCallback = lambda text: None) -> Settings:
@@ -344,8 +379,8 @@ def load(path: Path | None = None, warning: WarningCallback = lambda text: None)
     return settings
 
 
-def _parse_toml(data: bytes, source: str) -> dict[str, Any]:
-    """Parse TOML in UTF-8 or, for Windows editors, with a byte-order mark or in UTF-16."""
+def decode_text(data: bytes, source: str) -> str:
+    """Decode UTF-8 or, for Windows editors, text with a byte-order mark or in UTF-16. Raises SettingsError."""
     encoding = "utf-8-sig"
     if data[:2] in (b"\xff\xfe", b"\xfe\xff"):
         encoding = "utf-16"
@@ -353,13 +388,17 @@ def _parse_toml(data: bytes, source: str) -> dict[str, Any]:
         encoding = "utf-16-be" if data[:1] == b"\0" else "utf-16-le"
     try:
         text = data.decode(encoding)
-        text = text if "\n" in text else text.replace("\r", "\n")
+        return text if "\n" in text else text.replace("\r", "\n")
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise SettingsError(
             f"{source}: line {line} is not valid {encoding.removesuffix('-sig').upper()}",
             hint="fix: save the file as UTF-8, in the editor or by `iconv -f WINDOWS-1252 -t UTF-8`",
         ) from None
+
+
+def _parse_toml(data: bytes, source: str) -> dict[str, Any]:
+    text = decode_text(data, source)
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:

@@ -13,7 +13,7 @@ import shutil
 import sys
 import traceback
 import unicodedata
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from ..errors import GridtuiError, SelectionError
@@ -153,15 +153,20 @@ def internal_error(problem: BaseException, verbosity: int = 0) -> None:
 
 def coloured(stream: Any = None) -> bool:
     """Whether to use colour on `stream` (default: standard output). See https://no-color.org."""
-    stream = stream or sys.stdout
-    return (
-        not os.environ.get("NO_COLOR") and os.environ.get("TERM") not in ("dumb", "unknown") and bool(stream.isatty())
-    )
+    return allows_colour(os.environ) and bool((stream or sys.stdout).isatty())
+
+
+def allows_colour(environ: Mapping[str, str]) -> bool:
+    return not environ.get("NO_COLOR") and environ.get("TERM") not in ("dumb", "unknown")
+
+
+def paint(text: str, style: str) -> str:
+    return f"\x1b[{_STYLES[style]}m{text}\x1b[0m"
 
 
 def styled(text: str, style: str, stream: Any = None) -> str:
     """Apply a colour or weight if the stream supports it."""
-    return f"\x1b[{_STYLES[style]}m{text}\x1b[0m" if coloured(stream) else text
+    return paint(text, style) if coloured(stream) else text
 
 
 def raw(content: bytes, stream: Any = None) -> None:

@@ -5,17 +5,25 @@ The controller is treated as the parent of all nodes that it cannot reach throug
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from statistics import median
 
-from ..model import Reason, State, Verdict, duration, worst
+from ..model import Reason, State, Verdict, clean, duration, worst
 from .rules import PROBE, REACH, Rule
+
+_NODE_SPECIFIC = re.compile(r"SHA256:\S+|[0-9a-fA-F]*[0-9][0-9a-fA-F:.%]*")
 
 
 def is_down(verdict: Verdict) -> bool:
     """Whether the node is confirmed to be unreachable."""
-    return any(reason.rule == REACH and not reason.soft for reason in verdict.reasons)
+    return bool(verdict.reasons) and any(reason.rule == REACH and not reason.soft for reason in verdict.reasons)
+
+
+def generalise_error(text: str, node: str) -> str:
+    """Mask the name, addresses and fingerprints: often the only difference between the errors of many nodes."""
+    return _NODE_SPECIFIC.sub("#", re.sub(rf"(?<!\w){re.escape(clean(node))}(?!\w)", "#", text) if node else text)
 
 
 def assign_blame(verdicts: Mapping[str, Verdict], parents: Mapping[str, str | None]) -> dict[str, Verdict]:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from ..errors import SshError
 from ..model import NOTHING, Layer, PingMethod, Reach, Reason, State, Verdict, worst
 from .causes import CONTROLLER, is_down
+from .policies import PolicyResult, find_covered
 from .rules import Rules
 
 
@@ -70,6 +71,7 @@ class CheckReport:
 
     left_out: tuple[str, ...] = ()
     """Unreadable inventory files, whose nodes were not checked."""
+    policies: tuple[PolicyResult, ...] = ()
 
     @property
     def all(self) -> tuple[NodeReport, ...]:
@@ -78,11 +80,18 @@ class CheckReport:
 
     @property
     def state(self) -> State:
-        """The worst state of the active alerts. UNKNOWN if nothing was selected, and instead of OK if the inventory is incomplete."""
+        """The worst state of the policies and the active alerts that they do not cover. UNKNOWN if nothing was selected, and instead of OK if the inventory is incomplete."""
         if not self.nodes:
             return State.UNKNOWN
         least = State.UNKNOWN if self.left_out else State.OK
-        return worst(least, *(node.verdict.state for node in self.all if node.verdict.alert))
+        states = [least, *(result.state for result in self.policies)]
+        covered = find_covered(self.policies, {node.name: node.verdict for node in self.nodes}) if self.policies else ()
+        for node in self.all:
+            if (verdict := node.verdict).alert:
+                reasons = [reason for reason in verdict.reasons if not reason.soft]
+                own = [reason.state for reason in reasons if (node.name, reason.rule) not in covered]
+                states += [verdict.state] if len(own) == len(reasons) else own
+        return worst(*states)
 
     @property
     def counts(self) -> Mapping[str, int]:

@@ -55,6 +55,10 @@ class InventoryWatch:
         self._known = self._seen
         return True
 
+    def is_current(self) -> bool:
+        """Whether no file has changed since the last change that was reported."""
+        return self._scan() == self._known
+
     def skip(self) -> None:
         """Ignore all changes so far."""
         self._known = self._seen = self._scan()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from .. import settings
@@ -31,12 +31,12 @@ gridtui inventory import > inventory.yaml
 or, with an Ansible inventory: gridtui -i FILE"""
 
 
-def find(paths: Sequence[Path] = ()) -> list[Path]:
+def find(paths: Sequence[Path] = (), cwd: Path = Path(), environ: Mapping[str, str] = os.environ) -> list[Path]:
     """Return the sources to load, or an empty list; docs/INVENTORY.md gives the search order.
 
     Explicit paths are not checked here. Raises InventoryError if the inventory from Ansible's configuration is unreadable.
     """
-    return _find(paths)[0]
+    return _find(paths, cwd, environ)[0]
 
 
 def notice(paths: Sequence[Path] = ()) -> str:
@@ -47,12 +47,12 @@ def notice(paths: Sequence[Path] = ()) -> str:
     return f"inventory: {', '.join(map(str, sources))} (named in {origin})" if origin else ""
 
 
-def _find(paths: Sequence[Path]) -> tuple[list[Path], str]:
+def _find(paths: Sequence[Path], cwd: Path = Path(), environ: Mapping[str, str] = os.environ) -> tuple[list[Path], str]:
     if paths:
         return [_locate(str(path)) for path in paths], ""
-    if named := os.environ.get("GRIDTUI_INVENTORY"):
+    if named := environ.get("GRIDTUI_INVENTORY"):
         return [_locate(part) for part in re.findall(r"serf:[^:]+(?::[0-9]+(?:,[^:]+)?(?=:|$))*|[^:]+", named)], ""
-    for candidate in (Path("inventory.yaml"), settings.config_folder() / "inventory.yaml"):
+    for candidate in (cwd / "inventory.yaml", settings.config_folder() / "inventory.yaml"):
         if candidate.is_file():
             return [candidate], ""
     sources, origin = ansible_cfg.read_inventory_paths()

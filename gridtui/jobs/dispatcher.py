@@ -35,6 +35,7 @@ from .engine_set import EngineSet
 from .engines.guarded import WarningCallback
 from .logs import JobLogStore
 from .model import AttemptKey, Phase, ReadyJobs
+from .notifier import JobNotifier
 from .queue import Queue, WakeSocket
 from .queue.queue import DAY
 from .routing import EngineRouter
@@ -72,6 +73,7 @@ class Dispatcher:
         self._logs, self._router = JobLogStore(queue.id), EngineRouter(fleet)
         self._reasons = WaitReasons(queue, fleet, self._explain)
         self._auditor = JobAuditor(queue, fleet)
+        self._notifier = JobNotifier(queue, fleet.settings.notify, on_warning)
         self._licences: Counter[str] = Counter()
         self._restored = self._drains_forwarded = False
         self._gc_frozen = False
@@ -97,7 +99,8 @@ class Dispatcher:
         try:
             async with self._background.task_group:
                 try:
-                    for part in (self._watch_wakeups, self._forward_drains, self._tick, self._auditor.run):
+                    parts = self._watch_wakeups, self._forward_drains, self._tick, self._auditor.run, self._notifier.run
+                    for part in parts:
                         self._background.spawn(part())
                     while not stop.count:
                         self._has_work.clear()
@@ -112,6 +115,7 @@ class Dispatcher:
                             await self._handle_queue_error(queue_error)
                         await self._has_work.wait()
                     await self._auditor.record()
+                    await self._notifier.announce(last=True)
                     if removals := [task for driver in self._drivers.values() for task in driver.removals]:
                         await asyncio.wait(removals, timeout=REMOVAL_TIMEOUT)
                 finally:

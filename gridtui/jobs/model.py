@@ -17,6 +17,7 @@ from types import MappingProxyType
 
 from ..errors import UsageError
 from ..model import NOTHING, clean
+from ..model import Hours as Hours
 
 NO_FAILURES: Mapping[int | None, frozenset[str]] = MappingProxyType({})
 FUNCTION_OUTPUTS = (".gridtui-results/",)
@@ -115,20 +116,6 @@ class Needs:
     """Bytes that must be free for the job's directory."""
     wall: float | None = None
     """Time limit in seconds."""
-
-
-@dataclass(frozen=True, slots=True)
-class Hours:
-    """A daily period in minutes after midnight, controller's local time. It may cross midnight (22:00-06:00)."""
-
-    begin: int
-    end: int
-
-    def holds(self, minute: int) -> bool:
-        """Whether the period contains a minute of the day. Equal `begin` and `end` mean the whole day."""
-        if self.begin < self.end:
-            return self.begin <= minute < self.end
-        return minute >= self.begin or minute < self.end
 
 
 @dataclass(frozen=True, slots=True)
@@ -244,6 +231,8 @@ class Spec:
     engine_options: Mapping[str, str] = field(default_factory=lambda: NOTHING)
     """Options in the engine's own terms, such as Slurm's `partition`. They override its settings."""
     verify: Verification | None = None
+    notify: bool = False
+    """Send a notification when all jobs of the submission have ended."""
 
     def __post_init__(self) -> None:
         if not self.command.strip():

@@ -34,6 +34,10 @@ async def validate_submissions(
     for where in dict.fromkeys(one.spec.where for one in submissions):  # thousands of jobs may share one selection
         if where.strip():
             fleet.select(where)
+    if any(one.spec.notify for one in submissions):
+        from ..notify import Outbox
+
+        Outbox(fleet.settings.notify).require_services()
     router, valid, owners = EngineRouter(fleet), [], cache(partial(find_owners, fleet))
     samples: dict[str, dict[object, Submission]] = {}
     for one in submissions:

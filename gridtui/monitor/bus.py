@@ -35,8 +35,9 @@ class EventBus:
 
     def notify_status(self, node: str) -> None:
         for reader in self._readers:
-            reader.updated[node] = None
-            reader.wake.set()
+            if reader.statuses:
+                reader.updated[node] = None
+                reader.wake.set()
 
     def record_status(self, node: str) -> None:
         """Pass the listener a change of state that no event reports."""
@@ -51,9 +52,9 @@ class EventBus:
             reader.events.append(event)
             reader.wake.set()
 
-    async def read(self) -> AsyncIterator[Event]:
+    async def read(self, statuses: bool = True) -> AsyncIterator[Event]:
         """Yield new events until the bus is closed. Log events come before pending status updates."""
-        reader = _Subscriber()
+        reader = _Subscriber(statuses)
         self._readers.append(reader)
         try:
             while not self._closed or reader.events or reader.updated:
@@ -72,9 +73,10 @@ class EventBus:
 
 
 class _Subscriber:
-    __slots__ = ("events", "updated", "wake")
+    __slots__ = ("events", "statuses", "updated", "wake")
 
-    def __init__(self) -> None:
+    def __init__(self, statuses: bool) -> None:
+        self.statuses = statuses
         self.events: deque[Event] = deque(maxlen=LOG_SIZE)
         self.updated: dict[str, None] = {}
         self.wake = asyncio.Event()

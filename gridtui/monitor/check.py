@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from .. import health, store
 from .. import inventory as inventories
-from ..errors import LockedError, NewerFormatError, StateError
+from ..errors import LockedError, NewerFormatError, SelectionError, SettingsError, StateError
+from ..health.policies import Policy, evaluate_policies, parse_policy
 from ..model import Layer, PingMethod, Reach, State, Verdict
 from ..settings import Settings
 from . import posture_schedule, shortage
@@ -20,7 +21,7 @@ from .mutes import FleetAlerts, MuteStore
 from .oneshot import Examination
 from .posture_schedule import PostureDigest, PostureSchedule
 from .prometheus import PrometheusError, require_fields
-from .state import trip_metrics
+from .state import copy_metrics, trip_metrics
 
 if TYPE_CHECKING:
     from ..inventory import Inventory
@@ -65,12 +66,11 @@ class CheckState:
         only read and not locked.
         """
         on_error = on_error or _ignore
-        name = "check-" + hashlib.sha256("\0".join(identity).encode("utf-8", "surrogateescape")).hexdigest()[:16]
         with ExitStack() as stack:
             try:
-                stored = cls(store.ensure_state_dir() / f"{name}.json")
+                stored = cls(path := cls.locate(identity))
                 if keep:
-                    stack.enter_context(store.lock(name))
+                    stack.enter_context(store.lock(path.stem))
             except LockedError:
                 raise
             except StateError as error:
@@ -78,7 +78,7 @@ class CheckState:
                 yield cls(None)
                 return
             try:
-                stored._read()
+                stored.read()
             except NewerFormatError as error:
                 on_error(error)
                 keep = False
@@ -88,9 +88,19 @@ class CheckState:
             if not keep:
                 return
             try:
-                stored._write()
+                stored.write()
             except StateError as error:
                 on_error(error)
+
+    @staticmethod
+    def locate(identity: Sequence[str]) -> Path:
+        """Raises StateError."""
+        digest = hashlib.sha256("\0".join(identity).encode("utf-8", "surrogateescape")).hexdigest()
+        return store.ensure_state_dir() / f"check-{digest[:16]}.json"
+
+    def begin_run(self) -> None:
+        """Prepare a state that stays in memory for its next run."""
+        self.previous_warnings, self.warnings, self.ended = frozenset(self.warnings), set(), {}
 
     def list_hung(self) -> Collection[str]:
         """Return the nodes that last failed after the TCP handshake; they may be slow again."""
@@ -102,7 +112,7 @@ class CheckState:
         self.warnings.add(warning)
         return new
 
-    def _read(self) -> None:
+    def read(self) -> None:
         assert self.path is not None
         document = store.read_json(self.path)
         if not isinstance(document, dict) or document.get("schema") != SCHEMA:
@@ -119,7 +129,7 @@ class CheckState:
                 if isinstance(entry.get("counters"), dict):
                     self.counters[name] = entry["counters"]
 
-    def _write(self) -> None:
+    def write(self) -> None:
         assert self.path is not None
         nodes = {
             name: {"memory": previous.to_json(), "counters": self.counters.get(name)}
@@ -172,19 +182,18 @@ async def run_check(
     outage = fleet.prometheus.discovery_error if fleet.prometheus else None
     names = [] if outage else fleet.candidates(inventories.combine_selections(where, leave, inventory))
     rules = health.rules_by_node((inventory.nodes[name] for name in names), fleet.settings, warn, crit)
-    identity = [*(str(source.resolve()) for source in inventory.sources), where, leave]
+    bind_policies(fleet.settings, inventory)  # fail before any node is contacted
     if fleet.prometheus:
         require_fields(name for name, limit in (*warn.items(), *crit.items()) if limit is not None)
-        identity += fleet.prometheus.identity
     started = time.time()
-    with CheckState.open(identity, on_error, keep) as stored:
+    with CheckState.open(identify_check(fleet, where, leave), on_error, keep) as stored:
         for text in fleet.warnings:
             if on_warning and stored.is_new(text):
                 on_warning(text)
         if outage:
             stored.warnings |= stored.previous_warnings
             return _report_outage(started, outage, names, stored)
-        posture = _plan_posture(fleet, stored, names, max_runtime, on_error) if keep and not fleet.prometheus else None
+        posture = plan_posture(fleet, stored, names, max_runtime, on_error) if keep and not fleet.prometheus else None
         also, last = posture.build_queries() if posture else {}, stored.list_hung()
         # Hold back connection notices: cron must not mail those that are old or already in the report.
         notes: list[tuple[str, str]] = []
@@ -207,18 +216,67 @@ async def run_check(
                 await posture.store_replies(replies, stored.posture, started, fleet.settings.posture.every)
             except (StateError, LockedError) as error:
                 on_error(StateError(str(error)))
-        parents = {name: node.parent for name, node in inventory.nodes.items()}
-        mutes = fleet.alerts.store
-        mutes.refresh()
-        report = build_report(started, exams, rules, parents, stored, mutes, damp)
-        if stored.ended and keep and not warn and not crit:
-            try:
-                mutes.end(stored.ended)
-            except StateError as error:
-                mutes.error = error
-        if mutes.error:
-            on_error(mutes.error)
-        return replace(report, left_out=inventory.left_out)
+        end_acks = keep and not warn and not crit
+        return conclude_check(fleet, started, exams, rules, stored, damp, end_acks, on_error, on_warning)
+
+
+def identify_check(fleet: CheckedFleet, where: str, leave: str) -> list[str]:
+    sources = [str(source.resolve()) for source in fleet.inventory.sources]
+    return [*sources, where, leave, *(fleet.prometheus.identity if fleet.prometheus else ())]
+
+
+def conclude_check(
+    fleet: CheckedFleet,
+    started: float,
+    exams: Mapping[str, Examination | None],
+    rules: Mapping[str, health.Rules],
+    stored: CheckState,
+    damp: bool,
+    end_acks: bool,
+    on_error: Callable[[StateError], None],
+    on_warning: Callable[[str], None] | None,
+) -> health.CheckReport:
+    """Build the report, with mutes and policies."""
+    inventory, mutes = fleet.inventory, fleet.alerts.store
+    mutes.refresh()
+    parents = {name: node.parent for name, node in inventory.nodes.items()}
+    report = build_report(started, exams, rules, parents, stored, mutes, damp)
+    if stored.ended and end_acks:
+        try:
+            mutes.end(stored.ended)
+        except StateError as error:
+            mutes.error = error
+    if mutes.error:
+        on_error(mutes.error)
+    members, warnings = bind_policies(fleet.settings, inventory)
+    for text in warnings:
+        if on_warning and stored.is_new(text):
+            on_warning(text)
+    policies = evaluate_policies(members, {node.name: node.verdict for node in report.nodes}) if members else ()
+    return replace(report, left_out=inventory.left_out, policies=tuple(policies))
+
+
+def bind_policies(settings: Settings, inventory: Inventory) -> tuple[dict[Policy, list[str]], list[str]]:
+    """Return the members of each policy, and warnings. Raises SettingsError.
+
+    The settings serve all inventories, so an unknown group only disables its policy; the nodes' own alerts then count.
+    """
+    members, warnings = {}, []
+    for name, table in settings.policies.items():
+        policy = parse_policy(name, table)
+        try:
+            chosen = inventories.select(policy.nodes)
+        except SelectionError as error:
+            raise SettingsError(f"policies.{policy.name}.nodes: {error.message}", hint=error.hint) from None
+        if chosen.needs or "state" in chosen.fields:
+            raise SettingsError(
+                f"policies.{policy.name}.nodes cannot depend on live values", hint="use names, groups and labels"
+            )
+        try:
+            members[policy] = chosen.resolve(inventory)
+        except SelectionError as error:
+            warnings.append(f"policy {policy.name} is ignored: {error}")
+    return members, warnings
 
 
 def _report_outage(
@@ -238,7 +296,7 @@ def _report_outage(
     )
 
 
-def _plan_posture(
+def plan_posture(
     fleet: CheckedFleet,
     stored: CheckState,
     names: Sequence[str],
@@ -305,21 +363,22 @@ def build_report(
     immediate: dict[str, Verdict] = {}
     before: dict[str, Verdict | None] = {}
     times: dict[str, float] = {}
+    metrics: dict[str, dict[str, float]] = {}
     for name, exam in exams.items():
         previous = stored.states.get(name)
         before[name], times[name] = (previous.verdict, previous.time) if previous else (None, 0.0)
-        blank = health.HealthState.blank(name, started)
-        observation = _build_observation(exam, started, stored.posture.summaries.get(name))
+        summary = stored.posture.summaries.get(name)
+        metrics[name] = _collect_metrics(exam, summary)
+        observation = _build_observation(exam, started, summary, metrics[name])
         held = exam and _is_inconclusive(exam.counters or {}, stored.counters.get(name, {}))
         if held and previous:
             after = replace(previous, verdict=replace(previous.verdict, maintenance=rules[name].maintenance, mute=None))
         else:
-            after = health.evaluate(previous or blank, observation, rules[name])
+            after = health.evaluate(previous or health.HealthState.blank(name, started), observation, rules[name])
         stored.states[name], verdicts[name] = after, after.verdict
         if (held or after.verdict.reasons) and not damp:  # without reasons, debouncing made no difference
-            immediate[name] = health.evaluate(
-                previous if previous and exam else blank, observation, undamped[id(rules[name])]
-            ).verdict
+            start = previous if previous and exam else health.HealthState.blank(name, started)
+            immediate[name] = health.evaluate(start, observation, undamped[id(rules[name])]).verdict
         if exam and exam.counters:
             stored.counters[name] = exam.counters
     blamed = blame(verdicts)
@@ -335,7 +394,8 @@ def build_report(
             blamed[name] = mutes.apply(blamed[name], started)
     for name, verdict in blamed.items():
         # Store blame and mutes too: it is a change when a node stays down after its parent recovers.
-        stored.states[name] = replace(stored.states[name], verdict=verdict)
+        if stored.states[name].verdict is not verdict:
+            stored.states[name] = replace(stored.states[name], verdict=verdict)
     if immediate:
         shown = blame(verdicts | immediate)
         controller = shown.pop(health.CONTROLLER)
@@ -346,7 +406,7 @@ def build_report(
         health.NodeReport(
             shown[name],
             exam.reach if exam else None,
-            _collect_metrics(exam, stored.posture.summaries.get(name)),
+            metrics[name],
             rules[name],
             health.has_changed(before[name], blamed[name]),
             exam.setup_error if exam else None,
@@ -394,20 +454,23 @@ def _is_silent(verdict: Verdict, exam: Examination | None) -> bool:
     )
 
 
-def _build_observation(exam: Examination | None, now: float, summary: PostureDigest | None) -> health.Observation:
+def _build_observation(
+    exam: Examination | None, now: float, summary: PostureDigest | None, metrics: Mapping[str, float]
+) -> health.Observation:
     if exam is None:
         return health.Observation(reach=Reach(now, pending=True), time=now)
-    parts = dict(exam.sample.parts) if exam.sample else {}
+    parts = exam.sample.parts if exam.sample else {}
     if summary and summary.worse:
-        parts["posture"] = tuple(map(_Regression, summary.worse))
-    metrics = _collect_metrics(exam, summary) if exam.reach.up else None
-    return health.Observation(exam.reach, metrics, parts, now, setup=exam.setup_error is not None)
+        parts = {**parts, "posture": tuple(map(_Regression, summary.worse))}
+    return health.Observation(
+        exam.reach, metrics if exam.reach.up else None, parts, now, setup=exam.setup_error is not None
+    )
 
 
 def _collect_metrics(exam: Examination | None, summary: PostureDigest | None) -> dict[str, float]:
     if exam is None:
         return {}
-    found = {**(exam.sample.metrics if exam.sample else {}), **trip_metrics(exam.trips)}
+    found = (copy_metrics(exam.sample) if exam.sample else {}) | trip_metrics(exam.trips)
     # Old posture metrics must not hide that a node sends no samples.
     return {**found, **summary.metrics()} if summary and exam.sample and exam.sample.metrics else found
 

@@ -166,6 +166,14 @@ class Monitor:
                 watch.update(node, rules[name])
         self._update_blame({*children, *self._parents} & nodes.keys())
 
+    def use_ssh(self) -> None:
+        """Replace a source that has ended by connections of this process. Alerts and plots continue."""
+        self._source = _create_ssh_source(len(self.nodes), self._settings, self.pool)
+        for name, old in self._watchers.items():
+            new = self._watchers[name] = self._source.add(old.node, old.rules, self)
+            new.ring, new.history, new.state, new.published = old.ring, old.history, old.state, old.published
+            self.bus.notify_status(name)
+
     def _start_watcher(self, node: Node, rules: health.Rules) -> None:
         old = self._stop_watcher(node.name) if node.name in self._watchers else None
         watch = self._watchers[node.name] = self._source.add(node, rules, self)
@@ -202,6 +210,11 @@ class Monitor:
     def status(self, name: str) -> Status:
         return self.watch(name).status()
 
+    def verdict(self, name: str) -> Verdict:
+        """Faster than `status`."""
+        watch = self.watch(name)
+        return watch.status().verdict if watch.outage else watch.published
+
     def watch(self, name: str) -> MonitoredNode:
         return self._watchers.get(name) or self._removed[name]
 
@@ -224,8 +237,8 @@ class Monitor:
     def create_averager(self, metrics: Sequence[str]) -> SampleAverager:
         return SampleAverager(self.watch, metrics, self.intervals.fast)
 
-    def events(self) -> AsyncIterator[Event]:
-        return self.bus.read()
+    def events(self, statuses: bool = True) -> AsyncIterator[Event]:
+        return self.bus.read(statuses)
 
     # ---- NodeHost ----
 

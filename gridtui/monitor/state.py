@@ -16,6 +16,7 @@ from ..probes.sampler import SampleMetrics
 from .history import MetricBuffer, PingBuffer
 
 if TYPE_CHECKING:
+    from ..errors import SshError
     from ..settings import Intervals
     from ..ssh import Connection
 
@@ -67,9 +68,17 @@ def trip_metrics(trips: RoundTrips) -> dict[str, float]:
     return {name: value for name, value in values.items() if value is not None}
 
 
-def _get_eager_metrics(sample: Sample) -> Mapping[str, float]:
+def get_eager_metrics(sample: Sample) -> Mapping[str, float]:
     """Return at least all metrics but `cpu.core`, as a plain dictionary where possible."""
     return sample.metrics.eager if type(sample.metrics) is SampleMetrics else sample.metrics
+
+
+def copy_metrics(sample: Sample) -> dict[str, float]:
+    """Like `dict(sample.metrics)`, without a Python call per metric."""
+    metrics = dict(get_eager_metrics(sample))
+    if (busiest := sample.metrics.get("cpu.core")) is not None:
+        metrics["cpu.core"] = busiest
+    return metrics
 
 
 class MonitoredNode:
@@ -77,7 +86,7 @@ class MonitoredNode:
 
     __slots__ = (
         "_host", "_last_ping_at", "_recent", "facts", "history", "method", "node", "outage", "published", "reach", "ring", "rules",
-        "sample", "state",
+        "sample", "setup_error", "state",
     )  # fmt: skip
 
     def __init__(self, node: Node, rules: health.Rules, host: NodeHost, method: PingMethod = PingMethod.ICMP) -> None:
@@ -98,6 +107,8 @@ class MonitoredNode:
         """The verdict with blame and mutes applied; set by `Monitor`."""
         self.outage = ""
         """Why the source cannot observe the node."""
+        self.setup_error: SshError | None = None
+        """While the node is down: the error, if the user must fix it."""
         self._recent = ping.RoundTripRing(PING_WINDOW)
         self._host = host
 
@@ -164,11 +175,11 @@ class MonitoredNode:
         if not self.reach.up:
             self.reach = Reach(sample.time, method=self.method)
         if self.rules.zones.keys().isdisjoint(_COSTLY_METRICS):
-            metrics = dict(_get_eager_metrics(sample))
+            metrics = dict(get_eager_metrics(sample))
             if (loss := self._recent.loss) is not None:
                 metrics["loss"] = loss
         else:
-            metrics = {**sample.metrics, **trip_metrics(self.trips())}
+            metrics = copy_metrics(sample) | trip_metrics(self.trips())
         if self._host.skew and "clock" in metrics:
             metrics["clock"] -= self._host.skew
         self.evaluate(health.Observation(self.reach, metrics, sample.parts, sample.time, False, rechecked))
@@ -180,13 +191,13 @@ class MonitoredNode:
         # While the node was down, each failed attempt already added a gap.
         if previous and not self.reach.failed and (missed := self._count_missed(previous.time, self.sample_interval)):
             self.history.add_gap(missed)
-        self.history.add(_get_eager_metrics(sample))
+        self.history.add(get_eager_metrics(sample))
         if not self.reach.up:
             # Pings lost while the node was down must not raise a loss alert.
             self._recent = ping.RoundTripRing(PING_WINDOW)
 
-    def mark_down(self, layer: Layer, error: str) -> None:
-        now = time.time()
+    def mark_down(self, layer: Layer, error: str, setup_error: SshError | None = None) -> None:
+        now, self.setup_error = time.time(), setup_error
         if self.reach.failed is not layer or self.reach.error != error:
             self.reach = Reach(now, layer, error, self.method)
         self.history.add_gap()

@@ -185,7 +185,7 @@ class NodeWatcher(MonitoredNode):
                 break
             except SshError as error:
                 self._dns_failed = isinstance(error, NameServerError)
-                self.mark_down(Layer(error.layer), str(error))
+                self.mark_down(Layer(error.layer), str(error), as_setup_error(error))
                 await self._wait(PROBE_PAUSE)
         self._dns_failed = False
         self._route, self._route_reach = ping.find_source_address(self._address), self.reach
@@ -208,7 +208,9 @@ class NodeWatcher(MonitoredNode):
             self._lost_at = now
         confirmed = self._failures >= 2 or now - self._lost_at >= RECONNECT_GRACE or not self.reach.up
         if confirmed or not error.retry:
-            self.mark_down(find_failed_layer(error, self.method, self._pings_lost >= 2), str(error))
+            self.mark_down(
+                find_failed_layer(error, self.method, self._pings_lost >= 2), str(error), as_setup_error(error)
+            )
         if not error.retry:
             await self._wait(None)
 
@@ -223,7 +225,7 @@ class NodeWatcher(MonitoredNode):
                     await channel.follow(connection)
                     self._skip = frozenset()
                 except ShellError as error:
-                    self.mark_down(Layer.SHELL, str(error))
+                    self.mark_down(Layer.SHELL, str(error), error)
                     await self._wait(PROBE_PAUSE, connection)
                 except SshError:
                     break

@@ -128,6 +128,10 @@ class SampleParts(Mapping[str, Any]):
             parsed[name] = self._parse(name)
         return parsed[name]
 
+    def measure_cores(self) -> dict[int, float]:
+        """Return percent in use by core, without building the part `cpu`."""
+        return cpu.shares(self.before.cores(), cpu.cores(_split_files(self.text)[3])) if self.before else {}
+
     def _parse(self, name: str) -> Any:
         boot, up, loadavg, stat, meminfo, arcstats, diskstats, netdev, *stalls, _ = _split_files(self.text)
         before = self.before
@@ -168,9 +172,7 @@ class SampleMetrics(Mapping[str, float]):
     def get(self, name: str, default: Any = None) -> Any:
         if name != "cpu.core" or "cpu" not in self.eager:
             return self.eager.get(name, default)
-        return max(
-            (core.share for core in self._parts["cpu"].cores if core.share is not None), default=self.eager["cpu"]
-        )
+        return max(self._parts.measure_cores().values(), default=self.eager["cpu"])
 
     def __getitem__(self, name: str) -> float:
         value: float | None = self.get(name)

@@ -30,6 +30,7 @@ def command(context: CliContext, where: str, leave: str, as_json: bool, max_runt
     The exit status is that of `gridtui check`. The output of the next `check --changed` is not affected.
     """
     from ...health.report import group_alerts
+    from ..formats.document import encode_policies
     from ..prompts import passphrase_prompt
 
     started = time.monotonic()
@@ -51,10 +52,14 @@ def command(context: CliContext, where: str, leave: str, as_json: bool, max_runt
             "alerts": [_encode_alert(alert) for alert in grouped.active],
             **dict.fromkeys(("muted", "quiet"), tuple(map(_encode_alert, grouped.muted))),
             **_encode_mutes(mutes),
+            "policies": encode_policies(report),
         }
         output.document(body, ascii_only=True)
     else:
         _print_table(fleet, grouped, mutes, report.time)
+        for one in report.policies:
+            if one.matching:
+                output.note(f"policy {one.policy.name}: {one.state.name}; {one.text}")
     return int(report.state)
 
 

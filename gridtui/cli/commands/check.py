@@ -5,17 +5,22 @@ from __future__ import annotations
 import os
 import shlex
 import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...errors import StateError
+from ...errors import LockedError, SettingsError, StateError
+from ...model import State
 from .. import output
 from ..base import CliContext, Duration, run, selection_options, verb
 
 if TYPE_CHECKING:
     from ...fleet import Fleet
+    from ...health import CheckReport
+    from ...notify import Outbox
 
 FORMATS = ("text", "json", "nagios", "prometheus")
 MAX_RUNTIME = 50.0
@@ -24,6 +29,32 @@ MIN_RUNTIME = 0.5
 """Seconds that nodes get even if startup used up the time limit."""
 RESERVE_FACTOR = 2.0
 """Time reserved for evaluation and output, as a multiple of the CPU time for reading the inventory."""
+
+
+@dataclass(frozen=True, slots=True)
+class CheckOptions:
+    where: str
+    leave: str
+    form: str
+    as_json: bool
+    file: Path | None
+    warn: tuple[str, ...]
+    crit: tuple[str, ...]
+    quiet: bool
+    changed: bool
+    max_runtime: float
+    notify: bool
+    direct: bool
+    warnings: list[str] = field(default_factory=list)
+    """Printed once, like those of the inventory."""
+
+    @property
+    def format(self) -> str:
+        return "json" if self.as_json else self.form
+
+    @property
+    def damped(self) -> bool:
+        return self.changed or self.notify
 
 
 @verb("check")
@@ -47,36 +78,52 @@ RESERVE_FACTOR = 2.0
     metavar="TIME",
     help="Stop after TIME; unchecked nodes are UNKNOWN.",
 )
-def command(
-    context: CliContext,
-    where: str,
-    leave: str,
-    form: str,
-    as_json: bool,
-    file: Path | None,
-    warn: tuple[str, ...],
-    crit: tuple[str, ...],
-    quiet: bool,
-    changed: bool,
-    max_runtime: float,
-) -> int:
+@click.option(
+    "--notify", is_flag=True, help="Send notifications and heartbeats, as --changed does if they are configured."
+)
+@click.option("--direct", is_flag=True, help="Contact the nodes even if the background monitor is running.")
+def command(context: CliContext, **values: Any) -> int:
     """Check the selected nodes once and report their state.
 
     Exit status: 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN (also for invalid usage, an invalid inventory, or when the same check is already
     running).
 
-    In cron, `* * * * * gridtui check --changed` mails changes, including recoveries. With --changed, a state changes only when two runs in
+    In cron, `* * * * * gridtui check --changed` mails changes, including recoveries. With --changed or --notify, a state changes only when two runs in
     a row agree, so one lost packet sends no mail.
     """
+    options = CheckOptions(**values)
+    outbox = open_outbox(context, options)
+    if outbox:
+        start_heartbeat(outbox, output.warning)
+    try:
+        fleet, report = _check(context, options)
+        named = fleet.inventory.sources if context.sources or os.environ.get("GRIDTUI_INVENTORY") else ()
+        text = render_report(report, options, context, fleet, named, output.coloured())
+        if options.file:
+            from ... import store
+
+            store.write(options.file, text.encode(), mode=0o644)
+        elif text:
+            output.data(text)
+    except Exception:
+        for error in outbox.ping("failure") if outbox else ():
+            output.warning(error)
+        raise
+    if outbox:
+        output.flush()
+        notify_report(outbox, fleet, report, options, output.warning)
+    return int(report.state)
+
+
+def _check(context: CliContext, options: CheckOptions) -> tuple[Fleet, CheckReport]:
     from ... import health
-    from ..formats import render
     from ..prompts import passphrase_prompt
 
     started = time.process_time()
-    timeout = max(MIN_RUNTIME, max_runtime - _get_process_age() - 1)  # a second for the report
+    timeout = max(MIN_RUNTIME, options.max_runtime - _get_process_age() - 1)  # a second for the report
     fleet = context.fleet(ask=passphrase_prompt(), warn=False, need_nodes=False, timeout=timeout)
+    fleet.warnings = (*fleet.warnings, *options.warnings)
     reserve = RESERVE_FACTOR * (time.process_time() - started)
-    warning, critical = health.parse_thresholds(warn, "--warn"), health.parse_thresholds(crit, "--crit")
     done = 0
 
     def on_result(_: object) -> None:
@@ -89,34 +136,81 @@ def command(
 
     report = run(
         fleet.check(
-            where,
-            leave,
-            warn=warning,
-            crit=critical,
-            max_runtime=max(MIN_RUNTIME, max_runtime - _get_process_age() - reserve),
+            options.where,
+            options.leave,
+            warn=health.parse_thresholds(options.warn, "--warn"),
+            crit=health.parse_thresholds(options.crit, "--crit"),
+            max_runtime=max(MIN_RUNTIME, options.max_runtime - _get_process_age() - reserve),
             seen=on_result,
             problem=on_error,
             warning=output.warning,
-            damp=changed,
+            damp=options.damped,
         )
     )
     output.progress("")
-    text = render(
-        "json" if as_json else form,
+    return fleet, report
+
+
+def render_report(
+    report: CheckReport, options: CheckOptions, context: CliContext, fleet: Fleet, named: Sequence[Path], colour: bool
+) -> str:
+    """`named` are the inventory's sources, if the user gave them."""
+    from ..formats import render
+
+    return render(
+        options.format,
         report,
         fold=fleet.fold,
-        **({} if file else {"paint": output.styled}),
-        quiet=quiet,
-        changed=changed,
-        accept=_build_accept_command(context, fleet, where, leave),
+        **({"paint": output.paint} if colour and not options.file else {}),
+        quiet=options.quiet,
+        changed=options.changed,
+        accept=_build_accept_command(context, fleet, named, options.where, options.leave),
     )
-    if file:
-        from ... import store
 
-        store.write(file, text.encode(), mode=0o644)
-    elif text:
-        output.data(text)
-    return int(report.state)
+
+def open_outbox(context: CliContext, options: CheckOptions) -> Outbox | None:
+    """Return the outbox if this check notifies. Only with --notify is an invalid setup an error."""
+    if not options.damped:
+        return None
+    settings = context.settings().notify
+    if not (options.notify or settings.file or settings.path.exists()):
+        return None
+    from ...notify import Outbox
+
+    try:
+        outbox = Outbox(settings)
+        if outbox.services or (options.notify and not outbox.heartbeats):
+            outbox.require_services()
+    except SettingsError as error:
+        if options.notify:
+            raise
+        options.warnings.append(f"notifications are off: {error}")
+        return None
+    return outbox
+
+
+def start_heartbeat(outbox: Outbox, on_warning: Callable[[str], None]) -> None:
+    for error in outbox.ping("start"):
+        on_warning(error)
+
+
+def notify_report(
+    outbox: Outbox, fleet: Fleet, report: CheckReport, options: CheckOptions, on_warning: Callable[[str], None]
+) -> None:
+    """Send what is due, then the heartbeat: `failure` if the check is UNKNOWN or its messages do not arrive."""
+    from ...notify.live import add_report
+
+    errors, failed = [], False
+    try:
+        if outbox.services:
+            selection = " ! ".join(filter(None, (options.where, options.leave)))
+            thresholds = f" {options.warn} {options.crit}" if options.warn or options.crit else ""
+            add_report(outbox, fleet.inventory, report, selection, thresholds)
+            errors, failed = outbox.deliver(), outbox.is_failing()
+    except (StateError, LockedError) as error:
+        errors, failed = [f"cannot notify: {error}"], True
+    for text in errors + outbox.ping("failure" if failed or report.state is State.UNKNOWN else "success"):
+        on_warning(text)
 
 
 def _get_process_age() -> float:
@@ -128,14 +222,13 @@ def _get_process_age() -> float:
     return max(0.0, time.clock_gettime(time.CLOCK_BOOTTIME) - started)
 
 
-def _build_accept_command(context: CliContext, fleet: Fleet, where: str, leave: str) -> str:
+def _build_accept_command(context: CliContext, fleet: Fleet, named: Sequence[Path], where: str, leave: str) -> str:
     """Return the command that accepts all unknown host keys of this check, or '' if they are already accepted."""
     if fleet.settings.ssh.host_keys == "accept-new":
         return ""
     argv = ["gridtui"]
-    if context.sources or os.environ.get("GRIDTUI_INVENTORY"):
-        for source in fleet.inventory.sources:
-            argv += ["-i", str(source)]
+    for source in named:
+        argv += ["-i", str(source)]
     if context.config:
         argv += ["-c", str(context.config)]
     if context.monitor_source:

@@ -17,8 +17,11 @@ SCHEMA = 1
 
 
 def render(report: CheckReport) -> str:
-    """Render strict JSON (RFC 8259: no NaN or infinity)."""
-    return json.dumps(encode_report(report), indent=2, ensure_ascii=True, allow_nan=False) + "\n"
+    """Render strict JSON (RFC 8259: no NaN or infinity), with one line per node: `indent` would triple the time."""
+    document, encode = encode_report(report), json.JSONEncoder(allow_nan=False).encode
+    nodes = ",".join(f"\n    {encode(node)}" for node in document["nodes"])
+    fields = {name: f"[{nodes}\n  ]" if name == "nodes" else encode(value) for name, value in document.items()}
+    return "{\n" + ",\n".join(f'  "{name}": {text}' for name, text in fields.items()) + "\n}\n"
 
 
 def encode_report(report: CheckReport) -> dict[str, Any]:
@@ -31,7 +34,16 @@ def encode_report(report: CheckReport) -> dict[str, Any]:
         **dict.fromkeys(("controller", "here"), _encode_controller(report.here)),
         "nodes": [_encode_node(node) for node in report.nodes],
         **dict.fromkeys(("unreadable_files", "left_out"), report.left_out),
+        "policies": encode_policies(report),
     }
+
+
+def encode_policies(report: CheckReport) -> list[dict[str, Any]]:
+    return [
+        {"name": one.policy.name, "state": one.state.name, "text": one.text}
+        | {"matching": len(one.matching), "total": one.total}
+        for one in report.policies
+    ]
 
 
 def _encode_controller(controller: NodeReport | None) -> dict[str, Any] | None:

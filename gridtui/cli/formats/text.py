@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable
 
 from ...errors import HostKeyUnknown
 from ...health import CONTROLLER, CheckReport, NodeReport, describe_mute
+from ...health.causes import generalise_error
 from ...model import Reason, State, Verdict, clean, duration
 from ..output import display_width
-
-# Addresses and fingerprints: often the only difference between the errors of many nodes.
-_NODE_SPECIFIC = re.compile(r"SHA256:\S+|[0-9a-fA-F]*[0-9][0-9a-fA-F:.%]*")
 
 
 def summarise(report: CheckReport) -> str:
@@ -41,6 +38,9 @@ def summarise(report: CheckReport) -> str:
     if counts["maintenance"]:
         parts.append(f"{counts['maintenance']} in maintenance")
     parts += [f"{counts[kind]} {kind}" for kind in ("silenced", "acknowledged") if counts[kind]]
+    parts += [f"policy {one.policy.name} {one.state.name}" for one in report.policies if one.state is not State.OK]
+    if report.state is State.OK and any(one.matching for one in report.policies):
+        parts.append("tolerated by policy")
     if report.left_out:
         more = f" and {len(report.left_out) - 1} more" if len(report.left_out) > 1 else ""
         parts.append(f"inventory incomplete: cannot read {clean(report.left_out[0], 150)}{more}")
@@ -55,6 +55,8 @@ def distinct_reasons(verdict: Verdict) -> list[Reason]:
 
 def describe_problem(node: NodeReport) -> str:
     """Describe a node's problems in one line, without setup hints; '' if it has none."""
+    if node.verdict.state is State.OK and not node.verdict.reasons:
+        return ""
     found = distinct_reasons(node.verdict)
     hint = f"; {clean(node.setup_error.hint)}" if node.setup_error else ""
     texts = [clean(reason.text).removesuffix(hint) + (" (unconfirmed)" if reason.soft else "") for reason in found]
@@ -70,8 +72,7 @@ def group_by_problem(nodes: Iterable[NodeReport]) -> list[tuple[list[NodeReport]
         verdict = node.verdict
         text = describe_problem(node)
         if node.down:
-            name = re.escape(clean(node.name))
-            text = _NODE_SPECIFIC.sub("#", re.sub(rf"(?<!\w){name}(?!\w)", "#", text) if name else text)
+            text = generalise_error(text, node.name)
         key = (severity_key(node), verdict.state, verdict.blamed, verdict.maintenance, _describe_mute(verdict), text)
         groups.setdefault(key, []).append(node)
     return [
@@ -164,7 +165,12 @@ def render(
         return ""
     state = report.state
     head = f"{paint(state.name, _COLOURS[state])}: {summarise(report)} ({report.seconds:.1f} s)"
-    rows = [_build_row(nodes, text, report.time, fold) for nodes, text in group_by_problem(shown)]
+    rows = [
+        (one.state.name, _COLOURS[one.state], f"policy {one.policy.name}", one.text)
+        for one in report.policies
+        if one.matching
+    ]
+    rows += [_build_row(nodes, text, report.time, fold) for nodes, text in group_by_problem(shown)]
     label_width = max((len(label) for label, *_ in rows), default=0)
     name_width = min(_MAX_NAME_WIDTH, max((display_width(names) for _, _, names, _ in rows), default=0))
     lines = [head]

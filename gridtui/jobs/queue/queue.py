@@ -311,6 +311,17 @@ class Queue:
         with self._database.read() as cursor:
             return queries.select_unaudited(cursor, self.id, limit)
 
+    def ended_with_notify(self, after: int) -> tuple[int, list[SubmissionProgress]]:
+        """Return the queue's change number, and the ended submissions with `notify` that changed `after` an earlier one."""
+        with self._database.read() as cursor:
+            (change,) = cursor.execute("SELECT changes FROM queue").fetchone()
+            rows = cursor.execute(
+                "SELECT number FROM submission INDEXED BY submission_changed JOIN spec USING (number)"
+                """ WHERE changed > ? AND stage = 'ended' AND instr(body, '"notify":true')""",
+                (after,),
+            ).fetchall()
+            return change, [one for row in rows for one in queries.select_progress(cursor, {"numbers": row})]
+
     def mark_audited(self, attempts: Sequence[tuple[AttemptKey, str, str]]) -> None:
         with self._database.write() as cursor:
             cursor.executemany(

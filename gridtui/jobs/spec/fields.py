@@ -157,6 +157,7 @@ _ALL = (
         parsers.read_requirements,
     ),
     JobField("pack", FLAG, "Fill one node before the next one."),
+    JobField("notify", FLAG, "Send a notification when the job or the whole array has ended."),
     JobField(
         "output-limit",
         ONE,

@@ -12,6 +12,7 @@ import shlex
 from collections.abc import Collection, Mapping
 from pathlib import Path, PurePosixPath
 
+from ...amounts import parse_hours as parse_hours
 from ...errors import UsageError
 from ...model import clean
 from ..model import VARIABLE_NAME, Hours, Input, Mount, SandboxLevel, Verification
@@ -22,20 +23,6 @@ _ENGINE_OPTION = re.compile(r"\+?\w[\w./-]{0,399}", re.ASCII)
 _PLACEHOLDERS = ("id", "number", "index", "name")
 MAX_SECONDS = 10 * 365 * 86400
 """Ten years. A longer duration is a typo."""
-
-_TIME = re.compile(r"([01]?[0-9]|2[0-4])(?::([0-5][0-9]))?", re.ASCII)
-
-
-def parse_hours(text: str) -> Hours:
-    """Parse a daily period: `22:00-06:00`, `9-17`."""
-    begin, dash, end = text.strip().partition("-")
-    first, last = _TIME.fullmatch(begin.strip()), _TIME.fullmatch(end.strip())
-    if not dash or not first or not last:
-        raise UsageError(f"invalid hours of the day {quote_input(text)}", hint="try `22:00-06:00`")
-    minutes = tuple(int(match[1]) * 60 + int(match[2] or 0) for match in (first, last))
-    if minutes[0] >= 1440 or minutes[1] > 1440:
-        raise UsageError(f"invalid hours of the day {quote_input(text)}", hint="a day goes from 0:00 to 24:00")
-    return Hours(*minutes)
 
 
 def parse_cpus(text: str) -> float:

@@ -138,6 +138,7 @@ def build_submission(command: str, values: Mapping[str, Any], folder: Path) -> S
         priority=known.get("priority", 0),
         idle=known.get("idle"),
         pack=known.get("pack", False),
+        notify=known.get("notify", False),
         late_inputs=known.get("late_inputs", False),
         log=known.get("log", ""),
         at_once=known.get("at_once") or getattr(array, "at_once", 0),

@@ -73,6 +73,7 @@ def _format_fields(spec: Spec, array: Sequence[int], each: Sequence[str], after:
         "verify-with": spec.verify.compare if spec.verify else "",
         "verify-sample": f"{spec.verify.sample * 100:g}%" if spec.verify and spec.verify.sample < 1 else "",
         "pack": spec.pack or "",
+        "notify": spec.notify or "",
         "output-limit": amounts.format_exact_size(spec.output_limit)
         if spec.output_limit != default.output_limit
         else "",

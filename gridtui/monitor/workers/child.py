@@ -28,7 +28,7 @@ from ..history import MetricBuffer
 from ..state import MonitoredNode
 from ..watcher import SshSource
 from .link import HEARTBEAT, Message, WorkerLink
-from .reports import NodeReporter
+from .reports import NodeReporter, PingForwarder
 
 _PR_SET_PDEATHSIG = 1  # <linux/prctl.h>
 
@@ -121,7 +121,7 @@ class WorkerMonitor:
 
     def _add(self, number: int, node: Node, rules: health.Rules, state: object) -> None:
         watch = self._source.add(node, rules, self)
-        watch.history = self._unread_history
+        watch.history, watch.ring = self._unread_history, PingForwarder(number, self._link)
         if state:
             watch.state = health.HealthState.from_json(node.name, state)
         self._reporters[node.name] = NodeReporter(number, watch, self._link)

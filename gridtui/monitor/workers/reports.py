@@ -22,8 +22,21 @@ PackedSample = tuple[Any, ...]
 """Built-in types only, which pickle ten times faster than data classes."""
 
 
-class NodeReporter(PingBuffer):
-    """Reports one node of a worker. It replaces the node's ping buffer, to forward each round trip."""
+class PingForwarder(PingBuffer):
+    """Replaces the ping buffer of a worker's node, to forward each round trip."""
+
+    __slots__ = ("_link", "_number")
+
+    def __init__(self, number: int, link: WorkerLink) -> None:
+        self._number, self._link = number, link
+
+    def add(self, rtt: float | None) -> None:
+        if not self._link.congested and not (rtt and math.isnan(rtt)):  # the main process finds gaps itself
+            self._link.send("ping", self._number, rtt)
+
+
+class NodeReporter:
+    """Reports one node to its `MirroredNode`."""
 
     __slots__ = ("_link", "_number", "_sample", "_sent", "watch")
 
@@ -31,11 +44,6 @@ class NodeReporter(PingBuffer):
         self.watch, self._number, self._link = watch, number, link
         self._sent: dict[str, Any] = {}
         self._sample: Sample | None = None
-        watch.ring = self
-
-    def add(self, rtt: float | None) -> None:
-        if not self._link.congested and not (rtt and math.isnan(rtt)):  # the main process finds gaps itself
-            self._link.send("ping", self._number, rtt)
 
     def report(self) -> None:
         watch, sent, packed = self.watch, self._sent, None
@@ -43,6 +51,7 @@ class NodeReporter(PingBuffer):
         current: dict[str, Any] = {
             "reach": (watch.reach, watch.method, watch.route),
             "facts": watch.facts,
+            "setup": watch.setup_error,
             "state": (state.verdict, state.reach, state.probe, state.levels),  # the rest changes with every sample
         }
         if sample is not None and sample is not self._sample:
@@ -84,6 +93,7 @@ class MirroredNode(MonitoredNode):
         """Apply a report. An empty one ends an outage, if the current worker has observed the node."""
         if changes:
             self._reported, self.method, self._route = changes.get("reach", (self._reported, self.method, self._route))
+            self.setup_error = changes.get("setup", self.setup_error)
             self._slow = changes.get("slow", self._slow)
             self.state = changes.get("state", self.state)
             if self.state.verdict.maintenance != self.node.maintenance:  # the report crossed an update

@@ -22,8 +22,8 @@ _HINTS = {
     "wait": "`gridtui job submit --wait` waits",
     "input": "--input sends files to the node",
     "wrap": "put the command after `--`",
-    "mail-type": "`gridtui job wait` waits for jobs to end",
-    "mail-user": "`gridtui job wait` waits for jobs to end",
+    "mail-type": "--notify sends a notification when the job ends",
+    "mail-user": "--notify sends a notification when the job ends",
     "exclusive": "--cpus N reserves CPUs",
 }
 """Hints for options without an equivalent."""

@@ -1,0 +1,91 @@
+"""`gridtui notify`: test the notification services, and list or retry undelivered messages."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import click
+
+from ...errors import UsageError
+from ...model import State
+from .. import exits, output
+from ..base import CliContext, as_json, format_timestamp, run, verb
+
+if TYPE_CHECKING:
+    from ...notify import Outbox
+
+
+@verb("notify")
+@click.option("--test", is_flag=True, help="Send a test message to every service.")
+@click.option("--dry-run", is_flag=True, help="Check the nodes and print what would be sent now.")
+@click.option("--retry", is_flag=True, help="Send the undelivered messages now.")
+@as_json
+def command(context: CliContext, test: bool, dry_run: bool, retry: bool, as_json: bool) -> int:
+    """List the messages that a service has not accepted yet.
+
+    Services are Apprise URLs in `notify.conf`, in the configuration directory. The exit status is 1 if a message is undelivered.
+    """
+    from ...notify import Outbox
+
+    if test + dry_run + (retry or as_json) > 1:
+        raise UsageError("cannot combine --test or --dry-run with other options")
+    outbox = Outbox(context.settings().notify, dry_run=dry_run)
+    outbox.require_services()
+    if test:
+        return _send_tests(outbox)
+    if dry_run:
+        return _preview(context, outbox)
+    if retry:
+        outbox.deliver(now=True)
+    return _list_pending(outbox, as_json)
+
+
+def _send_tests(outbox: Outbox) -> int:
+    import socket
+
+    from ...notify.services import send
+
+    status, body = exits.OK, f"This is a test from gridtui on {socket.gethostname()}."
+    for service in outbox.services:
+        error = send(service, "gridtui test", body, State.OK, outbox.settings.timeout)
+        output.data(f"{service.label}: {error or 'sent'}")
+        status = exits.FAILED if error else status
+    return status
+
+
+def _preview(context: CliContext, outbox: Outbox) -> int:
+    from ...notify.live import add_report
+    from ..prompts import passphrase_prompt
+
+    fleet = context.fleet(ask=passphrase_prompt())
+    messages = add_report(outbox, fleet.inventory, run(fleet.check(keep=False)), "", "")
+    for message in messages:
+        receivers = ", ".join(service.label for service in outbox.list_receivers(message))
+        output.data(f"To: {receivers}\nTitle: {message.title}\n\n{message.body}\n\n")
+    if not messages:
+        output.note("nothing would be sent now: no change since the last message, quiet hours, or the rate limit")
+    return exits.OK
+
+
+def _list_pending(outbox: Outbox, as_json: bool) -> int:
+    from ...notify.outbox import ServiceFailure
+
+    state = outbox.read()
+    pending = [
+        (message, service.label, state.failures.get(service.id, ServiceFailure()))
+        for message in state.messages
+        for service in outbox.list_receivers(message)
+    ]
+    if as_json:
+        entries = [
+            {"id": one.id, "time": one.time, "service": label, "title": one.title}
+            | {"attempts": failure.attempts, "error": failure.error}
+            for one, label, failure in pending
+        ]
+        output.document({"schema": 1, "pending": entries}, ascii_only=True)
+    elif pending:
+        rows = [(str(one.id), format_timestamp(one.time), label, one.title, why.error) for one, label, why in pending]
+        output.table(("ID", "TIME", "SERVICE", "TITLE", "ERROR"), rows)
+    else:
+        output.note("no undelivered messages")
+    return exits.FAILED if pending else exits.OK

@@ -1,0 +1,192 @@
+"""`gridtui watch`: run or install the background monitor, and answer the command lines that `watch_socket` forwards to it."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Mapping
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from ...errors import GridtuiError, UsageError
+from ...model import clean
+from .. import exits, output
+from ..base import CliContext, run, verb
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from ...fleet import Fleet
+    from ...watch.server import Reply, WatchServer
+
+SETTINGS_INTERVAL = 2.0
+"""Seconds between reads of the settings."""
+_RESOLVED_VARIABLES = ("GRIDTUI_INVENTORY", "GRIDTUI_CONFIG", "GRIDTUI_READ_ONLY")
+
+
+@verb("watch")
+@click.option("--install", is_flag=True, help="Install and start it as a systemd service.")
+@click.option("--remove", is_flag=True, help="Stop and remove the service.")
+@click.option("--print-unit", is_flag=True, help="Print the service instead of installing it.")
+def command(context: CliContext, install: bool, remove: bool, print_unit: bool) -> int:
+    """Monitor all nodes until stopped: record their history and send notifications.
+
+    While it runs, `check` and the dashboard use its connections. It follows changes to the inventory and settings. SIGHUP reconnects, even
+    after rejected logins.
+    """
+    actions = [name for name, chosen in (("install", install), ("remove", remove), ("print", print_unit)) if chosen]
+    if len(actions) > 1:
+        raise UsageError("cannot combine --install, --remove and --print-unit")
+    if actions:
+        from ..units import manage_watch_unit
+
+        return manage_watch_unit(context, actions[0])
+    from ...monitor.check import bind_policies
+    from ..prompts import passphrase_prompt
+
+    os.environ.pop("GRIDTUI_CONFIG", None)  # `context` has it, and it must not apply to clients
+    fleet = context.fleet(ask=passphrase_prompt())
+    context.warn_of_network_state()
+    bind_policies(fleet.settings, fleet.inventory)
+    root = click.get_current_context().find_root().command
+    assert isinstance(root, click.Group)
+    try:
+        run(_watch(context, fleet, root))
+    except KeyboardInterrupt:
+        return exits.INTERRUPTED
+    except SystemExit as stop:
+        if stop.code != exits.TERMINATED:  # which systemd would count as a failure
+            raise
+    return exits.OK
+
+
+def _log(text: str) -> None:
+    output.note(clean(text))
+
+
+async def _watch(context: CliContext, fleet: Fleet, root: click.Group) -> None:
+    import asyncio
+
+    from ...watch.server import WatchServer
+
+    restart = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, restart.set)
+    while True:
+        fleet.notifies = True
+        follower = asyncio.create_task(_follow_settings(context, fleet, restart))
+        try:
+            await WatchServer(fleet, partial(_answer_check, root), _log).run(restart)
+        finally:
+            follower.cancel()
+        restart.clear()
+        try:
+            fleet = await asyncio.to_thread(context.fleet, ask=fleet.ask)
+        except GridtuiError as error:
+            _log(f"not reloaded: {error}")
+            fleet = type(fleet)(fleet.inventory, fleet.settings, fleet.ask)
+
+
+async def _follow_settings(context: CliContext, fleet: Fleet, restart: asyncio.Event) -> None:
+    import asyncio
+
+    from ... import health
+    from ...monitor.check import bind_policies
+    from ...settings import describe_monitoring
+
+    def read() -> str:
+        settings = replace(context, warnings=[]).settings()
+        if describe_monitoring(settings) != describe_monitoring(seen):
+            health.rules_by_node(fleet.nodes.values(), settings)
+            bind_policies(settings, fleet.inventory)
+        return describe_monitoring(settings)
+
+    seen, reported = fleet.configured, ""
+    while True:
+        await asyncio.sleep(SETTINGS_INTERVAL)
+        try:
+            if await asyncio.to_thread(read) != describe_monitoring(seen):
+                _log("the settings have changed")
+                restart.set()
+                return
+        except GridtuiError as error:
+            if str(error) != reported:
+                _log(f"settings not reloaded: {(reported := str(error))}")
+
+
+async def _answer_check(root: click.Group, server: WatchServer, request: Any, reply: Reply) -> None:
+    import asyncio
+
+    from ... import health, inventory, watch_socket
+    from ...settings import describe_monitoring
+    from ...watch.checks import CheckDeclined
+    from . import check
+
+    args, directory, environ, terminal = request
+    fleet, cwd = server.fleet, Path(directory)
+    if _describe_environment(environ, cwd) != _describe_environment(os.environ, Path()):
+        raise CheckDeclined
+    context, options = _parse_check(root, args)
+    sources = [cwd / source for source in inventory.find(context.sources, cwd, environ)]
+    config = context.config or environ.get("GRIDTUI_CONFIG")
+    context.config = cwd / config if config else None
+    if (
+        options.direct
+        or watch_socket.identify(map(str, sources)) != server.name
+        or describe_monitoring(context.settings()) != describe_monitoring(fleet.configured)
+    ):
+        raise CheckDeclined
+    warnings: list[str] = []
+    outbox = check.open_outbox(context, options)
+    report = await server.checks.check(
+        options.where,
+        options.leave,
+        health.parse_thresholds(options.warn, "--warn"),
+        health.parse_thresholds(options.crit, "--crit"),
+        damp=options.damped,
+        max_runtime=options.max_runtime - check.MIN_RUNTIME,
+        all_metrics=options.format in ("json", "prometheus"),
+        agent=environ.get("SSH_AUTH_SOCK", ""),
+        warnings=[*context.warnings, *fleet.inventory.warnings, *options.warnings],
+        on_warning=warnings.append,
+    )
+    named = sources if context.sources or environ.get("GRIDTUI_INVENTORY") else ()
+    text = check.render_report(report, options, context, fleet, named, terminal and output.allows_colour(environ))
+    await reply((int(report.state), text, list(map(clean, warnings)), str(cwd / options.file) if options.file else ""))
+    if outbox:
+        await asyncio.to_thread(check.start_heartbeat, outbox, server.log)
+        await asyncio.to_thread(check.notify_report, outbox, fleet, report, options, server.log)
+
+
+def _describe_environment(environ: Mapping[str, str], cwd: Path) -> object:
+    """Return what changes the meaning of a command line, other than the names of the inventory and settings."""
+    variables = {
+        name: value
+        for name, value in environ.items()
+        if name.startswith(("GRIDTUI_", "ANSIBLE_")) and name not in _RESOLVED_VARIABLES
+    }
+    home, ansible = environ.get("HOME", ""), cwd / "ansible.cfg"
+    return variables, home, environ.get("XDG_CONFIG_HOME") or f"{home}/.config", ansible.exists() and ansible.resolve()
+
+
+def _parse_check(root: click.Group, args: list[str]) -> tuple[CliContext, Any]:
+    from ...watch.checks import CheckDeclined
+    from .check import CheckOptions
+
+    if not {"-h", "--help", "--version"}.isdisjoint(args):
+        raise CheckDeclined
+    context = CliContext()
+    try:
+        outer = root.make_context("gridtui", list(args), obj=context)
+        name, *rest = root.make_parser(outer).parse_args(list(args))[1] or [""]
+        if name != "check" or not (check := root.get_command(outer, name)):
+            raise CheckDeclined
+        options = CheckOptions(**check.make_context(name, rest, outer).params)
+    except (click.ClickException, click.exceptions.Exit):
+        raise CheckDeclined from None
+    context.config, context.host_keys = outer.params["config"], outer.params["host_keys"]
+    context.monitor_source = outer.params["source"]
+    return context, options
