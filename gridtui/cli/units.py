@@ -109,7 +109,6 @@ def _name_unit(purpose: str, kind: str) -> str:
 
 
 def _build_service(context: CliContext, fleet: Fleet, title: str, args: list[str], behaviour: str) -> str:
-    from ..inventory import ansible_cfg
     from ..settings import state_folder
 
     program, *options = invocation.build_argv(context, fleet)
@@ -122,8 +121,8 @@ def _build_service(context: CliContext, fleet: Fleet, title: str, args: list[str
         "GRIDTUI_MOUNTINFO": "/proc/1/mountinfo",  # the sandbox shows disks as read-only, and those are not checked
         **invocation.inherited_variables(),
     }
-    if config := ansible_cfg.find():
-        variables["ANSIBLE_CONFIG"] = os.path.abspath(config)
+    if config := os.environ.get("ANSIBLE_CONFIG"):
+        variables["ANSIBLE_CONFIG"] = os.path.abspath(os.path.expanduser(config))
     writable = [str(state_folder()), *(f"-{path}" for path in _find_known_hosts(fleet))]
     lines = [
         f"ExecStart={' '.join(map(_quote, command))}",
@@ -133,6 +132,9 @@ def _build_service(context: CliContext, fleet: Fleet, title: str, args: list[str
         # Root pings through a raw socket, and may use files in another user's home.
         f"CapabilityBoundingSet={'' if os.geteuid() else 'CAP_NET_RAW CAP_DAC_READ_SEARCH'}",
     ]
+    if os.path.exists("ansible.cfg"):
+        invocation.require_printable(os.getcwd(), "a systemd unit")
+        lines.append(f"WorkingDirectory={os.getcwd().replace('%', '%%')}/")  # this setting takes no quotes
     return (
         f"{MARK}\n[Unit]\nDescription=gridtui {title}\nWants=network-online.target\n"
         "After=network-online.target remote-fs.target nss-user-lookup.target\nStartLimitIntervalSec=0\n\n"

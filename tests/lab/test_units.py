@@ -119,21 +119,23 @@ def test_the_monitor_answers_reloads_and_restarts(account: Account) -> None:
     def check() -> dict[str, Any]:
         return {node["name"]: node for node in json.loads(account.shell("gridtui check --json", check=False))["nodes"]}
 
-    account.shell("gridtui watch --install")
+    account.shell("echo '[defaults]' > ansible.cfg; gridtui watch --install")
     assert account.doctor()[0]["ok"], account.doctor()
     _until(lambda: bool(account.shell("cat ~/.ssh/known_hosts")), "the monitor does not pin the host key")
     _until(
         lambda: "grid" in account.lab.run("node2", ["ps", "-C", "sshd", "-o", "user"], check=False).stdout, "no login"
     )
     account.shell("mv ~/.ssh/id_ed25519 key")  # only the monitor's open connection can reach the node now
-    assert [node["layer"] for node in check().values()] == [None, None]
+    _until(lambda: [node["layer"] for node in check().values()] == [None, None], "the monitor does not answer")
     account.shell("mv key ~/.ssh/id_ed25519")
 
-    first = main_pid()
+    first, starts = main_pid(), account.root(f"journalctl -u {service}").count("monitoring 2 nodes")
     account.root(f"systemctl reload {service}")
-    assert check().keys() == {"here", "node2"} and main_pid() == first
+    _until(lambda: account.root(f"journalctl -u {service}").count("monitoring 2 nodes") > starts, "no reload")
+    assert main_pid() == first
     account.root(f"kill -9 {first}")
     _until(lambda: main_pid() not in ("0", first), "systemd does not start it again")
+    _until(lambda: account.root(f"systemctl is-active {service}") == "active", "it does not become ready")
     account.shell("gridtui watch --remove")
     assert account.leftovers() == ""
     assert account.shell("find . -type s") == ""
