@@ -8,11 +8,18 @@ import sys
 from .errors import UsageError
 
 
+def in_browser() -> bool:
+    """Whether this process draws in a browser, for `gridtui serve`."""
+    return os.environ.get("TEXTUAL_DRIVER", "").endswith(":WebDriver")
+
+
 def require_terminal() -> None:
-    """Raise UsageError unless there is a terminal that can move its cursor.
+    """Raise UsageError unless there is a browser, or a terminal that can move its cursor.
 
     Names unknown to terminfo are accepted: the dashboard does not use terminfo, and almost all terminals emulate xterm.
     """
+    if in_browser():
+        return
     keys, screen = sys.__stdin__, sys.__stderr__  # Textual reads and draws there
     if not (keys and keys.isatty() and screen and screen.isatty()):
         raise UsageError("the dashboard needs a terminal", hint="`gridtui check` works without one")

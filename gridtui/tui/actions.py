@@ -747,6 +747,18 @@ LIVE_ONLY = frozenset(
     }
 )
 """Actions that need live nodes. A replay refuses these, and all that have `changes`."""
+TERMINAL_ONLY = frozenset({"shell", "panes", "edit_file", "edit_inventory", "suspend"})
+"""Actions that hand the terminal to another program. A browser refuses these."""
+OWNER_ONLY = frozenset(
+    {
+        *("dry_run", "fix", "preview_push"),  # a playbook's variables are templates, which can run commands here
+        *("files", "follow_file", "compare_file"),  # a file may be a key that allows changes
+        *("download_file", "download_job", "save_log"),
+        *("new_command", "edit_command", "delete_command", "save_command"),
+        "retry",  # rejected logins can get this machine banned
+    }
+)
+"""Actions that change no node, but use the rights of the user who runs gridtui. A read-only browser refuses these too."""
 
 
 class Handlers:

@@ -10,7 +10,7 @@ from textual.dom import DOMNode
 from textual.screen import Screen
 
 from ..errors import GridtuiError
-from .actions import BY_NAME, LIVE_ONLY
+from .actions import BY_NAME, LIVE_ONLY, OWNER_ONLY, TERMINAL_ONLY
 from .alerts.notifier import AlertNotifier
 from .custom.model import CommandStore
 from .feed import FleetSource, StatusFeed
@@ -22,7 +22,7 @@ from .kit.dialogs import SecretPrompter
 from .kit.marks import Marks
 from .kit.storage import DashboardStorage
 from .posture.state import PostureCache
-from .shells import Shells
+from .shells import NEEDS_TERMINAL, Shells
 
 if TYPE_CHECKING:
     from ..jobs.model import JobId
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from .runs.operations import Operation
 
 ScreenT = TypeVar("ScreenT", bound=Screen[None])
+GUEST_REFUSAL = "not available in a read-only browser; fix: gridtui serve --allow-changes"
 
 
 class Navigation(Protocol):
@@ -93,7 +94,9 @@ class DashboardContext:
         self.feed = StatusFeed(fleet, app.post_message, clock)
         self.clock = self.feed.now
         self.marks = Marks(fleet.nodes)
-        self.storage = DashboardStorage(app.warn)
+        self.is_guest = app.in_browser and fleet.settings.guard.read_only
+        """Whether the user may only look. In a terminal, a read-only user has a shell on this machine anyway."""
+        self.storage = DashboardStorage(app.warn, persistent=not self.is_guest)
         self.views = ViewStore(settings.views, self.storage)
         self.custom = CommandStore(settings.commands, app.keys, app.warn)
         self.prompter = SecretPrompter(app)
@@ -129,8 +132,19 @@ class DashboardContext:
             return "read-only mode"
         return "" if self.fleet.settings.dashboard.dispatch else "dashboard.dispatch is false"
 
+    def browser_refusal(self, action: str) -> str:
+        """The reason why an action is not available in this browser; empty if it is, and in a terminal."""
+        if not self.app.in_browser or action not in BY_NAME:
+            return ""
+        if action in TERMINAL_ONLY:
+            return NEEDS_TERMINAL
+        return GUEST_REFUSAL if self.is_guest and (action in OWNER_ONLY or BY_NAME[action].changes) else ""
+
     def refuses(self, action: str) -> bool:
-        """Whether read-only mode or a replay forbids an action. If so, show the reason."""
+        """Whether the browser, read-only mode or a replay forbids an action. If so, show the reason."""
+        if reason := self.browser_refusal(action):
+            self.app.warn(reason)
+            return True
         if self.feed.replay is not None and action in LIVE_ONLY:
             self.app.warn("not available in a replay")
             return True

@@ -132,6 +132,8 @@ class Page(Screen[None]):
         context = self.context
         if (action.changes and context.read_only) or (action.name in LIVE_ONLY and context.feed.replay is not None):
             return False
+        if context.browser_refusal(action.name):
+            return False
         if isinstance(self.focused, Input):
             key = context.keys.get(action.name, action.key).split(",")[0]
             if key in ("enter", "backspace", "space") or len(format_key(key)) == 1:

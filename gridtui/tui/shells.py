@@ -27,6 +27,7 @@ EXIT_TIMEOUT = 3.0
 """Seconds to wait for a foreground shell when the dashboard exits."""
 TMUX_VARIABLES = ("SSH_AUTH_SOCK", "PATH")
 """Variables passed to tmux, whose server may have a different environment."""
+NEEDS_TERMINAL = "not available in a browser: this needs a terminal"
 
 
 @dataclass(slots=True)
@@ -69,6 +70,9 @@ class Shells:
 
     def open(self, names: Sequence[str]) -> None:
         """Open a shell on each node, after confirmation if there are many."""
+        if self._app.in_browser:  # a tmux window would open on the server
+            self._app.warn(NEEDS_TERMINAL)
+            return
         try:
             self._feed.source.require_writable()
         except GridtuiError as error:
@@ -267,7 +271,7 @@ class Shells:
     @contextlib.contextmanager
     def _release_terminal(self, program: ForegroundProgram) -> Iterator[None]:
         if not self._app.can_suspend:
-            raise UsageError("cannot run a program in this terminal")
+            raise UsageError(NEEDS_TERMINAL if self._app.in_browser else "cannot run a program in this terminal")
         if self._foreground is not None:
             raise UsageError("another program is using the terminal")
         self._foreground = program

@@ -14,7 +14,7 @@ from ..kit.dialogs import confirm
 from ..kit.forms import FormField, FormScreen, FormValues
 from ..kit.text import Span
 from ..page import Page
-from ..shells import CONFIRM_ABOVE
+from ..shells import CONFIRM_ABOVE, NEEDS_TERMINAL
 from .model import KEY_SCOPES, CustomCommand, split_assignments
 
 if TYPE_CHECKING:
@@ -56,6 +56,8 @@ class CustomControls:
         """`NAME [PARAMETER=VALUE...]`. Opens the form unless all parameters are given."""
         name, _, rest = arguments.partition(" ")
         command, values = self._context.custom.find(name), split_assignments(rest)
+        if command.terminal and self._app.in_browser:
+            raise UsageError(NEEDS_TERMINAL)
         command.check_values(values)
         self._require_idle(command)
         if len(values) < len(command.parameters):

@@ -31,6 +31,7 @@ from textual.widgets import Input
 from textual.worker import Worker, WorkerFailed
 from textual.worker_manager import WorkerManager
 
+from ...terminals import in_browser
 from ..actions import BY_NAME, actions_for
 from . import themes
 from .driver import TerminalDriver
@@ -68,7 +69,8 @@ class BaseApp(App[int]):
             key for action in actions_for("list") for key in self.keys.get(action.name, action.key).split(",")
         }
         """Keys that only move a cursor."""
-        super().__init__(driver_class=TerminalDriver)
+        self.in_browser = in_browser()
+        super().__init__(driver_class=None if self.in_browser else TerminalDriver)
         self._workers = _Workers(self)
         for theme in themes.THEMES:
             self.register_theme(theme)

@@ -24,8 +24,9 @@ MAX_LINE_LENGTH = 2000
 class DashboardStorage:
     """Small named documents. Each is read once; a thread writes the latest version."""
 
-    def __init__(self, on_error: Callable[[GridtuiError], None] = lambda error: None) -> None:
-        self._on_error = on_error
+    def __init__(self, on_error: Callable[[GridtuiError], None] = lambda error: None, persistent: bool = True) -> None:
+        """Unless `persistent`, changes stay in memory."""
+        self._on_error, self._persistent = on_error, persistent
         self._documents: dict[str, dict[str, Any]] = {}
         self._dirty: set[str] = set()
         self._reported: set[str] = set()
@@ -53,7 +54,7 @@ class DashboardStorage:
         """Store a document in the background. Needs a running event loop."""
         self._documents[name] = json.loads(json.dumps(value))
         self._dirty.add(name)
-        if self._writing is None or self._writing.done():
+        if self._persistent and (self._writing is None or self._writing.done()):
             self._writing = asyncio.get_running_loop().create_task(self._write())
 
     async def close(self) -> None:

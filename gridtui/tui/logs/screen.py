@@ -127,6 +127,8 @@ class LogsScreen(DetailPage):
             query = replace(query, lines=min(BACKLOG_LINES, MAX_ROWS // len(self.names)))
         await background_import.load("gridtui.logs.stream")
         try:
+            if query.files and (reason := self.context.browser_refusal("follow_file")):
+                raise UsageError(reason)
             async with aclosing(fleet.logs(query, names=self.names, told=self._on_notice)) as batches:
                 async for batch in batches:
                     self.buffer.add(batch)

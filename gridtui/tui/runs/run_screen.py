@@ -10,6 +10,7 @@ from textual.widgets import Input, Static
 
 from ...errors import GridtuiError
 from ...fanout import Stop
+from ..context import GUEST_REFUSAL
 from ..kit import text
 from ..kit.bars import GAP, TextLine
 from ..kit.dialogs import confirm
@@ -307,6 +308,8 @@ class RunScreen(NodeListPage):
             self.set_message(f"another {self.NOUN} is still running: stop it or wait")
         elif not names:
             self.set_message("no node is selected")
+        elif self.context.is_guest:
+            self.set_message(GUEST_REFUSAL)
         elif harmless or self._allowed():
             if ask if ask is not None else len(names) > fleet.settings.guard.confirm_above:
                 question = [*lines, (f"on {THIS_MACHINE if local else self.describe_nodes(names)}", "strong")]
