@@ -7,6 +7,8 @@ The public API is loaded lazily, because `gridtui check` runs from cron every mi
     async with Fleet.open(["inventory.yaml"]) as fleet:
         async for event in fleet.events():
             print(event)
+
+`SyncFleet` has the same methods as blocking calls.
 """
 
 from __future__ import annotations
@@ -16,10 +18,11 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from .executor import Executor as Executor
     from .fleet import Fleet as Fleet
+    from .sync import SyncFleet as SyncFleet
 
 __version__ = "0.1.0"
 
-__all__ = ["Executor", "Fleet", "__version__"]
+__all__ = ["Executor", "Fleet", "SyncFleet", "__version__"]
 
 
 def __getattr__(name: str) -> Any:
@@ -31,4 +34,8 @@ def __getattr__(name: str) -> Any:
         from .executor import Executor
 
         return Executor
+    if name == "SyncFleet":
+        from .sync import SyncFleet
+
+        return SyncFleet
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
