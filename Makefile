@@ -16,7 +16,7 @@ WORKERS := $(shell echo $$(( $$(nproc) * 2 )))
 IN_VENV := PATH="$(CURDIR)/$(BIN):$$PATH:/usr/sbin:/sbin"
 
 TEST_NEEDS := openssl ssh ssh-keygen ssh-agent sshd rsync tmux busybox dash ping free git patch prometheus node_exporter swtpm tpm2_quote \
-	promtool chromium chromedriver zsh fish man
+	promtool chromium chromedriver zsh fish man icinga2 nagios4 systemd-analyze
 LAB_NEEDS := ssh ssh-keygen rsync tmux tc debootstrap dockerd
 BENCH_NEEDS := ssh ssh-keygen sshd btop fping pdsh node_exporter parallel debootstrap dockerd
 SCRIPTS := .ci/run tests/needs.sh tests/ansibles.sh tests/lab/lab tests/lab/kubernetes.sh gridtui/posture/scan.sh playbooks/roles/guard/files/guard

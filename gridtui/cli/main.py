@@ -27,7 +27,7 @@ COMMANDS = {
     "attest": "Verify how nodes booted, with their TPM.",
     "audit": "List and verify the log of changes.",
     "check": "Run one health check, for cron or a monitoring system.",
-    "cron": "Print or install the crontab line for `gridtui check`.",
+    "cron": "Print or install a crontab line or timer for `gridtui check`.",
     "demo": "Open the dashboard with simulated nodes.",
     "doctor": "Check this machine's setup.",
     "events": "List recorded events.",

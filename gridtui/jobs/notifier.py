@@ -39,25 +39,27 @@ class JobNotifier:
             self._on_warning(None, text)
 
     def _announce(self, last: bool) -> list[str]:
-        change, ended = self._queue.ended_with_notify(self._change)
+        with self._queue.reopen() as queue:
+            change, ended = queue.ended_with_notify(self._change)
+            lines = {f"{queue.id}.{one.number}": (one.ended or 0.0, *_describe(queue, one)) for one in ended}
         errors = []
         if ended or self._used:
             from ..notify import Outbox
 
             self._used, outbox = True, Outbox(self._settings)
-            lines = {f"{self._queue.id}.{one.number}": (one.ended or 0.0, *self._describe(one)) for one in ended}
             outbox.add_jobs(lines, complete=not self._change, hurry=last)
             errors = outbox.deliver()
         self._change = change
         return errors
 
-    def _describe(self, one: SubmissionProgress) -> tuple[State, str]:
-        bad = [state for state in one.counts if state is not JobState.SUCCEEDED]
-        result = ", ".join(f"{count} {state}" if one.array else state for state, count in one.counts.items())
-        text = f"job {one.number}{f' ({one.name})' if one.name else ''}: {result}"
-        if one.started and one.ended:
-            text += f" after {duration(one.ended - one.started)}"
-        for job in self._queue.jobs(numbers=[one.number], states=bad, limit=1) if bad else ():
-            why = job.why or (f"exit status {job.exit}" if job.exit else "")
-            text += f"; {job.id}{job.node and f' on {job.node}'}: {why}" if why else ""
-        return State.WARNING if bad else State.OK, text
+
+def _describe(queue: Queue, one: SubmissionProgress) -> tuple[State, str]:
+    bad = [state for state in one.counts if state is not JobState.SUCCEEDED]
+    result = ", ".join(f"{count} {state}" if one.array else state for state, count in one.counts.items())
+    text = f"job {one.number}{f' ({one.name})' if one.name else ''}: {result}"
+    if one.started and one.ended:
+        text += f" after {duration(one.ended - one.started)}"
+    for job in queue.jobs(numbers=[one.number], states=bad, limit=1) if bad else ():
+        why = job.why or (f"exit status {job.exit}" if job.exit else "")
+        text += f"; {job.id}{job.node and f' on {job.node}'}: {why}" if why else ""
+    return State.WARNING if bad else State.OK, text

@@ -165,7 +165,7 @@ def compose(problems: Iterable[Problem], events: Sequence[tuple[State, str]], no
         groups.setdefault((bool(one.resolved), one.state, one.rule, cause), []).append(one)
     lines = [*map(_describe, groups.values()), *events]
     lines.sort(key=lambda line: (State.CRITICAL, State.WARNING, State.UNKNOWN, State.OK).index(line[0]))
-    texts, title = [_as_text(text, 1000) for _, text in lines], _as_text(prefix + lines[0][1], 120)
+    texts, title = [_as_text(text, 1500) for _, text in lines], _as_text(prefix + lines[0][1], 120)
     more = f" (+{len(texts) - 1} more)" if len(texts) > 1 else ""
     if len(texts) > MAX_LINES:
         texts[MAX_LINES:] = [f"and {len(texts) - MAX_LINES} more; see `gridtui alerts` and `gridtui job list`"]
@@ -175,14 +175,16 @@ def compose(problems: Iterable[Problem], events: Sequence[tuple[State, str]], no
 
 def _describe(group: Sequence[Problem]) -> tuple[State, str]:
     first = group[0]
-    names = first.subject if len(group) == 1 else f"{len(group)} nodes, {_fold(one.subject for one in group)}"
-    text = first.text + " (and similar)" * any(one.text != first.text for one in group)
+    subject = first.subject if len(group) == 1 else f"{len(group)} nodes"
+    text = clean(first.text, 800) + " (and similar)" * any(one.text != first.text for one in group)
+    if len(group) > 1:
+        text += f"; nodes: {_fold(one.subject for one in group)}"
     if first.resolved:
         lasted = duration(max(one.resolved - one.since for one in group))
-        return State.OK, f"RESOLVED {names}, after {lasted}; was: {text}"
+        return State.OK, f"RESOLVED {subject}, after {lasted}; was: {text}"
     if behind := sum(one.behind for one in group):
-        text += f"; {behind} node{'s' * (behind > 1)} behind it"
-    return first.state, f"{first.state.name} {names}: {text}"
+        text += f"; {behind} more unreachable as a result"
+    return first.state, f"{first.state.name} {subject}: {text}"
 
 
 def _as_text(text: str, limit: int) -> str:

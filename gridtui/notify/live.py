@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
+from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from .. import store
@@ -20,7 +22,7 @@ from ..health.policies import Policy, PolicyResult, evaluate_policies
 from ..inventory import Inventory
 from ..model import State, Verdict
 from ..monitor.check import bind_policies
-from ..settings import Settings
+from ..settings import Settings, state_folder
 from ..watch_socket import identify
 from .alerts import Message, find_problems
 from .outbox import Outbox
@@ -33,6 +35,10 @@ SETTLE_TIME, MAX_DELAY = 3.0, 30.0
 """Seconds without a change after which a message is composed, so that a failing rack causes one; and the longest wait for that."""
 IDLE_INTERVAL = 5.0
 """Seconds between looks for retries, escalations and digests."""
+WARM_UP = 15.0
+"""Seconds until a monitor has all metrics. Before that, a missing problem is not a recovery."""
+ABANDONED_AFTER = 30.0
+"""Seconds. A monitor touches its lock at every poll."""
 
 
 def _is_posture(rule: str) -> bool:
@@ -43,18 +49,30 @@ def _scope(inventory: Inventory) -> str:
     return identify(map(str, inventory.sources))
 
 
+def _is_abandoned(scope: str) -> bool:
+    """Whether the holder of the lock is stopped, like a dashboard after Ctrl-Z."""
+    try:
+        return time.time() - (state_folder() / f"notify-{scope}.lock").stat().st_mtime > ABANDONED_AFTER
+    except OSError:
+        return True
+
+
 def add_report(
-    outbox: Outbox, inventory: Inventory, report: CheckReport, selection: str, variant: str
+    outbox: Outbox, inventory: Inventory, report: CheckReport, selection: str = "", thresholds: Sequence[str] = ()
 ) -> list[Message]:
-    """Track the result of a check. `variant` describes its own thresholds, which make it a separate observer."""
+    """Track the result of a check. With `thresholds` of its own (`METRIC=RANGE`), it has its own problems."""
     verdicts = {CONTROLLER: Verdict(CONTROLLER, State.OK, report.time)} | {one.name: one.verdict for one in report.all}
-    scope = _scope(inventory)
+    scope, own = _scope(inventory), {text.partition("=")[0].strip() for text in thresholds}
     with ExitStack() as stack:
-        alone = bool(variant) or outbox.dry_run
-        with suppress(LockedError):
-            alone = alone or bool(stack.enter_context(store.lock(f"notify-{scope}", timeout=0.2)))
-        findings = find_problems(verdicts, report.policies, selection, lambda rule: alone or _is_posture(rule))
-        return outbox.add_findings(scope + variant, findings, inventory.nodes)
+        try:
+            stack.enter_context(store.lock(f"notify-{scope}", timeout=0.2))
+            alone = True
+        except LockedError:
+            alone = outbox.dry_run or _is_abandoned(scope)
+        findings = find_problems(
+            verdicts, report.policies, selection, lambda rule: alone or rule in own or _is_posture(rule)
+        )
+        return outbox.add_findings(" ".join([scope, *thresholds]), findings, inventory.nodes)
 
 
 class LiveNotifier:
@@ -64,7 +82,9 @@ class LiveNotifier:
         self._settings, self._inventory, self._monitor = settings, inventory, monitor
         self._bound: tuple[Inventory, Mapping[Policy, list[str]]] | None = None
         self._policy_states: dict[str, State] = {}
-        self._lock, self._locked = ExitStack(), ""
+        self._lock = ExitStack()
+        self._locked: Path | None = None
+        self._warm_at = time.time() + WARM_UP
         self._seen: object = None
         self._changed_at = self._unsent_since = self._looked_at = 0.0
         self._delivery: asyncio.Task[None] | None = None
@@ -73,12 +93,13 @@ class LiveNotifier:
     async def run(self) -> None:
         with self._lock:
             while True:
+                before = time.time()
                 await asyncio.sleep(POLL_INTERVAL)
+                if time.time() - before > WARM_UP:  # this process was stopped, and its verdicts are old
+                    await asyncio.sleep(WARM_UP)
                 try:
                     await self._poll()
-                except LockedError:
-                    pass  # another process notifies
-                except GridtuiError as error:
+                except Exception as error:  # whatever the cause, later alerts must be tried
                     self._report_once(f"cannot notify: {error}")
 
     def _log(self, text: str, alarm: bool = True) -> None:
@@ -99,12 +120,12 @@ class LiveNotifier:
         policies = self._evaluate_policies(inventory, verdicts)
         if not configured:
             return
-        if self._locked != (scope := _scope(inventory)):
-            self._lock.close()
-            self._locked = ""
-            self._lock.enter_context(store.lock(f"notify-{scope}"))
-            self._locked = scope
+        scope = _scope(inventory)
+        if not await asyncio.to_thread(self._claim, scope):
+            return
         findings = find_problems(verdicts, policies, "", lambda rule: not _is_posture(rule))
+        if time.time() < self._warm_at:
+            findings = replace(findings, is_fine=lambda _: False)
         problems = {key: (one.state, one.muted) for key, one in findings.problems.items()}
         if not self._is_due((problems, [one.matching for one in policies], findings.explained)):
             return
@@ -113,6 +134,19 @@ class LiveNotifier:
             await asyncio.to_thread(outbox.add_findings, scope, findings, inventory.nodes)
             if self._delivery is None or self._delivery.done():
                 self._delivery = asyncio.create_task(self._deliver(outbox))
+
+    def _claim(self, scope: str) -> bool:
+        """Return whether this process notifies."""
+        if self._locked is None or self._locked.stem != f"notify-{scope}":
+            self._lock.close()
+            self._locked = None
+            try:
+                self._locked = self._lock.enter_context(store.lock(f"notify-{scope}"))
+            except LockedError:
+                return _is_abandoned(scope)
+        with suppress(OSError):
+            self._locked.touch()
+        return True
 
     def _evaluate_policies(self, inventory: Inventory, verdicts: Mapping[str, Verdict]) -> list[PolicyResult]:
         if self._bound is None or self._bound[0] is not inventory:

@@ -44,8 +44,8 @@ class NotifyState:
     """Lines for the next message."""
     jobs: dict[str, float] = field(default_factory=dict)
     """The end time of each submission that is in `events` or was announced."""
-    sent: list[float] = field(default_factory=list)
-    """When the latest messages were composed."""
+    sent: list[tuple[float, bool]] = field(default_factory=list)
+    """When the latest messages were composed, and whether they were critical."""
     count: int = 0
     messages: list[Message] = field(default_factory=list)
     failures: dict[str, ServiceFailure] = field(default_factory=dict)
@@ -72,7 +72,7 @@ class NotifyState:
             },
             [(State(state), text) for state, text in document["events"]],
             dict(document["jobs"]),
-            list(document["sent"]),
+            [(float(at), critical) for at, critical in document["sent"]],
             int(document["count"]),
             [build(Message, one) for one in document["messages"]],
             {id: ServiceFailure(**one) for id, one in document["failures"].items()},
@@ -154,16 +154,17 @@ class Outbox:
         news = alerts.list_news(known)
         if not (news or state.events):
             return []
-        state.sent = [at for at in state.sent if 0 <= now - at < self.settings.period]
+        state.sent = [(at, urgent) for at, urgent in state.sent if 0 <= now - at < self.settings.period]
         critical = any(one.state is State.CRITICAL and not one.resolved for one in news)
-        if self._is_quiet(now, critical) or (len(state.sent) >= self.settings.limit and not hurry):
+        used = sum(urgent or not critical for _, urgent in state.sent)  # warnings must not delay a critical alert
+        if self._is_quiet(now, critical) or (used >= self.settings.limit and not hurry):
             return []
         messages = [self._queue(state, alerts.compose(news, state.events, now))]
         if ended := [one for one in news if one.resolved and one.escalated]:
             messages.append(self._queue(state, alerts.compose(ended, (), now), ESCALATION))
         alerts.mark_announced(known, now)
         state.events = []
-        state.sent.append(now)
+        state.sent.append((now, critical))
         return messages
 
     def _is_quiet(self, now: float, critical: bool) -> bool:

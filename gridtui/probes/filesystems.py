@@ -132,7 +132,9 @@ _SCAN = (
     f'L="$L$dev $ty $op $mp$nl"; set -- "$@" "$e"; c=$((c+1)); [ $c -ge {MAX_MOUNTS} ] && break; done; IFS=\' \''
 )
 _SHELL = (
-    f'x=$(cat /proc/self/mountinfo); if [ "$x" != "$M" ]; then {_SCAN}; fi; '
+    # The variable is for a local node, whose disks appear read-only inside gridtui's systemd unit.
+    'x=$(cat "${GRIDTUI_MOUNTINFO:-/proc/self/mountinfo}" || cat /proc/self/mountinfo); '
+    f'if [ "$x" != "$M" ]; then {_SCAN}; fi; '
     f"{marker('filesystems')}; printf '%s' \"$L\"; {marker('filesystems.figures')}; "
     f"if [ $# -gt 0 ]; then $T stat -f -c '{_FORMAT}' -- \"$@\"; fi"
 )

@@ -9,6 +9,7 @@ import socket
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import ExitStack, suppress
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -34,9 +35,14 @@ CheckHandler = Callable[["WatchServer", Any, Reply], Awaitable[None]]
 """Answers a request of `ask_check`, or raises CheckDeclined or GridtuiError."""
 
 
+@cache
+def _take_notify_socket() -> str:
+    return os.environ.pop("NOTIFY_SOCKET", "")  # child processes must not report as the service
+
+
 def notify_systemd(text: str) -> None:
     """See sd_notify(3)."""
-    if address := os.environ.get("NOTIFY_SOCKET"):
+    if address := _take_notify_socket():
         with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as end:
             end.sendto(text.encode(), address.replace("@", "\0", 1) if address[0] == "@" else address)
 
@@ -68,6 +74,7 @@ class WatchServer:
     async def run(self, stop: asyncio.Event) -> None:
         """Raises LockedError if another monitor has this inventory, and StateError."""
         fleet, path = self.fleet, Path(watch_socket.get_directory(), self.name)
+        notify_systemd("STATUS=starting")
         with ExitStack() as stack:
             try:
                 stack.enter_context(store.lock(f"watch-{self.name}"))
@@ -94,7 +101,7 @@ class WatchServer:
     async def _work(self, stop: asyncio.Event) -> None:
         async with asyncio.TaskGroup() as group:
             parts = [group.create_task(part()) for part in (self._log_events, self._follow_files, self._scan_posture)]
-            notify_systemd("READY=1")
+            notify_systemd("READY=1\nSTATUS=monitoring")
             self.log(f"monitoring {len(self.fleet.nodes):,} node{'s' * (len(self.fleet.nodes) != 1)}")
             while not stop.is_set():
                 notify_systemd("WATCHDOG=1")

@@ -204,8 +204,7 @@ def notify_report(
     try:
         if outbox.services:
             selection = " ! ".join(filter(None, (options.where, options.leave)))
-            thresholds = f" {options.warn} {options.crit}" if options.warn or options.crit else ""
-            add_report(outbox, fleet.inventory, report, selection, thresholds)
+            add_report(outbox, fleet.inventory, report, selection, options.warn + options.crit)
             errors, failed = outbox.deliver(), outbox.is_failing()
     except (StateError, LockedError) as error:
         errors, failed = [f"cannot notify: {error}"], True

@@ -58,7 +58,7 @@ def _preview(context: CliContext, outbox: Outbox) -> int:
     from ..prompts import passphrase_prompt
 
     fleet = context.fleet(ask=passphrase_prompt())
-    messages = add_report(outbox, fleet.inventory, run(fleet.check(keep=False)), "", "")
+    messages = add_report(outbox, fleet.inventory, run(fleet.check(keep=False)))
     for message in messages:
         receivers = ", ".join(service.label for service in outbox.list_receivers(message))
         output.data(f"To: {receivers}\nTitle: {message.title}\n\n{message.body}\n\n")
@@ -68,6 +68,7 @@ def _preview(context: CliContext, outbox: Outbox) -> int:
 
 
 def _list_pending(outbox: Outbox, as_json: bool) -> int:
+    from ...notify.alerts import list_news
     from ...notify.outbox import ServiceFailure
 
     state = outbox.read()
@@ -88,4 +89,6 @@ def _list_pending(outbox: Outbox, as_json: bool) -> int:
         output.table(("ID", "TIME", "SERVICE", "TITLE", "ERROR"), rows)
     else:
         output.note("no undelivered messages")
+    if held := len(state.events) + sum(len(list_news(known)) for known in state.problems.values()):
+        output.note(f"changes that wait for the end of quiet hours or of the rate limit: {held}")
     return exits.FAILED if pending else exits.OK

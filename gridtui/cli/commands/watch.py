@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -25,7 +26,8 @@ if TYPE_CHECKING:
 
 SETTINGS_INTERVAL = 2.0
 """Seconds between reads of the settings."""
-_RESOLVED_VARIABLES = ("GRIDTUI_INVENTORY", "GRIDTUI_CONFIG", "GRIDTUI_READ_ONLY")
+_MAY_DIFFER = ("GRIDTUI_INVENTORY", "GRIDTUI_CONFIG", "GRIDTUI_READ_ONLY", "GRIDTUI_MOUNTINFO", "ANSIBLE_LOCAL_TEMP")
+"""Variables that are compared by their effect, have none on a check, or adapt the monitor to its systemd unit."""
 
 
 @verb("watch")
@@ -35,8 +37,8 @@ _RESOLVED_VARIABLES = ("GRIDTUI_INVENTORY", "GRIDTUI_CONFIG", "GRIDTUI_READ_ONLY
 def command(context: CliContext, install: bool, remove: bool, print_unit: bool) -> int:
     """Monitor all nodes until stopped: record their history and send notifications.
 
-    While it runs, `check` and the dashboard use its connections. It follows changes to the inventory and settings. SIGHUP reconnects, even
-    after rejected logins.
+    While it runs, `check` and the dashboard use its connections. It follows changes to the inventory and settings. Without a terminal,
+    SIGHUP reconnects, even after rejected logins.
     """
     actions = [name for name, chosen in (("install", install), ("remove", remove), ("print", print_unit)) if chosen]
     if len(actions) > 1:
@@ -65,7 +67,8 @@ def command(context: CliContext, install: bool, remove: bool, print_unit: bool) 
 
 
 def _log(text: str) -> None:
-    output.note(clean(text))
+    with suppress(OSError):  # monitoring matters more than its log
+        output.note(clean(text))
 
 
 async def _watch(context: CliContext, fleet: Fleet, root: click.Group) -> None:
@@ -74,7 +77,10 @@ async def _watch(context: CliContext, fleet: Fleet, root: click.Group) -> None:
     from ...watch.server import WatchServer
 
     restart = asyncio.Event()
-    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, restart.set)
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup
+        # On a terminal, the signal means that its window was closed.
+        on_hangup = partial(signal.raise_signal, signal.SIGTERM) if any(map(os.isatty, (0, 1, 2))) else restart.set
+        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, on_hangup)
     while True:
         fleet.notifies = True
         follower = asyncio.create_task(_follow_settings(context, fleet, restart))
@@ -166,7 +172,7 @@ def _describe_environment(environ: Mapping[str, str], cwd: Path) -> object:
     variables = {
         name: value
         for name, value in environ.items()
-        if name.startswith(("GRIDTUI_", "ANSIBLE_")) and name not in _RESOLVED_VARIABLES
+        if name.startswith(("GRIDTUI_", "ANSIBLE_")) and name not in _MAY_DIFFER
     }
     home, ansible = environ.get("HOME", ""), cwd / "ansible.cfg"
     return variables, home, environ.get("XDG_CONFIG_HOME") or f"{home}/.config", ansible.exists() and ansible.resolve()

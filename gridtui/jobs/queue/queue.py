@@ -251,6 +251,10 @@ class Queue:
             tx = QueueTransaction(cursor, self.id, 0.0)
             return transitions.load_orders(tx, keys, lambda number: self._specs.get(cursor, number))
 
+    def reopen(self) -> Queue:
+        """Return another connection, for a thread."""
+        return Queue.open(self._directory)
+
     def by_node(self) -> dict[tuple[str, str], list[JobId]]:
         """See `Jobs.by_node`. Opens its own connection, so that it can run in a thread."""
         database = Database.open(NAME, MIGRATIONS, self._directory)
