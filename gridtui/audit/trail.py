@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Protocol
 
-from ..errors import GridtuiError
+from ..errors import GridtuiError, StateError
 from ..model import Node
 from ..settings import Settings
 from . import log, witnesses
@@ -41,6 +41,8 @@ class AuditTrail:
         identities = (node.identity for node in fleet.nodes.values() if "identity" not in node.encrypted)
         self._signer = SshSigner(fleet.settings.audit.key, list(filter(None, dict.fromkeys(identities)))[:3])
         self._warning = ""
+        self.for_agent = False
+        """Mark entries as an AI agent's, and refuse a change that cannot be recorded."""
 
     @contextlib.asynccontextmanager
     async def record(self, kind: str, what: str, nodes: Sequence[Node]) -> AsyncIterator[dict[str, object]]:
@@ -52,7 +54,10 @@ class AuditTrail:
         if not nodes:
             yield statuses
             return
+        what = f"[agent] {what}" if self.for_agent else what
         start = await self._append([AuditRecord(kind, what, {STARTED: list(statuses)})], signed=False)
+        if self.for_agent and start is None:
+            raise StateError("cannot write the audit log", hint="nothing was changed; the server's log has the reason")
         try:
             yield statuses
         finally:
