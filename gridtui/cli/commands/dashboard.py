@@ -19,6 +19,7 @@ def dashboard(context: CliContext) -> int:
     """Open the dashboard over the inventory."""
     require_terminal()
     fleet = context.fleet()
+    fleet.notifies = True
     context.warn_of_network_state()
     banner, notice = "", inventory.notice(context.sources)
     if fleet.prometheus:
