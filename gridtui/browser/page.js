@@ -1,2 +1,5 @@
-// Take keys without a click first.
-addEventListener("load", () => document.querySelector("#terminal textarea").focus());
+// Take keys without a click first. The terminal reports its focus on the websocket, so wait for the class `-connected`.
+addEventListener("load", () => {
+  const terminal = document.getElementById("terminal");
+  new MutationObserver(() => terminal.querySelector("textarea").focus()).observe(terminal, { attributeFilter: ["class"] });
+});

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
+import signal
 from asyncio.subprocess import PIPE, Process
 from collections.abc import Sequence
 
@@ -73,9 +75,7 @@ class BrowserSession(AppService):
         self.stdin.close()  # like a terminal that hangs up
         if not (await asyncio.wait([self._task], timeout=EXIT_TIMEOUT))[0]:
             with contextlib.suppress(ProcessLookupError):
-                self._process.kill()
-            self._task.cancel()
-            await self._process.wait()
+                os.killpg(self._process.pid, signal.SIGKILL)
 
 
 def format_notice(text: str) -> bytes:

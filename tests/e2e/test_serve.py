@@ -120,7 +120,7 @@ def test_a_read_only_browser(program: Program, tab: Tab) -> None:
     assert driver.execute_script("return document.cookie") == ""
     loaded = driver.execute_script("return performance.getEntriesByType('resource').map(one => one.name)")
     assert loaded and all(url.startswith(f"{served.origin}/") for url in loaded)
-    assert [entry for entry in driver.get_log("browser") if entry["source"] == "security"] == []
+    assert [entry for entry in driver.get_log("browser") if entry["source"] in ("security", "javascript")] == []
 
     tab.type(f":exec touch {program.folder}/changed\n")
     tab.expect("not available in a read-only browser")
