@@ -1,0 +1,115 @@
+"""`gridtui export`: metrics, scrape targets and a dashboard for Prometheus."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from ...errors import GridtuiError, UsageError
+from .. import exits, output
+from ..base import CliContext, run, selection_options, verb
+
+if TYPE_CHECKING:
+    from ...fleet import Fleet
+
+
+def _parse_address(_: click.Context, __: click.Parameter, value: str) -> tuple[str, int]:
+    match = re.fullmatch(r"(?:\[([^\]]+)\]|([^:\[\]]+)):([0-9]{1,5})", value)
+    if not match or int(match[3]) > 65535:
+        raise UsageError(f"invalid --listen `{value}`", hint="try `127.0.0.1:9722`, `[::1]:9722` or `0.0.0.0:9722`")
+    return match[1] or match[2], int(match[3])
+
+
+@verb("export")
+@selection_options
+@click.option(
+    "--listen",
+    default="127.0.0.1:9722",
+    show_default=True,
+    metavar="HOST:PORT",
+    callback=_parse_address,
+    help="Serve on this address; port 0 picks a free port.",
+)
+@click.option(
+    "--file-sd",
+    type=click.Path(allow_dash=True),
+    metavar="FILE",
+    help="Write the nodes as scrape targets to FILE (`-` prints them), and exit.",
+)
+@click.option(
+    "--target-port",
+    type=click.IntRange(1, 65535),
+    default=9100,
+    show_default=True,
+    metavar="PORT",
+    help="Use this port for the targets of --file-sd.",
+)
+@click.option("--grafana", is_flag=True, help="Print a Grafana dashboard, and exit.")
+def command(
+    context: CliContext,
+    where: str,
+    leave: str,
+    listen: tuple[str, int],
+    file_sd: str | None,
+    target_port: int,
+    grafana: bool,
+) -> int:
+    """Monitor the nodes and serve their metrics to Prometheus until stopped. Prints the URL, which needs no authentication.
+
+    The metrics have the names and labels of `check --format prometheus`. Exits with 3 if nothing is selected.
+    """
+    from ..prompts import passphrase_prompt
+
+    if grafana and (file_sd is not None or where or leave):
+        raise UsageError("--grafana cannot be combined with --file-sd, -w or -x")
+    if grafana:
+        from ...exporter.grafana import build_dashboard
+
+        output.document(build_dashboard())
+        return exits.OK
+    fleet = context.fleet(ask=passphrase_prompt())
+    if file_sd is None:
+        return run(_serve(fleet, where, leave, *listen))
+    return _write_targets(fleet, where, leave, file_sd, target_port)
+
+
+def _write_targets(fleet: Fleet, where: str, leave: str, file: str, port: int) -> int:
+    from ... import store
+    from ...exporter.file_sd import list_targets
+
+    nodes = [fleet.nodes[name] for name in run(fleet.choose(where, leave))]
+    if not (targets := list(list_targets(nodes, port, fleet.settings.ssh, output.warning))):
+        output.warning("no node has a usable address" if nodes else "nothing is selected")
+        return exits.FAILED if nodes else exits.NOTHING
+    if file == "-":
+        output.document(targets)
+    else:
+        store.write(Path(file), json.dumps(targets, indent=2) + "\n", mode=0o644)
+    return exits.OK
+
+
+async def _serve(fleet: Fleet, where: str, leave: str, host: str, port: int) -> int:
+    from ...inventory import combine_selections
+
+    try:
+        from ...exporter.server import FleetExporter
+    except ModuleNotFoundError as error:
+        if not (error.name or "").startswith("prometheus_client"):
+            raise
+        raise GridtuiError(
+            "export needs prometheus_client", hint="in gridtui's clone, run `pipx install --force '.[export]'`"
+        ) from None
+    selection = combine_selections(where, leave, fleet.inventory)
+    if not fleet.candidates(selection):
+        output.warning("nothing is selected")
+        return exits.NOTHING
+    exporter = FleetExporter(fleet, selection, output.warning)
+    async with exporter.listen(host, port) as url, fleet:
+        output.data(url)
+        output.flush()
+        await exporter.run()
+    return exits.OK

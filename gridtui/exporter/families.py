@@ -1,0 +1,115 @@
+"""The names, labels and values of all Prometheus metrics, for `export` and `check --format prometheus`.
+
+Values use base units and ratios, as the naming conventions require. Unknown values have no sample, so alerts on absence work.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+
+from ..health import CheckReport, NodeReport
+from ..metrics import METRICS, Metric
+from ..model import MuteKind, State
+
+# Unit -> suffix and divisor. Dividing makes 91 % exactly 0.91.
+_UNITS: Mapping[str, tuple[str, float]] = {
+    "%": ("_ratio", 100.0),
+    "B": ("_bytes", 1.0),
+    "B/s": ("_bytes_per_second", 1.0),
+    "s": ("_seconds", 1.0),
+    "°C": ("_celsius", 1.0),
+    "W": ("_watts", 1.0),
+    "1/s": ("_per_second", 1.0),
+    "": ("", 1.0),
+}
+# `_count` is reserved for histograms.
+_NAMES = {"gpu.count": "gpus", "reboot": "reboot_required"}
+
+
+@dataclass(slots=True)
+class MetricFamily:
+    """A gauge and its samples."""
+
+    name: str
+    text: str
+    samples: dict[tuple[tuple[str, str], ...], float] = field(default_factory=dict)
+    """Keyed by labels, which removes duplicates."""
+
+    def add(self, value: float | None, **labels: str) -> None:
+        if value is not None and math.isfinite(value):
+            # A lone surrogate cannot be encoded as UTF-8.
+            pairs = tuple((key, text.encode("utf-8", "replace").decode()) for key, text in labels.items())
+            self.samples.setdefault(pairs, float(value))
+
+
+def _is_muted(node: NodeReport, kind: MuteKind) -> bool:
+    return node.verdict.mute is not None and node.verdict.mute.kind is kind
+
+
+_NODE_GAUGES: tuple[tuple[str, str, Callable[[NodeReport], float | None]], ...] = (
+    ("gridtui_up", "Whether the node runs a shell, or is scraped.", lambda n: None if n.unknown else n.up),
+    ("gridtui_state", "State of the node: 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN.", lambda n: n.verdict.state),
+    ("gridtui_alert", "Whether the node has an active alert.", lambda n: n.verdict.alert),
+    ("gridtui_state_since_seconds", "When the state began, seconds since the epoch.", lambda n: n.verdict.since),
+    ("gridtui_flapping", "Whether the node is flapping.", lambda n: n.verdict.flapping),
+    ("gridtui_maintenance", "Whether the node is in maintenance.", lambda n: n.verdict.maintenance),
+    ("gridtui_silenced", "Whether the node is silenced.", lambda n: _is_muted(n, MuteKind.SILENCED)),
+    (
+        "gridtui_acknowledged",
+        "Whether the node's alert is acknowledged.",
+        lambda n: _is_muted(n, MuteKind.ACKNOWLEDGED),
+    ),
+    (
+        "gridtui_blamed",
+        "Whether a parent or the controller makes the node unreachable.",
+        lambda n: n.verdict.blamed is not None,
+    ),
+)
+
+
+def metric_name(metric: Metric) -> str:
+    """Return the family name, such as `gridtui_disk_ratio` or `gridtui_load`."""
+    suffix, _ = _UNITS[metric.unit]
+    return f"gridtui_{_NAMES.get(metric.name, metric.name.replace('.', '_'))}{suffix}"
+
+
+def build_families(report: CheckReport, *, live: bool = False) -> Iterator[MetricFamily]:
+    """Yield every family, including empty ones. With `live`, pending nodes are no alerts: after a start, all nodes are pending."""
+    for name, text, value in (
+        ("gridtui_check_time_seconds", "When this check began, seconds since the epoch.", report.time),
+        ("gridtui_check_duration_seconds", "How long this check took.", report.seconds),
+        ("gridtui_check_state", "Overall state: 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN.", report.state),
+        (
+            "gridtui_here_state",
+            "State of the controller: 0 OK, 1 WARNING, 2 CRITICAL.",
+            report.here.verdict.state if report.here else State.OK,
+        ),
+    ):
+        family = MetricFamily(name, text)
+        family.add(value)
+        yield family
+    family = MetricFamily("gridtui_nodes", "Number of nodes in each category.")
+    for kind, count in report.counts.items():
+        if kind not in ("total", "up"):
+            family.add(count, kind=kind)
+    yield family
+    for name, text, read in _NODE_GAUGES:
+        family = MetricFamily(name, text)
+        for node in report.nodes:
+            if node.verdict.known or not (live and name == "gridtui_alert"):
+                family.add(read(node), node=node.name)
+        yield family
+    family = MetricFamily("gridtui_layer_failed", "The first failed layer of a node that is down.")
+    for node in report.nodes:
+        if node.layer is not None:
+            family.add(1, node=node.name, layer=node.layer.value)
+    yield family
+    for metric in METRICS.values():
+        _, divisor = _UNITS[metric.unit]
+        family = MetricFamily(metric_name(metric), f"{metric.text[0].upper()}{metric.text[1:]}.")
+        for node in report.nodes:
+            if (number := node.metrics.get(metric.name)) is not None:
+                family.add(number / divisor, node=node.name)
+        yield family
