@@ -133,7 +133,9 @@ async def explain(access: AgentAccess, arguments: OneNode) -> Findings[Explanati
 
 def _format_metric(name: str, value: float) -> str:
     unit = METRICS[name].unit if name in METRICS else ""
-    return size(value) + unit[1:] if unit in ("B", "B/s") else f"{round(value, 4 if value < 1 else 1):g} {unit}".strip()
+    return (
+        size(value) + unit[1:] if unit in ("B", "B/s") else f"{round(value, 4 if value < 1 else 1):.12g} {unit}".strip()
+    )
 
 
 class NodeFacts(NodeEntry):
@@ -242,10 +244,12 @@ async def logs(access: AgentAccess, arguments: LogArguments) -> Findings[LogEntr
     for line in reversed(lines):
         same.setdefault((line.source, line.text), []).append((line.time, line.node))
     notices = [one for one in notices if one.kind != "ready"]
-    pairs = [(one.node, LogEntry(source=f"{one.source} ({one.kind})", text=one.text)) for one in notices]
+    pairs: list[tuple[str, LogEntry]] = []
     for (source, text), seen in same.items():
         entry = LogEntry(source=source, text=text, time=format_time(max(seen)[0]), count=len(seen))
         pairs += [(name, entry) for _, name in seen]
+    # Last, so that many unreachable nodes do not displace the lines. The summary names them.
+    pairs += [(one.node, LogEntry(source=f"{one.source} ({one.kind})", text=one.text)) for one in notices]
     statuses = dict.fromkeys(names, "read") | {one.node: one.kind for one in notices if one.kind != "info"}
     summary = f"{len(lines)} lines, at most {count} per node and source; {count_statuses(statuses)}"
     return Findings(summary, await asyncio.to_thread(fold_entries, pairs))

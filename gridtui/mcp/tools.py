@@ -129,7 +129,7 @@ def render(findings: Findings[Any], redactor: Redactor) -> dict[str, Any]:
         shown.append(item)
     result = {"summary": redactor.redact(findings.summary), "untrusted_data": shown}
     if missing := len(findings.entries) - len(shown):
-        result["left_out"] = f"the last {missing} of {len(findings.entries)} entries; narrow the request to see them"
+        result["left_out"] = f"the last {missing} of {len(findings.entries)} entries"
     return result | ({"confirm": findings.confirm} if findings.confirm else {})
 
 

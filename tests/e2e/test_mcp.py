@@ -194,6 +194,13 @@ def test_invalid_options(tmp_path, words, expected):
     assert (done.status, done.stdout, done.stderr.count("\n")) == (2, "", 1) and expected in done.stderr
 
 
+def test_a_missing_sdk_is_one_line(tmp_path):
+    (tmp_path / "mcp.py").write_text("raise ImportError")  # `python -m` searches the current directory first
+    with Program(tmp_path) as program:
+        done = program.run("mcp", fresh=True)
+    assert (done.status, done.stdout, done.stderr.count("\n")) == (2, "", 1) and "'.[mcp]'" in done.stderr
+
+
 async def test_a_preview_id_confirms_one_change_once(grid, tmp_path):
     program, lab = grid
     (site := tmp_path / "site").mkdir()
