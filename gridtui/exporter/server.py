@@ -16,9 +16,11 @@ from ..errors import GridtuiError, SelectionError
 from ..events import MessageLogged
 from ..fleet import Fleet
 from ..health import CheckReport, NodeReport
+from ..health.policies import evaluate_policies
 from ..inventory.reload import InventoryWatch
 from ..inventory.selections import Selection
 from ..model import Status
+from ..monitor.check import bind_policies
 from ..monitor.state import trip_metrics
 from .families import build_families
 from .file_sd import join_address
@@ -35,6 +37,8 @@ class FleetExporter(Collector):
         self._loop = asyncio.get_running_loop()
         self._names = selection.resolve(fleet.inventory, fleet.status)
         self._selection_error = ""
+        for text in bind_policies(fleet.settings, fleet.inventory)[1]:
+            warn(text)
 
     @asynccontextmanager
     async def listen(self, host: str, port: int) -> AsyncIterator[str]:
@@ -97,7 +101,9 @@ class FleetExporter(Collector):
             if count % NODES_PER_STEP == 0:
                 await asyncio.sleep(0)
         controller = NodeReport(verdict) if (verdict := fleet.controller) else None
-        return CheckReport(started, time.time() - started, tuple(nodes), controller, fleet.inventory.left_out)
+        members, _ = bind_policies(fleet.settings, fleet.inventory)
+        policies = tuple(evaluate_policies(members, {node.name: node.verdict for node in nodes}))
+        return CheckReport(started, time.time() - started, tuple(nodes), controller, fleet.inventory.left_out, policies)
 
     def _select(self) -> list[str]:
         """Return the selected names, or the previous ones if a reload removed a name that the selection uses."""

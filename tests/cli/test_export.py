@@ -225,3 +225,11 @@ def test_only_serving_needs_prometheus_client(program: Program, tmp_path: Path) 
     assert "'.[export]'" in refused(program.run("export", "--listen", "127.0.0.1:0", **options), 1)
     assert parse(program.run("check", "--format", "prometheus", **options).stdout)["gridtui_up", "localhost"] == 1
     assert program.run("export", "--file-sd", "-", **options).json[0]["targets"] == ["localhost:9100"]
+
+
+def test_policies_determine_the_overall_state(program: Program, unused: socket.socket) -> None:
+    program.settings("[policies.all]\nwarn = 0\n")
+    hosts = program.inventory(f"dead ansible_host=127.0.0.1 ansible_port={unused.getsockname()[1]}", "hosts")
+    _, url = start_exporter(program, "-i", hosts)
+    until(lambda: parse(fetch(url))["gridtui_state", "dead"] == 2)
+    assert parse(fetch(url))["gridtui_check_state",] == 1
