@@ -13,9 +13,10 @@ The public API is loaded lazily, because `gridtui check` runs from cron every mi
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
-
+TYPE_CHECKING = False  # importing `typing` takes a sixth of a check that the background monitor answers
 if TYPE_CHECKING:
+    from typing import Any
+
     from .executor import Executor as Executor
     from .fleet import Fleet as Fleet
     from .sync import SyncFleet as SyncFleet

@@ -304,13 +304,17 @@ class Fleet:
         """Start recording. Monitoring continues if that fails or another process is recording."""
         from . import recorder
 
+        def on_notice(text: str, alarm: bool) -> None:
+            if alarm or not self.attached:  # the background monitor is expected to hold the lock
+                monitor.emit(MessageLogged(time.time(), None, text, alarm=alarm))
+
         sources = self.inventory.sources
         self._recorder = recorder.Recorder(
             lambda: recorder.path_for(sources, self.prometheus.identity if self.prometheus else self.nodes),
             self.settings.history,
             self.nodes,
             monitor.create_averager(recorder.RECORDED),
-            lambda text, alarm: monitor.emit(MessageLogged(time.time(), None, text, alarm=alarm)),
+            on_notice,
             [str(source) for source in sources],
         )
         monitor.bus.listener = self._recorder.add_event

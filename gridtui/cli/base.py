@@ -178,8 +178,8 @@ def selection_options(function: Body) -> Body:
 as_json = click.option("--json", "as_json", is_flag=True, help="Print one JSON document.")
 
 
-def run(work: Coroutine[Any, Any, Result]) -> Result:
-    """Run `work` on a new event loop. asyncio is imported lazily to keep `--help` fast."""
+def run(work: Coroutine[Any, Any, Result], service: bool = False) -> Result:
+    """Run `work` on a new event loop. A `service` runs for months. asyncio is imported lazily to keep `--help` fast."""
     import asyncio
 
     terminated = False
@@ -199,9 +199,9 @@ def run(work: Coroutine[Any, Any, Result]) -> Result:
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, end)
         results.append(await work)
 
-    # Most objects live until exit, and garbage collection would take 5 % of a check.
+    # Most objects live until exit, and garbage collection would take 5 % of a check. A service must free failed logins.
     thresholds = gc.get_threshold()
-    gc.set_threshold(100_000, 50)
+    gc.set_threshold(*(20_000, 10) if service else (100_000, 50))
     try:
         asyncio.run(main())
         return results[0]

@@ -78,7 +78,7 @@ class Vault:
 
     def mark_encrypted(self, tree: InventoryTree, sources: Sequence[Path]) -> None:
         """Mark values from encrypted files as encrypted: ansible-inventory prints them as plain text."""
-        for path in _encrypted_files(sources):
+        for path in list_encrypted_files(sources):
             self.variables(path, path.read_text("utf-8", "replace"), "all")
         for file in self._files.values():
             with contextlib.suppress(VaultError):
@@ -166,7 +166,7 @@ class Vault:
         return _decrypt(text, self._passwords)
 
 
-def _encrypted_files(sources: Sequence[Path]) -> Iterator[Path]:
+def list_encrypted_files(sources: Sequence[Path]) -> Iterator[Path]:
     """The encrypted files of variables that ansible-inventory reads for these sources."""
     folders = {source if source.is_dir() else source.parent for source in map(Path.absolute, sources)}
     if here := ansible_cfg.trusted_cwd():

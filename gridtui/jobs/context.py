@@ -36,6 +36,8 @@ _Result = TypeVar("_Result")
 class MonitoredFleet(NodeSource, Protocol):
     """The part of `Fleet` that the dispatcher uses."""
 
+    attached: bool
+
     @property
     def audit(self) -> AuditTrail: ...
     def status(self, name: str) -> Status: ...

@@ -14,7 +14,7 @@ from ..errors import StateError
 from ..events import StatusUpdated
 from ..model import Node, PingMethod, Status
 from .context import DispatchContext, TrackedAttempt, loop_time
-from .model import AttemptKey, AttemptReport, Phase
+from .model import ENDED, AttemptKey, AttemptReport, Phase
 from .routing import accepts_engine
 
 POLL_INTERVAL = 30.0
@@ -50,6 +50,18 @@ class NodePoller:
         self._offline_for = 0.0
         """Seconds for which no node has responded."""
         self._outage_reported = False
+        self._dormant = True
+        """A dashboard that uses the background monitor opens no connections until there is a job."""
+        self._wake_if_needed()
+
+    def _wake_if_needed(self) -> None:
+        if self._dormant and (not self._fleet.attached or self._has_jobs()):
+            self._dormant = False
+            for name in self.up:
+                self._start_poll(name)
+
+    def _has_jobs(self) -> bool:
+        return any(count for state, count in self._context.queue.counts().items() if state not in ENDED)
 
     async def watch(self) -> None:
         """Poll each node when it becomes reachable."""
@@ -72,6 +84,7 @@ class NodePoller:
 
     def check(self, elapsed: float) -> dict[str, list[AttemptKey]]:
         """Poll quiet nodes, and return the lost attempts by node. `elapsed` is seconds since the last check, without stalls."""
+        self._wake_if_needed()
         now = loop_time()
         interval = min(POLL_INTERVAL, self._lost_after / 4)
         responsive = self._take_responsive()
@@ -130,7 +143,9 @@ class NodePoller:
     def _start_poll(self, node: str) -> None:
         now = loop_time()
         record = self._tracker.node(node, now)
-        if not record.attempts and not accepts_engine(self._fleet.nodes.get(node), self._engine.name):
+        if not record.attempts and (
+            self._dormant or not accepts_engine(self._fleet.nodes.get(node), self._engine.name)
+        ):
             return
         if not record.polling and (record.polled_at is None or now - record.polled_at >= POLL_RETRY):
             record.polling, record.polled_at = True, now

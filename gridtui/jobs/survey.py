@@ -90,6 +90,8 @@ class NodeSurvey:
     async def _read_offers(self, engine: GuardedEngine, scheduler: Scheduler) -> list[placement.NodeOffer]:
         if not self._is_dispatching(engine):
             await self._check_nodes(engine, self._fleet.nodes)
+        elif self._fleet.attached:  # the dispatcher may not have connected yet
+            await self._check_nodes(engine, [name for name in self._fleet.nodes if engine.ground(name) is None])
         return scheduler.offers(self._fleet.nodes, self._queue.node_restrictions(), time.time())
 
     async def _check_nodes(self, engine: GuardedEngine, names: Iterable[str]) -> None:

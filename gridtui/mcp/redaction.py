@@ -68,7 +68,7 @@ def find_secrets(inventory: Inventory, warn: Callable[[str], None]) -> set[str]:
     for node in inventory.nodes.values():
         found.update(walk([node.vars, node.labels], False))
         found.update(walk([getattr(node, field, None) for field in node.encrypted], True))
-    for path in vault._encrypted_files(inventory.sources):
+    for path in vault.list_encrypted_files(inventory.sources):
         for text in walk(documents.VaultValue(path.read_text("utf-8", "replace")), True):
             try:
                 found.update(walk(documents.parse_yaml(text, path, lambda _: None), True))

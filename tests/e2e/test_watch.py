@@ -10,6 +10,7 @@ import threading
 import pytest
 
 from gridtui import Fleet, sim
+from gridtui.jobs import JobId
 from gridtui.model import State
 from tests.receivers import HttpReceiver, wait_for
 
@@ -249,7 +250,14 @@ async def test_a_fleet_uses_the_monitor_and_continues_without_it(site, monkeypat
         await until(
             lambda: all(fleet.status(name).facts and len(fleet.history(name, "cpu")) > 1 for name in site.names)
         )
+        dispatcher = asyncio.create_task(fleet.jobs.dispatch())  # as in the dashboard
+        samples = len(fleet.history(first, "cpu"))
+        await until(lambda: len(fleet.history(first, "cpu")) > samples + 1)
         assert (fleet.attached, site.count_connections()) == (True, 4)
+        (job,) = await fleet.jobs.wait([JobId(await fleet.submit("true"))])
+        assert job.state == "succeeded"
+        await fleet.jobs.stop_dispatcher()
+        await dispatcher
         assert fleet.status(first).sample.parts["cpu"].cores
         assert fleet.status(first).trips.received
         site.switch([first], False)

@@ -23,6 +23,8 @@ from ..audit.offline import OfflineTrail
 class FakeFleet:
     """The part of `Fleet` that jobs need."""
 
+    attached = False
+
     def __init__(self, names: Sequence[str], settings: Settings | None = None, cpus: int = 4) -> None:
         self.settings = settings or Settings()
         self.nodes: Mapping[str, Node] = {
