@@ -101,9 +101,10 @@ def test_commands_that_other_tests_run_without_json(program: Program, tmp_path: 
         assert run("attest", "--forget", "-w", "a")["forgotten"] == []
         assert run("push", "hosts", tmp_path / "copy")["results"]
         assert run("pull", tmp_path / "copy", "pulled")["results"]
+        play = program.inventory("- {hosts: all, gather_facts: false, tasks: [debug: null]}", "play.yml")
+        assert run("playbook", "runs", run("playbook", "run", play, "--yes")["run"])["results"]
         assert run("audit")["changes"]
         assert run("audit", "verify")["logs"]
-    assert run("playbook", "show", run("playbook", "list")["playbooks"][0]["name"])["title"]
     with socket.socket() as refusing:
         refusing.bind(("127.0.0.1", 0))
         services = program.settings("").with_name("notify.conf")
@@ -123,6 +124,7 @@ def test_job_commands_that_other_tests_run_without_json(program: Program) -> Non
     assert program.run("job", "submit", "--json", "--wait", "--", "touch a b; false").json["kept"]
     assert run("fetch", "1", "--output", "a")["attempts"]
     assert run("discard", "1")["attempts"]
-    for words in (("retry", "1"), ("hold", "1"), ("release", "1"), ("cancel", "1")):
-        assert run(*words)["changed"] == ["1"]
+    for words in ("retry", "hold", "release", "priority --to 5", "cancel"):
+        assert run(*words.split(), "1")["changed"] == ["1"]
+    assert run("drain", "here")["drained"]
     assert run("wait", "1")["jobs"]
