@@ -250,7 +250,7 @@ def diagnose(settings: Settings) -> Sequence[tuple[bool, str, str]]:
         try:
             services.load_plugin(service)
         except SettingsError as error:
-            found.append((False, f"{service.label}: {error.message}", error.hint.removeprefix("fix: ")))
+            found.append((False, f"{service.label}: {error.message}", error.hint))
         else:
             error_text = failures[service.id].error if service.id in failures else ""
             found.append((not error_text, f"{service.label}: {error_text or 'valid URL'}", "gridtui notify --test"))

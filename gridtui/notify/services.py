@@ -73,7 +73,8 @@ def _parse_line(line: str, path: Path, number: int) -> Service:
 def require_apprise() -> None:
     if find_spec("apprise") is None:
         raise SettingsError(
-            "cannot send notifications without the package apprise", hint="fix: pipx install '.[notify]'"
+            "cannot send notifications without the package apprise",
+            hint="in gridtui's clone, run `pipx install --force '.[notify]'`",
         )
 
 

@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from ..e2e.program import Program
-from ..json_schemas import validate_json_output  # noqa: F401
 
 CALM = ("load.cpu", "cpu.steal", "psi.mem.full", "loss", "clock", "mem", "disk", "disk.inodes", "temp", "units.failed")
 

@@ -133,7 +133,7 @@ def test_every_duration_and_size_of_the_settings(tmp_path: Path) -> None:
                     found = getattr(getattr(settings.load(path), table.name), item.name)
                     assert found == (seconds if hint is float else 2)
                     taken += 1
-    assert taken == 4 * 16 + 2
+    assert taken == 4 * 19 + 2
     path.write_text('[history]\nlimit = "8Gi"\n')
     assert settings.load(path).history.limit == 8589
 

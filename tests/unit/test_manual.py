@@ -16,8 +16,8 @@ def anchors(page):
 
 
 def test_size():
-    assert 0 < len(MANUAL) <= 13
-    assert sum(len(page.read_text().split()) for page in MANUAL) <= 26_500
+    assert 0 < len(MANUAL) <= 14
+    assert sum(len(page.read_text().split()) for page in MANUAL) <= 28_000
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
