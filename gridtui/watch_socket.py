@@ -65,7 +65,7 @@ def encode(value: Any) -> bytes:
 
 
 def receive(end: _socket.socket) -> Any:
-    """Return the next value that is not None. Raises OSError."""
+    """Return the monitor's reply: a tuple, or the reason why it declines. Raises OSError."""
 
     def read(size: int) -> bytearray:
         data = bytearray()
@@ -98,8 +98,10 @@ def ask_check(args: list[str]) -> int | None:
                 end.close()
         except (OSError, ValueError, EOFError):
             continue
-        if reply:
+        if isinstance(reply, tuple):
             return _print_reply(*reply)
+        if reply and not {"-v", "-vv", "--verbose"}.isdisjoint(args):
+            sys.stderr.write(f"not using a background monitor: {reply}\n")
     return None
 
 

@@ -57,8 +57,8 @@ class AttachedSource:
                 end = watch_socket.open_socket(name)
                 try:
                     end.sendall(watch_socket.encode(("attach", watch_socket.get_build(), request)))
-                    if method := watch_socket.receive(end):
-                        return socket.socket(fileno=end.detach()), PingMethod(method)
+                    if isinstance(reply := watch_socket.receive(end), tuple):
+                        return socket.socket(fileno=end.detach()), PingMethod(reply[0])
                 finally:
                     end.close()
             return None

@@ -33,7 +33,7 @@ Thresholds = Mapping[str, health.Range | None]
 
 
 class CheckDeclined(Exception):
-    """The client has to run the check itself."""
+    """The client has to run the check itself. `check -v` shows the reason, if there is one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,8 +88,10 @@ class LiveChecks:
         watches = list(map(self._monitor.watch, names))
         facts = inventories.RequiredData.FACTS in chosen.needs
         direct = [watch.node.name for watch in watches if not _is_current(watch, started, facts)]
-        if len(direct) > MAX_DIRECT or (direct and self.has_other_keys(names, agent)):
-            raise CheckDeclined
+        if len(direct) > MAX_DIRECT:
+            raise CheckDeclined(f"it has no current samples of {len(direct):,} nodes")
+        if direct and self.has_other_keys(names, agent):
+            raise CheckDeclined("it cannot log in everywhere, and you may have other keys")
         all_metrics |= "cpu.core" in chosen.fields
         exams: dict[str, Examination | None] = {
             name: _observe(watch, inventory.nodes[name], all_metrics or "cpu.core" in rules[name].metrics)

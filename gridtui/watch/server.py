@@ -71,8 +71,8 @@ class WatchServer:
         """Whether the monitored inventory is what its files say now."""
         return not (self._invalid or self._reloading.locked()) and self._files.is_current()
 
-    async def run(self, stop: asyncio.Event) -> None:
-        """Raises LockedError if another monitor has this inventory, and StateError."""
+    async def run(self, stop: asyncio.Future[Any]) -> None:
+        """Serve until `stop` is done. Raises LockedError if another monitor has this inventory, and StateError."""
         fleet, path = self.fleet, Path(watch_socket.get_directory(), self.name)
         notify_systemd("STATUS=starting")
         with ExitStack() as stack:
@@ -87,7 +87,7 @@ class WatchServer:
                 self.checks = LiveChecks(fleet, fleet.monitor, lambda error: self.log(str(error)))
                 end = _bind(path)
                 stack.callback(path.unlink, missing_ok=True)
-                server = await asyncio.start_unix_server(lambda *ends: self.spawn(self._serve(*ends)), sock=end)
+                server = await asyncio.start_unix_server(lambda *ends: self._spawn(self._serve(*ends)), sock=end)
                 try:
                     await self._work(stop)
                 finally:
@@ -98,19 +98,18 @@ class WatchServer:
             finally:
                 await fleet.close()
 
-    async def _work(self, stop: asyncio.Event) -> None:
+    async def _work(self, stop: asyncio.Future[Any]) -> None:
         async with asyncio.TaskGroup() as group:
             parts = [group.create_task(part()) for part in (self._log_events, self._follow_files, self._scan_posture)]
             notify_systemd("READY=1\nSTATUS=monitoring")
             self.log(f"monitoring {len(self.fleet.nodes):,} node{'s' * (len(self.fleet.nodes) != 1)}")
-            while not stop.is_set():
+            while not stop.done():
                 notify_systemd("WATCHDOG=1")
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(stop.wait(), WATCHDOG_INTERVAL)
+                await asyncio.wait([stop], timeout=WATCHDOG_INTERVAL)
             for task in parts:
                 task.cancel()
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         self._tasks.add(task := asyncio.create_task(work))
         task.add_done_callback(self._tasks.discard)
 
@@ -167,15 +166,19 @@ class WatchServer:
             async with asyncio.timeout(watch_socket.TIMEOUT):
                 size = min(MAX_REQUEST, int.from_bytes(await reader.readexactly(4)))
                 kind, build, request = marshal.loads(await reader.readexactly(size))  # noqa: S302  # the directory has mode 0700
-            if build != self._build or self.fleet.prometheus or not self.is_current():
-                await reply(False)
-            elif kind == "check":
-                try:
+            try:
+                if build != self._build:
+                    raise CheckDeclined("it runs another installation of gridtui; restart it")
+                if self.fleet.prometheus or not self.is_current():
+                    raise CheckDeclined("its inventory has changed, or it reads from Prometheus")
+                if kind == "check":
                     await self._on_check(self, request, reply)
-                except (CheckDeclined, GridtuiError):
-                    await reply(False)
-            else:
-                await self._attach(request, reply, WorkerLink(reader, writer))
+                else:
+                    await self._attach(request, reply, WorkerLink(reader, writer))
+            except CheckDeclined as declined:
+                await reply(str(declined))
+            except GridtuiError:  # the client finds and reports it too
+                await reply("")
         except (OSError, EOFError):
             pass  # the client has left
         except Exception as error:  # the client continues without the monitor
@@ -188,7 +191,6 @@ class WatchServer:
         fleet, (settings, agent) = self.fleet, request
         assert fleet.monitor
         if settings != describe_monitoring(fleet.configured) or self.checks.has_other_keys(fleet.nodes, agent):
-            await reply(False)
-            return
-        await reply(fleet.monitor.method.value)
+            raise CheckDeclined
+        await reply((fleet.monitor.method.value,))
         await share_nodes(fleet.monitor, link)

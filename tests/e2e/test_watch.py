@@ -131,11 +131,16 @@ def test_the_monitor_answers_only_for_its_own_inventory_and_settings(site):
         done, answered = site.check(*words, **variables)
         assert (answered, text in done.stdout) == (False, True), done
 
+    assert "monitor: it has other settings\n" in site.check("-v", GRIDTUI_CONFIG=str(strict))[0].stderr
+
     text = site.inventory.read_text()
     site.inventory.write_text(text + "\n[")
     assert site.check()[0].stdout.startswith("UNKNOWN: ")
     wait_for(lambda: b"inventory not reloaded" in monitor.so_far())
     assert site.check()[0].stdout.startswith("UNKNOWN: ")
+    monitor.send(signal.SIGHUP)
+    wait_for(lambda: b"\nnot reloaded: " in monitor.so_far())
+    assert monitor.so_far().count(b"monitoring 3 nodes") == 1
     site.inventory.write_text(text.replace(f"{site.names[0]}:", "renamed:"))
     assert '"renamed"' in site.check("--json")[0].stdout
     assert '"renamed"' in site.ask("--json").stdout

@@ -6,7 +6,6 @@ import os
 import signal
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -21,7 +20,7 @@ from ..base import CliContext, run, verb
 if TYPE_CHECKING:
     import asyncio
 
-    from ...fleet import Fleet
+    from ...fleet import Fleet, SecretPrompt
     from ...watch.server import Reply, WatchServer
 
 SETTINGS_INTERVAL = 2.0
@@ -47,13 +46,11 @@ def command(context: CliContext, install: bool, remove: bool, print_unit: bool) 
         from ..units import manage_watch_unit
 
         return manage_watch_unit(context, actions[0])
-    from ...monitor.check import bind_policies
     from ..prompts import passphrase_prompt
 
     os.environ.pop("GRIDTUI_CONFIG", None)  # `context` has it, and it must not apply to clients
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = _open_fleet(context, passphrase_prompt())
     context.warn_of_network_state()
-    bind_policies(fleet.settings, fleet.inventory)
     root = click.get_current_context().find_root().command
     assert isinstance(root, click.Group)
     try:
@@ -76,51 +73,55 @@ async def _watch(context: CliContext, fleet: Fleet, root: click.Group) -> None:
 
     from ...watch.server import WatchServer
 
-    restart = asyncio.Event()
+    hangup = asyncio.Event()
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup
         # On a terminal, the signal means that its window was closed.
-        on_hangup = partial(signal.raise_signal, signal.SIGTERM) if any(map(os.isatty, (0, 1, 2))) else restart.set
+        on_hangup = partial(signal.raise_signal, signal.SIGTERM) if any(map(os.isatty, (0, 1, 2))) else hangup.set
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, on_hangup)
     while True:
         fleet.notifies = True
-        follower = asyncio.create_task(_follow_settings(context, fleet, restart))
+        successor = asyncio.create_task(_await_successor(context, fleet, hangup))
         try:
-            await WatchServer(fleet, partial(_answer_check, root), _log).run(restart)
+            await WatchServer(fleet, partial(_answer_check, root), _log).run(successor)
         finally:
-            follower.cancel()
-        restart.clear()
-        try:
-            fleet = await asyncio.to_thread(context.fleet, ask=fleet.ask)
-        except GridtuiError as error:
-            _log(f"not reloaded: {error}")
-            fleet = type(fleet)(fleet.inventory, fleet.settings, fleet.ask)
+            successor.cancel()
+        fleet = successor.result()
 
 
-async def _follow_settings(context: CliContext, fleet: Fleet, restart: asyncio.Event) -> None:
-    import asyncio
-
+def _open_fleet(context: CliContext, ask: SecretPrompt | None) -> Fleet:
+    """Raises GridtuiError for everything that would prevent monitoring."""
     from ... import health
     from ...monitor.check import bind_policies
+
+    fleet = context.fleet(ask=ask)
+    health.rules_by_node(fleet.nodes.values(), fleet.settings)
+    bind_policies(fleet.settings, fleet.inventory)
+    return fleet
+
+
+async def _await_successor(context: CliContext, fleet: Fleet, hangup: asyncio.Event) -> Fleet:
+    """Return a new fleet after `hangup` or a change of the settings. An invalid one never ends the running one."""
+    import asyncio
+
     from ...settings import describe_monitoring
 
-    def read() -> str:
-        settings = replace(context, warnings=[]).settings()
-        if describe_monitoring(settings) != describe_monitoring(seen):
-            health.rules_by_node(fleet.nodes.values(), settings)
-            bind_policies(settings, fleet.inventory)
-        return describe_monitoring(settings)
+    def reopen(forced: bool) -> Fleet | None:
+        changed = describe_monitoring(context.settings()) != describe_monitoring(fleet.configured)
+        return _open_fleet(context, fleet.ask) if forced or changed else None
 
-    seen, reported = fleet.configured, ""
+    reported = ""
     while True:
-        await asyncio.sleep(SETTINGS_INTERVAL)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(hangup.wait(), SETTINGS_INTERVAL)
+        forced = hangup.is_set()
+        hangup.clear()
         try:
-            if await asyncio.to_thread(read) != describe_monitoring(seen):
-                _log("the settings have changed")
-                restart.set()
-                return
+            if successor := await asyncio.to_thread(reopen, forced):
+                _log("reloading")
+                return successor
         except GridtuiError as error:
-            if str(error) != reported:
-                _log(f"settings not reloaded: {(reported := str(error))}")
+            if forced or str(error) != reported:
+                _log(f"not reloaded: {(reported := str(error))}")
 
 
 async def _answer_check(root: click.Group, server: WatchServer, request: Any, reply: Reply) -> None:
@@ -134,17 +135,15 @@ async def _answer_check(root: click.Group, server: WatchServer, request: Any, re
     args, directory, environ, terminal = request
     fleet, cwd = server.fleet, Path(directory)
     if _describe_environment(environ, cwd) != _describe_environment(os.environ, Path()):
-        raise CheckDeclined
+        raise CheckDeclined("it has other GRIDTUI_* or ANSIBLE_* variables, directories or ansible.cfg")
     context, options = _parse_check(root, args)
     sources = [cwd / source for source in inventory.find(context.sources, cwd, environ)]
     config = context.config or environ.get("GRIDTUI_CONFIG")
     context.config = cwd / config if config else None
-    if (
-        options.direct
-        or watch_socket.identify(map(str, sources)) != server.name
-        or describe_monitoring(context.settings()) != describe_monitoring(fleet.configured)
-    ):
+    if options.direct or watch_socket.identify(map(str, sources)) != server.name:
         raise CheckDeclined
+    if describe_monitoring(context.settings()) != describe_monitoring(fleet.configured):
+        raise CheckDeclined("it has other settings")
     warnings: list[str] = []
     outbox = check.open_outbox(context, options)
     report = await server.checks.check(
