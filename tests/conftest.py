@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-from .json_schemas import validate_json_output  # noqa: F401
+from tests.json_schemas import validate_json_output  # noqa: F401
 
 settings.register_profile("gridtui", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("gridtui")

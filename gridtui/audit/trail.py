@@ -36,13 +36,14 @@ class AuditedFleet(Protocol):
 class AuditTrail:
     """This user's audit log. A log that cannot be written is reported, but stops no change: it may be the repair."""
 
+    for_agent = False
+    """Mark entries as an AI agent's, and refuse a change that cannot be recorded."""
+
     def __init__(self, fleet: AuditedFleet) -> None:
         self._fleet = fleet
         identities = (node.identity for node in fleet.nodes.values() if "identity" not in node.encrypted)
         self._signer = SshSigner(fleet.settings.audit.key, list(filter(None, dict.fromkeys(identities)))[:3])
         self._warning = ""
-        self.for_agent = False
-        """Mark entries as an AI agent's, and refuse a change that cannot be recorded."""
 
     @contextlib.asynccontextmanager
     async def record(self, kind: str, what: str, nodes: Sequence[Node]) -> AsyncIterator[dict[str, object]]:

@@ -31,7 +31,7 @@ def test_garbage_collection_does_not_break_a_failure_report(tmp_path):
     (tmp_path / "conftest.py").write_text(CONFTEST.read_text())
     (tmp_path / "test_it.py").write_text(FAILING + "x = [0, 1, 2]\n" * 200)
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", tmp_path],
+        [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-o", f"pythonpath={CONFTEST.parents[1]}", tmp_path],
         capture_output=True,
         text=True,
         cwd=tmp_path,

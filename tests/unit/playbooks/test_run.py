@@ -177,11 +177,10 @@ async def test_stopping(fleet: Fleet, play: Play, clean: Clean, times: int) -> N
 async def test_one_run_at_a_time(fleet: Fleet, play: Play) -> None:
     playbook = play("    - ansible.builtin.command: sleep 1\n      changed_when: false\n")
     plan = playbooks.PlaybookPlan((playbook,))
-    first = asyncio.create_task(fleet.playbook(plan, names=["n1"]))
-    await asyncio.sleep(0)
+    refused, ran = asyncio.as_completed([fleet.playbook(plan, names=[name]) for name in ("n1", "n2")])
     with pytest.raises(LockedError, match=f"using this inventory.*process {os.getpid()}"):
-        await fleet.playbook(plan, names=["n2"])
-    assert (await first).outcomes["n1"].status is PlaybookStatus.OK
+        await refused
+    assert [outcome.status for outcome in (await ran).outcomes.values()] == [PlaybookStatus.OK]
 
 
 async def test_undo_and_extra_variables_reach_ansible(fleet: Fleet, play: Play) -> None:

@@ -95,7 +95,7 @@ def test_ignored_options_warn_with_their_line() -> None:
     text = "#!/bin/sh\n#SBATCH --mail-type=END -p gpu\n##SBATCH -N 4\n# SBATCH -N 4\n#SBATCH --gres=gpu:a100:2\n#BSUB -n 4\n#BSUB -q x\nsrun work\n#SBATCH -N 3\n"
     found = headers.parse_headers(text, "x")
     assert [*(one.otherwise for one in found.sbatch), *found.warnings] == [
-        "x:2: --mail-type is ignored; `gridtui job wait` waits for jobs to end",
+        "x:2: --mail-type is ignored; --notify sends a notification when the job ends",
         "x:2: -p is ignored; --where @GROUP chooses nodes",
         "x:5: the GPU type is ignored; use --where 'gpu.name~a100'",
         "x:8: srun exists only on Slurm nodes; write the command without it",
