@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 from dataclasses import dataclass
 from shlex import quote
@@ -107,7 +108,8 @@ def test_the_timer_checks_nodes(account: Account) -> None:
 def test_the_sandbox_hides_no_local_disk(account: Account) -> None:
     account.shell("mkdir gridtui; printf '[thresholds]\\ndisk = {warn = 0.001}\\n' > gridtui/config.toml")
     account.shell("gridtui cron --systemd --install; systemctl start gridtui-check; gridtui cron --systemd --remove")
-    assert "here,node2  / is" in account.root("journalctl -o cat -u gridtui-check")
+    log = account.root("journalctl -o cat -u gridtui-check")
+    assert re.search(r"here(,node2)? +/ is", log), log  # one line, unless the disk filled between the two samples
 
 
 def test_the_monitor_answers_reloads_and_restarts(account: Account) -> None:
