@@ -12,7 +12,7 @@ import re
 from collections.abc import Mapping
 
 from .errors import UsageError
-from .model import Hours, clean
+from .model import clean
 
 MAX_SECONDS = 10**6 * 604800.0
 """A million weeks. Larger values are typos and overflow timers."""
@@ -171,8 +171,8 @@ _DURATION_LIKE = r"[0-9][0-9.]*[A-Za-z][0-9.A-Za-z]*"
 _TIME_OF_DAY = re.compile(r"([01]?[0-9]|2[0-4])(?::([0-5][0-9]))?", re.ASCII)
 
 
-def parse_hours(text: str) -> Hours:
-    """Parse a daily period: `22:00-06:00`, `9-17`."""
+def parse_hours(text: str) -> tuple[int, int]:
+    """Parse a daily period (`22:00-06:00`, `9-17`) into its begin and end, in minutes after midnight."""
     begin, dash, end = text.strip().partition("-")
     first, last = _TIME_OF_DAY.fullmatch(begin.strip()), _TIME_OF_DAY.fullmatch(end.strip())
     if not dash or not first or not last:
@@ -180,7 +180,12 @@ def parse_hours(text: str) -> Hours:
     minutes = tuple(int(match[1]) * 60 + int(match[2] or 0) for match in (first, last))
     if minutes[0] >= 1440 or minutes[1] > 1440:
         raise UsageError(f"invalid hours of the day `{clean(text, 60)}`", hint="a day goes from 0:00 to 24:00")
-    return Hours(*minutes)
+    return minutes[0], minutes[1]
+
+
+def is_within_hours(minute: int, begin: int, end: int) -> bool:
+    """The period may cross midnight. Equal `begin` and `end` mean the whole day."""
+    return begin <= minute < end if begin < end else minute >= begin or minute < end
 
 
 def parse_time(text: str, now: float) -> float:

@@ -332,20 +332,6 @@ class Status:
     facts: Facts | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Hours:
-    """A daily period in minutes after midnight, controller's local time. It may cross midnight (22:00-06:00)."""
-
-    begin: int
-    end: int
-
-    def holds(self, minute: int) -> bool:
-        """Whether the period contains a minute of the day. Equal `begin` and `end` mean the whole day."""
-        if self.begin < self.end:
-            return self.begin <= minute < self.end
-        return minute >= self.begin or minute < self.end
-
-
 _SUSPECT = re.compile(r"[^\x20-\x7e]+")
 _MARKS = 4
 """Combining marks per character: enough for every script, too few to draw over adjacent lines."""

@@ -15,9 +15,9 @@ from dataclasses import dataclass, field, replace
 from enum import IntEnum, StrEnum
 from types import MappingProxyType
 
+from ..amounts import is_within_hours
 from ..errors import UsageError
 from ..model import NOTHING, clean
-from ..model import Hours as Hours
 
 NO_FAILURES: Mapping[int | None, frozenset[str]] = MappingProxyType({})
 FUNCTION_OUTPUTS = (".gridtui-results/",)
@@ -116,6 +116,18 @@ class Needs:
     """Bytes that must be free for the job's directory."""
     wall: float | None = None
     """Time limit in seconds."""
+
+
+@dataclass(frozen=True, slots=True)
+class Hours:
+    """A daily period in minutes after midnight, controller's local time. It may cross midnight (22:00-06:00)."""
+
+    begin: int
+    end: int
+
+    def holds(self, minute: int) -> bool:
+        """Whether the period contains a minute of the day. Equal `begin` and `end` mean the whole day."""
+        return is_within_hours(minute, self.begin, self.end)
 
 
 @dataclass(frozen=True, slots=True)

@@ -169,7 +169,7 @@ class Outbox:
 
     def _is_quiet(self, now: float, critical: bool) -> bool:
         local = time.localtime(now)
-        quiet = self._quiet is not None and self._quiet.holds(60 * local.tm_hour + local.tm_min)
+        quiet = self._quiet is not None and amounts.is_within_hours(60 * local.tm_hour + local.tm_min, *self._quiet)
         return quiet and not (critical and self.settings.wake)
 
     def _queue(self, state: NotifyState, message: Message, tag: str = "") -> Message:

@@ -12,7 +12,7 @@ import shlex
 from collections.abc import Collection, Mapping
 from pathlib import Path, PurePosixPath
 
-from ...amounts import parse_hours as parse_hours
+from ... import amounts
 from ...errors import UsageError
 from ...model import clean
 from ..model import VARIABLE_NAME, Hours, Input, Mount, SandboxLevel, Verification
@@ -23,6 +23,10 @@ _ENGINE_OPTION = re.compile(r"\+?\w[\w./-]{0,399}", re.ASCII)
 _PLACEHOLDERS = ("id", "number", "index", "name")
 MAX_SECONDS = 10 * 365 * 86400
 """Ten years. A longer duration is a typo."""
+
+
+def parse_hours(text: str) -> Hours:
+    return Hours(*amounts.parse_hours(text))
 
 
 def parse_cpus(text: str) -> float:
