@@ -21,7 +21,7 @@ from ..inventory.reload import InventoryWatch
 from ..inventory.selections import Selection
 from ..model import Status
 from ..monitor.check import bind_policies
-from ..monitor.state import trip_metrics
+from ..monitor.state import copy_metrics, trip_metrics
 from .families import build_families
 from .file_sd import join_address
 
@@ -120,5 +120,5 @@ def _report_node(status: Status) -> NodeReport:
     # The monitor keeps the last sample and the recent round trips of a node that is down.
     if not status.reach.up:
         return NodeReport(status.verdict, status.reach)
-    metrics = {**(status.sample.metrics if status.sample else {}), **trip_metrics(status.trips)}
+    metrics = (copy_metrics(status.sample) if status.sample else {}) | trip_metrics(status.trips)
     return NodeReport(status.verdict, status.reach, metrics)

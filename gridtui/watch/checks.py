@@ -18,6 +18,7 @@ from ..model import Node, Sample, Status
 from ..monitor.check import CheckState, conclude_check, identify_check, plan_posture
 from ..monitor.monitor import MAX_SAMPLE_AGE
 from ..monitor.oneshot import PING_COUNT, Examination
+from ..monitor.posture_schedule import PostureSchedule
 from ..monitor.state import MonitoredNode, get_eager_metrics
 
 if TYPE_CHECKING:
@@ -148,7 +149,7 @@ class LiveChecks:
             await asyncio.wait_for(self._closing.wait(), SAVE_DELAY)
         state, path = cached.state, cached.state.path
         assert path
-        posture = type(state.posture)()
+        posture = PostureSchedule()
         posture.summaries, posture.stamp = dict(state.posture.summaries), state.posture.stamp
         snapshot = replace(state, states=dict(state.states), counters={}, warnings=set(state.warnings), posture=posture)
         cached.save = None

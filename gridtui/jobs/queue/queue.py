@@ -257,8 +257,7 @@ class Queue:
 
     def by_node(self) -> dict[tuple[str, str], list[JobId]]:
         """See `Jobs.by_node`. Opens its own connection, so that it can run in a thread."""
-        database = Database.open(NAME, MIGRATIONS, self._directory)
-        with contextlib.closing(database), database.read() as cursor:
+        with self.reopen() as queue, queue._database.read() as cursor:
             return queries.select_by_node(cursor)
 
     def placed(self) -> list[PlacedAttempt]:
