@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import socket
 import threading
-from queue import Empty, SimpleQueue
+from queue import SimpleQueue
 from typing import Any, NamedTuple
 
 THREADS = 256
@@ -32,21 +32,23 @@ class _LookupRequest(NamedTuple):
 
 
 _requests: SimpleQueue[_LookupRequest] = SimpleQueue()
-_threads = 0
-_idle = threading.Semaphore(0)
+_threads = _unfinished = 0
+_counting = threading.Lock()
 
 
 async def resolve_host(host: str, port: int, family: int = 0) -> list[ResolvedAddress]:
     """Return the TCP addresses of a name or IP address, preferred first. Raises OSError (socket.gaierror), UnicodeError."""
     with contextlib.suppress(socket.gaierror):
         return _getaddrinfo(host, port, family, socket.AI_NUMERICHOST)
-    global _threads
+    global _threads, _unfinished
     loop = asyncio.get_running_loop()
     future: asyncio.Future[list[ResolvedAddress]] = loop.create_future()
+    with _counting:
+        if _threads <= _unfinished and _threads < THREADS:
+            threading.Thread(target=_serve_requests, name="names", daemon=True).start()
+            _threads += 1
+        _unfinished += 1
     _requests.put(_LookupRequest(host, port, family, loop, future))
-    if not _idle.acquire(blocking=False) and _threads < THREADS:
-        _threads += 1
-        threading.Thread(target=_serve_requests, name="names", daemon=True).start()
     return await future
 
 
@@ -56,18 +58,17 @@ def _getaddrinfo(host: str, port: int, family: int, flags: int = 0) -> list[Reso
 
 
 def _serve_requests() -> None:
+    global _unfinished
     while True:
-        try:
-            host, port, family, loop, future = _requests.get_nowait()
-        except Empty:
-            _idle.release()
-            host, port, family, loop, future = _requests.get()
+        host, port, family, loop, future = _requests.get()
         error: Exception | None = None
         found: list[ResolvedAddress] = []
         try:
             found = _getaddrinfo(host, port, family)
         except Exception as failure:  # raised in the caller
             error = failure
+        with _counting:
+            _unfinished -= 1
         with contextlib.suppress(RuntimeError):  # the loop is already closed
             loop.call_soon_threadsafe(_set_result, future, found, error)
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import subprocess
+import sys
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -216,15 +218,32 @@ async def test_dead_name_server_times_out_without_blocking(monkeypatch: pytest.M
         if host.startswith("node") and not words[-1]:
             asked.release()
             ended.wait()
+            raise socket.gaierror
         return real(host, *words)
 
     monkeypatch.setattr(socket, "getaddrinfo", silent)
     try:
-        dead = [asyncio.create_task(resolve_address(f"node{number}", 0.5)) for number in range(100)]
-        assert (await resolve_address("localhost", 0.4))[0] in ("127.0.0.1", "::1")
-        for one in dead:
-            with pytest.raises(ResolveError, match=r"no name server answered within 0.5 s"):
-                await one
-        assert all(asked.acquire(blocking=False) for _ in dead)
+        dead = [asyncio.create_task(resolve_address(f"node{number}", 50)) for number in range(100)]
+        for _ in dead:
+            assert await asyncio.to_thread(asked.acquire, timeout=30)
+        assert (await resolve_address("localhost", 30))[0] in ("127.0.0.1", "::1")
+        with pytest.raises(ResolveError, match=r"no name server answered within 0.1 s"):
+            await resolve_address("node", 0.1)
+        assert all(one.cancel() for one in dead)
     finally:
         ended.set()
+
+
+def test_lookups_reuse_their_threads():
+    script = """
+import asyncio, threading
+from gridtui.lookup import resolve_host
+
+async def main():
+    for _ in range(200):
+        await asyncio.gather(*(resolve_host("localhost", 22) for _ in range(10)))
+    print(threading.active_count() - 1)
+
+asyncio.run(main())
+"""
+    assert int(subprocess.check_output([sys.executable, "-c", script])) <= 10
