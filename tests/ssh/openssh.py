@@ -175,6 +175,10 @@ class Sshd:
         return list(descendants(self._process.pid)) if self._process else []
 
     def log(self) -> str:
+        """Wait for busy privileged processes first: they log a login only after the client has got their answer."""
+        until = time.monotonic() + 2
+        while any(map(_is_authenticating, self.pids())) and time.monotonic() < until:
+            time.sleep(0.002)
         return self.log_file.read_text("utf-8", "replace") if self.log_file.exists() else ""
 
     def logins(self) -> int:
@@ -266,6 +270,13 @@ def descendants(pid: int) -> Iterator[int]:
         for task in Path(f"/proc/{pid}/task").iterdir():
             for child in (task / "children").read_text().split():
                 yield from descendants(int(child))
+
+
+def _is_authenticating(pid: int) -> bool:
+    with contextlib.suppress(OSError):
+        privileged = b"[priv]" in Path(f"/proc/{pid}/cmdline").read_bytes()
+        return privileged and Path(f"/proc/{pid}/stat").read_bytes().rpartition(b") ")[2][:1] in (b"R", b"D")
+    return False
 
 
 def _free_port(address: str) -> int:
