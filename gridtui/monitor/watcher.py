@@ -86,6 +86,7 @@ class NodeWatcher(MonitoredNode):
         self._ping_answered = False
         self._verification: asyncio.Task[None] | None = None
         self._retry: asyncio.Event | None = None
+        self._early_retry_at = 0.0
 
     @property
     def logins_pending(self) -> bool:
@@ -287,9 +288,12 @@ class NodeWatcher(MonitoredNode):
         self.add_ping(rtt)
         if rtt is not None:
             self._ping_answered = True
-            self._pings_lost = 0
-            if self.reach.failed in NETWORK_LAYERS:
+            back, self._pings_lost = self._pings_lost > 0, 0
+            # A booting node answers pings before sshd listens. A thousand that refuse for good must not fill a core.
+            if self.reach.failed in NETWORK_LAYERS and (back or time.monotonic() >= self._early_retry_at):
                 self._end_waiting()
+                if not back:
+                    self._early_retry_at = self._pool.logins.throttle.reserve_retry()
             return
         self._pings_lost += 1
         if self._ping_answered or self._pings_lost <= MAX_INITIAL_LOSSES:

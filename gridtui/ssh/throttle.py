@@ -25,6 +25,8 @@ WAITING_WEIGHT = 4
 """A server that is waiting for our login counts as this many attempts, because it disconnects after a long wait."""
 DRAWS = 4
 """Waiters drawn at random for each free slot. The oldest of them wins, which keeps waits below the servers' timeouts."""
+EARLY_RETRIES = 100
+"""Attempts per second, for all nodes together, that skip their delay only because the node answers pings."""
 
 
 class HeldSlot:
@@ -113,6 +115,7 @@ class LoginThrottle:
         self._each = each
         self._addresses: dict[tuple[str, int], SlotLimiter] = {}
         self._average = INITIAL_LOGIN_SECONDS
+        self._last_retry = 0.0
 
     def for_address(self, address: tuple[str, int]) -> SlotLimiter:
         """The slots for one address. Acquire these first, so that waiting for a busy gateway does not hold a global slot."""
@@ -143,6 +146,11 @@ class LoginThrottle:
     def waiting(self) -> int:
         """The number of logins waiting for a global slot."""
         return self._all.waiting
+
+    def reserve_retry(self) -> float:
+        """Return the next free time for an early retry, on the monotonic clock."""
+        self._last_retry = max(self._last_retry, time.monotonic()) + 1 / EARLY_RETRIES
+        return self._last_retry
 
     def record_drop(self, address: tuple[str, int]) -> bool:
         """Handle a silently dropped connection: lower the address's limit if our logins were concurrent. Returns whether to retry."""

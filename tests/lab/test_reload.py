@@ -12,7 +12,8 @@ from gridtui.jobs.model import Input, JobState, Needs, Spec
 from gridtui.model import State
 from gridtui.settings import Intervals, Settings
 
-from ..unit.monitor.fleets import CALM, watching
+from ..thresholds import CALM
+from ..unit.monitor.fleets import watching
 from .lab import Lab
 
 pytestmark = pytest.mark.timeout(180)

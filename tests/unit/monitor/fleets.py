@@ -13,12 +13,9 @@ from gridtui.inventory import Inventory
 from gridtui.model import Node
 from gridtui.settings import Intervals, Settings, SshSettings
 
+from ...thresholds import CALM
+
 QUICK = Intervals(ping=0.2, ping_timeout=0.5, fast=0.3, slow=0.9, overdue=1.5)
-CALM = dict.fromkeys(
-    ("load.cpu", "cpu.steal", "psi.mem.full", "loss", "clock", "mem", "disk", "disk.inodes", "temp", "units.failed"),
-    "off",
-)
-"""Tests must not depend on this machine's load."""
 
 
 def quick(ssh: SshSettings, intervals: Intervals = QUICK) -> Settings:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+import socket
 import time
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -19,9 +21,11 @@ from gridtui.fleet import Fleet
 from gridtui.model import Layer, Node, PingMethod, State
 from gridtui.monitor import monitor, oneshot, watcher
 from gridtui.settings import Settings, SshSettings
+from gridtui.ssh import pool, throttle
 
 from ...ssh.openssh import MISSING, PROGRAM, Sshd, keygen
-from .fleets import CALM, QUICK, inventory_of, quick, watching
+from ...thresholds import CALM
+from .fleets import QUICK, inventory_of, quick, watching
 
 pytestmark = [pytest.mark.timeout(120), pytest.mark.skipif(PROGRAM is None, reason=MISSING)]
 
@@ -322,3 +326,23 @@ async def test_closing_in_the_middle_leaves_no_task(servers: list[Sshd]) -> None
         servers[0].thaw()
     left = [task for task in asyncio.all_tasks() if task is not asyncio.current_task()]
     assert left == []
+
+
+async def test_nodes_that_answer_pings_but_refuse_ssh_share_a_retry_rate(monkeypatch):
+    monkeypatch.setattr(throttle, "EARLY_RETRIES", 20)
+    attempts, login = Counter(), pool.login
+
+    async def count(route, *args, **options):
+        attempts[route.endpoint.host] += 1
+        return await login(route, *args, **options)
+
+    monkeypatch.setattr(pool, "login", count)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        nodes = [Node(f"n{at}", f"127.0.0.{at}", port=closed.getsockname()[1]) for at in range(1, 41)]
+        fleet, started = Fleet(inventory_of(*nodes), quick(replace(NONE, backoff=600, backoff_max=600))), time.time()
+        async with watching(fleet) as watched:
+            await watched.until(lambda: len(attempts) == 40 and min(attempts.values()) > 3, 60, "retries of each node")
+            # Each node has a first attempt, one without a turn, and one after each lost ping.
+            lost = sum(math.isinf(rtt) for node in nodes for rtt in fleet.monitor.watch(node.name).echoes())
+            assert attempts.total() <= 2 * 40 + lost + 20 * (time.time() - started)
