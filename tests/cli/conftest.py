@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 
 from ..e2e.program import Program
-
-CALM = ("load.cpu", "cpu.steal", "psi.mem.full", "loss", "clock", "mem", "disk", "disk.inodes", "temp", "units.failed")
+from ..thresholds import CALM, disable_rules
 
 
 @pytest.fixture
@@ -22,4 +21,4 @@ def program(tmp_path: Path) -> Iterator[Program]:
 
 def calm(program: Program) -> None:
     """Disable all metric rules."""
-    program.settings("[thresholds]\n" + "".join(f'"{rule}" = "off"\n' for rule in CALM))
+    program.settings(disable_rules(CALM))

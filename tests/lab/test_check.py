@@ -15,11 +15,11 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from ..e2e import nagios
 from ..e2e.program import Done, Program, Running
+from ..thresholds import disable_rules
 from .lab import Lab
 
 NAMES = ["node1", "node2", "node3"]
 OK, WARNING, CRITICAL, UNKNOWN = range(4)
-BUSY = ("load.cpu", "cpu.steal", "psi.mem.full", "loss", "clock")
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.timeout(120)
 def program(lab: Lab, tmp_path: Path) -> Iterator[Program]:
     """Checks that are not about load must not depend on how busy this machine is."""
     with Program(tmp_path) as program:
-        program.settings("[thresholds]\n" + "".join(f'"{rule}" = "off"\n' for rule in BUSY))
+        program.settings(disable_rules())
         yield program
 
 

@@ -15,12 +15,12 @@ import pytest
 
 from ..e2e.program import Program
 from ..e2e.terminal import MISSING, Modes, Terminal
+from ..thresholds import disable_rules
 from .lab import Lab, now
 
 pytestmark = [pytest.mark.skipif(bool(MISSING), reason=MISSING), pytest.mark.timeout(120)]
 
 NAMES = ("node1", "node2", "node3")
-BUSY = ("load.cpu", "cpu.steal", "psi.mem.full", "loss", "clock")
 """Rules that depend on the load of the test machine."""
 MARKED = 5.0
 """Seconds from losing a node's link until it must be shown as down, with its layer."""
@@ -78,7 +78,7 @@ def dashboard(lab: Lab, tmp_path: Path) -> Iterator[Dashboard]:
 @contextmanager
 def opened(lab: Lab, folder: Path) -> Iterator[Dashboard]:
     with Program(folder) as program, Terminal(folder, env=program.env) as terminal:
-        program.settings("[thresholds]\n" + "".join(f'"{rule}" = "off"\n' for rule in BUSY))
+        program.settings(disable_rules())
         before = terminal.modes()
         assert not before.alternate
         assert before.cursor

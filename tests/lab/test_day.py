@@ -14,7 +14,7 @@ from gridtui.tui.kit.base_app import TYPING_PAUSE
 
 from ..e2e.program import Program
 from ..e2e.terminal import Terminal
-from .test_dashboard import BUSY
+from ..thresholds import disable_rules
 
 pytestmark = pytest.mark.timeout(180)
 
@@ -32,8 +32,7 @@ key = "f6"
 parameters = { text = "open" }
 confirm = true
 
-[thresholds]
-""" + "".join(f'"{rule}" = "off"\n' for rule in BUSY)
+""" + disable_rules()
 
 
 class Desk:

@@ -16,6 +16,7 @@ from gridtui.settings import Settings
 
 from ..e2e.program import Program
 from ..e2e.terminal import Terminal
+from ..thresholds import disable_rules
 from .docker import docker
 from .lab import Lab
 from .test_node_page import change, watched
@@ -115,7 +116,7 @@ def program(lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prog
     }
     with Program(folder) as program:
         program.inventory(json.dumps({"all": {"hosts": hosts, "vars": settings}}))
-        program.settings('[thresholds]\n"load.cpu" = "off"\n"psi.mem.full" = "off"\nclock = "off"\n')
+        program.settings(disable_rules())
         (folder / "data").write_bytes(bytes(range(256)) * 1000)
         (folder / "own.yml").write_text(PLAYBOOK)
         (folder / "profile.yaml").write_text("profiles:\n  default:\n    playbooks: [own.yml]\n")

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from ..e2e.program import Program
+from ..thresholds import disable_rules
 from .lab import Lab
 from .plays import Played, play
 
@@ -78,10 +79,7 @@ def check(lab: Lab, tmp_path: Path) -> Iterator[Callable[[], dict[str, Any]]]:
     inventory = tmp_path / "grid.yaml"
     inventory.write_text(lab.inventory.read_text().replace("ansible_user: root", "ansible_user: grid"))
     with Program(tmp_path) as program:
-        program.settings(
-            "[thresholds]\n"
-            + "".join(f'"{rule}" = "off"\n' for rule in ("load.cpu", "cpu.steal", "psi.mem.full", "mem", "disk"))
-        )
+        program.settings(disable_rules())
 
         def run() -> dict[str, Any]:
             done = program.run("-i", inventory, "check", "-w", "node1", "--json")

@@ -59,10 +59,10 @@ def controller(lab: Lab) -> Iterator[Callable[..., str]]:
         shell(f"rm -rf unit.yaml unit-state gate .config/systemd {' '.join(f'{THERE}/{name}*' for name in NEEDED)}")
 
 
-def _install(lab: Lab) -> None:
+def _install(lab: Lab, packages=NEEDED) -> None:
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as archive:
-        for name in NEEDED:
+        for name in packages:
             spec = importlib.util.find_spec(name)
             assert spec is not None and spec.origin is not None
             path = Path(spec.origin)

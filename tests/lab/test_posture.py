@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from ..e2e.program import Done, Program
+from ..thresholds import disable_rules
 from .lab import Lab
 
 pytestmark = pytest.mark.timeout(300)
@@ -51,9 +52,7 @@ class Scanner:
 @pytest.fixture
 def scanner(lab: Lab, tmp_path: Path) -> Iterator[Scanner]:
     with Program(tmp_path) as program:
-        program.settings(
-            '[thresholds]\n"load.cpu" = "off"\n"psi.mem.full" = "off"\n"cpu.steal" = "off"\n"clock" = "off"\n"loss" = "off"\n'
-        )
+        program.settings(disable_rules())
         yield Scanner(lab, program)
     for name in ("node1", "node2"):
         lab.run(name, ["sh", "-c", f"rm -f {DROPIN} /etc/sudoers.d/posture; nft delete table inet gridtui 2>/dev/null; systemctl stop posture-port 2>/dev/null; chmod 755 /usr/local/bin; userdel -f toor 2>/dev/null; true"])  # fmt: skip

@@ -11,8 +11,9 @@ from typing import Any
 
 import pytest
 
+from ..thresholds import HOST_RULES, disable_rules
 from .lab import Lab
-from .test_job_unit import NODE, _install, _until
+from .test_job_unit import NEEDED, NODE, _install, _until
 
 pytestmark = [
     pytest.mark.timeout(120),
@@ -21,6 +22,29 @@ pytestmark = [
 
 ODD = '5%h $HOME ${X} "a"\\b'
 SUDO_RULE = "/etc/sudoers.d/controller"
+APPRISE = (
+    "apprise",
+    "certifi",
+    "charset_normalizer",
+    "idna",
+    "markdown",
+    "oauthlib",
+    "requests",
+    "requests_oauthlib",
+    "urllib3",
+)
+RECEIVER = """
+import http.server
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        with open("/tmp/messages", "ab") as file:
+            file.write(self.rfile.read(int(self.headers["Content-Length"])) + b"\\n")
+        self.send_response(200)
+        self.end_headers()
+
+http.server.HTTPServer(("", 8099), Handler).serve_forever()
+"""
 
 
 @dataclass
@@ -36,6 +60,9 @@ class Account:
         done = self.lab.run(NODE, ["runuser", "-u", self.name, "--", "sh", "-c", setup + text], check=False)
         assert not (check and done.returncode), done
         return done.stdout
+
+    def save_settings(self, text: str) -> None:
+        self.shell(f"mkdir -p gridtui; printf %s {quote(text)} > gridtui/config.toml")
 
     def root(self, text: str) -> str:
         return self.lab.run(NODE, ["sh", "-c", text], check=False).stdout.strip()
@@ -53,7 +80,7 @@ class Account:
 
 @pytest.fixture(scope="module")
 def controller(lab: Lab) -> Lab:
-    _install(lab)
+    _install(lab, (*NEEDED, *APPRISE))
     return lab
 
 
@@ -73,7 +100,7 @@ def account(controller: Lab, request: pytest.FixtureRequest) -> Account:
 
 def test_the_timer_checks_nodes(account: Account) -> None:
     service, timer = account.unit("check"), account.unit("check", "timer")
-    account.shell("""mkdir gridtui; printf '[thresholds]\\nuptime = {warn = "1"}\\n' > gridtui/config.toml""")
+    account.save_settings(disable_rules() + 'uptime = {warn = "1"}')
     account.shell("gridtui cron --systemd --install")
     [found] = account.doctor()
     assert found["ok"] and "exposure 2." in found["text"], found
@@ -106,7 +133,7 @@ def test_the_timer_checks_nodes(account: Account) -> None:
 
 @pytest.mark.parametrize("account", ["root"], indirect=True)
 def test_the_sandbox_hides_no_local_disk(account: Account) -> None:
-    account.shell("mkdir gridtui; printf '[thresholds]\\ndisk = {warn = 0.001}\\n' > gridtui/config.toml")
+    account.save_settings(disable_rules(keep="disk") + "disk = {warn = 0.001}")
     account.shell("gridtui cron --systemd --install; systemctl start gridtui-check; gridtui cron --systemd --remove")
     log = account.root("journalctl -o cat -u gridtui-check")
     assert re.search(r"here(,node2)? +/ is", log), log  # one line, unless the disk filled between the two samples
@@ -141,6 +168,27 @@ def test_the_monitor_answers_reloads_and_restarts(account: Account) -> None:
     account.shell("gridtui watch --remove")
     assert account.leftovers() == ""
     assert account.shell("find . -type s") == ""
+
+
+@pytest.mark.parametrize("account", ["grid"], indirect=True)
+def test_the_monitor_notifies_from_its_sandbox(account: Account) -> None:
+    def list_titles() -> list[str]:
+        return [json.loads(line)["title"] for line in account.root("cat /tmp/messages").splitlines()]
+
+    lab = account.lab
+    lab.run(NODE, ["systemd-run", "-q", "--collect", "-u", "receiver", "python3", "-c", RECEIVER])
+    try:
+        account.save_settings(disable_rules([*HOST_RULES, "units.failed"]))
+        account.shell("umask 077; echo json://localhost:8099 > gridtui/notify.conf; gridtui watch --install")
+        _until(lambda: bool(account.shell("cat ~/.ssh/known_hosts", check=False)), "no connection")
+        lab.stop("node2")
+        _until(lambda: bool(list_titles()), "no alert")
+        lab.start("node2")
+        _until(lambda: "RESOLVED" in list_titles()[-1], "no recovery")
+        assert list_titles()[0].startswith("CRITICAL node2: down")
+    finally:
+        account.shell("gridtui watch --remove")
+        account.root("systemctl stop receiver; rm -f /tmp/messages")
 
 
 def test_refusals_change_nothing(controller: Lab) -> None:
