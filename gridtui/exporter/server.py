@@ -70,15 +70,13 @@ class FleetExporter(Collector):
 
     async def _follow_inventory(self) -> None:
         watch = await asyncio.to_thread(InventoryWatch, self._fleet.inventory)
-        while True:
-            if await asyncio.to_thread(watch.poll, self._fleet.inventory.sources):
-                try:
-                    await self._fleet.reload()
-                except GridtuiError as error:
-                    self._warn(f"inventory not reloaded: {error}")
-                if self._fleet.inventory.dynamic:  # a script may write its cache beside itself
-                    await asyncio.to_thread(watch.skip)
-            await asyncio.sleep(watch.interval)
+        await watch.follow(lambda: self._fleet.inventory, self._reload, rerun=True)
+
+    async def _reload(self) -> None:
+        try:
+            await self._fleet.reload()
+        except GridtuiError as error:
+            self._warn(f"inventory not reloaded: {error}")
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
         """Answer one scrape, in a thread of the HTTP server."""

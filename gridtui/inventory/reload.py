@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import stat
-from collections.abc import Iterator, Mapping, Sequence
+import time
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from types import MappingProxyType
@@ -21,6 +23,8 @@ POLL_INTERVAL = 0.5
 """Seconds per 1,000 files."""
 PATIENCE = 6
 """Polls to wait for a file that has vanished or become empty: an editor or `generator > file` may still be writing it."""
+SCRIPT_INTERVAL = 60.0
+"""Seconds between runs of an inventory script or plugin, where nobody can request a reload."""
 
 
 class FileStamp(NamedTuple):
@@ -31,7 +35,7 @@ class FileStamp(NamedTuple):
 
 
 class InventoryWatch:
-    """Call `poll` every `interval` seconds. All methods block."""
+    """Run `follow`, or call `poll` every `interval` seconds. The constructor and the other methods block."""
 
     def __init__(self, inventory: Inventory) -> None:
         self._sources = inventory.sources
@@ -42,6 +46,21 @@ class InventoryWatch:
     @property
     def interval(self) -> float:
         return POLL_INTERVAL * max(1, len(self._seen) / 1000)
+
+    async def follow(
+        self, get_inventory: Callable[[], Inventory], reload: Callable[[], Awaitable[None]], *, rerun: bool = False
+    ) -> None:
+        """Call `reload` after each change, until cancelled. With `rerun`, also call it regularly for scripts and plugins."""
+        reloaded = time.monotonic()
+        while True:
+            inventory = get_inventory()
+            due = rerun and inventory.dynamic and time.monotonic() - reloaded > SCRIPT_INTERVAL
+            if len(inventory.sources) > 0 and (await asyncio.to_thread(self.poll, inventory.sources) or due):
+                await reload()
+                reloaded = time.monotonic()
+                if get_inventory().dynamic:  # a script may write its cache beside itself
+                    await asyncio.to_thread(self.skip)
+            await asyncio.sleep(self.interval)
 
     def poll(self, sources: tuple[Path, ...]) -> bool:
         """Whether files have changed, and have since stopped changing. Reports each change once."""

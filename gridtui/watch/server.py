@@ -6,7 +6,6 @@ import asyncio
 import marshal
 import os
 import socket
-import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import ExitStack, suppress
 from functools import cache
@@ -26,8 +25,8 @@ from ..store.files import translate_errors
 from .checks import CheckDeclined, LiveChecks
 
 MAX_REQUEST = 4 << 20
-POSTURE_INTERVAL = DYNAMIC_INTERVAL = 60.0
-"""Seconds between looks for due posture scans, and between runs of an inventory script."""
+POSTURE_INTERVAL = 60.0
+"""Seconds between looks for due posture scans."""
 WATCHDOG_INTERVAL = 10.0
 
 Reply = Callable[[Any], Awaitable[None]]
@@ -124,23 +123,17 @@ class WatchServer:
                 self.log(f"{event.node}: {'; '.join([event.after.state.name, *texts])}")
 
     async def _follow_files(self) -> None:
-        while True:
-            await asyncio.sleep(self._files.interval)
-            inventory = self.fleet.inventory
-            changed = await asyncio.to_thread(self._files.poll, inventory.sources)
-            if changed or (inventory.dynamic and time.time() - inventory.loaded_at > DYNAMIC_INTERVAL):
-                async with self._reloading:
-                    try:
-                        await self.fleet.reload()
-                        self._invalid = ""
-                    except GridtuiError as error:
-                        if str(error) != self._invalid:
-                            self.log(f"inventory not reloaded: {error}")
-                        self._invalid = str(error)
-                    if inventory.dynamic:  # a script may write its cache beside itself
-                        await asyncio.to_thread(self._files.skip)
-                if self._invalid and inventory.dynamic:
-                    await asyncio.sleep(DYNAMIC_INTERVAL)
+        await self._files.follow(lambda: self.fleet.inventory, self._reload, rerun=True)
+
+    async def _reload(self) -> None:
+        async with self._reloading:
+            try:
+                await self.fleet.reload()
+                self._invalid = ""
+            except GridtuiError as error:
+                if str(error) != self._invalid:
+                    self.log(f"inventory not reloaded: {error}")
+                self._invalid = str(error)
 
     async def _scan_posture(self) -> None:
         while not self.fleet.prometheus:

@@ -233,3 +233,17 @@ def test_policies_determine_the_overall_state(program: Program, unused: socket.s
     _, url = start_exporter(program, "-i", hosts)
     until(lambda: parse(fetch(url))["gridtui_state", "dead"] == 2)
     assert parse(fetch(url))["gridtui_check_state",] == 1
+
+
+async def test_the_exporter_runs_an_inventory_script_again(tmp_path, monkeypatch):
+    monkeypatch.setattr("gridtui.inventory.reload.SCRIPT_INTERVAL", 0)
+    answer, script = tmp_path / "answer", tmp_path / "nodes.sh"
+    script.write_text(f"#!/bin/sh\ncat {answer}\n")
+    script.chmod(0o755)
+    answer.write_text('{"all": {"hosts": ["a"]}, "_meta": {"hostvars": {}}}')
+    fleet = await asyncio.to_thread(Fleet.open, [script])
+    following = asyncio.create_task(FleetExporter(fleet, select("@*"), pytest.fail)._follow_inventory())
+    answer.with_name("new").write_text(answer.read_text().replace('"a"', '"b"'))
+    answer.with_name("new").replace(answer)
+    await asyncio.to_thread(until, lambda: list(fleet.nodes) == ["b"])
+    following.cancel()

@@ -48,13 +48,7 @@ class InventoryControls:
         from ...inventory.reload import InventoryWatch
 
         watch = await asyncio.to_thread(InventoryWatch, self._fleet.inventory)
-        while True:
-            sources = self._fleet.inventory.sources
-            if len(sources) > 0 and await asyncio.to_thread(watch.poll, sources):
-                await self.reload()
-                if self._fleet.inventory.dynamic:  # a script may write its cache beside itself
-                    await asyncio.to_thread(watch.skip)
-            await asyncio.sleep(watch.interval)
+        await watch.follow(lambda: self._fleet.inventory, self.reload)
 
     async def reload(
         self, sources: Sequence[Path] | None = None, *, always_report: bool = False, hint: str = ""
