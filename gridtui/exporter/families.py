@@ -27,6 +27,13 @@ _UNITS: Mapping[str, tuple[str, float]] = {
 # `_count` is reserved for histograms.
 _NAMES = {"gpu.count": "gpus", "reboot": "reboot_required"}
 
+Labels = tuple[tuple[str, str], ...]
+
+
+def _build_labels(**labels: str) -> Labels:
+    # A lone surrogate cannot be encoded as UTF-8.
+    return tuple((key, text.encode("utf-8", "replace").decode()) for key, text in labels.items())
+
 
 @dataclass(slots=True)
 class MetricFamily:
@@ -34,14 +41,12 @@ class MetricFamily:
 
     name: str
     text: str
-    samples: dict[tuple[tuple[str, str], ...], float] = field(default_factory=dict)
+    samples: dict[Labels, float] = field(default_factory=dict)
     """Keyed by labels, which removes duplicates."""
 
-    def add(self, value: float | None, **labels: str) -> None:
+    def add(self, value: float | None, labels: Labels = ()) -> None:
         if value is not None and math.isfinite(value):
-            # A lone surrogate cannot be encoded as UTF-8.
-            pairs = tuple((key, text.encode("utf-8", "replace").decode()) for key, text in labels.items())
-            self.samples.setdefault(pairs, float(value))
+            self.samples.setdefault(labels, float(value))
 
 
 def _is_muted(node: NodeReport, kind: MuteKind) -> bool:
@@ -93,23 +98,24 @@ def build_families(report: CheckReport, *, live: bool = False) -> Iterator[Metri
     family = MetricFamily("gridtui_nodes", "Number of nodes in each category.")
     for kind, count in report.counts.items():
         if kind not in ("total", "up"):
-            family.add(count, kind=kind)
+            family.add(count, _build_labels(kind=kind))
     yield family
+    labelled = [(node, _build_labels(node=node.name)) for node in report.nodes]
     for name, text, read in _NODE_GAUGES:
         family = MetricFamily(name, text)
-        for node in report.nodes:
+        for node, labels in labelled:
             if node.verdict.known or not (live and name == "gridtui_alert"):
-                family.add(read(node), node=node.name)
+                family.add(read(node), labels)
         yield family
     family = MetricFamily("gridtui_layer_failed", "The first failed layer of a node that is down.")
     for node in report.nodes:
         if node.layer is not None:
-            family.add(1, node=node.name, layer=node.layer.value)
+            family.add(1, _build_labels(node=node.name, layer=node.layer.value))
     yield family
     for metric in METRICS.values():
         _, divisor = _UNITS[metric.unit]
         family = MetricFamily(metric_name(metric), f"{metric.text[0].upper()}{metric.text[1:]}.")
-        for node in report.nodes:
+        for node, labels in labelled:
             if (number := node.metrics.get(metric.name)) is not None:
-                family.add(number / divisor, node=node.name)
+                family.add(number / divisor, labels)
         yield family

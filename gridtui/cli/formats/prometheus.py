@@ -5,26 +5,28 @@ The collector rejects timestamps, so the time of the run is a gauge.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from functools import cache
 
-from ...exporter.families import MetricFamily, build_families, metric_name
+from ...exporter.families import Labels, build_families, metric_name
 from ...health import CheckReport
 
 __all__ = ["metric_name", "render"]
 
 
 def render(report: CheckReport) -> str:
-    return "".join(
-        f"{line}\n" for family in build_families(report) if family.samples for line in _format_family(family)
-    )
+    lines, format_labels = [], cache(_format_labels)  # some 60 families repeat each node's labels
+    for family in build_families(report):
+        if family.samples:
+            name = family.name
+            lines.append(f"# HELP {name} {_escape_help(family.text)}\n# TYPE {name} gauge\n")
+            lines += [
+                f"{name}{format_labels(labels)} {_format_number(value)}\n" for labels, value in family.samples.items()
+            ]
+    return "".join(lines)
 
 
-def _format_family(family: MetricFamily) -> Iterator[str]:
-    yield f"# HELP {family.name} {_escape_help(family.text)}"
-    yield f"# TYPE {family.name} gauge"
-    for labels, value in family.samples.items():
-        pairs = ",".join(f'{key}="{_escape_label(text)}"' for key, text in labels)
-        yield f"{family.name}{{{pairs}}} {_format_number(value)}" if pairs else f"{family.name} {_format_number(value)}"
+def _format_labels(labels: Labels) -> str:
+    return "{" + ",".join(f'{key}="{_escape_label(text)}"' for key, text in labels) + "}" if labels else ""
 
 
 def _escape_help(text: str) -> str:
@@ -36,4 +38,4 @@ def _escape_label(text: str) -> str:
 
 
 def _format_number(value: float) -> str:
-    return str(int(value)) if value == int(value) and abs(value) < 1e15 else repr(value)
+    return str(int(value)) if value.is_integer() and abs(value) < 1e15 else repr(value)
