@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 Body = TypeVar("Body", bound=Callable[..., Any])
 Result = TypeVar("Result")
+SHORT_RUN = 15.0
+"""Seconds after which a command collects garbage more often: it may run for months, and each failed login leaves reference cycles."""
 
 
 @dataclass(slots=True)
@@ -178,8 +180,8 @@ def selection_options(function: Body) -> Body:
 as_json = click.option("--json", "as_json", is_flag=True, help="Print one JSON document.")
 
 
-def run(work: Coroutine[Any, Any, Result], service: bool = False) -> Result:
-    """Run `work` on a new event loop. A `service` runs for months. asyncio is imported lazily to keep `--help` fast."""
+def run(work: Coroutine[Any, Any, Result]) -> Result:
+    """Run `work` on a new event loop. asyncio is imported lazily to keep `--help` fast."""
     import asyncio
 
     terminated = False
@@ -197,11 +199,12 @@ def run(work: Coroutine[Any, Any, Result], service: bool = False) -> Result:
 
         # Cancel, as asyncio does on SIGINT: raising at an arbitrary point would leave tasks that never finish.
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, end)
+        asyncio.get_running_loop().call_later(SHORT_RUN, gc.set_threshold, 20_000, 10)
         results.append(await work)
 
-    # Most objects live until exit, and garbage collection would take 5 % of a check. A service must free failed logins.
+    # Most objects live until exit, and garbage collection would take 5 % of a check.
     thresholds = gc.get_threshold()
-    gc.set_threshold(*(20_000, 10) if service else (100_000, 50))
+    gc.set_threshold(100_000, 50)
     try:
         asyncio.run(main())
         return results[0]

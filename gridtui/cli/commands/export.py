@@ -73,7 +73,7 @@ def command(
         return exits.OK
     fleet = context.fleet(ask=passphrase_prompt())
     if file_sd is None:
-        return run(_serve(fleet, where, leave, *listen), service=True)
+        return run(_serve(fleet, where, leave, *listen))
     return _write_targets(fleet, where, leave, file_sd, target_port)
 
 

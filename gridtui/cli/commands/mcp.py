@@ -49,5 +49,5 @@ def command(context: CliContext, **options: Any) -> int:
     except ImportError as error:
         fix = "in gridtui's clone, run `pipx install --force '.[mcp]'`"
         raise UsageError("`gridtui mcp` needs the package mcp 2.4 or later", hint=fix) from error
-    run(AgentServer(access, Redactor(find_secrets(fleet.inventory, output.warning))).serve(), service=True)
+    run(AgentServer(access, Redactor(find_secrets(fleet.inventory, output.warning))).serve())
     return exits.OK

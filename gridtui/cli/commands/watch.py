@@ -54,7 +54,7 @@ def command(context: CliContext, install: bool, remove: bool, print_unit: bool) 
     root = click.get_current_context().find_root().command
     assert isinstance(root, click.Group)
     try:
-        run(_watch(context, fleet, root), service=True)
+        run(_watch(context, fleet, root))
     except KeyboardInterrupt:
         return exits.INTERRUPTED
     except SystemExit as stop:
