@@ -10,6 +10,7 @@ import threading
 import pytest
 
 from gridtui import Fleet, sim
+from gridtui.events import MessageLogged
 from gridtui.jobs import JobId
 from gridtui.model import State
 from tests.receivers import HttpReceiver, wait_for
@@ -152,7 +153,7 @@ def test_the_monitor_answers_only_for_its_own_inventory_and_settings(site):
     assert (answered, done.status) == (False, 2)
     monitor.send(signal.SIGCONT)
     monitor.send(signal.SIGTERM)
-    assert monitor.wait().is_clean
+    assert monitor.wait().is_clean()
     assert site.program.run("history", "--json").status == 0
     assert list(site.program.state.glob("gridtui/watch/*")) == []
 
@@ -259,6 +260,8 @@ async def test_a_fleet_uses_the_monitor_and_continues_without_it(site, monkeypat
         samples = len(fleet.history(first, "cpu"))
         await until(lambda: len(fleet.history(first, "cpu")) > samples + 1)
         assert (fleet.attached, site.count_connections()) == (True, 4)
+        notices = [event.text for event in fleet.log() if isinstance(event, MessageLogged)]
+        assert notices == ["using the background monitor"], "its lock on the history is no news"
         (job,) = await fleet.jobs.wait([JobId(await fleet.submit("true"))])
         assert job.state == "succeeded"
         await fleet.jobs.stop_dispatcher()
