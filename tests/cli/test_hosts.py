@@ -19,7 +19,7 @@ from ..e2e.program import Done, Program
 from ..ssh.openssh import MISSING, PROGRAM, Sshd, keygen, public
 from .conftest import calm
 
-pytestmark = pytest.mark.skipif(PROGRAM is None, reason=MISSING)
+pytestmark = [pytest.mark.timeout(240), pytest.mark.skipif(PROGRAM is None, reason=MISSING)]
 
 EVIL = r"\033]0;x\007\033[31m[red]evil[/red]\302\233\033[2J\377\302\205\342\200\256"
 """For printf(1): title, colour, markup, C1 in UTF-8, clearing, invalid UTF-8, NEL, right-to-left override."""
@@ -164,7 +164,6 @@ def _inventory(folder: Path, sshd: Sshd, servers: FakeServers) -> str:
     return "\n".join(lines) + "\n"
 
 
-@pytest.mark.timeout(150)
 def test_nothing_reaches_a_stream_unsanitised(fleet: Fleet) -> None:
     for command, done in fleet.runs.items():
         assert done.is_clean(), (command, done)

@@ -12,11 +12,12 @@ import pytest
 
 from gridtui.events import MessageLogged, VerdictChanged
 from gridtui.fleet import Fleet
-from gridtui.model import NOTHING
 from gridtui.recorder import Recording
 from gridtui.settings import HistorySettings, Intervals, Settings
 
-QUICK = replace(Settings(), intervals=Intervals(fast=0.2), thresholds=dict(NOTHING))
+from ...thresholds import CALM
+
+QUICK = Settings(intervals=Intervals(fast=0.2), thresholds=CALM)
 
 
 async def _until(what: Callable[[], object]) -> None:
