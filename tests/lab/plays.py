@@ -66,6 +66,7 @@ def play(
             "ANSIBLE_PIPELINING": "1",
             "ANSIBLE_NOCOLOR": "1",
             "ANSIBLE_FORKS": "4",
+            "ANSIBLE_INTERNAL_POLL_INTERVAL": "0.01",  # the default, 1 ms, takes CPU time from the nodes
         },
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
