@@ -24,7 +24,7 @@ POLL_INTERVAL = 0.5
 PATIENCE = 6
 """Polls to wait for a file that has vanished or become empty: an editor or `generator > file` may still be writing it."""
 SCRIPT_INTERVAL = 60.0
-"""Seconds between runs of an inventory script or plugin, where nobody can request a reload."""
+"""Seconds between runs of an inventory script or plugin in a server, which has no `:reload`."""
 
 
 class FileStamp(NamedTuple):
