@@ -21,7 +21,6 @@ from .lab import Lab, now
 pytestmark = [pytest.mark.skipif(bool(MISSING), reason=MISSING), pytest.mark.timeout(120)]
 
 NAMES = ("node1", "node2", "node3")
-"""Rules that depend on the load of the test machine."""
 MARKED = 5.0
 """Seconds from losing a node's link until it must be shown as down, with its layer."""
 START = 45.0

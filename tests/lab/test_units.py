@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from ..thresholds import HOST_RULES, disable_rules
+from ..thresholds import CALM, disable_rules
 from .lab import Lab
 from .test_job_unit import NEEDED, NODE, _install, _until
 
@@ -178,7 +178,7 @@ def test_the_monitor_notifies_from_its_sandbox(account: Account) -> None:
     lab = account.lab
     lab.run(NODE, ["systemd-run", "-q", "--collect", "-u", "receiver", "python3", "-c", RECEIVER])
     try:
-        account.save_settings(disable_rules([*HOST_RULES, "units.failed"]))
+        account.save_settings(disable_rules(CALM))
         account.shell("umask 077; echo json://localhost:8099 > gridtui/notify.conf; gridtui watch --install")
         _until(lambda: bool(account.shell("cat ~/.ssh/known_hosts", check=False)), "no connection")
         lab.stop("node2")
