@@ -5,7 +5,8 @@
 #   upgrade   take the newest versions of all libraries into requirements.lock, then check and test
 # ARGS goes to the program: make demo ARGS="--nodes 50", make test ARGS="-k inventory"
 
-PYTHON ?= $(shell for python in python3 python3.14 python3.13 python3.12 python3.11; do \
+# The distribution's Python comes first: it is built with optimisations that pyenv omits by default.
+PYTHON ?= $(shell for python in /usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11; do \
 	$$python -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$python && break; done)
 VENV := .venv
 BIN := $(VENV)/bin
@@ -14,6 +15,8 @@ INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --co
 WORKERS := $(shell echo $$(( $$(nproc) * 2 )))
 # Programs of the environment (ansible, clush) are found first; sbin is where sshd and dockerd are.
 IN_VENV := PATH="$(CURDIR)/$(BIN):$$PATH:/usr/sbin:/sbin"
+# Container images set this. Each process that a test starts would then compile gridtui again.
+unexport PYTHONDONTWRITEBYTECODE
 
 TEST_NEEDS := openssl ssh ssh-keygen ssh-agent sshd rsync tmux busybox dash ping free git patch prometheus node_exporter swtpm tpm2_quote \
 	promtool chromium chromedriver zsh fish man icinga2 nagios4 systemd-analyze
