@@ -8,7 +8,6 @@ from __future__ import annotations
 import argparse
 import sys
 
-from . import image
 from .docker import LabError
 from .lab import Lab, narrate
 
@@ -52,10 +51,10 @@ def _status(lab: Lab) -> int:
 
 def _image(lab: Lab) -> None:
     daemon = lab.daemon
-    with daemon.held():
+    with daemon.lock():
         ours = daemon.ensure()
         try:
-            image.build(lab.recipe, narrate)
+            lab.build(lab.recipe)
         finally:
             if ours:
                 daemon.end()

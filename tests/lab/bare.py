@@ -32,8 +32,7 @@ class Bare:
     def make(self) -> None:
         """Create and boot the nodes. Raises LabError."""
         self.remove()
-        with self.lab.daemon.held():
-            image.build(image.BARE, self.lab._say)
+        self.lab.build(image.BARE)
         for node in self.nodes:
             self._start(node)
         for node in self.nodes:

@@ -75,16 +75,16 @@ class Daemon:
 
     def __init__(self, state: Path) -> None:
         state.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._lock = state / "dockerd.lock"
+        self._state = state
         self._record = state / "dockerd.json"
         self._log = state / "dockerd.log"
         self._process: subprocess.Popen[bytes] | None = None
 
     @contextmanager
-    def held(self) -> Iterator[None]:
-        """Serialise starts and stops of labs, so that the daemon does not stop under a starting lab and no image is built twice."""
-        with self._lock.open("a") as file:
-            fcntl.flock(file, fcntl.LOCK_EX)
+    def lock(self, name: str = "dockerd", *, shared: bool = False) -> Iterator[None]:
+        """Lock `name` against other labs. Starting labs share the default lock, so that no lab stops the daemon meanwhile."""
+        with (self._state / f"{name}.lock").open("a") as file:
+            fcntl.flock(file, fcntl.LOCK_SH if shared else fcntl.LOCK_EX)
             yield
 
     def answers(self) -> bool:

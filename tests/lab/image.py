@@ -9,7 +9,6 @@ import hashlib
 import os
 import subprocess
 import tempfile
-from collections.abc import Callable
 from dataclasses import astuple, dataclass
 from pathlib import Path
 
@@ -40,6 +39,11 @@ systemctl enable ssh.service lab-host-keys.service
 # A container has no console to log in at, no clock to set and no disks of its own.
 systemctl mask console-getty.service getty.target systemd-udevd.service systemd-timesyncd.service \
     e2scrub_reap.service fstrim.timer apt-daily.timer apt-daily-upgrade.timer
+# Each daemon-reload would run the generators for them.
+mkdir -p /etc/systemd/system-generators
+for name in cryptsetup debug fstab getty gpt-auto hibernate-resume integritysetup rc-local run system-update tpm2 veritysetup; do
+    ln -s /dev/null "/etc/systemd/system-generators/systemd-$name-generator"
+done
 : > /etc/machine-id
 rm -f /var/lib/dbus/machine-id
 apt-get clean
@@ -152,24 +156,17 @@ def exists(recipe: Recipe) -> bool:
     return docker("image", "inspect", recipe.tag, check=False).returncode == 0
 
 
-def build(recipe: Recipe, say: Callable[[str], None]) -> bool:
-    """Make the image, and those that it is made from, unless Docker holds it; True if it was made. The first takes about a
-    minute and 600 MB.
+def build(recipe: Recipe) -> None:
+    """Build the image. A base recipe's image must exist.
 
     Raises LabError when debootstrap is missing or fails, or when we are not root.
     """
-    if exists(recipe):
-        return False
     if isinstance(recipe.base, Recipe):
-        build(recipe.base, say)
-        say(f"making the image {recipe.tag} (once)")
         _extend(recipe.base.tag, recipe)
+    elif os.geteuid() != 0:
+        raise LabError("only root can make the image (debootstrap): run `tests/lab/lab image` as root once")
     else:
-        if os.geteuid() != 0:
-            raise LabError("only root can make the image (debootstrap): run `tests/lab/lab image` as root once")
-        say(f"making the image {recipe.tag} (once, a minute or two)")
         _bootstrap(recipe.base, recipe)
-    return True
 
 
 def _bootstrap(suite: str, recipe: Recipe) -> None:

@@ -114,10 +114,11 @@ class Lab:
         """
         if not 1 <= count <= MOST:
             raise LabError(f"{count} nodes: the lab has 1 to {MOST}")
-        with self.daemon.held():
-            if self.daemon.ensure():
-                self._say("started dockerd")
-            image.build(self.recipe, self._say)
+        with self.daemon.lock(shared=True):
+            with self.daemon.lock("start"):
+                if self.daemon.ensure():
+                    self._say("started dockerd")
+            self.build(self.recipe)
             if not self.key.exists():
                 if self.nodes:  # perhaps another folder's lab, with tests running on it
                     raise LabError(f"nodes run that {self.folder} has no key for: run tests/lab/lab down first")
@@ -134,6 +135,17 @@ class Lab:
         self._write_files(wanted)
         self._say(f"{count} nodes run: {self.inventory}")
 
+    def build(self, recipe: image.Recipe) -> None:
+        """Build the image and its bases, unless Docker has them. Only labs that need the same image wait. Raises LabError."""
+        if image.exists(recipe):
+            return
+        if isinstance(recipe.base, image.Recipe):
+            self.build(recipe.base)
+        with self.daemon.lock(f"image-{recipe.name}"):
+            if not image.exists(recipe):
+                self._say(f"building the image {recipe.tag} (once)")
+                image.build(recipe)
+
     def remake(self) -> None:
         """Replace all nodes with new ones, which is faster than undoing changes. Raises LabError."""
         nodes = self.nodes
@@ -142,7 +154,7 @@ class Lab:
 
     def down(self) -> None:
         """Remove nodes, network and files, and end the daemon if it was ours. The image stays in Docker."""
-        with self.daemon.held():
+        with self.daemon.lock():
             others: list[str] = []
             if self.daemon.answers():
                 self._remove(self.nodes)
@@ -261,7 +273,9 @@ class Lab:
         deadline = time.monotonic() + timeout
         while True:
             left = max(1.0, deadline - time.monotonic())
-            said = self.run(name, ["systemctl", "is-system-running"], check=False, timeout=left).stdout.strip()
+            said = self.run(
+                name, ["systemctl", "is-system-running", "--wait"], check=False, timeout=left
+            ).stdout.strip()
             if said in {"running", "degraded"}:
                 self._booted.add(name)
                 return

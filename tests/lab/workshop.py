@@ -40,7 +40,7 @@ class Workshop:
     def make(self) -> None:
         """Make and boot them. Raises LabError."""
         self.remove()
-        image.build(WORKSHOP, self.lab._say)
+        self.lab.build(WORKSHOP)
         for node in self.nodes:
             docker(
                 "create",
