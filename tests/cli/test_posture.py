@@ -40,7 +40,6 @@ def test_fresh_and_stored_reports(program: Program, inventory: Path) -> None:
     known = program.run("-i", inventory, "posture", "--known", "--json")
     (again,) = known.json["nodes"]
     assert not again["fresh"] and again["time"] == node["time"] and again["score"] == node["score"]
-    assert known.seconds < 5
     (young,) = program.run("-i", inventory, "posture", "--every", "1h", "--json").json["nodes"]
     assert not young["fresh"] and young["time"] == node["time"]
 

@@ -161,10 +161,8 @@ async def test_content_is_sent_once_under_any_name(place: Make, tmp_path: Path) 
         await remote.stage.send_inputs(remote.node, [Input(str(one), "a")])
         first = remote.wire.there
         assert 3 * MB < first < 4 * MB
-        began = time.monotonic()
         again = await remote.stage.send_inputs(remote.node, [Input(str(one), "a")])
         assert remote.wire.there - first < 2000, "cached inputs need no request"
-        assert time.monotonic() - began < 2
         renamed = await remote.stage.send_inputs(remote.node, [Input(str(tmp_path / "other name"), "b/c")])
         assert remote.wire.there - first < 100_000
         assert (

@@ -30,8 +30,10 @@ def teardown_function():  # the report of the failure is made
 def test_garbage_collection_does_not_break_a_failure_report(tmp_path):
     (tmp_path / "conftest.py").write_text(CONFTEST.read_text())
     (tmp_path / "test_it.py").write_text(FAILING + "x = [0, 1, 2]\n" * 200)
+    # Without --basetemp, pytest deletes the files of earlier test runs, which can take minutes.
+    options = ("-p", "no:cacheprovider", "-o", f"pythonpath={CONFTEST.parents[1]}", f"--basetemp={tmp_path}/temp")
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-o", f"pythonpath={CONFTEST.parents[1]}", tmp_path],
+        [sys.executable, "-m", "pytest", *options, tmp_path],
         capture_output=True,
         text=True,
         cwd=tmp_path,

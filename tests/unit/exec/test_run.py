@@ -181,8 +181,10 @@ async def test_batches_follow_each_other(nodes: list[Node], pool: Pool) -> None:
     assert order[4][1] - order[3][1] >= 0.1
 
 
-async def test_a_failed_batch_is_the_last_one(nodes: list[Node], pool: Pool) -> None:
-    found = await outcomes(Task("false"), nodes, pool, ExecPlan(batches=parse_batches("2,100%")))
+async def test_a_failed_batch_is_the_last_one(nodes: list[Node], pool: Pool, tmp_path: Path) -> None:
+    # The first failure also skips a node of its own batch that is still logging in, so both wait for each other.
+    command = f"cd {tmp_path}; echo >>started; until [ $(wc -l <started) -ge 2 ]; do sleep 0.02; done; false"
+    found = await outcomes(Task(command), nodes, pool, ExecPlan(batches=parse_batches("2,100%")))
     assert [one.status for one in found.values()] == [ExecStatus.FAILED] * 2 + [ExecStatus.SKIPPED] * 7
     assert found["n3"].error == "stopped: 1 failure, 0 allowed"
 
