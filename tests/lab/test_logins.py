@@ -17,7 +17,7 @@ from ..e2e.program import Done, Program
 from ..ssh.openssh import keygen
 from .lab import Lab
 
-DEBIAN = (12, 13)
+DEBIAN = (pytest.param(12, marks=pytest.mark.repeat), 13)
 PASSWORD = "open sesame-4711"
 
 pytestmark = pytest.mark.timeout(200)

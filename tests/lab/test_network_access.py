@@ -13,7 +13,7 @@ from ..e2e.program import Program
 from . import image
 from .lab import NUMBER, SUBNET, Lab
 
-DEBIAN = (12, 13)
+DEBIAN = (pytest.param(12, marks=pytest.mark.repeat), 13)
 pytestmark = pytest.mark.timeout(240)
 
 NODE1, REMOTE, REMOTE_NETWORK = str(SUBNET[11]), f"198.19.{NUMBER}.5", f"198.19.{NUMBER}.0/24"

@@ -15,7 +15,7 @@ from .test_roles import STATE, sh
 
 pytestmark = pytest.mark.timeout(240)
 
-DEBIAN = (12, 13)
+DEBIAN = (pytest.param(12, marks=pytest.mark.repeat), 13)
 PLAYBOOKS = ("base", "sandbox", "updates", "ids")
 OTHER_KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIEvTuyp1bGdWhGaHUXVCkaPUEZEbgGTZIHi/BjWScJjc second"
 REDIRECTS = "grep . /proc/sys/net/*/conf/*/accept_redirects /proc/sys/net/*/conf/*/send_redirects"

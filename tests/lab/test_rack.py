@@ -10,7 +10,8 @@ from ..ssh.test_warm import PROBE, probe
 from .plays import SEVEN
 from .test_playbooks import begun
 
-DEBIAN = (13, 12)  # the first module: builds the image of 13 while the other workers build that of 12
+# The first module: it builds the image of 13 while the other workers build that of 12.
+DEBIAN = (13, pytest.param(12, marks=pytest.mark.repeat))
 pytestmark = pytest.mark.timeout(400)
 
 PASSWORD = "sesame-817"

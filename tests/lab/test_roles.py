@@ -149,6 +149,7 @@ def test_base_completes_an_interrupted_installation(lab: Lab) -> None:
     play(lab, "base", hosts="node3", gridtui_undo=True)
 
 
+@pytest.mark.repeat  # of test_rack.py, with plain Ansible
 @pytest.mark.timeout(600)
 def test_all_of_them_together_twice(lab: Lab, tmp_path: Path) -> None:
     """A sandboxed unit, bubblewrap and podman as the grid user run behind the firewall, and so do jobs; the second run changes nothing."""
