@@ -57,7 +57,9 @@ class Text(Svg):
 
 
 @pytest.mark.parametrize("scene", SCENES)
-async def test_screen(scene: str, snapshot: SnapshotAssertion, tmp_path: Path) -> None:
+async def test_screen(scene: str, snapshot: SnapshotAssertion, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # Otherwise, the cursor depends on how soon a key follows the reordering of a list.
+    monkeypatch.setattr("gridtui.tui.kit.lines.REACTION_TIME", 0.0)
     fleet = gallery_fleet()
     app = gallery_app(fleet, themes.CYCLE[list(SCENES).index(scene) % len(themes.CYCLE)])
     check = Checks(scene)
