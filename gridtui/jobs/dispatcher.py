@@ -125,7 +125,9 @@ class Dispatcher:
                         task.cancel()
                     with contextlib.suppress(StateError), self._queue.nonblocking():
                         self._queue.clear_wait_reasons()  # they are stale without a dispatcher
-        except* GridtuiError as group:
+        except ExceptionGroup as group:  # in Python 3.11.2, `except*` would wrap the raised error again
+            if group.split(GridtuiError)[1]:
+                raise
             error: BaseException = group
             while isinstance(error, BaseExceptionGroup):
                 error = error.exceptions[0]

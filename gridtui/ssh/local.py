@@ -128,7 +128,7 @@ class LocalChannel(BaseChannel, asyncio.SubprocessProtocol):
             self._kill(signals.Signals[f"SIG{signal}"])
 
     def pause(self) -> None:
-        if (pipe := self._stdout()) and pipe.is_reading():
+        if pipe := self._stdout():
             pipe.pause_reading()
 
     def resume(self) -> None:

@@ -13,6 +13,7 @@ import pickle
 import struct
 import sys
 import traceback
+from enum import Enum
 from importlib.util import spec_from_loader
 from types import CodeType
 from typing import Any, BinaryIO, Dict, List, Tuple  # noqa: UP035 # for Python 3.8
@@ -102,7 +103,8 @@ class ResultPickler(pickle.Pickler):
             return NotImplemented
         if kind.__module__ not in modules and is_importable(kind):
             return NotImplemented
-        factory, arguments, *rest = value.__reduce_ex__(4)
+        # Python 3.11.2 reduces a member of an enum to a call of getattr, which the caller rejects.
+        factory, arguments, *rest = (kind, (value.value,)) if isinstance(value, Enum) else value.__reduce_ex__(4)
         by_new = getattr(factory, "__name__", "") == "__newobj__"
         if not by_new and factory is not kind:
             return NotImplemented

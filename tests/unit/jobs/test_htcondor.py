@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import json
 import subprocess
 import tarfile
@@ -124,9 +123,9 @@ def test_rejected(values):
 
 def test_the_job_sees_the_inventory_name_and_its_files_are_packed(tmp_path):
     order = Order(KEY, Spec("echo $GRIDTUI_NODE | tee out; exit 3"))
-    with tarfile.open(fileobj=io.BytesIO(pack_batch("b", [order], JobSettings(), {"a.example": "it's"}))) as archive:
-        archive.extractall(tmp_path, filter="data")
+    archive = pack_batch("b", [order], JobSettings(), {"a.example": "it's"})
+    subprocess.run(["tar", "-xf", "-"], input=archive, cwd=tmp_path, check=True)
     assert subprocess.run(["sh", "run.sh", "0", "a.example"], cwd=tmp_path, capture_output=True).returncode == 3
     assert (tmp_path / "log").read_text() == "it's\n"
-    with tarfile.open(tmp_path / "work.tar") as archive:
-        assert "./out" in archive.getnames()
+    with tarfile.open(tmp_path / "work.tar") as work:
+        assert "./out" in work.getnames()
