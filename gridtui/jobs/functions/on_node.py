@@ -103,8 +103,9 @@ class ResultPickler(pickle.Pickler):
             return NotImplemented
         if kind.__module__ not in modules and is_importable(kind):
             return NotImplemented
-        # Python 3.11.2 reduces a member of an enum to a call of getattr, which the caller rejects.
-        factory, arguments, *rest = (kind, (value.value,)) if isinstance(value, Enum) else value.__reduce_ex__(4)
+        if isinstance(value, Enum):  # Python 3.11.2 would reduce it to a call of getattr, which the caller rejects
+            return restore_instance, (kind.__module__, kind.__qualname__, False, (value.value,))
+        factory, arguments, *rest = value.__reduce_ex__(4)
         by_new = getattr(factory, "__name__", "") == "__newobj__"
         if not by_new and factory is not kind:
             return NotImplemented
