@@ -37,11 +37,11 @@ class ChildProcess(asyncio.subprocess.Process):
         self, transport: asyncio.SubprocessTransport, protocol: _ChildProtocol, loop: asyncio.AbstractEventLoop
     ) -> None:
         super().__init__(transport, protocol, loop)
-        self._exited = protocol.exited
+        self.exited = protocol.exited
 
     async def wait(self) -> int:
         """Return the status as soon as the process exits. asyncio's version also waits for its pipes to close."""
-        await asyncio.shield(self._exited)
+        await asyncio.shield(self.exited)
         code = self.returncode
         assert code is not None
         return code
@@ -79,8 +79,7 @@ def signal_later(process: ChildProcess, seconds: float, number: signal.Signals =
 async def terminate(process: ChildProcess, grace: float = GRACE) -> None:
     """Terminate the process group, kill any survivors, and wait for the leader."""
     signal_group(process)
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(grace):
-            await process.wait()
+    # Not asyncio.timeout: in a cancelled task, Python 3.11.2 raises CancelledError when it expires.
+    await asyncio.wait([process.exited], timeout=grace)
     signal_group(process, signal.SIGKILL)
     await process.wait()
