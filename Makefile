@@ -1,45 +1,61 @@
-# `make demo` and `make test` do all the set-up on a fresh Debian, Ubuntu or Fedora with Python 3.11 or newer.
-#   demo      the dashboard over simulated nodes          check   lint, types, import contracts, playbooks, shell scripts
-#   test      all tests but the lab's                     bench   the benchmarks, each against its peers
-#   lab-test  tests on real systemd nodes (docs/DEVELOPMENT.md)   clean   remove the environment and all caches
-#   upgrade   take the newest versions of all libraries into requirements.lock, then check and test
-# ARGS goes to the program: make demo ARGS="--nodes 50", make test ARGS="-k inventory"
+#   demo          the dashboard over simulated nodes
+#   test          the quick tests; needs no root and installs no system package
+#   check         lint, types, import contracts, playbooks, shell scripts
+#   test-changed  all tests for the files that changed since SINCE (default: the last commit)
+#   test-all      all tests; lab-test runs only those on real systemd nodes
+#   coverage      which lines the quick tests run
+#   bench         the benchmarks, each against its peers
+#   upgrade       take the newest versions of all libraries into requirements.lock, then check and test
+#   clean         remove the environment and all caches
+# ARGS goes to the program: make demo ARGS="--nodes 50", make test ARGS="-k inventory". See docs/DEVELOPMENT.md.
 
 # The distribution's Python comes first: it is built with optimisations that pyenv omits by default.
 PYTHON ?= $(shell for python in /usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11; do \
-	$$python -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$python && break; done)
+	$$python -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$python && break; done)
 VENV := .venv
 BIN := $(VENV)/bin
 INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint requirements.lock
-# Tests wait now and then: with more of them than processors, these stay busy.
-WORKERS := $(shell echo $$(( $$(nproc) * 2 )))
 # Programs of the environment (ansible, clush) are found first; sbin is where sshd and dockerd are.
 IN_VENV := PATH="$(CURDIR)/$(BIN):$$PATH:/usr/sbin:/sbin"
 # Container images set this. Each process that a test starts would then compile gridtui again.
 unexport PYTHONDONTWRITEBYTECODE
 
-TEST_NEEDS := openssl ssh ssh-keygen ssh-agent sshd rsync tmux busybox dash ping free git patch prometheus node_exporter swtpm tpm2_quote \
-	promtool chromium chromedriver zsh fish man icinga2 nagios4 systemd-analyze
-LAB_NEEDS := ssh ssh-keygen rsync tmux tc debootstrap dockerd
+SINCE ?= HEAD
+TEST_NEEDS := openssl ssh ssh-keygen ssh-agent sshd rsync tmux ping free git patch strace man systemd-analyze \
+	dash busybox zsh fish tcsh csh ksh mksh yash mawk gawk prometheus promtool node_exporter icinga2 nagios4 \
+	swtpm tpm2_quote chromium chromedriver tc debootstrap dockerd
 BENCH_NEEDS := ssh ssh-keygen sshd btop fping pdsh node_exporter parallel debootstrap dockerd
 SCRIPTS := .ci/run tests/needs.sh tests/ansibles.sh tests/lab/lab tests/lab/kubernetes.sh gridtui/posture/scan.sh playbooks/roles/guard/files/guard
 # Run on nodes by whatever their /bin/sh is.
 NODE_SCRIPTS := gridtui/logs/node.sh $(wildcard gridtui/files/*.sh) gridtui/playbooks/drift.sh gridtui/attestation/quote.sh $(wildcard playbooks/roles/*/files/*.sh) $(foreach room,runner sandbox functions engines engines/*,$(wildcard gridtui/jobs/$(room)/*.sh))
 
-.PHONY: demo test lab-test check lint types contracts playbooks scripts bench pictures venv upgrade clean
+.PHONY: demo test test-changed test-all lab-test coverage needs check lint types contracts playbooks scripts bench pictures venv upgrade clean
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/.runtime
 	$(BIN)/gridtui demo $(ARGS)
 
-test: $(VENV)/.dev $(VENV)/.ansibles
-	tests/needs.sh $(TEST_NEEDS)
-	$(IN_VENV) pytest --ignore=tests/lab --numprocesses=$(WORKERS) --dist=worksteal $(ARGS)
+test: $(VENV)/.dev
+	$(IN_VENV) pytest --quiet $(ARGS)
 
-# The lab is left up if it was up before.
-lab-test: $(VENV)/.dev
-	tests/needs.sh $(LAB_NEEDS)
-	$(IN_VENV) pytest tests/lab --numprocesses=3 --dist=loadfile --no-loadscope-reorder $(ARGS)
+test-changed: needs $(VENV)/.dev $(VENV)/.ansibles
+	$(IN_VENV) python -m tests.run changed $(SINCE)
+
+test-all: needs $(VENV)/.dev $(VENV)/.ansibles
+	$(IN_VENV) python -m tests.run all $(ARGS)
+
+lab-test:
+	$(MAKE) test-all ARGS="tests/lab $(ARGS)"
+
+coverage: $(VENV)/.dev
+	$(BIN)/coverage erase
+	$(IN_VENV) coverage run -m pytest --quiet $(ARGS)
+	$(BIN)/coverage combine --quiet
+	$(BIN)/coverage report
+
+# The system's programs for all tests and checks. It asks before it installs any.
+needs:
+	tests/needs.sh $(TEST_NEEDS) shellcheck
 
 check: lint types contracts playbooks scripts
 
@@ -75,8 +91,7 @@ pictures: $(VENV)/.dev
 venv: $(VENV)/.dev
 
 $(BIN)/python:
-	@test -n "$(PYTHON)" || { echo "gridtui needs Python 3.11 or newer; if you have one: make PYTHON=/its/path" >&2; exit 1; }
-	tests/needs.sh $(PYTHON)-venv
+	@test -n "$(PYTHON)" || { echo "no Python 3.11 or newer with venv; fix: sudo apt install python3-venv, or make PYTHON=/its/path" >&2; exit 1; }
 	$(PYTHON) -m venv $(VENV)
 
 # What the program needs to run, and with the tools and tests on top, in the versions of requirements.lock.
@@ -103,5 +118,5 @@ upgrade: $(VENV)/.dev
 	$(MAKE) check test
 
 clean:
-	rm -rf $(VENV) build dist .mypy_cache .ruff_cache .import_linter_cache .hypothesis .make
+	rm -rf $(VENV) build dist .mypy_cache .ruff_cache .import_linter_cache .hypothesis .pytest_cache .coverage* .make
 	find . -name __pycache__ -prune -exec rm -rf {} +

@@ -11,14 +11,6 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from aiosmtpd.controller import Controller
 
 
-def wait_for(condition, timeout=60):
-    deadline = time.monotonic() + timeout
-    while not (found := condition()):
-        assert time.monotonic() < deadline, f"not within {timeout} s"
-        time.sleep(0.05)
-    return found
-
-
 class HttpReceiver:
     """Collects Apprise's JSON messages in `messages`, and the paths of heartbeats in `pings`."""
 

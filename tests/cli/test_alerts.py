@@ -199,6 +199,7 @@ def test_a_damaged_file_is_reported_and_the_check_continues(fleet: Program, cont
     assert seen(fleet)["state"] == "OK"
 
 
+@pytest.mark.quick
 def test_another_inventory_with_such_a_name_is_left_alone(fleet: Program) -> None:
     fleet.run("silence", "lone")
     other = fleet.inventory("all:\n  hosts:\n    lone: {ansible_host: 127.0.0.1, ansible_port: 17}\n", "other.yaml")

@@ -15,6 +15,7 @@ from gridtui.sim import start_process
 from ..e2e.program import Program
 
 
+@pytest.mark.invariant
 @pytest.mark.parametrize("changed", [False, True])
 async def test_the_command_that_is_shown_fixes_all_host_keys(program: Program, tmp_path: Path, changed: bool) -> None:
     async with start_process(3, tmp_path / "sim", calm=True) as running:

@@ -92,6 +92,7 @@ def test_install_changes_one_line(program: Program, crontab: Path, others: bytes
     assert crontab.read_bytes() == (others or b"") + b"@daily after\n"
 
 
+@pytest.mark.quick
 def test_another_line_that_calls_gridtui_is_kept_and_named(program: Program, crontab: Path) -> None:
     crontab.write_text("* * * * * gridtui check\n")
     done = program.run("cron", "--install")

@@ -14,12 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from ..e2e import terminal
 from ..e2e.program import Program
 from ..e2e.terminal import Terminal
 from ..ssh.openssh import Sshd
 
-needs_tmux = pytest.mark.skipif(bool(terminal.MISSING), reason=terminal.MISSING)
+needs_tmux = pytest.mark.needs("tmux")
 
 
 @pytest.fixture(scope="module")
@@ -139,6 +138,7 @@ def test_raw_is_raw(program: Program, fleet: Path) -> None:
     assert sorted(done.out.splitlines()) == [b"n1: \xff", b"n2: \xff"]
 
 
+@pytest.mark.quick
 def test_standard_input_goes_to_all(program: Program, fleet: Path, tmp_path: Path) -> None:
     (tmp_path / "input").write_bytes(b"line\n" * 50_000)
     with (tmp_path / "input").open("rb") as stream:
@@ -181,6 +181,7 @@ def test_the_log_stores_no_output_or_input(program: Program, fleet: Path, tmp_pa
     assert "standard input, which is not stored" in done.stderr
 
 
+@pytest.mark.quick
 def test_an_unusable_state_directory_only_warns(program: Program, fleet: Path) -> None:
     (program.state / "gridtui").write_text("a file where the folder should be")
     done = program.run("-i", fleet, "exec", "-w", "n1", "echo works")
@@ -188,6 +189,7 @@ def test_an_unusable_state_directory_only_warns(program: Program, fleet: Path) -
     assert "warning: " in done.stderr
 
 
+@pytest.mark.invariant
 @pytest.mark.parametrize("how", ["option", "environment", "settings"])
 def test_read_only_refuses(program: Program, fleet: Path, tmp_path: Path, how: str) -> None:
     words = ["--read-only"] if how == "option" else []
@@ -246,13 +248,12 @@ def test_ctrl_c_once_and_twice(program: Program, fleet: Path, tmp_path: Path) ->
         screen.press("C-c")
         screen.until(lambda: "stopping" in screen.screen(), 10)
         screen.press("C-c")
-        took = screen.until(lambda: "exit=130" in screen.screen(), 10)
+        screen.until(lambda: "exit=130" in screen.screen(), 10)
         shown = screen.screen()
     assert "may still be running on n[1-2]" in " ".join(shown.split())
-    assert took < 5
     for line in shown.splitlines():
         if ": at " in line:
-            os.killpg(int(line.split()[-1]), signal.SIGKILL)
+            os.killpg(int(line.split()[-1]), signal.SIGKILL)  # fails if gridtui waited to kill it
 
 
 @needs_tmux

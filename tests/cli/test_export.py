@@ -9,9 +9,8 @@ import re
 import signal
 import socket
 import subprocess
-import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
@@ -28,6 +27,7 @@ from gridtui.inventory import from_nodes, select
 from gridtui.model import Node
 from gridtui.settings import Settings
 from gridtui.sim import start_process
+from tests.waiting import until
 
 from ..e2e.program import Program, Running
 from .test_usage import refused
@@ -38,14 +38,6 @@ T = TypeVar("T")
 HOSTILE = 'a"} 1\ngridtui_up{node="b\\'
 LOCAL = "ansible_connection=local"
 _OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-
-
-def until(condition: Callable[[], T | None]) -> T:
-    deadline = time.monotonic() + 90
-    while not (found := condition()):
-        assert time.monotonic() < deadline, condition
-        time.sleep(0.2)
-    return found
 
 
 def fetch(url: str) -> str:
@@ -70,7 +62,7 @@ def promtool(*words: str | Path, text: str = "") -> None:
 
 def start_exporter(program: Program, *words: str | Path) -> tuple[Running, str]:
     running = program.start("export", "--listen", "127.0.0.1:0", *words)
-    return running, until(lambda: re.match(r"(http://\S+)\n", running.so_far().decode()))[1]
+    return running, until(lambda: re.match(r"(http://\S+)\n", running.so_far().decode()), timeout=90)[1]
 
 
 @pytest.fixture
@@ -113,11 +105,11 @@ async def test_prometheus_discovers_targets_and_answers_every_query_of_the_dashb
                 return ask("query", query=text.replace("$node", nodes))["result"]
 
             promtool("check", "config", tmp_path / "prometheus.yml")
-            (target,) = until(lambda: query('up{job="node"} == 1'))
+            (target,) = until(lambda: query('up{job="node"} == 1'), timeout=90)
             assert target["metric"].items() >= {"node": "w1", "groups": ",web,", "label_rack_row": 'a"\\{b}'}.items()
             for text in queries:
-                until(partial(query, text))
-            until(lambda: [query(text)[0]["value"][1] for text in queries[:3]] == ["3", "1", "1"])
+                until(partial(query, text), timeout=90)
+            until(lambda: [query(text)[0]["value"][1] for text in queries[:3]] == ["3", "1", "1"], timeout=90)
             assert query(queries[0], "(db01|dead)")[0]["value"][1] == "1"
             metric, label = re.findall(r"\w+", variable["query"])[1:]
             assert ask(f"label/{label}/values", **{"match[]": metric}) == ["db01", "dead", "gpu01", "web01"]
@@ -139,7 +131,7 @@ async def test_metrics_are_those_of_check_and_end_when_a_node_goes_down(program:
         _, url = await asyncio.to_thread(start_exporter, program, *selected)
         await asyncio.to_thread(until, lambda: parse(fetch(url)).keys() >= expected)
         assert not parse(fetch(url), "db01")
-    until(lambda: parse(fetch(url))["gridtui_up", "web01"] == 0)
+    until(lambda: parse(fetch(url))["gridtui_up", "web01"] == 0, timeout=90)
     states = ("up", "state", "alert", "state_since_seconds", "flapping", "maintenance", "silenced", "acknowledged")
     assert {key[0] for key in parse(fetch(url), "web01")} == {
         f"gridtui_{name}" for name in (*states, "blamed", "layer_failed")
@@ -165,15 +157,16 @@ def test_the_exporter_follows_the_inventory(program: Program) -> None:
 
     assert list_nodes() == ["a", "b"]
     hosts.write_text(f"b {LOCAL}\nc {LOCAL}\nold {LOCAL}")
-    until(lambda: list_nodes() == ["b", "c"])
+    until(lambda: list_nodes() == ["b", "c"], timeout=90)
     hosts.write_text("[broken")
-    until(lambda: b"inventory not reloaded" in running.so_far())
+    until(lambda: b"inventory not reloaded" in running.so_far(), timeout=90)
     assert list_nodes() == ["b", "c"]
     hosts.write_text(f"b {LOCAL}")
-    until(lambda: list_nodes() == list_nodes() == ["b"])
+    until(lambda: list_nodes() == list_nodes() == ["b"], timeout=90)
     assert running.so_far().count(b"keeping the previous selection") == 1
 
 
+@pytest.mark.quick
 def test_file_sd_resolves_aliases_and_contains_no_secrets(program: Program, tmp_path: Path) -> None:
     (program.home / ".ssh/config").write_text("Host alias\n  HostName 127.0.0.7\n")
     secrets = {"ansible_password": "hunter2", "gridtui_labels": {"job": "render", "api-key": "hunter2"}}
@@ -198,6 +191,7 @@ def test_file_sd_skips_an_encrypted_address() -> None:
     assert warnings == ["skipped a: its address is encrypted"]
 
 
+@pytest.mark.quick
 def test_a_port_in_use_is_one_line(program: Program, unused: socket.socket) -> None:
     unused.listen()
     address = f"127.0.0.1:{unused.getsockname()[1]}"
@@ -231,7 +225,7 @@ def test_policies_determine_the_overall_state(program: Program, unused: socket.s
     program.settings("[policies.all]\nwarn = 0\n")
     hosts = program.inventory(f"dead ansible_host=127.0.0.1 ansible_port={unused.getsockname()[1]}", "hosts")
     _, url = start_exporter(program, "-i", hosts)
-    until(lambda: parse(fetch(url))["gridtui_state", "dead"] == 2)
+    until(lambda: parse(fetch(url))["gridtui_state", "dead"] == 2, timeout=90)
     assert parse(fetch(url))["gridtui_check_state",] == 1
 
 

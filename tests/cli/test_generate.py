@@ -10,11 +10,9 @@ import pty
 import pwd
 import select
 import shlex
-import shutil
 import signal
 import subprocess
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import click
@@ -22,6 +20,8 @@ import pytest
 
 from gridtui.cli import completion, definitions
 from gridtui.cli.main import cli
+from tests.programs import need
+from tests.waiting import until
 
 from ..e2e.program import Program
 
@@ -52,12 +52,6 @@ COMPLETED = {
 """A line, and its last word after Tab."""
 
 
-def need(*names: str) -> str:
-    path = f"{os.environ['PATH']}:/usr/sbin"
-    found = next(filter(None, (shutil.which(name, path=path) for name in names)), None)
-    return found or pytest.skip(f"run tests/needs.sh {names[0]}")
-
-
 def generate(program: Program, path: Path, *words: str | Path) -> Path:
     done = program.run(*words)
     assert (done.status, done.stderr) == (0, ""), done
@@ -75,24 +69,17 @@ def running(program: Program, argv: list[str], **options: int) -> Iterator[None]
         process.wait()
 
 
-def wait_until(holds: Callable[[], bool], show: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 50
-    while not holds():
-        assert time.monotonic() < deadline, show()
-        time.sleep(0.05)
-
-
 @pytest.mark.parametrize(
-    ("shell", "flags", "setup"),
+    ("kind", "flags", "setup"),
     [
         ("bash", "--norc", "source ./_gridtui; PS1=READY$((1+1))"),
         ("zsh", "-f", "fpath=($PWD $fpath); autoload compinit; compinit -u -D; bindkey -e; PS1=READY$((1+1))"),
     ],
     ids=["bash", "zsh"],
 )
-def test_tab_completes(program: Program, shell: str, flags: str, setup: str) -> None:
+def test_tab_completes(program: Program, kind: str, flags: str, setup: str) -> None:
     program.inventory(INVENTORY, "hosts.yaml")
-    generate(program, program.folder / "_gridtui", "generate", shell)
+    generate(program, program.folder / "_gridtui", "generate", kind)
     master, slave = pty.openpty()
     screen = bytearray()
 
@@ -104,10 +91,10 @@ def test_tab_completes(program: Program, shell: str, flags: str, setup: str) -> 
 
         screen.clear()
         os.write(master, keys.encode())
-        wait_until(arrived, lambda: screen)
+        until(arrived, lambda: screen)
 
     try:
-        with running(program, [need(shell), flags, "-i"], stdin=slave, stdout=slave, stderr=slave):
+        with running(program, [need(kind), flags, "-i"], stdin=slave, stdout=slave, stderr=slave):
             type_until(f"""last() {{ printf 'LAST%s<%s>' 1 "${{@: -1}}"; }}; {setup}\n""", b"READY2")
             for line, word in COMPLETED.items():
                 type_until(f"{line}\t\x01last \n", b"LAST1<")
@@ -149,6 +136,7 @@ def test_candidates(program: Program, line: str, expected: list[str]) -> None:
     assert (done.status, done.stdout.splitlines(), done.stderr) == (0, expected, "")
 
 
+@pytest.mark.quick
 def test_completion_runs_no_inventory_script(program: Program) -> None:
     script = program.inventory(f"#!/bin/sh\ntouch {program.folder}/ran\n", "dynamic")
     script.chmod(0o755)
@@ -213,7 +201,7 @@ def test_nagios_validates_and_runs_the_commands(program: Program) -> None:
         return sorted(text for line in lines if line.startswith("\tplugin_output=") and (text := line.split("=", 1)[1]))
 
     with running(program, [nagios, str(folder / "main.cfg")], stdout=subprocess.DEVNULL):
-        wait_until(lambda: len([text for text in outputs() if "node" in text or "UNK" in text]) == 2, outputs)
+        until(lambda: len([text for text in outputs() if "node" in text or "UNK" in text]) == 2, outputs)
     assert [text for text in outputs() if "node" in text] == ["GRIDTUI OK: 1 node up", "GRIDTUI OK: 2 nodes up"], (
         outputs()
     )
@@ -256,7 +244,7 @@ def test_icinga_validates_and_runs_the_command(program: Program) -> None:
         return dict(line.split(" ", 1) for line in lines if line.startswith(("default ", "variable ")))
 
     with running(program, argv, stdout=subprocess.DEVNULL):
-        wait_until(lambda: len(outputs()) == 2, outputs)
+        until(lambda: len(outputs()) == 2, outputs)
     assert outputs()["default"].startswith("GRIDTUI OK: 1"), outputs()
     assert outputs()["variable"].startswith("GRIDTUI CRITICAL: "), outputs()
 
@@ -288,6 +276,7 @@ def test_installed_definitions_are_verified(
     assert not (program.folder / "ran").exists()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("words", [("man", "-w", "a"), ("icinga", "-w", "(("), ("nagios", "-x", "localhost\n")])
 def test_invalid_selections(program: Program, words: tuple[str, ...]) -> None:
     done = program.run("generate", *words)

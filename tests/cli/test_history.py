@@ -25,6 +25,7 @@ def recorded(tmp_path: Path) -> Path:
     return tmp_path / "a.db"
 
 
+@pytest.mark.quick
 def test_states_of_a_span(program: Program, recorded: Path) -> None:
     done = program.run("history", "--from", recorded, "--since", "4h")
     assert done.status == 0 and done.is_clean(), done
@@ -82,6 +83,7 @@ def test_values_of_a_span(program: Program, recorded: Path) -> None:
     assert document["nodes"][0]["series"]["cpu"]["values"] == [42.0] * 36
 
 
+@pytest.mark.quick
 async def test_a_lost_ping_differs_from_a_missing_value(program: Program, tmp_path: Path) -> None:
     field = FakeSource()
     field.lost = lambda name, now: now > START + 30
@@ -101,6 +103,7 @@ def test_live_values_select_as_of_the_end(program: Program, recorded: Path) -> N
     assert program.run("history", "-w", "cpu>43", "--from", recorded, "--since", "4h").status == 3
 
 
+@pytest.mark.quick
 def test_events_are_listed(program: Program, recorded: Path) -> None:
     done = program.run("events", "--from", recorded)
     assert done.status == 0 and done.is_clean(), done
@@ -119,6 +122,7 @@ def test_that_nothing_was_recorded_yet_is_an_answer(program: Program, args: list
     assert document["until"] > document["since"] and document.get("events", []) == []
 
 
+@pytest.mark.quick
 def test_an_export_opens_elsewhere(program: Program, recorded: Path, tmp_path: Path) -> None:
     given = tmp_path / "incident"
     done = program.run("history", "export", given, "--from", recorded, "--since", "4h")

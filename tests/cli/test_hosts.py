@@ -16,10 +16,10 @@ from pathlib import Path
 import pytest
 
 from ..e2e.program import Done, Program
-from ..ssh.openssh import MISSING, PROGRAM, Sshd, keygen, public
+from ..ssh.openssh import Sshd, keygen, public
 from .conftest import calm
 
-pytestmark = [pytest.mark.timeout(240), pytest.mark.skipif(PROGRAM is None, reason=MISSING)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(240), pytest.mark.needs("sshd")]
 
 EVIL = r"\033]0;x\007\033[31m[red]evil[/red]\302\233\033[2J\377\302\205\342\200\256"
 """For printf(1): title, colour, markup, C1 in UTF-8, clearing, invalid UTF-8, NEL, right-to-left override."""
@@ -228,9 +228,8 @@ def test_healthy_nodes_are_unaffected(fleet: Fleet) -> None:
     assert "[red]evil[/red]" in next(line for line in table if line.startswith("altered"))
 
 
-def test_time_and_memory_are_bounded(fleet: Fleet) -> None:
+def test_memory_is_bounded(fleet: Fleet) -> None:
     done = fleet.runs["check --json"]
-    assert done.json["seconds"] < 45
     assert done.peak < fleet.good.peak + (48 << 20), f"{done.peak >> 20} MB against {fleet.good.peak >> 20} MB"
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from ..e2e.program import Done, Program
-from ..e2e.terminal import MISSING, Terminal
+from ..e2e.terminal import Terminal
 
 ONE = "web:\n  hosts:\n    web1: {ansible_connection: local}\n"
 TWO = "db:\n  hosts:\n    db1: {ansible_connection: local}\n"
@@ -70,7 +70,7 @@ def test_the_one_that_ansible_uses(program: Program, one: Path) -> None:
         assert "ansible.cfg: the inventory one.yaml does not exist; " in (done.stdout + done.stderr)
 
 
-@pytest.mark.skipif(bool(MISSING), reason=MISSING)
+@pytest.mark.needs("tmux")
 def test_people_see_how_to_add_machines(program: Program) -> None:
     with Terminal(program.folder, env=program.env) as terminal:
 
@@ -103,6 +103,7 @@ def test_without_any_it_is_this_machine_without_sshd(program: Program) -> None:
     assert done.err == b""
 
 
+@pytest.mark.quick
 def test_facts_and_ping_of_this_machine(program: Program) -> None:
     (facts,) = program.run("facts", "--json").json["nodes"]
     assert facts["kernel"] == Path("/proc/sys/kernel/osrelease").read_text().strip()

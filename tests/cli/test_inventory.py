@@ -52,6 +52,7 @@ def test_list_as_json(folder: Path) -> None:
     assert "S3CRET" not in out
 
 
+@pytest.mark.slow
 def test_show(folder: Path) -> None:
     status, out, _ = run(folder, "inventory", "show", "db1", "web1")
     shown = list(yaml.safe_load_all(out))
@@ -77,6 +78,7 @@ def test_validate(folder: Path) -> None:
     assert [line.split(": ")[1] for line in err.splitlines()] == ["bad.yaml:3:5", "bad.yaml:4:9"]
 
 
+@pytest.mark.slow
 def test_imported_inventory_can_be_listed(folder: Path) -> None:
     (folder / "known").write_text("[web9]:2200 ssh-ed25519 AAAA\n")
     (folder / "config").write_text("Host jump\n  HostName 10.9.9.9\n")
@@ -90,6 +92,7 @@ def test_imported_inventory_can_be_listed(folder: Path) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_empty_import_shows_next_steps(folder: Path) -> None:
     status, out, err = run(folder, "inventory", "import")
     assert (status, len(err.splitlines())) == (0, 1)
@@ -100,6 +103,7 @@ def test_empty_import_shows_next_steps(folder: Path) -> None:
     assert "inventory.yaml: this inventory has no machines; add them, e.g. `all:" in err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "status", "part"),
     [

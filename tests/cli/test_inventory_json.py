@@ -5,12 +5,15 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import pytest
+
 from ..e2e.program import Program
 
 GOOD = "web:\n  hosts:\n    web[01:02]:\n  children:\n    eu:\n      hosts:\n        web03:\n"
 BAD = "web:\n  hosts:\n    web01:\n      gridtui_intervall: 3\n"
 
 
+@pytest.mark.slow
 def test_validate_and_graph_as_json(tmp_path: Path) -> None:
     good, bad = tmp_path / "good.yaml", tmp_path / "bad.yaml"
     good.write_text(GOOD)

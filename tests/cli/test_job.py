@@ -120,6 +120,7 @@ def test_json_fields_are_stable(inside: Inside) -> None:
     assert (one["number"], one["jobs"], one["counts"]) == (1, 1, {"queued": 1})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "error"),
     [
@@ -321,6 +322,7 @@ def test_hold_release_priority_cancel_and_retry(inside: Inside) -> None:
     assert inside.run("job", "cancel", "--all").stderr == "cancelled: 1 job (1.1)\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words",
     [
@@ -365,6 +367,7 @@ def test_aliases_from_other_schedulers(inside: Inside) -> None:
         assert done.status == 2 and f"unknown command `gridtui job {name}`; " in done.stderr and advice in done.stderr
 
 
+@pytest.mark.invariant
 def test_nothing_changes_where_it_is_read_only(inside: Inside) -> None:
     submitted(inside, "--", "true")
     for words in (["submit", "--", "x"], ["cancel", "1"], ["drain", "localhost"], ["dispatch"], ["hold", "1"]):
@@ -419,6 +422,7 @@ def test_drain_and_undrain(inside: Inside) -> None:
     assert [row["node"] for row in inside.run("job", "nodes", "--json").json["nodes"] if row["drained"]] == ["n1"]
 
 
+@pytest.mark.slow
 def test_session_bound_nodes_are_listed(inside: Inside) -> None:
     with Queue.open() as queue, queue.lease():
         queue.set_session_bound(
@@ -455,6 +459,7 @@ def test_a_unit_for_systemd(inside: Inside) -> None:
     assert "@COMMAND@" not in done.stdout and "@ENVIRONMENT@" not in done.stdout
 
 
+@pytest.mark.quick
 def test_the_unit_is_installed_and_removed(program: Program, tmp_path: Path) -> None:
     """Without systemd, the file is written and the remaining steps are printed."""
     path = program.folder / "config" / "systemd" / "user" / "gridtui-jobs.service"
@@ -508,6 +513,7 @@ def test_a_submission_that_is_interrupted_leaves_nothing(inside: Inside, monkeyp
 
 def test_ctrl_c_ends_a_submission_that_reads_large_inputs(inside: Inside, monkeypatch: pytest.MonkeyPatch) -> None:
     (inside.folder / "data").write_text("x")
+    finished = []
 
     def reading(root: Path, wanted: Any, digests: DigestCache) -> Any:
         signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
@@ -515,13 +521,13 @@ def test_ctrl_c_ends_a_submission_that_reads_large_inputs(inside: Inside, monkey
         while time.monotonic() < until:
             digests.check()
             time.sleep(0.01)
+        finished.append(root)
         return dict.fromkeys(wanted, "")
 
     monkeypatch.setattr(snapshots, "_take", reading)
-    began = time.monotonic()
     done = inside.run("job", "submit", "--input", "data", "--", "true")
     assert (done.status, done.stdout, done.stderr) == (130, "", "interrupted: nothing was submitted\n")
-    assert time.monotonic() - began < 15
+    assert not finished
     assert states(inside) == {}
 
 

@@ -54,6 +54,7 @@ def submit_spec(inside: Inside, *words: str, text: str = "") -> Any:
     return inside.run("job", "show", submitted(inside, *words, text=text), "--json").json["spec"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("header", "words", "options"),
     [

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 
 import pytest
+
+from tests.waiting import until
 
 from .. import leftovers
 from ..e2e.program import Program
@@ -36,10 +37,7 @@ def test_all_users_see_the_reservations(program: Program) -> None:
     words = ("--sandbox", "plain", "--cpus", "3", "--memory", "1G", "--", "sleep 600")
     running = program.start("-i", inventory, "job", "submit", "--wait", *words, env=alice)
     try:
-        deadline = time.monotonic() + 60
-        while not list(Path(claims["GRIDTUI_CLAIMS"]).glob("*")):
-            assert time.monotonic() < deadline, running.so_far()
-            time.sleep(0.05)
+        until(lambda: list(Path(claims["GRIDTUI_CLAIMS"]).glob("*")), running.so_far)
         for env, jobs in ((bob, 0), (alice, 1)):
             _, here = rows(env)
             assert (here["jobs"], here["cpus"], here["cpus_free"]) == (jobs, 3 * jobs, 1)

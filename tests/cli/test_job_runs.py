@@ -5,19 +5,19 @@ from __future__ import annotations
 import re
 import shlex
 import signal
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.waiting import until
+
 from .. import leftovers
-from ..e2e import terminal
 from ..e2e.program import Done, Program
 from ..e2e.terminal import Terminal
 from ..ssh.openssh import Sshd
 
-needs_tmux = pytest.mark.skipif(bool(terminal.MISSING), reason=terminal.MISSING)
+needs_tmux = pytest.mark.needs("tmux")
 pytestmark = pytest.mark.timeout(180)
 
 LONG = 90
@@ -53,13 +53,6 @@ def fleet(program: Program, sshds: list[Sshd]) -> Iterator[Path]:
 
 def run(program: Program, fleet: Path, *words: str | Path) -> Done:
     return program.run("-i", fleet, "job", *words, timeout=LONG)
-
-
-def until(holds: Callable[[], bool], what: str | Callable[[], str]) -> None:
-    deadline = time.monotonic() + LONG
-    while not holds():
-        assert time.monotonic() < deadline, what if isinstance(what, str) else what()
-        time.sleep(0.05)
 
 
 def state(program: Program, number: str) -> str:
@@ -152,8 +145,8 @@ def test_an_interrupted_wait_ends_no_job(program: Program, fleet: Path) -> None:
     gate = program.folder / "gate"
     command = f"echo begun > {gate}.begun; while [ ! -e {gate} ]; do sleep 0.1; done; echo went on"
     waiting = program.start("-i", fleet, "job", "submit", "--wait", "--sandbox", "plain", "--", command, fresh=True)
-    until(Path(f"{gate}.begun").exists, "the job does not begin")
-    until(lambda: state(program, "1") == "running", "the job is not known to run")
+    until(Path(f"{gate}.begun").exists, "the job does not begin", timeout=LONG)
+    until(lambda: state(program, "1") == "running", "the job is not known to run", timeout=LONG)
     waiting.send(signal.SIGINT)
     done = waiting.wait(LONG)
     assert (done.status, done.stdout) == (130, "1\n")
@@ -170,7 +163,7 @@ def test_commands_work_beside_a_dispatcher(program: Program, fleet: Path) -> Non
     """One process dispatches; others submit, follow, wait for and cancel."""
     gate = program.folder / "gate"
     dispatcher = program.start("-i", fleet, "job", "dispatch", fresh=True)
-    until(lambda: bool(program.run("job", "nodes", "--json").json["dispatcher"]), "no dispatcher started")
+    until(lambda: bool(program.run("job", "nodes", "--json").json["dispatcher"]), "no dispatcher started", timeout=LONG)
     command = f"printf 'begun \\033[31m\\n'; while [ ! -e {gate} ]; do sleep 0.1; done; echo done"
     submitted = run(program, fleet, "submit", "--sandbox", "plain", "--", command)
     assert (submitted.stdout, submitted.stderr) == ("1\n", "")
@@ -180,17 +173,18 @@ def test_commands_work_beside_a_dispatcher(program: Program, fleet: Path) -> Non
         lambda: (
             f"nothing is followed: {following.so_far()!r} {dispatcher.so_far()!r} {program.run('job', 'show', '1')}"
         ),
+        timeout=LONG,
     )
     waiting = program.start("-i", fleet, "job", "wait", "1")
     gate.touch()
     assert following.wait(LONG).stdout == "begun ·[31m\ndone\n"
     assert waiting.wait(LONG).status == 0
     assert run(program, fleet, "submit", "--sandbox", "plain", "--", "sleep 600").stdout == "2\n"
-    until(lambda: state(program, "2") == "running", "the second one does not run")
+    until(lambda: state(program, "2") == "running", "the second one does not run", timeout=LONG)
     (row,) = [row for row in program.run("job", "nodes", "--json").json["nodes"] if row["jobs"]]
     assert row["jobs"] == 1 and row["cpus"] == 1
     assert program.run("job", "cancel", "2").stderr == "cancelled: 1 job (2)\n"
-    until(lambda: state(program, "2") == "cancelled", "it is not cancelled")
+    until(lambda: state(program, "2") == "cancelled", "it is not cancelled", timeout=LONG)
     dispatcher.send(signal.SIGTERM)
     done = dispatcher.wait(LONG)
     assert (done.status, done.stdout) == (143, "")
@@ -215,7 +209,7 @@ def test_explain_gives_a_reason_per_node(program: Program, fleet: Path) -> None:
 def test_wait_prints_the_reason(program: Program, fleet: Path) -> None:
     """Without a terminal it is printed once."""
     waiting = program.start("-i", fleet, "job", "submit", "--wait", "--cpus", "64", "--where", "here", "--", "true")
-    until(lambda: b"1 true waits: " in waiting.so_far(), "no reason was printed")
+    until(lambda: b"1 true waits: " in waiting.so_far(), "no reason was printed", timeout=LONG)
     why = program.run("job", "list", "--json").json["jobs"][0]["why"]
     assert "64 cpus" in why
     assert program.run("job", "list").stdout.splitlines()[1].split(None, 4)[4] == why

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import shutil
 import signal
 import subprocess
 import time
@@ -16,16 +15,16 @@ import pytest
 
 from gridtui.jobs.model import AttemptKey, JobId
 from gridtui.jobs.runner import installer
+from tests.waiting import until
 
 from .. import leftovers
-from ..e2e import terminal
 from ..e2e.program import Program
 from ..e2e.terminal import Terminal
 from ..ssh.openssh import Sshd
 
 pytestmark = [
     pytest.mark.timeout(180),
-    pytest.mark.skipif(bool(terminal.MISSING), reason=terminal.MISSING),
+    pytest.mark.needs("tmux"),
 ]
 LONG = 60
 
@@ -69,7 +68,7 @@ def test_a_shell_holds_its_resources_until_it_exits(program: Program, screen: Te
     screen.press("C-c")
     screen.type("stty size; exit 7")
     screen.until(lambda: "exit=7" in screen.screen(), LONG)
-    assert "\n20 100\n" in screen.screen()
+    assert "20 100\n" in screen.screen()  # after the prompt, if the line was typed ahead of it
     assert job(program) == ("succeeded", node)
     with contextlib.suppress(FileNotFoundError):
         assert Path(f"/proc/{found[1]}/cmdline").read_bytes() == b""  # a zombie
@@ -97,10 +96,10 @@ def test_a_closed_terminal_ends_it_while_another_process_dispatches(program: Pro
     screen.type("echo $((6 * 7))")
     screen.until(lambda: "\n42\n" in screen.screen(), LONG)
     screen.__exit__()
-    began = time.monotonic()
-    while job(program)[0] == "running":
-        assert time.monotonic() - began < 10
-        time.sleep(0.1)
+    until(lambda: job(program)[0] != "running")
+    assert "connection to the terminal was lost" not in program.run("job", "logs", "1").stdout, (
+        "it waited for a timeout"
+    )
     dispatcher.close()
 
 
@@ -129,16 +128,15 @@ def test_the_terminal_waits_for_a_job_that_has_only_just_begun(tmp_path: Path) -
     assert (tmp_path / "said").read_text() == "inside\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shell", ["dash", "bash --posix", "busybox sh"])
 def test_the_reservation_ends_without_heartbeats(tmp_path: Path, shell: str) -> None:
     """The 30 s timeout is shortened to 0.1 s."""
-    if not shutil.which(shell.split()[0]):
-        pytest.skip(f"no {shell}")
     (tmp_path / "cmd").write_text(f"sleep() {{ command sleep 0.1; }}\n{installer.SHELL_JOB}")
     beat = tmp_path / "beat"
     with subprocess.Popen([*shell.split(), tmp_path / "cmd"], stdout=subprocess.PIPE, text=True) as holder:
-        until = time.monotonic() + 1
-        while time.monotonic() < until:
+        end = time.monotonic() + 1
+        while time.monotonic() < end:
             beat.touch()
             time.sleep(0.01)
         assert holder.poll() is None

@@ -36,6 +36,7 @@ def test_json_is_merged_and_names_problems(program: Program, logs: list[str]) ->
     assert {"node": "a", "source": "files", "kind": "failed", "text": "no such file: /no/file"} in done.json["problems"]
 
 
+@pytest.mark.quick
 def test_an_unreachable_node(program: Program, logs: list[str]) -> None:
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
@@ -51,6 +52,7 @@ def test_errors_are_one_line(program: Program, logs: list[str], words: str, stat
     assert (done.status, done.stdout, done.stderr.count("\n")) == (status, "", 1)
 
 
+@pytest.mark.quick
 def test_ctrl_c_ends_following(program: Program, logs: list[str]) -> None:
     running = program.start(*logs, "-f", "--json", "-n", "1")
     while running.so_far().count(b"\n") < 2:

@@ -80,6 +80,7 @@ def test_output_falls_back_to_stderr_on_a_full_disk(
         assert program.run("-i", inventory, *words, fresh=True, stdout=full, stderr=full).status == status
 
 
+@pytest.mark.quick
 def test_secrets_are_masked(program: Program, inventory: Path) -> None:
     assert b"hunter2" not in program.run("-i", inventory, "inventory", "show", "web1").out
 

@@ -7,13 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from ..e2e import terminal as tmux
 from ..e2e.program import Program
 from ..e2e.terminal import Terminal
-from ..ssh.openssh import MISSING, PROGRAM, Sshd, keygen
+from ..ssh.openssh import Sshd, keygen
 from .conftest import calm
 
-pytestmark = pytest.mark.skipif(PROGRAM is None, reason=MISSING)
+pytestmark = [pytest.mark.slow, pytest.mark.needs("sshd")]
 
 SECRET = "correct horse"
 ASKED = "Passphrase for"
@@ -35,7 +34,7 @@ def locked(tmp_path: Path) -> Iterator[tuple[Program, Path]]:
         yield program, inventory
 
 
-@pytest.mark.skipif(bool(tmux.MISSING), reason=tmux.MISSING)
+@pytest.mark.needs("tmux")
 def test_asked_for_once_for_all_nodes(locked: tuple[Program, Path], tmp_path: Path) -> None:
     program, inventory = locked
     with Terminal(tmp_path, env=program.env) as terminal:
@@ -52,7 +51,7 @@ def test_asked_for_once_for_all_nodes(locked: tuple[Program, Path], tmp_path: Pa
         assert terminal.modes() == before
 
 
-@pytest.mark.skipif(bool(tmux.MISSING), reason=tmux.MISSING)
+@pytest.mark.needs("tmux")
 @pytest.mark.parametrize("key", ["C-c", "C-d"])
 def test_an_unanswered_prompt(locked: tuple[Program, Path], tmp_path: Path, key: str) -> None:
     program, inventory = locked

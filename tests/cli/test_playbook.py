@@ -54,6 +54,7 @@ def own(program: Program, tmp_path: Path) -> Path:
     return path
 
 
+@pytest.mark.quick
 def test_list_and_show(program: Program, own: Path) -> None:
     listed = program.run("playbook", "list", "--json")
     assert listed.status == 0, listed

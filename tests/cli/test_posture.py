@@ -72,6 +72,7 @@ def test_fresh_and_stored_reports(program: Program, inventory: Path) -> None:
     assert ("(accepted)" in text.stdout) is bool(node["findings"])
 
 
+@pytest.mark.quick
 def test_a_score_that_is_too_low(program: Program, inventory: Path) -> None:
     inventory.write_text(HERE.format(accept="[ssh-x11]"))
     done = program.run("-i", inventory, "posture", "--no-sudo", "--json", timeout=60)

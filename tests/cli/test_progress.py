@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from ..e2e import terminal
 from ..e2e.terminal import Terminal
+
+pytestmark = pytest.mark.slow
 
 SCRIPT = r"""
 import asyncio, sys
@@ -42,7 +43,7 @@ def test_without_a_terminal_only_notes_are_printed() -> None:
     assert (done.stdout, done.stderr) == ("prompt:False\n", "permanent\n")
 
 
-@pytest.mark.skipif(bool(terminal.MISSING), reason=terminal.MISSING)
+@pytest.mark.needs("tmux")
 def test_rows_are_literal_hidden_during_prompts_and_erased(tmp_path: Path) -> None:
     (script := tmp_path / "board.py").write_text(SCRIPT)
     with Terminal(tmp_path, env=dict(os.environ)) as screen:

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from ..e2e import terminal as tmux
 from ..e2e.program import Done, Program
 from ..e2e.terminal import Terminal
 from ..ssh.openssh import Sshd, keygen
@@ -65,6 +64,7 @@ def test_wrong_usage(program: Program, inventory: Path, words: tuple[str, ...], 
     assert done.stderr.count("\n") == 1
 
 
+@pytest.mark.invariant
 def test_read_only_refuses_all_but_a_dry_run(program: Program, inventory: Path) -> None:
     refused = program.run("--read-only", "-i", inventory, "provision", "-w", "here")
     assert (refused.status, "read-only" in refused.stderr) == (2, True), refused
@@ -82,6 +82,7 @@ def test_profile_errors_have_a_position(program: Program, inventory: Path) -> No
     assert "profile.yaml:3:5: unknown key 'playbook'; did you mean playbooks?" in done.stderr
 
 
+@pytest.mark.quick
 def test_a_dry_run_only_reports(program: Program, inventory: Path, sshd: Sshd) -> None:
     words = ("--dry-run", "--host-keys", "accept-new", "-w", "new1,gone,here")
     done = provision(program, inventory, "--json", *words)
@@ -112,6 +113,7 @@ def test_a_dry_run_only_reports(program: Program, inventory: Path, sshd: Sshd) -
     assert table.is_clean()
 
 
+@pytest.mark.invariant
 def test_an_unknown_host_key_gets_no_password(program: Program, inventory: Path, sshd: Sshd) -> None:
     before = len(sshd.log())
     done = provision(program, inventory, "-w", "new1", password="s3cret-7Z")
@@ -123,6 +125,7 @@ def test_an_unknown_host_key_gets_no_password(program: Program, inventory: Path,
     assert not (program.home / "known").exists()
 
 
+@pytest.mark.quick
 def test_a_list_of_fingerprints(program: Program, inventory: Path, sshd: Sshd) -> None:
     (program.folder / "list").write_text(f"new1 {sshd.known_hosts_line().split(maxsplit=1)[1]}")
     right = provision(program, inventory, "--dry-run", "-w", "new1", "--fingerprints", "list")
@@ -136,7 +139,7 @@ def test_a_list_of_fingerprints(program: Program, inventory: Path, sshd: Sshd) -
     assert not (program.home / "known").exists()
 
 
-@pytest.mark.skipif(bool(tmux.MISSING), reason=tmux.MISSING)
+@pytest.mark.needs("tmux")
 @pytest.mark.parametrize("answer", ["y", "n"])
 def test_prompts_appear_once(program: Program, inventory: Path, sshd: Sshd, tmp_path: Path, answer: str) -> None:
     """One hidden prompt for the password, and one for all unknown host keys."""

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import os
-import shutil
 import signal
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.waiting import until
+
 from ..e2e.program import Program
-from ..ssh.openssh import PROGRAM, Sshd
+from ..ssh.openssh import Sshd
 from ..unit.push.trees import fill
 
 pytestmark = [
-    pytest.mark.skipif(PROGRAM is None or shutil.which("rsync") is None, reason="OpenSSH's sshd and rsync are needed"),
+    pytest.mark.needs("sshd", "rsync"),
     pytest.mark.timeout(120),
 ]
 
@@ -63,6 +63,7 @@ def test_push_and_pull(program: Program, inventory: Path, site: Path, tmp_path: 
     assert (tmp_path / "in" / "web2" / "file").read_bytes() == (site / "file").read_bytes()
 
 
+@pytest.mark.quick
 def test_the_worst_status_wins(program: Program, inventory: Path, site: Path, tmp_path: Path) -> None:
     done = program.run("-i", inventory, "push", site, f"{tmp_path}/there/", "-w", "web1,dead")
     assert done.status == 4, done
@@ -116,6 +117,7 @@ def test_yes_delete_confirms(program: Program, inventory: Path, tmp_path: Path) 
     assert os.listdir(tmp_path / "there") == []
 
 
+@pytest.mark.invariant
 def test_read_only_allows_pull_and_dry_run(program: Program, inventory: Path, site: Path, tmp_path: Path) -> None:
     pulled = program.run("--read-only", "-i", inventory, "pull", "-w", "web1", f"{site}/", tmp_path / "in")
     assert pulled.status == 0, pulled
@@ -136,13 +138,6 @@ def strays(word: str) -> list[str]:
     return found
 
 
-def until(holds: Callable[[], bool], seconds: float, what: Callable[[], object]) -> None:
-    deadline = time.monotonic() + seconds
-    while not holds():
-        assert time.monotonic() < deadline, what()
-        time.sleep(0.02)
-
-
 @pytest.mark.parametrize(
     ("number", "status"), [(signal.SIGINT, 130), (signal.SIGTERM, 143), (signal.SIGHUP, 129), (signal.SIGKILL, -9)]
 )
@@ -156,15 +151,15 @@ def test_nothing_is_left_of_a_killed_run(
     def arrived() -> bool:
         return any(path.stat().st_size > 2 << 20 for path in there.glob(".big*")) if there.exists() else False
 
-    until(arrived, 30, lambda: running.so_far())
+    until(arrived, lambda: running.so_far())
     running.send(number)
     done = running.wait(15)
     assert done.status == status, done
     if number != signal.SIGKILL:
         assert "cancelled: web1: stopped" in done.stderr
     # No rsync, ssh or lock-holding shell remains on either side.
-    until(lambda: not strays(str(tmp_path)), 10, lambda: strays(str(tmp_path)))
-    until(lambda: set(server.pids()) <= before, 10, lambda: server.pids())
+    until(lambda: not strays(str(tmp_path)), lambda: strays(str(tmp_path)))
+    until(lambda: set(server.pids()) <= before, lambda: server.pids())
     assert (there / ".gridtui-partial" / "big").stat().st_size > 1 << 20
     if number != signal.SIGKILL:
         assert not list(tmp_path.rglob("ssh-[0-9]*"))

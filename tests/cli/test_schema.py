@@ -115,6 +115,7 @@ def test_commands_that_other_tests_run_without_json(program: Program, tmp_path: 
         assert run("notify")["pending"]
 
 
+@pytest.mark.quick
 @pytest.mark.timeout(180)
 def test_job_commands_that_other_tests_run_without_json(program: Program) -> None:
     def run(*words: str) -> Any:

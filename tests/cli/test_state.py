@@ -73,6 +73,7 @@ def test_a_disk_that_fills_up_keeps_the_old_state(program: Program) -> None:
         assert [path.name for path in file.parent.iterdir() if path.name.endswith(".tmp")] == []
 
 
+@pytest.mark.quick
 @needs_root
 def test_a_read_only_disk(program: Program) -> None:
     with mounted(program.state, "size=64k,ro"):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -16,7 +15,7 @@ from gridtui.cli.commands.cron import CALENDARS, SCHEDULES
 
 from ..e2e.program import Program
 
-pytestmark = pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="run tests/needs.sh systemd-analyze")
+pytestmark = pytest.mark.needs("systemd-analyze")
 
 REMOTE = "all:\n  hosts:\n    web1: {}\n"
 
@@ -28,6 +27,7 @@ def analyze(*words: str | Path) -> str:
     return done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("uid", [0, 65534])
 def test_units_are_valid_and_hardened(
     tmp_path: Path, uid: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

@@ -123,6 +123,7 @@ def test_a_broken_inventory_is_one_line_with_its_place(program: Program, name: s
     assert program.run("-i", path, "inventory", "validate").status == 1
 
 
+@pytest.mark.quick
 def test_mistakes_that_ansible_tolerates_are_warnings(program: Program) -> None:
     path = program.inventory("web:\n  hosts:\n    a[3:1]: {}\n    b: {}\n    b: {}\n")
     done = program.run("-i", path, "inventory", "list")

@@ -36,6 +36,7 @@ from gridtui.jobs.model import (
     SandboxLevel,
     Spec,
 )
+from tests.waiting import async_until
 
 QUEUE = "c0ffee00"
 LONG = "echo begun; exec sleep 600"
@@ -107,15 +108,16 @@ class Watcher:
 
     async def until(self, key: AttemptKey, *phases: Phase) -> AttemptReport:
         """Wait for a report with one of these phases, pushed or polled."""
-        async with asyncio.timeout(self._bench.patience):
-            while True:
-                for report in self.reported.get(key, ()):
-                    if report.phase in phases:
-                        return report
-                now = await self.poll(key)
-                if now and now.phase in phases:
-                    return now
-                await asyncio.sleep(self.pause)
+
+        async def find() -> AttemptReport | None:
+            for report in self.reported.get(key, ()):
+                if report.phase in phases:
+                    return report
+            if (now := await self.poll(key)) and now.phase in phases:
+                return now
+            return await asyncio.sleep(self.pause)
+
+        return await async_until(find, f"{key} is not {phases}", self._bench.patience)
 
     async def read(self, key, least):
         """Wait for at least `least` bytes of output."""

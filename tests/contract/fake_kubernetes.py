@@ -26,6 +26,7 @@ import wsproto
 from wsproto.events import AcceptConnection, BytesMessage, CloseConnection
 
 from tests import leftovers
+from tests.waiting import async_until
 
 INDEX = "batch.kubernetes.io/job-completion-index"
 SCHEMAS = {
@@ -282,7 +283,7 @@ class FakeCluster:
                 "events",
                 {"metadata": {"name": name}, "involvedObject": owner, "reason": "FailedCreate", "message": message},
             )
-            await wait_for(lambda: not self.objects["resourcequotas"])
+            await async_until(lambda: not self.objects["resourcequotas"])
         if is_deleted(job):
             return
         merge(pod["metadata"], {"name": name, "labels": {INDEX: str(index)}, "ownerReferences": [owner]})
@@ -291,7 +292,7 @@ class FakeCluster:
             reason = {"reason": "Unschedulable", "message": "0/1 nodes are available: 1 node(s) were unschedulable."}
             status["conditions"] = [{"type": "PodScheduled", "status": "False", **reason}]
         self.save("pods", pod)
-        await wait_for(
+        await async_until(
             lambda: is_deleted(pod) or not (self.node["spec"].get("unschedulable") or pod["spec"].get("nodeSelector"))
         )
         succeeded = not is_deleted(pod) and await self.run_pod(pod)
@@ -301,7 +302,7 @@ class FakeCluster:
         job["status"][field] = f"{job.setdefault('status', {}).get(field, '')},{index}".lstrip(",")
         if not succeeded and job["spec"].get("backoffLimitPerIndex") != 0:
             self.spawn(self.run_index(job, index))
-        await wait_for(lambda: is_deleted(pod))
+        await async_until(lambda: is_deleted(pod))
         self.save("pods", pod, "DELETED")
 
     async def run_pod(self, pod):
@@ -345,10 +346,10 @@ class FakeCluster:
             ) as process:
                 status["state"] = {"running": {"startedAt": datetime.now(UTC).isoformat()}}
                 self.save("pods", pod)
-                await wait_for(lambda: process.returncode is not None or is_deleted(pod))
+                await async_until(lambda: process.returncode is not None or is_deleted(pod))
                 with contextlib.suppress(ProcessLookupError):
                     process.terminate()
-                await wait_for(
+                await async_until(
                     lambda: process.returncode is not None or datetime.now(UTC).isoformat() > is_deleted(pod)
                 )
         leftovers.kill(self.resolve(pod, f"/{name}"))
@@ -386,8 +387,3 @@ def is_deleted(item):
 
 def list_statuses(pod):
     return pod["status"].get("initContainerStatuses", []) + pod["status"].get("containerStatuses", [])
-
-
-async def wait_for(condition):
-    while not condition():  # noqa: ASYNC110 - conditions have many sources
-        await asyncio.sleep(0.02)

@@ -17,6 +17,7 @@ from gridtui.jobs.engines.kubernetes.api import ApiClient
 from gridtui.jobs.model import Cause, Input, Needs, Phase, SandboxLevel
 from gridtui.settings import JobSettings, Settings
 from gridtui.store import ensure_state_dir
+from tests.waiting import async_until
 
 from .engines import LONG, QUEUE, Bench, ClusterContract, watched
 
@@ -32,27 +33,20 @@ def make_bench(settings, away, **values):
     )
 
 
-async def eventually(probe):
-    """The test's timeout is the limit."""
-    while not (found := await probe()):  # noqa: ASYNC110 - the server is asked
-        await asyncio.sleep(0.2)
-    return found
-
-
 async def await_reason(engine, order, text):
     async def probe():
         report = await engine.poll(order.key)
         assert report.phase is Phase.WAITING, report
         return text in report.why
 
-    await eventually(probe)
+    await async_until(probe, timeout=300)
 
 
 async def await_no_leftovers(api, kinds=("jobs", "pods", "configmaps", "networkpolicies")):
     async def probe():
         return not [kind for kind in kinds if (await api.list_all(kind, labelSelector=f"gridtui/queue={QUEUE}"))[0]]
 
-    await eventually(probe)
+    await async_until(probe, timeout=300)
 
 
 @asynccontextmanager
@@ -66,7 +60,7 @@ async def temporary_namespace(settings):
     try:
         await api.call("POST", "/namespaces", {"metadata": {"name": settings.namespace}})
         try:
-            await asyncio.wait_for(eventually(has_account), 120)
+            await asyncio.wait_for(async_until(has_account, timeout=300), 120)
             yield settings
         finally:
             await api.call("DELETE", f"/namespaces/{settings.namespace}")
@@ -113,7 +107,7 @@ class KubernetesContract(ClusterContract):
         async def is_complete():
             return (await api.list_all("jobs"))[0][0].get("status", {}).get("completedIndexes")
 
-        await eventually(is_complete)
+        await async_until(is_complete, timeout=300)
         await api.call("DELETE", f"pods/{report.engine_id}")
         async with watched(bench) as second:
             report = await second.poll(order.key)
@@ -148,7 +142,7 @@ class KubernetesContract(ClusterContract):
             return len(ends) == 2 and all(ends) and sorted(one["exitCode"] for one in ends)
 
         await api.call("POST", "resourcequotas", {"metadata": {"name": "none"}, "spec": {"hard": {"pods": "0"}}})
-        await eventually(is_enforced)
+        await async_until(is_enforced, timeout=300)
         cancelled, other = orders = bench.array("exit 7", (1, 2))
         async with watched(bench) as first:
             await first.engine.validate(other)
@@ -157,7 +151,7 @@ class KubernetesContract(ClusterContract):
             await first.engine.end("", [cancelled.key], grace=1)
             assert (await first.until(cancelled.key, Phase.ENDED)).cause is Cause.CANCELLED
         await api.call("DELETE", "resourcequotas/none")
-        assert await eventually(get_exits) == [7, 143]
+        assert await async_until(get_exits, timeout=300) == [7, 143]
 
     async def test_concurrent_dispatchers_submit_each_key_once(self, bench, engine, api):
         orders = bench.array("true", range(6), engine_options={"node-selector": "no=such"})

@@ -11,7 +11,7 @@ from gridtui.jobs import Cause, Input, JobId, JobState, poller
 from gridtui.jobs.cluster import launcher
 from gridtui.jobs.model import AttemptReport, Phase
 from gridtui.jobs.queue import Queue
-from tests.unit.jobs.test_dispatcher import until
+from tests.waiting import async_until
 
 from .memory_cluster import MemoryClusterEngine
 from .two_engines import site
@@ -90,6 +90,7 @@ async def test_freezing_is_unsupported_refused_or_done(site, monkeypatch):
         await site.until(id, "running", "")
 
 
+@pytest.mark.invariant
 async def test_an_outage_loses_nothing(site, monkeypatch):
     site.fleet.with_jobs(lost_after=0.01)
     fetched, cancelled = await site.submit(site.gated), await site.submit("exec sleep 600")
@@ -135,18 +136,18 @@ async def test_cancelling_during_an_outage(site, short_outage):
     assert not site.cluster.jobs
     async with site.dispatching():
         with Queue.open() as queue:
-            await until(lambda: not queue.engines.used())
+            await async_until(lambda: not queue.engines.used())
 
 
 async def test_an_omitted_report_is_no_outage_and_calls_cover_all_nodes(site, monkeypatch):
     ids = [await site.submit("exec sleep 600", where=node) for node in ("c1", "c2")]
     poll, end = AsyncMock(return_value=[]), AsyncMock()
     async with site.dispatching():
-        await until(lambda: site.jobs.counts() == {"running": 2})
+        await async_until(lambda: site.jobs.counts() == {"running": 2})
         monkeypatch.setattr(MemoryClusterEngine, "poll", poll)
         monkeypatch.setattr(MemoryClusterEngine, "end", end)
         site.jobs.cancel(ids)
-        await until(lambda: poll.call_count > 3 and end.called)
+        await async_until(lambda: poll.call_count > 3 and end.called)
     assert {call.args[0] for call in poll.call_args_list} == {""} and not site.warnings
     assert len(end.call_args.args[1]) == 2
 
@@ -177,7 +178,7 @@ async def test_a_start_that_timed_out_is_repeated_with_its_keys(site, monkeypatc
     for calls in (2, 2):
         calls += len(sent)
         async with site.dispatching():
-            await until(lambda calls=calls: len(sent) >= calls)
+            await async_until(lambda calls=calls: len(sent) >= calls)
             await site.until(JobId(1, 0), "starting", "timed out")
     assert all(orders == sent[0] for orders in sent) and len(sent[0]) == 200
 
@@ -192,7 +193,7 @@ async def test_a_requeue_is_recorded(site):
     async with site.dispatching():
         await site.until(id, "running")
         following = asyncio.create_task(follow())
-        await until(lambda: chunks)
+        await async_until(lambda: chunks)
         site.cluster.paused = True
         await site.cluster.requeue(*site.cluster.jobs)
         await site.until(id, "queued", "PENDING Resources")
@@ -201,7 +202,7 @@ async def test_a_requeue_is_recorded(site):
         await site.until(id, "running")
     site.cluster.closed["c1"] = ""
     await site.cluster.requeue(*site.cluster.jobs)  # while no dispatcher runs
-    await until(lambda: all(job.node for job in site.cluster.jobs.values()))
+    await async_until(lambda: all(job.node for job in site.cluster.jobs.values()))
     site.gate.touch()
     await site.jobs.wait()
     [attempt] = site.jobs.show(id).attempts
@@ -294,7 +295,7 @@ async def test_arrays_shrink_to_the_limit_of_the_site(site, monkeypatch):
     site.cluster.paused = True
     await site.submit(array=range(100))
     async with site.dispatching():
-        await until(lambda: len(sizes) >= 9)
+        await async_until(lambda: len(sizes) >= 9)
         await site.until(JobId(1, 99), "queued", "too many jobs")
         await site.polls()
     assert (sizes, len(site.cluster.jobs)) == ([16, 8, 4, 8, 4, 2, 1, 2, 1], 5)
@@ -305,9 +306,9 @@ async def test_the_dispatcher_forwards_drains_after_an_outage(site):
     site.jobs.drain("c1", "fan")
     assert await site.jobs.forward_drain(["c1"], True, "fan") == {"c1": OUTAGE}
     async with site.dispatching():
-        await until(lambda: site.warnings)
+        await async_until(lambda: site.warnings)
         site.cluster.down = False
-        await until(lambda: site.cluster.closed["c1"] == "drained: gridtui: fan")
+        await async_until(lambda: site.cluster.closed["c1"] == "drained: gridtui: fan")
     site.jobs.undrain("c1")
     await site.jobs.dispatch(until_done=True)
     assert site.cluster.closed["c1"] == ""

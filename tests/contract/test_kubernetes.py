@@ -16,9 +16,10 @@ from gridtui import Fleet
 from gridtui.errors import EngineError, UsageError
 from gridtui.jobs.model import Cause, Phase, Sandbox
 from gridtui.settings import JobSettings, KubernetesSettings, Settings
+from tests.waiting import async_until
 
 from .engines import LONG, watched
-from .fake_kubernetes import FakeCluster, wait_for
+from .fake_kubernetes import FakeCluster
 from .kubernetes import (
     KubernetesContract,
     RealKubernetesContract,
@@ -65,14 +66,14 @@ class TestFakeCluster(KubernetesContract):
         fake.faults += [("POST .*/jobs$", 429), ("continue=", 410)]
         orders = bench.array("true", range(5), engine_options={"node-selector": "no=such"})
         assert [report.phase for report in await engine.engine.start(orders)] == [Phase.WAITING] * 5
-        await wait_for(lambda: "watch=" in fake.requests[-1])
+        await async_until(lambda: "watch=" in fake.requests[-1])
         assert not fake.faults
         fake.requests.clear()
         await engine.poll(orders[0].key)
         assert len(fake.requests) == 1
         fake.save("pods", next(iter(fake.objects["pods"].values())), "DELETED")
         fake.compacted = len(fake.history)
-        await wait_for(lambda: any(one.phase is Phase.LOST for one in engine.reported.get(orders[0].key, ())))
+        await async_until(lambda: any(one.phase is Phase.LOST for one in engine.reported.get(orders[0].key, ())))
 
     async def test_a_delayed_request_collides_with_the_resent_orders(self, bench, engine, fake):
         orders = bench.array("true", range(3), engine_options={"node-selector": "no=such"})

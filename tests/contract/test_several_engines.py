@@ -20,7 +20,7 @@ from gridtui.jobs.queue.schema import MIGRATIONS
 from gridtui.jobs.spec import Submission
 from gridtui.model import PingMethod
 from gridtui.store.database import Database
-from tests.unit.jobs.test_dispatcher import until
+from tests.waiting import async_until
 
 from .memory_cluster import MemoryClusterEngine
 from .two_engines import INVENTORY, site
@@ -83,6 +83,7 @@ def downgrade_queue(folder):
             old.rows(f"INSERT INTO main.{table} SELECT {columns} FROM new.{table}")
 
 
+@pytest.mark.invariant
 @pytest.mark.parametrize("old_queue", [False, True])
 @pytest.mark.parametrize(("before", "after"), [("ssh", "slurm"), ("ssh", "batch"), ("batch", "ssh")])
 async def test_changing_the_default_engine_runs_nothing_twice(site, tmp_path, monkeypatch, before, after, old_queue):
@@ -133,6 +134,7 @@ async def test_functions_select_python_only_without_a_scheduler(site):
     assert found == ["has=python3", ""]
 
 
+@pytest.mark.invariant
 async def test_with_prometheus_an_offline_controller_loses_nothing(site, monkeypatch):
     site.fleet.with_jobs(lost_after=0.01).change("c1", vars={})
     status = site.fleet.status
@@ -148,7 +150,7 @@ async def test_with_prometheus_an_offline_controller_loses_nothing(site, monkeyp
         await site.until(id, "running")
         site.warnings.clear()
         site.world.machines["n1"].reachable = False
-        await until(lambda: any("all nodes are unreachable" in text for text in site.warnings))
+        await async_until(lambda: any("all nodes are unreachable" in text for text in site.warnings))
     assert (site.job(id).state, site.job(id).attempt) == ("running", 1)
 
 
@@ -160,6 +162,7 @@ async def test_a_node_that_prometheus_lacks_is_closed(site, monkeypatch):
     assert [one.closed for one in await site.jobs.offers()] == [reach.error]
 
 
+@pytest.mark.invariant
 @pytest.mark.parametrize("seed", range(3))
 async def test_random_requests_outages_and_crashes(site, monkeypatch, seed):
     monkeypatch.setattr(transitions, "retry_delay", lambda _: 0)
@@ -208,7 +211,7 @@ async def test_a_broken_engine_stops_only_its_own_jobs(site, monkeypatch):
     site.fleet.with_jobs(engine="pbs")
     async with site.dispatching():
         await site.until(fine, "succeeded")
-        await until(
+        await async_until(
             lambda: "ZeroDivisionError" in site.job(broken).why and "unknown job engine" in site.job(unloadable).why
         )
     site.jobs.cancel([broken])

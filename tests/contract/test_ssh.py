@@ -16,11 +16,11 @@ from gridtui.model import Node
 from gridtui.settings import Settings, SshSettings
 from gridtui.ssh import Pool
 from tests import leftovers
-from tests.ssh.openssh import MISSING, PROGRAM, Sshd
+from tests.ssh.openssh import Sshd
 
 from .engines import QUEUE, Bench, EngineContract
 
-pytestmark = pytest.mark.skipif(PROGRAM is None, reason=MISSING)
+pytestmark = pytest.mark.needs("sshd")
 
 
 class Nodes:

@@ -12,7 +12,7 @@ from gridtui import Fleet, inventory
 from gridtui.fanout import Stop
 from gridtui.jobs import JobId, Jobs, Spec, dispatcher, engines, poller, publisher, scheduler
 from tests.unit.jobs.fake_fleet import FakeFleet
-from tests.unit.jobs.test_dispatcher import until
+from tests.waiting import async_until
 
 from .memory import MemoryEngine, World
 from .memory_cluster import MemoryCluster, MemoryClusterEngine
@@ -66,15 +66,15 @@ class Site:
         return self.jobs.show(id).job
 
     async def until(self, id, state, why=None):
-        try:
-            await until(lambda: self.job(id).state == state and why in (None, self.job(id).why))
-        except TimeoutError:
-            pytest.fail(f"expected {state} ({why}), found {self.job(id)}")
+        await async_until(
+            lambda: self.job(id).state == state and why in (None, self.job(id).why),
+            lambda: f"expected {state} ({why}), found {self.job(id)}",
+        )
 
     async def polls(self, count=3):
         """Give the dispatcher the opportunity to do something wrong."""
         count += len(self.cluster.polled)
-        await until(lambda: len(self.cluster.polled) >= count)
+        await async_until(lambda: len(self.cluster.polled) >= count)
 
     async def log(self, id, follow=False):
         return b"".join([chunk async for chunk in self.jobs.logs(id, follow=follow)])

@@ -8,7 +8,6 @@ with Terminal(tmp_path) as terminal:
 from __future__ import annotations
 
 import shlex
-import shutil
 import subprocess
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -16,7 +15,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
-MISSING = "tmux is not installed" if shutil.which("tmux") is None else ""
+from tests.programs import need
+from tests.waiting import until
+
 PROMPT = "ready> "
 
 
@@ -37,6 +38,7 @@ class Terminal:
     def __init__(
         self, folder: Path, *, width: int = 140, height: int = 30, env: Mapping[str, str] | None = None
     ) -> None:
+        need("tmux")
         self._socket = folder / "tmux"
         self._config = folder / "tmux.conf"
         self._config.write_text("set -g status off\nset -g escape-time 0\nset -g default-terminal tmux-256color\n")
@@ -76,10 +78,7 @@ class Terminal:
     def until(self, holds: Callable[[], bool], timeout: float, what: str = "") -> float:
         """Wait until `holds`; seconds that it took. Fails with the screen when it does not come true in time."""
         began = time.monotonic()
-        while not holds():
-            if time.monotonic() - began > timeout:
-                raise AssertionError(f"{what or 'not'} within {timeout:g} s:\n{self.screen()}")
-            time.sleep(0.05)
+        until(holds, lambda: f"{what}\n{self.screen()}", timeout)
         return time.monotonic() - began
 
     def at_prompt(self) -> bool:

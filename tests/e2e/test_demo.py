@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from .program import Program
-from .terminal import MISSING, Modes, Terminal
+from .terminal import Modes, Terminal
 
-pytestmark = [pytest.mark.skipif(bool(MISSING), reason=MISSING), pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.needs("tmux"), pytest.mark.timeout(240)]
 
 START = 45.0
 LATE = 60.0

@@ -92,6 +92,7 @@ def test_the_variable_may_mix_files_and_sources(monkeypatch):
     ]
 
 
+@pytest.mark.invariant
 def test_any_member_answers_and_host_keys_are_verified(agent, tmp_path):
     source = f"serf:127.0.0.77:1,{agent.user}@{agent.address}:{agent.port}"
     with Program(tmp_path) as program:

@@ -17,6 +17,7 @@ from mcp.client.stdio import stdio_client
 from gridtui.fleet import Fleet
 from gridtui.settings import Settings
 from gridtui.sim import start_process
+from tests.waiting import async_until
 
 from ..ssh.openssh import Sshd, keygen
 from ..unit.inventory.test_evaluation import encrypt
@@ -79,11 +80,6 @@ def read_audit(program):
     return [(one["kind"], one["what"], one["results"]) for one in program.run("audit", "--json").json["changes"]]
 
 
-async def wait_for(condition):
-    while not condition():  # noqa: ASYNC110
-        await asyncio.sleep(0.05)
-
-
 async def test_reading_a_fleet_with_faults(tmp_path, monkeypatch):
     with Program(tmp_path) as program:
         async with start_process(12, tmp_path / "sim") as sim, connect(program, "-i", sim.inventory, "mcp") as agent:
@@ -108,7 +104,7 @@ async def test_reading_a_fleet_with_faults(tmp_path, monkeypatch):
             assert "no recording" in await agent.refusal("history")
             monkeypatch.setenv("XDG_STATE_HOME", str(program.state))
             async with Fleet.open([sim.inventory], Settings()) as fleet:
-                await wait_for(lambda: fleet.status(full).verdict.reasons)
+                await async_until(lambda: fleet.status(full).verdict.reasons)
                 fleet.alarm(full, "fan\x1b[2J stopped")
             assert (await agent.data("history", metric="disk"))[0]["nodes"] == full
             events = await agent.data("history", where=full)
@@ -167,6 +163,7 @@ async def test_an_agent_that_requests_more_than_it_may(grid, tmp_path):
     assert read_audit(program) == [] and program.run("job", "list", "--all", "--json").json["jobs"] == []
 
 
+@pytest.mark.invariant
 async def test_read_only_mode_wins(grid):
     async with connect(grid[0], "--read-only", "mcp", "--allow", "exec=@lab") as agent:
         assert not CHANGES & (await agent.list_tools()).keys()
@@ -324,10 +321,10 @@ async def test_a_cancelled_call_stops_its_command(grid):
         call = asyncio.create_task(
             agent.change("exec", where="here", command=f"echo $$ >{pid}; exec sleep 200", timeout=300)
         )
-        await wait_for(lambda: pid.exists() and pid.read_text())
+        await async_until(lambda: pid.exists() and pid.read_text())
         call.cancel()
-        await wait_for(lambda: not Path("/proc", pid.read_text().strip()).exists())
-        await wait_for(lambda: "started" not in read_audit(program)[0][2])
+        await async_until(lambda: not Path("/proc", pid.read_text().strip()).exists())
+        await async_until(lambda: "started" not in read_audit(program)[0][2])
         assert await agent.data("list_nodes")
 
 
@@ -340,7 +337,7 @@ def test_only_protocol_is_printed_and_the_server_ends(grid, ending):
         request = json.dumps({"jsonrpc": "2.0", "id": 1, "method": "initialize", "params": hello})
         stream.write(f"not JSON\n{request}\n".encode())
         stream.flush()
-        asyncio.run(wait_for(lambda: b"serverInfo" in running.so_far()))
+        asyncio.run(async_until(lambda: b"serverInfo" in running.so_far()))
         assert os.readlink(f"/proc/{running.pid}/fd/0") == os.devnull
         running.send(signal.SIGTERM) if ending == "signal" else stream.close()
         done = running.wait(60)

@@ -2,7 +2,6 @@
 
 import getpass
 import os
-import shutil
 import subprocess
 import time
 from pathlib import Path
@@ -14,16 +13,21 @@ import gridtui
 from .program import Program
 
 PARSER = Path(gridtui.__file__).parent / "jobs/runner/policy.sh"
-AWKS = [awk for awk in ("mawk", "gawk", "busybox awk") if shutil.which(awk.split()[0])]
+AWKS = ["mawk", "gawk", "busybox awk"]
 
 
 @pytest.fixture(params=AWKS)
-def read(request, tmp_path):
+def awk(request):
+    return request.param
+
+
+@pytest.fixture
+def read(awk, tmp_path):
     """Return (role, millicores, bytes, seconds, reason) for Bob, at a time in the form `%u %H %M`."""
 
     def read(text, now="3 12 00"):
         (tmp_path / "policy").write_bytes(text.encode())
-        script = f""". {PARSER}; awk() {{ {request.param} "$@"; }}; date() {{ echo {now}; }}; read_policy bob
+        script = f""". {PARSER}; awk() {{ {awk} "$@"; }}; date() {{ echo {now}; }}; read_policy bob
             echo "$policy_role|$policy_cpus|$policy_memory|$policy_wall|$policy_closed" """
         env = {**os.environ, "GRIDTUI_POLICY": "policy"}
         return subprocess.run(

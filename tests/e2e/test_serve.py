@@ -5,19 +5,18 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import shutil
 import signal
 import socket
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import aiohttp
 import pytest
 from selenium.webdriver import ActionChains, Chrome, ChromeOptions, ChromeService
 
 from gridtui.browser.server import MAX_SESSIONS, BrowserServer
+from tests.programs import need
+from tests.waiting import until
 
 from .. import leftovers
 from .program import Program
@@ -36,14 +35,6 @@ READ_TERMINAL = """const {rows, cols, buffer} = client.terminal
 return Array.from({length: rows}, (_, y) => buffer.active.getLine(y).translateToString(false, 0, cols)).join("\\n")"""
 
 
-def until(probe: Callable[[], Any], describe: Callable[[], object] = str) -> Any:
-    deadline = time.monotonic() + 90
-    while not (found := probe()):
-        assert time.monotonic() < deadline, describe()
-        time.sleep(0.1)
-    return found
-
-
 class Served:
     """A running `gridtui serve`."""
 
@@ -51,7 +42,9 @@ class Served:
         inventory = program.inventory(INVENTORY, "my nodes.ini")
         self.running = program.start("-i", inventory, *before, "serve", "--port", "0", *words, fresh=True)
         found = until(
-            lambda: re.search(r"(http\S+)/\?token=(\S+)\n", self.running.so_far().decode()), self.running.so_far
+            lambda: re.search(r"(http\S+)/\?token=(\S+)\n", self.running.so_far().decode()),
+            self.running.so_far,
+            timeout=90,
         )
         self.url, self.origin, self.token = found[0].strip(), found[1], found[2]
 
@@ -69,7 +62,7 @@ class Tab:
 
     def expect(self, words: str) -> None:
         """Ignores line breaks, and the borders of notices."""
-        until(lambda: words in " ".join(self.text().replace("▌", " ").split()), self.text)
+        until(lambda: words in " ".join(self.text().replace("▌", " ").split()), self.text, timeout=90)
 
     def open(self, url: str) -> None:
         self.driver.get(url)
@@ -88,8 +81,7 @@ def program(tmp_path: Path) -> Iterator[Program]:
 
 @pytest.fixture(scope="module")
 def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Chrome]:
-    browser, driver = shutil.which("chromium"), shutil.which("chromedriver")
-    assert browser and driver, "fix: tests/needs.sh chromium chromedriver"
+    browser, driver = need("chromium"), need("chromedriver")
     options = ChromeOptions()
     options.binary_location = browser
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
@@ -108,6 +100,7 @@ def tab(chromium: Chrome, program: Program) -> Iterator[Tab]:
     chromium.get("about:blank")
 
 
+@pytest.mark.invariant
 def test_a_read_only_browser(program: Program, tab: Tab) -> None:
     served, driver = Served(program), tab.driver
     driver.get(served.origin)
@@ -125,20 +118,20 @@ def test_a_read_only_browser(program: Program, tab: Tab) -> None:
     tab.type(f":exec touch {program.folder}/changed\n")
     tab.expect("not available in a read-only browser")
     tab.type("/alpha\n")
-    until(lambda: "bravo" not in tab.text() and "alpha" in tab.text(), tab.text)
+    until(lambda: "bravo" not in tab.text() and "alpha" in tab.text(), tab.text, timeout=90)
     assert not (program.folder / "changed").exists()
 
     for size in ((800, 500), (1500, 900)):
         before = len(tab.text())
         driver.set_window_size(*size)
-        until(lambda: len(tab.text()) != before)  # noqa: B023
-        until(lambda: re.search(r"\d\d:\d\d:\d\d ?\n(.*\n)+.*\? help.*\Z", tab.text()), tab.text)
+        until(lambda: len(tab.text()) != before, timeout=90)  # noqa: B023
+        until(lambda: re.search(r"\d\d:\d\d:\d\d ?\n(.*\n)+.*\? help.*\Z", tab.text()), tab.text, timeout=90)
 
     (dashboard,) = served.dashboards()
     for name in ("cmdline", "environ"):
         assert served.token.encode() not in Path(f"/proc/{dashboard}/{name}").read_bytes()
     driver.get("about:blank")
-    until(lambda: not served.dashboards())
+    until(lambda: not served.dashboards(), timeout=90)
     served.running.send(signal.SIGTERM)
     done = served.running.wait()
     assert (done.status, done.stdout, done.stderr.count("\n")) == (143, f"{served.url}\n", 1), done
@@ -160,7 +153,7 @@ def test_a_browser_that_may_change_nodes(program: Program, tab: Tab) -> None:
     done = served.running.wait()
     assert (done.status, done.stderr.strip().count("\n")) == (130, 0), done
     assert not Path(f"/proc/{dashboard}").exists()
-    until(tab.driver.find_element("id", "ended").is_displayed)
+    until(tab.driver.find_element("id", "ended").is_displayed, timeout=90)
 
 
 def test_a_dashboard_that_cannot_start_says_why(program: Program, tab: Tab) -> None:
@@ -168,14 +161,14 @@ def test_a_dashboard_that_cannot_start_says_why(program: Program, tab: Tab) -> N
     served = Served(program)
     tab.driver.get(served.url)
     tab.expect("unknown theme `plaid`")
-    until(lambda: b"unknown theme" in served.running.so_far())
+    until(lambda: b"unknown theme" in served.running.so_far(), timeout=90)
 
 
 def test_dashboards_end_when_the_server_is_killed(program: Program, tab: Tab) -> None:
     served = Served(program)
     tab.open(served.url)
     served.running.send(signal.SIGKILL)
-    until(lambda: not list(leftovers.of(program.folder)))
+    until(lambda: not list(leftovers.of(program.folder)), timeout=90)
 
 
 async def test_access_rules(tmp_path: Path) -> None:

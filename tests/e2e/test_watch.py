@@ -13,10 +13,11 @@ from gridtui import Fleet, sim
 from gridtui.events import MessageLogged
 from gridtui.jobs import JobId
 from gridtui.model import State
-from tests.receivers import HttpReceiver, wait_for
+from tests.receivers import HttpReceiver
+from tests.waiting import async_until, until
 
 from .program import Program
-from .terminal import MISSING, Terminal
+from .terminal import Terminal
 
 METRICS = {"cpu", "cpu.core", "mem", "disk", "load", "net.rx", "gpu.temp", "clock", "rtt", "loss"}
 
@@ -60,7 +61,7 @@ class Site:
 
     def watch(self):
         running = self.program.start("watch")
-        wait_for(lambda: b"monitoring" in running.so_far())
+        until(lambda: b"monitoring" in running.so_far(), timeout=60)
         return running
 
     def check(self, *words, **options):
@@ -73,7 +74,7 @@ class Site:
             done, answered = self.check(*words)
             return answered and done
 
-        return wait_for(attempt)
+        return until(attempt, timeout=60)
 
 
 @pytest.fixture
@@ -100,7 +101,7 @@ def test_check_gives_the_same_result_with_the_monitor(site):
     site.switch(site.names[-1:], False)
     site.program.run("silence", site.names[1])
     site.watch()
-    wait_for(lambda: site.count_connections() == 29)
+    until(lambda: site.count_connections() == 29, timeout=60)
     for words in ((), ("-w", "@web", "--warn", "cpu.core=200:"), ("-w", "state=down"), ("-w", "os=debian")):
         direct, answered = site.check("--json", "--direct", *words)
         assert not answered
@@ -137,10 +138,10 @@ def test_the_monitor_answers_only_for_its_own_inventory_and_settings(site):
     text = site.inventory.read_text()
     site.inventory.write_text(text + "\n[")
     assert site.check()[0].stdout.startswith("UNKNOWN: ")
-    wait_for(lambda: b"inventory not reloaded" in monitor.so_far())
+    until(lambda: b"inventory not reloaded" in monitor.so_far(), timeout=60)
     assert site.check()[0].stdout.startswith("UNKNOWN: ")
     monitor.send(signal.SIGHUP)
-    wait_for(lambda: b"\nnot reloaded: " in monitor.so_far())
+    until(lambda: b"\nnot reloaded: " in monitor.so_far(), timeout=60)
     assert monitor.so_far().count(b"monitoring 3 nodes") == 1
     site.inventory.write_text(text.replace(f"{site.names[0]}:", "renamed:"))
     assert '"renamed"' in site.check("--json")[0].stdout
@@ -158,6 +159,7 @@ def test_the_monitor_answers_only_for_its_own_inventory_and_settings(site):
     assert list(site.program.state.glob("gridtui/watch/*")) == []
 
 
+@pytest.mark.invariant
 def test_changes_are_printed_once_whoever_answers_and_a_fixed_host_key_counts_at_once(site):
     site.start_nodes(3)
     known_hosts = site.inventory.with_name("known_hosts")
@@ -168,7 +170,7 @@ def test_changes_are_printed_once_whoever_answers_and_a_fixed_host_key_counts_at
     assert site.ask("--changed").stdout == ""
     known_hosts.write_text("".join(lines))
     assert "resolved" in site.ask("--changed").stdout
-    wait_for(lambda: site.count_connections() == 3)
+    until(lambda: site.count_connections() == 3, timeout=60)
     monitor.send(signal.SIGTERM)
     assert monitor.wait().status == 0
     assert site.check("--changed")[0].stdout == ""
@@ -178,17 +180,17 @@ def test_the_monitor_scans_posture_for_check(site):
     site.program.inventory("all: {hosts: {here: {ansible_connection: local}}}")
     site.settings.write_text("[posture]\nevery = 1\n")
     site.watch()
-    wait_for(lambda: all("posture.score" in node["metrics"] for node in site.ask("--json").json["nodes"]))
+    until(lambda: all("posture.score" in node["metrics"] for node in site.ask("--json").json["nodes"]), timeout=60)
 
 
 def test_300_nodes_failing_at_once_cause_one_message(site):
     site.start_nodes(320)
     site.services.write_text(site.http.url)
     site.watch()
-    wait_for(lambda: site.count_connections() == 320, 120)
+    until(lambda: site.count_connections() == 320, timeout=120)
     assert site.ask().status == 0
     site.switch(site.names[:300], False)
-    wait_for(lambda: site.http.messages)
+    until(lambda: site.http.messages, timeout=60)
     assert site.ask("--changed").status in (0, 2)
     assert site.ask("--changed").status == 2
     (message,) = site.http.messages
@@ -242,10 +244,6 @@ def test_jobs_notify_once(site):
 
 
 async def test_a_fleet_uses_the_monitor_and_continues_without_it(site, monkeypatch):
-    async def until(condition):
-        async with asyncio.timeout(60):
-            while not condition():  # noqa: ASYNC110
-                await asyncio.sleep(0.05)
 
     site.start_nodes(4)
     monitor, first = site.watch(), site.names[0]
@@ -253,12 +251,12 @@ async def test_a_fleet_uses_the_monitor_and_continues_without_it(site, monkeypat
     monkeypatch.setenv("GRIDTUI_CONFIG", str(site.settings))
     await asyncio.to_thread(site.ask)
     async with Fleet.open([site.inventory]) as fleet:
-        await until(
+        await async_until(
             lambda: all(fleet.status(name).facts and len(fleet.history(name, "cpu")) > 1 for name in site.names)
         )
         dispatcher = asyncio.create_task(fleet.jobs.dispatch())  # as in the dashboard
         samples = len(fleet.history(first, "cpu"))
-        await until(lambda: len(fleet.history(first, "cpu")) > samples + 1)
+        await async_until(lambda: len(fleet.history(first, "cpu")) > samples + 1)
         assert (fleet.attached, site.count_connections()) == (True, 4)
         notices = [event.text for event in fleet.log() if isinstance(event, MessageLogged)]
         assert notices == ["using the background monitor"], "its lock on the history is no news"
@@ -269,16 +267,16 @@ async def test_a_fleet_uses_the_monitor_and_continues_without_it(site, monkeypat
         assert fleet.status(first).sample.parts["cpu"].cores
         assert fleet.status(first).trips.received
         site.switch([first], False)
-        await until(lambda: fleet.status(first).verdict.state is State.CRITICAL)
+        await async_until(lambda: fleet.status(first).verdict.state is State.CRITICAL)
         since = fleet.status(first).verdict.since
         monitor.send(signal.SIGKILL)
-        await until(lambda: not fleet.attached and fleet.status(first).reach.failed)
-        await until(lambda: all(fleet.status(name).reach.up for name in site.names[1:]))
+        await async_until(lambda: not fleet.attached and fleet.status(first).reach.failed)
+        await async_until(lambda: all(fleet.status(name).reach.up for name in site.names[1:]))
         assert fleet.status(first).verdict.since == since
         assert len(fleet.history(site.names[1], "cpu")) > 2
 
 
-@pytest.mark.skipif(bool(MISSING), reason=MISSING)
+@pytest.mark.needs("tmux")
 def test_the_dashboard_notifies_and_closing_the_terminal_ends_a_monitor(site):
     site.start_nodes(3)
     site.services.write_text(site.http.url)
@@ -286,12 +284,12 @@ def test_the_dashboard_notifies_and_closing_the_terminal_ends_a_monitor(site):
         terminal.run([sys.executable, "-m", "gridtui"])
         terminal.until(lambda: "3 up" in terminal.screen(), 60)
         site.switch(site.names[:1], False)
-        wait_for(lambda: site.http.messages)
+        until(lambda: site.http.messages, timeout=60)
         terminal.press("q")
         terminal.until(terminal.at_prompt, 60)
         terminal.run([sys.executable, "-m", "gridtui", "watch"])
         terminal.until(lambda: "CRITICAL" in terminal.screen() and "monitoring 3 nodes" in terminal.screen(), 60)
         site.switch(site.names[:1], True)
-        wait_for(lambda: len(site.http.messages) > 1)
-    wait_for(lambda: not site.count_connections())
+        until(lambda: len(site.http.messages) > 1, timeout=60)
+    until(lambda: not site.count_connections(), timeout=60)
     assert [title.split()[0] for title in site.http.titles] == ["CRITICAL", "RESOLVED"]

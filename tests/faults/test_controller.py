@@ -13,13 +13,13 @@ from gridtui.fleet import Fleet
 from gridtui.health import CONTROLLER
 from gridtui.model import State
 
-from ..ssh.openssh import MISSING, PROGRAM, Sshd
+from ..ssh.openssh import Sshd
 from ..unit.monitor.fleets import inventory_of, quick, watching
 from .namespace import Namespace
 
 pytestmark = [
     pytest.mark.timeout(120),
-    pytest.mark.skipif(PROGRAM is None, reason=MISSING),
+    pytest.mark.needs("sshd"),
     pytest.mark.skipif(os.geteuid() != 0, reason="a network namespace of its own needs root"),
 ]
 

@@ -11,7 +11,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 
 # Daemons live in sbin, which is not in the PATH of cron or of many users.
@@ -78,7 +78,6 @@ class Daemon:
         self._state = state
         self._record = state / "dockerd.json"
         self._log = state / "dockerd.log"
-        self._process: subprocess.Popen[bytes] | None = None
 
     @contextmanager
     def lock(self, name: str = "dockerd", *, shared: bool = False) -> Iterator[None]:
@@ -86,6 +85,19 @@ class Daemon:
         with (self._state / f"{name}.lock").open("a") as file:
             fcntl.flock(file, fcntl.LOCK_SH if shared else fcntl.LOCK_EX)
             yield
+
+    def keep(self) -> AbstractContextManager[None]:
+        """Keep `end_if_unused` from ending the daemon, although no container may be running."""
+        return self.lock("keep", shared=True)
+
+    def end_if_unused(self) -> bool:
+        """End the daemon as `end` does, unless it is kept or runs containers."""
+        with (self._state / "keep.lock").open("a") as file:
+            try:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                return False
+            return not (self.answers() and docker("ps", "--quiet").stdout.split()) and self.end()
 
     def answers(self) -> bool:
         """Whether a Docker daemon, ours or not, takes commands."""
@@ -104,22 +116,27 @@ class Daemon:
         if os.geteuid() != 0:
             raise LabError("no Docker daemon answers and only root may start one: start Docker, or use root")
         forwarding = _FORWARDING.read_text()
-        with self._log.open("wb") as log:
-            self._process = process = subprocess.Popen(
-                ["dockerd", "--bridge=none"],  # no docker0, which would stay; the lab makes networks of its own
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=subprocess.STDOUT,
-                start_new_session=True,
-                cwd="/",
-                env=ENV,
-            )
-        self._record.write_text(
-            json.dumps({"pid": process.pid, "started": _start_time(process.pid), "forwarding": forwarding})
+        # Not with `subprocess`, which warns if its child outlives this process.
+        pid = os.posix_spawnp(
+            "env",
+            [
+                "env",
+                "--chdir=/",
+                "dockerd",
+                "--bridge=none",
+            ],  # no docker0, which would stay; the lab makes its own networks
+            ENV,
+            file_actions=[
+                (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
+                (os.POSIX_SPAWN_OPEN, 1, self._log, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600),
+                (os.POSIX_SPAWN_DUP2, 1, 2),
+            ],
+            setsid=True,
         )
+        self._record.write_text(json.dumps({"pid": pid, "started": _start_time(pid), "forwarding": forwarding}))
         deadline = time.monotonic() + timeout
         while not self.answers():
-            if process.poll() is not None or time.monotonic() > deadline:
+            if not _start_time(pid) or time.monotonic() > deadline:
                 self.end()
                 raise LabError(f"dockerd did not come up: see {self._log}")
             time.sleep(0.2)
@@ -141,9 +158,8 @@ class Daemon:
             if time.monotonic() > deadline:
                 raise LabError(f"dockerd (process {pid}) did not end within {timeout:.0f} s: see {self._log}")
             time.sleep(0.1)
-        if self._process is not None:
-            self._process.wait()
-            self._process = None
+        with suppress(ChildProcessError):  # another process started it
+            os.waitpid(pid, os.WNOHANG)
         _remove_rules(record["forwarding"])
         return True
 

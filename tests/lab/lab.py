@@ -146,23 +146,19 @@ class Lab:
                 self._say(f"building the image {recipe.tag} (once)")
                 image.build(recipe)
 
-    def remake(self) -> None:
+    def remake(self, at_least: int = 1) -> None:
         """Replace all nodes with new ones, which is faster than undoing changes. Raises LabError."""
         nodes = self.nodes
         self._remove(nodes)
-        self.up(len(nodes))
+        self.up(max(at_least, len(nodes)))
 
     def down(self) -> None:
-        """Remove nodes, network and files, and end the daemon if it was ours. The image stays in Docker."""
+        """Remove nodes, network and files, and end the daemon if it is ours and unused. The image stays in Docker."""
+        if self.daemon.answers():
+            self._remove(self.nodes)
+            docker("network", "rm", NETWORK, check=False)
         with self.daemon.lock():
-            others: list[str] = []
-            if self.daemon.answers():
-                self._remove(self.nodes)
-                docker("network", "rm", NETWORK, check=False)
-                others = docker("ps", "--quiet").stdout.split()
-            if others:
-                self._say(f"dockerd is left running: {len(others)} containers that are not ours use it")
-            elif self.daemon.end():
+            if self.daemon.end_if_unused():
                 self._say("ended dockerd")
         for path in (self.inventory, self.key, self.key.with_suffix(".pub"), self.known_hosts, self.ssh_config):
             path.unlink(missing_ok=True)

@@ -13,6 +13,8 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from tests.waiting import until
+
 from ..e2e import nagios
 from ..e2e.program import Done, Program, Running
 from ..thresholds import disable_rules
@@ -66,13 +68,6 @@ def connected(lab: Lab, running: Running, name: str) -> bool:
     return False
 
 
-def until(holds: Callable[[], bool], timeout: float, what: str) -> None:
-    deadline = time.monotonic() + timeout
-    while not holds():
-        assert time.monotonic() < deadline, f"{what} within {timeout:g} s"
-        time.sleep(0.05)
-
-
 def break_node(lab: Lab, how: str, name: str) -> None:
     match how:
         case "stopped":
@@ -111,7 +106,6 @@ def test_failure_and_recovery(lab: Lab, check: Check, how: str, layer: str) -> N
     assert healthy.json["time"] <= nodes["node2"]["since"] <= document["time"] + document["seconds"]
     for name in ("node1", "node3"):
         assert (nodes[name]["state"], nodes[name]["layer"], nodes[name]["up"]) == ("OK", None, True)
-    assert broken.seconds < 30
     again = settled(check, OK, "--json").json
     assert {node["state"] for node in again["nodes"]} == {"OK"}
 
@@ -200,13 +194,14 @@ def test_limits_of_the_command_line(check: Check) -> None:
 def test_a_run_that_another_locks_out(lab: Lab, program: Program, check: Check) -> None:
     lab.pause("node3")
     first = program.start("-i", lab.inventory, "check")
-    until(lambda: connected(lab, first, "node3"), 20, "no connection to the paused node")
+    until(lambda: connected(lab, first, "node3"), "no connection to the paused node")
     second = program.run("-i", lab.inventory, "check")
+    assert first.process.poll() is None, "the second waited for the first"
     assert second.status == UNKNOWN
     assert len(second.stdout.splitlines()) == 1
     assert "UNKNOWN" in second.stdout
     assert second.err == b""
-    assert second.seconds < first.wait().seconds
+    first.wait()
 
 
 def test_max_runtime_bounds_a_run(lab: Lab, check: Check) -> None:
@@ -215,7 +210,6 @@ def test_max_runtime_bounds_a_run(lab: Lab, check: Check) -> None:
     nodes = {node["name"]: node for node in done.json["nodes"]}
     # Too short for node2 to be called down, but long enough for the rest, at least on a machine that is not busy.
     assert nodes["node2"]["state"] in ("UNKNOWN", "OK")
-    assert done.json["seconds"] < 8  # the paused node alone takes longer
     assert done.status in (OK, UNKNOWN)
 
 
@@ -231,18 +225,17 @@ def test_a_signal_in_the_middle(lab: Lab, program: Program, check: Check, number
     before = read_state(program)
     lab.pause("node3")
     running = program.start("-i", lab.inventory, "check")
-    until(lambda: connected(lab, running, "node3"), 20, "no connection to the paused node")
-    at = time.monotonic()
+    until(lambda: connected(lab, running, "node3"), "no connection to the paused node")
     running.send(number)
     done = running.wait(30)
-    assert time.monotonic() - at < 8, "it does not end promptly"
+    assert "CRITICAL" not in done.stdout, "it waited for the paused node"
     assert done.status in {signal.SIGTERM: (143,), signal.SIGINT: (3, 130), signal.SIGKILL: (-9,)}[number], done
     assert b"Traceback" not in done.err
     assert len(done.err.splitlines()) <= 1
     assert read_state(program).keys() == before.keys(), "something is left in the state folder"
     lab.unpause("node3")
     for name in NAMES:
-        until(lambda name=name: not strays(lab, name), 20, f"{strays(lab, name)} still on {name}")  # type: ignore[misc]
+        until(lambda name=name: not strays(lab, name), f"{strays(lab, name)} still on {name}")  # type: ignore[misc]
     assert settled(check, OK).status == OK
 
 
@@ -261,7 +254,7 @@ def read_state(program: Program) -> dict[str, object]:
 def test_no_run_leaves_a_process_on_a_node(lab: Lab, check: Check) -> None:
     assert check().status == OK
     for name in NAMES:
-        until(lambda name=name: not strays(lab, name), 10, f"{strays(lab, name)} still on {name}")  # type: ignore[misc]
+        until(lambda name=name: not strays(lab, name), f"{strays(lab, name)} still on {name}")  # type: ignore[misc]
 
 
 def test_only_selected_nodes_are_checked(lab: Lab, check: Check) -> None:

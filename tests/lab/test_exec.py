@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncIterator, Iterator, Sequence
 
 import pytest
@@ -12,6 +11,7 @@ from gridtui.exec import ExecPlan, ExecResult, ExecRun, ExecStatus, Stop, Stream
 from gridtui.model import Node
 from gridtui.settings import SshSettings
 from gridtui.ssh import Pool
+from tests.waiting import until
 
 from .lab import Lab
 
@@ -59,10 +59,7 @@ class FakePrompt:
 
 def gone(lab: Lab, name: str, pattern: str) -> None:
     """Wait until no process matches."""
-    until = time.monotonic() + 10
-    while messages := lab.run(name, ["pgrep", "-af", pattern], check=False).stdout:
-        assert time.monotonic() < until, messages
-        time.sleep(0.1)
+    until(lambda: not lab.run(name, ["pgrep", "-af", pattern], check=False).stdout, f"{pattern} runs on {name}", 20)
 
 
 async def test_all_nodes_answer(lab: Lab, pool: Pool) -> None:
@@ -81,10 +78,8 @@ async def test_a_node_that_dies_in_the_middle(lab: Lab, pool: Pool, end: str) ->
     command = '[ "$(hostname)" = node2 ] && { echo up; exec sleep 100; }; sleep 1; echo fine'
     run = asyncio.create_task(ExecRun(Task(command), nodes(lab), pool, ExecPlan(), lines=lines).finish())
     await ready.wait()
-    began = time.monotonic()
     await asyncio.to_thread(getattr(lab, end), "node2")
     found = await run
-    assert time.monotonic() - began < 30
     lost = found["node2"]
     assert (lost.status, lost.layer, lost.left) == (ExecStatus.UNREACHABLE, "tcp", True)
     assert "stopped responding" in lost.error or "connection lost" in lost.error

@@ -6,8 +6,7 @@ import asyncio
 import os
 import random
 import signal
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,15 +18,16 @@ from gridtui.playbooks import guard
 from gridtui.playbooks.guard import GuardAccess, GuardVerdict
 from gridtui.settings import SshSettings
 from gridtui.ssh import Pool
+from tests.waiting import until
 
-from ..e2e.program import Program, Running
+from ..e2e.program import Program
 from . import guards
 from .docker import docker
 from .guards import GUARD, RuleSet
 from .lab import FIRST, NETWORK, SUBNET, Lab
 from .plays import play
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.invariant, pytest.mark.timeout(300)]
 
 NAMES = ("node1", "node2", "node3")
 NOBODY = ["192.0.2.1"]
@@ -47,14 +47,6 @@ def rules(lab: Lab, name: str) -> str:
 def states(lab: Lab, name: str) -> list[str]:
     """PLAYBOOK STATE of each change."""
     return [" ".join(line.split()[1:3]) for line in sh(lab, name, f"{GUARD} status").splitlines()]
-
-
-def until(true: Callable[[], bool], what: str, running: Running | None = None) -> None:
-    """Wait for a condition. On timeout, show the output of `running`."""
-    end = time.monotonic() + LATE
-    while not true():
-        assert time.monotonic() < end, f"not within {LATE:g} s: {what}; {running.so_far() if running else b''!r}"
-        time.sleep(0.1)
 
 
 @pytest.fixture(autouse=True)
@@ -129,12 +121,12 @@ def test_nodes_roll_back_if_the_controller_is_killed(lab: Lab, program: Program)
     loaded = f"test -f {GUARD} -a -f /etc/gridtui/firewall.nft && echo yes"
     until(
         lambda: "table inet gridtui" in rules(lab, "node1") and "yes" in sh(lab, "node1", loaded, check=False),
-        "the firewall",
-        running,
+        running.so_far,
+        LATE,
     )
     os.killpg(running.pid, signal.SIGKILL)
     assert states(lab, "node1") == ["firewall armed"], running.so_far()
-    until(lambda: states(lab, "node1") == ["firewall rolled-back"], "the rollback")
+    until(lambda: states(lab, "node1") == ["firewall rolled-back"], "the rollback", LATE)
     assert rules(lab, "node1") == before
 
 
@@ -143,7 +135,7 @@ def test_a_power_cut_within_the_window_rolls_back_at_boot(lab: Lab) -> None:
     assert states(lab, "node2") == ["firewall armed"]
     lab.stop("node2")
     lab.start("node2")
-    until(lambda: states(lab, "node2") == ["firewall rolled-back"], "the rollback at boot")
+    until(lambda: states(lab, "node2") == ["firewall rolled-back"], "the rollback at boot", LATE)
     assert "gridtui" not in rules(lab, "node2")
     assert lab.ssh("node2", "echo well").strip() == "well"
     assert "gridtui-guard" not in sh(lab, "node2", "find /etc/systemd")
@@ -221,7 +213,7 @@ def plain(lab: Lab, tmp_path: Path) -> Iterator[tuple[Plain, Path]]:
             key = machine.sh("cat /etc/ssh/ssh_host_ed25519_key.pub", check=False)
             return bool(key) and bool(machine.sh("pidof sshd", check=False))
 
-        until(keys, "sshd")
+        until(keys, "sshd", LATE)
         machine.sh(f"umask 077; echo '{public.strip()}' > /root/.ssh/authorized_keys")
         known, inventory = tmp_path / "known_hosts", tmp_path / "plain.yaml"
         known.write_text(f"{machine.address} {' '.join(key.split()[:2])}\n")

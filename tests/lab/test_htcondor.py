@@ -20,6 +20,7 @@ from gridtui.jobs.engines.htcondor import HtcondorEngine
 from gridtui.jobs.model import Cause, Hours, Idle, Input, Needs, Phase, Sandbox
 from gridtui.settings import JobSettings, Settings
 from tests.contract.engines import LONG, QUEUE, Bench, ClusterContract, watched
+from tests.waiting import async_until, until
 
 from . import image
 
@@ -62,7 +63,7 @@ class CondorPool:
         return "".join(self.lab.run(name, ["sh", "-c", script], check=False).stdout for name in names or NAMES)
 
     def until(self, script, *names):
-        wait_until(lambda: self.run(script, *names))
+        until(lambda: self.run(script, *names), timeout=PATIENCE)
 
     @contextmanager
     def dispatcher(self):
@@ -73,19 +74,11 @@ class CondorPool:
                 process.kill()
 
 
-def wait_until(condition):
-    deadline = time.monotonic() + PATIENCE
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.5)
-
-
 async def wait_for_reason(engine, order, text):
-    deadline = time.monotonic() + PATIENCE
-    while not (report := await engine.poll(order.key)) or text not in report.why:
-        assert time.monotonic() < deadline, report
-        await asyncio.sleep(1)
-    return report
+    async def find():
+        return (report := await engine.poll(order.key)) and text in report.why and report
+
+    return await async_until(find, text, PATIENCE)
 
 
 @pytest.fixture(scope="module")
@@ -216,6 +209,7 @@ class TestHtcondor(ClusterContract):
             await engine.engine.drain("node3", False, "")
 
 
+@pytest.mark.invariant
 def test_200_jobs_run_once_despite_a_killed_dispatcher_and_a_restarted_head(pool):
     pool.gridtui("job", "drain", "node1")
     command = f"cd {SCRATCH}; echo $GRIDTUI_INDEX >>ran; until [ -e go ]; do sleep 0.5; done; echo done $GRIDTUI_INDEX"
@@ -223,7 +217,7 @@ def test_200_jobs_run_once_despite_a_killed_dispatcher_and_a_restarted_head(pool
     with pool.dispatcher():
         pool.until("condor_q -allusers -constraint 'JobStatus == 1' -af ProcId", "node1")
     with pool.dispatcher():
-        wait_until(lambda: len(pool.run(f"cat {SCRATCH}/ran").split()) == 2 * SLOTS)
+        until(lambda: len(pool.run(f"cat {SCRATCH}/ran").split()) == 2 * SLOTS, timeout=PATIENCE)
         assert "jobs are running" in pool.play("--undo", "-w", "node2", succeeds=False)
         pool.run("systemctl stop condor", "node1")
         pool.run(f"touch {SCRATCH}/go")

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
+
+from tests.waiting import until
 
 from ..e2e.program import Program
 from ..thresholds import disable_rules
@@ -49,12 +50,6 @@ class Node1:
     def report(self) -> dict[str, str]:
         self.sh("systemctl start gridtui-ids.service")
         return dict(line.split("=", 1) for line in self.sh("cat /var/lib/gridtui/ids/status").splitlines())
-
-    def until(self, holds: Callable[[], bool], seconds: float, what: str) -> None:
-        deadline = time.monotonic() + seconds
-        while not holds():
-            assert time.monotonic() < deadline, f"{what} within {seconds:g} s"
-            time.sleep(0.3)
 
 
 @pytest.fixture(scope="module")
@@ -117,7 +112,7 @@ def test_failed_logins_cause_a_ban_that_check_reports(node: Node1, check: Callab
         with pytest.raises(Exception, match="255"):
             node.lab.ssh("node1", "true", user="nobody-here")
     attack(node, 5, attacker)
-    node.until(lambda: attacker in node.sh("fail2ban-client banned"), 30, "no ban")
+    until(lambda: attacker in node.sh("fail2ban-client banned"), "no ban")
     assert f"'{controller}'" not in node.sh("fail2ban-client banned")
     assert attacker in node.sh("nft list table inet gridtui-bans")
     # All traffic of the banned address is dropped; others are unaffected.

@@ -14,6 +14,8 @@ from gridtui.jobs import JobId, JobState, Spec
 from .lab import Lab
 from .test_jobs import EFFECTS, GO, NAMES, PLAIN, dispatched
 
+pytestmark = pytest.mark.invariant
+
 LOST_AFTER = 10.0
 
 

@@ -13,6 +13,7 @@ from gridtui.jobs import JobId, JobState, Spec
 from .lab import Lab
 
 
+@pytest.mark.invariant
 @pytest.mark.timeout(120)
 async def test_no_result_is_lost(lab: Lab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))

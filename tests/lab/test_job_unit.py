@@ -8,12 +8,13 @@ import json
 import subprocess
 import sys
 import tarfile
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
+
+from tests.waiting import until
 
 from .lab import Lab
 
@@ -51,7 +52,9 @@ def controller(lab: Lab) -> Iterator[Callable[..., str]]:
         return lab.run(NODE, ["sh", "-c", ENV + text], check=check).stdout
 
     try:
-        _until(lambda: "running" in shell("systemctl --user is-system-running", check=False), "no user manager")
+        until(
+            lambda: "running" in shell("systemctl --user is-system-running", check=False), "no user manager", timeout=60
+        )
         shell("printf 'all: {hosts: {me: {ansible_connection: local, gridtui_slots: 4}}}\\n' > unit.yaml")
         yield shell
     finally:
@@ -73,13 +76,6 @@ def _install(lab: Lab, packages=NEEDED) -> None:
     subprocess.run(words, input=buffer.getvalue(), check=True, capture_output=True, timeout=60)
 
 
-def _until(holds: Callable[[], bool], what: str, seconds: float = 60) -> None:
-    deadline = time.monotonic() + seconds
-    while not holds():
-        assert time.monotonic() < deadline, what
-        time.sleep(0.2)
-
-
 def test_the_unit_dispatches_restarts_and_is_removed(controller: Callable[..., str]) -> None:
     def job(words: str) -> Any:
         return json.loads(controller(f"python3 -m gridtui -i unit.yaml job {words} --json"))
@@ -93,18 +89,18 @@ def test_the_unit_dispatches_restarts_and_is_removed(controller: Callable[..., s
     controller("python3 -m gridtui -i unit.yaml job dispatch --install-unit")
     assert controller("systemctl --user is-enabled gridtui-jobs") == "enabled\n"
     first = main_pid()
-    _until(lambda: bool(job("nodes")["dispatcher"]), "the unit does not dispatch")
+    until(lambda: bool(job("nodes")["dispatcher"]), "the unit does not dispatch", timeout=60)
     assert job("nodes")["dispatcher"]["pid"] == first
     controller(
         "python3 -m gridtui job submit --sandbox plain -- 'while [ ! -e /root/gate ]; do sleep 0.1; done; echo went on'"
     )
-    _until(lambda: state(1) == "running", "the job does not run")
+    until(lambda: state(1) == "running", "the job does not run", timeout=60)
 
     # Killed: systemd starts it again, and the job has not noticed.
     controller(f"kill -9 {first}")
     controller("touch gate")
-    _until(lambda: main_pid() not in (0, first), "systemd does not start it again")
-    _until(lambda: state(1) == "succeeded", "the job's end is not taken in")
+    until(lambda: main_pid() not in (0, first), "systemd does not start it again", timeout=60)
+    until(lambda: state(1) == "succeeded", "the job's end is not taken in", timeout=60)
     assert [one["attempt"] for one in job("show 1")["attempts"]] == [1]
     assert controller("python3 -m gridtui -i unit.yaml job logs 1") == "went on\n"
 
@@ -112,7 +108,7 @@ def test_the_unit_dispatches_restarts_and_is_removed(controller: Callable[..., s
     controller(
         "rm gate; python3 -m gridtui job submit --sandbox plain -- 'while [ ! -e /root/gate ]; do sleep 0.1; done; echo on'"
     )
-    _until(lambda: state(2) == "running", "the second job does not run")
+    until(lambda: state(2) == "running", "the second job does not run", timeout=60)
     controller("python3 -m gridtui job dispatch --remove-unit")
     assert "gridtui-jobs" not in controller("systemctl --user list-unit-files --no-pager; ls .config/systemd/user")
     assert job("nodes")["dispatcher"] is None and state(2) == "running"

@@ -22,6 +22,7 @@ from gridtui.fanout import Stop
 from gridtui.jobs import JobId, Jobs, JobState, Sandbox, SandboxLevel, Spec
 from gridtui.jobs.model import ENDED, Input
 from gridtui.settings import Settings
+from tests.waiting import async_until
 
 from .lab import Lab
 from .test_updates import Firmware
@@ -67,10 +68,8 @@ class Grid:
         return self.jobs.show(JobId(number)).job.attempt == times
 
     async def until(self, condition: Callable[[], object], seconds: float = 50.0) -> None:
-        async with asyncio.timeout(seconds):
-            while not condition():
-                assert not self.dispatching.done(), self.dispatching
-                await asyncio.sleep(0.05)
+        await async_until(lambda: condition() or self.dispatching.done(), timeout=seconds)
+        assert not self.dispatching.done() or condition(), self.dispatching
 
     async def ready(self) -> None:
         """All nodes have greeted, and take jobs."""
@@ -292,6 +291,7 @@ async def test_a_rolling_reboot_lets_jobs_end_first(lab: Lab, inventory: list[Pa
         assert not any(one.drained for one in grid.jobs.node_restrictions().values())
 
 
+@pytest.mark.invariant
 @pytest.mark.timeout(300)
 def test_the_dispatcher_is_killed_at_random_points_of_200_jobs(lab: Lab, inventory: list[Path], tmp_path: Path) -> None:
     """Each succeeds exactly once: what they leave on the nodes is counted."""

@@ -20,7 +20,9 @@ from gridtui.jobs.engines.wrapper import build_wrapper
 from gridtui.jobs.model import AttemptKey, Input, JobId, JobState, Mount, Needs, Order, Sandbox, Spec
 from gridtui.settings import JobSettings, KubernetesSettings, Settings
 from tests.contract.engines import HOSTILE, QUEUE
-from tests.contract.kubernetes import RealKubernetesContract, await_reason, eventually, temporary_namespace
+from tests.contract.kubernetes import RealKubernetesContract, await_reason, temporary_namespace
+from tests.programs import need
+from tests.waiting import async_until
 
 from . import image
 from .docker import call, docker
@@ -45,8 +47,7 @@ def node(lab):
 
 @pytest.fixture(scope="module")
 def kubeconfig(lab, node, tmp_path_factory):
-    if not shutil.which("micromamba"):
-        pytest.skip("micromamba is not installed; it gets Kubernetes from conda-forge")
+    need("micromamba")  # it gets Kubernetes from conda-forge
     folder = tmp_path_factory.mktemp("kubernetes")
     packages = ["etcd", *(f"kubernetes-{part}={VERSION}" for part in ("server", "node", "client"))]
     call(["micromamba", "create", "-qy", "-p", str(folder / "env"), "-c", "conda-forge", *packages], timeout=900)
@@ -137,7 +138,7 @@ class TestLabCluster(RealKubernetesContract):
         async with Fleet.open([lab.inventory], settings=Settings(jobs=jobs)) as fleet:
             number = await fleet.submit(spec, array=range(6))
             waiting = asyncio.create_task(fleet.jobs.wait())
-            await eventually(is_running)
+            await async_until(is_running, timeout=300)
             lab.run("node1", ["sh", "-c", "systemctl kill -s KILL kube-apiserver; touch /srv/runs/go"])
             assert [(job.state, job.attempt) for job in await waiting] == [(JobState.SUCCEEDED, 1)] * 6
             assert [one.error for one in await fleet.jobs.fetch([JobId(number)])] == [None] * 6

@@ -7,7 +7,7 @@ import pytest
 from .lab import Lab
 from .plays import play
 
-pytestmark = pytest.mark.timeout(180)
+pytestmark = [pytest.mark.invariant, pytest.mark.timeout(180)]
 
 WINDOW = 1
 """Seconds: over before the tasks between arming and taking effect are done, on a slow link."""

@@ -67,6 +67,7 @@ async def test_missing_permission_is_named(lab: Lab, tmp_path: Path, rule: str, 
     assert (log.texts, sorted(log.messages)) == (["open"], [DENIED, "permission denied: /root/*.log"])
 
 
+@pytest.mark.invariant
 async def test_a_reboot_loses_and_repeats_nothing(lab: Lab, tmp_path: Path) -> None:
     sh(lab, "mkdir -p /var/log/journal; journalctl --flush")
     write(lab, "boot", "old")

@@ -5,13 +5,16 @@ from __future__ import annotations
 import json
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
 
+from tests.waiting import until
+
+from .docker import call
 from .lab import Lab
 from .plays import Played, play
 
@@ -178,7 +181,8 @@ def test_the_mesh_survives_a_reboot(mesh: Mesh) -> None:
     # wireguard-go is restarted if it dies.
     if mesh.lab.run("node2", ["systemctl", "-q", "is-active", "gridtui-mesh-go"], check=False).returncode == 0:
         mesh.sh("node2", "systemctl kill -s KILL gridtui-mesh-go")
-        until(lambda: mesh.reaches("node1", mesh.addresses("node2")[0]), 30)
+        until(lambda: mesh.sh("node2", "ip -o address show dev gridtui0 scope global", check=False))
+        until(lambda: mesh.reaches("node1", mesh.addresses("node2")[0]))
 
 
 def test_a_node_behind_nat_is_reached_through_the_relay(mesh: Mesh) -> None:
@@ -213,6 +217,7 @@ NFT""",
         mesh.sh("node3", "nft delete table inet natted")
 
 
+@pytest.mark.invariant
 def test_a_mesh_that_locks_out_is_rolled_back(mesh: Mesh) -> None:
     """A network that the controller itself is in: the node's answers would go into the tunnel."""
     controller = mesh.lab.node("node2").address.rsplit(".", 1)[0] + ".0/29"
@@ -222,9 +227,10 @@ def test_a_mesh_that_locks_out_is_rolled_back(mesh: Mesh) -> None:
         mesh_keys_file=str(mesh.folder / "copy.json"),
     )  # fmt: skip
     assert sum(played.failed.values()) >= 1
-    until(lambda: mesh.lab.ssh("node2", "echo back", timeout=10).strip() == "back", 90)
-    until(lambda: mesh.sh("node2", "cat /etc/gridtui/mesh/settings") == before, 60)
-    assert "rolled-back" in mesh.sh("node2", "/var/lib/gridtui/guard status").splitlines()[-1]
+    until(lambda: mesh.sh("node2", "cat /etc/gridtui/mesh/settings", check=False) == before, timeout=150)
+    login = ["ssh", "-F", str(mesh.lab.ssh_config), "node2", "echo back"]
+    until(lambda: call(login, check=False).stdout == "back\n", timeout=90)
+    until(lambda: "rolled-back" in mesh.sh("node2", "/var/lib/gridtui/guard status").splitlines()[-1])
     assert mesh.reaches("node2", mesh.addresses("node1")[0], 10)
 
 
@@ -236,16 +242,3 @@ def test_undo_leaves_nothing(mesh: Mesh) -> None:
         assert set(mesh.sh(name, BEFORE).splitlines()) == set(mesh.before[name].splitlines())
     again = mesh.play(gridtui_undo=True)
     assert again.changed == dict.fromkeys(NAMES, 0), again.output
-
-
-def until(holds: Callable[[], bool], seconds: float) -> None:
-    deadline = time.monotonic() + seconds
-    while True:
-        try:
-            if holds():
-                return
-        except Exception:
-            if time.monotonic() > deadline:
-                raise
-        assert time.monotonic() < deadline
-        time.sleep(0.5)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import time
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
@@ -18,6 +17,7 @@ from gridtui.fleet import Fleet
 from gridtui.probes import Process
 from gridtui.settings import GuardSettings, PostureSettings, Settings
 from gridtui.store.files import ensure_state_dir
+from tests.waiting import async_until
 
 from .lab import Lab
 
@@ -73,14 +73,12 @@ async def fleet(doomed: Lab, tmp_path: Path) -> AsyncIterator[Fleet]:
 
 
 async def test_a_failed_unit_is_found_and_its_journal_is_read(fleet: Fleet) -> None:
-    deadline = time.monotonic() + 60
-    while UNIT not in [unit.name for unit in fleet.status("root").sample.parts["units"]]:  # type: ignore[union-attr]
-        assert time.monotonic() < deadline
-        await asyncio.sleep(0.2)
-    # A unit's output may reach the journal shortly after the unit has ended.
-    while not any("[b]boom[/]" in line for line in (await fleet.journal("root", UNIT)).lines):
-        assert time.monotonic() < deadline
-        await asyncio.sleep(0.2)
+    await async_until(lambda: UNIT in [unit.name for unit in fleet.status("root").sample.parts["units"]], timeout=60)
+
+    async def is_logged() -> bool:
+        return any("[b]boom[/]" in line for line in (await fleet.journal("root", UNIT)).lines)
+
+    await async_until(is_logged)  # a unit's output may reach the journal after the unit has ended
     for name in ("root", "user"):  # the user through `sudo -n`
         journal = await fleet.journal(name, UNIT)
         assert journal.error == ""
@@ -118,10 +116,11 @@ async def test_signalling_another_users_process_needs_sudo(fleet: Fleet, doomed:
     assert (stopped.state, stopped.started, stopped.ours) == ("T", process.started, True)
     assert (await fleet.signal("user", process, "CONT", sudo=True)).fate is SignalStatus.SENT
     assert (await fleet.signal("user", process, "KILL", sudo=True)).fate is SignalStatus.SENT
-    deadline = time.monotonic() + 20
-    while (await fleet.signal("user", process, "TERM", sudo=True)).fate is not SignalStatus.GONE:
-        assert time.monotonic() < deadline
-        await asyncio.sleep(0.1)
+
+    async def is_gone() -> bool:
+        return (await fleet.signal("user", process, "TERM", sudo=True)).fate is SignalStatus.GONE
+
+    await async_until(is_gone)
     notes = [event.text for event in fleet.log() if isinstance(event, MessageLogged)]
     assert f"SIGKILL to {process.pid} sleep of root through sudo: sent" in notes
     assert f"SIGTERM to {process.pid} sleep of root: not sent: permission denied" in notes
@@ -210,6 +209,7 @@ async def test_changes_without_the_intended_effect_are_errors(fleet: Fleet) -> N
     assert result.error.startswith(f"Job for {UNIT} failed")
 
 
+@pytest.mark.invariant
 async def test_services_are_read_but_not_changed_in_read_only_mode(doomed: Lab, tmp_path: Path) -> None:
     async with over(doomed, tmp_path, Settings(guard=GuardSettings(read_only=True))) as fleet:
         ssh = await (await watched(fleet)).services.show("user", "sshd")

@@ -5,10 +5,11 @@ Ann owns node1 and node2, Bob node3 and Cy node4. node3 computes wrong results, 
 
 import base64
 import json
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+
+from tests.waiting import until
 
 from .. import tpm
 from ..e2e.program import Program
@@ -22,14 +23,6 @@ pytestmark = pytest.mark.timeout(200)
 
 def sh(lab, node, script, **options):
     return lab.run(node, ["sh", "-ec", script], **{"timeout": 300, **options}).stdout
-
-
-def until(check, seconds=90):
-    deadline = time.monotonic() + seconds
-    while not (found := check()):
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.5)
-    return found
 
 
 def boot(lab, node, events):
@@ -83,7 +76,7 @@ def test_members_appear_fail_return_and_leave(lab, program):
     run(program, "playbook", "run", "gossip", "-w", "node[1-3]")
     assert members(program) == dict.fromkeys(["node1", "node2", "node3"], "alive")
     run(program, "playbook", "run", "gossip", "-w", "node4")  # gets the key from nodes outside the selection
-    until(lambda: members(program) == dict.fromkeys(OWNERS, "alive"))
+    until(lambda: members(program) == dict.fromkeys(OWNERS, "alive"), timeout=90)
     assert sh(lab, "node4", "serf info | grep encrypted; stat -c %a /etc/serf/gridtui.json").split()[2:] == [
         "true",
         "600",
@@ -96,11 +89,11 @@ def test_members_appear_fail_return_and_leave(lab, program):
     assert [one["stdout"] for one in found.json["results"]] == ["node4\n"]
 
     lab.pause("node4")
-    until(lambda: members(program)["node4"] == "failed")
+    until(lambda: members(program)["node4"] == "failed", timeout=90)
     lab.unpause("node4")
-    until(lambda: members(program)["node4"] == "alive")
+    until(lambda: members(program)["node4"] == "alive", timeout=90)
     lab.pause("node1")  # another known member answers
-    until(lambda: members(program)["node1"] == "failed")
+    until(lambda: members(program)["node1"] == "failed", timeout=90)
     lab.unpause("node1")
 
     sh(
@@ -109,7 +102,7 @@ def test_members_appear_fail_return_and_leave(lab, program):
         """serf tags -set 'site={{ lookup("pipe", "id") }}' -set attested=true -set ssh_host=-oProxyCommand=id""",
     )
     run(program, "playbook", "run", "gossip", "--undo", "-w", "node2")
-    until(lambda: "node2" not in members(program))
+    until(lambda: "node2" not in members(program), timeout=90)
     shown = run(program, "inventory", "show", "node3", inventory=("mine.yaml", "serf:node1")).stdout
     assert lab.node("node3").address in shown and not any(word in shown for word in ("lookup", "attested", "Proxy"))
     assert sh(lab, "node2", "ls /etc/serf /usr/bin/serf 2>/dev/null || :") == ""
@@ -147,7 +140,9 @@ def test_wrong_results_lead_to_quarantine_while_a_node_is_away(lab, program):
     run(program, "job", "submit", *words, "--", 'expr "$GRIDTUI_INDEX" "*" "$GRIDTUI_INDEX" >square')
     waiting = program.start("-i", "inventory.yaml", "job", "wait", "2")
     reasons = lambda: [job["why"] for job in run(program, "job", "list", "--json", "--elements", "2").json["jobs"]]  # noqa: E731
-    until(lambda: sum("node3" in (why or "") and "," in why for why in reasons()) == 8)  # Ann and Bob disagree
+    until(
+        lambda: sum("node3" in (why or "") and "," in why for why in reasons()) == 8, timeout=90
+    )  # Ann and Bob disagree
     assert not (program.folder / "out").exists()
     lab.unpause("node4")
     done = waiting.wait()
@@ -185,7 +180,9 @@ def test_the_node_enforces_its_owners_policy(lab, program):
     run(program, "job", "submit", "--wait", "--where", "node4", "--cpus", "0.5", "--", "TOKEN=hunter2 uname")
     # A guest who does not use gridtui gets no more.
     lab.ssh("node4", "for i in 1 2; do setsid sha256sum /dev/zero </dev/null >/dev/null 2>&1 & done", user="grid")
-    log = until(lambda: (text := sh(lab, "node4", "gridtui-policy log")).count("grid: runs sha256sum") == 2 and text)
+    log = until(
+        lambda: (text := sh(lab, "node4", "gridtui-policy log")).count("grid: runs sha256sum") == 2 and text, timeout=90
+    )
     assert "started: TOKEN=*** uname" in log and "hunter2" not in log
     assert sum(map(float, sh(lab, "node4", "ps -C sha256sum -o pcpu=").split())) < 70
     sh(
@@ -193,7 +190,7 @@ def test_the_node_enforces_its_owners_policy(lab, program):
         "node4",
         "systemd-run --quiet --uid=grid --unit=stray sleep 1000; echo 'hours = never' >>/etc/gridtui/policy",
     )
-    until(lambda: not sh(lab, "node4", "pgrep -U grid -f 'sha256sum|sleep 1000' || :"))
+    until(lambda: not sh(lab, "node4", "pgrep -U grid -f 'sha256sum|sleep 1000' || :"), timeout=90)
     number = run(program, "job", "submit", "--where", "node4", "--cpus", "0.5", "--", "true").stdout.split()[0]
     assert (
         "no jobs at this time; policy: 0.5 cpus, 1.0 GB, 1 h per job, hours never"

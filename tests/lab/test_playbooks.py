@@ -5,12 +5,13 @@ from __future__ import annotations
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from gridtui.playbooks import supervisor
+from tests.waiting import until
 
 from ..e2e.program import Program, Running
 from .lab import Lab
@@ -79,20 +80,13 @@ def write(tmp_path: Path, text: str) -> Path:
     return path
 
 
-def until(holds: Callable[[], object], seconds: float, what: Callable[[], object]) -> None:
-    deadline = time.monotonic() + seconds
-    while not holds():
-        assert time.monotonic() < deadline, what()
-        time.sleep(0.1)
-
-
 def begun(lab: Lab, running: Running, *names: str) -> None:
     """Return when the long task runs on the nodes."""
     for name in names:
         until(
-            lambda name=name: lab.run(name, ["pgrep", "-f", "^sleep 987"], check=False).returncode == 0,  # type: ignore[misc]
-            60,
+            lambda name=name: lab.run(name, ["pgrep", "-f", "^sleep 987"], check=False).returncode == 0,
             running.so_far,
+            timeout=60,
         )
 
 
@@ -217,12 +211,13 @@ def test_a_killed_controller_leaves_no_process(lab: Lab, program: Program, tmp_p
     assert len(children) > 3
     running.process.kill()
     running.process.wait()
-    until(lambda: not [pid for pid in children if Path(f"/proc/{pid}").exists()], 10, lambda: children)
-    until(lambda: not list(program.folder.rglob("play-gridtui-*")), 5, running.so_far)
+    until(lambda: not [pid for pid in children if Path(f"/proc/{pid}").exists()], lambda: children)
+    until(lambda: not list(program.folder.rglob("play-gridtui-*")), running.so_far)
     (run,) = program.run("playbook", "runs", "--json").json["runs"]
     assert run["outcomes"] is None
 
 
+@pytest.mark.invariant
 def test_the_guard_confirms_rolls_back_and_stops_the_run(lab: Lab, program: Program, tmp_path: Path) -> None:
     play = write(tmp_path, GUARDED)
     (tmp_path / "roles").symlink_to(Path(__file__).parents[2] / "playbooks" / "roles")

@@ -19,6 +19,7 @@ from gridtui.model import Cost
 from gridtui.monitor import Examination
 from gridtui.probes.units import Unit
 from gridtui.settings import Intervals, Settings
+from tests.waiting import until
 
 from ..e2e.program import Program
 from .lab import Lab
@@ -147,7 +148,6 @@ async def test_cpu_matches_proc_stat(lab: Lab) -> None:
     first = (await fleet.examine("node1"))["node1"]
     assert first and first.counters
     before = await asyncio.to_thread(stat)
-    began = time.monotonic()
     # A share of a period is as exact as the period is long.
     await asyncio.sleep(3)
     after = await asyncio.to_thread(stat)
@@ -155,7 +155,6 @@ async def test_cpu_matches_proc_stat(lab: Lab) -> None:
     assert second and second.sample
     spent = [late - early for early, late in zip(before, after, strict=True)]
     idle = (spent[3] + spent[4]) / sum(spent)
-    assert time.monotonic() - began < 30
     assert second.sample.metrics["cpu"] == pytest.approx(100 * (1 - idle), abs=15)
 
 
@@ -179,10 +178,7 @@ def logged_in(lab: Lab, name: str, user: str) -> Iterator[None]:
     words = ["ssh", "-tt", "-F", str(lab.ssh_config), "-l", user, name, "exec cat"]
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as person:
         try:
-            deadline = time.monotonic() + 10
-            while "pts/" not in lab.run(name, ["who"]).stdout:
-                assert time.monotonic() < deadline
-                time.sleep(0.1)
+            until(lambda: "pts/" in lab.run(name, ["who"]).stdout)
             yield
         finally:
             person.terminate()
@@ -206,10 +202,7 @@ def failed_unit(lab: Lab) -> Iterator[str]:
         ["systemd-run", f"--unit={unit}", "--description=red [red]herring[/red] \x1b[31m", "false"],
         check=False,
     )
-    deadline = time.monotonic() + 10
-    while "failed" not in lab.run("node2", ["systemctl", "is-failed", unit], check=False).stdout:
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
+    until(lambda: "failed" in lab.run("node2", ["systemctl", "is-failed", unit], check=False).stdout)
     yield unit
     lab.run("node2", ["systemctl", "reset-failed", unit])
 
@@ -234,6 +227,7 @@ async def test_a_failed_unit_is_seen_and_named(lab: Lab, failed_unit: str, tmp_p
 async def test_sample_cost_is_reported(lab: Lab) -> None:
     """The kernel counts in 10 ms steps, so the mean needs several samples."""
     known: dict[str, Cost] = {}
+    began = time.monotonic()
     settings = Settings(intervals=Intervals(fast=0.2))
     async with asyncio.timeout(45), Fleet.open([lab.inventory], settings) as fleet:
         async for event in fleet.events():
@@ -245,7 +239,7 @@ async def test_sample_cost_is_reported(lab: Lab) -> None:
         assert cost.node_cpu is not None
         assert 0 < cost.node_cpu < 0.5
         assert 500 < cost.bytes < 100_000
-        assert 0 < cost.seconds < 10
+        assert 0 < cost.seconds <= time.monotonic() - began
 
 
 async def test_the_clock_is_this_machines(lab: Lab) -> None:

@@ -16,6 +16,8 @@ from typing import Any
 
 import pytest
 
+from tests.waiting import until
+
 from ..e2e.program import Done, Program, Running
 from ..ssh.openssh import keygen
 from .bare import Bare, bare_nodes
@@ -117,13 +119,7 @@ def holding(folder: Path, word: str) -> list[Path]:
     return [path for path in folder.rglob("*") if path.is_file() and word.encode() in path.read_bytes()]
 
 
-def until(holds: Callable[[], bool], seconds: float, what: Callable[[], object]) -> None:
-    deadline = time.monotonic() + seconds
-    while not holds():
-        assert time.monotonic() < deadline, what()
-        time.sleep(0.1)
-
-
+@pytest.mark.invariant
 def test_host_keys_are_verified_first(bare: Bare, program: Program) -> None:
     """The password is sent only after the fingerprint file confirms the host key."""
     strict = start(program, "--user", "root", password=ROOT_PASSWORD).wait(60)
@@ -189,7 +185,7 @@ def test_from_a_password_to_ready(bare: Bare, program: Program, record_property:
     assert [result["stdout"] for result in ran.json["results"]] == ["grid\n"] * 3, ran
 
 
-def test_again_changes_nothing_and_is_quick(bare: Bare, program: Program) -> None:
+def test_again_changes_nothing(bare: Bare, program: Program) -> None:
     """No password or --user is needed: the key is installed and the login is stored."""
     before = bare.run("bare1", ["find", "/etc", "/root", "/home", "/var/lib/gridtui", "-newermt", "-0 seconds"]).stdout
     assert before == ""
@@ -199,7 +195,6 @@ def test_again_changes_nothing_and_is_quick(bare: Bare, program: Program) -> Non
     for result in results(done).values():
         assert result["status"] == "ok"
         assert set(states(result).values()) == {"ok"}
-    assert done.seconds < 30
     changed = bare.run("bare1", ["find", "/etc", "/usr", "/root", "-newermt", f"@{moment}", "-type", "f"]).stdout
     assert changed == ""
 
@@ -234,7 +229,7 @@ def test_a_killed_run_resumes(bare: Bare, program: Program) -> None:
     """Provision through su, and kill the run during `base`."""
     words = ("-w", "bare3", "--user", "admin", "--host-keys", "accept-new")
     running = start(program, *words, password=ADMIN_PASSWORD, become=ROOT_PASSWORD)
-    until(lambda: b"bare3  python" in running.so_far(), 200, running.so_far)
+    until(lambda: b"bare3  python" in running.so_far(), running.so_far, timeout=200)
     time.sleep(1.5)  # somewhere in the first playbook
     running.send(signal.SIGKILL)
     assert running.wait(20).status == -signal.SIGKILL

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import hashlib
 import os
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+
+from tests.waiting import until
 
 from ..e2e.program import Program, Running
 from ..unit.push.trees import fill
@@ -35,13 +36,6 @@ def big(tmp_path: Path) -> Path:
     return fill(tmp_path / "big", SIZE)
 
 
-def until(holds: Callable[[], bool], seconds: float, what: Callable[[], object]) -> None:
-    deadline = time.monotonic() + seconds
-    while not holds():
-        assert time.monotonic() < deadline, what()
-        time.sleep(0.1)
-
-
 def received(lab: Lab, name: str) -> int:
     """Bytes of `big` that are on the node, finished or not."""
     found = lab.run(
@@ -55,7 +49,7 @@ def digest(lab: Lab, name: str) -> str:
 
 
 def half_way(lab: Lab, running: Running, name: str) -> None:
-    until(lambda: received(lab, name) > SIZE // 3, 60, running.so_far)
+    until(lambda: received(lab, name) > SIZE // 3, running.so_far, timeout=60)
 
 
 def test_push_and_pull(lab: Lab, program: Program, tmp_path: Path) -> None:

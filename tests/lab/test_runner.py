@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
@@ -16,6 +16,7 @@ from gridtui.jobs.runner import RunnerClient
 from gridtui.model import Node
 from gridtui.settings import SshSettings
 from gridtui.ssh import Pool, quote
+from tests.waiting import async_until
 
 from .lab import Lab
 
@@ -60,14 +61,6 @@ async def ended(runner: RunnerClient, key: AttemptKey, seconds: float = 60) -> A
     raise AssertionError("closed")
 
 
-async def until(condition: Callable[[], Awaitable[bool]], seconds: float = 60) -> None:
-    async with asyncio.timeout(seconds):
-        for _ in itertools.count():
-            if await condition():
-                return
-            await asyncio.sleep(0.2)
-
-
 def sh(lab: Lab, command: str, name: str = NODE) -> str:
     return lab.run(name, ["sh", "-c", command], check=False).stdout.strip()
 
@@ -97,7 +90,7 @@ async def test_a_job_outlives_the_session_the_server_and_the_controller(lab: Lab
         assert runner.greeting.home == home(user) and "plain\n" in runner.greeting.levels
         assert runner.greeting.free and not runner.greeting.closed and not runner.greeting.session_bound
         assert (await start(runner, wanted)).phase is Phase.RUNNING
-        await until(lambda: asyncio.to_thread(is_sleeping, lab, mark))
+        await async_until(lambda: asyncio.to_thread(is_sleeping, lab, mark), timeout=60)
         assert await runner.read(wanted.key, 0, 100) == f"I am {user} on node1\n".encode()
     assert is_sleeping(lab, mark)
     sh(lab, "systemctl restart ssh")
@@ -112,9 +105,9 @@ async def test_a_job_outlives_the_session_the_server_and_the_controller(lab: Lab
         assert (report.exit, report.cause) == (4, Cause.EXIT)
         assert report.tail.startswith(f"I am {user} on node1\n".encode()) and report.tail.endswith(b"slept: 143\n")
         await runner.forget([wanted.key])
-        await until(lambda: asyncio.to_thread(lambda: sh(lab, f"ls {home(user)}/spool") == ""))
+        await async_until(lambda: asyncio.to_thread(lambda: sh(lab, f"ls {home(user)}/spool") == ""), timeout=60)
     if user == "root":  # no process remains: the pulse exits after ten seconds
-        await until(lambda: asyncio.to_thread(lambda: sh(lab, "pgrep -f '[r]unner-'") == ""))
+        await async_until(lambda: asyncio.to_thread(lambda: sh(lab, "pgrep -f '[r]unner-'") == ""), timeout=60)
 
 
 @pytest.mark.parametrize("user", ["root", "grid"])
@@ -133,6 +126,7 @@ async def test_new_files_are_distinguished_from_inputs(lab: Lab, user: str) -> N
                 await runner.forget([wanted.key])
 
 
+@pytest.mark.invariant
 async def test_pause_reboot_and_power_cut(lab: Lab) -> None:
     one, two, three = order("sleep 2; echo on"), order("exec sleep 4713.5"), order("exec sleep 4714.5")
     async with open_runner(lab, "root") as runner:
@@ -155,7 +149,7 @@ async def test_pause_reboot_and_power_cut(lab: Lab) -> None:
         polite = order("trap 'exit 0' TERM; sleep 60 & wait")
         for each in (*others, polite):
             await start(runner, each)
-        await until(lambda: asyncio.to_thread(is_sleeping, lab, "4713.5"))
+        await async_until(lambda: asyncio.to_thread(is_sleeping, lab, "4713.5"), timeout=60)
         keys = [two.key, polite.key, *(each.key for each in others)]
     await asyncio.to_thread(lab.restart, NODE)
     async with open_runner(lab, "root") as runner:
@@ -164,13 +158,13 @@ async def test_pause_reboot_and_power_cut(lab: Lab) -> None:
             assert report.phase is Phase.LOST or report.cause is Cause.EVICTED, report
         assert (await start(runner, two)).phase in (Phase.LOST, Phase.ENDED)
         await start(runner, three)
-        await until(lambda: asyncio.to_thread(is_sleeping, lab, "4714.5"))
+        await async_until(lambda: asyncio.to_thread(is_sleeping, lab, "4714.5"), timeout=60)
         await asyncio.to_thread(lab.stop, NODE)
     await asyncio.to_thread(lab.start, NODE)
     async with open_runner(lab, "root") as runner:
         assert [report.phase for report in await runner.poll([three.key])] == [Phase.LOST]
         await runner.forget([*keys, three.key, one.key])
-        await until(lambda: asyncio.to_thread(lambda: sh(lab, f"ls {home('root')}/spool") == ""))
+        await async_until(lambda: asyncio.to_thread(lambda: sh(lab, f"ls {home('root')}/spool") == ""), timeout=60)
 
 
 async def test_a_full_disk(lab: Lab) -> None:
@@ -191,7 +185,7 @@ async def test_a_full_disk(lab: Lab) -> None:
             report = report if report.phase is Phase.ENDED else await ended(runner, report.key)
             assert report.cause is Cause.REFUSED and "space" in report.why, report
         await runner.forget([loud.key])
-        await until(lambda: asyncio.to_thread(lambda: sh(lab, f"ls {folder}/jobs/spool") == ""))
+        await async_until(lambda: asyncio.to_thread(lambda: sh(lab, f"ls {folder}/jobs/spool") == ""), timeout=60)
         filler = order("head -c 3000000 /dev/zero >fill 2>/dev/null; status=$?; rm fill; echo status $status")
         await start(runner, filler)
         report = await ended(runner, filler.key)
@@ -260,9 +254,12 @@ async def test_logind_kills_user_processes(lab: Lab) -> None:
         async with open_runner(lab, "grid", name="node2") as runner:
             assert runner.greeting.session_bound == ""
             await start(runner, wanted)
-            await until(lambda: asyncio.to_thread(lambda: sh(lab, "pgrep -fx 'sleep 4715.5'", "node2") != ""))
-        await until(
-            lambda: asyncio.to_thread(lambda: "grid" not in sh(lab, "loginctl list-sessions --no-legend", "node2"))
+            await async_until(
+                lambda: asyncio.to_thread(lambda: sh(lab, "pgrep -fx 'sleep 4715.5'", "node2") != ""), timeout=60
+            )
+        await async_until(
+            lambda: asyncio.to_thread(lambda: "grid" not in sh(lab, "loginctl list-sessions --no-legend", "node2")),
+            timeout=60,
         )
         assert sh(lab, "pgrep -fx 'sleep 4715.5'", "node2")
         async with open_runner(lab, "grid", name="node2") as runner:

@@ -15,7 +15,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -29,6 +29,7 @@ from gridtui.jobs.engines.slurm import SlurmEngine, files
 from gridtui.jobs.model import Cause, Input, Needs, Order, Phase
 from gridtui.settings import JobSettings, Settings, SlurmSettings
 from tests.contract.engines import LONG, QUEUE, Bench, ClusterContract, watched
+from tests.waiting import until
 
 from . import lab as lab_module
 from .lab import Lab
@@ -81,7 +82,7 @@ class SlurmSite:
     def stop_controller(self, stopped: bool) -> None:
         self.run(f"systemctl {'stop' if stopped else 'start'} slurmctld", "node1")
         if not stopped:
-            wait_until(lambda: self.run("sinfo -h", "node1"))
+            until(lambda: self.run("sinfo -h", "node1"), timeout=240)
 
     @contextmanager
     def intercept(self, program: str, script: str) -> Iterator[None]:
@@ -112,13 +113,6 @@ class SlurmSite:
         finally:
             await fleet.close()
             self.run("systemctl start slurmctld; scancel --user=grid", "node1")
-
-
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 240
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.5)
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -157,6 +151,7 @@ def test_the_same_sweep_runs_with_slurm(site: SlurmSite) -> None:
     site.sweep("slurm")
 
 
+@pytest.mark.invariant
 @pytest.mark.timeout(240)
 def test_200_jobs_run_exactly_once(site: SlurmSite) -> None:
     """Despite a drained node, a controller that is down for longer than `lost_after`, and a killed dispatcher."""
@@ -173,17 +168,17 @@ def test_200_jobs_run_exactly_once(site: SlurmSite) -> None:
     site.cli("job", "submit", "--array", "1-200", "--", command)
     with subprocess.Popen(site.build_command("job", "dispatch")) as dispatcher:
         try:
-            wait_until(lambda: len(read_effects()) > 20)
+            until(lambda: len(read_effects()) > 20, timeout=240)
             site.stop_controller(True)
             time.sleep(12)
             site.stop_controller(False)
             assert {node for _, _, node in read_effects()} == {"node1", "node2"}
             site.cli("job", "undrain", "node3")
             site.run("touch /var/tmp/go")
-            wait_until(lambda: len(read_effects()) > 60)
+            until(lambda: len(read_effects()) > 60, timeout=240)
         finally:
             dispatcher.kill()
-    wait_until(lambda: len(read_effects()) > 120)
+    until(lambda: len(read_effects()) > 120, timeout=240)
     site.cli("job", "wait")
     indices, arrays, nodes = zip(*read_effects(), strict=True)
     assert (sorted(map(int, indices)), len(set(arrays)), set(nodes)) == (list(range(1, 201)), 1, set(NAMES))
@@ -297,7 +292,7 @@ async def test_a_result_survives_when_its_job_id_is_reused(site: SlurmSite, benc
     async with watched(bench) as watcher:
         [waiting] = await watcher.engine.start([order])
     site.run(f"scontrol update job={waiting.engine_id} starttime=now name=other", "node1")
-    wait_until(lambda: not site.run("squeue -hn other", "node1"))
+    until(lambda: not site.run("squeue -hn other", "node1"), timeout=240)
     async with watched(bench) as watcher:
         report = await watcher.until(order.key, Phase.ENDED)
     assert (report.node, report.exit, report.tail) == ("node3", 4, b"done\n")

@@ -8,10 +8,11 @@ from __future__ import annotations
 import base64
 import json
 import os
-import time
 from collections.abc import Iterator
 
 import pytest
+
+from tests.waiting import until
 
 from ..e2e.program import Program
 from . import slurm
@@ -43,10 +44,10 @@ class PlaybookCluster:
         return self.lab.run(node, ["sh", "-c", f"cd /tmp; {script}"], user=user, timeout=240).stdout.strip()
 
     def expect(self, node: str, script: str, wanted: str) -> None:
-        deadline = time.monotonic() + 240
-        while (seen := self.shell(node, f"{script} || :")) != wanted:
-            assert time.monotonic() < deadline, (script, seen)
-            time.sleep(1)
+        def ask():
+            return self.shell(node, f"{script} || :")
+
+        until(lambda: ask() == wanted, lambda: (script, ask()), 240)
 
     def submit(self, node: str, name: str, options: str = "", user: str = "alice") -> str:
         """Submit a job that logs each start in /tmp/NAME.runs, and ends when /tmp/NAME.end exists."""

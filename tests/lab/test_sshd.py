@@ -121,6 +121,7 @@ def test_the_plan_adapts_to_the_existing_configuration(lab: Lab, name: str) -> N
     assert plan["joins"] == ([] if "AllowGroups" in found.without else ["grid", ""])
 
 
+@pytest.mark.invariant
 @pytest.mark.usefixtures("ssh_folder")
 def test_host_certificates_and_a_lockout(lab: Lab, tmp_path: Path) -> None:
     """Uses an sshd_config with a Match block and no Include; then a change that blocks all logins."""

@@ -11,9 +11,11 @@ from typing import Any
 
 import pytest
 
+from tests.waiting import until
+
 from ..thresholds import CALM, disable_rules
 from .lab import Lab
-from .test_job_unit import NEEDED, NODE, _install, _until
+from .test_job_unit import NEEDED, NODE, _install
 
 pytestmark = [
     pytest.mark.timeout(120),
@@ -150,21 +152,27 @@ def test_the_monitor_answers_reloads_and_restarts(account: Account) -> None:
 
     account.shell("echo '[defaults]' > ansible.cfg; gridtui watch --install")
     assert account.doctor()[0]["ok"], account.doctor()
-    _until(lambda: bool(account.shell("cat ~/.ssh/known_hosts")), "the monitor does not pin the host key")
-    _until(
-        lambda: "grid" in account.lab.run("node2", ["ps", "-C", "sshd", "-o", "user"], check=False).stdout, "no login"
+    until(lambda: bool(account.shell("cat ~/.ssh/known_hosts")), "the monitor does not pin the host key", timeout=60)
+    until(
+        lambda: "grid" in account.lab.run("node2", ["ps", "-C", "sshd", "-o", "user"], check=False).stdout,
+        "no login",
+        timeout=60,
     )
     account.shell("mv ~/.ssh/id_ed25519 key")  # only the monitor's open connection can reach the node now
-    _until(lambda: [node["layer"] for node in check().values()] == [None, None], "the monitor does not answer")
+    until(
+        lambda: [node["layer"] for node in check().values()] == [None, None], "the monitor does not answer", timeout=60
+    )
     account.shell("mv key ~/.ssh/id_ed25519")
 
     first, starts = main_pid(), account.root(f"journalctl -u {service}").count("monitoring 2 nodes")
     account.root(f"systemctl reload {service}")
-    _until(lambda: account.root(f"journalctl -u {service}").count("monitoring 2 nodes") > starts, "no reload")
+    until(
+        lambda: account.root(f"journalctl -u {service}").count("monitoring 2 nodes") > starts, "no reload", timeout=60
+    )
     assert main_pid() == first
     account.root(f"kill -9 {first}")
-    _until(lambda: main_pid() not in ("0", first), "systemd does not start it again")
-    _until(lambda: account.root(f"systemctl is-active {service}") == "active", "it does not become ready")
+    until(lambda: main_pid() not in ("0", first), "systemd does not start it again", timeout=60)
+    until(lambda: account.root(f"systemctl is-active {service}") == "active", "it does not become ready", timeout=60)
     account.shell("gridtui watch --remove")
     assert account.leftovers() == ""
     assert account.shell("find . -type s") == ""
@@ -180,11 +188,11 @@ def test_the_monitor_notifies_from_its_sandbox(account: Account) -> None:
     try:
         account.save_settings(disable_rules(CALM))
         account.shell("umask 077; echo json://localhost:8099 > gridtui/notify.conf; gridtui watch --install")
-        _until(lambda: bool(account.shell("cat ~/.ssh/known_hosts", check=False)), "no connection")
+        until(lambda: bool(account.shell("cat ~/.ssh/known_hosts", check=False)), "no connection", timeout=60)
         lab.stop("node2")
-        _until(lambda: bool(list_titles()), "no alert")
+        until(lambda: bool(list_titles()), "no alert", timeout=60)
         lab.start("node2")
-        _until(lambda: "RESOLVED" in list_titles()[-1], "no recovery")
+        until(lambda: "RESOLVED" in list_titles()[-1], "no recovery", timeout=60)
         assert list_titles()[0].startswith("CRITICAL node2: down")
     finally:
         account.shell("gridtui watch --remove")

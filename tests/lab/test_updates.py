@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import threading
-import time
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
+
+from tests.waiting import until
 
 from .docker import LabError
 from .lab import Lab
@@ -123,10 +124,7 @@ def test_an_unhealthy_node_stops_the_rolling_reboot(lab: Lab, firmware: Firmware
             name,
         )
     sh(lab, f"systemctl start {unit}", "node1")
-    deadline = time.monotonic() + 20
-    while "failed" not in sh(lab, f"systemctl is-failed {unit}", check=False):
-        assert time.monotonic() < deadline
-        time.sleep(0.2)
+    until(lambda: "failed" in sh(lab, f"systemctl is-failed {unit}", check=False))
     try:
         stopped = play(lab, "reboot", must_succeed=False, reboot_force=True, reboot_settle_seconds=9)
         assert stopped.failed == {"node1": 0, "node2": 1}, stopped.output

@@ -10,6 +10,7 @@ from typing import Any
 
 from gridtui.fleet import Fleet
 from gridtui.logs import LogNotice, LogQuery
+from tests.waiting import async_until
 
 
 @dataclass
@@ -27,11 +28,7 @@ class LogCollector:
         return self
 
     async def until(self, condition: Callable[[], object]) -> None:
-        for _ in range(4000):
-            if condition():
-                return
-            await asyncio.sleep(0.01)
-        raise AssertionError((self.texts[-20:], self.notices))
+        await async_until(condition, lambda: (self.texts[-20:], self.notices))
 
     async def wait_for(self, text: str) -> None:
         await self.until(lambda: text in self.texts)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import getpass
 import os
-import shutil
 import signal
 import socket
 import subprocess
@@ -20,10 +19,9 @@ from typing import Any, Self
 
 from gridtui.model import Node
 from gridtui.settings import SshSettings
+from tests.programs import need
 
 ADDRESS = "127.0.0.1"
-PROGRAM = shutil.which("sshd", path=f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/local/sbin")
-MISSING = "OpenSSH's sshd is not installed (package openssh-server)"
 
 
 class Sshd:
@@ -41,8 +39,7 @@ class Sshd:
         inside: Sequence[str] = (),
     ) -> None:
         """`inside` is a command prefix that runs sshd elsewhere, such as in a namespace, on `port`."""
-        if PROGRAM is None:
-            raise RuntimeError(MISSING)
+        self._program = need("sshd")
         self.folder = folder
         self.address = address
         self.port = port
@@ -111,7 +108,6 @@ class Sshd:
 
     def start(self) -> None:
         """Start it; on a free port the first time, on the same port afterwards. Ready when this returns."""
-        assert PROGRAM is not None
         if os.geteuid() == 0:
             Path("/run/sshd").mkdir(mode=0o755, exist_ok=True)
         for _ in range(20):
@@ -119,7 +115,7 @@ class Sshd:
             self._write_config(port)
             with self.log_file.open("ab") as log:
                 self._process = subprocess.Popen(
-                    [*self._inside, PROGRAM, "-D", "-e", "-f", str(self.folder / "sshd_config")],
+                    [*self._inside, self._program, "-D", "-e", "-f", str(self.folder / "sshd_config")],
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,
@@ -224,7 +220,7 @@ class Agent:
     def __init__(self, folder: Path) -> None:
         self.socket = folder / "agent"
         self._process = subprocess.Popen(
-            ["ssh-agent", "-D", "-a", str(self.socket)], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+            [need("ssh-agent"), "-D", "-a", str(self.socket)], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
         )
         until = time.monotonic() + 10
         while not self.socket.exists() and time.monotonic() < until:
@@ -247,7 +243,7 @@ def keygen(path: Path, kind: str = "ed25519", passphrase: str = "") -> Path:
     """Create a key pair and return the private key's path."""
     size = ["-b", "2048"] if kind == "rsa" else []
     subprocess.run(
-        ["ssh-keygen", "-q", "-t", kind, *size, "-N", passphrase, "-C", path.name, "-f", str(path)], check=True
+        [need("ssh-keygen"), "-q", "-t", kind, *size, "-N", passphrase, "-C", path.name, "-f", str(path)], check=True
     )
     return path
 

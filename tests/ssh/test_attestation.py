@@ -22,6 +22,7 @@ from gridtui.model import Node
 from gridtui.monitor import watcher
 from gridtui.probes import parse_facts
 from gridtui.settings import Settings
+from tests.waiting import async_until
 
 from .. import tpm
 
@@ -139,9 +140,7 @@ async def test_the_selection_follows_the_tpm(chip, make_sshd, monkeypatch):
     fleet = Fleet(inventory.from_nodes([sshd.node("a"), sshd.node("b")]), Settings(ssh=sshd.settings()))
 
     async def until(selected):
-        async with asyncio.timeout(30):
-            while fleet.select("attested") != selected:  # noqa: ASYNC110
-                await asyncio.sleep(0.05)
+        await async_until(lambda: fleet.select("attested") == selected)
 
     assert await fleet.choose("attested") == []
     assert (await fleet.attest("a", enrol=True))["a"].ok

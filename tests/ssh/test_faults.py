@@ -31,6 +31,7 @@ from gridtui.model import Node
 from gridtui.settings import SshSettings
 from gridtui.ssh import Pool, failures, preamble
 from gridtui.ssh.failures import LoginStage
+from tests.waiting import TIMEOUT
 
 from .test_contract import RecordingReceiver
 
@@ -108,10 +109,8 @@ async def test_non_ssh_servers(talk: Talk, kind: type[SshError], text: str) -> N
     patience = 0.5 if "no SSH banner" in text or "timed out" in text else 4.0
     settings = SshSettings(config="none", connect_timeout=patience, login_timeout=2 * patience)
     async with serving(talk) as node, Pool(settings) as pool:
-        begun = time.monotonic()
         with pytest.raises(kind, match=text) as caught:
             await pool.connect(node)
-        assert time.monotonic() - begun < 5
         assert str(caught.value).isprintable()
         assert caught.value.retry
         assert caught.value.evidence.node == "odd"
@@ -125,14 +124,14 @@ async def test_event_loop_lag_extends_the_timeout(shared: Any) -> None:
 
 
 async def test_silent_node_does_not_block_others(shared: Any) -> None:
-    async with serving(silent) as odd, Pool(shared.settings(connect_timeout=5.0)) as pool:
-        results = await asyncio.gather(
-            *(pool.connect(Node(f"s{n}", HOST, port=odd.port)) for n in range(4)),
-            pool.connect(shared.node()),
-            return_exceptions=True,
-        )
-    assert [type(result) for result in results[:4]] == [BannerError] * 4
-    assert not isinstance(results[4], BaseException)
+    """The healthy node is asked last, and answers while the silent ones are still being waited for."""
+    async with serving(silent) as odd, Pool(shared.settings(connect_timeout=600, login_timeout=600)) as pool:
+        waiting = [asyncio.create_task(pool.connect(Node(f"s{n}", HOST, port=odd.port))) for n in range(4)]
+        await asyncio.sleep(0.2)
+        connection = await asyncio.wait_for(pool.connect(shared.node()), TIMEOUT)
+        assert (await connection.run("echo on")).stdout == b"on\n"
+        assert not any(task.done() for task in waiting)
+    await asyncio.gather(*waiting, return_exceptions=True)
 
 
 # An asyncssh server whose behaviour depends on the command

@@ -10,8 +10,7 @@ from gridtui import forwards, inventory
 from gridtui.errors import UsageError
 from gridtui.fleet import Fleet
 from gridtui.settings import GuardSettings, Settings
-
-from ..tui.screens import until
+from tests.waiting import async_until
 
 
 def open_fleet(sshd, **settings):
@@ -70,6 +69,7 @@ def test_invalid(spec):
         forwards.parse_forward(spec)
 
 
+@pytest.mark.invariant
 @pytest.mark.parametrize("sshd_and_fleet", [["MaxSessions 1"]], indirect=True)
 async def test_many_clients_share_one_login_and_lose_no_byte(target, sshd_and_fleet):
     sshd, fleet = sshd_and_fleet
@@ -77,7 +77,7 @@ async def test_many_clients_share_one_login_and_lose_no_byte(target, sshd_and_fl
     assert forward.local_port != target.port  # taken by the target
     requests = [random.Random(size).randbytes(size) for size in (12 << 20, *range(40))]
     assert await asyncio.gather(*(exchange(forward, one) for one in requests)) == [one[::-1] for one in requests]
-    await until(None, lambda: not forward.clients)
+    await async_until(lambda: not forward.clients)
     assert forward.sent == forward.received == sum(map(len, requests))
     assert sshd.logins() == 1
 
@@ -86,15 +86,15 @@ async def test_a_forward_survives_an_outage_and_frees_its_port_when_removed(targ
     sshd, fleet = sshd_and_fleet
     forward = await fleet.forwards.add("node", f"0:{target.port}")
     for end in (lambda: asyncio.to_thread(sshd.stop), lambda: fleet.forwards.remove(forward)):
-        await until(None, lambda: forward.connected)
+        await async_until(lambda: forward.connected)
         assert await exchange(forward, b"ab") == b"ba"
-        await until(None, lambda: not forward.clients)
+        await async_until(lambda: not forward.clients)
         reader, writer = await asyncio.open_connection("127.0.0.1", forward.local_port)
         with contextlib.closing(writer):
-            await until(None, lambda: forward.clients)
+            await async_until(lambda: forward.clients)
             await end()
             assert await reader.read() == b""
-        await until(None, lambda: not forward.connected and not forward.clients)
+        await async_until(lambda: not forward.connected and not forward.clients)
         await asyncio.to_thread(sshd.restart)
     assert list(fleet.forwards) == []
     assert (await fleet.forwards.add("node", str(forward.local_port))).local_port == forward.local_port

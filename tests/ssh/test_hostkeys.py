@@ -20,6 +20,8 @@ from gridtui.ssh.hostkeys import HostKeyVerifier, known_hosts_name, parse, pin
 from .conftest import MakeSshd
 from .openssh import Sshd, certify, keygen, public
 
+pytestmark = pytest.mark.invariant
+
 KEYS = {
     kind: asyncssh.generate_private_key(kind).convert_to_public() for kind in ("ssh-ed25519", "ecdsa-sha2-nistp256")
 }

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -15,11 +14,8 @@ from gridtui.push import Direction, SftpMode, TransferOptions, TransferPlan, Tra
 from gridtui.ssh import Pool, portable, preamble
 
 from .conftest import MakeSshd
-from .openssh import MISSING, PROGRAM
 
-pytestmark = pytest.mark.skipif(
-    PROGRAM is None or shutil.which("rsync") is None, reason=f"rsync is not installed, or {MISSING}"
-)
+pytestmark = pytest.mark.needs("sshd", "rsync")
 
 SHELLS = ["sh", "bash", "zsh", "fish", "tcsh", "busybox sh"]
 NOISE = "echo Welcome; printf 'load: '; echo careful >&2; "
@@ -27,17 +23,11 @@ ODD = ["a b", "c'd", 'e"f', "new\nline", "!x !! !", "\\ \\\\ \\n", "é\udcff", "
 PLAIN = "echo 'a b'; ls /none; exit 3"
 
 
-def available(shell: str) -> list[str]:
-    if not shutil.which(shell.split()[0]):
-        pytest.skip(f"{shell} is not installed")
-    return shell.split()
-
-
 @pytest.mark.parametrize("shell", SHELLS)
 def test_every_login_shell_reads_the_same(shell: str) -> None:
     text = "# it's\nif ! false; then\nprintf '%s\\0' \"$@\"\nfi\n"
     command = f"exec {portable(text, *ODD)} behind"
-    done = subprocess.run([*available(shell), "-c", command], capture_output=True)
+    done = subprocess.run([*shell.split(), "-c", command], capture_output=True)
     words = [word.encode("utf-8", "surrogateescape") for word in (*ODD, "behind")]
     assert (done.stdout.split(b"\0")[:-1], done.stderr) == (words, b"")
 
@@ -45,7 +35,7 @@ def test_every_login_shell_reads_the_same(shell: str) -> None:
 @pytest.mark.parametrize("shell", SHELLS)
 @pytest.mark.parametrize("command", [PLAIN, f"exec {portable(PLAIN)}"])
 def test_the_mark_is_printed_before_the_command(shell: str, command: str) -> None:
-    done = subprocess.run([*available(shell), "-c", preamble.add_marker(command)], capture_output=True, text=True)
+    done = subprocess.run([*shell.split(), "-c", preamble.add_marker(command)], capture_output=True, text=True)
     assert done.stdout == f"{preamble.MARK}\na b\n"
     assert done.stderr.startswith(f"{preamble.MARK}\n") and "/none" in done.stderr and done.returncode == 3
     assert preamble.remove_marker(preamble.add_marker(command)) == command
@@ -93,7 +83,6 @@ async def test_outputs_that_the_login_shell_joins_have_one_mark(make_sshd: MakeS
     ("shell", "noise"), [("bash", NOISE), ("bash", "echo; "), ("tcsh", ""), ("fish", "echo hello; ")]
 )
 async def test_inputs_outputs_and_files(make_sshd: MakeSshd, tmp_path: Path, shell: str, noise: str) -> None:
-    available(shell)
     sshd = make_sshd(options=[f'ForceCommand {noise}exec {shell} -c "$SSH_ORIGINAL_COMMAND"'])
     node, settings = sshd.node("n"), sshd.settings()
     source = tmp_path / "it's !a"

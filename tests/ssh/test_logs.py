@@ -12,7 +12,7 @@ import pytest
 
 from gridtui import sim
 from gridtui.fleet import Fleet
-from gridtui.logs import LogQuery, files, readers, shell, stream
+from gridtui.logs import LogQuery, files, readers, stream
 from gridtui.settings import GuardSettings, PostureSettings, Settings
 
 from .conftest import MakeSshd
@@ -58,11 +58,11 @@ def append(path: Path, text: str) -> None:
         file.write(text)
 
 
-@pytest.mark.parametrize("program", ["sh", "bash", "busybox sh"])
+@pytest.mark.parametrize("shell", ["sh", "bash", "busybox sh"])
 async def test_files_are_merged_with_their_continuation_lines(
-    fleet: Fleet, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: str
+    fleet: Fleet, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, shell: str
 ) -> None:
-    monkeypatch.setattr(shell, "COMMAND", f"env TZ=JST-9 {program} -s")
+    monkeypatch.setattr("gridtui.logs.shell.COMMAND", f"env TZ=JST-9 {shell} -s")
     append(tmp_path / "it's $(x) [1].log", "2024-01-01 09:00:01 a\nTraceback b\n  c\n2024-01-01 09:00:03 e")
     append(tmp_path / "-ü.log", "2024-01-01T00:00:02Z d\r\n")
     append(tmp_path / "empty.log", "")
@@ -99,6 +99,7 @@ def copy_and_truncate(path: Path, copy: Path) -> None:
     path.write_text("")
 
 
+@pytest.mark.invariant
 @pytest.mark.parametrize("glob", ["", "*"])
 @pytest.mark.parametrize("rotate", [Path.rename, copy_and_truncate])
 async def test_a_rotation_during_an_outage_loses_and_repeats_nothing(

@@ -20,10 +20,9 @@ from gridtui.files.download import DownloadRun
 from gridtui.files.model import FileError, hash_content
 from gridtui.fleet import Fleet
 from gridtui.settings import GuardSettings, Settings
+from tests.programs import need
 
-from .openssh import MISSING, PROGRAM
-
-pytestmark = pytest.mark.skipif(PROGRAM is None, reason=MISSING)
+pytestmark = pytest.mark.needs("sshd")
 
 ODD = ["-", "-rf", "a b", "it's", "end\n", "\nstart", "é\udcff", "$(id) `id` %s !x", "*", "[a]\\b", "a -> b", "n" * 255]
 OLD, NEW = b"old\r\n\xff\0 and longer", b"new\r\n\xfe\0"
@@ -50,8 +49,7 @@ def file(tmp_path):
 @pytest.fixture(params=["dash", "bash", "busybox"])
 def shell(request, tmp_path):
     """The start of a command line. busybox gets only its own tools."""
-    if (program := shutil.which(request.param)) is None:
-        pytest.skip(f"{request.param} is not installed")
+    program = need(request.param)
     if request.param != "busybox":
         return [program]
     (tools := tmp_path / "tools").mkdir()
@@ -128,6 +126,7 @@ def test_cut_link_leaves_the_old_file(shell, file):
     assert (file.read_bytes(), os.listdir(file.parent)) == (OLD, [file.name])
 
 
+@pytest.mark.invariant
 def test_failed_write_in_place_is_rolled_back(shell, file):
     os.link(file, file.with_name("link"))
     prefix = 'cat() { if [ "$1" = new ]; then printf ne; echo "cat: I/O error" >&2; false; else command cat "$@"; fi; }'
@@ -178,6 +177,7 @@ async def test_one_of_two_writers_wins(fleet, file):
     assert (results[winner], results[1 - winner].code) == (True, "changed")
 
 
+@pytest.mark.invariant
 async def test_read_only_mode_only_reads(fleet, file):
     fleet.settings = replace(fleet.settings, guard=GuardSettings(read_only=True))
     content = await fleet.files.read("node", str(file))
@@ -219,6 +219,7 @@ async def download(fleet, path, destination) -> Path:
     return run.downloads[0].saved
 
 
+@pytest.mark.invariant
 async def test_download_follows_links_and_never_overwrites(fleet, file, tmp_path, monkeypatch):
     monkeypatch.setattr(model, "PART_SIZE", 8)
     (link := file.with_name("link")).symlink_to(file)
@@ -229,7 +230,7 @@ async def test_download_follows_links_and_never_overwrites(fleet, file, tmp_path
     assert os.listdir(tmp_path / "out") == ["node"]
 
 
-@pytest.mark.skipif(not shutil.which("rsync"), reason="rsync is not installed")
+@pytest.mark.needs("rsync")
 @pytest.mark.parametrize("name", ["a\\b/[c] *\\\udcff\n", "[a]/b\\c"])
 async def test_download_of_a_directory_with_wildcards(fleet, file, tmp_path, name):
     shutil.copytree(file.parent, tmp_path / name)

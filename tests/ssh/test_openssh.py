@@ -12,10 +12,11 @@ from pathlib import Path
 import pytest
 
 from tests import leftovers
+from tests.waiting import until
 
-from .openssh import MISSING, PROGRAM, Sshd
+from .openssh import Sshd
 
-pytestmark = pytest.mark.skipif(PROGRAM is None, reason=MISSING)
+pytestmark = pytest.mark.needs("sshd")
 
 
 class Ending(Sshd):
@@ -37,10 +38,7 @@ class Ending(Sshd):
 def test_orphaned_processes_are_terminated(tmp_path: Path) -> None:
     with Ending(tmp_path / "sshd") as sshd:
         client = subprocess.Popen(sshd.ssh("sleep 600 & sleep 600"), stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
-        until = time.monotonic() + 20
-        while sum(b"sleep" in words for words in map(_words, leftovers.of(sshd.home))) < 2:
-            assert time.monotonic() < until
-            time.sleep(0.02)
+        until(lambda: sum(b"sleep" in words for words in map(_words, leftovers.of(sshd.home))) >= 2)
     client.kill()
     client.wait()
     assert client.stdout

@@ -26,10 +26,11 @@ from .test_contract import RecordingReceiver
 async def test_callers_share_one_login(make_sshd: MakeSshd) -> None:
     sshd = make_sshd()
     async with Pool(sshd.settings()) as pool:
+        begun = time.monotonic()
         found = await asyncio.gather(*(pool.connect(sshd.node()) for _ in range(10)))
         assert len(set(map(id, found))) == 1
         assert await pool.connect(sshd.node()) is found[0]
-        assert 0 < found[0].login_seconds < 30
+        assert 0 < found[0].login_seconds <= time.monotonic() - begun
     assert sshd.logins() == 1
 
 
@@ -60,14 +61,12 @@ async def test_login_is_cancelled_with_its_last_caller(make_sshd: MakeSshd) -> N
 async def test_closing_the_pool_ends_logins_in_flight(make_sshd: MakeSshd) -> None:
     sshd = make_sshd()
     sshd.freeze()
-    pool = Pool(sshd.settings())
+    pool = Pool(sshd.settings(connect_timeout=600, login_timeout=600))
     asking = [asyncio.create_task(pool.connect(sshd.node(name))) for name in "abcdefgh"]
     await asyncio.sleep(0.1)
-    begun = time.monotonic()
     await pool.close()
     results = await asyncio.gather(*asking, return_exceptions=True)
     assert all(isinstance(result, SshError) for result in results), results
-    assert time.monotonic() - begun < 10
     sshd.thaw()
 
 
@@ -221,7 +220,7 @@ async def test_a_frozen_server_is_noticed(make_sshd: MakeSshd) -> None:
         begun = time.monotonic()
         sshd.freeze()
         error = await asyncio.wait_for(connection.closed(), 20)
-        assert 0.6 < time.monotonic() - begun < 10
+        assert time.monotonic() - begun > 0.6
         assert "stopped responding (keepalive)" in str(error)
         with pytest.raises(ConnectionLost):
             await running

@@ -149,6 +149,7 @@ def test_the_shorter_keepalive_wins(line: str, expected: tuple[float, int], home
     assert (route.keepalive, route.keepalive_count) == expected
 
 
+@pytest.mark.invariant
 @pytest.mark.parametrize(
     ("setting", "line", "accepts", "notes"),
     [

@@ -31,12 +31,10 @@ from tests.unit.push.trees import fill
 from tests.unit.push.wire import Wire
 
 from .conftest import MakeSshd
-from .openssh import MISSING, PROGRAM, Sshd, descendants
+from .openssh import Sshd, descendants
 
 pytestmark = [
-    pytest.mark.skipif(
-        PROGRAM is None or shutil.which("rsync") is None, reason=f"rsync is not installed, or {MISSING}"
-    ),
+    pytest.mark.needs("sshd", "rsync"),
     pytest.mark.timeout(120),
 ]
 

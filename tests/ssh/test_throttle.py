@@ -168,8 +168,8 @@ async def test_wake_ends_backoff_without_resetting_it() -> None:
 
 
 async def test_backoff_expires() -> None:
-    backoff = Backoff(0.1, 60.0)
+    backoff = Backoff(0.1, 600.0)
     backoff.failed()
     begun = time.monotonic()
     await backoff.wait()
-    assert 0.04 < time.monotonic() - begun < 10
+    assert time.monotonic() - begun > 0.04

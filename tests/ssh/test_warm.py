@@ -67,11 +67,12 @@ def play(shared, tmp_path, monkeypatch):
     return run
 
 
+@pytest.mark.repeat
 @pytest.mark.parametrize("version", ["2.17", "2.18", "2.19", "2.20", "2.21", "2.22"])
 async def test_each_version_of_ansible(play, version, tmp_path, monkeypatch):
     folder = Path(sys.prefix) / "ansibles" / version
     if not folder.exists():
-        pytest.skip(f"tests/ansibles.sh has not installed ansible-core {version}")
+        pytest.skip(f"no ansible-core {version}: `make test-all` installs it, if a Python here is new enough")
     monkeypatch.setenv("PYTHONPATH", str(folder))
     monkeypatch.setattr(invocation, "find_ansible", lambda: str(folder / "bin" / "ansible-playbook"))
     file = tmp_path / "it's a file"

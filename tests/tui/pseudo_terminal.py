@@ -21,6 +21,7 @@ from pathlib import Path
 from types import TracebackType
 
 from benchmarks.terminal import Screen
+from tests.waiting import until
 
 ROOT = Path(__file__).parents[2]
 LIVE = (sys.executable, "-m", "tests.tui.live")
@@ -101,10 +102,7 @@ class PseudoTerminal:
         )
 
     def wait_until(self, true: Callable[[], object], otherwise: str, seconds: float = 40) -> None:
-        end = time.monotonic() + seconds
-        while not true():
-            assert time.monotonic() < end, f"{otherwise}; the last output: {self.output[-2000:]!r}"
-            time.sleep(0.02)
+        until(true, lambda: f"{otherwise}; the last output: {self.output[-2000:]!r}", seconds)
 
     def status(self, seconds: float) -> int:
         """Wait for the exit status, -n after signal n."""

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
-import time
 from collections.abc import Callable
 from typing import Any
 
@@ -13,12 +11,11 @@ from textual.pilot import Pilot
 
 from gridtui.tui.app import Dashboard
 from gridtui.tui.fleet.table import FleetTable
+from tests.waiting import async_until
 
 from .fake import FakeFleet, mixed_fleet
 
 WIDE = (160, 50)
-TIMEOUT = 30.0
-"""Seconds that `until` waits: half of the time-out of a test, on a busy machine."""
 ROUNDS = 20
 """The most pauses to wait for painting; a constantly changing screen never settles."""
 
@@ -31,14 +28,18 @@ def make_dashboard(fleet: FakeFleet | None = None, banner: str = "") -> Dashboar
 
 async def until(pilot: Pilot[Any] | None, what: Callable[[], object]) -> None:
     """Wait for a condition and the following repaint. On timeout, fail with the condition's source and the screen's text."""
-    end = time.monotonic() + TIMEOUT
-    while not what():
-        if time.monotonic() > end:
-            shown = screen_text(pilot.app) if pilot else ""
-            raise AssertionError(f"not true after {TIMEOUT:.0f} s: {inspect.getsource(what).strip()}\n{shown}")
+
+    async def look() -> bool:
+        if what():
+            return True
         if pilot:
             await pilot.pause()
-        await asyncio.sleep(0.005)
+        return bool(what())
+
+    def explain() -> str:
+        return f"{inspect.getsource(what).strip()}\n{screen_text(pilot.app) if pilot else ''}"
+
+    await async_until(look, explain)
     for _ in range(ROUNDS):
         if not pilot or not busy(pilot.app):
             return

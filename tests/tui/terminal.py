@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from pathlib import Path
+
+from tests.programs import need
+from tests.waiting import until
 
 ROOT = Path(__file__).parents[2]
 
@@ -16,6 +18,7 @@ class Terminal:
     """One tmux server of its own with one window, in which a shell runs the program."""
 
     def __init__(self, folder: Path, width: int = 100, height: int = 30) -> None:
+        need("tmux")
         self._socket = folder / "tmux"
         self._pid = folder / "pid"
         self._tmux("-f", "/dev/null", "new-session", "-d", "-x", str(width), "-y", str(height), "sh")
@@ -54,14 +57,12 @@ class Terminal:
 
     def wait_for(self, *words: str, gone: str = "") -> str:
         """Wait until all words are on the screen, and `gone` is not."""
-        end = time.monotonic() + 40
-        while True:
+
+        def find() -> str:
             shown = self.screen()
-            if all(word in shown for word in words) and (not gone or gone not in shown):
-                return shown
-            if time.monotonic() > end:
-                raise AssertionError(f"{words} did not appear (or {gone!r} stayed):\n{shown}")
-            time.sleep(0.05)
+            return shown if all(word in shown for word in words) and (not gone or gone not in shown) else ""
+
+        return until(find, lambda: f"{words} did not appear (or {gone!r} stayed):\n{self.screen()}")
 
     def entitle(self, words: str) -> None:
         """Give the terminal a title."""
@@ -69,18 +70,10 @@ class Terminal:
 
     def wait_for_title(self, words: str) -> None:
         """Wait until that is the title."""
-        end = time.monotonic() + 40
-        while (title := self.flag("pane_title")) != words:
-            if time.monotonic() > end:
-                raise AssertionError(f"the title is {title!r}, not {words!r}:\n{self.screen()}")
-            time.sleep(0.05)
+        until(lambda: self.flag("pane_title") == words, lambda: f"the title is {self.flag('pane_title')!r}")
 
     def wait_until(self, true: Callable[[], object]) -> None:
-        end = time.monotonic() + 40
-        while not true():
-            if time.monotonic() > end:
-                raise AssertionError(f"timed out:\n{self.screen()}")
-            time.sleep(0.05)
+        until(true, self.screen)
 
     def is_restored(self) -> bool:
         """No alternate screen, a cursor, no mouse reports, and the line settings of before."""

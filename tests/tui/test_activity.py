@@ -496,6 +496,7 @@ async def test_a_shell_from_everywhere(where: str, tmp_path: Path) -> None:
         await until(pilot, lambda: front.opened == [wanted])
 
 
+@pytest.mark.invariant
 async def test_no_shell_in_read_only_mode() -> None:
     app = make_dashboard(FakeFleet(3, settings=Settings(guard=GuardSettings(read_only=True))))
     front = FakeTerminal(app)

@@ -178,6 +178,7 @@ verdicts = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(verdicts, st.lists(names, max_size=3), st.floats(0, 4e9), st.sampled_from([18, 38, 58, 78, 118, 198]))
 def test_node_text_is_sanitised(verdict: Verdict, behind: list[str], now: float, cells: int) -> None:
     alert = Alert(verdict, tuple(behind))

@@ -134,6 +134,7 @@ async def test_an_unchecked_node_has_no_alert() -> None:
         assert isinstance(app.screen, AlertsScreen)
 
 
+@pytest.mark.quick
 async def test_resolved_alerts_are_listed_and_fold() -> None:
     fleet = broken()
     app = make_dashboard(fleet)
@@ -155,12 +156,17 @@ async def test_resolved_alerts_are_listed_and_fold() -> None:
 
 @pytest.mark.parametrize("size", [(80, 24), (120, 40), (200, 60), (40, 10), (20, 5)])
 async def test_it_fits_every_terminal(size: tuple[int, int]) -> None:
-    app = make_dashboard(broken())
+    """Textual crops whatever is too wide, so the screen's width proves nothing. A row that fits has a shortened reason, and still has its end."""
+    fleet = broken()
+    fleet.fail("gate", Layer.TCP, "no answer" + " and again no answer" * 12)
+    app = make_dashboard(fleet)
     async with app.run_test(size=size) as pilot:
         await opened(app, pilot)
         await until(pilot, lambda: "3 alerts" in screen_text(app))
-        assert "gate" in screen_text(app)
-        assert all(len(line) <= size[0] for line in screen_text(app).splitlines())
+        row = screen_text(app).splitlines()[lines(app).region.y + AlertLines.HEADER_LINES]
+        assert "gate" in row and "…" in row
+        assert size[0] < 80 or row.rstrip().endswith("4 nodes behind it")
+        assert app.screen.region.contains_region(lines(app).region)
 
 
 # ---- navigation ----
@@ -309,6 +315,7 @@ async def test_escape_cancels_the_dialog() -> None:
         assert not fleet.mutes()
 
 
+@pytest.mark.invariant
 @pytest.mark.parametrize("key", ["a", "S", "m", "T"])
 async def test_read_only_mode_refuses_mutes(key: str) -> None:
     fleet = broken(Settings(guard=GuardSettings(read_only=True)))

@@ -30,6 +30,7 @@ def test_ages_are_round(cells: int, step: float, line: str) -> None:
     assert len(found) == cells and found.split() == line.split()
 
 
+@pytest.mark.slow
 @given(st.integers(0, 300), st.sampled_from([0.5, 1.0, 2.0, 5.0, 10.0, 60.0, 3600.0]))
 def test_ages_stand_over_their_moment(cells: int, step: float) -> None:
     line = time_axis(cells, step)

@@ -26,6 +26,7 @@ def test_help_and_the_way_back_are_named_at_every_width(scope: str, cells: int) 
     assert len(names) >= 3, "and what the screen is for"
 
 
+@pytest.mark.slow
 def test_a_wider_bar_shows_no_fewer_keys() -> None:
     for scope in SCREENS:
         for cells in range(20, 200):

@@ -25,10 +25,11 @@ from gridtui.tui.kit.dialogs import ConfirmScreen, SecretScreen
 from gridtui.tui.kit.panel import Panel
 from gridtui.tui.page import CommandLine, Page
 from gridtui.tui.palette import PaletteScreen
+from tests.waiting import TIMEOUT
 
 from .fake import mixed_fleet
 from .fake_jobs import fill_queue
-from .screens import TIMEOUT, make_dashboard, until, wait_for_start
+from .screens import make_dashboard, until, wait_for_start
 
 
 def run_screen(app: Dashboard, name: str) -> None:
@@ -181,6 +182,7 @@ async def test_an_after_refresh_callback_of_a_closed_screen() -> None:
         assert app.failure is None
 
 
+@pytest.mark.quick
 async def test_a_missing_widget_on_an_open_screen_is_an_error() -> None:
     app = make_dashboard()
 

@@ -67,6 +67,7 @@ async def test_a_guest_stores_no_preferences(guest: Dashboard) -> None:
     assert not (state_folder() / "dashboard").exists()
 
 
+@pytest.mark.quick
 async def test_programs_that_need_a_terminal_give_a_notice() -> None:
     fleet = gallery_fleet()
     commands = {"top": {"command": "top", "terminal": True}}

@@ -182,6 +182,7 @@ async def test_a_single_completion_is_accepted() -> None:
         assert line(app).value == "node gpu02" and not offered(app)
 
 
+@pytest.mark.quick
 async def test_completions_can_be_clicked_and_scrolled() -> None:
     app = make_dashboard()
     async with app.run_test(size=WIDE) as pilot:
@@ -267,6 +268,7 @@ def test_every_method_for_a_command_is_in_the_registry() -> None:
                 assert COMMANDS[method.removeprefix("command_")].args, method
 
 
+@pytest.mark.quick
 @pytest.mark.timeout(240)  # some eighty commands, each with its screen
 async def test_every_command_without_arguments_runs_or_raises_an_error() -> None:
     app = jobs_board()
@@ -322,6 +324,7 @@ async def test_fleet_commands_work_from_other_screens() -> None:
         await until(pilot, lambda: crumbs(app).startswith("fleet › @web"))
 
 
+@pytest.mark.invariant
 async def test_read_only_mode_refuses_commands() -> None:
     fleet = mixed_fleet(20, ticks=4)
     fleet.settings = Settings(guard=GuardSettings(read_only=True))
@@ -635,6 +638,7 @@ def test_every_key_of_the_registry_is_pressed_somewhere() -> None:
             assert any(f'"{key}"' in text for key in action.key.split(",")), action.name
 
 
+@pytest.mark.quick
 async def test_an_empty_fleet_can_be_filtered() -> None:
     app = make_dashboard(FakeFleet(0))
     async with app.run_test(size=(80, 24)) as pilot:

@@ -199,6 +199,7 @@ def test_parsing_raises_only_command_errors(line: str) -> None:
         assert wrong.message.isprintable()
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(LINES)
 def test_a_final_completion_parses(line: str) -> None:

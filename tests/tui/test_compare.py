@@ -139,6 +139,7 @@ def test_no_facts_are_no_error() -> None:
     assert texts(fact_rows([status(), status()], 80))[0].startswith("no known differences")
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.text(min_size=1, max_size=30), min_size=2, max_size=6),
     st.integers(20, 220),

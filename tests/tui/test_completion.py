@@ -178,6 +178,7 @@ def test_it_never_raises(text: str) -> None:
     assert all(isinstance(offer, Completion) for offer in offers)
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(TEXTS)
 def test_completing_a_valid_prefix_gives_a_valid_selection(text: str) -> None:

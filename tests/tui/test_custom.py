@@ -25,6 +25,7 @@ def fleet_with(**command: object) -> FakeFleet:
     return FakeFleet(2, settings=Settings(dashboard=DashboardSettings(commands={"mine": {"key": "f6", **command}})))
 
 
+@pytest.mark.quick
 async def test_a_key_asks_for_parameters_and_confirms_the_final_command() -> None:
     fleet = fleet_with(
         command="show {node} {unit} {level}", parameters={"unit": "", "level": ["err", "info"]}, confirm=True
@@ -45,6 +46,7 @@ async def test_a_key_asks_for_parameters_and_confirms_the_final_command() -> Non
     assert [(entry.kind, entry.names) for entry in activity.load_entries()] == [("custom", ("db01", "gpu02"))]
 
 
+@pytest.mark.invariant
 async def test_commands_are_listed_everywhere_and_refused_in_read_only_mode() -> None:
     fleet = fleet_with(command="id", description="Show [/]ids")
     app = make_dashboard(fleet)
@@ -101,6 +103,7 @@ async def test_local_commands(placeholder: str, lines: list[str], tmp_path: Path
     assert sorted((tmp_path / "a b").read_text().splitlines()) == lines
 
 
+@pytest.mark.quick
 async def test_terminal_commands_run_in_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     app, outputs = make_dashboard(fleet_with(command="test {node} = db01", terminal=True)), []
 

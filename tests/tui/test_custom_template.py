@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 import shlex
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -21,7 +20,7 @@ from gridtui.tui.runs.operations import preview_task
 
 from .fake import FakeFleet
 
-SHELLS = [shell for shell in ("dash", "bash", "busybox sh") if shutil.which(shell.split()[0])]
+SHELLS = ["dash", "bash", "busybox sh"]
 PIECES = [
     "'",
     '"',
@@ -74,7 +73,7 @@ def test_values_arrive_unchanged(shell: str, text: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("shell", "text", "output"),
+    ("program", "text", "output"),
     [
         ("sh", "printf '[%s]' {nodes} '{nodes}' \"{nodes}\"", "[a][b][a b][a b]"),
         ("sh", "printf %s $(( ({n} + 1) << 1 )) '{n}'", "62"),
@@ -84,10 +83,10 @@ def test_values_arrive_unchanged(shell: str, text: str, tmp_path: Path) -> None:
         ("bash", "printf %s $'\\'{v}\\t'", "'it's \"$x\"\t"),
     ],
 )
-def test_the_preview_does_the_same_as_the_script(shell: str, text: str, output: str, tmp_path: Path) -> None:
+def test_the_preview_does_the_same_as_the_script(program: str, text: str, output: str, tmp_path: Path) -> None:
     template = CommandTemplate(text, ["n", "v"])
     for fill in (template.script, template.preview):
-        assert run(shell, fill({"nodes": ("a", "b"), "n": "2", "v": 'it\'s "$x"'}), tmp_path) == output
+        assert run(program, fill({"nodes": ("a", "b"), "n": "2", "v": 'it\'s "$x"'}), tmp_path) == output
 
 
 @pytest.mark.parametrize(

@@ -12,11 +12,12 @@ from gridtui.fleet import Fleet
 from gridtui.inventory import Inventory
 from gridtui.settings import Settings
 from gridtui.tui.app import Dashboard
-from gridtui.tui.kit.dialogs import MAX_WRAPPED_LINES, ConfirmScreen, SecretScreen, wrap_styled
+from gridtui.tui.kit.dialogs import MAX_WRAPPED_LINES, ConfirmScreen, SecretPrompter, SecretScreen, wrap_styled
 from gridtui.tui.kit.text import width
 
 from ..ssh import openssh
 from .fake import FakeFleet
+from .host import StyledHost
 from .screens import WIDE, make_dashboard, screen_text, until, wait_for_start
 
 
@@ -45,35 +46,35 @@ async def test_secrets_are_asked_for_one_after_the_other_and_never_shown() -> No
         await until(pilot, lambda: app.screen is app.fleet_screen)
 
 
+@pytest.mark.quick
 async def test_an_empty_answer_is_none() -> None:
-    app = make_dashboard(FakeFleet(1))
+    app = StyledHost()
     async with app.run_test(size=(80, 24)) as pilot:
-        await wait_for_start(app, pilot)
-        asked = asyncio.ensure_future(app.context.prompter.ask_secret("Passphrase"))
+        asked = asyncio.ensure_future(SecretPrompter(app).ask_secret("Passphrase"))
         await until(pilot, lambda: isinstance(app.screen, SecretScreen))
         await pilot.press("enter")
         assert await asked is None
 
 
+@pytest.mark.quick
 async def test_a_cancelled_prompt_closes() -> None:
-    app = make_dashboard(FakeFleet(1))
+    app = StyledHost()
     async with app.run_test(size=(80, 24)) as pilot:
-        await wait_for_start(app, pilot)
-        asked = asyncio.ensure_future(app.context.prompter.ask_secret("Passphrase"))
+        asked = asyncio.ensure_future(SecretPrompter(app).ask_secret("Passphrase"))
         await until(pilot, lambda: isinstance(app.screen, SecretScreen))
         app.push_screen(ConfirmScreen("Over it", [("yes?", "text")], "y", "n"))
         await until(pilot, lambda: isinstance(app.screen, ConfirmScreen))
         asked.cancel()
         await pilot.pause()
         await pilot.press("n")
-        await until(pilot, lambda: app.screen is app.fleet_screen)
+        await until(pilot, lambda: len(app.screen_stack) == 1)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("key", "answer"), [("y", True), ("n", False), ("escape", False)])
 async def test_yes_or_no(key: str, answer: bool) -> None:
-    app = make_dashboard(FakeFleet(1))
+    app = StyledHost()
     async with app.run_test(size=(80, 24)) as pilot:
-        await wait_for_start(app, pilot)
         answers: list[bool | None] = []
         app.push_screen(ConfirmScreen("Run it?", [("[red]x[/] on web[01-99]", "strong")], "y", "n"), answers.append)
         await until(pilot, lambda: "[red]x[/] on web[01-99]" in screen_text(app))
@@ -91,7 +92,7 @@ def test_long_words_are_folded_and_bounded(words: str) -> None:
     assert "".join(lines).replace(" ", "").startswith(words.replace(" ", "")[:60])
 
 
-@pytest.mark.skipif(openssh.PROGRAM is None, reason=openssh.MISSING)
+@pytest.mark.needs("sshd")
 async def test_an_encrypted_key_opens_with_what_is_typed(tmp_path: Path) -> None:
     identity = openssh.keygen(tmp_path / "locked", passphrase="secret words")
     with openssh.Sshd(tmp_path / "sshd", identity=identity) as sshd:

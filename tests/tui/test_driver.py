@@ -67,6 +67,7 @@ def stuck() -> Iterator[Stuck]:
     made.close()
 
 
+@pytest.mark.slow
 def test_a_stalled_terminal_catches_up(stuck: Stuck) -> None:
     while "200 up" not in stuck.screen.text():
         stuck.read()

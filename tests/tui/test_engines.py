@@ -79,6 +79,7 @@ async def test_engines_fail_independently(monkeypatch: pytest.MonkeyPatch) -> No
         await until(pilot, lambda: len(screen.rows) == 3 and "slurmctld" not in screen_text(app))
 
 
+@pytest.mark.quick
 async def test_drains_are_confirmed_and_forwarded() -> None:
     fleet, app = cluster_board()
     async with app.run_test(size=WIDE) as pilot:
@@ -106,6 +107,7 @@ async def test_a_late_refusal_reaches_the_user_on_another_screen(monkeypatch: py
         await until(pilot, lambda: "forbidden" in str(notifications(app)))
 
 
+@pytest.mark.invariant
 async def test_read_only_mode_refuses_a_drain() -> None:
     fleet, app = cluster_board(guard=GuardSettings(read_only=True))
     async with app.run_test(size=WIDE) as pilot:

@@ -1,4 +1,4 @@
-"""What must hold on every screen. Each is opened once, all checks run there, and what fails is reported together.
+"""What must hold on every screen.
 
 An image of each screen is kept (SVG, in one of the themes), and its text at two more sizes. Look at the changes before you accept them:
 
@@ -10,6 +10,7 @@ from __future__ import annotations
 import importlib
 import pkgutil
 import re
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -43,8 +44,10 @@ JUMPS = (3 * 3600.0, -7 * 3600.0, -400 * 86400.0, 400 * 86400.0)
 KEYS = sorted({key for action in REGISTRY if action.changes for key in action.key.split(",")})
 ASKED = {"alerts-silence", "cancel", "confirm"}
 """Confirmations that a read-only dashboard would never have opened."""
-
-pytestmark = pytest.mark.timeout(180)  # many checks in one test
+QUICK = {*SCREEN_CLASSES, "map", "board", "replay", "node-journal", "node-containers", "exec-diff", "jobs-narrowed"}
+"""Scenes whose image the quick tier compares: one for each screen, and the views that look like screens of their own."""
+PAGES = ("fleet-wrong-filter", "node-journal", "exec", "jobs", "activity")
+"""All pages inherit commands, help and activity. These differ in what has the focus: a prompt, a subview, panes, a table, the activity itself."""
 
 
 class Svg(SingleFileSnapshotExtension):
@@ -56,21 +59,41 @@ class Text(Svg):
     _file_extension = "txt"
 
 
-@pytest.mark.parametrize("scene", SCENES)
-async def test_screen(scene: str, snapshot: SnapshotAssertion, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture
+def show(monkeypatch: pytest.MonkeyPatch):
+    """Open a scene: `async with show(scene) as (app, pilot, fleet)`."""
     # Otherwise, the cursor depends on how soon a key follows the reordering of a list.
     monkeypatch.setattr("gridtui.tui.kit.lines.REACTION_TIME", 0.0)
-    fleet = gallery_fleet()
-    app = gallery_app(fleet, themes.CYCLE[list(SCENES).index(scene) % len(themes.CYCLE)])
+
+    @asynccontextmanager
+    async def show(scene: str):
+        fleet = gallery_fleet()
+        app = gallery_app(fleet, themes.CYCLE[list(SCENES).index(scene) % len(themes.CYCLE)])
+        async with app.run_test(size=SIZES[-1]) as pilot:
+            await open_scene(app, pilot, scene)
+            yield app, pilot, fleet
+        assert app.failure is None
+
+    return show
+
+
+@pytest.mark.parametrize(
+    "scene", [pytest.param(scene, marks=[pytest.mark.quick] * (scene in QUICK)) for scene in SCENES]
+)
+async def test_screen(scene: str, show, snapshot: SnapshotAssertion, tmp_path: Path) -> None:
+    async with show(scene) as (app, _, _):
+        image = app.export_screenshot(simplify=True)
+    actual = tmp_path / f"{scene}.svg"
+    actual.write_text(image)
+    same = snapshot(extension_class=Svg) == image
+    assert same, f"look at {actual}"
+
+
+@pytest.mark.parametrize("scene", SCENES)
+async def test_changes(scene: str, show, snapshot: SnapshotAssertion, tmp_path: Path) -> None:
+    """The terminal, the clock and the inventory change under an open screen."""
     check = Checks(scene)
-    async with app.run_test(size=SIZES[-1]) as pilot:
-        await open_scene(app, pilot, scene)
-        with check("the image matches its snapshot"):
-            image = app.export_screenshot(simplify=True)
-            actual = tmp_path / f"{scene}.svg"
-            actual.write_text(image)
-            same = snapshot(extension_class=Svg) == image
-            assert same, f"look at {actual}"
+    async with show(scene) as (app, pilot, fleet):
         texts: dict[str, str] = {}
         with check("any size of terminal"):
             await any_size(app, pilot, texts)
@@ -79,15 +102,8 @@ async def test_screen(scene: str, snapshot: SnapshotAssertion, tmp_path: Path, m
                 assert texts[size] == snapshot(name=size, extension_class=Text)
         with check("a clock that jumps"):
             await clock_jumps(app, pilot, fleet)
-        if scene not in DIALOG_SCENES:
-            with check("commands, help and activity"):
-                await commands_help_and_activity(app, pilot, fleet)
-        if scene not in ASKED:
-            with check("read-only: no key changes anything"):
-                await no_key_changes_anything(app, pilot, fleet, scene)
         with check("nodes are added and removed"):
             await survive_reloads(app, pilot, tmp_path)
-    assert app.failure is None
     check.report()
 
 
@@ -114,6 +130,12 @@ async def clock_jumps(app: Dashboard, pilot: Pilot[int], fleet: FakeFleet) -> No
         # Times on an axis may be below zero.
         assert not re.findall(r"\S*-\d+[smhd]\b(?![┐┘])", screen_text(app)), screen_text(app)
     assert app.failure is None
+
+
+@pytest.mark.parametrize("scene", PAGES)
+async def test_commands_help_and_activity(scene: str, show) -> None:
+    async with show(scene) as (app, pilot, fleet):
+        await commands_help_and_activity(app, pilot, fleet)
 
 
 async def commands_help_and_activity(app: Dashboard, pilot: Pilot[int], fleet: FakeFleet) -> None:
@@ -169,18 +191,21 @@ async def typed(app: Dashboard, pilot: Pilot[int], words: str) -> None:
     await pilot.press("enter")
 
 
-async def no_key_changes_anything(app: Dashboard, pilot: Pilot[int], fleet: FakeFleet, scene: str) -> None:
-    if scene in ("fleet-wrong-filter", "command"):
-        await SCENES[scene](app, pilot)  # an earlier check closed the prompt
-    read_only(fleet)
-    called = record_changes(fleet)
-    screen = app.screen
-    for key in KEYS:
-        await pilot.press(key)
-        await pilot.press("y")  # nor does an answer to a question
-        while app.screen is not screen and screen in app.screen_stack and len(app.screen_stack) > 1:
-            await app.pop_screen()
-    await pilot.pause()
+@pytest.mark.invariant
+@pytest.mark.parametrize("scene", [scene for scene in SCENES if scene not in ASKED])
+async def test_no_key_changes_anything_in_read_only_mode(scene: str, show) -> None:
+    async with show(scene) as (app, pilot, fleet):
+        if scene not in (*DIALOG_SCENES, "fleet-wrong-filter", "command") and isinstance(app.focused, Input):
+            await pilot.press("escape")  # or the keys would be typed
+        read_only(fleet)
+        called = record_changes(fleet)
+        screen = app.screen
+        for key in KEYS:
+            await pilot.press(key)
+            await pilot.press("y")  # nor does an answer to a question
+            while app.screen is not screen and screen in app.screen_stack and len(app.screen_stack) > 1:
+                await app.pop_screen()
+        await pilot.pause()
     assert called == []
 
 

@@ -12,7 +12,7 @@ import pytest
 from .moments import MOMENTS
 from .pseudo_terminal import LIVE, PseudoTerminal, is_running
 
-pytestmark = pytest.mark.timeout(120)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
 
 MODULE = (sys.executable, "-m", "tests.tui.moments")
 SOON = 20.0

@@ -56,6 +56,7 @@ async def browse(path="", page=FileScreen):
         yield user
 
 
+@pytest.mark.quick
 async def test_browse_filter_and_search():
     async with browse(page=FilesScreen) as user:
         await user.press("enter", "app.log", FilesScreen)
@@ -104,6 +105,7 @@ async def test_edit_twice_and_undo_twice(tmp_path):
         assert not list(tmp_path.glob("**/edits/*"))
 
 
+@pytest.mark.quick
 async def test_edit_survives_a_failure_and_a_conflict():
     async with browse(CONFIG) as user:
         await user.press("e", "+workers = 40", FileReviewScreen)
@@ -133,6 +135,7 @@ async def test_discard_and_editors_that_change_nothing(monkeypatch, tmp_path):
         assert not user.fleet.files.edits
 
 
+@pytest.mark.quick
 async def test_compare_mark_and_download(monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
     async with browse(CONFIG) as user:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from random import Random
@@ -94,6 +93,7 @@ def stages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("gridtui.tui.kit.frame_buffer.STAGED_BYTES", 100)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("colours", [ColorSystem.STANDARD, ColorSystem.EIGHT_BIT, TRUE])
 @pytest.mark.parametrize("seed", range(16))
 def test_random_updates(seed: int, colours: ColorSystem) -> None:
@@ -105,7 +105,8 @@ def test_random_updates(seed: int, colours: ColorSystem) -> None:
         assert appearance(screen) == repainted(lines, colours)
 
 
-@pytest.mark.skipif(shutil.which("tmux") is None, reason="tmux is not installed")
+@pytest.mark.slow
+@pytest.mark.needs("tmux")
 def test_random_updates_in_tmux(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LC_ALL", "C.UTF-8")
     terminal = Terminal(tmp_path, WIDTH + 1, HEIGHT)

@@ -20,6 +20,8 @@ from gridtui.tui.kit.gc_scheduler import (
 
 from .screens import make_dashboard, wait_for_start
 
+pytestmark = pytest.mark.slow
+
 
 class Loop:
     """A reference cycle."""

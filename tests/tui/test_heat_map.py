@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from textual.app import App, ComposeResult
+from textual.app import ComposeResult
 
 from gridtui.model import Layer, State
 from gridtui.tui.fleet import heat_layout
@@ -31,7 +31,10 @@ from gridtui.tui.kit.slices import run_now
 from gridtui.tui.kit.states import DisplayState, StateKind
 
 from .fake import FakeFleet
+from .host import Host
 from .screens import until
+
+pytestmark = pytest.mark.quick
 
 CPU = find_metric("cpu")
 PERCENT = Scale(0.0, 100.0)
@@ -188,7 +191,7 @@ def test_the_legend_gives_the_scale() -> None:
 
 @pytest.mark.parametrize("theme", themes.THEMES, ids=lambda theme: theme.name)
 def test_steps_are_distinct_in_every_theme(theme: object) -> None:
-    class Empty(App[None]):
+    class Empty(Host):
         pass
 
     app = Empty()
@@ -205,7 +208,7 @@ def test_steps_are_distinct_in_every_theme(theme: object) -> None:
 # ---- the widget ----
 
 
-class Map(App[None]):
+class Map(Host):
     CSS = "HeatMap { height: 1fr; scrollbar-size-vertical: 1; scrollbar-gutter: stable; overflow-x: hidden; }"
 
     def __init__(self, fleet: FakeFleet, by: str = "", marks: Sequence[str] = (), folded: Sequence[str] = ()) -> None:
@@ -213,9 +216,6 @@ class Map(App[None]):
         self.fleet, self.by, self.marks, self.folded = fleet, by, set(marks), frozenset(folded)
         self.chosen: list[str | None] = []
         self.moves: list[str | None] = []
-        for theme in themes.THEMES:
-            self.register_theme(theme)
-        self.theme = themes.DEFAULT
 
     def compose(self) -> ComposeResult:
         yield HeatMap(self.fleet.status, self.marks.__contains__)

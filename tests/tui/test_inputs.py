@@ -73,6 +73,7 @@ async def test_jobs_words_are_completed() -> None:
         await until(pilot, lambda: isinstance(app.screen, JobsScreen) and app.screen.subview == "failed ada")
 
 
+@pytest.mark.slow
 def test_job_completions_can_be_typed() -> None:
     fleet = gallery_fleet()
     words = dict(filter_suggestions(fleet.jobs))

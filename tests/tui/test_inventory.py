@@ -47,6 +47,7 @@ async def test_add_edit_remove_and_undo(tmp_path: Path) -> None:
         await step("A", "inventory: add ab")
 
 
+@pytest.mark.quick
 async def test_files_are_followed_and_errors_lead_to_the_editor(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

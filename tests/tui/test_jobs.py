@@ -205,6 +205,7 @@ async def test_words_filter_the_list_as_they_are_typed() -> None:
         await until(pilot, lambda: "cannot filter array elements" in screen_text(app))
 
 
+@pytest.mark.quick
 async def test_an_empty_queue_shows_a_hint() -> None:
     app = make_dashboard(FakeFleet(3))
     async with app.run_test(size=(80, 24)) as pilot:
@@ -283,6 +284,7 @@ async def test_actions_apply_to_an_element_but_priority_to_the_array() -> None:
         assert queue.progress(numbers=[2])[0].priority == 10
 
 
+@pytest.mark.invariant
 async def test_read_only_changes_nothing_and_asks_nothing() -> None:
     fleet, app = busy_board(Settings(guard=GuardSettings(read_only=True)))
     async with app.run_test(size=WIDE) as pilot:
@@ -317,6 +319,7 @@ async def test_drain_and_undrain() -> None:
         await until(pilot, lambda: "no new jobs" not in screen_text(app))
 
 
+@pytest.mark.quick
 async def test_nodes_of_jobs_are_marked() -> None:
     """Mark the selected job's node, or all nodes on which a job or an array failed."""
     fleet = FakeFleet(12, (Node("db02", "198.18.9.7"),))
@@ -392,6 +395,7 @@ async def test_the_queue_is_read_at_most_once_a_second() -> None:
 # ---- a job's page ----
 
 
+@pytest.mark.quick
 async def test_the_screen_of_a_running_job() -> None:
     _, app = busy_board()
     async with app.run_test(size=WIDE) as pilot:
@@ -466,6 +470,7 @@ async def test_output_is_followed_until_the_user_scrolls_up() -> None:
         await until(pilot, lambda: "paused" in screen_text(app))
 
 
+@pytest.mark.quick
 async def test_earlier_attempts_have_their_own_output() -> None:
     fleet, app = busy_board()
     fleet.jobs.output |= {"2.41/3": [b"third\n"], "2.41/2": [b"second\n"]}
@@ -519,6 +524,7 @@ async def test_a_waiting_job_shows_placement_and_updates_when_it_starts(monkeypa
         assert fleet.jobs.queue.cancel_requests()
 
 
+@pytest.mark.quick
 async def test_an_unknown_job() -> None:
     _, app = busy_board()
     async with app.run_test(size=WIDE) as pilot:
@@ -578,6 +584,7 @@ async def test_only_the_actions_of_a_state_apply() -> None:
 # ---- submitting and downloading ----
 
 
+@pytest.mark.quick
 async def test_a_job_is_submitted_to_the_marked_nodes() -> None:
     fleet, app = busy_board()
     async with app.run_test(size=(80, 24)) as pilot:
@@ -607,6 +614,7 @@ async def test_a_job_file_is_submitted_as_it_is_on_enter(tmp_path: Path) -> None
         await until(pilot, lambda: "depends on 1" in screen_text(app))
 
 
+@pytest.mark.quick
 async def test_a_log_is_downloaded_in_read_only_mode(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     fleet, app = busy_board(Settings(guard=GuardSettings(read_only=True)))

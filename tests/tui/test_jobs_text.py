@@ -235,6 +235,7 @@ def progress(counts: dict[JobState, int], **more: object) -> SubmissionProgress:
     return SubmissionProgress(**{**fields, **more})  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cells", [16, 30, 56, 76, 100, 116, 156])
 @given(counts=COUNTS, exit=st.sampled_from([None, 0, 3]), state=st.sampled_from(list(JobState)))
 def test_rows_fit_their_columns(cells: int, counts: dict[JobState, int], exit: int | None, state: JobState) -> None:

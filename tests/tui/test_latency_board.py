@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from textual.app import App, ComposeResult
+from textual.app import ComposeResult
 
 from gridtui.model import Layer
 from gridtui.tui.fleet import latency_board
@@ -23,12 +23,15 @@ from gridtui.tui.fleet.latency_board import (
 )
 from gridtui.tui.fleet.metrics import METRICS, DisplayMetric, find_metric, fit_scale
 from gridtui.tui.fleet.order import arrange_nodes, group_paths
-from gridtui.tui.kit import text, themes
+from gridtui.tui.kit import text
 from gridtui.tui.kit.braille import Scale
 from gridtui.tui.kit.slices import run_now
 from gridtui.tui.kit.states import DisplayState, StateKind
 
 from .fake import FakeFleet
+from .host import Host
+
+pytestmark = pytest.mark.quick
 
 NAN = math.nan
 LOST = math.inf
@@ -160,16 +163,13 @@ def test_lost_pings_and_unreachable_nodes_are_marked() -> None:
 # ---- the widget ----
 
 
-class Board(App[None]):
+class Board(Host):
     CSS = "LatencyBoard { height: 1fr; scrollbar-size-vertical: 1; scrollbar-gutter: stable; overflow-x: hidden; }"
 
     def __init__(self, fleet: FakeFleet, by: str = "") -> None:
         super().__init__()
         self.fleet, self.by = fleet, by
         self.asked: set[str] = set()
-        for theme in themes.THEMES:
-            self.register_theme(theme)
-        self.theme = themes.DEFAULT
 
     def _history(self, name: str, metric: str) -> Sequence[float]:
         self.asked.add(name)

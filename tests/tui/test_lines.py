@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import pytest
-from textual.app import App, ComposeResult
+from textual.app import ComposeResult
 
-from gridtui.tui.kit import themes
 from gridtui.tui.kit.lines import Lines
 from gridtui.tui.kit.text import StyledText
 from gridtui.tui.runs.playbook_grid import TaskGrid
 from gridtui.tui.runs.playbook_state import PlaybookRunState
 
+from .host import Host
 from .screens import screen_text, until
+
+pytestmark = pytest.mark.quick
 
 
 class Plain(Lines):
@@ -24,16 +26,13 @@ class Plain(Lines):
         return (("head", "header"),)
 
 
-class Listing(App[None]):
+class Listing(Host):
     CSS = "Lines { height: 1fr; overflow-x: hidden; scrollbar-size-vertical: 1; }"
 
     def __init__(self, lines: Lines) -> None:
         super().__init__()
         self.lines = lines
         self.chosen = 0
-        for theme in themes.THEMES:
-            self.register_theme(theme)
-        self.theme = themes.DEFAULT
 
     def compose(self) -> ComposeResult:
         yield self.lines

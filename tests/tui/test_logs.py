@@ -83,6 +83,7 @@ async def submit(pilot: Pilot[int], **values: str) -> None:
     await pilot.press("enter")
 
 
+@pytest.mark.invariant
 async def test_a_long_pause_stops_reading_and_loses_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(buffer, "MAX_ROWS", 100)
     async with open_logs() as (pilot, screen, fleet):
@@ -99,6 +100,7 @@ async def test_a_long_pause_stops_reading_and_loses_nothing(monkeypatch: pytest.
         assert pilot.app.screen is screen
 
 
+@pytest.mark.quick
 async def test_filter_highlight_wrap_and_save(tmp_path: Path) -> None:
     (taken := tmp_path / "taken").write_text("mine")
     async with open_logs() as (pilot, screen, _):

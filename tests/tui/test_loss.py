@@ -20,7 +20,7 @@ from gridtui.tui.fleet.latency_board import LatencyBoard, compute_stats
 from gridtui.tui.history.source import Replay
 from gridtui.tui.kit.plot import Plot
 from gridtui.tui.node.screen import NodeScreen
-from tests.ssh.openssh import MISSING, PROGRAM, Sshd
+from tests.ssh.openssh import Sshd
 from tests.unit.recorder.recording import FakeSource, recorded
 
 from .screens import WIDE, screen_text, until, wait_for_start
@@ -101,7 +101,7 @@ def sshd(tmp_path: Path) -> Iterator[Sshd]:
         yield running
 
 
-@pytest.mark.skipif(PROGRAM is None, reason=MISSING)
+@pytest.mark.needs("sshd")
 @pytest.mark.timeout(120)
 async def test_after_a_restart(sshd: Sshd, tmp_path: Path) -> None:
     inventory = tmp_path / "inventory.ini"

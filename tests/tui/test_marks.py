@@ -51,6 +51,7 @@ def marked(app: Dashboard) -> list[str]:
     return app.context.marks.names
 
 
+@pytest.mark.quick
 async def test_keys() -> None:
     app = make_dashboard()
     async with app.run_test(size=WIDE) as pilot:
@@ -87,6 +88,7 @@ async def test_marks_stay_through_filter_and_order_and_are_the_target() -> None:
         assert set(marked(app)) == set(names[:2])
 
 
+@pytest.mark.quick
 async def test_mouse() -> None:
     app = make_dashboard()
     async with app.run_test(size=WIDE) as pilot:

@@ -13,6 +13,7 @@ from gridtui.tui.kit.table import GAP, TableColumn, fit_columns
 
 from .fake import FakeFleet
 from .gallery import open_scene
+from .host import StyledHost
 from .screens import make_dashboard, notices, screen_text, table, until, wait_for_start
 from .spy import read_only
 
@@ -69,9 +70,10 @@ async def test_the_key_bar_lists_only_keys_that_work():
         assert "d stop" not in bar()
 
 
+@pytest.mark.quick
 async def test_a_form_completes_and_keeps_its_text_after_an_error(tmp_path):
     (tmp_path / "some directory").mkdir()
-    app, answers = make_dashboard(FakeFleet(1)), []
+    app, answers = StyledHost(), []
 
     async def submit(values):
         if values["level"] == "low":

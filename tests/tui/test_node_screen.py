@@ -176,6 +176,7 @@ async def test_an_expanded_panel_updates() -> None:
         assert "something [b]else[/]" in screen_text(app)
 
 
+@pytest.mark.quick
 async def test_lines_are_filtered() -> None:
     fleet = mixed_fleet(12, ticks=4)
     app = make_dashboard(fleet)
@@ -348,6 +349,7 @@ async def test_an_exited_process_is_reported() -> None:
         await until(pilot, lambda: "not sent: the process has exited" in notices(app))
 
 
+@pytest.mark.invariant
 async def test_read_only_sends_nothing() -> None:
     fleet = mixed_fleet(12, ticks=4, settings=Settings(guard=GuardSettings(read_only=True)))
     app = make_dashboard(fleet)

@@ -21,11 +21,11 @@ from gridtui.tui.kit.dialogs import ConfirmScreen
 from gridtui.tui.node.processes import SignalScreen
 from gridtui.tui.node.screen import NodeScreen
 from gridtui.tui.node.widgets import ExpandedLines
-from tests.ssh.openssh import MISSING, PROGRAM, Sshd
+from tests.ssh.openssh import Sshd
 
 from .screens import screen_text, table, until, wait_for_start
 
-pytestmark = [pytest.mark.skipif(PROGRAM is None, reason=MISSING), pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.needs("sshd"), pytest.mark.timeout(120)]
 
 
 @pytest.fixture(scope="module")

@@ -146,6 +146,7 @@ def drained(work: Work[list[str]]) -> tuple[list[str], int]:
         rests += 1
 
 
+@pytest.mark.slow
 def test_a_search_reads_each_node_once() -> None:
     """With 50,000 nodes, the index is built once, each status is read once, and the search yields."""
     made: Counter[str] = Counter()

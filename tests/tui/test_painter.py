@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import shutil
 from collections import deque
 from pathlib import Path
 from types import SimpleNamespace
@@ -177,6 +176,7 @@ async def test_a_screen_that_opens_late_is_still_sent_at_once(monkeypatch: pytes
     assert "".join(written).count("━") == 80 * 24
 
 
+@pytest.mark.slow
 def test_no_reply_reaches_the_next_program() -> None:
     """The key before `q` causes a frame, whose reply is still on its way when the dashboard stops."""
     script = f'{" ".join(LIVE)}; printf "\\033[2J\\033[Hprompt\\n"; read -r line; echo "length=${{#line}}."; exec cat'
@@ -194,7 +194,8 @@ def test_no_reply_reaches_the_next_program() -> None:
         assert "length=2." in program.screen.text()
 
 
-@pytest.mark.skipif(shutil.which("tmux") is None, reason="tmux is not installed")
+@pytest.mark.slow
+@pytest.mark.needs("tmux")
 def test_the_whole_screen_returns_in_tmux(tmp_path: Path) -> None:
     terminal = Terminal(tmp_path)
 

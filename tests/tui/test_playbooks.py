@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -55,6 +55,7 @@ def pane(app: Dashboard) -> list[str]:
     return ["".join(words for words, _ in lines.parts(index)).rstrip() for index in range(lines.count)]
 
 
+@pytest.mark.quick
 async def test_a_dry_run_is_reviewed_and_applied() -> None:
     fleet = FakeFleet(14, settings=MANY)
     fleet.story = successful_run
@@ -82,6 +83,7 @@ async def test_a_dry_run_is_reviewed_and_applied() -> None:
         assert not screen.running
 
 
+@pytest.mark.quick
 async def test_a_guarded_playbook_needs_confirmation_and_shows_guards() -> None:
     fleet = FakeFleet(14, settings=MANY)
     app = make_dashboard(fleet)
@@ -124,6 +126,7 @@ async def test_a_guarded_playbook_needs_confirmation_and_shows_guards() -> None:
         await until(pilot, lambda: "rolled-back" in screen_text(app))
 
 
+@pytest.mark.quick
 async def test_options_marks_and_input() -> None:
     fleet = FakeFleet(4, settings=MANY)
     fleet.story = successful_run
@@ -213,6 +216,7 @@ async def test_an_unseen_result_is_shown_next() -> None:
         await until(pilot, lambda: app.screen is app.navigator.playbooks_screen)
 
 
+@pytest.mark.invariant
 async def test_read_only_mode_allows_only_dry_runs() -> None:
     fleet = FakeFleet(4, settings=Settings(guard=GuardSettings(read_only=True)))
     fleet.story = successful_run
@@ -226,6 +230,7 @@ async def test_read_only_mode_allows_only_dry_runs() -> None:
         assert len(fleet.played) == 1
 
 
+@pytest.mark.quick
 async def test_inspecting_a_task_and_a_node() -> None:
     fleet = FakeFleet(14, settings=MANY)
     app = make_dashboard(fleet)
@@ -260,6 +265,7 @@ STORED_EVENTS = """
 """
 
 
+@pytest.mark.quick
 async def test_stored_runs_are_listed_and_opened(tmp_path: Path) -> None:
     (tmp_path / "events.jsonl").write_text(STORED_EVENTS)
     (tmp_path / "outcomes.json").write_text(
@@ -309,7 +315,7 @@ def test_invalid_variables(words: str) -> None:
 
 
 async def test_keys_respond_during_a_flood_of_results() -> None:
-    """200 nodes × 50 tasks within a second, each with a diff: a key is answered in the middle of it."""
+    """Results of 200 nodes, each with a diff, keep coming until all keys have been answered."""
     fleet = FakeFleet(200, settings=MANY)
     app = make_dashboard(fleet)
     async with app.run_test(size=WIDE) as pilot:
@@ -322,10 +328,9 @@ async def test_keys_respond_during_a_flood_of_results() -> None:
         run_state, names = screen.run_state, list(fleet.nodes)
         grid = screen.query_one(TaskGrid)
         await until(pilot, lambda: grid.count == 200 and app.focused is grid)
-        worst = 0.0
 
         async def flood() -> None:
-            for number in range(100, 150):
+            for number in itertools.count(100):
                 run_state.on_progress(TaskStarted(number, f"task {number}"))
                 for name in names:
                     run_state.on_progress(TaskResult(name, number, "", TaskState.CHANGED, "", 0.1, "", DIFF))
@@ -334,12 +339,10 @@ async def test_keys_respond_during_a_flood_of_results() -> None:
         pouring = asyncio.create_task(flood())
         for _ in range(12):
             # Compare nodes, not lines: failed nodes move to the top.
-            before, began = grid.node, time.process_time()
-            await pilot.press("up" if grid.cursor == grid.count - 1 else "down")
-            await until(pilot, lambda: grid.node != before)  # noqa: B023 - within its turn
-            worst = max(worst, time.process_time() - began)
-        await pouring
-        assert worst < 2.0  # of our own CPU, whatever else runs; some 0.05 s
+            before = grid.node
+            app.simulate_key("up" if grid.cursor == grid.count - 1 else "down")  # `press` would wait for a quiet moment
+            await until(None, lambda: grid.node != before)  # noqa: B023 - within its turn
+        assert pouring.cancel(), "the flood has ended"
         screen.stop()
         await ended(pilot, app)
 

@@ -6,25 +6,23 @@ import math
 from functools import partial
 
 import pytest
-from textual.app import App, ComposeResult
+from textual.app import ComposeResult
 from textual.containers import VerticalScroll
 
 from gridtui.tui.fleet.metrics import find_metric, fit_scale
-from gridtui.tui.kit import text, themes
+from gridtui.tui.kit import text
 from gridtui.tui.kit.plot import Curve, Plot
+
+from .host import Host
+
+pytestmark = pytest.mark.quick
 
 NAN = math.nan
 LOST = math.inf
 
 
-class Plots(App[None]):
+class Plots(Host):
     CSS = "Plot { height: 12; }"
-
-    def __init__(self) -> None:
-        super().__init__()
-        for theme in themes.THEMES:
-            self.register_theme(theme)
-        self.theme = themes.DEFAULT
 
     def compose(self) -> ComposeResult:
         with VerticalScroll():

@@ -42,6 +42,7 @@ async def fill(pilot: Pilot[int], app: Dashboard, sources: str, destination: str
     await pilot.press("enter")
 
 
+@pytest.mark.quick
 async def test_progress_sum_and_summary(tmp_path: Path) -> None:
     (tmp_path / "a file").write_text("x")
     fleet = FakeFleet(14, settings=MANY)
@@ -116,6 +117,7 @@ async def test_many_nodes_need_confirmation_and_a_push_can_be_stopped(tmp_path: 
         await until(pilot, lambda: not screen.running and "14 cancelled" in screen_text(app))
 
 
+@pytest.mark.invariant
 async def test_read_only_mode_refuses_push() -> None:
     app = make_dashboard(FakeFleet(3, settings=Settings(guard=GuardSettings(read_only=True))))
     async with app.run_test(size=WIDE) as pilot:

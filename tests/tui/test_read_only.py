@@ -22,6 +22,8 @@ from .gallery import gallery_app, gallery_fleet, open_scene
 from .screens import WIDE, make_dashboard, notifications, screen_text, until, wait_for_start
 from .spy import read_only, record_changes
 
+pytestmark = pytest.mark.invariant
+
 
 async def pressed(app: Dashboard, pilot: Pilot[int], key: str) -> None:
     await pilot.press(key)

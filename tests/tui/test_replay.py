@@ -121,6 +121,7 @@ async def test_every_key_of_a_replay(fleet: FakeFleet) -> None:
         assert app.history._speed == SPEEDS[0]
 
 
+@pytest.mark.quick
 async def test_rapid_steps_accumulate(fleet: FakeFleet) -> None:
     app = make_dashboard(fleet)
     async with app.run_test(size=WIDE) as pilot:
@@ -217,6 +218,7 @@ async def test_the_command_takes_a_moment(fleet: FakeFleet) -> None:
             app.history.command_history("soon")
 
 
+@pytest.mark.quick
 async def test_a_click_on_the_bar_goes_there(fleet: FakeFleet) -> None:
     app = make_dashboard(fleet)
     async with app.run_test(size=WIDE) as pilot:
@@ -227,6 +229,7 @@ async def test_a_click_on_the_bar_goes_there(fleet: FakeFleet) -> None:
         assert replay.time < START - 3000
 
 
+@pytest.mark.quick
 async def test_a_file_without_a_live_fleet(recorded: Path, fleet: FakeFleet) -> None:
     replay = Replay(recorded, fleet.settings)
     replay.open()
@@ -263,6 +266,7 @@ def replay(recorded: Path) -> Replay:
     return made
 
 
+@pytest.mark.quick
 async def test_a_replay_is_a_source(replay: Replay) -> None:
     await replay.seek(START - 300)
     name = next(iter(replay.nodes))

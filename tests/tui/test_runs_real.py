@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,11 +14,11 @@ from gridtui.tui.app import Dashboard
 from gridtui.tui.custom.model import parse_command
 from gridtui.tui.custom.tasks import build_task
 from gridtui.tui.kit.inputs import Prompt
-from tests.ssh.openssh import MISSING, PROGRAM, Sshd
+from tests.ssh.openssh import Sshd
 
 from .screens import WIDE, screen_text, until, wait_for_start
 
-pytestmark = pytest.mark.skipif(PROGRAM is None, reason=MISSING)
+pytestmark = pytest.mark.needs("sshd")
 
 
 @pytest.fixture(scope="module")
@@ -43,7 +42,7 @@ async def test_each_node_gets_its_own_values(fleet: Fleet, sshd: Sshd) -> None:
         assert results[name].stdout.decode() == f"{name}|{sshd.user}@{sshd.address}:{sshd.port}|far[1-2]|{value}|"
 
 
-@pytest.mark.skipif(not shutil.which("rsync"), reason="needs rsync")
+@pytest.mark.needs("rsync")
 async def test_complete_preview_and_apply_a_push(fleet: Fleet, tmp_path: Path) -> None:
     for path, content in {"my site/a": "new", "my site/b": "longer", "web root/b": "old"}.items():
         (tmp_path / path).parent.mkdir(exist_ok=True)

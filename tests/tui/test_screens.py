@@ -35,6 +35,7 @@ def page_of(app: Dashboard) -> str | None:
 # ---- startup and updates ----
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("late", [False, True])
 async def test_all_nodes_are_listed_before_the_fleet_starts(late: bool) -> None:
     """Also when the first paint is later than the fallback timer."""
@@ -67,6 +68,7 @@ async def test_rows_fill_in_as_nodes_answer() -> None:
         assert screen_text(app).count("○ pending") == 2
 
 
+@pytest.mark.quick
 async def test_a_node_that_fails_is_named_with_its_layer_and_goes_to_the_top() -> None:
     fleet = FakeFleet(8)
     fleet.advance(2)
@@ -160,6 +162,7 @@ async def test_a_fleet_that_cannot_start_ends_the_dashboard_with_its_error() -> 
 # ---- moving ----
 
 
+@pytest.mark.quick
 async def test_moving_by_keys() -> None:
     app = make_dashboard()
     async with app.run_test(size=(100, 20)) as pilot:
@@ -197,6 +200,7 @@ async def test_moving_by_mouse() -> None:
         await until(pilot, lambda: page_of(app) == names[3])
 
 
+@pytest.mark.quick
 async def test_a_click_on_a_title_sorts() -> None:
     app = make_dashboard()
     async with app.run_test(size=WIDE) as pilot:
@@ -225,6 +229,7 @@ def sort_of(app: Dashboard) -> tuple[str, bool]:
     return app.fleet_screen.nodes.sort, app.fleet_screen.nodes.descending
 
 
+@pytest.mark.quick
 async def test_sort_keys() -> None:
     app = make_dashboard()
     async with app.run_test(size=WIDE) as pilot:
@@ -276,6 +281,7 @@ async def test_groups_cycle() -> None:
 # ---- the filter ----
 
 
+@pytest.mark.quick
 async def test_filter() -> None:
     app = make_dashboard()
     async with app.run_test(size=WIDE) as pilot:
@@ -340,6 +346,7 @@ async def test_keys_are_text_while_a_filter_is_typed_but_ctrl_c_leaves() -> None
 # ---- a node's page ----
 
 
+@pytest.mark.quick
 async def test_node_page() -> None:
     app = make_dashboard()
     async with app.run_test(size=(160, 70)) as pilot:
@@ -437,6 +444,7 @@ async def test_event_log() -> None:
         assert isinstance(app.screen, FleetScreen)
 
 
+@pytest.mark.quick
 async def test_help_lists_every_key() -> None:
     app = make_dashboard()
     async with app.run_test(size=(180, 600)) as pilot:
@@ -515,6 +523,7 @@ async def test_a_small_map_has_cards_with_causes() -> None:
         assert app.fleet_screen.targets == ["web03"]
 
 
+@pytest.mark.quick
 async def test_quit() -> None:
     app = make_dashboard()
     async with app.run_test() as pilot:

@@ -87,6 +87,7 @@ async def test_the_selected_node_is_changed_with_sudo(fleet: FakeFleet) -> None:
         assert not (await wait_for_replies(pilot)).applies("undo_change")
 
 
+@pytest.mark.quick
 async def test_frozen_unreachable_and_removed_nodes_are_skipped(fleet: FakeFleet) -> None:
     fleet.services.frozen.add("db04")
     fleet.fail("gpu02", Layer.TCP, "refused")

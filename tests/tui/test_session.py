@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -12,7 +11,7 @@ import pytest
 from .terminal import Terminal
 
 pytestmark = [
-    pytest.mark.skipif(shutil.which("tmux") is None, reason="tmux is not installed"),
+    pytest.mark.needs("tmux"),
     pytest.mark.timeout(300),
 ]
 
@@ -44,6 +43,7 @@ def is_sorted(loads: list[int]) -> bool:
     return len(loads) > 10 and loads[0] >= max(loads) - 5
 
 
+@pytest.mark.slow
 def test_typical_session(terminal: Terminal, tmp_path: Path) -> None:
     folders = " ".join(f"XDG_{kind}_HOME={tmp_path}/{kind}" for kind in ("STATE", "CONFIG", "CACHE"))
     terminal.run("demo", "--nodes", "12", "--seed", "1", environment=f"{folders} SHELL=/bin/sh", module="gridtui")

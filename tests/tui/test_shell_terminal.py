@@ -4,27 +4,22 @@ from __future__ import annotations
 
 import os
 import shlex
-import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from gridtui.tui.kit import tmux
-from tests.ssh.openssh import MISSING, PROGRAM, Sshd, descendants
+from tests import waiting
+from tests.ssh.openssh import Sshd, descendants
 
 from .fake import mixed_fleet
 from .screens import make_dashboard, notifications, until, wait_for_start
 from .terminal import Terminal
 
-pytestmark = [
-    pytest.mark.skipif(shutil.which("tmux") is None, reason="tmux is not installed"),
-    pytest.mark.skipif(PROGRAM is None, reason=MISSING),
-    pytest.mark.timeout(180),
-]
+pytestmark = [pytest.mark.slow, pytest.mark.needs("tmux"), pytest.mark.needs("sshd"), pytest.mark.timeout(180)]
 
 
 @pytest.fixture(scope="module")
@@ -190,10 +185,10 @@ def test_a_disconnected_terminal_terminates_both(sshd: Sshd, tmp_path: Path) -> 
     terminal.wait_for("gridtui: shell on one", "there$", gone="filter one")
     dashboard, shell = terminal.pid, ssh_of(terminal)
     terminal.close()
-    end = time.monotonic() + 40
-    while any(Path(f"/proc/{pid}/cmdline").exists() for pid in (dashboard, shell)):
-        assert time.monotonic() < end, "it runs on without a terminal"
-        time.sleep(0.05)
+    waiting.until(
+        lambda: not any(Path(f"/proc/{pid}/cmdline").exists() for pid in (dashboard, shell)),
+        "it runs on without a terminal",
+    )
 
 
 def test_a_window_of_tmux(terminal: Terminal, sshd: Sshd, tmp_path: Path) -> None:

@@ -42,6 +42,7 @@ async def test_documents_are_copied() -> None:
     await storage.close()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "content", ["", "{", "[" * 200_000, "[1]", "null", "\xff\xfe", '"' + "x" * MAX_FILE_BYTES + '"'], ids=range(7)
 )

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import pty
-import shutil
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,10 +17,7 @@ from gridtui.tui.kit.driver import TerminalOutput
 from .pseudo_terminal import is_running
 from .terminal import Terminal
 
-pytestmark = [
-    pytest.mark.skipif(shutil.which("tmux") is None, reason="tmux is not installed"),
-    pytest.mark.timeout(120),
-]
+pytestmark = [pytest.mark.slow, pytest.mark.needs("tmux"), pytest.mark.timeout(120)]
 
 
 @pytest.fixture

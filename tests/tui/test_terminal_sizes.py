@@ -14,6 +14,7 @@ from .fake import FakeFleet
 from .pseudo_terminal import LIVE, PseudoTerminal
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize(
     ("columns", "lines", "environment", "words"),

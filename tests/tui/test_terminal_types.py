@@ -8,7 +8,7 @@ import pytest
 
 from .pseudo_terminal import LIVE, PseudoTerminal
 
-pytestmark = pytest.mark.timeout(120)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
 
 DEMO = (sys.executable, "-m", "gridtui", "demo", "--nodes", "5")
 DASHBOARD = (sys.executable, "-m", "gridtui", "-i", "/dev/null")

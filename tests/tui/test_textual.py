@@ -7,6 +7,7 @@ public way.
 import ast
 from pathlib import Path
 
+import pytest
 import textual
 
 ROOT = Path(__file__).parents[2]
@@ -66,6 +67,7 @@ def names(folder, *, defined):
     return {name for name in found if name.startswith("_") and not name.startswith("__")}
 
 
+@pytest.mark.slow
 def test_each_private_part_is_known_and_still_there():
     ours, theirs = ROOT / "gridtui" / "tui", names(Path(textual.__file__).parent, defined=True)
 

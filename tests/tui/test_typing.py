@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shutil
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,10 +11,7 @@ import pytest
 
 from .terminal import Terminal
 
-pytestmark = [
-    pytest.mark.skipif(shutil.which("tmux") is None, reason="tmux is not installed"),
-    pytest.mark.timeout(300),
-]
+pytestmark = [pytest.mark.slow, pytest.mark.needs("tmux"), pytest.mark.timeout(300)]
 
 TEXT = "sUqJt"
 """Each letter is a shortcut on most screens: shell, unmark, quit, jobs, theme."""

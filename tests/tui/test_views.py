@@ -39,6 +39,7 @@ def test_views_round_trip(view: SavedView) -> None:
     assert parse_view(dump_view(view), "x") == view
 
 
+@pytest.mark.slow
 @given(
     st.recursive(st.none() | st.booleans() | st.integers() | st.text(max_size=5), lambda one: st.lists(one, max_size=3))
     | st.dictionaries(
@@ -111,6 +112,7 @@ async def opened(app: Dashboard, pilot: Any) -> None:
     await until(pilot, lambda: isinstance(app.screen, ViewsScreen) and "Views" in screen_text(app))
 
 
+@pytest.mark.quick
 async def test_a_saved_view_opens_in_the_next_session() -> None:
     app = make_dashboard()
     async with app.run_test(size=WIDE) as pilot:
@@ -152,6 +154,7 @@ async def test_a_saved_view_opens_in_the_next_session() -> None:
             app.fleet_screen.views.command_view("none")
 
 
+@pytest.mark.quick
 async def test_deleting_needs_two_presses() -> None:
     settings = Settings(dashboard=DashboardSettings(views={"zz": {"sort": "cpu"}}))
     app = make_dashboard(FakeFleet(4, settings=settings))

@@ -5,6 +5,8 @@ import sys
 import time
 from importlib.machinery import PathFinder, SourceFileLoader
 
+import pytest
+
 from gridtui import background_import
 
 PACKAGE = "gridtui_test_package"
@@ -27,6 +29,7 @@ class Finder:
         return None
 
 
+@pytest.mark.slow
 async def test_a_package_and_its_module_are_imported_by_two_threads(tmp_path, monkeypatch):
     package = tmp_path / PACKAGE
     package.mkdir()

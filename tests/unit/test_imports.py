@@ -7,6 +7,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 HEAVY = ("textual", "rich", "paramiko", "ansible", "yaml", "asyncssh", "icmplib", "ClusterShell", "asyncio", "click")
 
 

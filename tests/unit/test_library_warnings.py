@@ -44,6 +44,7 @@ def test_any_other_program_is_called_by_its_name(tmp_path, content):
 MODULES = ("fleet", "ssh.pool", "provision.login", "sim.server", "push.peers.agent")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("library", ["asyncssh.crypto", "paramiko", "cryptography.utils"])
 def test_a_program_that_imports_gridtui_sees_only_its_own_warnings(library):
     """Covers any warning at import, including those of future library versions."""

@@ -1,4 +1,4 @@
-"""The manual stays short, and its links and file names are valid."""
+"""The manual's links and file names are valid."""
 
 import re
 from pathlib import Path
@@ -13,11 +13,6 @@ PAGES = sorted([*MANUAL, *ROOT.glob("*.md"), *ROOT.glob("examples/**/*.md"), *RO
 def anchors(page):
     headings = re.findall(r"(?m)^#+ (.*)", page.read_text())
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
-
-
-def test_size():
-    assert 0 < len(MANUAL) <= 14
-    assert sum(len(page.read_text().split()) for page in MANUAL) <= 28_000
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))

@@ -194,6 +194,7 @@ def test_as_a_program() -> None:
 NAMES = st.lists(st.from_regex(r"[a-z][a-z0-9-]{0,12}", fullmatch=True), min_size=2, max_size=12, unique=True)
 
 
+@pytest.mark.slow
 @given(NAMES, st.data())
 def test_every_packet_has_one_route(names: list[str], data: st.DataObject) -> None:
     """For each pair, exactly one peer takes the other's address; and the way over relays ends at it."""
@@ -219,6 +220,7 @@ def test_every_packet_has_one_route(names: list[str], data: st.DataObject) -> No
                 assert steps <= 3
 
 
+@pytest.mark.slow
 @given(
     st.from_regex(r"[a-z][a-z0-9-]{0,30}", fullmatch=True),
     st.sampled_from([ULA, "10.77.0.0/16", "10.0.0.0/24", "192.168.7.0/29"]),

@@ -4,6 +4,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 CONFTEST = Path(__file__).parents[1] / "conftest.py"
 # Each object's end parses, as formatting a traceback does, and leaves the next object to collect.
 FAILING = """
@@ -27,6 +29,7 @@ def teardown_function():  # the report of the failure is made
 """
 
 
+@pytest.mark.slow
 def test_garbage_collection_does_not_break_a_failure_report(tmp_path):
     (tmp_path / "conftest.py").write_text(CONFTEST.read_text())
     (tmp_path / "test_it.py").write_text(FAILING + "x = [0, 1, 2]\n" * 200)

@@ -62,6 +62,7 @@ def test_secrets_are_masked(text, expected):
     assert mask_secrets(text) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["ed25519", "rsa", "ecdsa"])
 def test_the_manuals_commands_verify_an_entry(key, tmp_path, kind):
     key = keygen(tmp_path / kind, kind)
@@ -87,6 +88,7 @@ def test_an_encrypted_key_signs_only_through_the_agent(key, tmp_path, monkeypatc
         assert SshSigner("none").sign(b"x") == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("tamper", "kind", "entry"),
     [
@@ -107,6 +109,7 @@ def test_tampering_is_located(key, tamper, kind, entry):
     assert [(one.kind, one.entry) for one in check(key, tamper(fill(key))).problems] == [(kind, entry)]
 
 
+@pytest.mark.slow
 def test_no_changed_byte_of_an_entry_goes_unnoticed(key):
     lines, generator = fill(key), random.Random(20)
     signers = AllowedSigners(AuditSettings(), SshSigner(str(key)))

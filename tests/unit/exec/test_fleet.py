@@ -33,6 +33,7 @@ async def test_one_call(fleet: Fleet) -> None:
     assert {name: (one.status, one.stdout) for name, one in found.items()} == {"n1": (ExecStatus.OK, b"hi\n")}
 
 
+@pytest.mark.slow
 async def test_held_connections_are_shared(fleet: Fleet, sshd: Sshd) -> None:
     before = sshd.logins()
     async with fleet.hold_connections():
@@ -43,11 +44,13 @@ async def test_held_connections_are_shared(fleet: Fleet, sshd: Sshd) -> None:
     assert {one.stdout for one in second.values()} == {b"b\n"}
 
 
+@pytest.mark.slow
 async def test_a_call_that_ends_first_takes_no_connection_from_another(fleet: Fleet) -> None:
     slow, fast = await asyncio.gather(fleet.exec("sleep 1; echo a"), fleet.exec("true"))
     assert all(one.ok for one in [*slow.values(), *fast.values()])
 
 
+@pytest.mark.slow
 async def test_ending_a_watch_keeps_shared_connections(fleet: Fleet) -> None:
     async with fleet.hold_connections():
         async with fleet.monitoring():
@@ -71,6 +74,7 @@ async def test_a_failed_watch_can_be_restarted(fleet: Fleet, monkeypatch: pytest
     assert not vars(fleet)["_monitor"] and not vars(fleet)["_pool"]
 
 
+@pytest.mark.invariant
 async def test_read_only(fleet: Fleet) -> None:
     guarded = Fleet(fleet.inventory, Settings(guard=GuardSettings(read_only=True)))
     with pytest.raises(UsageError, match="read-only"):

@@ -12,6 +12,7 @@ from gridtui.exec import sanitise_line, sanitise_lines, sanitise_output
 from gridtui.exec.lines import CUT, LineSplitter
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary(max_size=40)))
 def test_chunk_boundaries_do_not_change_lines(pieces: list[bytes]) -> None:
     lines = LineSplitter(1000)
@@ -23,6 +24,7 @@ def test_chunk_boundaries_do_not_change_lines(pieces: list[bytes]) -> None:
     assert found == wanted
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary(max_size=60)), st.integers(1, 20))
 def test_no_line_is_longer_than_the_limit(pieces: list[bytes], limit: int) -> None:
     lines = LineSplitter(limit)
@@ -59,6 +61,7 @@ def test_safe_values(line: bytes, shown: str) -> None:
     assert sanitise_line(line) == shown
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary().filter(lambda line: b"\n" not in line), min_size=1))
 def test_a_block_is_its_lines(lines: list[bytes]) -> None:
     shown = sanitise_lines(lines)

@@ -45,14 +45,16 @@ async def gone(pid: int, seconds: float = 5) -> bool:
     return False
 
 
+@pytest.mark.slow
 async def test_every_node_has_its_own_result(nodes: list[Node], pool: Pool) -> None:
+    began = time.monotonic()
     found = await outcomes(Task("echo out; echo err >&2; exit 3"), nodes, pool)
     assert list(found) == [node.name for node in nodes]
     for one in found.values():
         assert (one.status, one.exit, one.stdout, one.stderr) == (ExecStatus.FAILED, 3, b"out\n", b"err\n")
         assert not one.left
         assert not one.truncated
-        assert 0 < one.seconds < 30
+        assert 0 < one.seconds <= time.monotonic() - began
 
 
 async def test_an_unreachable_node_does_not_affect_others(nodes: list[Node], pool: Pool) -> None:
@@ -62,6 +64,7 @@ async def test_an_unreachable_node_does_not_affect_others(nodes: list[Node], poo
     assert "connection refused" in found["dead"].error
 
 
+@pytest.mark.slow
 async def test_streamed_output_is_not_stored(nodes: list[Node], pool: Pool) -> None:
     delivered: Delivered = []
     stop = Stop()
@@ -95,6 +98,7 @@ async def test_the_last_line_needs_no_newline(nodes: list[Node], pool: Pool) -> 
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [0, 5, 1 << 16, (1 << 20) + 7])
 async def test_standard_input_is_the_same_for_all(nodes: list[Node], pool: Pool, size: int) -> None:
     content = os.urandom(size)
@@ -118,6 +122,7 @@ async def test_all_nodes_together_keep_no_more_than_the_total(nodes: list[Node],
     assert sum(one.truncated for one in found.values()) == len(nodes) - 2
 
 
+@pytest.mark.slow
 async def test_endless_output_that_is_gathered_is_ended(nodes: list[Node], pool: Pool) -> None:
     found = await outcomes(Task("echo $$ >&2; exec yes", limit=1000), nodes[-2:], pool)
     for one in found.values():
@@ -137,6 +142,7 @@ async def test_termination_by_a_signal_is_reported(nodes: list[Node], pool: Pool
     assert {one.exit for one in found.values()} == {137 if signal == "KILL" else 139}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["sleep 1000", "trap '' TERM; while :; do sleep 1000; done", "sleep 1000 | cat"])
 async def test_a_time_out_ends_the_command_on_the_node(nodes: list[Node], pool: Pool, command: str) -> None:
     found = await outcomes(Task(f"echo $$; {command}", timeout=2), nodes[-3:], pool)
@@ -146,6 +152,7 @@ async def test_a_time_out_ends_the_command_on_the_node(nodes: list[Node], pool: 
         assert await gone(int(one.stdout)), one.node
 
 
+@pytest.mark.slow
 async def test_other_commands_on_the_same_connection_live_on(nodes: list[Node], pool: Pool) -> None:
     connection = await pool.connect(nodes[0])
     other = asyncio.create_task(connection.run("sleep 2; echo alive"))
@@ -155,12 +162,14 @@ async def test_other_commands_on_the_same_connection_live_on(nodes: list[Node], 
     assert (await other).stdout == b"alive\n"
 
 
+@pytest.mark.slow
 async def test_the_run_timeout(nodes: list[Node], pool: Pool) -> None:
     found = await outcomes(Task("sleep 1000"), nodes, pool, ExecPlan(fanout=2, timeout=1))
     assert Counter(one.status for one in found.values()) == {ExecStatus.TIMEOUT: 2, ExecStatus.SKIPPED: 7}
     assert {one.error for one in found.values()} == {"the run timed out after 1 s"}
 
 
+@pytest.mark.slow
 async def test_no_more_at_once_than_the_fanout(nodes: list[Node], pool: Pool, tmp_path: Path) -> None:
     (work := tmp_path / "work").mkdir()
     command = f"mkdir {work}/$$ && ls {work} | wc -l; sleep 0.2; rmdir {work}/$$"
@@ -168,6 +177,7 @@ async def test_no_more_at_once_than_the_fanout(nodes: list[Node], pool: Pool, tm
     assert 1 <= max(int(one.stdout) for one in found.values()) <= 3
 
 
+@pytest.mark.slow
 async def test_batches_follow_each_other(nodes: list[Node], pool: Pool) -> None:
     order: list[tuple[str, float]] = []
     plan = ExecPlan(batches=parse_batches("1,3,100%"))
@@ -189,6 +199,7 @@ async def test_a_failed_batch_is_the_last_one(nodes: list[Node], pool: Pool, tmp
     assert found["n3"].error == "stopped: 1 failure, 0 allowed"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("tolerated", "ran"), [("0", 1), ("2", 3), ("50%", 5), ("100%", 9)])
 async def test_it_stops_when_too_many_fail(nodes: list[Node], pool: Pool, tolerated: str, ran: int) -> None:
     found = await outcomes(Task("false"), nodes, pool, ExecPlan(fanout=1, max_failures=parse_node_count(tolerated)))
@@ -213,6 +224,7 @@ async def test_a_graceful_stop_allows_cleanup(nodes: list[Node], pool: Pool) -> 
     assert {one.status for name, one in found.items() if name != "here"} == {ExecStatus.SKIPPED}
 
 
+@pytest.mark.slow
 async def test_a_graceful_stop_reports_surviving_commands(nodes: list[Node], pool: Pool) -> None:
     pids: list[int] = []
     stop = Stop()
@@ -239,10 +251,8 @@ async def test_a_second_stop_does_not_wait(nodes: list[Node], pool: Pool) -> Non
             asyncio.get_running_loop().call_later(0.05, stop.ask)
 
     command = "trap '' TERM HUP PIPE; echo $$; while :; do sleep 0.1; done"
-    began = time.monotonic()
     found = await ExecRun(Task(command), nodes[:3], pool, ExecPlan(), lines=lines, stop=stop).finish()
-    assert time.monotonic() - began < 10
-    assert {one.status for one in found.values()} == {ExecStatus.CANCELLED}
+    assert {(one.status, one.left) for one in found.values()} == {(ExecStatus.CANCELLED, True)}
     for pid in pids:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(pid, 9)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import signal as signals
 import subprocess
 import sys
@@ -14,6 +13,7 @@ import pytest
 from gridtui.errors import UsageError
 from gridtui.exec import ExecResult, ExecStatus
 from gridtui.exec.signals import SIGNALS, SignalStatus, build_command, parse_result
+from tests.programs import need
 
 BOOT = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 SHELLS = [["sh"], ["bash"], ["busybox", "sh"]]
@@ -39,9 +39,7 @@ def started(pid: int) -> int:
 
 
 def send(shell: list[str], pid: int, start: int, boot: str, name: str) -> SignalStatus:
-    program = shutil.which(shell[0])
-    if program is None:
-        pytest.skip(f"no {shell[0]}")
+    program = need(shell[0])
     done = subprocess.run(
         [program, *shell[1:], "-c", build_command(pid, start, boot, name)], capture_output=True, timeout=20
     )
@@ -93,6 +91,7 @@ def test_invalid_requests(pid: int, start: int, boot: str, name: str) -> None:
         build_command(pid, start, boot, name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("outcome", "fate", "words"),
     [

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -24,8 +23,6 @@ def markers(handshake: SudoHandshake) -> tuple[bytes, bytes]:
 
 @pytest.mark.parametrize("shell", ["sh", "fish", "tcsh"])
 def test_every_login_shell_gives_root_the_same(shell: str, tmp_path: Path) -> None:
-    if not shutil.which(shell):
-        pytest.skip(f"{shell} is not installed")
     (tmp_path / "sudo").write_text('#!/bin/sh\nwhile [ "$1" != -- ]; do shift; done; shift; exec "$@"\n')
     (tmp_path / "sudo").chmod(0o755)
     command = SudoHandshake().command("""echo '!a \\ "b' | cat\necho "it's"; exit 3""")
@@ -34,6 +31,7 @@ def test_every_login_shell_gives_root_the_same(shell: str, tmp_path: Path) -> No
     assert (done.stdout, done.returncode) == ("""!a \\ "b\nit's\n""", 3)
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_the_handshake_in_any_chunks(data: st.DataObject) -> None:
     handshake = SudoHandshake()

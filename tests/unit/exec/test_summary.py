@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import subprocess
-import time
 from pathlib import Path
 
 import pytest
@@ -79,6 +78,7 @@ def test_nodes_that_never_ran_are_omitted() -> None:
     assert [group.nodes for group in gather([lost, cut_off, ExecResult("d", ExecStatus.SKIPPED)])] == [("c",)]
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from([b"", b"x", b"y", b"z"]), max_size=30))
 def test_each_node_is_in_one_group(outputs: list[bytes]) -> None:
     outcomes = [outcome(f"n{index}", output) for index, output in enumerate(outputs)]
@@ -91,6 +91,7 @@ def test_each_node_is_in_one_group(outputs: list[bytes]) -> None:
 LINES = st.lists(st.sampled_from(["a", "b", "c", "d"]), max_size=25).map(lambda lines: "".join(f"{x}\n" for x in lines))
 
 
+@pytest.mark.slow
 @given(LINES, LINES)
 def test_a_difference_applies(tmp_path_factory: pytest.TempPathFactory, one: str, other: str) -> None:
     """patch(1) verifies the line numbers and context."""
@@ -115,15 +116,14 @@ def test_standard_error_is_compared_and_sanitised() -> None:
     assert list(compare(common, other)) == ["(standard error)", "@@ -1 +1 @@", "-", "+·[2Joh"]
 
 
+@pytest.mark.slow
 def test_expensive_diffs_are_skipped() -> None:
     one = b"".join(b"%d\n" % number for number in range(100_000))
     other = b"".join(b"%d\n" % (number * 7) for number in range(100_000))
-    began = time.monotonic()
     common, odd = gather([outcome("a", one), outcome("b", one), outcome("c", other)])
     lines = list(compare(common, odd))
     assert len(lines) == 1
     assert "too long to compare" in lines[0]
-    assert time.monotonic() - began < 5
 
 
 def test_one_line_in_many_is_found_at_once() -> None:

@@ -216,6 +216,7 @@ def test_every_metric_has_a_family_of_its_own() -> None:
     assert [name for name in names if name.endswith(("_count", "_sum", "_bucket", "_total", "_info"))] == []
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.text(max_size=12) | st.sampled_from(['a"b', "a\\", "a\nb", "a\\n", "}", "#", "# TYPE x", "\ud800", "\r"])
@@ -233,6 +234,7 @@ def test_prometheus_with_hostile_names(names: list[str], value: float) -> None:
     assert loads == ([value] * len(wanted) if math.isfinite(value) else [])
 
 
+@pytest.mark.slow
 @given(st.lists(st.text(max_size=12), max_size=5), st.text(max_size=40))
 def test_text_is_as_many_lines_as_problems(names: list[str], error: str) -> None:
     text = render("text", report(*(down(name, error) for name in names)))
@@ -315,6 +317,7 @@ def test_an_unknown_format() -> None:
     assert all(render(name, report(up("a"))) for name in FORMATS)
 
 
+@pytest.mark.slow
 def test_nothing_heavy_is_loaded() -> None:
     program = "import sys, gridtui.cli.formats, gridtui.store; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=Path.cwd())

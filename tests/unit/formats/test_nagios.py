@@ -147,6 +147,7 @@ def test_a_large_fleet_fits_the_output_limit() -> None:
 HOSTILE = st.text(max_size=30) | st.sampled_from(["a|b", "x\ny", "| up=99", "it's", "a=b", "'", "\x1b[31m", "a b", "ü"])
 
 
+@pytest.mark.slow
 @given(
     st.dictionaries(
         HOSTILE, st.tuples(HOSTILE, st.sampled_from(list(State)), st.floats(), st.sampled_from(sorted(METRICS)))

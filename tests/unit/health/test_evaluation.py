@@ -315,6 +315,7 @@ def test_a_held_state_is_explained(values: list[float | None], text: str) -> Non
     assert [reason.text for reason in measured(values, only())[-1].verdict.reasons] == [text]
 
 
+@pytest.mark.slow
 @given(st.lists(st.none() | st.floats(0, 100), max_size=12), st.sampled_from([None, 1.0, 20.0]))
 def test_no_bad_state_has_a_healthy_value_for_its_reason(values: list[float | None], clear: float | None) -> None:
     rules = only(clear=clear)
@@ -325,6 +326,7 @@ def test_no_bad_state_has_a_healthy_value_for_its_reason(values: list[float | No
             assert ("(was: " in reason.text) is (value is None or not limit.alerts(value))
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from("..x?"), max_size=8), st.lists(st.floats(0, 100), min_size=1, max_size=8))
 def test_undamped_rules_ignore_previous_state(marks: list[str], values: list[float]) -> None:
     rules = replace(only(), flapping=False)
@@ -427,6 +429,7 @@ OBSERVATIONS = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(OBSERVATIONS)
 def test_memory_survives_a_file_between_any_two_runs(run: list[tuple[str, float | None, float]]) -> None:
     kept = stored = HealthState.blank("n1")

@@ -178,6 +178,7 @@ known = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(known.filter(lambda mute: mute.hush is not MuteKind.SILENCED), max_size=5))
 def test_json_round_trip(found: list[Mute]) -> None:
     text = json.dumps(mutes.to_json(found), allow_nan=False)
@@ -196,6 +197,7 @@ entries = st.fixed_dictionaries(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(entries | garbage, max_size=4), garbage)
 def test_a_damaged_document_never_creates_a_permanent_silence(items: list[object], other: object) -> None:
     assert mutes.from_json(other) == [] or isinstance(other, dict)
@@ -205,6 +207,7 @@ def test_a_damaged_document_never_creates_a_permanent_silence(items: list[object
         mutes.apply_mutes(down(), [mute], NOW)
 
 
+@pytest.mark.slow
 @given(st.lists(known, max_size=4), times)
 def test_a_mute_never_changes_the_state_or_raises_an_alert(found: list[Mute], now: float) -> None:
     for verdict in (down(), unhealthy(DISK), Verdict("web01", State.OK, NOW)):

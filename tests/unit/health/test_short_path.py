@@ -15,6 +15,7 @@ from gridtui.model import Layer, Node, Reach
 from gridtui.settings import Settings
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_both_paths_agree(seed: int) -> None:
     rng = random.Random(seed)

@@ -98,6 +98,7 @@ JSON = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.sampled_from(sorted(unhealthy().to_json())), JSON))
 def test_nothing_in_it_is_fatal(damage: dict[str, Any]) -> None:
     memory = HealthState.from_json("n1", unhealthy().to_json() | damage)

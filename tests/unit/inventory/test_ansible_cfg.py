@@ -52,6 +52,7 @@ def theirs() -> list[str]:
     return next((item["value"] for item in settings if item.get("name") == "DEFAULT_HOST_LIST"), [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 def test_as_ansible_finds_it(name: str, here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     files, variables, expected = CASES[name]
@@ -115,6 +116,7 @@ CONNECTIONS: dict[str, tuple[str, dict[str, str], dict[str, str]]] = {
 }  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CONNECTIONS)
 def test_ssh_connects_as_ansibles_would(name: str, here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     text, variables, own = CONNECTIONS[name]

@@ -21,6 +21,7 @@ def _clean(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
             monkeypatch.setenv(name, value)
 
 
+@pytest.mark.slow
 def test_a_script(tmp_path: Path) -> None:
     script = tmp_path / "script"
     said = {
@@ -41,6 +42,7 @@ def test_a_script(tmp_path: Path) -> None:
     assert "S3CRET" not in json.dumps(report.as_json(loaded, loaded.nodes))
 
 
+@pytest.mark.slow
 def test_a_plugin_file_and_a_plain_one_together(tmp_path: Path) -> None:
     plugin = tmp_path / "made.yml"
     plugin.write_text("plugin: ansible.builtin.generator\nhosts: {name: 'n{{ i }}'}\nlayers: {i: [1, 2]}\n")
@@ -51,6 +53,7 @@ def test_a_plugin_file_and_a_plain_one_together(tmp_path: Path) -> None:
     assert set(loaded.nodes) == {"n1", "n2", "n9"}
 
 
+@pytest.mark.slow
 def test_a_folder(tmp_path: Path) -> None:
     folder = tmp_path / "inventory"
     peer.write(folder, {"1.ini": "[web]\na\n", "2.yaml": "db: {hosts: {b: }}\n", "group_vars/web.yml": "x: 1\n"})
@@ -59,6 +62,7 @@ def test_a_folder(tmp_path: Path) -> None:
     assert loaded.nodes["a"].vars == {"x": 1}
 
 
+@pytest.mark.slow
 def test_a_script_that_fails(tmp_path: Path) -> None:
     script = tmp_path / "script"
     script.write_text("#!/bin/sh\necho broken >&2\nexit 3\n")
@@ -70,6 +74,7 @@ def test_a_script_that_fails(tmp_path: Path) -> None:
     assert str(caught.value).isprintable()
 
 
+@pytest.mark.slow
 def test_a_script_with_a_hostile_name(tmp_path: Path) -> None:
     script = tmp_path / "script"
     script.write_text('#!/bin/sh\necho \'{"web": {"hosts": ["-oProxyCommand=x"]}}\'\n')
@@ -78,6 +83,7 @@ def test_a_script_with_a_hostile_name(tmp_path: Path) -> None:
         inventory.load([script])
 
 
+@pytest.mark.slow
 def test_a_script_with_values_that_are_nested_too_deeply(tmp_path: Path) -> None:
     script = tmp_path / "script"
     nested = f'{{"web": ["a"], "_meta": {{"hostvars": {{"a": {{"x": {"[" * 150}{"]" * 150}}}}}}}}}'

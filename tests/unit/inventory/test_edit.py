@@ -142,6 +142,7 @@ def test_invalid_input_is_rejected(path: Path, fields: dict[str, Any]) -> None:
         plan(path, "web1", **fields)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [

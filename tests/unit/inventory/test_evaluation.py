@@ -107,6 +107,7 @@ def play(folder: Path, host: str, messages: list[str]) -> list[Any]:
     return [decoder.raw_decode(part)[0]["msg"] for part in parts]
 
 
+@pytest.mark.slow
 def test_values_are_those_of_ansible(here: Path, runs: list[str]) -> None:
     labels = "".join(f"\n          gridtui_label_n{at}: {json.dumps(text)}" for at, text in enumerate(TEMPLATES))
     text = HOSTS.replace(
@@ -122,6 +123,7 @@ def test_values_are_those_of_ansible(here: Path, runs: list[str]) -> None:
     assert len(runs) == 1
 
 
+@pytest.mark.slow
 def test_undefined_variable_affects_only_its_node(here: Path) -> None:
     nodes = load(
         here,
@@ -157,6 +159,7 @@ def test_undefined_variable_affects_only_its_node(here: Path) -> None:
     assert {str(error) for error in errors} == {node.problem for node in nodes.values() if node.problem}
 
 
+@pytest.mark.slow
 def test_ansible_runs_once_for_all_and_not_again(here: Path, runs: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     text = (
         "all:\n  vars:\n    ansible_user: \"{{ hostvars['n1'].who | lower }}\"\n    ansible_port: '{{ port | int + 1 }}'\n"
@@ -174,6 +177,7 @@ def test_ansible_runs_once_for_all_and_not_again(here: Path, runs: list[str], mo
     assert len(runs) == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("template", ["{{ lookup('file', '/etc/hostname') | upper }}", "{{ db_password | upper }}"])
 def test_volatile_or_secret_results_are_not_cached(template: str, here: Path, runs: list[str]) -> None:
     text = f"all: {{hosts: {{a: {{gridtui_label_x: {json.dumps(template)}, db_password: s3cret}}}}}}\n"
@@ -244,6 +248,7 @@ def files(here: Path) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["ansible.cfg", "identities", "variable", "program", "client"])
 def test_encrypted_values_are_read_with_ansibles_password(
     way: str, here: Path, monkeypatch: pytest.MonkeyPatch
@@ -297,6 +302,7 @@ def test_an_encrypted_value_is_found_through_other_hosts(here: Path) -> None:
     assert (node.user, node.public("user")) == ("al1ce", "<vault>")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("password", [None, "wrong", "", "folder"])
 def test_without_the_password_no_default_takes_the_place_of_a_value(password: str | None, here: Path) -> None:
     files(here)
@@ -313,6 +319,7 @@ def test_without_the_password_no_default_takes_the_place_of_a_value(password: st
     assert all("vault_password_file" in node.problem for node in nodes.values() if node.problem)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "template",
     [
@@ -336,6 +343,7 @@ def test_ansible_puts_no_default_in_the_place_of_an_encrypted_value(template: st
     assert all("vault_password_file" in nodes[name].problem for name in "ab")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("template", ["{{ secret | to_datetime }}", "{{ lookup('vars', secret) }}"])
 def test_a_message_of_ansible_shows_no_encrypted_value(template: str, here: Path) -> None:
     peer.write(
@@ -352,11 +360,13 @@ def test_a_message_of_ansible_shows_no_encrypted_value(template: str, here: Path
     assert "al1ce" not in problem
 
 
+@pytest.mark.slow
 def test_an_omitted_variable_is_not_set(here: Path) -> None:
     node = load(here, "all: {hosts: {a: {ansible_user: '{{ nothing | default(omit) }}'}}}\n")["a"]
     assert (node.user, node.problem) == (None, "")
 
 
+@pytest.mark.slow
 def test_a_password_program_runs_only_for_what_is_needed(here: Path) -> None:
     script = here / "get"
     script.write_text("#!/bin/sh\necho >> ran; echo right\n")
@@ -374,6 +384,7 @@ def test_a_password_program_runs_only_for_what_is_needed(here: Path) -> None:
     assert (here / "ran").read_text() == "\n"  # once, to learn what the file sets
 
 
+@pytest.mark.slow
 def test_what_ansible_inventory_lists_stays_encrypted(here: Path) -> None:
     peer.write(
         here,
@@ -402,6 +413,7 @@ def test_ansible_timeout(script: str, reason: str, here: Path, monkeypatch: pyte
     assert not list((here.parent / "state").rglob("templates.json"))
 
 
+@pytest.mark.slow
 def test_ansible_ends_its_workers_at_a_timeout(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     script = here / "ansible-playbook"
     script.write_text(

@@ -145,6 +145,7 @@ def test_include_loop_terminates(tmp_path: Path) -> None:
         import_hosts(config, config)
 
 
+@pytest.mark.slow
 def test_ctrl_c_ends_programs_of_match_exec(tmp_path: Path) -> None:
     config = tmp_path / "config"
     config.write_text(f'Host a\nMatch exec "touch {tmp_path}/begun; sleep 15"\n')

@@ -17,6 +17,7 @@ def loaded_by(code: str, folder: Path) -> set[str]:
     return HEAVY & set(done.stdout.split())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "loaded"),
     [

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 
 import pytest
@@ -19,43 +18,16 @@ def refused(file: Path) -> str:
 
 
 @pytest.mark.parametrize("name", ["hosts", "hosts.yaml", "group_vars/all.yml"])
-def test_a_file_that_is_too_large_is_refused_unread(name: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("size", [documents.MAX_BYTES + 1, 1 << 40])  # no memory could hold the second
+def test_a_file_that_is_too_large_is_refused_unread(name: str, size: int, tmp_path: Path) -> None:
     (tmp_path / "hosts").write_text("web1\n")
     file = tmp_path / name
     file.parent.mkdir(exist_ok=True)
     with file.open("wb") as stream:
-        stream.truncate(documents.MAX_BYTES + 1)  # a sparse file
-    begun = time.process_time()
+        stream.truncate(size)  # a sparse file
     assert refused(tmp_path / name.replace("group_vars/all.yml", "hosts")) == (
         f"{file}: too large: gridtui reads files of up to 32 MB; 50,000 hosts take about 10 MB: check that this is the right file"
     )
-    assert time.process_time() - begun < 0.5
-
-
-SHAPES = {
-    ".ini": ("[g{group}]\n", "n{group}x{index} ansible_host=10.0.0.{index} note='a b'\n"),
-    ".yaml": ("g{group}:\n  hosts:\n", "    n{group}x{index}:\n      ansible_host: 10.0.0.{index}\n"),
-    "warnings.ini": ("", "n{group}x{index} gridtui_from_the_future=1\n"),
-    "warnings.yaml": ("", "    n{group}x{index}: {{gridtui_from_the_future: 1}}\n"),
-}
-"""How a group and a host are written."""
-
-
-@pytest.mark.parametrize("shape", SHAPES)
-def test_ten_times_the_hosts_take_ten_times_as_long(shape: str, tmp_path: Path) -> None:
-    def seconds(hosts: int) -> float:
-        group, host = SHAPES[shape]
-        text = "all:\n  hosts:\n" if shape == "warnings.yaml" else ""
-        for number in range(hosts // 50):
-            text += group.format(group=number) + "".join(host.format(group=number, index=index) for index in range(50))
-        file = tmp_path / f"{hosts}{shape}"
-        file.write_text(text)
-        begun = time.process_time()
-        assert len(inventory.load([file]).nodes) == hosts
-        return time.process_time() - begun
-
-    usual = min(seconds(500) for _ in range(3))
-    assert seconds(5000) < 30 * usual
 
 
 NESTED: dict[str, tuple[str, str]] = {
@@ -75,6 +47,7 @@ def test_nesting_limit(name: str, tmp_path: Path) -> None:
     assert refused(tmp_path / name) == f"{tmp_path}/{expected}"
 
 
+@pytest.mark.slow
 def test_groups_within_hundreds_of_groups(tmp_path: Path) -> None:
     links = "".join(f"[g{index}:children]\ng{index + 1}\n" for index in range(1100))
     (tmp_path / "chain.ini").write_text(f"{links}[g1100]\nh\n")

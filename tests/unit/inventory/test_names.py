@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from ClusterShell.NodeSet import RESOLVER_NOGROUP, NodeSet
 from hypothesis import example, given
 from hypothesis import strategies as st
@@ -17,6 +18,7 @@ NAMES = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(NAMES, min_size=2, max_size=30, unique=True))
 @example(["n9", "n10", "n11"])
 @example(["n09", "n9", "n010", "n10"])

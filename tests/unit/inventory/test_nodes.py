@@ -115,6 +115,7 @@ def test_secrets_are_masked_and_the_rest_is_not(tmp_path: Path) -> None:
     assert {name: public[name] for name in shown} == shown
 
 
+@pytest.mark.slow
 def test_example_inventory_matches_ansible(tmp_path: Path) -> None:
     example = Path(__file__).parents[3] / "inventory.example.yaml"
     loaded = inventory.load([example])

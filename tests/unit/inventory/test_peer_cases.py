@@ -258,6 +258,7 @@ CASES: dict[str, tuple[dict[str, str], list[str]]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("name", CASES)
 def test_as_ansible_reads_it(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

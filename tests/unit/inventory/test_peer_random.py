@@ -140,6 +140,7 @@ def inventory(random: Random, name: str) -> dict[str, str]:
     return {path: text for path, text in files.items() if path not in taken}
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("seed", [1])
 def test_the_same_as_ansible(seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

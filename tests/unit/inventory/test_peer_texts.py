@@ -111,6 +111,7 @@ def yaml(random: Random, name: str) -> str:
     return "\n".join(lines) + random.choice(["", "\n", "\n...\n"])
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("seed", [1])
 def test_the_same_as_ansible(seed: int, tmp_path: Path) -> None:

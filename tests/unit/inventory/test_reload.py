@@ -68,6 +68,7 @@ def test_a_deleted_working_directory_is_an_inventory_error(folder: Path, monkeyp
         load_again(before, before.sources)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(120)
 @pytest.mark.skipif(ansible_cli.find() is None, reason="ansible-inventory is not installed")
 def test_a_script_is_run_again_and_its_failure_removes_no_nodes(folder: Path) -> None:

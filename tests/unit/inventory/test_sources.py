@@ -116,6 +116,7 @@ def test_a_file_that_was_named_must_be_an_inventory(tmp_path: Path, no_ansible: 
         inventory.load([tmp_path / "inventory", tmp_path / "inventory" / "notes"])
 
 
+@pytest.mark.slow
 def test_directory_with_a_script(tmp_path: Path) -> None:
     peer.write(
         tmp_path, {"inventory/hosts": "web1\n", "inventory/cloud": SCRIPT, "inventory/broken": "#!/bin/sh\nexit 3\n"}
@@ -138,6 +139,7 @@ def test_directory_with_a_script(tmp_path: Path) -> None:
         inventory.load([tmp_path / "inventory"])
 
 
+@pytest.mark.slow
 def test_ignore_patterns_from_ansible_cfg(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     peer.write(tmp_path, {"inventory/hosts": "web1\n", "inventory/hosts.old": "web2\n"})
     (tmp_path / "my.cfg").write_text("[inventory]\nignore_extensions = .old\n")
@@ -145,6 +147,7 @@ def test_ignore_patterns_from_ansible_cfg(tmp_path: Path, monkeypatch: pytest.Mo
     assert set(inventory.load([tmp_path / "inventory"]).nodes) == {"web1"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("mode", "port"), [(0o755, 2222), (0o777, None)])
 def test_working_directory_variables_apply_to_scripts(mode: int, port: int | None, tmp_path: Path) -> None:
     peer.write(tmp_path, {"inventory/cloud": SCRIPT, "group_vars/all.yml": "ansible_port: 2222\n"})

@@ -44,6 +44,7 @@ from gridtui.jobs.queue import Queue, WakeSocket, transitions
 from gridtui.jobs.queue.schema import MIGRATIONS
 from gridtui.store.database import Database
 from tests.contract.memory import MemoryEngine, World
+from tests.waiting import async_until
 
 from .fake_fleet import FakeFleet
 
@@ -100,12 +101,6 @@ async def dispatching(queue: Queue, world: World, grid: FakeFleet) -> AsyncItera
             await engine.close()
 
 
-async def until(condition: Callable[[], object], seconds: float = 20.0) -> None:
-    async with asyncio.timeout(seconds):
-        while not condition():  # noqa: ASYNC110 - polls the queue
-            await asyncio.sleep(0.01)
-
-
 def state(queue: Queue, number: int) -> JobState:
     return queue.job(JobId(number)).state
 
@@ -122,7 +117,7 @@ async def test_jobs_run_and_their_logs_are_stored(queue: Queue, world: World, gr
     well, badly = queue.submit(Spec("echo hi")), queue.submit(Spec("echo no >&2; exit 3"))
     async with dispatching(queue, world, grid):
         later = queue.submit(Spec("true"))
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     assert [state(queue, number) for number in (well, badly, later)] == ["succeeded", "failed", "succeeded"]
     job = queue.job(JobId(badly))
     assert (job.exit, job.attempt, job.why) == (3, 1, "exit status 3")
@@ -139,7 +134,7 @@ async def test_outputs_are_fetched_before_a_job_ends(
     number = queue.submit(replace(spec, into=str(tmp_path / "into {id}"), name="../../x"), each=["0", "1"])
     async with dispatching(queue, world, grid):
         for index in (1, 2):
-            await until(partial(has_ended, queue, JobId(number, index)))
+            await async_until(partial(has_ended, queue, JobId(number, index)))
             found = tmp_path / f"into {number}.{index}" / "out" / str(index)
             assert found.read_text() == f"{index - 1}\n", "of failures, too"
     assert [queue.job(JobId(number, index)).state for index in (1, 2)] == ["succeeded", "failed"]
@@ -151,7 +146,7 @@ async def test_a_failure_is_retried(
     monkeypatch.setattr(transitions, "retry_delay", lambda tries: 0.0)
     number = queue.submit(Spec(f"echo >> {tmp_path}/tries; [ $(wc -l < {tmp_path}/tries) = 2 ]", retries=3))
     async with dispatching(queue, world, grid):
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     assert state(queue, number) is JobState.SUCCEEDED
     assert queue.job(JobId(number)).attempt == 2
 
@@ -159,21 +154,21 @@ async def test_a_failure_is_retried(
 async def test_a_cancelled_job_is_terminated(queue: Queue, world: World, grid: FakeFleet) -> None:
     number = queue.submit(Spec("sleep 600"))
     async with dispatching(queue, world, grid):
-        await until(lambda: state(queue, number) is JobState.RUNNING)
+        await async_until(lambda: state(queue, number) is JobState.RUNNING)
         queue.cancel([JobId(number)])
-        await until(lambda: state(queue, number) is JobState.CANCELLED)
+        await async_until(lambda: state(queue, number) is JobState.CANCELLED)
     assert not any(machine.spool for machine in world.machines.values())
 
 
 async def test_a_held_job_is_frozen_and_resumed(queue: Queue, world: World, grid: FakeFleet, tmp_path: Path) -> None:
     number = queue.submit(Spec(f"until [ -e {tmp_path}/go ]; do sleep 0.02; done"))
     async with dispatching(queue, world, grid):
-        await until(lambda: state(queue, number) is JobState.RUNNING)
+        await async_until(lambda: state(queue, number) is JobState.RUNNING)
         queue.hold([JobId(number)])
-        await until(lambda: state(queue, number) is JobState.FROZEN)
+        await async_until(lambda: state(queue, number) is JobState.FROZEN)
         (tmp_path / "go").touch()
         queue.release([JobId(number)])
-        await until(lambda: state(queue, number) is JobState.SUCCEEDED)
+        await async_until(lambda: state(queue, number) is JobState.SUCCEEDED)
 
 
 async def test_a_job_released_without_a_dispatcher_resumes(
@@ -181,15 +176,16 @@ async def test_a_job_released_without_a_dispatcher_resumes(
 ) -> None:
     number = queue.submit(Spec(f"until [ -e {tmp_path}/go ]; do sleep 0.02; done"))
     async with dispatching(queue, world, grid):
-        await until(lambda: state(queue, number) is JobState.RUNNING)
+        await async_until(lambda: state(queue, number) is JobState.RUNNING)
         queue.hold([JobId(number)])
-        await until(lambda: state(queue, number) is JobState.FROZEN)
+        await async_until(lambda: state(queue, number) is JobState.FROZEN)
     queue.release([JobId(number)])
     (tmp_path / "go").touch()
     async with dispatching(queue, world, grid):
-        await until(lambda: state(queue, number) is JobState.SUCCEEDED)
+        await async_until(lambda: state(queue, number) is JobState.SUCCEEDED)
 
 
+@pytest.mark.slow
 async def test_a_lost_request_is_sent_again(
     queue: Queue, world: World, grid: FakeFleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -204,9 +200,9 @@ async def test_a_lost_request_is_sent_again(
 
     monkeypatch.setattr(MemoryEngine, "freeze", freeze)
     async with dispatching(queue, world, grid):
-        await until(lambda: state(queue, number) is JobState.RUNNING)
+        await async_until(lambda: state(queue, number) is JobState.RUNNING)
         queue.hold([JobId(number)])
-        await until(lambda: state(queue, number) is JobState.FROZEN)
+        await async_until(lambda: state(queue, number) is JobState.FROZEN)
 
 
 async def test_reports_from_the_wrong_node_are_ignored(queue: Queue, world: World, grid: FakeFleet) -> None:
@@ -214,12 +210,14 @@ async def test_reports_from_the_wrong_node_are_ignored(queue: Queue, world: Worl
     number = queue.submit(Spec("sleep 600", where="n1"))
     other = queue.submit(Spec("true", where="n2"))
     async with dispatching(queue, world, grid):
-        await until(lambda: state(queue, number) is JobState.RUNNING and state(queue, other) is JobState.SUCCEEDED)
+        await async_until(
+            lambda: state(queue, number) is JobState.RUNNING and state(queue, other) is JobState.SUCCEEDED
+        )
         [held] = world.machines["n1"].spool.values()
         for phase in (Phase.LOST, Phase.FROZEN, Phase.ENDED):
             world.broadcast(AttemptReport(held.order.key, phase, "n2", exit=0, cause=Cause.EXIT))
         again = queue.submit(Spec("true", where="n2"))
-        await until(lambda: state(queue, again) is JobState.SUCCEEDED)
+        await async_until(lambda: state(queue, again) is JobState.SUCCEEDED)
         job = queue.job(JobId(number))
         assert (job.state, job.node, job.attempt) == ("running", "n1", 1)
         assert list(world.machines["n1"].spool) == [held.order.key], "the attempt is not removed either"
@@ -228,7 +226,7 @@ async def test_reports_from_the_wrong_node_are_ignored(queue: Queue, world: Worl
 async def test_a_flood_of_reports_uses_no_memory(queue: Queue, world: World, grid: FakeFleet) -> None:
     number = queue.submit(Spec("sleep 600"))
     async with dispatching(queue, world, grid) as made:
-        await until(lambda: state(queue, number) is JobState.RUNNING)
+        await async_until(lambda: state(queue, number) is JobState.RUNNING)
         [held] = [held for machine in world.machines.values() for held in machine.spool.values()]
         report = world.report(world.machines[queue.job(JobId(number)).node], held)
         made._driver("ssh")._inbox.add_reports(
@@ -236,7 +234,7 @@ async def test_a_flood_of_reports_uses_no_memory(queue: Queue, world: World, gri
         )
         assert len(made._driver("ssh")._inbox.reports) == 1
         made._driver("ssh")._inbox.add_reports([replace(report, phase=Phase.ENDED, exit=3, cause=Cause.EXIT), report])
-        await until(lambda: state(queue, number) is JobState.FAILED)
+        await async_until(lambda: state(queue, number) is JobState.FAILED)
 
 
 async def test_a_poll_that_predates_a_resent_order_is_ignored(
@@ -267,7 +265,7 @@ async def test_a_poll_that_predates_a_resent_order_is_ignored(
         await asked.wait()
         [attempt] = made._driver("ssh")._tracker
         made._driver("ssh").launcher.send([attempt])
-        await until(lambda: state(queue, number) is JobState.RUNNING)
+        await async_until(lambda: state(queue, number) is JobState.RUNNING)
         gate.set()
         await asyncio.sleep(0.1)
         assert (state(queue, number), queue.job(JobId(number)).attempt) == (JobState.RUNNING, 1)
@@ -292,12 +290,13 @@ async def test_transient_queue_errors_are_retried(
         monkeypatch.setattr(Queue, name, fails(name, getattr(Queue, name)))
     number = queue.submit(Spec("echo hi"))
     async with dispatching(queue, world, grid):
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     assert (state(queue, number), list(failures.values())) == (JobState.SUCCEEDED, [0, 0, 0])
     assert world.ran == {JobId(number): 1}
     assert not grid.alarms, "it did not last"
 
 
+@pytest.mark.slow
 async def test_a_locked_queue_warns_once_and_does_not_block_the_loop(
     queue: Queue, world: World, grid: FakeFleet, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -305,14 +304,14 @@ async def test_a_locked_queue_warns_once_and_does_not_block_the_loop(
     monkeypatch.setattr(dispatcher, "SLOW_RETRY", 0.02)
     number = queue.submit(Spec(f"until [ -e {tmp_path}/go ]; do sleep 0.02; done"))
     async with dispatching(queue, world, grid):
-        await until(lambda: state(queue, number) is JobState.RUNNING)
+        await async_until(lambda: state(queue, number) is JobState.RUNNING)
         with closing(Database.open("queue", MIGRATIONS)) as other, other.write():
             (tmp_path / "go").touch()
-            await until(lambda: grid.alarms)
+            await async_until(lambda: grid.alarms)
             await asyncio.sleep(0.2)
             assert state(queue, number) is JobState.RUNNING
-        await until(lambda: ended(queue))
-        await until(lambda: len(grid.alarms) > 1)
+        await async_until(lambda: ended(queue))
+        await async_until(lambda: len(grid.alarms) > 1)
     assert world.ran == {JobId(number): 1}
     [(_, first), (_, last)] = grid.alarms
     assert "queue.db is locked by another process" in first
@@ -341,10 +340,10 @@ async def test_wait_reasons_are_stored(
     monkeypatch.setattr(scheduler, "REASON_MAX_AGE", 0.05)
     first = queue.submit(Spec(f"until [ -e {tmp_path}/go ]; do sleep 0.02; done", where="n1", needs=Needs(cpus=4)))
     async with dispatching(queue, world, grid):
-        await until(lambda: state(queue, first) is JobState.RUNNING)
+        await async_until(lambda: state(queue, first) is JobState.RUNNING)
         one = queue.submit(Spec("true", where="n1"))
         large = queue.submit(Spec("true", needs=Needs(cpus=5)), array=(1, 2))
-        await until(lambda: queue.job(JobId(one)).why and queue.job(JobId(large, 2)).why)
+        await async_until(lambda: queue.job(JobId(one)).why and queue.job(JobId(large, 2)).why)
         assert queue.job(JobId(one)).why == "jobs hold 4 of 4 cpus on n1"
         assert queue.job(JobId(large, 2)).why.startswith("no node has 5 cpus; the largest has 4")
         assert [found.why for found in queue.progress()] == [
@@ -353,13 +352,13 @@ async def test_wait_reasons_are_stored(
             queue.job(JobId(large, 2)).why,
         ]
         (tmp_path / "go").touch()
-        await until(lambda: state(queue, one) is JobState.SUCCEEDED)
+        await async_until(lambda: state(queue, one) is JobState.SUCCEEDED)
         assert queue.job(JobId(one)).why == ""
         assert queue.job(JobId(large, 2)).why
     assert queue.job(JobId(large, 2)).why == "", "cleared when the dispatcher stops"
     queue.set_wait_reasons({large: "left by a killed dispatcher"})
     async with dispatching(queue, world, grid):  # clears the earlier dispatcher's reasons
-        await until(lambda: queue.job(JobId(large, 1)).why.startswith("no node has 5 cpus"))
+        await async_until(lambda: queue.job(JobId(large, 1)).why.startswith("no node has 5 cpus"))
 
 
 async def test_a_node_that_has_not_answered_yet_is_named(
@@ -369,10 +368,10 @@ async def test_a_node_that_has_not_answered_yet_is_named(
     world.machines["n2"].reachable = False
     number = queue.submit(Spec("true", where="n2"))
     async with dispatching(queue, world, grid):
-        await until(lambda: queue.job(JobId(number)).why)
+        await async_until(lambda: queue.job(JobId(number)).why)
         assert queue.job(JobId(number)).why == "n2 is being checked"
         world.machines["n2"].reachable = True
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
 
 
 async def test_a_reservation_appears_in_the_wait_reason(
@@ -384,14 +383,14 @@ async def test_a_reservation_appears_in_the_wait_reason(
         queue.drain(name, "old")
     small = queue.submit(Spec(f"until [ -e {tmp_path}/go ]; do sleep 0.02; done", needs=Needs(cpus=1)))
     async with dispatching(queue, world, grid) as made:
-        await until(lambda: state(queue, small) is JobState.RUNNING)
+        await async_until(lambda: state(queue, small) is JobState.RUNNING)
         large = queue.submit(Spec("true", needs=Needs(cpus=4)), now=time.time() - 1000)  # has waited long
-        await until(lambda: "resources reserved" in queue.job(JobId(large)).why)
+        await async_until(lambda: "resources reserved" in queue.job(JobId(large)).why)
         why = "resources reserved on n1; jobs hold 1 of 4 cpus on n1; 2 nodes are drained: old"
         assert queue.job(JobId(large)).why == why
         assert made.reserved_nodes == {large: "n1"}
         (tmp_path / "go").touch()
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
 
 
 async def test_a_job_moves_to_another_node_if_start_raises(
@@ -409,7 +408,7 @@ async def test_a_job_moves_to_another_node_if_start_raises(
     monkeypatch.setattr(transitions, "retry_delay", lambda tries: 0.0)
     number = queue.submit(Spec("true"), array=range(1, 13))
     async with dispatching(queue, world, grid):
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     assert queue.counts() == {JobState.SUCCEEDED: 12}
     assert {job.node for job in queue.jobs(numbers=[number])} == {"n2", "n3"}
     assert set(world.ran.values()) == {1}
@@ -419,6 +418,7 @@ async def test_a_job_moves_to_another_node_if_start_raises(
     assert node == "n1" and text.startswith("the engine ssh failed: start: KeyError: ")
 
 
+@pytest.mark.slow
 async def test_the_dispatcher_survives_a_failing_engine(
     queue: Queue, world: World, grid: FakeFleet, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -432,10 +432,10 @@ async def test_the_dispatcher_survives_a_failing_engine(
         with monkeypatch.context() as broken:
             for name in ("inputs", "start", "poll", "ground", "changes", "fetch", "forget"):
                 broken.setattr(MemoryEngine, name, fails)
-            await until(lambda: {node for node, _ in grid.alarms} == {None, *NAMES})
+            await async_until(lambda: {node for node, _ in grid.alarms} == {None, *NAMES})
             await asyncio.sleep(0.1)
             assert state(queue, number) is JobState.QUEUED
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     assert state(queue, number) is JobState.SUCCEEDED
 
 
@@ -462,14 +462,14 @@ async def test_outputs_stay_on_their_nodes_until_they_can_be_written_here(
     made = queue.submit(Spec("echo made > result", outputs=("result",), into=str(tmp_path / "into")))
     printed = queue.submit(Spec("echo said"))
     async with dispatching(queue, world, grid) as dispatcher:
-        await until(lambda: dispatcher._drivers and len(dispatcher._driver("ssh")._publisher._unwritable) == 2)
+        await async_until(lambda: dispatcher._drivers and len(dispatcher._driver("ssh")._publisher._unwritable) == 2)
         await asyncio.sleep(0.2)  # ten tries
         assert not ended(queue)
         assert sum(len(machine.spool) for machine in world.machines.values()) == 2, "it is still on its node"
         [(_, why)] = grid.alarms
         assert "cannot write job outputs" in why and "o space left on device" in why
         full = False
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     assert queue.counts() == {JobState.SUCCEEDED: 2}
     assert (tmp_path / "into" / "result").read_text() == "made\n"
     assert JobLogStore(queue.id).log(queue.attempts(JobId(printed))[0].key).read_text() == "said\n"
@@ -489,9 +489,9 @@ async def test_a_job_whose_outputs_can_never_be_written_here_can_be_cancelled(
     monkeypatch.setattr(MemoryEngine, "fetch", fetch)
     number = queue.submit(Spec("echo made > result", outputs=("result",), into="/results"))
     async with dispatching(queue, world, grid):
-        await until(lambda: grid.alarms)
+        await async_until(lambda: grid.alarms)
         queue.cancel([JobId(number)])
-        await until(lambda: ended(queue), 5)
+        await async_until(lambda: ended(queue))
     assert (state(queue, number), queue.job(JobId(number)).why) == ("cancelled", "/results: permission denied")
     [attempt] = queue.attempts(JobId(number))
     assert attempt.kept == KeptFiles(("result",), 1, 5)
@@ -511,7 +511,7 @@ async def test_an_attempt_that_never_started_is_not_fetched(
     monkeypatch.setattr(MemoryEngine, "start", start)
     number = queue.submit(Spec("true", outputs=("out",)))
     async with dispatching(queue, world, grid):
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     assert (state(queue, number), queue.job(JobId(number)).why) == (JobState.FAILED, "input /x: no such file")
 
 
@@ -520,13 +520,13 @@ async def test_a_dispatcher_that_starts_again_takes_over(
 ) -> None:
     runs = queue.submit(Spec(f"until [ -e {tmp_path}/go ]; do sleep 0.02; done"))
     async with dispatching(queue, world, grid):
-        await until(lambda: state(queue, runs) is JobState.RUNNING)
+        await async_until(lambda: state(queue, runs) is JobState.RUNNING)
     (tmp_path / "go").touch()
     lost = queue.submit(Spec("echo hello"))
     [lot] = queue.ready_jobs(time.time())
     queue.place([Placement(JobId(lot.number), "n2", SandboxLevel.PLAIN)], time.time())  # committed, and never sent
     async with dispatching(queue, world, grid):
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     assert [state(queue, number) for number in (runs, lost)] == ["succeeded"] * 2
     assert [queue.job(JobId(number)).attempt for number in (runs, lost)] == [1, 1]
     assert set(world.ran.values()) == {1}
@@ -535,40 +535,41 @@ async def test_a_dispatcher_that_starts_again_takes_over(
 async def test_a_rebooted_node_loses_its_jobs(queue: Queue, world: World, grid: FakeFleet, tmp_path: Path) -> None:
     number = queue.submit(Spec(f"until [ -e {tmp_path}/go ]; do sleep 0.02; done"))
     async with dispatching(queue, world, grid):
-        await until(lambda: state(queue, number) is JobState.RUNNING)
+        await async_until(lambda: state(queue, number) is JobState.RUNNING)
         node = queue.job(JobId(number)).node
         world.reboot(node)
         grid.away(node, True)
         await asyncio.sleep(0.1)
         grid.away(node, False)
-        await until(lambda: queue.job(JobId(number)).attempt == 2)
+        await async_until(lambda: queue.job(JobId(number)).attempt == 2)
         (tmp_path / "go").touch()
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     assert state(queue, number) is JobState.SUCCEEDED
     assert world.ran[JobId(number)] == 2
 
 
+@pytest.mark.slow
 async def test_a_partitioned_node_keeps_running(queue: Queue, world: World, grid: FakeFleet, tmp_path: Path) -> None:
     grid.with_jobs(lost_after=0.5)
     command = f"until [ -e {tmp_path}/go ]; do sleep 0.02; done; echo $$ > result"
     number = queue.submit(Spec(command, outputs=("result",), into=str(tmp_path / "into")))
     async with dispatching(queue, world, grid):
-        await until(lambda: state(queue, number) is JobState.RUNNING)
+        await async_until(lambda: state(queue, number) is JobState.RUNNING)
         first = queue.job(JobId(number)).node
         world.machines[first].reachable = False
         grid.away(first, True)
-        await until(lambda: queue.job(JobId(number)).attempt == 2)
-        await until(lambda: state(queue, number) is JobState.RUNNING)
+        await async_until(lambda: queue.job(JobId(number)).attempt == 2)
+        await async_until(lambda: state(queue, number) is JobState.RUNNING)
         second = queue.job(JobId(number)).node
         assert second != first
         [old] = world.machines[first].spool.values()
         assert old.phase is Phase.RUNNING, "still running"
         world.machines[first].reachable = True
         grid.away(first, False)
-        await until(lambda: not world.machines[first].spool)
+        await async_until(lambda: not world.machines[first].spool)
         [new] = world.machines[second].spool.values()
         (tmp_path / "go").touch()
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     assert (state(queue, number), queue.job(JobId(number)).node) == ("succeeded", second)
     assert new.process
     assert (tmp_path / "into" / "result").read_text() == f"{new.process.pid}\n", "the stale attempt is not published"
@@ -581,21 +582,22 @@ def cut(world: World, grid: FakeFleet, *names: str, gone: bool = True) -> None:
         grid.away(name, gone)
 
 
+@pytest.mark.slow
 async def test_no_job_is_lost_while_no_node_answers(
     queue: Queue, world: World, grid: FakeFleet, tmp_path: Path
 ) -> None:
     grid.with_jobs(lost_after=0.5)
     runs = queue.submit(Spec(f"until [ -e {tmp_path}/go ]; do sleep 0.02; done"), array=range(1, 7))
     async with dispatching(queue, world, grid):
-        await until(lambda: queue.counts() == {JobState.RUNNING: 6})
+        await async_until(lambda: queue.counts() == {JobState.RUNNING: 6})
         cut(world, grid, *NAMES)
         (tmp_path / "go").touch()
-        await until(lambda: grid.alarms)
+        await async_until(lambda: grid.alarms)
         await asyncio.sleep(1)
         for name in NAMES:  # one after the other
             await asyncio.sleep(0.2)
             cut(world, grid, name, gone=False)
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     assert {(job.state, job.attempt) for job in queue.jobs(numbers=[runs])} == {(JobState.SUCCEEDED, 1)}
     assert set(world.ran.values()) == {1}
     (first, last) = grid.alarms
@@ -603,27 +605,29 @@ async def test_no_job_is_lost_while_no_node_answers(
     assert last == (None, "nodes are reachable again")
 
 
+@pytest.mark.slow
 async def test_a_local_node_does_not_prove_that_the_network_works(queue: Queue, world: World, grid: FakeFleet) -> None:
     grid.with_jobs(lost_after=0.3)
     grid.nodes = {**grid.nodes, "n1": replace(grid.nodes["n1"], local=True)}
     number = queue.submit(Spec("sleep 600", where="n2"))
     async with dispatching(queue, world, grid):
-        await until(lambda: state(queue, number) is JobState.RUNNING)
+        await async_until(lambda: state(queue, number) is JobState.RUNNING)
         cut(world, grid, "n2", "n3")
         await asyncio.sleep(1)
         assert queue.job(JobId(number)).attempt == 1
         queue.cancel([JobId(number)])
-        await until(lambda: state(queue, number) is JobState.CANCELLED)  # without waiting for the node
+        await async_until(lambda: state(queue, number) is JobState.CANCELLED)  # without waiting for the node
 
 
+@pytest.mark.slow
 async def test_nodes_behind_tunnels_prove_that_the_network_works(queue: Queue, world: World, grid: FakeFleet) -> None:
     grid.with_jobs(lost_after=0.3)
     grid.nodes = {name: replace(node, address="127.0.0.1") for name, node in grid.nodes.items()}
     number = queue.submit(Spec("sleep 600"))
     async with dispatching(queue, world, grid):
-        await until(lambda: state(queue, number) is JobState.RUNNING)
+        await async_until(lambda: state(queue, number) is JobState.RUNNING)
         cut(world, grid, queue.job(JobId(number)).node)
-        await until(lambda: queue.job(JobId(number)).attempt == 2)
+        await async_until(lambda: queue.job(JobId(number)).attempt == 2)
 
 
 async def test_partial_outputs_of_a_lost_node_are_removed(
@@ -646,11 +650,12 @@ async def test_partial_outputs_of_a_lost_node_are_removed(
     monkeypatch.setattr(MemoryEngine, "fetch", break_off)
     number = queue.submit(Spec("touch a", outputs=("a",), into=str(into)), array=[1])
     async with dispatching(queue, world, grid):
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
         assert queue.job(JobId(number, 1)).attempt == 2
-        await until(lambda: [path.name for path in into.iterdir()] == ["a"], 5)
+        await async_until(lambda: [path.name for path in into.iterdir()] == ["a"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("elsewhere", [False, True])
 async def test_the_result_of_a_returning_node_is_accepted(
     queue: Queue, world: World, grid: FakeFleet, tmp_path: Path, elsewhere: bool
@@ -662,27 +667,29 @@ async def test_the_result_of_a_returning_node_is_accepted(
         queue.drain(name)
     number = queue.submit(Spec(command, outputs=("result",), into=str(tmp_path / "into")))
     async with dispatching(queue, world, grid):
-        await until(lambda: state(queue, number) is JobState.RUNNING)
+        await async_until(lambda: state(queue, number) is JobState.RUNNING)
         [old] = world.machines["n1"].spool.values()
         cut(world, grid, "n1")
-        await until(lambda: state(queue, number) is JobState.QUEUED)
+        await async_until(lambda: state(queue, number) is JobState.QUEUED)
         if elsewhere:
             queue.undrain("n2")
-            await until(lambda: state(queue, number) is JobState.RUNNING)
+            await async_until(lambda: state(queue, number) is JobState.RUNNING)
         (tmp_path / "go").touch()
         world.machines["n2"].reachable = False  # n2's result does not arrive
-        await until(lambda: old.phase is Phase.ENDED)
+        await async_until(lambda: old.phase is Phase.ENDED)
         cut(world, grid, "n1", gone=False)
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
         assert (state(queue, number), queue.job(JobId(number)).attempt) == (JobState.SUCCEEDED, 1)
         assert old.process and (tmp_path / "into" / "result").read_text() == f"{old.process.pid}\n"
         world.machines["n2"].reachable = True
         for gone in (True, False):
             grid.away("n2", gone)
-        await until(lambda: not any(machine.spool for machine in world.machines.values()))
+        await async_until(lambda: not any(machine.spool for machine in world.machines.values()))
     assert world.ran[JobId(number)] == 1 + elsewhere
 
 
+@pytest.mark.slow
+@pytest.mark.invariant
 async def test_a_newer_attempt_does_not_overwrite_a_reinstated_result(
     queue: Queue, world: World, grid: FakeFleet, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -714,35 +721,37 @@ async def test_a_newer_attempt_does_not_overwrite_a_reinstated_result(
     command = f"if mkdir {tmp_path}/first; then {waits}; else echo bad > result; exit 1; fi"
     number = queue.submit(Spec(command, outputs=("result",), into=str(tmp_path / "into")))
     async with dispatching(queue, world, grid):
-        await until(lambda: state(queue, number) is JobState.RUNNING)
+        await async_until(lambda: state(queue, number) is JobState.RUNNING)
         cut(world, grid, "n1")
         queue.undrain("n2")
         await asyncio.wait_for(asked.wait(), 20)
         (tmp_path / "go").touch()
-        await until(lambda: all(held.phase is Phase.ENDED for held in world.held))
+        await async_until(lambda: all(held.phase is Phase.ENDED for held in world.held))
         cut(world, grid, "n1", gone=False)
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
         gate.set()
         await asyncio.sleep(0.1)
     assert (state(queue, number), (tmp_path / "into" / "result").read_text()) == (JobState.SUCCEEDED, "good\n")
 
 
+@pytest.mark.slow
 async def test_a_running_attempt_on_a_returning_node_is_reinstated(
     queue: Queue, world: World, grid: FakeFleet, tmp_path: Path
 ) -> None:
     grid.with_jobs(lost_after=0.5)
     number = queue.submit(Spec(f"until [ -e {tmp_path}/go ]; do sleep 0.02; done", where="n1"))
     async with dispatching(queue, world, grid):
-        await until(lambda: state(queue, number) is JobState.RUNNING)
+        await async_until(lambda: state(queue, number) is JobState.RUNNING)
         cut(world, grid, "n1")
-        await until(lambda: state(queue, number) is JobState.QUEUED)
+        await async_until(lambda: state(queue, number) is JobState.QUEUED)
         cut(world, grid, "n1", gone=False)
-        await until(lambda: state(queue, number) is JobState.RUNNING)
+        await async_until(lambda: state(queue, number) is JobState.RUNNING)
         (tmp_path / "go").touch()
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     assert (state(queue, number), world.ran) == (JobState.SUCCEEDED, {JobId(number): 1})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 async def test_one_attempt_is_published_whatever_nodes_and_dispatchers_do(
     queue: Queue, world: World, grid: FakeFleet, tmp_path: Path, seed: int
@@ -772,16 +781,18 @@ async def test_one_attempt_is_published_whatever_nodes_and_dispatchers_do(
         assert (Path(one.fetched) / "out").read_text().strip() == pids[str(one.key)]
 
 
+@pytest.mark.slow
+@pytest.mark.invariant
 async def test_a_stalled_controller_loses_no_node(queue: Queue, world: World, grid: FakeFleet, tmp_path: Path) -> None:
     grid.with_jobs(lost_after=0.5)
     number = queue.submit(Spec(f"until [ -e {tmp_path}/go ]; do sleep 0.02; done"))
     async with dispatching(queue, world, grid):
-        await until(lambda: state(queue, number) is JobState.RUNNING)
+        await async_until(lambda: state(queue, number) is JobState.RUNNING)
         for _ in range(3):
             time.sleep(1)  # noqa: ASYNC251 - stalls the loop on purpose
             await asyncio.sleep(0.1)
         (tmp_path / "go").touch()
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     assert state(queue, number) is JobState.SUCCEEDED
     assert queue.job(JobId(number)).attempt == 1
 
@@ -791,7 +802,7 @@ async def test_a_drained_node_gets_nothing(queue: Queue, world: World, grid: Fak
         queue.drain(name, "maintenance")
     number = queue.submit(Spec("true"), array=range(1, 10))
     async with dispatching(queue, world, grid):
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     assert {job.node for job in queue.jobs(numbers=[number])} == {"n1"}
 
 
@@ -799,7 +810,7 @@ async def test_the_selection_is_respected(queue: Queue, world: World, grid: Fake
     number = queue.submit(Spec("true", where="n3"), array=range(1, 10))
     nowhere = queue.submit(Spec("true", where="n9"))
     async with dispatching(queue, world, grid):
-        await until(lambda: all(job.state in ENDED for job in queue.jobs(numbers=[number])))
+        await async_until(lambda: all(job.state in ENDED for job in queue.jobs(numbers=[number])))
     assert {job.node for job in queue.jobs(numbers=[number])} == {"n3"}
     assert state(queue, nowhere) is JobState.QUEUED
 
@@ -810,7 +821,7 @@ async def test_an_end_may_be_reported_before_the_start_is_confirmed(
     world.late = True
     queue.submit(Spec("true"), array=range(1, 31))
     async with dispatching(queue, world, grid):
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     assert queue.counts() == {JobState.SUCCEEDED: 30}
     assert set(world.ran.values()) == {1}
 
@@ -821,12 +832,13 @@ async def test_jobs_with_inputs_are_placed_once_those_are_known(
     (tmp_path / "in").write_text("hello\n")
     number = queue.submit(Spec("cat name", inputs=(Input(str(tmp_path / "in"), "name"),)), array=(1, 2))
     async with dispatching(queue, world, grid):
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     for job in queue.jobs(numbers=[number]):
         [attempt] = queue.attempts(job.id)
         assert JobLogStore(queue.id).log(attempt.key).read_text() == "hello\n"
 
 
+@pytest.mark.slow
 async def test_old_submissions_are_pruned_with_their_logs(
     queue: Queue, world: World, grid: FakeFleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -834,7 +846,7 @@ async def test_old_submissions_are_pruned_with_their_logs(
     old = queue.submit(Spec("echo old > out; echo old", outputs=("out",)))
     other = queue.submit(Spec("echo other"))
     async with dispatching(queue, world, grid):
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     [attempt] = queue.attempts(JobId(old))
     log, out = JobLogStore(queue.id).log(attempt.key), Path(attempt.fetched) / "out"
     assert (log.read_text(), out.read_text()) == ("old\n", "old\n")
@@ -848,8 +860,8 @@ async def test_old_submissions_are_pruned_with_their_logs(
     monkeypatch.setattr(shutil, "rmtree", slowly)
     grid.with_jobs(keep=-1)
     async with dispatching(queue, world, grid):
-        await until(lambda: not queue.progress())
-    await until(lambda: not any(place.exists() for place in places))
+        await async_until(lambda: not queue.progress())
+    await async_until(lambda: not any(place.exists() for place in places))
 
 
 async def test_an_unsupported_operation_is_not_fatal(
@@ -864,11 +876,11 @@ async def test_an_unsupported_operation_is_not_fatal(
     monkeypatch.setattr(MemoryEngine, "freeze", freeze)
     number = queue.submit(Spec(f"until [ -e {tmp_path}/go ]; do sleep 0.02; done"))
     async with dispatching(queue, world, grid):
-        await until(lambda: state(queue, number) is JobState.RUNNING)
+        await async_until(lambda: state(queue, number) is JobState.RUNNING)
         queue.hold([JobId(number)])
         await asyncio.wait_for(asked.wait(), 20)
         (tmp_path / "go").touch()
-        await until(lambda: state(queue, number) is JobState.SUCCEEDED)
+        await async_until(lambda: state(queue, number) is JobState.SUCCEEDED)
 
 
 async def test_a_log_that_could_not_be_stored_is_fetched(
@@ -880,7 +892,7 @@ async def test_a_log_that_could_not_be_stored_is_fetched(
     monkeypatch.setattr(JobLogStore, "write", write)
     spoken, silent = queue.submit(Spec("echo hi")), queue.submit(Spec("true"))
     async with dispatching(queue, world, grid):
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     assert [state(queue, number) for number in (spoken, silent)] == ["succeeded", "succeeded"]
     assert JobLogStore(queue.id).log(queue.attempts(JobId(spoken))[0].key).read_text() == "hi\n"
 
@@ -899,7 +911,7 @@ async def test_outputs_that_cannot_be_fetched_fail_the_job(
     monkeypatch.setattr(MemoryEngine, "fetch", fetch)
     number = queue.submit(Spec("touch out", outputs=("out",)))
     async with dispatching(queue, world, grid):
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     assert (state(queue, number), len(tries)) == (JobState.FAILED, publisher.MAX_FAILURES)
     assert queue.job(JobId(number)).why == "out: a link that leads out of the folder"
 
@@ -934,14 +946,14 @@ async def test_an_unreachable_node_does_not_block_other_fetches(
     monkeypatch.setattr(MemoryEngine, "poll", poll)
     stuck = queue.submit(Spec("touch out", where="n1", outputs=("out",)), array=range(1, 5))
     async with dispatching(queue, world, grid):
-        await until(lambda: tried)
+        await async_until(lambda: tried)
         well = queue.submit(Spec("touch out", where="n2", outputs=("out",)), array=range(1, 9))
-        await until(lambda: all(job.state in ENDED for job in queue.jobs(numbers=[well])))
+        await async_until(lambda: all(job.state in ENDED for job in queue.jobs(numbers=[well])))
         assert tried <= 2, "only fetches that started before the outage was known"
         assert not any(job.state in ENDED for job in queue.jobs(numbers=[stuck]))
         away = ""
         tried = 0
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     assert queue.counts() == {JobState.SUCCEEDED: 12}
 
 
@@ -950,19 +962,22 @@ async def test_long_lived_objects_are_frozen_for_the_garbage_collector(
 ) -> None:
     monkeypatch.setattr(dispatcher, "GC_FREEZE_AFTER", 0.0)
     async with dispatching(queue, world, grid):
-        await until(gc.get_freeze_count)
+        await async_until(gc.get_freeze_count)
     assert not gc.get_freeze_count()
 
 
+@pytest.mark.slow
 async def test_many_short_jobs(queue: Queue, world: World, grid: FakeFleet) -> None:
     """More than one batch."""
     number = queue.submit(Spec("true"), array=range(1, driver.BATCH_SIZE + 21))
     async with dispatching(queue, world, grid):
-        await until(lambda: ended(queue), 60)
+        await async_until(lambda: ended(queue), timeout=60)
     assert {job.state for job in queue.jobs(numbers=[number])} == {JobState.SUCCEEDED}
     assert set(world.ran.values()) == {1}
 
 
+@pytest.mark.slow
+@pytest.mark.invariant
 @pytest.mark.parametrize("seed", range(5))
 async def test_each_job_succeeds_exactly_once_whatever_is_lost(
     queue: Queue, tmp_path: Path, grid: FakeFleet, seed: int
@@ -996,5 +1011,7 @@ async def test_session_bound_nodes_are_published(queue: Queue, world: World, gri
     for name in ("n1", "n3"):
         world.machines[name].fleeting = "logind"
     async with dispatching(queue, world, grid):
-        await until(lambda: (holder := queue.dispatcher_info()) and holder.fleeting == {"n1": "logind", "n3": "logind"})
+        await async_until(
+            lambda: (holder := queue.dispatcher_info()) and holder.fleeting == {"n1": "logind", "n3": "logind"}
+        )
     assert queue.dispatcher_info() is None

@@ -42,6 +42,7 @@ def finish(process, folder):
     return log, report
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("spec", "log", "status", "cause"),
     [

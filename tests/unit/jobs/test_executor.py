@@ -39,6 +39,7 @@ def power(base: int, exponent: int = 2) -> int:
     return base**exponent
 
 
+@pytest.mark.slow
 def test_calls_and_their_futures(inventory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(executor, "BATCH_WINDOW", 0.5)  # however busy this machine is
     with Executor(inventory, cpus=0.5) as pool:
@@ -54,6 +55,7 @@ def test_calls_and_their_futures(inventory: Path, monkeypatch: pytest.MonkeyPatc
         pool.submit(power, 1)
 
 
+@pytest.mark.slow
 def test_a_closed_executor_is_collected(inventory: Path) -> None:
     with Executor(inventory) as pool:
         assert pool.submit(power, 3).result() == 9
@@ -71,6 +73,7 @@ def test_invalid_options(inventory: Path, options: dict[str, Any]) -> None:
         assert pool.submit(power, 1).exception()
 
 
+@pytest.mark.slow
 def test_cancellation(inventory: Path) -> None:
     pool = Executor(inventory, cpus=0.1)
     with pytest.raises(TimeoutError):
@@ -88,6 +91,7 @@ def test_cancellation(inventory: Path) -> None:
     jobs.close()
 
 
+@pytest.mark.slow
 def test_a_program_that_ends_waits_for_its_calls(inventory: Path) -> None:
     program = (
         "import gridtui, sys\n"
@@ -98,6 +102,7 @@ def test_a_program_that_ends_waits_for_its_calls(inventory: Path) -> None:
     assert (done.returncode, done.stdout) == (0, "7\n"), done
 
 
+@pytest.mark.slow
 def test_the_example_of_the_readme(inventory: Path) -> None:
     readme = Path(__file__).parents[3].joinpath("README.md").read_text()
     program = readme.partition("```python\nimport random\n")[2].partition("```")[0]

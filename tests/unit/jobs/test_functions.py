@@ -77,6 +77,7 @@ async def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
     assert not left, left
 
 
+@pytest.mark.slow
 async def test_a_map_gives_results_in_the_order_of_its_items(fleet: Fleet) -> None:
     offset = 10
 
@@ -116,6 +117,7 @@ async def test_exceptions_propagate(fleet: Fleet) -> None:
         await fleet.results(number)
 
 
+@pytest.mark.slow
 async def test_futures(fleet: Fleet, tmp_path: Path) -> None:
     large = await fleet.submit_function(lambda text, times: text * times, "x" * 5_000_000, 2)
     assert await large == "x" * 10_000_000
@@ -140,6 +142,7 @@ async def test_futures(fleet: Fleet, tmp_path: Path) -> None:
     assert job.state is JobState.CANCELLED
 
 
+@pytest.mark.slow
 async def test_dispatching_ends_with_the_last_call(fleet: Fleet) -> None:
     """Another process may know nodes that this one does not. Calls that come while it ends are answered all the same."""
     complaints: list[Any] = []
@@ -260,6 +263,7 @@ def test_another_python_recompiles_functions(monkeypatch: pytest.MonkeyPatch) ->
         read(eval("lambda: 1"))
 
 
+@pytest.mark.slow
 async def test_modules_of_the_callers_own(fleet: Fleet, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Code is sent by value. Unpicklable globals, such as a lock, come from an import on the node."""
     (tmp_path / "own_tools.py").write_text(
@@ -305,6 +309,7 @@ def test_a_module_that_is_loaded_again(tmp_path: Path, monkeypatch: pytest.Monke
         del sys.modules["own_changing"]
 
 
+@pytest.mark.slow
 async def test_an_environment_provides_imports(fleet: Fleet, tmp_path: Path) -> None:
     """Uses a local wheel and no index."""
     with zipfile.ZipFile(tmp_path / "gridtui_spell-1.0-py3-none-any.whl", "w") as wheel:

@@ -169,6 +169,7 @@ async def test_a_log_is_followed(here: Jobs, tmp_path: Path, monkeypatch: pytest
         await all_of(here.logs(JobId(99)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("late", [False, True], ids=["at once", "after starting"])
 async def test_a_log_is_followed_past_a_node_that_refuses(
     here: Jobs, monkeypatch: pytest.MonkeyPatch, late: bool
@@ -258,6 +259,7 @@ async def test_explain_shows_earlier_failures(here: Jobs) -> None:
         assert (why.reason == "an earlier attempt failed there") is (why.node in failed), why
 
 
+@pytest.mark.slow
 async def test_nodes_are_drained_for_a_while(here: Jobs, tmp_path: Path) -> None:
     """Before a reboot, running jobs finish and no new ones start, without a separate dispatcher."""
     here.drain("n3", "drained by hand")

@@ -15,9 +15,10 @@ from gridtui.jobs.model import After, AfterCondition, Input, JobId, JobState, Sp
 from gridtui.jobs.queue import Queue, transitions
 from gridtui.jobs.staging import snapshots
 from tests.contract.memory import World
+from tests.waiting import async_until
 
 from .fake_fleet import FakeFleet
-from .test_dispatcher import _quick, dispatching, ended, grid, queue, state, until, world
+from .test_dispatcher import _quick, dispatching, ended, grid, queue, state, world
 
 __all__ = ["_quick", "grid", "queue", "world"]
 
@@ -30,10 +31,10 @@ async def test_a_job_gets_inputs_created_by_its_dependency(
     inputs = (Input(str(path), "in"),)
     second = queue.submit(Spec("cat in", inputs=inputs), array=range(1, 21), after=[After(JobId(first))])
     async with dispatching(queue, world, grid):
-        await until(lambda: state(queue, first) is JobState.RUNNING)
+        await async_until(lambda: state(queue, first) is JobState.RUNNING)
         assert not queue.spec(second).snapshot
         (tmp_path / "go").touch()
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     orders = [held.order for held in world.held if held.order.key.id.number == second]
     assert len(orders) == 20
     (snapshot,) = {order.spec.snapshot for order in orders}
@@ -45,7 +46,7 @@ async def test_late_inputs_have_no_snapshot(queue: Queue, world: World, grid: Fa
     (tmp_path / "in").write_text("in")
     number = queue.submit(Spec("cat in", inputs=(Input(str(tmp_path / "in"), "in"),), late_inputs=True))
     async with dispatching(queue, world, grid):
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     assert (state(queue, number), queue.spec(number).snapshot) == (JobState.SUCCEEDED, "")
 
 
@@ -53,7 +54,7 @@ async def test_a_missing_input_fails_the_jobs(queue: Queue, world: World, grid: 
     number = queue.submit(Spec("cat in", inputs=(Input(str(tmp_path / "in"), "in"),)), array=range(1, 31))
     after = queue.submit(Spec("true"), after=[After(JobId(number), AfterCondition.FAILED)])
     async with dispatching(queue, world, grid):
-        await until(lambda: ended(queue))
+        await async_until(lambda: ended(queue))
     jobs = queue.jobs(numbers=[number])
     assert {(job.state, job.why) for job in jobs} == {
         (JobState.FAILED, f"input {tmp_path}/in: no such file or directory")
@@ -75,6 +76,6 @@ async def test_inputs_that_cannot_be_copied_for_a_while(
     async with dispatching(queue, world, grid):
         with monkeypatch.context() as broken:
             broken.setattr(snapshots, "TemporaryDirectory", full)
-            await until(lambda: "No space left on device" in queue.job(JobId(number)).why)
-        await until(lambda: ended(queue))
+            await async_until(lambda: "No space left on device" in queue.job(JobId(number)).why)
+        await async_until(lambda: ended(queue))
     assert state(queue, number) is JobState.SUCCEEDED

@@ -17,9 +17,10 @@ from gridtui.jobs.model import AttemptKey, AttemptReport, Cause, JobId, JobState
 from gridtui.jobs.queue import Queue
 from gridtui.jobs.scheduler import plan_round_robin
 from tests.contract.memory import MemoryEngine, World
+from tests.waiting import async_until
 
 from .fake_fleet import FakeFleet
-from .test_dispatcher import build_dispatcher, ended, state, until
+from .test_dispatcher import build_dispatcher, ended, state
 
 HOSTS = ("c1", "c2")
 """Not in our inventory."""
@@ -101,15 +102,17 @@ async def test_the_engine_gets_a_few_jobs_at_a_time_and_reports_their_nodes(queu
     with queue.lease() as waker:
         made = build_dispatcher(queue, waker, engine, grid)
         task = asyncio.create_task(made.run(stop))
-        await until(lambda: len(waiting) == 5)
+        await async_until(lambda: len(waiting) == 5)
         there = made._driver("ssh")._tracker.node("")
         since = there.last_contact
-        await until(lambda: there.last_contact > since + 0.3)  # polled jobs that wait in the engine are never lost
+        await async_until(
+            lambda: there.last_contact > since + 0.3
+        )  # polled jobs that wait in the engine are never lost
         assert (len(waiting), engine.most) == (5, 5)
         assert queue.counts() == {JobState.QUEUED: 20}
         cancelled = next(iter(waiting)).id
         queue.cancel([cancelled])
-        await until(lambda: queue.job(cancelled).state is JobState.CANCELLED)
+        await async_until(lambda: queue.job(cancelled).state is JobState.CANCELLED)
         assert len(waiting) == 4  # refilled only in large batches
         stop.ask()
         await task

@@ -146,6 +146,7 @@ def test_reliability_is_earned_lost_and_regained():
         assert state() == (False, "in quarantine: 3 wrong results, the last in job 114")
 
 
+@pytest.mark.invariant
 @pytest.mark.parametrize("seed", range(50))
 def test_no_owner_runs_a_job_twice_and_the_explanation_agrees(seed):
     generator = random.Random(seed)
@@ -168,6 +169,7 @@ def test_no_owner_runs_a_job_twice_and_the_explanation_agrees(seed):
         assert placed <= possible and bool(placed) == bool(possible) == bool({*owners.values()} - voters[index])
 
 
+@pytest.mark.invariant
 def test_version_4_is_migrated_and_its_dispatcher_cannot_skip_verification(tmp_path):
     insert = "INSERT INTO attempt (number, element, attempt, node, cpus, level, placed, ended, exit, engine) VALUES (?, -1, 1, 'a', 1, 0, 0, 1, 0, 'ssh')"
     with contextlib.closing(Database.open("queue", MIGRATIONS[:4], tmp_path)) as old, old.write() as cursor:

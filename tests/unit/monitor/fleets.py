@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 
@@ -12,6 +11,7 @@ from gridtui.fleet import Fleet
 from gridtui.inventory import Inventory
 from gridtui.model import Node
 from gridtui.settings import Intervals, Settings, SshSettings
+from tests.waiting import async_until
 
 from ...thresholds import CALM
 
@@ -29,26 +29,13 @@ class Watched:
     def __init__(self, fleet: Fleet) -> None:
         self.fleet = fleet
         self.events: list[Event] = []
-        self._wakeup = asyncio.Event()
 
     async def follow(self) -> None:
         async for event in self.fleet.events():
             self.events.append(event)
-            self._wakeup.set()
 
-    async def until(self, holds: Callable[[], bool], timeout: float, what: str) -> float:
-        """Wait until `holds`, and return the elapsed seconds."""
-        loop = asyncio.get_running_loop()
-        started = loop.time()
-        try:
-            async with asyncio.timeout(timeout):
-                while not holds():
-                    self._wakeup.clear()
-                    with contextlib.suppress(TimeoutError):
-                        await asyncio.wait_for(self._wakeup.wait(), 0.1)
-        except TimeoutError:
-            raise AssertionError(f"{what} not within {timeout:g} s; {self.fleet.log()}") from None
-        return loop.time() - started
+    async def until(self, holds: Callable[[], bool], timeout: float, what: str) -> None:
+        await async_until(holds, lambda: f"{what}; {self.fleet.log()}", timeout)
 
     async def all_up(self, names: Sequence[str], timeout: float = 30) -> None:
         def holds() -> bool:

@@ -13,6 +13,7 @@ from gridtui.monitor.history import BUFFER_LENGTH, PLOTTED_METRICS, MetricBuffer
 values = st.dictionaries(st.sampled_from([*PLOTTED_METRICS, "loss"]), st.floats(width=32, allow_nan=False), max_size=4)
 
 
+@pytest.mark.slow
 @given(st.lists(st.one_of(st.none(), values), max_size=40), st.integers(0, 2 * BUFFER_LENGTH))
 def test_it_is_the_last_values_of_each_metric(steps: list[dict[str, float] | None], lead: int) -> None:
     history = MetricBuffer()

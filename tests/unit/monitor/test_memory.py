@@ -20,6 +20,7 @@ from .fleets import watching
 NODES = 4
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 async def test_a_watched_node_has_a_bound(tmp_path: Path) -> None:
     intervals = Intervals(ping=MIN_INTERVAL, fast=MIN_INTERVAL, slow=1.0)

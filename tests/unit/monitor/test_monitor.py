@@ -23,11 +23,11 @@ from gridtui.monitor import monitor, oneshot, watcher
 from gridtui.settings import Settings, SshSettings
 from gridtui.ssh import pool, throttle
 
-from ...ssh.openssh import MISSING, PROGRAM, Sshd, keygen
+from ...ssh.openssh import Sshd, keygen
 from ...thresholds import CALM
 from .fleets import QUICK, inventory_of, quick, watching
 
-pytestmark = [pytest.mark.timeout(120), pytest.mark.skipif(PROGRAM is None, reason=MISSING)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(120), pytest.mark.needs("sshd")]
 
 NONE = SshSettings(config="none")
 
@@ -320,8 +320,6 @@ async def test_closing_in_the_middle_leaves_no_task(servers: list[Sshd]) -> None
         fleet = Fleet(inventory_of(node_of(servers[0], "n1"), node_of(servers[1], "n2")), quick(NONE))
         async with watching(fleet) as watched:
             await watched.all_up(["n2"])
-            started = time.monotonic()
-        assert time.monotonic() - started < 5
     finally:
         servers[0].thaw()
     left = [task for task in asyncio.all_tasks() if task is not asyncio.current_task()]

@@ -115,6 +115,7 @@ def test_invalid_content_gives_no_mutes(file: Path, document: object) -> None:
     assert opened().names == {"web"}
 
 
+@pytest.mark.invariant
 def test_a_newer_file_is_not_overwritten(file: Path) -> None:
     file.parent.mkdir()
     file.write_text(newer := json.dumps({"schema": 99, "mutes": []}))
@@ -259,6 +260,7 @@ async def test_fleet_check_applies_mutes_and_honours_keep(tmp_path: Path) -> Non
     assert (await Fleet(inventory_of(node), settings).check()).state is State.CRITICAL
 
 
+@pytest.mark.invariant
 async def test_a_read_only_fleet_cannot_mute() -> None:
     fleet = Fleet(inventory_of(WEB), Settings(guard=GuardSettings(read_only=True)))
     with pytest.raises(UsageError):

@@ -16,10 +16,10 @@ from gridtui.recorder import Recording
 from gridtui.settings import Intervals, SshSettings
 from gridtui.ssh import pool
 
-from ...ssh.openssh import MISSING, PROGRAM, Sshd
+from ...ssh.openssh import Sshd
 from .fleets import quick, watching
 
-pytestmark = [pytest.mark.timeout(120), pytest.mark.skipif(PROGRAM is None, reason=MISSING)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(120), pytest.mark.needs("sshd")]
 
 SETTINGS = quick(SshSettings(config="none"), Intervals(fast=0.3))
 WARNING = """gridtui_thresholds="{'uptime': {'warn': 1}}" """

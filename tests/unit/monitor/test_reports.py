@@ -83,6 +83,7 @@ async def test_the_mirror_equals_the_original(linked: LinkedNode) -> None:
     assert str(mirror.history.values("cpu")) == str(watch.history.values("cpu"))
 
 
+@pytest.mark.slow
 async def test_a_busy_main_process_gets_the_newest_sample(linked: LinkedNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link, "MAX_BACKLOG", 1000)
     linked.worker._link._writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 16)

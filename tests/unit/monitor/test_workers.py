@@ -25,10 +25,10 @@ from gridtui.monitor.workers import source
 from gridtui.recorder import Recording
 from gridtui.settings import Intervals, MonitorSettings, Settings, SshSettings
 
-from ...ssh.openssh import MISSING, PROGRAM, Sshd, keygen
+from ...ssh.openssh import Sshd, keygen
 from .fleets import inventory_of, quick, watching
 
-pytestmark = [pytest.mark.timeout(300), pytest.mark.skipif(PROGRAM is None, reason=MISSING)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), pytest.mark.needs("sshd")]
 
 WAIT = 90
 WARNING = {"uptime": {"warn": 1}}

@@ -182,6 +182,7 @@ def test_a_policy_replaces_the_alerts_that_it_counts(site):
     assert [line[:23] for line in site.lines(down("n001"), disk("n003"))] == ["RESOLVED policy render,"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_in_the_end_the_receiver_knows_exactly_the_current_problems(tmp_path, seed):
     site, chance, believed = Site(tmp_path, limit=1), random.Random(seed), set()
@@ -198,6 +199,7 @@ def test_in_the_end_the_receiver_knows_exactly_the_current_problems(tmp_path, se
     assert believed == failed
 
 
+@pytest.mark.slow
 def test_node_text_stays_text(tmp_path):
     smtp = SmtpReceiver()
     site = Site(tmp_path, f"{smtp.url}&format=html")
@@ -213,6 +215,7 @@ def test_node_text_stays_text(tmp_path):
     assert "@everyone" not in html
 
 
+@pytest.mark.slow
 def test_a_service_that_is_down_or_rejects_gets_everything_later_and_others_nothing_twice(tmp_path, http):
     smtp = SmtpReceiver()
     site = Site(tmp_path, f"{http.url}\n{smtp.url}")
@@ -235,6 +238,7 @@ def test_a_service_that_is_down_or_rejects_gets_everything_later_and_others_noth
     assert not site.outbox.is_failing()
 
 
+@pytest.mark.slow
 def test_a_slow_service_gets_one_copy_although_several_processes_deliver(tmp_path, http):
     site, http.delay = Site(tmp_path, http.url), 4.5  # longer than Apprise's own timeout
     site.observe(down("n001"))

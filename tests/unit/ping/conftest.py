@@ -16,12 +16,6 @@ TRIES = 10
 """Attempts for a half-open handshake: Linux delays the last ACK by only 40 ms, and a busy machine may stall for longer."""
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    """Return once `condition` holds; the test's own time-out is the limit."""
-    while not condition():  # noqa: ASYNC110 - what is waited for are callbacks of the code under test
-        await asyncio.sleep(0.01)
-
-
 @contextlib.asynccontextmanager
 async def standstill() -> AsyncIterator[Callable[[], float]]:
     """Provides the longest event loop stall so far, in seconds."""

@@ -80,6 +80,7 @@ async def test_a_real_ssh_server() -> None:
         assert await diagnose("::1", real.get_port(), 5) == (None, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("pieces", "text"),
     [
@@ -152,6 +153,7 @@ async def test_connection_errors(host: str, port: int) -> None:
     assert str(caught.value).isprintable()
 
 
+@pytest.mark.slow
 def test_the_first_layer_that_fails(namespace: Namespace) -> None:
     async def work(namespace: Namespace) -> None:
         with namespace.router(), Pinger.open(PingMethod.RAW) as pinger:
@@ -234,6 +236,7 @@ async def test_dead_name_server_times_out_without_blocking(monkeypatch: pytest.M
         ended.set()
 
 
+@pytest.mark.slow
 def test_lookups_reuse_their_threads():
     script = """
 import asyncio, threading

@@ -50,6 +50,7 @@ def answer(
     return struct.pack("!BBH", kind, code, right if total is None else total) + rest
 
 
+@pytest.mark.slow
 @given(sequence=st.integers(0, 0xFFFFFFFF), ident=st.integers(0, 0xFFFF), token=st.binary(min_size=8, max_size=8))
 @pytest.mark.parametrize("family", FAMILIES)
 def test_a_request_is_the_one_that_icmplib_builds(family: int, sequence: int, ident: int, token: bytes) -> None:
@@ -62,6 +63,7 @@ def test_a_request_is_the_one_that_icmplib_builds(family: int, sequence: int, id
     assert len(packet) == 64
 
 
+@pytest.mark.slow
 @given(sequence=st.integers(0, 0xFFFFFFFF))
 @pytest.mark.parametrize("family", FAMILIES)
 @pytest.mark.parametrize("raw", [True, False])
@@ -109,6 +111,7 @@ def test_a_truncated_reply_is_dropped(length: int) -> None:
     assert here.parse_reply(ip(answer(here.request(5)))[:length]) is None
 
 
+@pytest.mark.slow
 @given(data=st.binary(max_size=120), start=st.sampled_from([b"", b"E", b"O", b"@", b"\x03\x01", b"\x01\x00"]))
 @pytest.mark.parametrize("family", FAMILIES)
 @pytest.mark.parametrize("raw", [True, False])

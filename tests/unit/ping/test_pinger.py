@@ -19,8 +19,9 @@ from gridtui.model import PingMethod
 from gridtui.ping import UNANSWERED, Pinger
 from gridtui.ping.icmp import _compute_rtt
 from gridtui.ping.pinger import CLOSED
+from tests.waiting import async_until
 
-from .conftest import TRIES, Namespace, standstill, until
+from .conftest import TRIES, Namespace, standstill
 
 BOTH = [PingMethod.ICMP, PingMethod.RAW]
 
@@ -44,16 +45,19 @@ def test_a_host_that_answers(namespace: Namespace, method: PingMethod, host: str
     namespace.run(work)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", BOTH)
 def test_dead_hosts_do_not_wait_for_each_other(namespace: Namespace, method: PingMethod) -> None:
     async def work(namespace: Namespace) -> None:
         namespace.sysctl("ipv4.icmp_echo_ignore_all", "1")
         with permit(namespace, method) as pinger:
+            first = asyncio.create_task(pinger.echo("127.1.1.1", 600))
             start = time.monotonic()
             hosts = [f"127.1.0.{number}" for number in range(200)]
             ends = await asyncio.gather(*(pinger.echo_with_reason(host, 0.3) for host in hosts))
             assert set(ends) == {(None, UNANSWERED)}
-            assert 0.3 <= time.monotonic() - start < 15  # one after the other: a minute
+            assert time.monotonic() - start >= 0.3
+            assert first.cancel(), "it is still waiting"
             assert pinger.overflows == 0
 
     namespace.run(work)
@@ -73,15 +77,13 @@ def test_icmp_error_ends_an_echo_immediately(namespace: Namespace, method: PingM
             await pinger.echo_with_reason(
                 "198.18.0.1" if "." in host else "fd18::1", 5
             )  # neighbour discovery is complete
-            start = time.monotonic()
             # A living host beside it: an unprivileged socket reports errors at whichever call comes next.
             refused, alive = await asyncio.gather(
-                pinger.echo_with_reason(host, 20), pinger.echo_with_reason("127.0.0.1", 20)
+                pinger.echo_with_reason(host, 600), pinger.echo_with_reason("127.0.0.1", 600)
             )
             assert refused == (None, reason)
             assert alive[0] is not None
             assert (await pinger.echo_with_reason("127.0.0.1", 20))[0] is not None
-            assert time.monotonic() - start < 10
 
     namespace.run(work)
 
@@ -153,6 +155,7 @@ class Forger:
                 self._mouth.sendto(head + socket.inet_aton(sender) + socket.inet_aton(source) + data, (source, 0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", BOTH)
 @pytest.mark.parametrize("name", FORGED)
 def test_only_the_reply_to_our_request_counts(namespace: Namespace, method: PingMethod, name: str) -> None:
@@ -164,13 +167,14 @@ def test_only_the_reply_to_our_request_counts(namespace: Namespace, method: Ping
         with permit(namespace, method) as pinger, Forger(forge):
             assert (await pinger.echo("127.1.0.1", 10 if counts else 0.15) is not None) is counts
             pinger.watch("n", "127.1.0.2", 0.1, 10 if counts else 0.05, lambda *end: ends.append(end))
-            await until(lambda: len(ends) >= 3)
+            await async_until(lambda: len(ends) >= 3)
             pinger.unwatch("n")
         assert all((rtt is not None) is counts for _, rtt in ends)
 
     namespace.run(work)
 
 
+@pytest.mark.slow
 def test_a_reply_after_the_time_out_is_ignored(namespace: Namespace) -> None:
     async def work(namespace: Namespace) -> None:
         namespace.sysctl("ipv4.icmp_echo_ignore_all", "1")
@@ -188,6 +192,7 @@ def test_a_reply_after_the_time_out_is_ignored(namespace: Namespace) -> None:
     namespace.run(work)
 
 
+@pytest.mark.slow
 async def test_watching_many(raw: None) -> None:
     ends: dict[str, list[float | None]] = {}
     done = asyncio.Event()
@@ -212,26 +217,28 @@ async def test_watching_many(raw: None) -> None:
     assert max(counts) - min(counts) <= 1 + elapsed / 5 + stood() / 0.5
 
 
+@pytest.mark.slow
 async def test_starts_are_spread_over_the_interval(raw: None) -> None:
     starts: list[float] = []
     with Pinger.open(PingMethod.RAW) as pinger:
         begin = time.monotonic()
         for number in range(20):
             pinger.watch(str(number), f"127.1.0.{number}", 1, 1, lambda *_: starts.append(time.monotonic() - begin))
-        await until(lambda: len(starts) >= 20)
+        await async_until(lambda: len(starts) >= 20)
     tenths = {int(start * 10) for start in starts}
     assert len(tenths) >= 9
 
 
+@pytest.mark.slow
 async def test_an_ended_or_replaced_watch_is_silent(raw: None) -> None:
     first: list[float | None] = []
     second: list[float | None] = []
     with Pinger.open(PingMethod.RAW) as pinger:
         pinger.watch("n", "127.0.0.1", 0.05, 1, lambda _, rtt: first.append(rtt))
-        await until(lambda: bool(first))
+        await async_until(lambda: bool(first))
         pinger.watch("n", "127.0.0.2", 0.05, 1, lambda _, rtt: second.append(rtt))
         seen = len(first)
-        await until(lambda: len(second) >= 3)
+        await async_until(lambda: len(second) >= 3)
         assert len(first) == seen
         pinger.unwatch("n")
         pinger.unwatch("n")
@@ -252,10 +259,11 @@ async def test_failing_callback_does_not_affect_others(raw: None) -> None:
     with Pinger.open(PingMethod.RAW) as pinger:
         pinger.watch("bad", "127.0.0.1", 0.05, 1, bad)
         pinger.watch("good", "127.0.0.2", 0.05, 1, lambda _, rtt: ends.append(rtt))
-        await until(lambda: len(ends) >= 3 and bool(reported))
+        await async_until(lambda: len(ends) >= 3 and bool(reported))
     assert set(reported) == {"not my day"}
 
 
+@pytest.mark.slow
 def test_suspend_counts_no_losses(namespace: Namespace) -> None:
     async def work(namespace: Namespace) -> None:
         namespace.sysctl("ipv4.icmp_echo_ignore_all", "1")
@@ -267,13 +275,13 @@ def test_suspend_counts_no_losses(namespace: Namespace) -> None:
                 pinger.watch(
                     str(number), f"127.1.0.{number}", 0.5, 0.5, lambda _, rtt: ends.append((time.monotonic(), rtt))
                 )
-            await until(lambda: len(ends) >= 20)
+            await async_until(lambda: len(ends) >= 20)
             waiting = asyncio.ensure_future(pinger.echo_with_reason("127.1.1.1", 0.3))
             await asyncio.sleep(0)
             before = len(ends)
             time.sleep(1.3)  # noqa: ASYNC251 - a loop that stands still is what this is about
             woke = time.monotonic()
-            await until(lambda: len(ends) >= before + 50)
+            await async_until(lambda: len(ends) >= before + 50)
             # Pending and missed echoes are dropped: only a new echo can time out.
             assert min(when for when, _ in ends[before:]) >= woke + 0.45
             # A waiting caller still gets a result, because its echo is sent again.
@@ -285,6 +293,7 @@ def test_suspend_counts_no_losses(namespace: Namespace) -> None:
     namespace.run(work)
 
 
+@pytest.mark.slow
 async def test_answers_that_waited_for_a_busy_loop_keep_their_time(raw: None) -> None:
     with Pinger.open(PingMethod.RAW) as pinger:
         await pinger.echo("127.0.0.1", 1)
@@ -405,13 +414,14 @@ async def test_tcp_pings_wait_for_file_descriptors() -> None:
     assert None not in trips
 
 
+@pytest.mark.slow
 def test_a_silent_tcp_port_is_a_loss(namespace: Namespace) -> None:
     async def work(namespace: Namespace) -> None:
         with namespace.router(), Pinger.open(PingMethod.TCP) as pinger:
-            start = time.monotonic()
+            first = asyncio.create_task(pinger.echo("198.18.2.200", 600))
             ends = await asyncio.gather(*(pinger.echo_with_reason(f"198.18.2.{number}", 0.3) for number in range(100)))
             assert set(ends) == {(None, UNANSWERED)}
-            assert time.monotonic() - start < 15  # one after the other: half a minute
+            assert first.cancel(), "it is still waiting"
             assert (await pinger.echo_with_reason("198.18.1.1", 20))[1] == "No route to host"
 
     namespace.run(work)

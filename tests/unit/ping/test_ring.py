@@ -41,6 +41,7 @@ def test_statistics_cover_the_newest_echoes(size: int, values: list[float | None
         assert trips.jitter is None
 
 
+@pytest.mark.slow
 def test_statistics_do_not_drift() -> None:
     ring = RoundTripRing(3)
     ring.add(3600.0)

@@ -30,6 +30,7 @@ async def test_every_host_has_statistics(raw: None) -> None:
     )
 
 
+@pytest.mark.slow
 def test_dead_hosts_are_values_and_take_one_time_out(namespace: Namespace) -> None:
     async def work(namespace: Namespace) -> None:
         targets = {f"dead{number}": f"198.18.2.{number}" for number in range(1, 200)}
@@ -37,7 +38,7 @@ def test_dead_hosts_are_values_and_take_one_time_out(namespace: Namespace) -> No
         with namespace.router(), Pinger.open() as pinger:
             start = time.monotonic()
             result = await sweep(targets, count=2, interval=0.3, timeout=0.5, pinger=pinger)
-            assert 0.8 <= time.monotonic() - start < 15  # one after the other: minutes
+            assert time.monotonic() - start >= 0.8  # one after the other, they would exceed the test's timeout
             assert result["alive"].trips.received == 2
             assert result["refused"].why == "destination host unreachable, reported by 198.18.0.1"
             assert "network is unreachable" in result["nowhere"].why
@@ -62,6 +63,7 @@ async def test_icmp_error_survives_later_timeouts(monkeypatch: pytest.MonkeyPatc
     assert (await sweep({"dead": "127.0.0.1"}, count=2, interval=0.01))["dead"].why == "refused"
 
 
+@pytest.mark.slow
 async def test_the_pace_is_kept(raw: None) -> None:
     targets = {str(number): f"127.1.0.{number}" for number in range(100)}
     start = time.monotonic()
@@ -118,6 +120,7 @@ async def test_closed_pinger_is_reported(raw: None) -> None:
     assert (await asyncio.wait_for(work, 5))["499"].why == CLOSED
 
 
+@pytest.mark.slow
 def test_a_small_receive_buffer_loses_nothing(namespace: Namespace) -> None:
     """An unprivileged user's limit of 208 kB holds about 270 replies."""
 

@@ -12,6 +12,7 @@ from gridtui.playbooks import batches, drift
 BASE = playbooks.read().find("base")
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0, reason="the state is read as root")
 @pytest.mark.parametrize(
     ("change", "matches"),

@@ -9,6 +9,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 MODULE = Path(__file__).parents[3] / "playbooks/roles/record/library/gridtui_files.py"
 
 
@@ -20,6 +22,7 @@ def write(*files: dict[str, object], preview: bool = False) -> Any:
     return json.loads(done.stdout)
 
 
+@pytest.mark.slow
 def test_preview_write_repeat_and_remove(tmp_path: Path) -> None:
     path = tmp_path / "new" / "file"
     file: dict[str, object] = {"path": path, "content": "é\n", "mode": "0640", "validate": "test -s %s"}
@@ -43,6 +46,7 @@ def test_one_invalid_file_changes_none(tmp_path: Path) -> None:
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_a_failure_is_one_line_and_leaves_no_temporary_file(tmp_path: Path) -> None:
     assert write({"path": tmp_path, "content": ""})["msg"] == f"cannot write {tmp_path}: Is a directory"
     assert write({"path": tmp_path / "a", "content": "", "owner": "no-such-user"})["failed"]

@@ -100,6 +100,7 @@ async def serve_guard(folder: Path, answer: Callable[[list[str], str], Answer]) 
         await server.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("answer", "fate", "error"),
     [
@@ -138,6 +139,7 @@ async def test_every_call_uses_a_new_login(tmp_path: Path) -> None:
     assert found["n1"].fate is GuardVerdict.ROLLED_BACK
 
 
+@pytest.mark.slow
 async def test_a_busy_guard_is_retried(tmp_path: Path) -> None:
     answers = iter([(75, "", "guard: another guard is busy\n"), (0, "", "")])
     async with serve_guard(tmp_path, lambda words, given: next(answers)) as server:
@@ -146,12 +148,16 @@ async def test_a_busy_guard_is_retried(tmp_path: Path) -> None:
     assert server.connections == 2
 
 
+@pytest.mark.slow
+@pytest.mark.invariant
 async def test_a_busy_guard_is_not_a_lockout(tmp_path: Path) -> None:
     async with serve_guard(tmp_path, lambda words, given: (75, "", "guard: another guard is busy\n")) as server:
         found = await guard.settle([server.node], "r1", 0.2, server.access, margin=0.2)
     assert found["n1"] == GuardResult("n1", GuardVerdict.FAILED, "guard: another guard is busy")
 
 
+@pytest.mark.slow
+@pytest.mark.invariant
 async def test_a_node_that_returns_has_rolled_back(tmp_path: Path) -> None:
     events: list[PlaybookEvent] = []
     failed = asyncio.Event()
@@ -173,6 +179,8 @@ async def test_a_node_that_returns_has_rolled_back(tmp_path: Path) -> None:
     assert state == GuardChanged("n1", GuardState.ROLLED_BACK)
 
 
+@pytest.mark.slow
+@pytest.mark.invariant
 async def test_a_node_that_stays_unreachable_is_locked_out(tmp_path: Path) -> None:
     events: list[PlaybookEvent] = []
     async with serve_guard(tmp_path, lambda words, given: (0, "", "")) as server:
@@ -183,6 +191,7 @@ async def test_a_node_that_stays_unreachable_is_locked_out(tmp_path: Path) -> No
     assert events[-1] == GuardChanged("n1", GuardState.LOCKED_OUT)
 
 
+@pytest.mark.invariant
 async def test_a_changed_host_key_confirms_nothing(tmp_path: Path) -> None:
     async with serve_guard(tmp_path, lambda words, given: (0, "", "")) as server:
         server._known.write_text("")  # new keys are rejected despite accept-new
@@ -237,6 +246,7 @@ async def test_status_without_an_answer(tmp_path: Path, answer: Answer, error: s
 _NAMES = st.from_regex(r"[A-Za-z0-9][A-Za-z0-9._-]{0,20}", fullmatch=True)
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.tuples(

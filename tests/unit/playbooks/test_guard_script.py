@@ -10,15 +10,18 @@ import signal
 import stat
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
+from tests.waiting import TIMEOUT, until
+
+pytestmark = pytest.mark.slow
+
 SCRIPT = Path(__file__).parents[3] / "playbooks" / "roles" / "guard" / "files" / "guard"
 SHELLS = {"dash": ("dash",), "busybox": ("busybox", "ash")}
-LATE = 30.0
 """Seconds after which a test gives up on a timer."""
 
 
@@ -36,7 +39,7 @@ class Guard:
             env={"GRIDTUI_GUARD_ROOT": str(self.root), "PATH": os.environ["PATH"]},
             capture_output=True,
             text=True,
-            timeout=LATE,
+            timeout=TIMEOUT,
             check=False,
             start_new_session=True,
         )
@@ -63,21 +66,17 @@ def _lives(group: int) -> bool:
     return True
 
 
-def until(true: Callable[[], bool], what: str) -> None:
-    end = time.monotonic() + LATE
-    while not true():
-        assert time.monotonic() < end, f"not within {LATE:g} s: {what}"
-        time.sleep(0.05)
-
-
 once = pytest.mark.parametrize("guard", ["dash"], indirect=True)
 """For slow tests that do not depend on the shell."""
 
 
 @pytest.fixture(params=SHELLS)
-def guard(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Guard]:
-    shell = SHELLS[request.param]
-    assert shutil.which(shell[0]), f"{shell[0]} is not installed: run `make test`"
+def shell(request: pytest.FixtureRequest) -> tuple[str, ...]:
+    return SHELLS[request.param]
+
+
+@pytest.fixture
+def guard(shell: tuple[str, ...], tmp_path: Path) -> Iterator[Guard]:
     guard = Guard(shell, tmp_path / "root")
     yield guard
     for timer in guard.changes.glob("*/*/timer"):
@@ -162,6 +161,7 @@ def test_every_kind_of_path_is_restored(guard: Guard, tmp_path: Path) -> None:
     assert guard("rollback", "r1").returncode == 0  # again changes nothing
 
 
+@pytest.mark.invariant
 def test_an_unconfirmed_change_is_rolled_back(guard: Guard, tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.write_text("old")
@@ -178,6 +178,7 @@ def test_an_unconfirmed_change_is_rolled_back(guard: Guard, tmp_path: Path) -> N
     assert file.read_text() == "old"
 
 
+@pytest.mark.invariant
 def test_confirmed_stays_and_can_still_be_rolled_back(guard: Guard, tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.write_text("old")
@@ -268,6 +269,7 @@ def test_either_the_timer_or_the_confirmation_wins(guard: Guard, tmp_path: Path)
         assert [done[0], done[3]] == ([0, 0] if confirmed else [3, 3])
 
 
+@pytest.mark.invariant
 @once
 def test_a_failed_rollback_is_retried(guard: Guard, tmp_path: Path) -> None:
     file, flag = tmp_path / "file", tmp_path / "flag"
@@ -325,7 +327,7 @@ def test_the_timer_outlives_the_login_that_armed_it(guard: Guard, tmp_path: Path
     words = [*guard.shell, str(SCRIPT), "arm", "r1", "2"]
     env = {"GRIDTUI_GUARD_ROOT": str(guard.root), "PATH": os.environ["PATH"]}
     login = subprocess.Popen(words, env=env, stdin=subprocess.PIPE, text=True, start_new_session=True)
-    login.communicate(f"path {file}\n", timeout=LATE)
+    login.communicate(f"path {file}\n", timeout=TIMEOUT)
     assert login.returncode == 0
     file.write_text("new")
     assert os.getsid(guard.timer("r1")) == guard.timer("r1") != login.pid
@@ -333,6 +335,7 @@ def test_the_timer_outlives_the_login_that_armed_it(guard: Guard, tmp_path: Path
     until(lambda: file.read_text() == "old", "the rollback")
 
 
+@pytest.mark.invariant
 @once
 def test_a_boot_within_the_window_rolls_back(guard: Guard, tmp_path: Path) -> None:
     file = tmp_path / "file"

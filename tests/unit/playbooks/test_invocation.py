@@ -25,6 +25,7 @@ def environment(**options: object) -> dict[str, str]:
     return invocation.build_environment(Path("/run/x"), "20260101T000000-abcd", SshSettings(), **options)  # type: ignore[arg-type]
 
 
+@pytest.mark.invariant
 def test_host_key_checking_cannot_be_disabled(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ANSIBLE_HOST_KEY_CHECKING", "False")
     monkeypatch.setenv("ANSIBLE_SSH_ARGS", "-o StrictHostKeyChecking=no -o Compression=yes")

@@ -66,6 +66,7 @@ def clean(tmp_path: Path) -> Clean:
     return made
 
 
+@pytest.mark.slow
 async def test_a_run(fleet: Fleet, play: Play, tmp_path: Path, clean: Clean) -> None:
     playbook = play(
         f"    - name: A file\n      ansible.builtin.copy: {{content: hello, dest: '{tmp_path}/{{{{ inventory_hostname }}}}'}}\n"
@@ -95,6 +96,7 @@ async def test_a_run(fleet: Fleet, play: Play, tmp_path: Path, clean: Clean) -> 
     assert again.outcomes["n1"].status is PlaybookStatus.OK
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("tasks", "error"),
     [
@@ -110,6 +112,7 @@ async def test_nothing_runs(fleet: Fleet, play: Play, clean: Clean, tasks: str, 
     assert clean()
 
 
+@pytest.mark.slow
 async def test_batches_stop_at_the_first_that_fails(fleet: Fleet, play: Play) -> None:
     tasks = (
         "    - ansible.builtin.command: 'false'\n      when: inventory_hostname == 'n2'\n      changed_when: false\n"
@@ -154,6 +157,7 @@ async def test_nodes_that_no_play_targets(fleet: Fleet, play: Play, tmp_path: Pa
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("times", [1, 2])
 async def test_stopping(fleet: Fleet, play: Play, clean: Clean, times: int) -> None:
     stop = playbooks.Stop()
@@ -174,6 +178,7 @@ async def test_stopping(fleet: Fleet, play: Play, clean: Clean, times: int) -> N
     assert clean()
 
 
+@pytest.mark.slow
 async def test_one_run_at_a_time(fleet: Fleet, play: Play) -> None:
     playbook = play("    - ansible.builtin.command: sleep 1\n      changed_when: false\n")
     plan = playbooks.PlaybookPlan((playbook,))
@@ -183,6 +188,7 @@ async def test_one_run_at_a_time(fleet: Fleet, play: Play) -> None:
     assert [outcome.status for outcome in (await ran).outcomes.values()] == [PlaybookStatus.OK]
 
 
+@pytest.mark.slow
 async def test_undo_and_extra_variables_reach_ansible(fleet: Fleet, play: Play) -> None:
     tasks = "    - ansible.builtin.debug: {msg: '{{ gridtui_undo | default(false) }} {{ x }} {{ gridtui_run }}'}\n"
     events: list[playbooks.PlaybookEvent] = []
@@ -197,6 +203,7 @@ async def test_a_password_without_a_prompt(fleet: Fleet, play: Play) -> None:
         await fleet.playbook(playbooks.PlaybookPlan((play("    - ansible.builtin.debug:\n"),), become_password=True))
 
 
+@pytest.mark.slow
 async def test_messages_are_sanitised(fleet: Fleet, play: Play) -> None:
     events: list[playbooks.PlaybookEvent] = []
     tasks = "    - ansible.builtin.fail: {msg: no}\n      failed_when: false\n      vars: {a: 1}\n    - ansible.builtin.debug: {msg: '\x1b[2J'}\n".replace(

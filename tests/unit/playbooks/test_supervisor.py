@@ -7,13 +7,15 @@ import os
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from gridtui.playbooks import supervisor
+from tests.waiting import until
+
+pytestmark = pytest.mark.slow
 
 DAEMON = "setsid sleep 1234.5 & setsid sh -c 'sleep 1234.5 & sleep 1234.5' & "
 
@@ -73,13 +75,6 @@ def test_a_process_that_one_scan_misses_is_terminated(place: Path) -> None:
         left = below(child.pid)
         assert child.wait(10) == 3
     assert not any(Path(f"/proc/{pid}").exists() for pid in left)
-
-
-def until(holds: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 10
-    while not holds():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 @pytest.mark.parametrize(("script", "status"), [("exit 0", 0), ("exit 7", 7), ("kill -9 $$", 137)])

@@ -29,6 +29,7 @@ def ask(*shell: str, path: str = "", **options: object) -> tuple[str, bytes]:
     return nonce, done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shell", SHELLS, ids=lambda shell: shell[0])
 def test_each_shell_answers_every_part(shell: tuple[str, ...]) -> None:
     nonce, text = ask(*shell)
@@ -63,6 +64,7 @@ def test_script_arguments_are_validated() -> None:
     assert re.fullmatch(r"[0-9a-f]{16}", posture.new_nonce())
 
 
+@pytest.mark.slow
 def test_a_hostile_login_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     """SSH_CONNECTION is influenced by the client, and login names can come from a directory service."""
     monkeypatch.setenv("SSH_CONNECTION", "$(touch /tmp/owned) ; 1 2 3")

@@ -266,6 +266,7 @@ async def test_check_skips_scans_when_out_of_time(file: Path) -> None:
     assert briefs.summaries == {}
 
 
+@pytest.mark.slow
 def test_checks_of_this_machine(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Through the local transport: the first check schedules, a later one scans, and the next uses the stored result."""
     monkeypatch.chdir(file.parent)
@@ -288,6 +289,7 @@ def test_checks_of_this_machine(file: Path, monkeypatch: pytest.MonkeyPatch) -> 
     assert not any(name.startswith("posture") for name in off.metrics)
 
 
+@pytest.mark.slow
 def test_check_imports_posture_only_when_due() -> None:
     code = (
         "import sys, gridtui.fleet, gridtui.monitor, gridtui.monitor.check\n"

@@ -20,14 +20,7 @@ from gridtui.probes import facts_command, parse_facts
 
 HERE = Path(__file__).parent / "facts"
 CASES = sorted(path.parent for path in HERE.glob("*/answer"))
-SHELLS = [
-    pytest.param(
-        shell,
-        marks=pytest.mark.skipif(shutil.which(shell.split()[0]) is None, reason=f"no {shell}"),
-        id=shell.replace(" ", "-"),
-    )
-    for shell in ("sh", "bash", "busybox sh", "zsh", "fish", "csh", "tcsh")
-]
+SHELLS = ["sh", "bash", "busybox sh", "zsh", "fish", "csh", "tcsh"]
 
 
 def plain(facts: Facts) -> dict[str, Any]:
@@ -79,6 +72,7 @@ def test_truncated_output_gives_partial_facts() -> None:
     assert (facts.hostname, facts.cpus, facts.memory) == ("node7", 64, 0)
 
 
+@pytest.mark.slow
 @settings(deadline=None)  # avoid failures on a loaded machine
 @given(
     st.lists(

@@ -74,6 +74,7 @@ def test_another_channels_frame_is_stray_output() -> None:
     assert block.size == len(frame(1))
 
 
+@pytest.mark.slow
 @settings(deadline=None)  # avoid failures on a loaded machine
 @given(st.lists(st.binary(max_size=60).filter(lambda body: MARK not in body), min_size=1, max_size=5), st.data())
 def test_how_the_stream_is_cut_does_not_matter(bodies: list[bytes], data: st.DataObject) -> None:
@@ -119,6 +120,7 @@ def test_a_broken_stream_is_refused_however_it_is_cut(data: bytes, step: int) ->
         decoder.feed(frame(1))
 
 
+@pytest.mark.slow
 @settings(deadline=None)  # avoid failures on a loaded machine
 @given(
     st.lists(
@@ -149,6 +151,7 @@ _PIECES = [
 ]
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.sampled_from(_PIECES) | st.binary().map(lambda body: frame(body=body + b"\n")), max_size=4),
     st.integers(0, 2),

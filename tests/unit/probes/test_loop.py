@@ -18,17 +18,13 @@ from gridtui.model import Sample, Unsupported
 from gridtui.probes import COMMAND, Block, Decoder, Sampler, Tier, new_nonce, script
 from gridtui.probes.filesystems import FileSystem
 from gridtui.probes.gpus import Gpu
+from tests.programs import need
 
 SHELLS = [
-    pytest.param(
-        shell, marks=pytest.mark.skipif(shutil.which(shell[0]) is None, reason=f"no {shell[0]}"), id=" ".join(shell)
-    )
-    for shell in (("dash",), ("busybox", "sh"), ("bash",), ("bash", "--posix"), ("ksh",), ("mksh",), ("yash",))
+    pytest.param(tuple(shell.split()), id=shell)
+    for shell in ("dash", "busybox sh", "bash", "bash --posix", "ksh", "mksh", "yash")
 ]
-LOGIN_SHELLS = [
-    pytest.param(shell, marks=pytest.mark.skipif(shutil.which(shell) is None, reason=f"no {shell}"), id=shell)
-    for shell in ("sh", "bash", "zsh", "fish", "csh", "tcsh")
-]
+LOGIN_SHELLS = ["sh", "bash", "zsh", "fish", "csh", "tcsh"]
 LOOP = 'IFS= read -r s; eval "$s"'
 assert f"exec /bin/sh -c '{LOOP}'" == COMMAND
 
@@ -457,8 +453,7 @@ def test_the_report_of_intrusion_detection_is_read(tmp_path: Path, there: bool) 
 
 
 def test_a_fast_answer_is_one_process_and_one_write(tmp_path: Path) -> None:
-    if shutil.which("strace") is None:
-        pytest.skip("no strace")
+    need("strace")
     trace = tmp_path / "trace"
     with node("strace", "-f", "-qq", "-e", "trace=execve,write", "-o", str(trace), "dash", "-c", LOOP) as here:
         for _ in range(3):

@@ -20,6 +20,7 @@ from gridtui.probes import (
     parse_journal,
 )
 from gridtui.probes.containers import MAX_CONTAINERS
+from tests.programs import need
 
 NONCE = "0123456789abcdef"
 SHELLS = [["sh"], ["bash"], ["busybox", "sh"]]
@@ -43,9 +44,7 @@ def tools(tmp_path: Path) -> Path:
 
 
 def run(shell: list[str], command: str, tools: Path) -> subprocess.CompletedProcess[bytes]:
-    program = shutil.which(shell[0])
-    if program is None:
-        pytest.skip(f"no {shell[0]}")
+    program = need(shell[0])
     environment = {"PATH": str(tools), "HOME": os.environ.get("HOME", "/")}
     return subprocess.run([program, *shell[1:], "-c", command], capture_output=True, env=environment, timeout=30)
 
@@ -129,6 +128,7 @@ def test_a_container_cannot_forge_a_marker() -> None:
     assert found.errors == ()
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.one_of(

@@ -213,6 +213,7 @@ json_values: Any = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(deadline=None)  # avoid failures on a loaded machine
 @given(
     st.fixed_dictionaries(
@@ -280,6 +281,7 @@ pieces = st.one_of(st.binary(max_size=200), st.sampled_from(Machine().fast().spl
 texts = st.one_of(st.binary(max_size=200), st.text("0123456789 -.:/\n[]abcN", max_size=200).map(str.encode))
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(
     st.lists(st.lists(pieces, min_size=11, max_size=11), min_size=1, max_size=3),

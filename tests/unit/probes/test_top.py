@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -15,6 +14,7 @@ from hypothesis import strategies as st
 
 from gridtui.errors import ProbeError
 from gridtui.probes import parse_top, top_command
+from tests.programs import need
 
 
 def row(pid: int, name: str, ticks: int, rss: int, start: int = 5, state: str = "S") -> str:
@@ -71,6 +71,7 @@ def test_incomplete_output_is_an_error(text: bytes) -> None:
         parse_top(text)
 
 
+@pytest.mark.slow
 @settings(deadline=None)  # avoid failures on a loaded machine
 @given(
     st.lists(
@@ -85,15 +86,13 @@ def test_any_bytes_give_processes_or_a_probe_error(chunks: list[bytes]) -> None:
         assert isinstance(parse_top(b"".join(chunks)), tuple)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shell", ["sh", "busybox", "bash"])
 def test_the_real_command_finds_a_busy_process(shell: str) -> None:
     busy = subprocess.Popen([sys.executable, "-c", "while True: pass"])
     try:
         words = ["busybox", "sh"] if shell == "busybox" else [shell]
-        try:
-            text = subprocess.run([*words, "-c", top_command(0.3)], capture_output=True, check=True, timeout=20).stdout
-        except FileNotFoundError:
-            pytest.skip(f"no {shell}")
+        text = subprocess.run([*words, "-c", top_command(0.3)], capture_output=True, check=True, timeout=20).stdout
         found = {item.pid: item for item in parse_top(text, 10000)}
     finally:
         busy.kill()
@@ -106,11 +105,11 @@ def test_the_real_command_finds_a_busy_process(shell: str) -> None:
     assert os.getpid() in found
 
 
-@pytest.mark.parametrize("busybox", [False, True])
+@pytest.mark.parametrize("busybox", [False, pytest.param(True, marks=pytest.mark.other_shell)])
 def test_command_lines_are_complete_and_stay_with_their_process(busybox: bool, tmp_path: Path) -> None:
     if busybox:
         for tool in ("cat", "sed", "sleep", "id", "stat", "timeout", "true", "grep", "tr", "cut", "head"):
-            (tmp_path / tool).symlink_to(shutil.which("busybox") or pytest.skip("no busybox"))
+            (tmp_path / tool).symlink_to(need("busybox"))
     arguments = ["s3cret é\x1b", f"\n@end\n{os.getpid()}/cmdline:other", "x" * 9000]
     with subprocess.Popen(["sh", "-c", "read x", *arguments], stdin=subprocess.PIPE) as child:
         env = {"PATH": str(tmp_path)} if busybox else None
@@ -124,6 +123,7 @@ def test_command_lines_are_complete_and_stay_with_their_process(busybox: bool, t
     assert reader.pid not in found
 
 
+@pytest.mark.slow
 def test_large_lists_are_complete_or_rejected() -> None:
     rows = "".join(row(pid, "a", 1, 1) for pid in range(1, 20_001))
     assert len(parse_top(answer(rows, rows), 100_000)) == 20_000

@@ -68,6 +68,7 @@ def test_after_a_success_refusals_affect_only_their_node() -> None:
     assert password.proven() == TEXT
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ends", ["accepted", "refused", "abandon", "unclear"])
 def test_one_node_verifies_while_others_wait(ends: str) -> None:
     password = Password(TEXT)

@@ -55,6 +55,7 @@ def test_nodes_share_runs(lists: list[list[str]], expected: list[str]) -> None:
     assert order(lists)[0] == expected
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.permutations(NAMES).flatmap(lambda names: st.integers(0, 5).map(lambda count: names[:count])), max_size=6

@@ -90,6 +90,7 @@ def test_errors_have_a_position(file: Path, text: str, where: str, why: str) -> 
     assert why in str(error.value)
 
 
+@pytest.mark.slow
 @given(st.text(max_size=200))
 def test_any_text_is_a_profile_or_a_usage_error(text: str) -> None:
     with contextlib.suppress(UsageError):

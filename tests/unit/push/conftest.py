@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.ssh.openssh import MISSING, PROGRAM, Sshd
+from tests.ssh.openssh import Sshd
 
-needs_rsync = pytest.mark.skipif(
-    PROGRAM is None or shutil.which("rsync") is None, reason=f"rsync is not installed, or {MISSING}"
-)
+needs_rsync = pytest.mark.needs("sshd", "rsync")
 
 SFTP = "Subsystem sftp internal-sftp"
 

@@ -22,6 +22,7 @@ LOCKS = Path(f"/tmp/.gridtui-{os.getuid()}")
 WORD = st.text(st.characters(exclude_characters="\0", exclude_categories=["Cs"]), min_size=1, max_size=20)
 
 
+@pytest.mark.slow
 @given(st.lists(WORD, min_size=1, max_size=5))
 def test_rsync_splits_rsh_into_the_same_words(words: list[str]) -> None:
     """The rule of rsync(1), `--rsh`: blanks split, quotes keep together, a doubled quote is one."""
@@ -95,10 +96,7 @@ def test_a_dry_run_takes_no_lock() -> None:
 @pytest.mark.parametrize("shell", ["sh", "bash", "busybox sh"])
 def test_the_text_for_the_node_runs_in_any_shell(shell: str, tmp_path: Path) -> None:
     text = command.build_remote_command(TransferPlan(("a",), str(tmp_path))) + " --version"
-    try:
-        done = subprocess.run([*shell.split(), "-c", text], capture_output=True, text=True)
-    except FileNotFoundError:
-        pytest.skip(f"{shell} is not installed")
+    done = subprocess.run([*shell.split(), "-c", text], capture_output=True, text=True)
     assert done.returncode == 0, done
     assert done.stdout.startswith("rsync ")
     assert not (LOCKS / command.lock_name(str(tmp_path))).exists()

@@ -34,7 +34,7 @@ from tests.ssh.openssh import Sshd
 from .conftest import needs_rsync
 from .trees import fill, snapshot_tree
 
-pytestmark = needs_rsync
+pytestmark = [pytest.mark.slow, needs_rsync]
 
 LOCKS = Path(f"/tmp/.gridtui-{os.getuid()}")
 SIZE, SLOW = 8 << 20, TransferOptions(rate=128 << 10)

@@ -92,6 +92,7 @@ def test_an_endless_line_is_dropped() -> None:
     assert report.feed(b"\n          32768   0%    0.00kB/s    0:00:00\n") == RsyncProgress(32768, 0)
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary(max_size=200), max_size=20))
 def test_any_bytes_are_taken(pieces: list[bytes]) -> None:
     report, stderr = RsyncStdout(), RsyncStderr()

@@ -28,7 +28,7 @@ from .conftest import needs_rsync
 from .trees import fill
 from .wire import Wire
 
-pytestmark = [needs_rsync, pytest.mark.timeout(90)]
+pytestmark = [pytest.mark.slow, needs_rsync, pytest.mark.timeout(90)]
 
 SIZE = 64 << 20
 BLOCK = 1 << 17

@@ -31,7 +31,7 @@ from tests.ssh.openssh import Sshd
 from .conftest import needs_rsync
 from .trees import fill, snapshot_tree
 
-pytestmark = needs_rsync
+pytestmark = [pytest.mark.slow, needs_rsync]
 
 NAME = st.binary(min_size=1, max_size=40).filter(
     lambda name: b"/" not in name and b"\0" not in name and name not in (b".", b"..")

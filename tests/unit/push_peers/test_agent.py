@@ -128,6 +128,7 @@ def test_noise_is_refused(data: bytes) -> None:
     assert answer == bytes([FAILURE]) or data[0] == 11
 
 
+@pytest.mark.slow
 async def test_a_client_that_does_not_read_is_throttled(tmp_path: Path) -> None:
     """Unread replies must not accumulate in memory."""
     agent = FeederAgent()

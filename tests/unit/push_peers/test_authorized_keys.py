@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 import stat
-import subprocess
 import tempfile
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+
+from tests.programs import need
 
 from .shell import keys
 
@@ -43,6 +44,8 @@ def home(tmp_path: Path) -> Path:
     return tmp_path
 
 
+@pytest.mark.slow
+@pytest.mark.invariant
 @settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(lines, st.booleans())
 def test_the_users_lines_survive_byte_for_byte(text: bytes, ended: bool) -> None:
@@ -90,6 +93,7 @@ def test_a_line_that_was_added_meanwhile_stays(home: Path) -> None:
     assert file.read_text() == "ssh-rsa AAAA one\nssh-rsa AAAA two\n"
 
 
+@pytest.mark.slow
 def test_many_at_once_leave_only_the_users(home: Path) -> None:
     file = home / ".ssh" / "authorized_keys"
     file.write_text("ssh-rsa AAAA me\n")
@@ -122,19 +126,13 @@ def test_a_run_removes_all_its_lines(home: Path) -> None:
     assert file.read_text() == f"ssh-rsa AAAA me\n{LINE} gridtui-peers:xyz.1\n"
 
 
+@pytest.mark.other_shell
 def test_busybox_can_do_it_too(home: Path) -> None:
     file = home / ".ssh" / "authorized_keys"
     file.write_text("ssh-rsa AAAA me")
-    try:
-        done = keys(home, f"{ADD}; {REMOVE}", shell="busybox-sh")
-    except FileNotFoundError:
-        busybox = subprocess.run(["sh", "-c", "command -v busybox"], capture_output=True, check=False).stdout
-        if not busybox:
-            pytest.skip("no busybox here")
-        (home / "bin").mkdir()
-        shell = home / "bin" / "sh"
-        shell.symlink_to(busybox.decode().strip())
-        done = keys(home, f"{ADD}; {REMOVE}", shell=str(shell))
+    (home / "bin").mkdir()
+    (shell := home / "bin" / "sh").symlink_to(need("busybox"))
+    done = keys(home, f"{ADD}; {REMOVE}", shell=str(shell))
     assert done.returncode == 0, done.stderr
     assert file.read_text() == "ssh-rsa AAAA me"
 

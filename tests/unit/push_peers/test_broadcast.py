@@ -18,7 +18,7 @@ from tests.ssh.openssh import Sshd
 from tests.unit.push.conftest import needs_rsync
 from tests.unit.push.trees import fill
 
-pytestmark = [needs_rsync, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.slow, needs_rsync, pytest.mark.timeout(120)]
 
 Cluster = tuple[list[Node], Pool, SshSettings]
 

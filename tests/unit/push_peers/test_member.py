@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 import subprocess
 
 import pytest
@@ -65,8 +64,6 @@ def test_an_invalid_ready_message_is_refused(spoiled: str) -> None:
 
 @pytest.mark.parametrize("shell", ["dash", "bash", "busybox"])
 def test_every_shell_can_read_the_script(shell: str) -> None:
-    if not shutil.which(shell):
-        pytest.skip(f"no {shell} here")
     words = ["busybox", "sh"] if shell == "busybox" else [shell]
     done = subprocess.run([*words, "-n"], input=load_script().encode(), capture_output=True, check=False)
     assert (done.returncode, done.stderr) == (0, b"")

@@ -95,6 +95,7 @@ def same(one: Path, other: Path, *more: str) -> bool:
     return True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [100, 400_000])
 async def test_names_modes_times_and_contents_come_out_as_they_went_in(tmp_path: Path, size: int) -> None:
     source = tmp_path / "source"
@@ -152,6 +153,7 @@ def peer(source: str, target: Path) -> None:
     subprocess.run(["rsync", "-a", source, target], check=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["", "/"])
 @pytest.mark.parametrize("there", ["nothing", "folder", "old"])
 async def test_it_is_placed_as_rsync_would(tmp_path: Path, end: str, there: str) -> None:

@@ -17,6 +17,7 @@ NAMES = [f"n{number}" for number in range(1, 9)]
 AIM = 2.2
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.integers(1, 40), st.integers(1, 60))
 def test_a_healthy_chain_takes_the_parts_and_one_more_for_each_link(nodes: int, parts: int) -> None:
@@ -36,6 +37,7 @@ def test_the_parts_are_small_enough_for_the_aim(nodes: int, size: int) -> None:
         assert (parts + nodes - 1) / parts <= 1.5
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.sampled_from(NAMES), st.floats(0.02, 0.4))
 def test_a_slow_relay_does_not_delay_others(slow: str, rate: float) -> None:
@@ -44,6 +46,7 @@ def test_a_slow_relay_does_not_delay_others(slow: str, rate: float) -> None:
     assert max(done[name] for name in NAMES if name != slow) <= AIM * 48
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.sampled_from(NAMES[1:]), st.floats(0.02, 0.3))
 def test_a_slow_receiver_does_not_delay_others(slow: str, rate: float) -> None:
@@ -53,6 +56,7 @@ def test_a_slow_receiver_does_not_delay_others(slow: str, rate: float) -> None:
     assert max(done[name] for name in others) <= (AIM + 0.6) * 48
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.dictionaries(st.sampled_from(NAMES), st.floats(0, 55), max_size=5))
 def test_when_relays_die_the_others_get_all(deaths: dict[str, float]) -> None:
@@ -63,6 +67,7 @@ def test_when_relays_die_the_others_get_all(deaths: dict[str, float]) -> None:
     assert max(alive) <= 48 + len(NAMES) + 14 * (len(deaths) + 1)
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.sets(st.tuples(st.sampled_from(NAMES), st.sampled_from(NAMES)), max_size=30))
 def test_unexpected_firewalls_are_routed_around(walls: set[tuple[str, str]]) -> None:
@@ -118,6 +123,7 @@ CHAIN_NAMES = [f"n{number}" for number in range(7)]
 PAIRS = [(one, other) for one in CHAIN_NAMES for other in CHAIN_NAMES if one != other]
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.dictionaries(st.sampled_from(PAIRS), st.one_of(st.none(), st.floats(0, 1))))
 def test_every_node_appears_once_after_a_feeder_that_reaches_it(latencies: dict[tuple[str, str], float | None]) -> None:

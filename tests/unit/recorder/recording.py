@@ -80,9 +80,3 @@ async def recorded(path: Path, field: FakeSource, slots: int, *names: str, event
         recorder.add_event(event)
     await field.slot(slots)
     await recorder.close()
-
-
-async def until(what: Callable[[], object]) -> None:
-    """Wait for a condition, up to the test's timeout."""
-    while not what():  # noqa: ASYNC110 - it comes true in a thread
-        await asyncio.sleep(0.005)

@@ -7,6 +7,7 @@ import sqlite3
 import tempfile
 from pathlib import Path
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -69,6 +70,7 @@ def _kept(path: Path) -> tuple[int, int]:
     return found, events
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(STEPS)
 def test_nothing_is_lost_and_nothing_is_doubled(steps: list[int | float]) -> None:

@@ -14,6 +14,7 @@ NAN, LOST = math.nan, math.inf
 PRECISE = {"cpu": 0.26, "mem": 0.26, "disk": 0.26, "loss": 0.26, "gpu": 0.26, "temp": 0.31}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("metric", codec.RECORDED)
 @given(st.floats(0.0, 100.0))
 def test_a_value_comes_back_near_enough(metric: str, value: float) -> None:
@@ -27,6 +28,7 @@ def test_a_value_comes_back_near_enough(metric: str, value: float) -> None:
         assert abs(back - value) <= 0.046 * value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("metric", codec.RECORDED)
 @given(st.floats())
 def test_only_nan_encodes_to_zero(metric: str, value: float) -> None:

@@ -128,6 +128,7 @@ def test_a_span_is_cut_at_its_ends(tmp_path: Path) -> None:
         assert (copy.since, copy.until) == (START + 600, START + 1200)
 
 
+@pytest.mark.invariant
 def test_a_file_that_is_there_is_not_overwritten(tmp_path: Path) -> None:
     recording_of(tmp_path / "a.db")
     (tmp_path / "mine").write_text("mine")

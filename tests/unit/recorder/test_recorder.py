@@ -16,8 +16,9 @@ from gridtui.events import Event, FactsReceived, MessageLogged, NodeRebooted, Ve
 from gridtui.model import Facts, Layer, Reason, State, Verdict
 from gridtui.recorder import Recording, writer
 from gridtui.store import lock
+from tests.waiting import async_until
 
-from .recording import START, FakeSource, nodes, recorded, until
+from .recording import START, FakeSource, nodes, recorded
 
 
 def known(values: Sequence[float]) -> list[float]:
@@ -123,17 +124,17 @@ async def test_two_record_nothing_twice_and_the_second_takes_over(tmp_path: Path
     first, second = one.recorder(path), two.recorder(path)
     await first.start()
     await one.slot()
-    await until(lambda: first._writing and first._writing.done())
+    await async_until(lambda: first._writing and first._writing.done())
     await second.start()
     await two.slot()
-    await until(lambda: second.error)
+    await async_until(lambda: second.error)
     assert "another run holds the lock" in second.error and not two.notices[0][1]
     await one.slot(5)
     await first.close()
     second._flushed_at -= 60
     two.now = one.now
     await two.slot()
-    await until(lambda: not second.error)
+    await async_until(lambda: not second.error)
     await two.slot(3)
     await second.close()
     with Recording.open(path) as recording:
@@ -149,19 +150,19 @@ async def test_a_locked_file_is_waited_for_without_a_loss(tmp_path: Path, monkey
     recorder = field.recorder(path)
     await recorder.start()
     await field.slot()
-    await until(path.exists)
-    await until(lambda: recorder._writing and recorder._writing.done())
+    await async_until(path.exists)
+    await async_until(lambda: recorder._writing and recorder._writing.done())
     blocker = sqlite3.connect(path, isolation_level=None)
     blocker.execute("BEGIN IMMEDIATE")
     recorder._flushed_at -= 60
     await field.slot()
-    await until(lambda: recorder.error)
+    await async_until(lambda: recorder.error)
     assert "locked" in recorder.error and field.notices == [(f"cannot record history: {recorder.error}", True)]
     await field.slot(4)
     blocker.execute("ROLLBACK")
     recorder._flushed_at -= 60
     await field.slot()
-    await until(lambda: not recorder.error)
+    await async_until(lambda: not recorder.error)
     assert field.notices[-1] == ("history recording resumed", False)
     await recorder.close()
     with Recording.open(path) as recording:
@@ -183,7 +184,7 @@ async def test_a_missing_directory_is_reported(tmp_path: Path) -> None:
     recorder = field.recorder(tmp_path / "none" / "a.db")
     await recorder.start()
     await field.slot(12)
-    await until(lambda: recorder.error)
+    await async_until(lambda: recorder.error)
     assert field.notices[0][1] and "cannot record history" in field.notices[0][0]
     await recorder.close()
 
@@ -221,7 +222,8 @@ FULL = """
 import asyncio, random, resource, signal, sys
 from pathlib import Path
 sys.path.insert(0, {root!r})
-from tests.unit.recorder.recording import FakeSource, until
+from tests.unit.recorder.recording import FakeSource
+from tests.waiting import async_until
 from gridtui.recorder import Recording
 
 signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
@@ -233,12 +235,12 @@ async def main():
     recorder = field.recorder(path, *names)
     await recorder.start()
     await field.slot()
-    await until(lambda: recorder._writing.done())
+    await async_until(lambda: recorder._writing.done())
     resource.setrlimit(resource.RLIMIT_FSIZE, (200_000, resource.RLIM_INFINITY))
     for _ in range(200):
         recorder._flushed_at -= 60
         await field.slot()
-        await until(lambda: recorder._writing.done())
+        await async_until(lambda: recorder._writing.done())
         if recorder.error:
             break
     print(recorder.error, recorder.lost)
@@ -246,7 +248,7 @@ async def main():
     resource.setrlimit(resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
     recorder._flushed_at -= 60
     await field.slot()
-    await until(lambda: not recorder.error)
+    await async_until(lambda: not recorder.error)
     await recorder.close()
     with Recording.open(path) as recording:
         values = recording.series("n0", "cpu", recording.since, recording.until, 10).values
@@ -256,6 +258,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 def test_a_full_disk_is_waited_for_without_a_loss(tmp_path: Path) -> None:
     root = str(Path(__file__).parents[3])
     done = subprocess.run(

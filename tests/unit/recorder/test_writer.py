@@ -95,6 +95,7 @@ def test_a_day_recorded_twice_is_merged_again(tape: RecordingWriter) -> None:
     tape.close()
 
 
+@pytest.mark.invariant
 def test_written_data_survives_a_crash(tmp_path: Path) -> None:
     tape = RecordingWriter(tmp_path / "a.db", HistorySettings())
     tape.begin(nodes("web01").values(), START)
@@ -121,6 +122,7 @@ def test_data_expires_only_with_a_steady_clock(tape: RecordingWriter) -> None:
     tape.close()
 
 
+@pytest.mark.slow
 def test_the_size_limit_deletes_the_finest_data_first(tmp_path: Path) -> None:
     tape = RecordingWriter(tmp_path / "a.db", HistorySettings(limit=1))
     tape.begin(nodes(*(f"n{number}" for number in range(40))).values(), START)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
+
+from tests.programs import need
 
 Ssh = Callable[..., Awaitable[asyncio.subprocess.Process]]
 
@@ -37,5 +38,4 @@ def ssh_words(folder: Path, name: str, *options: str) -> list[str]:
 
 @pytest.fixture(scope="session", autouse=True)
 def _client() -> None:
-    if not shutil.which("ssh"):
-        pytest.skip("no OpenSSH client here")
+    need("ssh")

@@ -168,6 +168,7 @@ async def test_the_real_runner_talks_with_it(tmp_path: Path) -> None:
             await runner.close()
 
 
+@pytest.mark.slow
 async def test_a_dispatcher_runs_an_array_over_simulated_nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     async with (

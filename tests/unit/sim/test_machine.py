@@ -20,6 +20,7 @@ def with_fault(fault: SimFault) -> NodeProfile:
     return next(profile for profile in generate_population(12) if fault in profile.faults)
 
 
+@pytest.mark.slow
 @given(seed=st.integers(0, 10_000), mean=st.floats(0.01, 0.98), t=st.floats(0, 2e7), step=st.floats(0.05, 60))
 def test_a_signals_integral_is_the_area_under_it(seed: int, mean: float, t: float, step: float) -> None:
     signal = ActivityCurve(mean, random.Random(seed))
@@ -35,6 +36,7 @@ def figures(text: str) -> dict[str, list[int]]:
     return {line.split()[0]: [int(word) for word in line.split()[1:]] for line in text.splitlines()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", sorted(PROFILES))
 @pytest.mark.parametrize("faulty", [False, True])
 @settings(max_examples=25)

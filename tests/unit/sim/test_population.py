@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from gridtui.sim.population import MAX_NODES, SimFault, generate_population
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(count=st.integers(1, 1500), seed=st.integers(0, 5), calm=st.booleans())
 def test_every_population_is_consistent(count: int, seed: int, calm: bool) -> None:

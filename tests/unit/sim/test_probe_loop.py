@@ -136,6 +136,7 @@ def samples(profile: NodeProfile, count: int, step: float) -> tuple[Machine, lis
     return channel.machine, found
 
 
+@pytest.mark.slow
 def test_samples_match_the_model() -> None:
     unsimulated = {probe.name for probe in probes.PROBES if probe.sections and probe.sections[0] not in SECTIONS}
     for profile in generate_population(12, calm=True):

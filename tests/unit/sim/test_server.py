@@ -29,6 +29,7 @@ async def ssh(folder: Path, name: str, command: str, *options: str) -> tuple[int
     return process.returncode, out.decode(), err.decode()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "status", "output"),
     [
@@ -61,6 +62,7 @@ async def test_known_and_unknown_commands(tmp_path: Path, command: str, status: 
     assert bool(result.stderr) is (status in (2, 127))
 
 
+@pytest.mark.slow
 async def test_the_real_client_logs_in_with_strict_host_keys(tmp_path: Path) -> None:
     async with sim.serve(30, tmp_path) as running:
         names = [profile.name for profile in running.profiles]
@@ -105,6 +107,7 @@ async def test_only_the_key_and_only_commands(tmp_path: Path) -> None:
                 await connection.forward_remote_port("127.0.0.1", 0, values["ansible_host"], values["ansible_port"])
 
 
+@pytest.mark.slow
 async def test_the_rebooting_node_returns_with_a_new_boot_id(tmp_path: Path) -> None:
     async with sim.serve(5, tmp_path, cycle=(1.0, 1.0)) as running:
         host = next(host for host in running.hosts if "dies" in host.endpoint.profile.faults)
@@ -145,6 +148,7 @@ async def test_the_rebooting_node_returns_with_a_new_boot_id(tmp_path: Path) -> 
             assert (await other.run("true")).exit_status == 0, "nobody else noticed"
 
 
+@pytest.mark.slow
 async def test_the_slow_node_answers_late_and_in_order(tmp_path: Path) -> None:
     async with sim.serve(7, tmp_path) as running:
         host = next(host for host in running.hosts if "slow" in host.endpoint.profile.faults)

@@ -48,6 +48,7 @@ def add(db: Database, *texts: str) -> None:
         cursor.executemany("INSERT INTO word (text) VALUES (?)", [(text,) for text in texts])
 
 
+@pytest.mark.invariant
 def test_a_new_one_is_the_users_alone_and_survives_a_power_cut(tmp_path: Path) -> None:
     before = os.umask(0)
     try:
@@ -78,6 +79,7 @@ def test_the_default_location_is_the_state_directory(tmp_path: Path, monkeypatch
     assert (tmp_path / "gridtui" / "words.db").exists()
 
 
+@pytest.mark.invariant
 def test_migrations_are_applied_once_and_in_order(tmp_path: Path) -> None:
     Database.open("words", [FIRST], tmp_path).close()
     for _ in range(2):
@@ -87,6 +89,7 @@ def test_migrations_are_applied_once_and_in_order(tmp_path: Path) -> None:
         db.close()
 
 
+@pytest.mark.invariant
 def test_a_migration_that_fails_changes_nothing(tmp_path: Path) -> None:
     Database.open("words", [FIRST], tmp_path).close()
     with pytest.raises(sqlite3.OperationalError):
@@ -254,6 +257,7 @@ def fill(db: Database, kept: list[str]) -> None:
         kept.append(text)
 
 
+@pytest.mark.invariant
 def test_a_full_disk_loses_nothing_that_was_there(tmp_path: Path) -> None:
     with disk(tmp_path / "small", kilobytes=512) as folder:
         db = Database.open("words", [FIRST], folder)

@@ -111,6 +111,7 @@ def test_a_special_file_is_not_replaced(tmp_path: Path) -> None:
     assert (tmp_path / "pipe").is_fifo()
 
 
+@pytest.mark.invariant
 def test_the_old_content_survives_a_limit(tmp_path: Path) -> None:
     path = tmp_path / "state.json"
     write(path, "old")
@@ -143,6 +144,7 @@ def tiny(tmp_path: Path) -> Iterator[Path]:
         subprocess.run(["umount", str(place)], check=True)
 
 
+@pytest.mark.invariant
 def test_the_old_content_survives_a_full_disk(tiny: Path) -> None:
     path = tiny / "state.json"
     write_json(path, {"old": True})
@@ -153,6 +155,7 @@ def test_the_old_content_survives_a_full_disk(tiny: Path) -> None:
     write_json(path, {"new": "y" * 20_000})  # the failed attempt's space is free again
 
 
+@pytest.mark.invariant
 def test_a_killed_writer_leaves_the_old_content(tmp_path: Path) -> None:
     path = tmp_path / "state.json"
     write(path, "old")
@@ -204,6 +207,7 @@ def test_a_directory_in_place_of_a_file(tmp_path: Path) -> None:
         read_json(tmp_path)
 
 
+@pytest.mark.invariant
 def test_an_older_document_is_migrated_and_a_newer_one_left_alone(tmp_path: Path) -> None:
     path = tmp_path / "x.json"
     steps = [lambda old: {"schema": 2, "b": old["a"]}, lambda old: {"schema": 3, "c": old["b"]}]

@@ -186,6 +186,7 @@ def mean(shares: Sequence[Counter[str]], name: str) -> float:
     return sum(share[name] for share in shares) / len(shares)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 2, 20])
 def test_a_later_queue_gets_an_even_share_as_jobs_end(nodes: int) -> None:
     grid = Grid({f"n{number}": 4 for number in range(nodes)})
@@ -193,6 +194,7 @@ def test_a_later_queue_gets_an_even_share_as_jobs_end(nodes: int) -> None:
     assert all(abs(share["ada"] - share["bob"]) <= max(2, nodes / 2) for share in shares[30 + 30 + 5 :])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cpus", "queues"),
     [
@@ -210,6 +212,7 @@ def test_shares_are_even_over_time_and_little_is_idle(cpus: list[int], queues: l
     assert sum(found) > 0.88 * sum(cpus) and min(found) > 0.7 * max(found), found
 
 
+@pytest.mark.slow
 def test_users_take_turns_on_too_few_cpus() -> None:
     queues = [Queue(name, 1, 20, 10 * at) for at, name in enumerate("abcdef")]
     shares = run(Grid({"n1": 1, "n2": 1, "n3": 1}), queues, 1000)[100:]

@@ -196,6 +196,7 @@ class Kernel:
             self.load += (running - self.load) * (1 - math.exp(-5 / 60))
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(
     st.lists(st.tuples(st.integers(1, 12), st.integers(0, 8)), min_size=1, max_size=40),

@@ -8,6 +8,7 @@ from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import replace
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -16,6 +17,8 @@ from gridtui.jobs.placement import LicenceUnits, NodeOffer, OfferedGpu, OwnerAct
 from gridtui.jobs.placement.rules import find_obstacles
 
 from .builders import GB, NOW, lot, node
+
+pytestmark = pytest.mark.slow
 
 WHERE = {"": None, "@even": 0, "@odd": 1, "@none": 2}
 USERS = ("ann", "bob", "cy")

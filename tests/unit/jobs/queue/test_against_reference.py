@@ -37,6 +37,8 @@ from gridtui.jobs.queue import Queue
 from gridtui.store.database import Database
 from tests.unit.jobs.queue.reference import ReferenceQueue
 
+pytestmark = pytest.mark.slow
+
 SEEDS = st.integers(0, 1 << 64)
 PHASES = [Phase.RUNNING, Phase.FROZEN, Phase.ENDED, Phase.ENDED, Phase.LOST, Phase.UNKNOWN, Phase.WAITING]
 CAUSES = [None, Cause.EXIT, Cause.EXIT, Cause.EXIT, Cause.CANCELLED, *Cause]

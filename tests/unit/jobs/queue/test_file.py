@@ -16,6 +16,7 @@ from tests.unit.jobs.queue.steps import TRUE, finish, ready, start, states
 from tests.unit.store.disks import disk
 
 
+@pytest.mark.slow
 def test_a_full_disk(tmp_path: Path) -> None:
     with disk(tmp_path / "small", kilobytes=1500) as folder, Queue.open(folder) as queue:
         number = queue.submit(TRUE, array=range(10))

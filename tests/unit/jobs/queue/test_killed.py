@@ -26,6 +26,8 @@ from gridtui.jobs.model import (
 )
 from gridtui.jobs.queue import Queue
 
+pytestmark = [pytest.mark.slow, pytest.mark.invariant]
+
 ROOT = Path(__file__).parents[4]
 SUBMISSIONS, SIZE = 15, 8
 

@@ -46,6 +46,7 @@ def test_a_node_that_fails_jobs_is_put_into_quarantine_for_longer_each_time(queu
     assert queue.node_restrictions() == {}
 
 
+@pytest.mark.slow
 def test_one_bad_array_does_not_quarantine_nodes(queue: Queue) -> None:
     number = queue.submit(TRUE, array=range(50))
     for index in range(40):
@@ -71,6 +72,7 @@ def test_sandboxes_that_break_count_against_the_node_alone(queue: Queue) -> None
     assert states(queue, number) == ["queued"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cause", "exit"), [(Cause.WALL, 137), (Cause.MEMORY, 137), (Cause.CANCELLED, 137), (Cause.EXIT, 65)]
 )

@@ -67,6 +67,7 @@ def _tick(ticks: Iterator[int]) -> int:
     return 0
 
 
+@pytest.mark.slow
 def test_dashboard_queries_do_not_grow_with_the_queue(queue: Queue) -> None:
     """Counted in SQLite instructions."""
     connection = queue._database._connection
@@ -125,6 +126,7 @@ def test_use_over_time(queue: Queue) -> None:
             queue.usage(NOW, NOW + 10, step)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_usage_is_the_sum_of_attempts(queue: Queue, seed: int) -> None:
     rng = random.Random(seed)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import tracemalloc
 from pathlib import Path
 
+import pytest
+
 from gridtui.jobs.model import (
     JobId,
     Spec,
@@ -30,6 +32,7 @@ def test_an_unchanged_queue_needs_no_query(queue: Queue, other: Queue) -> None:
     assert queue.ready_jobs(NOW)[0].priority == 5
 
 
+@pytest.mark.slow
 def test_a_hundred_thousand_elements_are_small_in_memory(queue: Queue) -> None:
     queue.submit(Spec("x" * 10_000), array=range(100_000))
     tracemalloc.start()

@@ -180,6 +180,7 @@ def ended(order: Order, exit: int = 0, cause: Cause = Cause.EXIT, node: str = ""
     return AttemptReport(order.key, Phase.ENDED, node or order.node, exit=exit, cause=cause)
 
 
+@pytest.mark.invariant
 def test_a_stale_attempt_never_publishes(queue: Queue) -> None:
     old, new = lost(queue, again=True)
     assert new
@@ -227,6 +228,7 @@ def test_a_running_lost_attempt_is_reinstated_while_its_job_waits(queue: Queue) 
     assert states(queue, 1) == ["failed"]
 
 
+@pytest.mark.invariant
 def test_numbers_of_attempts_are_never_given_twice(queue: Queue) -> None:
     old, new = lost(queue, again=True)
     queue.apply_reports([ended(old)], NOW)

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 import os
-import shutil
 import subprocess
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import pytest
@@ -27,8 +25,6 @@ def shell(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> str:
     """The shell command. With busybox, all utilities come from busybox too."""
-    if not shutil.which(SHELLS[request.param].split()[0]):
-        pytest.skip(f"{request.param} is not installed")
     if request.param == "busybox":
         folder = tmp_path_factory.mktemp("busybox")
         subprocess.run(["busybox", "--install", "-s", str(folder)], check=True)
@@ -106,11 +102,3 @@ async def run(runner: RunnerClient, order: Order, launcher: str = LAUNCHER, inpu
     """Start it and wait for its end."""
     report = await runner.start(order, launcher, inputs)
     return await ended(runner, order.key) if report.phase.value == "running" else report
-
-
-async def until(condition: Callable[[], bool], seconds: float = 30) -> None:
-    async with asyncio.timeout(seconds):
-        for _ in itertools.count():
-            if condition():
-                return
-            await asyncio.sleep(0.02)

@@ -12,14 +12,15 @@ import pytest
 from gridtui.jobs.model import Cause, Idle, Needs, Phase, SandboxLevel
 from gridtui.jobs.runner import RunnerClient
 from gridtui.ssh.local import LocalConnection
+from tests.waiting import async_until
 
-from .conftest import ended, here, lives, run, until
+from .conftest import ended, here, lives, run
 from .orders import LAUNCHER, QUEUE, order
 
 
 async def happens(path: Path) -> str:
     """Wait for the job to write a file, and return its content."""
-    await until(lambda: path.exists() and path.read_text().strip() != "")
+    await async_until(lambda: path.exists() and path.read_text().strip() != "")
     return path.read_text().strip()  # noqa: ASYNC240
 
 
@@ -29,7 +30,7 @@ async def test_a_job_runs_and_its_end_is_reported(runner: RunnerClient, home: Pa
     assert (report.phase, report.exit, report.cause, report.why) == (Phase.ENDED, 3, Cause.EXIT, "")
     assert report.tail == f"out\nerr\n{work}\n".encode()
     assert (report.node, report.level, report.output) == ("here", SandboxLevel.PLAIN, len(report.tail))
-    assert report.elapsed is not None and report.elapsed < 30 and report.cpu is not None
+    assert report.elapsed is not None and report.cpu is not None
     assert await runner.poll([report.key]) == [report]
     assert runner.folder(report.key) == str(home / "spool" / str(report.key))
 
@@ -41,6 +42,7 @@ async def test_a_second_start_starts_nothing(runner: RunnerClient) -> None:
     assert first.tail == b"once\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "status"), [("exit 0", 0), ("exit 255", 255), ("kill -9 $$", 137), ("no-such-program", 127)]
 )
@@ -66,6 +68,7 @@ async def test_the_environment_is_the_jobs_own(runner: RunnerClient) -> None:
     assert reported == [*values.values(), str(wanted.key.id), "7", "-n 'x' $y \\z ", ""]
 
 
+@pytest.mark.slow
 async def test_items_of_any_length_and_kind(runner: RunnerClient) -> None:
     for item in ("x" * 5000, "two\nlines", "\t \x01\x7f\x1b[31m", "\udcff\udc80"):
         report = await run(runner, order('printf %s "$GRIDTUI_ITEM" | cksum', index=1, item=item))
@@ -83,6 +86,7 @@ async def test_long_commands_and_scripts(runner: RunnerClient) -> None:
     assert (await run(runner, order("#!/bin/sh -e\nfalse\necho on"))).exit == 1
 
 
+@pytest.mark.slow
 async def test_inputs_are_staged_first_and_may_fail(runner: RunnerClient) -> None:
     report = await run(runner, order("cat in.txt"), inputs="echo here >work/in.txt")
     assert report.tail == b"here\n"
@@ -90,6 +94,7 @@ async def test_inputs_are_staged_first_and_may_fail(runner: RunnerClient) -> Non
     assert (report.phase, report.cause, report.why, report.exit) == (Phase.ENDED, Cause.REFUSED, "nothing there", None)
 
 
+@pytest.mark.slow
 async def test_a_sandbox_that_breaks_is_the_nodes_fault(runner: RunnerClient) -> None:
     broken = LAUNCHER.replace('echo began >"$job/began"', "echo 'no such wall' >&2; exit 70")
     report = await run(runner, order(), broken)
@@ -107,12 +112,14 @@ async def test_sandbox_usage_is_reported(runner: RunnerClient) -> None:
     assert (report.cpu, report.memory) == (1.25, 4096)
 
 
+@pytest.mark.slow
 async def test_wall_time(runner: RunnerClient) -> None:
     report = await run(runner, order("trap 'echo ending; exit 9' TERM; sleep 60 & wait", needs=Needs(wall=0.5)))
     assert (report.cause, report.exit, report.tail) == (Cause.WALL, 9, b"ending\n")
-    assert report.elapsed is not None and 0.5 <= report.elapsed < 30
+    assert report.elapsed is not None and report.elapsed >= 0.5
 
 
+@pytest.mark.slow
 async def test_a_job_that_ignores_sigterm_and_forks_is_killed_whole(runner: RunnerClient, home: Path) -> None:
     wanted = order(
         "trap '' TERM; (while :; do sleep 1; done) & echo $! >child; sleep 1000 & echo $$ >self; while :; do sleep 1; done"
@@ -126,11 +133,13 @@ async def test_a_job_that_ignores_sigterm_and_forks_is_killed_whole(runner: Runn
     assert not any(map(lives, pids))
 
 
+@pytest.mark.slow
 async def test_leftover_processes_are_killed(runner: RunnerClient, home: Path) -> None:
     report = await run(runner, order("trap '' HUP; sleep 1000 & echo $!"))
     assert (report.cause, report.exit) == (Cause.EXIT, 0) and not lives(report.tail.decode().strip())
 
 
+@pytest.mark.slow
 async def test_freeze_and_resume(runner: RunnerClient, home: Path) -> None:
     wanted = order("echo 1 >begun; until [ -e ../tmp/go ]; do sleep 0.1; done; echo done")
     await runner.start(wanted, LAUNCHER)
@@ -157,7 +166,7 @@ async def test_requests_before_the_start_apply(runner: RunnerClient, home: Path)
         (home / "spool" / str(wanted.key) / "tmp" / "go").touch()
     report = await ended(runner, ends.key, 20)
     assert report.cause is Cause.CANCELLED and not (home / "spool" / str(ends.key) / "began").exists()
-    await until((home / "spool" / str(freezes.key) / "stands").exists)
+    await async_until((home / "spool" / str(freezes.key) / "stands").exists)
 
 
 async def test_forget_kills_and_removes_a_running_job(runner: RunnerClient, home: Path) -> None:
@@ -165,11 +174,12 @@ async def test_forget_kills_and_removes_a_running_job(runner: RunnerClient, home
     await runner.start(wanted, LAUNCHER)
     pid = await happens(home / "spool" / str(wanted.key) / "work" / "self")
     await runner.forget([wanted.key])
-    await until(lambda: not (home / "spool" / str(wanted.key)).exists())
+    await async_until(lambda: not (home / "spool" / str(wanted.key)).exists())
     assert not lives(pid)
     assert [one.phase for one in await runner.poll([wanted.key])] == [Phase.UNKNOWN]
 
 
+@pytest.mark.slow
 async def test_forget_during_the_start_leaves_no_process(runner: RunnerClient, home: Path, tmp_path: Path) -> None:
     """Without its directory, the job could never be terminated."""
     began = tmp_path / "began"
@@ -178,8 +188,8 @@ async def test_forget_during_the_start_leaves_no_process(runner: RunnerClient, h
         wanted = order(f"echo $$ >>{began}; exec sleep 1000")
         await runner.start(wanted, LAUNCHER)
         await runner.forget([wanted.key])
-    await until(lambda: not os.listdir(home / "spool"), 20)
-    await until(lambda: not any(map(lives, began.read_text().split())), 10)
+    await async_until(lambda: not os.listdir(home / "spool"))
+    await async_until(lambda: not any(map(lives, began.read_text().split())))
 
 
 async def test_forgotten_attempts_are_unknown(runner: RunnerClient, home: Path) -> None:
@@ -216,7 +226,7 @@ async def test_a_new_channel_of_a_queue_cuts_off_the_old_one(runner: RunnerClien
     other = LocalConnection("here", 10)
     elsewhere = await RunnerClient.open(other, "here", queue="ffff0000", shell=shell)
     newer = await RunnerClient.open(other, "here", queue=QUEUE, shell=shell)
-    await until(lambda: not runner.is_open)
+    await async_until(lambda: not runner.is_open)
     assert elsewhere.is_open and newer.is_open
     assert len(list((here(home) / "ears").iterdir())) == 2
     await elsewhere.close()
@@ -224,6 +234,7 @@ async def test_a_new_channel_of_a_queue_cuts_off_the_old_one(runner: RunnerClien
     await other.close()
 
 
+@pytest.mark.slow
 async def test_owner_opt_out(runner: RunnerClient, home: Path, tmp_path: Path) -> None:
     """An opt-out file refuses new jobs and ends those that are there."""
     wanted = order("echo 1 >begun; exec sleep 1000")
@@ -250,6 +261,7 @@ async def test_not_enough_disk_space(runner: RunnerClient) -> None:
     assert (report.cause, report.why) == (Cause.REFUSED, "not enough disk space")
 
 
+@pytest.mark.slow
 async def test_elapsed_time(runner: RunnerClient, home: Path) -> None:
     """Durations are based on uptime, so the clock does not matter."""
     before = time.monotonic()

@@ -15,8 +15,9 @@ from gridtui.jobs.engines.protocol import Reservation
 from gridtui.jobs.model import AttemptKey, AttemptReport, Cause, Needs, Order, Phase
 from gridtui.jobs.runner import RunnerClient
 from gridtui.ssh.local import LocalConnection
+from tests.waiting import async_until
 
-from .conftest import ended, run, until
+from .conftest import ended, run
 from .orders import LAUNCHER, QUEUE, order
 
 OTHER = "ffff0000"
@@ -46,11 +47,12 @@ async def start(runner: RunnerClient, wanted: Order, slots: float | None = None)
     """Return the report once the job runs or is rejected."""
     await runner.start(wanted, LAUNCHER, slots=slots)
     folder = Path(runner.folder(wanted.key))
-    await until(lambda: (folder / "began").exists() or (folder / "ended").exists())
+    await async_until(lambda: (folder / "began").exists() or (folder / "ended").exists())
     [report] = await runner.poll([wanted.key])
     return report
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("held", "asked", "slots", "why"),
     [
@@ -84,6 +86,7 @@ async def test_resources_reserved_by_another_queue_are_refused(
     assert (await runner.beat()).reserved == ()
 
 
+@pytest.mark.slow
 async def test_concurrent_starts_fill_the_node_exactly(
     runner: RunnerClient, other: RunnerClient, tmp_path: Path
 ) -> None:
@@ -99,10 +102,11 @@ async def test_concurrent_starts_fill_the_node_exactly(
         while sum(report.cause is Cause.REFUSED for report in reports) < 7:
             reports = await runner.poll()
             await asyncio.sleep(0.05)
-    await until(lambda: len(log.read_text().split()) == 3)
+    await async_until(lambda: len(log.read_text().split()) == 3)
     assert sum(report.phase is Phase.RUNNING for report in reports) == 3
 
 
+@pytest.mark.slow
 async def test_a_claim_ends_with_its_keeper_and_outlives_its_file(
     runner: RunnerClient, home: Path, tmp_path: Path
 ) -> None:
@@ -113,11 +117,11 @@ async def test_a_claim_ends_with_its_keeper_and_outlives_its_file(
     assert claims.stat().st_mode & 0o7777 == 0o1777
     [claim] = claims.iterdir()
     claim.unlink()
-    await until(claim.exists)
+    await async_until(claim.exists)
     assert (await start(runner, asks(QUEUE, cpus=1), 1)).cause is Cause.REFUSED
     os.kill(int((home / "spool" / str(wanted.key) / "keeper").read_text().split()[0]), signal.SIGKILL)
     assert (await run(runner, asks(QUEUE, "true", cpus=1))).exit == 0
-    await until(lambda: not list(claims.iterdir()))  # the pulse removes stale claims
+    await async_until(lambda: not list(claims.iterdir()))  # the pulse removes stale claims
 
 
 async def test_invalid_claim_names_are_ignored(runner: RunnerClient, tmp_path: Path) -> None:
@@ -160,6 +164,7 @@ def ahead(runner: RunnerClient) -> list[tuple[str, float]]:
     return [(one.queue, one.cpus) for one in runner.greeting.reserved if one.ahead]
 
 
+@pytest.mark.slow
 async def test_an_advance_reservation_blocks_other_queues(
     runner: RunnerClient, other: RunnerClient, tmp_path: Path
 ) -> None:
@@ -189,6 +194,7 @@ async def test_an_advance_reservation_blocks_other_queues(
     assert (await run(runner, asks(QUEUE, "true", cpus=1))).exit == 0, "it ends with its channel"
 
 
+@pytest.mark.slow
 async def test_an_advance_reservation_applies_immediately(runner: RunnerClient, other: RunnerClient) -> None:
     """Even within the same centisecond."""
     for _ in range(20):

@@ -25,6 +25,7 @@ names = st.from_regex(r"[A-Za-z_][A-Za-z0-9_]{0,8}", fullmatch=True).filter(
 values = st.text(st.characters(exclude_characters="\0", exclude_categories=["Cs"]), max_size=40)
 
 
+@pytest.mark.slow
 @given(st.dictionaries(names, values, max_size=4), values, st.integers(0, 10**9))
 def test_the_environment_arrives_as_it_was_given(env: dict[str, str], item: str, index: int) -> None:
     wanted = order('printf "%s\\0" "$GRIDTUI_ITEM" "$GRIDTUI_INDEX"; env -0', env=env, item=item, index=index)

@@ -81,6 +81,7 @@ def counted(shell: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Coun
     return Counted(log)
 
 
+@pytest.mark.slow
 async def test_processes_per_job_and_poll(
     counted: Counted, home: Path, connection: LocalConnection, shell: str
 ) -> None:

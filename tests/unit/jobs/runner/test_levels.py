@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+import pytest
+
 from gridtui.jobs.runner import VERSION, RunnerClient
 from gridtui.ssh.local import LocalConnection
 
@@ -12,6 +14,7 @@ from .conftest import here
 from .orders import QUEUE
 
 
+@pytest.mark.slow
 async def test_sandboxes_are_tried_again_once_programs_were_changed(
     home: Path, connection: LocalConnection, shell: str
 ) -> None:

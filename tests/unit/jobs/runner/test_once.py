@@ -22,8 +22,9 @@ from gridtui.jobs.model import Phase as Stands
 from gridtui.jobs.runner import RunnerClient
 from gridtui.ssh.local import LocalConnection
 from tests import leftovers
+from tests.waiting import async_until
 
-from .conftest import SHELLS, ended, furnish, here, lives, run, until
+from .conftest import SHELLS, ended, furnish, here, lives, run
 from .orders import LAUNCHER, QUEUE, order
 
 OTHER = "ffff0000"
@@ -141,14 +142,16 @@ async def play(folder: Path, shell: str, steps: list[tuple[str, int, str]]) -> N
         await world.connection.close()
 
 
+@pytest.mark.slow
+@pytest.mark.invariant
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("name", list(SHELLS))
-def test_a_job_starts_at_most_once_and_reports_are_accurate(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("shell", list(SHELLS))
+def test_a_job_starts_at_most_once_and_reports_are_accurate(shell: str, monkeypatch: pytest.MonkeyPatch) -> None:
     # A killed listener may leave a channel that is open and mute.
     monkeypatch.setattr("gridtui.jobs.runner.client.REPLY_TIMEOUT", 5.0)
 
     @settings(
-        max_examples=8 if name == "dash" else 3,  # a second each, and more where a beat has to notice
+        max_examples=8 if shell == "dash" else 3,  # a second each, and more where a beat has to notice
         deadline=None,
         phases=[Phase.generate],
         suppress_health_check=list(HealthCheck),
@@ -161,7 +164,7 @@ def test_a_job_starts_at_most_once_and_reports_are_accurate(name: str, monkeypat
             monkeypatch.setenv("GRIDTUI_CLAIMS", f"{folder}/claims")
             furnish(Path(folder) / "gridtui" / "jobs")
             try:
-                asyncio.run(play(Path(folder), SHELLS[name], steps))
+                asyncio.run(play(Path(folder), SHELLS[shell], steps))
             finally:
                 leftovers.kill(Path(folder))
 
@@ -175,13 +178,14 @@ async def test_many_starts_of_one_order_at_once(
     log = home / "log"
     wanted = [order(f"echo $GRIDTUI_JOB >>{log}") for _ in range(8)]
     await asyncio.gather(*(one.start(each, LAUNCHER) for each in wanted for one in (runner, other, runner, other)))
-    await until(lambda: log.exists() and len(log.read_text().splitlines()) >= len(wanted))
+    await async_until(lambda: log.exists() and len(log.read_text().splitlines()) >= len(wanted))
     for each in wanted:
         assert (await run(runner, each)).exit == 0
     assert sorted(log.read_text().split()) == sorted(str(each.key.id) for each in wanted)
     await other.close()
 
 
+@pytest.mark.slow
 async def test_an_attempt_is_known_from_its_start_on(runner: RunnerClient) -> None:
     """Otherwise a concurrent poll would report it as lost, and it would run twice."""
     for _ in range(20):
@@ -192,28 +196,28 @@ async def test_an_attempt_is_known_from_its_start_on(runner: RunnerClient) -> No
 
 async def keeper(home: Path, wanted: Order) -> int:
     file = home / "spool" / str(wanted.key) / "keeper"
-    await until(lambda: file.exists() and file.read_text().endswith("\n"))
+    await async_until(lambda: file.exists() and file.read_text().endswith("\n"))
     return int(file.read_text().split()[0])
 
 
 async def end(number: int) -> None:
     os.kill(number, signal.SIGKILL)
-    await until(lambda: not lives(str(number)))
+    await async_until(lambda: not lives(str(number)))
 
 
 async def test_a_keeper_that_is_killed_is_a_loss_and_takes_the_job_with_it(runner: RunnerClient, home: Path) -> None:
     wanted = order("trap '' TERM; echo $$ >self; while :; do sleep 1; done")
     await runner.start(wanted, LAUNCHER)
     own = home / "spool" / str(wanted.key) / "work" / "self"
-    await until(lambda: own.exists() and own.read_text().strip() != "")
+    await async_until(lambda: own.exists() and own.read_text().strip() != "")
     await end(await keeper(home, wanted))
     assert lives(own.read_text().strip())
     [report] = await runner.poll([wanted.key])
     assert (report.phase, report.why) == (Stands.LOST, "its supervisor process died")
-    await until(lambda: not lives(own.read_text().strip()))  # SIGKILL takes effect asynchronously
+    await async_until(lambda: not lives(own.read_text().strip()))  # SIGKILL takes effect asynchronously
     assert (await runner.start(wanted, LAUNCHER)).phase is Stands.LOST
     await runner.forget([wanted.key])
-    await until(lambda: not (home / "spool" / str(wanted.key)).exists())
+    await async_until(lambda: not (home / "spool" / str(wanted.key)).exists())
 
 
 async def test_a_job_reported_as_lost_cannot_start(runner: RunnerClient, home: Path) -> None:
@@ -269,17 +273,19 @@ async def test_a_lost_keeper_is_noticed_by_itself(
     await runner.close()
 
 
+@pytest.mark.slow
 async def test_the_pulse_is_started_again(runner: RunnerClient, home: Path) -> None:
     wanted = order("exec sleep 1000", needs=Needs(wall=1.5))
     await runner.start(wanted, LAUNCHER)
     pulse = here(home) / "pulse"
-    await until(lambda: pulse.exists() and pulse.read_text().strip() != "")
+    await async_until(lambda: pulse.exists() and pulse.read_text().strip() != "")
     os.kill(int(pulse.read_text().split()[0]), signal.SIGKILL)
     await runner.beat()
     report = await run(runner, wanted)
     assert report.cause is Cause.WALL
 
 
+@pytest.mark.slow
 async def test_stale_channels_are_cleaned_up(
     runner: RunnerClient, home: Path, shell: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -287,7 +293,7 @@ async def test_stale_channels_are_cleaned_up(
     await runner.start(order("exec sleep 1000"), LAUNCHER)
     main = int((next((here(home) / "ears").iterdir()) / "main").read_text().split()[0])
     os.kill(main, signal.SIGKILL)
-    await until(lambda: not runner.is_open)
+    await async_until(lambda: not runner.is_open)
     assert list(here(home).glob("pool.*"))
     removing, tools = tmp_path / "removing", tmp_path / "tools"
     tools.mkdir()
@@ -306,28 +312,30 @@ def children(number: int) -> list[int]:
     return [int(child) for child in Path(f"/proc/{number}/task/{number}/children").read_text().split()]
 
 
+@pytest.mark.slow
 async def test_both_children_of_the_keeper_are_killed(runner: RunnerClient, home: Path) -> None:
     """The one that waits for the job, and the one that copies its output."""
     wanted = order("sleep 1")
     await runner.start(wanted, LAUNCHER)
     number, pid = await keeper(home, wanted), home / "spool" / str(wanted.key) / "pid"
-    await until(lambda: pid.exists() and pid.read_text() != "")
+    await async_until(lambda: pid.exists() and pid.read_text() != "")
     for child in children(number):
         os.kill(child, signal.SIGKILL)
     assert (await ended(runner, wanted.key)).cause is Cause.BROKEN
 
 
+@pytest.mark.slow
 async def test_a_delayed_keeper_reports_the_real_exit(runner: RunnerClient, home: Path) -> None:
     """Its first check comes after its children have reported the end and exited."""
     wanted = order("until [ -e ../tmp/go ]; do sleep 0.1; done; exit 3")
     await runner.start(wanted, LAUNCHER)
     number, folder = await keeper(home, wanted), home / "spool" / str(wanted.key)
-    await until(lambda: (folder / "began").exists())
+    await async_until(lambda: (folder / "began").exists())
     tellers = children(number)
     os.kill(number, signal.SIGSTOP)
     await asyncio.sleep(1.5)  # queue a tick before the end
     (folder / "tmp" / "go").touch()
-    await until(lambda: not any(lives(str(one)) for one in tellers))
+    await async_until(lambda: not any(lives(str(one)) for one in tellers))
     os.kill(number, signal.SIGCONT)
     report = await ended(runner, wanted.key)
     assert (report.exit, report.cause) == (3, Cause.EXIT)

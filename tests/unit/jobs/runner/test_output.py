@@ -12,9 +12,12 @@ import pytest
 
 from gridtui.jobs.model import Cause, Phase
 from gridtui.jobs.runner import RunnerClient
+from tests.waiting import async_until
 
-from .conftest import ended, run, until
+from .conftest import ended, run
 from .orders import LAUNCHER, order
+
+pytestmark = pytest.mark.slow
 
 LIMIT = 1 << 20
 
@@ -55,6 +58,7 @@ async def test_long_output_retains_its_start_and_end(runner: RunnerClient, home:
     assert int(left) + LIMIT == len(expected)
 
 
+@pytest.mark.invariant
 async def test_output_just_over_the_limit_loses_nothing(runner: RunnerClient, home: Path) -> None:
     for more in (-1, 0, 1, LIMIT // 16 - 1):
         count = LIMIT - LIMIT // 16 + more
@@ -71,7 +75,7 @@ async def test_a_job_that_writes_without_end_is_slowed_and_costs_little_disk(run
     wanted = order("yes", output_limit=LIMIT)
     await runner.start(wanted, LAUNCHER)
     folder = home / "spool" / str(wanted.key)
-    await until(lambda: (folder / "end.1").exists())
+    await async_until(lambda: (folder / "end.1").exists())
     largest = 0
     for _ in range(40):
         largest = max(largest, size(folder))
@@ -99,7 +103,7 @@ async def test_output_is_whole_however_long_the_node_is_busy(runner: RunnerClien
     wanted = order("echo one; until [ -e ../tmp/go ]; do sleep 0.1; done; echo two")
     await runner.start(wanted, LAUNCHER)
     folder = home / "spool" / str(wanted.key)
-    await until(lambda: (folder / "out").exists() and (folder / "out").stat().st_size > 0)
+    await async_until(lambda: (folder / "out").exists() and (folder / "out").stat().st_size > 0)
     [copier] = copiers(folder / "out")
     os.kill(copier, signal.SIGSTOP)
     (folder / "tmp" / "go").touch()
@@ -118,7 +122,7 @@ async def test_live_output(runner: RunnerClient, home: Path) -> None:
     wanted = order("echo one; until [ -e ../tmp/go ]; do sleep 0.1; done; echo two")
     await runner.start(wanted, LAUNCHER)
     folder = home / "spool" / str(wanted.key)
-    await until(lambda: (folder / "out").exists() and (folder / "out").stat().st_size > 0)
+    await async_until(lambda: (folder / "out").exists() and (folder / "out").stat().st_size > 0)
     assert await runner.read(wanted.key, 0, 100) == b"one\n"
     (folder / "tmp" / "go").touch()
     assert (await ended(runner, wanted.key)).tail == b"one\ntwo\n"
@@ -139,7 +143,7 @@ async def test_output_survives_a_killed_copier(runner: RunnerClient, home: Path)
     wanted = order("echo one; until [ -e ../tmp/go ]; do sleep 0.1; done; echo two")
     await runner.start(wanted, LAUNCHER)
     out = home / "spool" / str(wanted.key) / "out"
-    await until(lambda: out.exists() and out.stat().st_size > 0)
+    await async_until(lambda: out.exists() and out.stat().st_size > 0)
     [copier] = copiers(out)
     os.kill(copier, signal.SIGKILL)
     (out.parent / "tmp" / "go").touch()

@@ -11,8 +11,9 @@ import pytest
 
 from gridtui.jobs.model import Cause, Idle, Phase
 from gridtui.jobs.runner import RunnerClient, build_script
+from tests.waiting import async_until
 
-from .conftest import SHELLS, here, until
+from .conftest import SHELLS, here
 from .orders import LAUNCHER, order
 
 STAT = "cpu  1000 200 300 5000 40 10 20 0 0 0\n"
@@ -79,6 +80,7 @@ def test_without_terminals_the_node_is_idle_since_boot(tree: Tree) -> None:
     assert abs(int(tree.ask()["idle"]) - uptime() // 100) <= 30
 
 
+@pytest.mark.slow
 def test_the_clock_may_change_between_checks(tree: Tree) -> None:
     """Only a change of the access time counts, not its value."""
     for skew in (-3600, 3600):
@@ -171,6 +173,7 @@ def test_opt_out_files(tree: Tree) -> None:
     assert "no jobs" in closed and closed.endswith("no-jobs: a lecture)")
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("shell", [SHELLS["dash"]])
 async def test_freeze_resume_and_evict(runner: RunnerClient, home: Path, shell: str) -> None:
@@ -188,14 +191,14 @@ async def test_freeze_resume_and_evict(runner: RunnerClient, home: Path, shell: 
     wanted = order("trap '' TERM; while :; do date +%s >beat; sleep 0.2; done", idle=idle)
     assert (await runner.start(wanted, LAUNCHER)).phase is Phase.RUNNING
     job = home / "spool" / str(wanted.key)
-    await until(lambda: (job / "work" / "beat").exists())
+    await async_until(lambda: (job / "work" / "beat").exists())
     events = runner.reports()
     owner(0)
     assert (await anext(events)).phase is Phase.FROZEN
     assert (job / "weights").read_text() == "low\n"
     owner(1000)
     assert (await anext(events)).phase is Phase.RUNNING
-    await until(lambda: (job / "weights").read_text() == "low\nnormal\n")
+    await async_until(lambda: (job / "weights").read_text() == "low\nnormal\n")
     owner(0)
     assert (await anext(events)).phase is Phase.FROZEN
     report = await anext(events)

@@ -11,14 +11,16 @@ import pytest
 from gridtui.jobs.model import AttemptKey, Cause, JobId, Needs, Phase
 from gridtui.jobs.runner import RunnerClient
 from gridtui.ssh.local import LocalConnection
+from tests.waiting import async_until
 
-from .conftest import run, until
+from .conftest import run
 from .orders import LAUNCHER, QUEUE, order
 
 INPUTS = "mkdir work/in && echo one >work/in/a && echo two >'work/in/b c' && ln -s a work/in/link"
 DAY = 86400.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "inputs", "names"),
     [
@@ -71,9 +73,9 @@ async def test_keep_retains_only_the_files(runner: RunnerClient, home: Path) -> 
     folder, left = await runner.list_files(report.key)
     assert folder == str(home / "kept" / str(report.key) / "work")
     assert (Path(folder) / "result").read_text() == "1\n" and left.files == 2
-    await until(lambda: sorted(os.listdir(home / "kept" / str(report.key))) == ["report", "work"])
+    await async_until(lambda: sorted(os.listdir(home / "kept" / str(report.key))) == ["report", "work"])
     await runner.forget([report.key, runs.key])
-    await until(lambda: not os.listdir(home / "kept") and not os.listdir(home / "spool"))
+    await async_until(lambda: not os.listdir(home / "kept") and not os.listdir(home / "spool"))
     assert (await runner.list_files(report.key))[0] == ""
 
 
@@ -91,11 +93,12 @@ async def tidied(home: Path, connection: LocalConnection, shell: str) -> list[in
     (home / "yielding").unlink(missing_ok=True)
     runner = await RunnerClient.open(connection, "here", queue=QUEUE, shell=shell)
     await runner.beat()
-    await until((home / "yielding").exists)
+    await async_until((home / "yielding").exists)
     await runner.close()
     return sorted(int(name.split(".")[1]) for name in os.listdir(home / "kept"))
 
 
+@pytest.mark.slow
 async def test_files_are_pruned_by_age_and_size(home: Path, connection: LocalConnection, shell: str) -> None:
     for number, days in enumerate((9.0, 7.5, 6.5, 3.0), 1):
         keep(home, number, days, 1 << 30)

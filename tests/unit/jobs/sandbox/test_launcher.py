@@ -18,7 +18,7 @@ from gridtui.jobs.sandbox.launcher import compute_limits, read_fragment
 
 from .keeper import keep
 
-SHELLS = [shell for shell in ("dash", "bash --posix", "busybox sh", "mksh") if shutil.which(shell.split()[0])]
+SHELLS = ["dash", "bash --posix", "busybox sh", "mksh"]
 shells = pytest.mark.parametrize("shell", SHELLS)
 ECHO = "#!/bin/sh\nfor word; do printf '%s\\0' \"$word\"; done\n"
 
@@ -61,6 +61,7 @@ def test_limits_in_numbers(needs: Needs, values: dict[str, int]) -> None:
 PATHS = st.text(alphabet=st.sampled_from("ab/ :,;'\"$`\\\n*=-"), min_size=1, max_size=20).map(lambda text: f"/{text}")
 
 
+@pytest.mark.slow
 @settings(max_examples=8, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(inside=PATHS, writable=st.booleans())
 @example(inside="/a b:c,d\"e'f\\g", writable=True)
@@ -137,6 +138,7 @@ def alive(process: int) -> bool:
         return False
 
 
+@pytest.mark.slow
 @shells
 def test_a_plain_job_freezes_and_resumes(shell: str, tmp_path: Path) -> None:
     command = "trap 'echo heard >heard' TERM; while :; do echo >>ticks; sleep 0.02; done"
@@ -207,6 +209,7 @@ def test_an_order_that_is_lost_with_its_holder_goes_to_the_next(
     assert (result.exit, result.flags, result.out) == (status, frozenset({"began"}), "hello\n")
 
 
+@pytest.mark.slow
 def test_a_level_that_fails_to_start_is_not_the_jobs_failure(tmp_path: Path) -> None:
     programs = tmp_path / "bin"
     programs.mkdir()
@@ -317,6 +320,7 @@ def test_limits_are_written_where_a_cgroup_of_version_2_has_them(tmp_path: Path)
     }
 
 
+@pytest.mark.slow
 def test_a_scope_that_another_keeper_just_asked_for_is_waited_for(tmp_path: Path) -> None:
     """systemd knows its name before its cgroup is there, and makes no second one of that name."""
     if not any(line.startswith("0::") for line in Path("/proc/self/cgroup").read_text().splitlines()):

@@ -11,6 +11,7 @@ import pytest
 from gridtui.jobs import sandbox
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(90)
 def test_a_daemon_that_hangs_leaves_the_other_levels(tmp_path: Path) -> None:
     programs = tmp_path / "bin"

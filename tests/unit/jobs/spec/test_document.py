@@ -123,6 +123,7 @@ def test_independent_jobs_keep_their_order() -> None:
     assert [one.key for one in parse_yaml(text, "jobs.yaml", HERE)] == ["a", "b", "c", "e", "d", "f"]
 
 
+@pytest.mark.slow
 def test_a_long_dependency_chain() -> None:
     jobs = "".join(f"  j{at}: {{run: x, after: j{at + 1}}}\n" for at in range(3000))
     found = parse_yaml(f"jobs:\n{jobs}  j3000: {{run: x}}\n", "jobs.yaml", HERE)
@@ -251,6 +252,7 @@ def specs(draw: st.DrawFn) -> Spec:
     )
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(specs(), st.lists(st.integers(0, 99), unique=True, max_size=9))
 def test_specs_round_trip(spec: Spec, array: list[int]) -> None:
@@ -264,6 +266,7 @@ def test_a_script_that_is_not_utf_8_is_read_back() -> None:
     assert "`run` is not base64" in wrong("run: !!binary a\n")[0]
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(
     st.lists(

@@ -55,6 +55,7 @@ def test_jobs_get_private_copies(tmp_path: Path, shell: str) -> None:
     assert (second / "a").read_text() == "before"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shell", SHELLS)
 @pytest.mark.parametrize("how", ["changed", "shorter", "empty", "gone", "index", "no index"])
 def test_a_damaged_cache_is_found_before_the_job_sees_it(tmp_path: Path, shell: str, how: str) -> None:
@@ -133,6 +134,7 @@ def test_missing_tar(tmp_path: Path) -> None:
     assert (code, output) == (69, "cannot unpack the inputs: tar is not installed")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shell", SHELLS)
 def test_many_files(tmp_path: Path, shell: str) -> None:
     """More than a command line holds or a loop should touch one by one, so the index is compressed."""

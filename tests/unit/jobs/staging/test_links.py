@@ -37,6 +37,7 @@ def test_table(name: str, target: str, in_it: bool) -> None:
     assert link_stays_inside(name, target) is in_it
 
 
+@pytest.mark.slow
 @settings(max_examples=150, suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
 @given(st.lists(st.tuples(st.sampled_from(["x", "y", "d/x", "d/y", "d/e/x", "a", "b", "d/a"]), PATH), max_size=8))
 def test_no_chain_of_them_leads_out(tmp_path_factory: pytest.TempPathFactory, links: list[tuple[str, str]]) -> None:

@@ -94,6 +94,7 @@ def test_their_number_is_bounded() -> None:
         parse_patterns(["a"] * (MAX_PATTERNS + 1))
 
 
+@pytest.mark.slow
 @settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
 @given(
     st.lists(NAMES.filter(usable), min_size=1, max_size=12), st.lists(PATTERNS.filter(usable), min_size=1, max_size=3)

@@ -7,7 +7,7 @@ import shutil
 import threading
 import time
 import uuid
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -28,6 +28,7 @@ from gridtui.tui import Dashboard
 from gridtui.tui.kit.states import display_state
 from tests.e2e.program import Program
 from tests.tui.screens import screen_text
+from tests.waiting import async_until
 
 FULL = "node_memory_MemAvailable_bytes 1e6"
 
@@ -70,11 +71,6 @@ def site(address: str, monkeypatch: pytest.MonkeyPatch) -> Site:
     monkeypatch.setattr(reader, "CONTACT_TIMEOUT", 60.0)
     monkeypatch.setattr("gridtui.inventory.find", lambda paths: [])
     return Site(address)
-
-
-async def until(holds: Callable[[], object]) -> None:
-    while not holds():  # noqa: ASYNC110
-        await asyncio.sleep(0.02)
 
 
 def refuse(client: PrometheusClient, *_: Any) -> None:
@@ -153,6 +149,7 @@ async def test_nodes_without_data_have_a_reason(site: Site) -> None:
     ]
 
 
+@pytest.mark.slow
 async def test_checks_count_scrapes_and_report_an_outage_once(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     async def check() -> tuple[State, list[str]]:
         report = await site.open("a").check(damp=True)
@@ -171,6 +168,7 @@ async def test_checks_count_scrapes_and_report_an_outage_once(site: Site, monkey
     assert await check() == (State.CRITICAL, [health.CONTROLLER])
 
 
+@pytest.mark.slow
 async def test_missing_data_is_a_change_in_the_second_check(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     site.scrape("a", ages=(31, 30))
     await site.open("a").check(damp=True)
@@ -206,6 +204,7 @@ async def test_conditions_without_data_are_rejected(site: Site) -> None:
     assert await fleet.choose("state=down") == ["b"]
 
 
+@pytest.mark.slow
 async def test_functions_run_as_jobs(site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     site.scrape("a", ages=(60, 0))
@@ -213,10 +212,11 @@ async def test_functions_run_as_jobs(site: Site, tmp_path: Path, monkeypatch: py
         assert await fleet.map(abs, [-2]) == [2]
 
 
+@pytest.mark.slow
 async def test_monitoring(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     site.scrape("a", ages=(60, 50, 40, 30))
     async with site.open("a", "b") as fleet:
-        await until(lambda: len(fleet.history("a", "cpu")) > 3)
+        await async_until(lambda: len(fleet.history("a", "cpu")) > 3, timeout=110)
         for metric, value in {"cpu": 25, "mem": 25, "net.rx": 300, "temp": 50}.items():
             assert fleet.history("a", metric)[0] == pytest.approx(value, rel=1e-4)
         assert display_state(fleet.status("b")).label == "unknown"
@@ -225,32 +225,33 @@ async def test_monitoring(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
                 await fleet.choose(leave=leave)
         assert await fleet.top("b")  # connects although it is not scraped
         site.scrape("a", f"{FULL}\nnode_boot_time_seconds {site.now - 25}", [20])
-        await until(lambda: fleet.status("a").verdict.reasons)
+        await async_until(lambda: fleet.status("a").verdict.reasons, timeout=110)
         site.write("b:9100", "up 0")
-        await until(lambda: fleet.status("b").verdict.layer is Layer.EXPORTER)
+        await async_until(lambda: fleet.status("b").verdict.layer is Layer.EXPORTER, timeout=110)
         assert fleet.status("a").verdict.state is State.OK  # two polls, but one scrape
         site.scrape("a", FULL, [10])
-        await until(lambda: fleet.status("a").verdict.state is State.CRITICAL)
+        await async_until(lambda: fleet.status("a").verdict.state is State.CRITICAL, timeout=110)
         assert sum(isinstance(event, NodeRebooted) for event in fleet.log()) == 1
         with monkeypatch.context() as patch:
             patch.setattr(PrometheusClient, "_post", refuse)
-            await until(lambda: fleet.controller and not fleet.select("mem>0"))
+            await async_until(lambda: fleet.controller and not fleet.select("mem>0"), timeout=110)
             assert not any(fleet.status(name).verdict.alert for name in fleet.nodes)
-        await until(lambda: not fleet.controller and fleet.select("state=critical") == ["a", "b"])
+        await async_until(lambda: not fleet.controller and fleet.select("state=critical") == ["a", "b"], timeout=110)
 
 
+@pytest.mark.slow
 async def test_new_targets_appear_in_the_dashboard(site: Site) -> None:
     site.scrape("first.invalid")
     fleet = Fleet.open((), site.settings)
     app = Dashboard(fleet)
     try:
         async with app.run_test(size=(120, 40)) as pilot:
-            await until(lambda: "25%" in screen_text(app) and "RTT" not in screen_text(app))
+            await async_until(lambda: "25%" in screen_text(app) and "RTT" not in screen_text(app), timeout=110)
             recording = fleet.recording
             site.write("second.invalid:9100", "up 0")
-            await until(lambda: "cannot scrape second.invalid" in screen_text(app))
+            await async_until(lambda: "cannot scrape second.invalid" in screen_text(app), timeout=110)
             await pilot.press("v", "v")
-            await until(lambda: "P95" in screen_text(app))
+            await async_until(lambda: "P95" in screen_text(app), timeout=110)
             assert "round trip" not in screen_text(app)
             assert recording
             assert fleet.recording == recording
@@ -258,6 +259,7 @@ async def test_new_targets_appear_in_the_dashboard(site: Site) -> None:
         await fleet.close()
 
 
+@pytest.mark.slow
 def test_commands_without_an_inventory(site: Site, tmp_path: Path) -> None:
     site.scrape("a.invalid", ages=(60, 0), rack="r1", os="linux", note="{{ 1 }}")
     site.write("b.invalid:9100", "up 0")
@@ -283,6 +285,7 @@ def test_commands_without_an_inventory(site: Site, tmp_path: Path) -> None:
             assert "HTTP 404" in failed.stdout + failed.stderr
 
 
+@pytest.mark.slow
 async def test_node_exporter_agrees_with_the_probes(site: Site) -> None:
     fleet = Fleet(localhost(), replace(site.settings, prometheus=PrometheusSettings('job="real"')))
     theirs = None
