@@ -1,6 +1,6 @@
 """What can be written against gridtui, as text: a line for each name, with its parameters or options; `=` ends those that may be left out.
 
-`python -m tests.compat.surface >tests/compat/surface.txt` writes down what a release offers.
+`python -m tests.compat.surface >tests/compat/COMMIT/surface.txt` writes down what a release offers.
 """
 
 import importlib
@@ -13,6 +13,7 @@ import click
 PACKAGES = (
     *("errors", "events", "exec", "exec.lines", "fleet", "jobs"),
     *("model", "ping", "playbooks", "provision", "push", "settings"),
+    *("sync", "executor", "logs", "forwards", "attestation", "audit", "jobs.spec", "jobs.engines.protocol"),
 )
 
 
@@ -26,16 +27,26 @@ def find(name):
         for word in path:
             found = found.get_command(click.Context(found), word) or {}[word]
         return found
-    nested = ".".join(path[:2]) in PACKAGES
-    found = importlib.import_module(".".join(["gridtui", *path[: 1 + nested]]))
-    for word in path[1 + nested :]:
+    if kind == "json":
+        return {}, importlib.import_module("gridtui.cli.schemas").build_schema(" ".join(path))
+    if kind == "tool":
+        return importlib.import_module("gridtui.mcp.server").TOOLS[path[0]].describe_schemas()
+    depth = max(depth for depth in (1, 2, 3) if ".".join(path[:depth]) in PACKAGES and depth <= len(path))
+    found = importlib.import_module(".".join(["gridtui", *path[:depth]]))
+    for word in path[depth:]:
         fields = getattr(found, "__dataclass_fields__", {})
         found = fields[word] if word in fields else getattr(found, word)
     return found
 
 
 def words(thing):
-    """Parameters of a function or a class, options of a command and their choices; none for a value."""
+    """Parameters of a function or a class, options of a command and their choices, arguments and fields of a pair of schemas; none for a value."""
+    if isinstance(thing, tuple) and list(map(type, thing)) == [dict, dict]:
+        arguments, result = thing
+        return [
+            *(name + "=" * (name not in arguments.get("required", ())) for name in arguments.get("properties", ())),
+            *sorted({f"{field}=" for field in _fields(result, result.get("$defs", {}))}),
+        ]
     if isinstance(thing, click.Command):
         return [
             word + "=" * (not option.required)
@@ -57,6 +68,18 @@ def words(thing):
     ]
 
 
+def _fields(schema, definitions, path=""):
+    if "$ref" in schema:
+        others = dict(definitions)  # a type that contains itself is listed once
+        yield from _fields(others.pop(schema["$ref"].rpartition("/")[2], {}), others, path)
+    for name, part in schema.get("properties", {}).items():
+        yield f"{path}.{name}"
+        yield from _fields(part, definitions, f"{path}.{name}")
+    for part in (*schema.get("anyOf", ()), schema.get("items"), schema.get("additionalProperties")):
+        if isinstance(part, dict):
+            yield from _fields(part, definitions, path)
+
+
 def names():
     """All public names of today."""
     for package in PACKAGES:
@@ -72,6 +95,8 @@ def names():
                 yield from (f"python {package}.{name}.{member}" for member in members if not member.startswith("_"))
     yield from _commands("command", find("command"))
     yield from (f"action {name}" for name in importlib.import_module("gridtui.tui.actions").BY_NAME)
+    yield from (f"json {name}" for name in importlib.import_module("gridtui.cli.schemas").list_commands())
+    yield from (f"tool {name}" for name in importlib.import_module("gridtui.mcp.server").TOOLS)
 
 
 def _commands(name, command):

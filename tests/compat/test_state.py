@@ -1,13 +1,15 @@
-"""A state folder that release 21845f0 wrote: each command that reads it answers with all that the release answered.
+"""A state folder that each release wrote: each command that reads it answers with all that the release answered.
 
-`state.zip` holds the folder and its inventory, `answers.json` the release's answers. Fields and entries may be added; `*` stands for
-words that people read, FOLDER for where the state lies, SINCE and UNTIL for a silence that holds today.
+In the folder named after the release's commit, `state.zip` holds the state and its inventory, `answers.json` the release's answers.
+Fields and entries may be added; `*` stands for words that people read, FOLDER for where the state lies,
+SINCE and UNTIL for a silence that holds today.
 """
 
 import hashlib
 import json
 import shutil
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -17,8 +19,10 @@ from gridtui.exec import log
 from ..e2e.program import Program
 
 HERE = Path(__file__).parent
-ANSWERS = json.loads((HERE / "answers.json").read_text())
+ANSWERS = {path.parent.name: json.loads(path.read_text()) for path in sorted(HERE.glob("*/answers.json"))}
 NOW = int(time.time())
+
+pytestmark = [pytest.mark.slow, pytest.mark.invariant]
 
 
 def filled(text, folder):
@@ -27,17 +31,26 @@ def filled(text, folder):
 
 
 @pytest.fixture(scope="module")
-def program(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("compat")
-    with Program(folder) as program:
-        shutil.unpack_archive(HERE / "state.zip", folder)
-        # The release named files after the inventory's path.
-        name = hashlib.sha256(str(folder.resolve() / "inventory.yaml").encode()).hexdigest()[:16]
-        for path in list(folder.rglob("*INVENTORY*")):
-            path.rename(path.with_name(path.name.replace("INVENTORY", name)))
-        alerts = program.state / "gridtui" / "alerts.json"
-        alerts.write_text(filled(alerts.read_text(), folder))
-        yield program
+def programs(tmp_path_factory):
+    with ExitStack() as stack:
+        yield {
+            release: unpack(release, stack.enter_context(Program(tmp_path_factory.mktemp(release))))
+            for release in ANSWERS
+        }
+
+
+def unpack(release, program):
+    folder = program.folder
+    shutil.unpack_archive(HERE / release / "state.zip", folder)
+    # The release named files after the inventory's path.
+    name = hashlib.sha256(str(folder.resolve() / "inventory.yaml").encode()).hexdigest()[:16]
+    for path in list(folder.rglob("*INVENTORY*")):
+        path.rename(path.with_name(path.name.replace("INVENTORY", name)))
+    for secret in folder.glob("config/gridtui/notify.conf"):
+        secret.chmod(0o600)
+    alerts = program.state / "gridtui" / "alerts.json"
+    alerts.write_text(filled(alerts.read_text(), folder))
+    return program
 
 
 def lacking(answer, wanted, where=""):
@@ -53,15 +66,19 @@ def lacking(answer, wanted, where=""):
         yield f"{where}: {answer!r}, was {wanted!r}"
 
 
-@pytest.mark.parametrize("command", ANSWERS)
-def test_a_command_answers_as_the_release_did(program, command):
+@pytest.mark.parametrize(
+    ("release", "command"), [(release, command) for release in ANSWERS for command in ANSWERS[release]]
+)
+def test_a_command_answers_as_the_release_did(programs, release, command):
+    program = programs[release]
     done = program.run("-i", program.folder / "inventory.yaml", *command.split(), env={"TZ": "UTC"})
-    wanted = json.loads(filled(json.dumps(ANSWERS[command]), program.folder.resolve()))
+    wanted = json.loads(filled(json.dumps(ANSWERS[release][command]), program.folder.resolve()))
     answer = done.stdout if isinstance(wanted, str) else done.json
     assert not list(lacking(answer, wanted)), done.stderr
 
 
-def test_commands_that_were_run_on_nodes(program, monkeypatch):
-    monkeypatch.setenv("XDG_STATE_HOME", str(program.state))
+@pytest.mark.parametrize("release", ANSWERS)
+def test_commands_that_were_run_on_nodes(programs, release, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(programs[release].state))
     (run,) = log.read_all()
     assert (run.command, [(one.node, one.exit) for one in run.outcomes]) == ("uname -r", [("old1", 0), ("old2", 0)])

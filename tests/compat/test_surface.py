@@ -1,16 +1,23 @@
-"""Nothing that release 21845f0 offered is gone, and nothing that could be left out there is needed now."""
+"""Nothing that a release offered is gone, and nothing that could be left out there is needed now."""
 
 from importlib import import_module
 from pathlib import Path
 
+import pytest
+
 from .surface import find, words
 
-LISTING = Path(__file__).with_name("surface.txt")
+pytestmark = [
+    pytest.mark.invariant,
+    pytest.mark.parametrize(
+        "release", sorted(Path(__file__).parent.glob("*/surface.txt")), ids=lambda path: path.parent.name
+    ),
+]
 
 
-def test_all_that_was_released_is_there():
+def test_all_that_was_released_is_there(release):
     gone = []
-    for line in LISTING.read_text().splitlines():
+    for line in release.read_text().splitlines():
         name, _, rest = line.partition(":")
         old = set(rest.split())
         try:
@@ -23,8 +30,8 @@ def test_all_that_was_released_is_there():
     assert not gone
 
 
-def test_packages_keep_their_exports():
-    rows = map(str.split, LISTING.with_name("exports.txt").read_text().splitlines())
+def test_packages_keep_their_exports(release):
+    rows = map(str.split, release.with_name("exports.txt").read_text().splitlines())
     assert [
         (package, name) for package, *names in rows for name in names if not hasattr(import_module(package), name)
     ] == []
