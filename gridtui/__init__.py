@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from .fleet import Fleet as Fleet
     from .sync import SyncFleet as SyncFleet
 
-__version__ = "0.1.0"
+__version__ = "0.3.0.dev0"
 
 __all__ = ["Executor", "Fleet", "SyncFleet", "__version__"]
 
