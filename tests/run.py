@@ -79,7 +79,7 @@ class Process:
         with self._folder:
             results = read_report(self._lines if self.interrupted else self._report.read_text().splitlines(True))
             has_failures = any(result.outcome == "failed" for result in results.values())
-            is_explained = status in (0, 5) or (has_failures and status > 0)  # 5: no test was selected
+            is_explained = status in (0, 5) or (has_failures and status in (1, 2))  # 5: no test selected; 2: make
             if not self.interrupted and not is_explained:
                 traceback = f"exit status {status}\n{self._log.read_text(errors='replace')[-5000:]}"
                 results[" ".join(self.names)] = Result("failed", marks=["invariant"], traceback=traceback)
@@ -98,15 +98,8 @@ def read_report(lines):
 
 
 def build_pytest_command(*words):
-    return lambda report: [
-        sys.executable,
-        "-m",
-        "pytest",
-        "--numprocesses=0",
-        "--continue-on-collection-errors",
-        report,
-        *words,
-    ]
+    pytest = sys.executable, "-m", "pytest", "--numprocesses=0", "--continue-on-collection-errors"
+    return lambda report: [*pytest, report, *words]
 
 
 class Run:
@@ -121,9 +114,8 @@ class Run:
         self._began = time.monotonic() if began is None else began
         self._modules_end = self._began + (math.inf if began is None else MODULES_END)
         self._retries_end = self._began + RETRIES_END
-        self._expected = self._taken = (
-            120.0  # until modules have been timed, this machine is as fast as the recorded one
-        )
+        # Their ratio says how much slower this machine is than the recorded one. The first modules count little.
+        self._expected = self._taken = 120.0
 
     @property
     def failed(self):
@@ -209,9 +201,8 @@ class Run:
             self.left_out += process.names
         word = "FAILED" if failed else "stopped" if process.interrupted else "ok"
         now = time.monotonic()
-        say(
-            f"[{now - self._began:4.0f} s] {word}, {len(results)} tests in {now - process.began:.0f} s: {' '.join(process.names)}"
-        )
+        names = " ".join(process.names)
+        say(f"[{now - self._began:4.0f} s] {word}, {len(results)} tests in {now - process.began:.0f} s: {names}")
         for test, result in failed.items():
             say(f"---- {test}\n{result.traceback}\n")
 
@@ -326,9 +317,8 @@ def main():
     options = parser.parse_args()
     os.chdir(selector.ROOT)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    signal.signal(
-        signal.SIGINT, signal.default_int_handler
-    )  # a shell ignores it in the background, and pytest would inherit that
+    # A shell ignores it in the background, and pytest would inherit that.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         with keep_docker():
             return options.function(options, json.loads(DURATIONS.read_text()))

@@ -140,9 +140,8 @@ def test_wrong_results_lead_to_quarantine_while_a_node_is_away(lab, program):
     run(program, "job", "submit", *words, "--", 'expr "$GRIDTUI_INDEX" "*" "$GRIDTUI_INDEX" >square')
     waiting = program.start("-i", "inventory.yaml", "job", "wait", "2")
     reasons = lambda: [job["why"] for job in run(program, "job", "list", "--json", "--elements", "2").json["jobs"]]  # noqa: E731
-    until(
-        lambda: sum("node3" in (why or "") and "," in why for why in reasons()) == 8, timeout=90
-    )  # Ann and Bob disagree
+    # Ann and Bob disagree.
+    until(lambda: sum("node3" in (why or "") and "," in why for why in reasons()) == 8, timeout=90)
     assert not (program.folder / "out").exists()
     lab.unpause("node4")
     done = waiting.wait()
