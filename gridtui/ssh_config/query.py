@@ -23,6 +23,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
+from typing import IO
 
 from .. import store
 from ..errors import Evidence, ResolveError, StateError
@@ -235,14 +236,23 @@ def _run(arguments: list[str], stop: threading.Event | None = None, text: str = 
     return found
 
 
+def _open_unnamed_file() -> IO[bytes]:
+    """Prefer memory, which works with a full disk. Pythons that are built for old systems, such as conda's, lack the call for it."""
+    if hasattr(os, "memfd_create"):
+        return open(os.memfd_create("gridtui"), "w+b")
+    import tempfile
+
+    return tempfile.TemporaryFile()
+
+
 def _communicate(argv: list[str], stop: threading.Event, text: str) -> tuple[int, bytes, bytes]:
     """Return a command's exit status, stdout and stderr; kill its process group on timeout. Raises OSError, ValueError, TimeoutError."""
     import subprocess  # takes 10 ms to import; not needed if all results are cached
 
     with (
         contextlib.ExitStack() as turn,
-        open(os.memfd_create("input"), "w+b") as given,
-        open(os.memfd_create("errors"), "w+b") as errors,
+        _open_unnamed_file() as given,
+        _open_unnamed_file() as errors,
     ):
         given.write(text.encode("utf-8", "surrogateescape"))
         given.seek(0)

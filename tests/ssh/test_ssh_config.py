@@ -135,3 +135,9 @@ def test_end_of_match_block_is_part_of_the_cache_key(tmp_path):
     for name, between, port in (("outside", "Host *\n", "1"), ("inside", "", "22")):
         (tmp_path / name).write_text(f"Match host other\n  Compression yes\n{between}  Port 1\n")
         assert ssh_config.options(Node("a", "a"), SshSettings(config=str(tmp_path / name)))["port"] == (port,)
+
+
+def test_a_python_without_memfd_create(tmp_path, monkeypatch):
+    monkeypatch.delattr("os.memfd_create", raising=False)
+    (tmp_path / "config").write_text("Match all\n  Port 7\n")
+    assert ssh_config.options(Node("a", "a"), SshSettings(config=str(tmp_path / "config")))["port"] == ("7",)

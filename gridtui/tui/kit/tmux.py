@@ -96,6 +96,8 @@ async def select_window(window: TmuxWindow) -> None:
 
 def watch_window(window: TmuxWindow, on_exit: Callable[[], None]) -> Callable[[], None]:
     """Call `on_exit` when the window's process exits. Return a function that stops watching. Raises OSError without pidfd support."""
+    if not hasattr(os, "pidfd_open"):  # conda's Python
+        raise OSError("this Python has no pidfd_open")
     handle = os.pidfd_open(window.pid)
     loop = asyncio.get_running_loop()
 
