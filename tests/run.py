@@ -317,7 +317,7 @@ def main():
     options = parser.parse_args()
     os.chdir(selector.ROOT)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    # A shell ignores it in the background, and pytest would inherit that.
+    # A shell ignores it in the background.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         with keep_docker():

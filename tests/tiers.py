@@ -4,6 +4,9 @@ import inspect
 import json
 import os
 import re
+import signal
+import subprocess
+import traceback
 from pathlib import Path
 
 import pytest
@@ -37,6 +40,7 @@ def pytest_xdist_auto_num_workers(config):
 
 
 def pytest_configure(config):
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell ignores it in the background, but tests send it
     if not config.option.markexpr and not _names_tests(config):
         config.option.markexpr = QUICK
     if config.option.report and not hasattr(config, "workerinput"):
@@ -77,6 +81,19 @@ def pytest_runtest_setup(item):
     for marker in item.iter_markers("needs"):
         for program in marker.args:
             need(program)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call():
+    """A program that the test itself fails to start counts as needed, also without a marker."""
+    try:
+        return (yield)
+    except FileNotFoundError as error:
+        if traceback.extract_tb(error.__traceback__)[-1].filename == subprocess.__file__ and "/" not in str(
+            error.filename
+        ):
+            need(error.filename)
+        raise
 
 
 def pytest_terminal_summary(terminalreporter, config):

@@ -87,13 +87,15 @@ def _server() -> socket.socket:
 
 
 def _load() -> None:
-    """Import all that a command may need but Textual, which no command but the dashboard loads."""
+    """Import all that a command may need but Textual, which only the dashboard loads, and Ansible's plugin, which only Ansible loads."""
     sys.path[0] = str(REPOSITORY)
     package = REPOSITORY / "gridtui"
     with warnings.catch_warnings(action="ignore"):
         for path in sorted(package.rglob("*.py")):
             name = ".".join(path.relative_to(REPOSITORY).with_suffix("").parts)
-            if not name.startswith("gridtui.tui.") and not name.endswith("__main__"):
+            if not name.startswith(("gridtui.tui.", "gridtui.playbooks.warm.plugin.")) and not name.endswith(
+                "__main__"
+            ):
                 importlib.import_module(name.removesuffix(".__init__"))
         importlib.import_module("gridtui.__main__")
     gc.freeze()

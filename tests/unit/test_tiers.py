@@ -127,10 +127,13 @@ def test_slow_tests_run_only_when_named_or_failed(write):
 @pytest.mark.slow
 def test_a_missing_program_is_one_line_or_an_error(write):
     write("needs", "@pytest.mark.needs('sh', 'no-such')\n@pytest.mark.parametrize('n', range(3))\ndef test_it(n): pass")
-    assert [line for line in run_pytest().splitlines() if "no-such" in line] == [
-        "skipped 3 tests for missing programs; fix: tests/needs.sh no-such"
+    write("unmarked", "import subprocess\ndef test_it(): subprocess.run(['no-other'])\ndef test_file(): open('none')")
+    output = run_pytest()
+    assert [line for line in output.splitlines() if "no-such" in line or "fix:" in line] == [
+        "skipped 4 tests for missing programs; fix: tests/needs.sh no-other no-such"
     ]
-    assert "3 errors" in run_pytest(strict="1")
+    assert "1 failed, 4 skipped" in output
+    assert "2 failed, 3 errors" in run_pytest(strict="1")
 
 
 FAILS_ONCE = "@pytest.mark.parametrize('n', range({}))\ndef test_it(n): assert count(f'runs{{n}}') > 1, 'first time'"

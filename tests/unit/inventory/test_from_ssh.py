@@ -18,6 +18,7 @@ from gridtui.inventory.from_ssh import import_hosts
 from . import peer
 
 
+@pytest.mark.needs("ssh")
 def test_include_match_tokens_and_wildcards(tmp_path: Path) -> None:
     (tmp_path / "more").mkdir()
     (tmp_path / "more" / "1.conf").write_text("Host included\n  ProxyCommand ssh -W '%h:%p' gw\n")
@@ -99,6 +100,7 @@ def test_code_hosts_are_left_out_of_known_hosts(tmp_path: Path) -> None:
         assert f"# skipped: {name.removeprefix('[').removesuffix(']:443')} (code host)\n" in text
 
 
+@pytest.mark.needs("ssh")
 def test_code_hosts_are_left_out_of_ssh_config(tmp_path: Path) -> None:
     config, known = tmp_path / "config", tmp_path / "known_hosts"
     config.write_text(
@@ -131,6 +133,7 @@ def test_explicit_file_must_exist(tmp_path: Path) -> None:
         import_hosts(tmp_path / "none")
 
 
+@pytest.mark.needs("ssh")
 def test_ssh_config_error_is_reported(tmp_path: Path) -> None:
     config = tmp_path / "config"
     config.write_text("Host a\n  NoSuchOption 5\n")
@@ -138,6 +141,7 @@ def test_ssh_config_error_is_reported(tmp_path: Path) -> None:
         import_hosts(config, tmp_path / "config")
 
 
+@pytest.mark.needs("ssh")
 def test_include_loop_terminates(tmp_path: Path) -> None:
     config = tmp_path / "config"
     config.write_text(f"Include {config}\nHost a\n")

@@ -30,6 +30,7 @@ async def test_an_endless_log_is_truncated(tmp_path: Path) -> None:
     assert log.stat().st_size == 1_000_000 + ssh.LOG_MARGIN
 
 
+@pytest.mark.needs("rsync")
 async def test_cancel_during_an_input_transfer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The transfer continues for other jobs, without progress messages for this one."""
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))

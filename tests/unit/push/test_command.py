@@ -93,6 +93,7 @@ def test_a_dry_run_takes_no_lock() -> None:
     assert command.lock_name("~/b") == command.lock_name("./b/")
 
 
+@pytest.mark.needs("rsync")
 @pytest.mark.parametrize("shell", ["sh", "bash", "busybox sh"])
 def test_the_text_for_the_node_runs_in_any_shell(shell: str, tmp_path: Path) -> None:
     text = command.build_remote_command(TransferPlan(("a",), str(tmp_path))) + " --version"
@@ -142,6 +143,7 @@ def test_install_hints() -> None:
     assert install_hint("\x1b[31m") == install_hint("") == "install the package rsync"
 
 
+@pytest.mark.needs("ssh")
 @pytest.mark.parametrize(
     ("settings", "node", "words"),
     [
@@ -182,6 +184,7 @@ def test_an_option_cannot_smuggle_in_another() -> None:
     ]
 
 
+@pytest.mark.needs("ssh")
 def test_ssh_accepts_all_arguments(tmp_path: Path) -> None:
     node = Node(
         "n",

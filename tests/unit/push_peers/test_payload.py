@@ -109,6 +109,7 @@ async def test_names_modes_times_and_contents_come_out_as_they_went_in(tmp_path:
     assert all(part.size == 4096 for part in parts[:-1])
 
 
+@pytest.mark.needs("rsync")
 async def test_filters_are_rsyncs(tmp_path: Path) -> None:
     source = tmp_path / "source"
     source.mkdir()
@@ -122,6 +123,7 @@ async def test_filters_are_rsyncs(tmp_path: Path) -> None:
     assert manifest.top_names == ["source"]
 
 
+@pytest.mark.needs("rsync")
 async def test_hard_links_stay_links(tmp_path: Path) -> None:
     source = tmp_path / "source"
     source.mkdir()
@@ -131,6 +133,7 @@ async def test_hard_links_stay_links(tmp_path: Path) -> None:
     assert (out / "t/0/a").stat().st_ino == (out / "t/0/b").stat().st_ino
 
 
+@pytest.mark.needs("rsync")
 async def test_several_sources_keep_apart_until_they_are_placed(tmp_path: Path) -> None:
     for name in ("one", "two"):
         (tmp_path / name).mkdir()
@@ -178,6 +181,7 @@ async def test_it_is_placed_as_rsync_would(tmp_path: Path, end: str, there: str)
     assert same(tmp_path / "rsync's", tmp_path / "mine", "--omit-dir-times")
 
 
+@pytest.mark.needs("rsync")
 async def test_a_single_file_gets_the_destination_name(tmp_path: Path) -> None:
     (tmp_path / "image").write_bytes(os.urandom(9000))
     plan = TransferPlan((f"{tmp_path}/image",), str(tmp_path / "new name"))
@@ -187,12 +191,14 @@ async def test_a_single_file_gets_the_destination_name(tmp_path: Path) -> None:
     assert (tmp_path / "new name").read_bytes() == (tmp_path / "image").read_bytes()
 
 
+@pytest.mark.needs("rsync")
 async def test_special_files_cannot_be_relayed(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "fifo")
     with pytest.raises(RelayError, match="not a file, directory or link"):
         await build_manifest(TransferPlan((f"{tmp_path}/",), "/x"))
 
 
+@pytest.mark.needs("rsync")
 async def test_a_shrinking_file_cannot_be_relayed(tmp_path: Path) -> None:
     source = tmp_path / "source"
     source.mkdir()
@@ -212,6 +218,7 @@ async def test_a_shrinking_file_cannot_be_relayed(tmp_path: Path) -> None:
             await packer.run(lambda part: None)
 
 
+@pytest.mark.needs("rsync")
 async def test_packing_is_bounded_and_can_be_stopped(tmp_path: Path) -> None:
     source = tmp_path / "source"
     source.mkdir()

@@ -305,5 +305,6 @@ def test_an_unwritable_directory(tmp_path: Path) -> None:
 
 def test_sqlite_is_loaded_only_where_one_is_opened() -> None:
     code = "import sys, gridtui.store.database, gridtui.jobs.queue; print('sqlite3' in sys.modules)"
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    # An empty environment, or `make coverage` would load it.
+    done = subprocess.run([sys.executable, "-c", code], env={}, capture_output=True, text=True, check=True)
     assert done.stdout == "False\n"

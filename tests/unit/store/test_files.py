@@ -190,7 +190,7 @@ def test_json(tmp_path: Path) -> None:
         (b"", "it is empty"),
         (b'{"a": 1', "Expecting"),
         (b"\xff\xfe\x00", "decode|Expecting"),
-        (b"[" * 200_000, "recursion"),
+        pytest.param(b"[" * 200_000, "recursion|Stack overflow", id="deep"),
     ],
 )
 def test_damaged_json_is_moved_aside(tmp_path: Path, content: bytes, why: str) -> None:

@@ -366,7 +366,7 @@ job=$PWD work=$PWD/work unit=gridtui-test
 setsid sleep 60 &
 pid=$!
 state() { sed 's/.*) \\(.\\).*/\\1/' "/proc/$pid/stat"; }
-until [ "$(ps -o args= -p $pid)" = 'sleep 60' ]; do :; done
+until [ "$(cat /proc/$pid/comm)" = sleep ]; do :; done
 freeze
 until [ "$(state)" = T ]; do :; done
 mkdir cgroup

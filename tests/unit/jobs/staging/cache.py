@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import os
-import shutil
 import stat
 import subprocess
 from collections.abc import Sequence
@@ -14,6 +13,7 @@ from gridtui.jobs.model import Input
 from gridtui.jobs.staging.index import build_manifest
 from gridtui.jobs.staging.model import Manifest
 from gridtui.jobs.staging.scanner import DigestCache, scan_inputs
+from tests.programs import need
 
 SHELLS = ("dash", "bash", "busybox")
 
@@ -34,9 +34,7 @@ class Cache:
         if shell == "busybox":
             tools = root / "bin"
             tools.mkdir()
-            busybox = shutil.which("busybox")
-            assert busybox
-            subprocess.run([busybox, "--install", "-s", str(tools)], check=True)
+            subprocess.run([need("busybox"), "--install", "-s", str(tools)], check=True)
             self._shell, self._path = (str(tools / "sh"),), str(tools)
 
     def hold(self, what: Manifest) -> None:

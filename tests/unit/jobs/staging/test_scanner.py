@@ -99,7 +99,7 @@ def test_modes_are_preserved_with_owner_access(tmp_path: Path) -> None:
     (folder / "closed").mkdir(parents=True)
     (folder / "x").write_text("x")
     (folder / "x").chmod(0o4751)
-    (folder / "closed").chmod(0o2055)
+    (folder / "closed").chmod(0o2555)
     found = entries(Input(str(folder), "in"))
     assert getattr(found["in/x"], "mode", 0) == 0o751
     assert getattr(found["in/closed"], "mode", 0) == 0o755

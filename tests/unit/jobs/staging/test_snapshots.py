@@ -57,6 +57,7 @@ async def test_a_snapshot_preserves_the_content(tmp_path: Path, root: Path) -> N
     snapshot = await take(source)
     for path in source.rglob("*"):
         if path.is_file() and not path.is_symlink():
+            path.chmod(0o600)
             path.write_text("changed")
     found, _ = snapshots.load(snapshot)
     assert sorted(found, key=lambda one: one.name) == sorted(entries, key=lambda one: one.name)
@@ -218,6 +219,7 @@ async def test_a_snapshot_that_is_gone(tmp_path: Path, root: Path) -> None:
     assert snapshots.list_files(snapshot) is None
 
 
+@pytest.mark.needs("rsync")
 async def test_to_a_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A large file is not copied, so after a change only the node's cache can provide it."""
     monkeypatch.setattr(snapshots, "MAX_COPY_BYTES", 4)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 import threading
 import time
 import uuid
@@ -27,8 +26,11 @@ from gridtui.settings import MonitorSettings, PrometheusSettings, Settings
 from gridtui.tui import Dashboard
 from gridtui.tui.kit.states import display_state
 from tests.e2e.program import Program
+from tests.programs import need
 from tests.tui.screens import screen_text
 from tests.waiting import async_until
+
+pytestmark = pytest.mark.slow
 
 FULL = "node_memory_MemAvailable_bytes 1e6"
 
@@ -38,7 +40,7 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     folder = tmp_path_factory.mktemp("prometheus")
     names = "cpu meminfo loadavg stat time uname os dmi filesystem diskstats netdev pressure"
     options = ["--collector.disable-defaults", *(f"--collector.{name}" for name in names.split())]
-    with run_server(folder / "log", shutil.which("node_exporter") or "prometheus-node-exporter", *options) as exporter:
+    with run_server(folder / "log", need("node_exporter", "prometheus-node-exporter"), *options) as exporter:
         job = {"job_name": "real", "scrape_interval": "1s", "static_configs": [{"targets": [exporter]}]}
         with run_prometheus(folder, job) as found:
             yield found
@@ -149,7 +151,6 @@ async def test_nodes_without_data_have_a_reason(site: Site) -> None:
     ]
 
 
-@pytest.mark.slow
 async def test_checks_count_scrapes_and_report_an_outage_once(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     async def check() -> tuple[State, list[str]]:
         report = await site.open("a").check(damp=True)
@@ -168,7 +169,6 @@ async def test_checks_count_scrapes_and_report_an_outage_once(site: Site, monkey
     assert await check() == (State.CRITICAL, [health.CONTROLLER])
 
 
-@pytest.mark.slow
 async def test_missing_data_is_a_change_in_the_second_check(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     site.scrape("a", ages=(31, 30))
     await site.open("a").check(damp=True)
@@ -204,7 +204,6 @@ async def test_conditions_without_data_are_rejected(site: Site) -> None:
     assert await fleet.choose("state=down") == ["b"]
 
 
-@pytest.mark.slow
 async def test_functions_run_as_jobs(site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     site.scrape("a", ages=(60, 0))
@@ -212,7 +211,6 @@ async def test_functions_run_as_jobs(site: Site, tmp_path: Path, monkeypatch: py
         assert await fleet.map(abs, [-2]) == [2]
 
 
-@pytest.mark.slow
 async def test_monitoring(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     site.scrape("a", ages=(60, 50, 40, 30))
     async with site.open("a", "b") as fleet:
@@ -239,7 +237,6 @@ async def test_monitoring(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
         await async_until(lambda: not fleet.controller and fleet.select("state=critical") == ["a", "b"], timeout=110)
 
 
-@pytest.mark.slow
 async def test_new_targets_appear_in_the_dashboard(site: Site) -> None:
     site.scrape("first.invalid")
     fleet = Fleet.open((), site.settings)
@@ -259,7 +256,6 @@ async def test_new_targets_appear_in_the_dashboard(site: Site) -> None:
         await fleet.close()
 
 
-@pytest.mark.slow
 def test_commands_without_an_inventory(site: Site, tmp_path: Path) -> None:
     site.scrape("a.invalid", ages=(60, 0), rack="r1", os="linux", note="{{ 1 }}")
     site.write("b.invalid:9100", "up 0")
@@ -285,7 +281,6 @@ def test_commands_without_an_inventory(site: Site, tmp_path: Path) -> None:
             assert "HTTP 404" in failed.stdout + failed.stderr
 
 
-@pytest.mark.slow
 async def test_node_exporter_agrees_with_the_probes(site: Site) -> None:
     fleet = Fleet(localhost(), replace(site.settings, prometheus=PrometheusSettings('job="real"')))
     theirs = None
