@@ -28,6 +28,7 @@ from gridtui import Fleet
 from gridtui.errors import UsageError
 from gridtui.jobs import JobId, JobState, Spec
 from gridtui.jobs.functions import JobError, RemoteTraceback, on_node, payload, results
+from tests.programs import need
 
 from ... import leftovers
 
@@ -66,6 +67,7 @@ def inverse(item: int) -> float:
 @pytest.fixture
 async def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Fleet]:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    need("rsync")
     # Fixed slots make placement independent of this machine's load.
     (tmp_path / "inventory.yaml").write_text(
         "all:\n  hosts:\n    here: {ansible_connection: local, gridtui_slots: 64}\n"
