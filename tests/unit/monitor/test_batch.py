@@ -15,6 +15,8 @@ from gridtui.settings import Intervals, Settings
 
 from .fleets import watching
 
+pytestmark = pytest.mark.needs("ssh")
+
 
 @pytest.mark.timeout(300)
 async def test_batched_nodes_are_refreshed_and_rescheduled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

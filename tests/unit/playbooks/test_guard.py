@@ -21,6 +21,8 @@ from gridtui.playbooks.model import GuardChanged, GuardState, PlaybookEvent, Pla
 from gridtui.settings import SshSettings
 from gridtui.ssh import preamble
 
+pytestmark = pytest.mark.needs("ssh")
+
 HOST = "127.0.0.1"
 Answer = tuple[int, str, str]
 """Exit status, standard output, standard error."""
