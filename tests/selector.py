@@ -18,9 +18,9 @@ TOPICS = {
     r"playbooks/(roles/)?(gossip|policy)\b": "lab/test_owners",
     r"playbooks/(roles/)?(ids|updates|sandbox)\b": "node_setup",
     r"playbooks/(roles/)?reboot\b": "updates",
-    r"playbooks/(roles/)?ssh\b": "sshd logins",
+    r"playbooks/(roles/)?ssh\b": "lab/test_sshd logins",
     r"playbooks/roles/guard/": "late sshd.py firewall",
-    r"playbooks/": "test_role rack odd_nodes",
+    r"playbooks/": "test_role guarded_roles catalogue rack odd_nodes",
     r"gridtui/(\w+\.py|\w+/__init__|cli/)": "compat/",
     r"gridtui/attestation/": "quote lab/test_owners",
     r"gridtui/(audit|discovery)/": "lab/test_owners",
@@ -46,7 +46,7 @@ TOPICS = {
 }
 """Where names do not tell: the start of a changed path, and parts of the paths of its test modules."""
 
-_NAMELESS = {"gridtui", "test", "unit", "py", "sh", "yml", "md", "init", "main", "task", "default", "template", "role"}
+_NAMELESS = {"gridtui", "test", "unit", "py", "sh", "yml", "md", "init", "main"}
 _SHELL_CODE = re.compile(r"\A#!/bin/sh|>/dev/null|\$\(|printf |; (then|do)\b|\besac\b")
 
 
@@ -61,11 +61,13 @@ def find_modules(path):
         return Counter({path: 10})
     scores = Counter()
     file = Path(path)
-    words = _split_words(path.removeprefix("playbooks/") if path.startswith("playbooks/roles/") else path)
+    is_role = path.startswith("playbooks/roles/")  # only its name counts, and the role `ssh` is not tests/ssh/
+    words = _split_words(file.parts[2] if is_role else path)
     parts = [part for pattern, parts in TOPICS.items() if re.match(pattern, path) for part in parts.split()]
     for module in list_modules():
         if not path.startswith("tests/"):
-            scores[module] += 2 * len(words & _split_words(module)) + 3 * any(part in module for part in parts)
+            shared = words & _split_words(Path(module).name if is_role else module)
+            scores[module] += 3 * len(shared) + 2 * any(part in module for part in parts)
         elif (
             file.name == "conftest.py" or file.suffix != ".py"
         ):  # fixtures and data serve the nearest folder with tests

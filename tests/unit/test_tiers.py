@@ -50,7 +50,7 @@ def test_ci_runs_the_smoke_set_then_the_newest_changes_then_the_rest():
     commits = [["tests/ssh/test_pool.py"], ["playbooks/roles/mesh/tasks/main.yml"]]
     order = selector.order_modules(commits, {}, SUNDAY)
     assert order[: len(selector.SMOKE) + 1] == [*selector.SMOKE, "tests/ssh/test_pool.py"]
-    assert "tests/lab/test_mesh.py" in order[:12]
+    assert set(order[len(selector.SMOKE) + 1 :][:2]) == {"tests/lab/test_mesh.py", "tests/unit/test_mesh_plan.py"}
     assert sorted(order) == list(selector.list_modules())
 
 
