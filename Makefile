@@ -1,3 +1,4 @@
+# Each target installs the Python packages that it needs into .venv.
 #   demo          the dashboard over simulated nodes
 #   test          the quick tests; needs no root and installs no system package
 #   check         lint, types, import contracts, playbooks, shell scripts

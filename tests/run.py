@@ -254,8 +254,7 @@ def keep_docker():
         with daemon.keep():
             yield
     finally:
-        with daemon.lock():
-            daemon.end_if_unused()
+        daemon.end_if_unused()
 
 
 def exclude_other_shells(paths):

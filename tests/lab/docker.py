@@ -97,7 +97,8 @@ class Daemon:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 return False
-            return not (self.answers() and docker("ps", "--quiet").stdout.split()) and self.end()
+            with self.lock():  # last, because it waits for other labs' image builds
+                return not (self.answers() and docker("ps", "--quiet").stdout.split()) and self.end()
 
     def answers(self) -> bool:
         """Whether a Docker daemon, ours or not, takes commands."""
@@ -119,12 +120,7 @@ class Daemon:
         # Not with `subprocess`, which warns if its child outlives this process.
         pid = os.posix_spawnp(
             "env",
-            [
-                "env",
-                "--chdir=/",
-                "dockerd",
-                "--bridge=none",
-            ],  # no docker0, which would stay; the lab makes its own networks
+            ["env", "--chdir=/", "dockerd", "--bridge=none"],  # docker0 would stay; the labs have their own networks
             ENV,
             file_actions=[
                 (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),

@@ -157,9 +157,8 @@ class Lab:
         if self.daemon.answers():
             self._remove(self.nodes)
             docker("network", "rm", NETWORK, check=False)
-        with self.daemon.lock():
-            if self.daemon.end_if_unused():
-                self._say("ended dockerd")
+        if self.daemon.end_if_unused():
+            self._say("ended dockerd")
         for path in (self.inventory, self.key, self.key.with_suffix(".pub"), self.known_hosts, self.ssh_config):
             path.unlink(missing_ok=True)
 
