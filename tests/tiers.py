@@ -40,7 +40,10 @@ def pytest_xdist_auto_num_workers(config):
 
 
 def pytest_configure(config):
-    signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell ignores it in the background, but tests send it
+    # Tests send signals that `&` and nohup make all processes ignore. A handler, even an empty one, is not inherited.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
+        signal.signal(signal.SIGHUP, lambda *_: None)
     if not config.option.markexpr and not _names_tests(config):
         config.option.markexpr = QUICK
     if config.option.report and not hasattr(config, "workerinput"):
