@@ -55,6 +55,7 @@ def list_modules():
     return tuple(sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("tests/**/test_*.py")))
 
 
+@cache
 def find_modules(path):
     """Return the test modules for a changed path, each with a score: the higher, the more it is about that path."""
     if path in list_modules():
@@ -79,12 +80,15 @@ def find_modules(path):
 
 def order_modules(commits, durations, day):
     """Return all modules in CI's order. `commits` are lists of changed paths, newest first."""
-    order = list(SMOKE)
-    for paths in commits:
-        scores = Counter()
-        for path in paths:
-            scores |= find_modules(path)
-        order += sorted(scores, key=lambda module: (-scores[module], durations.get(module, 0)))
+    ranks = {}
+    for age, paths in enumerate(commits):
+        for scores in filter(None, map(find_modules, paths)):
+            best = max(scores.values())
+            for module, score in scores.items():
+                # The closest modules of every change come before the distant ones of the newest.
+                rank = score < 0.7 * best, age, -score / best, durations.get(module, 0)
+                ranks[module] = min(rank, ranks.get(module, rank))
+    order = [*SMOKE, *sorted(ranks, key=ranks.get)]
     # Each day of the week begins with another seventh. The checksum spreads the lab's modules over all days.
     shuffled = sorted(list_modules(), key=lambda module: zlib.crc32(module.encode()))
     start = day.weekday() * len(shuffled) // 7

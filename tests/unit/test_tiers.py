@@ -54,6 +54,12 @@ def test_ci_runs_the_smoke_set_then_the_newest_changes_then_the_rest():
     assert sorted(order) == list(selector.list_modules())
 
 
+def test_distant_modules_of_a_new_change_do_not_displace_the_closest_of_an_older_one():
+    order = selector.order_modules([["gridtui/jobs/runner/keeper.sh"], ["gridtui/tui/alerts/screen.py"]], {}, SUNDAY)
+    modules = "tests/unit/jobs/runner/test_once.py", "tests/tui/test_alerts.py", "tests/lab/test_jobs.py"
+    assert sorted(modules, key=order.index) == list(modules)
+
+
 def test_within_a_week_every_module_is_near_the_front():
     front = len(selector.SMOKE) + len(selector.list_modules()) // 7 + 1
     orders = [selector.order_modules([], {}, SUNDAY + timedelta(days)) for days in range(7)]
