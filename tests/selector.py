@@ -113,7 +113,7 @@ def list_recent_commits():
     """Return the changed paths of each recent commit, newest first. Uncommitted changes are the newest."""
     since = int(_git("log", "-1", "--format=%ct")[0]) - RECENT
     commits = [list_changes("HEAD")]
-    for line in _git("log", f"--since=@{since}", "--name-only", "--no-renames", "--format=/"):
+    for line in _git("log", f"--since=@{since}", "--name-only", "--no-renames", "--format=tformat:/"):
         if line == "/":
             commits.append([])
         else:

@@ -60,6 +60,22 @@ def test_distant_modules_of_a_new_change_do_not_displace_the_closest_of_an_older
     assert sorted(modules, key=order.index) == list(modules)
 
 
+def test_recent_changes_come_from_git(tmp_path, monkeypatch):
+    monkeypatch.setattr(selector, "ROOT", tmp_path)
+    git = ["git", "-C", tmp_path, "-c", "user.name=t", "-c", "user.email=t@example.org", "-c", "commit.gpgsign=false"]
+    subprocess.run([*git, "init", "-q"], check=True)
+    for name, day in ("old", "01T12"), ("grün", "05T01"), ("new est", "05T12"):
+        (tmp_path / name).touch()
+        monkeypatch.setenv("GIT_COMMITTER_DATE", f"2026-01-{day}:00:00Z")
+        subprocess.run([*git, "add", "."], check=True)
+        subprocess.run([*git, "commit", "-qm", name], check=True)
+    (tmp_path / "untracked").touch()
+    assert selector.list_recent_commits() == [["untracked"], ["new est"], ["grün"]]
+    assert selector.list_changes("HEAD~1") == ["new est", "untracked"]
+    with pytest.raises(SystemExit, match=r"cannot list the changed files: .*nowhere"):
+        selector.list_changes("nowhere")
+
+
 def test_within_a_week_every_module_is_near_the_front():
     front = len(selector.SMOKE) + len(selector.list_modules()) // 7 + 1
     orders = [selector.order_modules([], {}, SUNDAY + timedelta(days)) for days in range(7)]
