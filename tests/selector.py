@@ -65,16 +65,18 @@ def find_modules(path):
     is_role = path.startswith("playbooks/roles/")  # only its name counts, and the role `ssh` is not tests/ssh/
     words = _split_words(file.parts[2] if is_role else path)
     parts = [part for pattern, parts in TOPICS.items() if re.match(pattern, path) for part in parts.split()]
-    for module in list_modules():
-        if not path.startswith("tests/"):
-            shared = words & _split_words(Path(module).name if is_role else module)
+    if not path.startswith("tests/"):
+        for module in list_modules():
+            shared = words & _split_words(module.rpartition("/")[2] if is_role else module)
             scores[module] += 3 * len(shared) + 2 * any(part in module for part in parts)
-        elif (
-            file.name == "conftest.py" or file.suffix != ".py"
-        ):  # fixtures and data serve the nearest folder with tests
-            scores[module] += module.startswith(_find_test_folder(file)) + 3 * (Path(module).stem in file.parts)
-        if file.suffix == ".py":
-            scores[module] += _is_importing(module, file)
+    elif file.name == "conftest.py" or file.suffix != ".py":  # fixtures and data serve the nearest folder with tests
+        folder = _find_test_folder(file)
+        for module in list_modules():
+            is_named = module.rpartition("/")[2].removesuffix(".py") in file.parts  # as by a snapshot's folder
+            scores[module] += module.startswith(folder) + 3 * is_named
+    if file.suffix == ".py":
+        name = ".".join(file.with_suffix("").parts).removesuffix(".__init__")
+        scores.update(module for module in list_modules() if name in _list_imports(module))
     return +scores
 
 
@@ -138,11 +140,6 @@ def _find_test_folder(file):
     return next(
         f"{folder}/" for folder in file.parents if any(name.startswith(f"{folder}/") for name in list_modules())
     )
-
-
-def _is_importing(module, file):
-    name = ".".join(file.with_suffix("").parts).removesuffix(".__init__")
-    return name in _list_imports(module)
 
 
 @cache
