@@ -11,6 +11,7 @@ import struct
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from unittest.mock import Mock
 
 import pytest
 
@@ -321,8 +322,12 @@ SECOND = 1_000_000_000
     ],
     ids=["plain", "no stamp", "set forward", "set back", "set a little", "stamp before sending", "stamp in the future"],
 )
-def test_wall_clock_step_is_ignored(wall_step: float, stamp_after: float | None, expected: float) -> None:
+def test_wall_clock_step_is_ignored(
+    wall_step: float, stamp_after: float | None, expected: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """10 ms have passed by the monotonic clock; the wall clock has been set by `wall_step` seconds meanwhile."""
+    for name in ("monotonic", "time_ns"):  # stop both clocks
+        monkeypatch.setattr(time, name, Mock(return_value=getattr(time, name)()))
     clock = time.monotonic() - 0.01
     sent = time.time_ns() - SECOND // 100 - round(wall_step * SECOND)
     stamp = None if stamp_after is None else sent + round((stamp_after + wall_step) * SECOND)
