@@ -83,6 +83,7 @@ def test_profile_errors_have_a_position(program: Program, inventory: Path) -> No
 
 
 @pytest.mark.quick
+@pytest.mark.skipif(os.geteuid() != 0, reason="the node is this machine, and provisioning needs its root")
 def test_a_dry_run_only_reports(program: Program, inventory: Path, sshd: Sshd) -> None:
     words = ("--dry-run", "--host-keys", "accept-new", "-w", "new1,gone,here")
     done = provision(program, inventory, "--json", *words)
@@ -126,6 +127,7 @@ def test_an_unknown_host_key_gets_no_password(program: Program, inventory: Path,
 
 
 @pytest.mark.quick
+@pytest.mark.skipif(os.geteuid() != 0, reason="the node is this machine, and provisioning needs its root")
 def test_a_list_of_fingerprints(program: Program, inventory: Path, sshd: Sshd) -> None:
     (program.folder / "list").write_text(f"new1 {sshd.known_hosts_line().split(maxsplit=1)[1]}")
     right = provision(program, inventory, "--dry-run", "-w", "new1", "--fingerprints", "list")
