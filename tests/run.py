@@ -18,13 +18,13 @@ from pathlib import Path
 from . import selector
 from .lab.lab import NUMBER, Lab
 from .programs import STRICT
+from .tiers import SLOTS
 
 DURATIONS = Path(__file__).with_name("durations.json")
 UNRECORDED = 60
 """Seconds that a new module is expected to take."""
 BATCH = 30
 """Short modules share a pytest process up to this many seconds, because starting one takes some."""
-SLOTS = min(len(os.sched_getaffinity(0)) + 1, 8)
 MODULES_END, RETRIES_END = 24 * 60, 28 * 60
 """Seconds after the start of CI. The rest of its 30 minutes is for cleaning up."""
 MOST_RETRIED = 5

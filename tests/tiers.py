@@ -15,6 +15,8 @@ from .programs import MISSING, need
 
 TESTS = Path(__file__).parent
 QUICK = "not slow"
+SLOTS = min(len(os.sched_getaffinity(0)) + 1, 8)
+"""Test processes at a time. Tests wait now and then, so one more than there are processors keeps these busy."""
 SLOW_FOLDERS = {TESTS / name for name in ("contract", "e2e", "faults", "lab", "ssh")}
 _SLOW_MODULE = re.compile(r"^pytestmark = (\[[^\]]*|)pytest\.mark\.slow\b", re.MULTILINE)
 USUAL_SHELLS = {"sh", "dash", "mawk"}
@@ -35,8 +37,7 @@ def _names_tests(config):
 
 
 def pytest_xdist_auto_num_workers(config):
-    """Tests wait now and then, so one more worker than processors keeps these busy. Each worker collects all tests."""
-    return 0 if _names_tests(config) else min(len(os.sched_getaffinity(0)) + 1, 8)
+    return 0 if _names_tests(config) else SLOTS
 
 
 def pytest_configure(config):
