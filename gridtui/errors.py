@@ -6,7 +6,7 @@ Fleet operations report a failing node in their result instead of raising.
     GridtuiError
     ├── UsageError               invalid option, unknown command, nothing selected
     │   ├── SpecError            invalid job specification: file, line, column
-    │   ├── UnknownNodeError     a name that the reloaded inventory lacks; also a KeyError
+    │   ├── UnknownNodeError     a name that the inventory lacks; also a KeyError
     │   └── CommandError         invalid dashboard command: text and position
     ├── SettingsError            invalid settings file
     ├── InventoryError           invalid inventory: file, line, column

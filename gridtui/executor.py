@@ -75,8 +75,7 @@ class Executor(concurrent.futures.Executor):
         self, inventory: str | Path | Sequence[str | Path] = (), *, settings: Settings | None = None, **options: Any
     ) -> None:
         """Open `inventory`, or the default one. `options` are those of `Fleet.map`. Raises InventoryError."""
-        sources = [inventory] if isinstance(inventory, str | Path) else inventory
-        self._fleet = Fleet.open(sources, settings)
+        self._fleet = Fleet.open(inventory, settings)
         self._options = {"trust": False} | options
         self._lock = threading.Lock()
         self._batch: list[tuple[payload.PackedCalls, GridFuture[Any]]] = []

@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterat
 from enum import StrEnum
 from typing import Generic, Literal, NamedTuple, Protocol, TypeVar
 
+from ._cancellation import time_limit
 from .model import Node, duration
 
 STOPPED = "the run was stopped before this node started"
@@ -65,6 +66,9 @@ class Halt(NamedTuple):
     reason: str
 
 
+_CANCELLED = Halt("cancelled", "stopped")
+
+
 class HaltedError(Exception):
     """Ends the work on a node after a halt."""
 
@@ -110,9 +114,14 @@ class FanOut(Generic[R]):
         self._running: set[Interruptible] = set()
         self._waiting: set[asyncio.Timeout] = set()
         self.stop.listen(self._on_stop)
+        if self.stop.count:
+            self._on_stop()
 
     async def run(self, nodes: Iterable[Node], work: Callable[[Node], Awaitable[R]], *, serial: bool = False) -> None:
-        """Run `work` on one batch of nodes and record the results. With `serial`, one node at a time, in order."""
+        """Run `work` on one batch of nodes and record the results. With `serial`, one node at a time, in order.
+
+        Cancelling this call acts like a stop request, because merely closing a channel leaves its command running.
+        """
 
         async def run_node(node: Node) -> None:
             try:
@@ -121,11 +130,20 @@ class FanOut(Generic[R]):
             except HaltedError:
                 self._skip(node)
 
-        async with asyncio.TaskGroup() as group:
-            for node in nodes:
-                task = group.create_task(run_node(node))
-                if serial:
-                    await task
+        async def run_all() -> None:
+            async with asyncio.TaskGroup() as group:
+                for node in nodes:
+                    task = group.create_task(run_node(node))
+                    if serial:
+                        await task
+
+        batch = asyncio.create_task(run_all())
+        try:
+            await asyncio.shield(batch)
+        except asyncio.CancelledError:
+            self._halt(_CANCELLED)
+            await batch  # a second cancellation reaches it
+            raise
 
     def record(self, result: R) -> None:
         """Store and report a node's result, and halt if too many nodes have failed."""
@@ -162,17 +180,17 @@ class FanOut(Generic[R]):
     async def interruptible(self) -> AsyncIterator[None]:
         """Cancel the block on a stop request or at the deadline, and raise HaltedError."""
         self.raise_if_halted()
-        scope = asyncio.timeout(None)
         try:
-            async with scope:
+            async with time_limit(None) as scope:
                 self._waiting.add(scope)
-                yield
+                try:
+                    yield
+                finally:
+                    self._waiting.discard(scope)
         except TimeoutError:
             if scope.expired():
                 self.raise_if_halted()
             raise
-        finally:
-            self._waiting.discard(scope)
 
     @contextlib.contextmanager
     def running(self, operation: Interruptible) -> Iterator[None]:
@@ -189,7 +207,7 @@ class FanOut(Generic[R]):
         self.record(self._skipped(node.name, reason))
 
     def _on_stop(self) -> None:
-        self._halt(Halt("cancelled", "stopped"))
+        self._halt(_CANCELLED)
         if self.stop.count > 1:
             for operation in tuple(self._running):
                 operation.abandon()

@@ -6,7 +6,8 @@
 
 One-shot methods need no start: `await Fleet.open(["inventory.yaml"]).check()`. They share these parameters:
 
-- `where` selects nodes and `leave` excludes nodes; `names` overrides both. Results are in inventory order.
+- `where` selects nodes and `leave` excludes nodes; `names` (one or several) overrides both. Results are in inventory order,
+  or that of `names`. An unknown name raises UnknownNodeError.
 - `told` is called with progress and `ended` with each node's result; `stop` cancels the run.
 
 In read-only mode, methods that change nodes raise UsageError, except for dry runs.
@@ -27,11 +28,25 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from . import background_import
 from . import inventory as inventories
+from ._cancellation import ShieldedSteps
 from .discovery import refresh_members
 from .errors import GridtuiError, SelectionError, ShellError, SshError, StateError, UsageError
 from .events import Event, MessageLogged
 from .inventory.sources import serf_seeds
-from .model import NOTHING, Mute, MuteKind, Node, PingMethod, Reach, RoundTrips, State, Status, Verdict
+from .model import (
+    NOTHING,
+    Mute,
+    MuteKind,
+    Node,
+    PingMethod,
+    Reach,
+    RoundTrips,
+    State,
+    Status,
+    Verdict,
+    find_nodes,
+    list_names,
+)
 from .settings import Settings, describe_monitoring, load, scale_intervals
 
 if TYPE_CHECKING:
@@ -103,12 +118,18 @@ class Fleet:
         """Whether the samples come from the background monitor."""
         self._tasks: list[asyncio.Task[None]] = []
         self._monitor: Monitor | None = None
+        """The running monitor."""
+        self._last_monitor: Monitor | None = None
+        """Answers `status`, `history` and `log`, also after `close`."""
         self._pool: Pool | None = None
         self._holders = 0
-        self._started = False
+        """The `hold_connections` contexts and the running monitor."""
         self._watchers = 0
-        self._temporary = False
-        """Started by `watching` rather than by `start`."""
+        """The `monitoring` contexts."""
+        self._started = False
+        """Whether `start` keeps the monitor running until `close`."""
+        self._lifecycle = ShieldedSteps()
+        """Everything that starts, changes or stops the monitor, or closes the connections."""
         self._jobs: Jobs | None = None
         self._services: Services | None = None
         self._calls: FunctionCalls | None = None
@@ -129,7 +150,7 @@ class Fleet:
     @classmethod
     def open(
         cls,
-        sources: Sequence[str | Path] = (),
+        sources: str | Path | Sequence[str | Path] = (),
         settings: Settings | None = None,
         ask: SecretPrompt | None = None,
         *,
@@ -139,7 +160,7 @@ class Fleet:
 
         `timeout` limits the seconds spent waiting for the targets. Raises InventoryError.
         """
-        paths = inventories.find([Path(source) for source in sources])
+        paths = inventories.find(_list_paths(sources))
         warnings = refresh_members(paths, lambda: settings or load())
         inventory = inventories.load(paths) if paths else inventories.localhost()
         fleet = cls(inventory, settings or load(), ask)
@@ -154,20 +175,25 @@ class Fleet:
         """All nodes by name, in inventory order."""
         return self.inventory.nodes
 
-    async def reload(self, sources: Sequence[str | Path] | None = None) -> str:
+    async def reload(self, sources: str | Path | Sequence[str | Path] | None = None) -> str:
         """Read the inventory again, optionally from other `sources`, and return a summary of the changes.
 
         `nodes` becomes a new mapping. Raises InventoryError or SettingsError, and then keeps the old inventory.
         """
         from .inventory import reload
 
-        paths = self.inventory.sources if sources is None else tuple(map(Path, sources))
+        paths = self.inventory.sources if sources is None else _list_paths(sources)
         discovered = self.prometheus.inventory if self.prometheus and not paths else None
         loaded = discovered or await asyncio.to_thread(reload.load_again, self.inventory, paths)
-        if self._recorder and self._started and paths != self.inventory.sources:  # which have another recording
+        return await self._lifecycle.run(self._replace_inventory(loaded, paths))
+
+    async def _replace_inventory(self, loaded: Inventory, paths: Sequence[Path]) -> str:
+        from .inventory import reload
+
+        before, monitor = self.nodes, self._monitor
+        if self._recorder and monitor and paths != self.inventory.sources:  # which have another recording
             await self._recorder.close()
             self._recorder = None
-        before, monitor = self.nodes, self._monitor if self._started else None
         try:
             if monitor:
                 monitor.set_nodes({name: node.for_jobs() for name, node in loaded.nodes.items()})
@@ -188,10 +214,37 @@ class Fleet:
     # ---- continuous monitoring ----
 
     async def start(self, *, attach: bool = True) -> None:
-        """Start monitoring, without waiting for any node. With `attach`, use the background monitor if it is running."""
-        if self._temporary:
-            self._temporary = False  # already running; keep running after `watching` ends
-            return
+        """Monitor until `close`, without waiting for any node. With `attach`, use the background monitor if it is running."""
+        async with self._monitoring(attach):
+            self._started = self._monitor is not None  # unless `close` overtook this call
+
+    @asynccontextmanager
+    async def _monitoring(self, attach: bool) -> AsyncIterator[None]:
+        async def enter() -> None:
+            if self._monitor is None:
+                self._holders += 1
+                try:
+                    await self._start_monitoring(attach)
+                except BaseException:
+                    await self._stop_monitoring()
+                    self._last_monitor = None
+                    raise
+
+        async def leave() -> None:
+            if self._monitor and not self._watchers and not self._started:
+                await self._stop_monitoring()
+                self._last_monitor = None
+
+        self._watchers += 1
+        try:
+            await self._lifecycle.run(enter())
+            yield
+        finally:
+            self._watchers -= 1
+            if not self._watchers and not self._started:
+                await self._lifecycle.run(leave())
+
+    async def _start_monitoring(self, attach: bool) -> None:
         # Importing asyncssh takes half a second; a thread keeps the dashboard responsive.
         await background_import.load(f"{__package__}.ssh.pool")
         await background_import.load(f"{__package__}.monitor.monitor")
@@ -203,11 +256,11 @@ class Fleet:
 
             self.prometheus.require_nodes()
             source = PrometheusSource(self.prometheus)
-        self._started = True
         self._pool = self._pool or self._make_pool()
         shared = await self._attach(self._pool) if attach and not source and self.settings.monitor.attach else None
         nodes = {name: node.for_jobs() for name, node in self.nodes.items()}
-        self._monitor = monitor = Monitor(nodes, self.settings, self._pool, self.alerts.store, source or shared)
+        monitor = Monitor(nodes, self.settings, self._pool, self.alerts.store, source or shared)
+        self._monitor = self._last_monitor = monitor
         if self.attached:
             monitor.emit(MessageLogged(time.time(), None, "using the background monitor"))
         await monitor.start()
@@ -281,24 +334,35 @@ class Fleet:
             self._calls = None
         if self._jobs:
             await self._jobs.stop_dispatcher()
-        await self._stop_monitoring()
+        await self._lifecycle.run(self._disconnect())
         if self._jobs:
             self._jobs.close()
             self._jobs = None
 
-    async def _stop_monitoring(self, held: bool = False) -> None:
-        """With `held`, the last `holding` context closes the connections."""
-        while self._tasks:
-            (task := self._tasks.pop()).cancel()
-            await asyncio.wait([task])
-        if self._recorder:
-            await self._recorder.close()
+    async def _disconnect(self) -> None:
         if self._monitor:
-            await self._monitor.close()
+            await self._stop_monitoring()
+        await self._close_pool(force=True)
+
+    async def _stop_monitoring(self) -> None:
+        monitor, self._monitor = self._monitor, None
         self._started = self.attached = False
-        if self._pool and not held:
-            await self._pool.close()
-            self._pool = None
+        try:
+            while self._tasks:
+                (task := self._tasks.pop()).cancel()
+                await asyncio.wait([task])
+            if self._recorder:
+                await self._recorder.close()
+            if monitor:
+                await monitor.close()
+        finally:
+            self._holders -= 1
+            await self._close_pool()
+
+    async def _close_pool(self, *, force: bool = False) -> None:
+        if self._pool and (force or not self._holders):
+            pool, self._pool = self._pool, None
+            await pool.close()
 
     async def _start_recorder(self, monitor: Monitor) -> None:
         """Start recording. Monitoring continues if that fails or another process is recording."""
@@ -346,20 +410,8 @@ class Fleet:
     @asynccontextmanager
     async def monitoring(self) -> AsyncIterator[None]:
         """Monitor the nodes for the duration of the context, unless the fleet is already started."""
-        self._watchers += 1
-        try:
-            if self._watchers == 1 and not self._started:
-                try:
-                    await self.start()
-                finally:
-                    self._temporary = self._started
+        async with self._monitoring(attach=True):
             yield
-        finally:
-            self._watchers -= 1
-            if not self._watchers and self._temporary:
-                self._temporary = False
-                await self._stop_monitoring(held=bool(self._holders))
-                self._monitor = None
 
     watching = monitoring  # released name
 
@@ -371,14 +423,14 @@ class Fleet:
         await self.close()
 
     def status(self, name: str) -> Status:
-        """Return a node's current status without blocking; pending before `start`. Raises KeyError."""
-        return self._monitor.status(name) if self._monitor else self.build_status(name)
+        """Return a node's status without blocking: pending before `start`, and the last one after `close`. Raises KeyError."""
+        return self._last_monitor.status(name) if self._last_monitor else self.build_status(name)
 
     def select(self, text: str) -> list[str]:
         """Resolve a selection against current values, in inventory order. Raises SelectionError."""
         chosen = inventories.select(text, self.inventory)
         self._validate_selection(chosen)
-        return chosen.resolve(self.inventory, self.status)
+        return chosen.resolve(self.inventory, self.status if self._monitor else self.build_status)
 
     def _validate_selection(self, chosen: Selection) -> None:
         if self.prometheus:
@@ -389,32 +441,32 @@ class Fleet:
 
     def fold(self, names: Iterable[str]) -> str:
         """Fold names into a node set such as `web[01-20]`."""
-        return inventories.fold(names)
+        return inventories.fold(list_names(names))
 
     def history(self, name: str, metric: str) -> Sequence[float]:
         """Return recent values of `rtt`, `echoes` or a plotted metric, oldest first, with NaN for gaps.
 
         Includes values recorded before the start. `echoes` is like `rtt`, but infinite for a lost ping.
         """
-        if self._monitor is None:
+        if (monitor := self._last_monitor) is None:
             return ()
-        live = self._monitor.history(name, metric)
+        live = monitor.history(name, metric)
         past = self._recorder.recent if self._recorder and not self.attached else None  # it would overlap
-        missing = self._monitor.length - len(live)
+        missing = monitor.length - len(live)
         if missing > 0 and self.prometheus and (earlier := self.prometheus.charts.get((name, metric))):
             return [*earlier[-missing:], *live]
         if past is None or missing <= 0:
             return live
-        node, intervals = self._monitor.watch(name).node, self.settings.intervals
+        node, intervals = monitor.watch(name).node, self.settings.intervals
         echoes = metric in ("rtt", "echoes")
         every = node.ping_interval or intervals.ping if echoes else node.interval or intervals.fast
         return [*past.values(name, metric, every, missing), *live]
 
     def log(self) -> Sequence[Event]:
         """Return the last 1,000 events except status updates, oldest first, including those recorded before the start."""
-        if self._monitor is None:
+        if (monitor := self._last_monitor) is None:
             return ()
-        live = self._monitor.bus.log
+        live = monitor.bus.log
         past = self._recorder.recent if self._recorder else None
         missing = (live.maxlen or 0) - len(live)
         return (*past.events[-missing:], *live) if past and missing else tuple(live)
@@ -428,7 +480,7 @@ class Fleet:
     def refresh(self, names: Iterable[str]) -> None:
         """Request a full sample of these nodes, so that a repair shows within two seconds. Skips nodes that are not connected."""
         if self._monitor:
-            self._monitor.refresh(names)
+            self._monitor.refresh(list_names(names))
 
     def _with_refresh(self, ended: Callable[[_Result], None] | None) -> Callable[[_Result], None]:
         def refresh(result: _Result) -> None:
@@ -484,9 +536,9 @@ class Fleet:
         """Return the threshold and sample counts behind each reason of a node's verdict."""
         from .health import explain_verdict
 
-        if not self._monitor:
+        if not self._last_monitor:
             return ()
-        watch = self._monitor.watch(name)
+        watch = self._last_monitor.watch(name)
         return explain_verdict(watch.status().verdict, watch.state, watch.rules)
 
     grounds = explain_verdict  # released name
@@ -652,7 +704,7 @@ class Fleet:
         """
         from .logs.stream import LogStream
 
-        chosen = await self.choose(where, leave) if names is None else list(names)
+        chosen = [node.name for node in await self._resolve_nodes(names, where, leave)]
         async with self.hold_connections() as pool:
             stream = LogStream(query, chosen, lambda: self.nodes, pool, self.settings.posture.sudo, told)
             async with aclosing(stream.batches()) as batches:
@@ -1072,15 +1124,14 @@ class Fleet:
             yield self._pool
         finally:
             self._holders -= 1
-            if not self._holders and not self._started and self._pool is not None:
-                pool, self._pool = self._pool, None
-                await pool.close()
+            if not self._holders:
+                await self._lifecycle.run(self._close_pool())
 
     holding = hold_connections  # released name
 
     async def choose(self, where: str = "", leave: str = "") -> list[str]:
         """Return the selected names in inventory order, examining nodes first if the selection needs live values."""
-        if self._monitor and (where.strip() or leave.strip()):
+        if self._monitor and (where.strip() or leave.strip()) and self._has_values(where.strip(), leave.strip()):
             left = set(self.select(leave)) if leave.strip() else set()
             found = self.select(where) if where.strip() else list(self.nodes)
             names = [name for name in found if name not in left]
@@ -1088,9 +1139,19 @@ class Fleet:
             return names
         return list(await self._select_once(where, leave))
 
+    def _has_values(self, where: str, leave: str) -> bool:
+        """Whether the monitor can answer yet. Just after the start, `leave="cpu>50"` would exclude nothing."""
+        chosen, required = inventories.combine_selections(where, leave, self.inventory), inventories.RequiredData
+        for status in map(self.status, chosen.candidates(self.inventory) if chosen.needs else ()):
+            has_sample = required.SAMPLE not in chosen.needs or (status.sample and "cpu" in status.sample.metrics)
+            has_facts = required.FACTS not in chosen.needs or status.facts
+            if status.reach.pending or (status.reach.up and not (has_sample and has_facts)):
+                return False
+        return True
+
     async def _resolve_nodes(self, names: Iterable[str] | None, where: str, leave: str) -> list[Node]:
-        wanted = names if names is not None else await self.choose(where, leave)
-        return [self.nodes[name] for name in wanted]
+        wanted = await self.choose(where, leave) if names is None else names
+        return find_nodes(self.nodes, wanted)
 
     async def _select_once(self, where: str, leave: str) -> Sequence[str]:
         chosen = inventories.combine_selections(where, leave, self.inventory)
@@ -1145,21 +1206,25 @@ class Fleet:
         seen: Callable[[Examination], None] | None = None,
         also: Mapping[str, ExtraQuery] = NOTHING,
         last: Container[str] = (),
+        on_notice: Callable[[str, str], None] | None = None,
     ) -> dict[str, Examination | None]:
         """Examine the selected nodes concurrently. Nodes not reached within `max_runtime` map to None. Raises SelectionError.
 
         A selection by live values is resolved after examining all its candidates. `also` maps names to an extra query; nodes in `last` log
-        in after all others.
+        in after all others. `on_notice` gets the connection notices of this call in place of `note`.
         """
         from .monitor.oneshot import examine_nodes
 
         chosen = inventories.combine_selections(*((where, leave) if names is None else ("", "")), self.inventory)
-        nodes = [self.nodes[name] for name in (self.candidates(chosen) if names is None else names)]
+        nodes = find_nodes(self.nodes, self.candidates(chosen) if names is None else names)
         sample, facts = (
             sample or inventories.RequiredData.SAMPLE in chosen.needs,
             facts or inventories.RequiredData.FACTS in chosen.needs,
         )
-        make_pool, timeout = partial(self._make_pool, last=last), self.settings.intervals.ping_timeout
+        make_pool, timeout = (
+            partial(self._make_pool, last=last, on_notice=on_notice),
+            self.settings.intervals.ping_timeout,
+        )
         if self.prometheus:
             found = await self.prometheus.examine(self.nodes, max_runtime)
             results: dict[str, Examination | None] = {node.name: found[node.name] for node in nodes}
@@ -1175,10 +1240,12 @@ class Fleet:
         names = chosen.resolve(self.inventory, lambda name: self.build_status(name, results.get(name)))
         return {name: results[name] for name in names if name in results}
 
-    def _make_pool(self, until: float = math.inf, last: Container[str] = ()) -> Pool:
+    def _make_pool(
+        self, until: float = math.inf, last: Container[str] = (), on_notice: Callable[[str, str], None] | None = None
+    ) -> Pool:
         from .ssh import Pool
 
-        return Pool(self.settings.ssh, ask=self.ask, note=self.alarm, until=until, last=last)
+        return Pool(self.settings.ssh, ask=self.ask, note=on_notice or self.alarm, until=until, last=last)
 
     def alarm(self, node: str | None, text: str) -> None:
         """Log an alarm, or pass it to `note` if the fleet is not started. `node` is None for the controller."""
@@ -1186,6 +1253,10 @@ class Fleet:
             self._monitor.emit(MessageLogged(time.time(), node, text, alarm=True))
         elif self.note:
             self.note(node or "", text)
+
+
+def _list_paths(sources: str | Path | Sequence[str | Path]) -> tuple[Path, ...]:
+    return tuple(map(Path, [sources] if isinstance(sources, str | os.PathLike) else sources))
 
 
 # Released names.

@@ -16,6 +16,7 @@ from typing import Any
 
 import asyncssh
 
+from ._cancellation import time_limit
 from .errors import ConnectError, SshError, UsageError
 from .model import Node, clean
 from .ssh import Pool
@@ -159,7 +160,7 @@ class Forwards:
 
     async def _serve(self, forward: PortForward, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
-            async with self._hold() as pool, asyncio.timeout(CONNECT_TIMEOUT):
+            async with self._hold() as pool, time_limit(CONNECT_TIMEOUT):
                 connection = await self._connect(pool, forward)
                 from_node, to_node = await connection.ssh.open_connection(forward.host, forward.port)
         except (SshError, asyncssh.Error, OSError) as error:

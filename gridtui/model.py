@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import IntEnum, StrEnum
 from types import MappingProxyType
 from typing import Any
+
+from .errors import UnknownNodeError
 
 NOTHING: Mapping[str, Any] = MappingProxyType({})
 
@@ -129,6 +131,21 @@ class Node:
     def is_login_encrypted(self) -> bool:
         """Whether `ssh` arguments would reveal an encrypted value to other users of the controller."""
         return not self.encrypted.isdisjoint(("address", "port", "user", "identity", "ssh_options"))
+
+
+def list_names(names: Iterable[str]) -> list[str]:
+    """Return each name once. A string is one name, not a name per character."""
+    return [names] if isinstance(names, str) else list(dict.fromkeys(names))
+
+
+def find_nodes(nodes: Mapping[str, Node], names: Iterable[str]) -> list[Node]:
+    """Return the node of each name once. Raises UnknownNodeError."""
+    wanted = list_names(names)
+    if unknown := [name for name in wanted if name not in nodes]:
+        raise UnknownNodeError(
+            f"unknown node `{clean(str(unknown[0]))}`", hint="`gridtui inventory list` shows the names"
+        )
+    return [nodes[name] for name in wanted]
 
 
 def login_key(node: Node) -> tuple[object, ...]:

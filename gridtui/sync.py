@@ -165,6 +165,17 @@ def _plain(method: Callable[Concatenate[T, P], R]) -> Callable[Concatenate[_Prox
     return call
 
 
+def _change(method: Callable[Concatenate[Jobs, P], R]) -> Callable[Concatenate[_Proxy, P], R]:
+    @functools.wraps(method)
+    def call(self: _Proxy, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        def change() -> R:
+            return method(self._target(), *args, **kwargs)
+
+        return change() if self._thread.is_current else self._thread.run(lambda: self._target().when_unlocked(change))
+
+    return call
+
+
 def _iterator(
     method: Callable[Concatenate[T, P], AsyncIterator[R]],
 ) -> Callable[Concatenate[_Proxy, P], Generator[R, None, None]]:
@@ -219,13 +230,13 @@ class SyncJobs(_Proxy):
     engine_names = _plain(Jobs.engine_names)
     has_active_jobs = _plain(Jobs.has_active_jobs)
     leftovers = _plain(Jobs.leftovers)
-    cancel = _plain(Jobs.cancel)
-    retry = _plain(Jobs.retry)
-    hold = _plain(Jobs.hold)
-    release = _plain(Jobs.release)
-    prioritise = _plain(Jobs.prioritise)
-    drain = _plain(Jobs.drain)
-    undrain = _plain(Jobs.undrain)
+    cancel = _change(Jobs.cancel)
+    retry = _change(Jobs.retry)
+    hold = _change(Jobs.hold)
+    release = _change(Jobs.release)
+    prioritise = _change(Jobs.prioritise)
+    drain = _change(Jobs.drain)
+    undrain = _change(Jobs.undrain)
     submit = _blocking(Jobs.submit)
     submit_all = _blocking(Jobs.submit_all)
     wait = _blocking(Jobs.wait)
@@ -268,7 +279,7 @@ class SyncFleet(_Proxy):
     @classmethod
     def open(
         cls,
-        sources: Sequence[str | Path] = (),
+        sources: str | Path | Sequence[str | Path] = (),
         settings: Settings | None = None,
         ask: SecretPrompt | None = None,
         *,

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import random
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from .._cancellation import time_limit
 from ..errors import ShellError, SshError
 from ..model import Node, clean
 from .entries import LogHead
@@ -43,7 +43,7 @@ async def store_heads(pool: Pool, node: Node, heads: Sequence[LogHead]) -> None:
     from ..ssh import portable
 
     with contextlib.suppress(SshError, TimeoutError):
-        async with asyncio.timeout(STORE_TIMEOUT):
+        async with time_limit(STORE_TIMEOUT):
             connection, lines = await pool.connect(node), b"".join(head.encode() for head in heads)
             await connection.run(f"exec {portable(_STORE)}", input=lines, limit=1024)
 

@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import Callable, Sequence
 from typing import Literal
 
+from .._cancellation import time_limit
 from ..errors import ShellError, SshError
 from ..model import clean, size
 from ..ssh import Channel, Connection, portable, preamble
@@ -208,7 +209,7 @@ class Execution:
                 raise
             if self._runner:
                 self._runner.uncancel()
-            return self._build_result(left=True)  # the request may already have been sent
+            return self._build_result(left=not (self._remote and await self._reap()))  # it may already have been sent
         except SshError as error:
             self._closed = True
             return self._unreachable(error)
@@ -222,21 +223,29 @@ class Execution:
 
     async def _terminate(self, channel: Channel) -> bool:
         """Terminate the command. Return whether its exit was confirmed."""
-        forceful = self._interruption is not None and self._interruption[0] is not ExecStatus.CANCELLED
         channel.kill("TERM")
         channel.write_eof()
         if await self._wait_for_exit(self._grace):
             return True
-        if forceful and not self._abandoned:
+        if self._is_forceful and not self._abandoned:
             channel.kill("KILL")
             if await self._wait_for_exit(self._grace):
                 return True
         channel.close()
         if not self._remote:
             return await self._wait_for_exit(GRACE)  # the local transport kills the whole process group
+        return await self._reap()
+
+    @property
+    def _is_forceful(self) -> bool:
+        return self._interruption is not None and self._interruption[0] is not ExecStatus.CANCELLED
+
+    async def _reap(self) -> bool:
+        """Terminate the command after its channel was closed. Return whether it is confirmed gone."""
         if self._abandoned or not self._connection.is_open:
             return False
-        reaping = asyncio.create_task(_reap_orphans(self._connection, *(("TERM", "KILL") if forceful else ("TERM",))))
+        signals = ("TERM", "KILL") if self._is_forceful else ("TERM",)
+        reaping = asyncio.create_task(_reap_orphans(self._connection, *signals))
         try:
             while not reaping.done() and not self._abandoned:
                 self._wake = self._loop.create_future()
@@ -248,7 +257,7 @@ class Execution:
     async def _wait_for_exit(self, seconds: float) -> bool:
         """Return whether the command exits within `seconds`. `abandon` ends the wait early."""
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
+            async with time_limit(seconds):
                 while not (self._closed or self._abandoned):
                     await self._wait_for_event()
         return self._closed and self._lost is None

@@ -13,14 +13,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol
+from functools import partial
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
-from ..errors import LockedError, UsageError
+from ..errors import LockedError, StateError, UsageError
 from ..fanout import Stop
+from ..model import list_names
 from ..settings import state_folder
+from ..store import database
 from .model import (
     ENDED,
     After,
@@ -60,6 +63,11 @@ POLL_INTERVAL = 0.2
 """Seconds between checks of a queue that another process dispatches."""
 STOP_TIMEOUT = 5.0
 """Seconds to wait for the dispatcher to stop."""
+_LOCK_WAIT_ON_LOOP = 0.4
+"""Seconds for which a synchronous change may block an event loop. Other processes normally lock the queue for milliseconds."""
+_LOCK_RETRY = 0.01
+
+R = TypeVar("R")
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +91,7 @@ class Jobs:
 
     Methods raise StateError if the queue is unusable, and UsageError for an unknown job or a change in read-only mode. `cancel`, `retry`,
     `hold`, `release` and `prioritise` take an id without an index as the whole submission, and return the ids that changed.
+    On an event loop, they and `drain` wait only briefly for a locked queue; `when_unlocked` waits longer.
     """
 
     def __init__(self, fleet: JobsFleet) -> None:
@@ -237,17 +246,41 @@ class Jobs:
         from .staging import snapshots
 
         async with snapshots.attach_snapshots(valid) as ready:
-            return self._queue.submit_all(ready)
+            return await self.when_unlocked(lambda: self._queue.submit_all(ready))
+
+    async def when_unlocked(self, change: Callable[[], R]) -> R:
+        """Make one change, such as `lambda: jobs.cancel(ids)`. If the queue is locked, wait up to 10 s without blocking the event loop."""
+        until = time.monotonic() + database.BUSY_TIMEOUT
+        while True:
+            try:
+                with self._queue.nonblocking(0):
+                    return change()
+            except StateError as error:
+                if not database.is_locked(error) or time.monotonic() > until:
+                    raise
+            await asyncio.sleep(_LOCK_RETRY)
+
+    @contextlib.contextmanager
+    def _changing(self) -> Iterator[Queue]:
+        self._fleet.require_writable()
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            seconds = database.BUSY_TIMEOUT
+        else:
+            seconds = _LOCK_WAIT_ON_LOOP
+        with self._queue.nonblocking(seconds):
+            yield self._queue
 
     def cancel(self, ids: Sequence[JobId]) -> Sequence[JobId]:
         """Cancel waiting jobs and terminate running ones."""
-        self._fleet.require_writable()
-        return self._queue.cancel(ids)
+        with self._changing() as queue:
+            return queue.cancel(ids)
 
     def retry(self, ids: Sequence[JobId]) -> Sequence[JobId]:
         """Queue failed, lost or cancelled jobs again."""
-        self._fleet.require_writable()
-        return self._queue.retry(ids)
+        with self._changing() as queue:
+            return queue.retry(ids)
 
     def hold(self, ids: Sequence[JobId]) -> Sequence[JobId]:
         """Hold queued jobs and freeze running ones. Raises UsageError if one is in an engine that cannot hold jobs."""
@@ -260,27 +293,28 @@ class Jobs:
                     f"cannot hold job {id}: the engine {engine} does not support it",
                     hint=f"`gridtui job cancel {id}` now, and `gridtui job retry {id}` later",
                 )
-        return self._queue.hold(ids)
+        with self._changing() as queue:
+            return queue.hold(ids)
 
     def release(self, ids: Sequence[JobId]) -> Sequence[JobId]:
         """Release held jobs, including those that their engine holds."""
-        self._fleet.require_writable()
-        return self._queue.release(ids)
+        with self._changing() as queue:
+            return queue.release(ids)
 
     def prioritise(self, ids: Sequence[JobId], priority: int) -> Sequence[JobId]:
         """Set the priority, which orders the jobs of one user. Skips submissions that wait entirely in a scheduler."""
-        self._fleet.require_writable()
-        return self._queue.prioritise(ids, priority)
+        with self._changing() as queue:
+            return queue.prioritise(ids, priority)
 
     def drain(self, node: str, why: str = "") -> None:
         """Stop placing jobs on a node. Running jobs continue. The dispatcher forwards this and `undrain` to the node's engine."""
-        self._fleet.require_writable()
-        self._queue.drain(node, why)
+        with self._changing() as queue:
+            queue.drain(node, why)
 
     def undrain(self, node: str) -> None:
         """Resume placing jobs on a node, and end its quarantine."""
-        self._fleet.require_writable()
-        self._queue.undrain(node)
+        with self._changing() as queue:
+            queue.undrain(node)
 
     # ---- dispatching ----
 
@@ -336,11 +370,11 @@ class Jobs:
         Waits at most `jobs.drain` seconds; jobs that are lost after that are queued again. Nodes that were already drained stay drained.
         Dispatches unless another process does.
         """
+        self._fleet.require_writable()
+        names = list_names(names)
         before = {name for name, one in self._queue.node_restrictions().items() if one.drained}
         ours = [name for name in names if name not in before]
         until = time.monotonic() + self._fleet.settings.jobs.drain
-        for name in ours:
-            self.drain(name, "reboot pending")
 
         async def forward(drained: bool) -> None:
             for name, reason in (await self.forward_drain(ours, drained, "reboot pending")).items():
@@ -348,6 +382,8 @@ class Jobs:
 
         reported = 0
         try:
+            for name in ours:
+                await self.when_unlocked(partial(self.drain, name, "reboot pending"))
             await forward(True)
             while left := self._count_placed(names):
                 if stop.count or time.monotonic() > until:
@@ -363,7 +399,7 @@ class Jobs:
             yield
         finally:
             for name in ours:
-                self._queue.undrain(name, forgive=False)
+                await self.when_unlocked(partial(self._queue.undrain, name, forgive=False))
             await forward(False)
 
     def _count_placed(self, names: Sequence[str]) -> int:
@@ -425,7 +461,7 @@ class Jobs:
         from .cluster.drains import forward_drain
 
         async with self._open_engines() as engines:
-            return await forward_drain(self._fleet, self._queue, engines, names, drained, why)
+            return await forward_drain(self._fleet, self._queue, engines, list_names(names), drained, why)
 
     async def logs(
         self, id: JobId, attempt: int | None = None, follow: bool = False, silent: Callable[[str], None] | None = None

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -10,6 +9,7 @@ from functools import cache, partial
 from shlex import quote
 from typing import TYPE_CHECKING
 
+from .._cancellation import time_limit
 from ..errors import EngineError, SshError, UsageError
 from ..model import clean
 from .model import FUNCTION_OUTPUTS, AttemptKey, JobId, Order, Spec, Verification, with_absolute_paths
@@ -60,7 +60,7 @@ async def validate_submissions(
         async with open_engines() as engines:
             loaded = engines.get(engine)
             try:
-                async with asyncio.timeout(ENGINE_TIMEOUT):
+                async with time_limit(ENGINE_TIMEOUT):
                     for one in distinct.values():
                         if rejection := await loaded.validate(_build_order(one, engine, fleet)):
                             raise rejection

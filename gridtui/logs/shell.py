@@ -11,6 +11,7 @@ from datetime import UTC, tzinfo
 from importlib.resources import files
 from typing import TYPE_CHECKING, Literal
 
+from .._cancellation import time_limit
 from ..errors import ConnectionLost, ProbeError, SshError
 from ..model import clean
 from ..ssh import quote
@@ -117,7 +118,7 @@ class LogShell:
             self._changed.clear()
             self._channel.resume()
             try:
-                async with asyncio.timeout(None if follow else TIMEOUT):
+                async with time_limit(None if follow else TIMEOUT):
                     await self._changed.wait()
             except TimeoutError:
                 raise ConnectionLost(f"no reply within {TIMEOUT:g} s") from None

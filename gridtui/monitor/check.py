@@ -160,6 +160,8 @@ class CheckedFleet(Protocol):
     @property
     def alerts(self) -> FleetAlerts: ...
     @property
+    def monitor(self) -> object: ...
+    @property
     def examine(self) -> Callable[..., Awaitable[dict[str, Examination | None]]]: ...
     def candidates(self, chosen: Selection) -> list[str]: ...
 
@@ -197,19 +199,23 @@ async def run_check(
         also, last = posture.build_queries() if posture else {}, stored.list_hung()
         # Hold back connection notices: cron must not mail those that are old or already in the report.
         notes: list[tuple[str, str]] = []
-        on_note, fleet.note = fleet.note, lambda node, text: notes.append((node, text))
         try:
             exams = await fleet.examine(
-                where, leave, counters=stored.counters, max_runtime=max_runtime, seen=on_result, also=also, last=last
+                where,
+                leave,
+                counters=stored.counters,
+                max_runtime=max_runtime,
+                seen=on_result,
+                also=also,
+                last=last,
+                on_notice=None if fleet.monitor else lambda node, text: notes.append((node, text)),
             )
         except PrometheusError as error:
             return _report_outage(started, error, names, stored)
-        finally:
-            fleet.note = on_note
         reported = {exam.reach.error for exam in exams.values() if exam}
         for node, text in notes:
-            if on_note and text not in reported and stored.is_new(text):
-                on_note(node, text)
+            if fleet.note and text not in reported and stored.is_new(text):
+                fleet.note(node, text)
         if posture:
             replies = {name: exam.also for name, exam in exams.items() if exam}
             try:

@@ -17,7 +17,7 @@ from pathlib import Path
 from .. import store
 from ..errors import LockedError, NewerFormatError, StateError, UsageError
 from ..health import mutes as rules
-from ..model import NOTHING, Mute, MuteKind, Node, Status, Verdict
+from ..model import NOTHING, Mute, MuteKind, Node, Status, Verdict, find_nodes, list_names
 from ..settings import state_folder
 
 NAME = "alerts"
@@ -65,7 +65,7 @@ class FleetAlerts:
         Raises UsageError (read-only mode, invalid duration), or StateError if the change applies only to this process.
         """
         self._allow_changes()
-        nodes = [self._nodes[name] for name in names]
+        nodes = find_nodes(self._nodes, names)
         if kind is MuteKind.ACKNOWLEDGED:
             verdicts = verdicts or {node.name: self._status(node.name).verdict for node in nodes}
             mutes = self.store.build_acknowledgements(nodes, verdicts, comment)
@@ -82,7 +82,7 @@ class FleetAlerts:
         """Remove and return the nodes' mutes of the given kinds, or of all kinds. Raises like `mute`."""
         self._allow_changes()
         try:
-            return await asyncio.to_thread(self.store.remove, tuple(names), kinds or tuple(MuteKind))
+            return await asyncio.to_thread(self.store.remove, list_names(names), kinds or tuple(MuteKind))
         finally:
             self._on_change()
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from .. import health, ping, probes
+from .._cancellation import time_limit
 from ..errors import NameServerError, PingError, ProbeError, ShellError, SshError
 from ..model import Facts, Layer, Node, PingMethod, Reach, RoundTrips, Sample
 from .channel import NO_SHELL, SHELL_HINT, find_hung_probes
@@ -272,7 +273,7 @@ class _SampleReceiver:
         self._answer = asyncio.get_running_loop().create_future()
         self._requested_at = time.time()
         self.channel.write(self.decoder.tick(tier))
-        async with asyncio.timeout(timeout):
+        async with time_limit(timeout):
             return await self._answer
 
     def received(self, data: bytes) -> None:

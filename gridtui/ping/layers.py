@@ -10,6 +10,7 @@ import socket
 from collections.abc import Callable
 
 from .. import lookup
+from .._cancellation import time_limit
 from ..errors import BannerError, ConnectError, NameServerError, ResolveError, SshError
 from ..model import Layer, PingMethod, clean
 from .handshake import set_half_open
@@ -37,7 +38,7 @@ async def resolve_address(host: str, timeout: float = _LOOKUP_TIMEOUT) -> tuple[
     if not bare or len(bare) > 255 or "\0" in bare:
         raise ResolveError(f"invalid host name {shown!r}")
     try:
-        async with asyncio.timeout(timeout):
+        async with time_limit(timeout):
             found = await lookup.resolve_host(bare, 0)
     except TimeoutError:
         raise NameServerError(f"{shown}: no name server answered within {timeout:g} s") from None
@@ -82,7 +83,7 @@ async def read_banner(host: str, port: int, timeout: float) -> str:
     where = f"{clean(host, 80)} port {port}"
     sock = await _connect(host, port, timeout)
     try:
-        async with asyncio.timeout_at(deadline):
+        async with time_limit(deadline - asyncio.get_running_loop().time()):
             return await _receive_banner(sock, where)
     except TimeoutError:
         raise BannerError(
@@ -200,7 +201,7 @@ async def _connect(host: str, port: int, timeout: float, quietly: bool = False) 
     if quietly:
         set_half_open(sock)
     try:
-        async with asyncio.timeout(timeout):
+        async with time_limit(timeout):
             await loop.sock_connect(sock, (destination.host, port, *destination.sockaddr[2:]))
     except BaseException as error:
         sock.close()

@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from .. import store
+from .._cancellation import time_limit
 from ..errors import SshError, StateError
 from ..inventory import ansible_cfg
 from ..model import Node
@@ -108,7 +109,7 @@ class Drift:
             if done.exit_status or done.truncated:
                 return {}
             lines: dict[Playbook, list[object]] = {}
-            async with asyncio.timeout(_LOOKUP_TIMEOUT):
+            async with time_limit(_LOOKUP_TIMEOUT):
                 for role, kind, value in re.findall(r"^(\w+) (\w+) (.+)", os.fsdecode(done.stdout), re.M):
                     if role in roles:
                         lines.setdefault(roles[role], [self._inputs]).append(

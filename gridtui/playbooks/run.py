@@ -114,7 +114,7 @@ class PlaybookRun:
         elif self._cuts and not sizes and not self._plan.check:
             sizes = batches.default(len(self._nodes))
         batches.split((), sizes)  # validate before prompting
-        if self._plan.become_password:
+        if self._plan.become_password and not self._stop.count:
             await self._get_password()
         with (
             self._locked(),

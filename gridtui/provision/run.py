@@ -94,6 +94,8 @@ class ProvisionRun:
         with contextlib.nullcontext() if self._plan.dry_run else lock("provision"):
             try:
                 await asyncio.to_thread(self._find_keys)
+                for node_run in self._unfinished() if self._stop.count else ():
+                    node_run.cancel()
                 await verify_host_keys(
                     self._unfinished(),
                     self._settings.ssh,

@@ -5,9 +5,11 @@ File names use surrogates for non-UTF-8 bytes (PEP 383, as in `sys.argv`). Text 
 
 from __future__ import annotations
 
+import os
 import posixpath
 from dataclasses import dataclass, field
 from enum import StrEnum
+from typing import cast
 
 from ..errors import LayerName, UsageError
 
@@ -108,6 +110,8 @@ class TransferPlan:
     options: TransferOptions = field(default_factory=TransferOptions)
 
     def __post_init__(self) -> None:
+        if isinstance(sources := cast(object, self.sources), str | os.PathLike):  # its first character may be /
+            object.__setattr__(self, "sources", (os.fspath(sources),))
         if not self.sources or not all(self.sources) or not self.destination:
             raise UsageError("source and destination must not be empty")
         if any("\0" in text for text in (*self.sources, self.destination)):

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 
+from .._cancellation import time_limit
 from ..errors import LayerName, ShellError
 from ..ssh import children
 from ..ssh.masters import MasterConnection
@@ -98,7 +99,7 @@ class Rsync:
                 )
             self._report(TransferProgress(self._node, TransferStage.LOCKED))
             try:
-                async with asyncio.timeout(LOCK_RETRY):
+                async with time_limit(LOCK_RETRY):
                     await self._wake.wait()
             except TimeoutError:
                 continue
@@ -184,7 +185,7 @@ class Rsync:
         process = self._link.process
         if process is not None and process.returncode is None:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_MASTER_TIMEOUT):
+                async with time_limit(_MASTER_TIMEOUT):
                     await process.wait()
 
     def _build_result(

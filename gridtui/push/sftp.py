@@ -19,6 +19,7 @@ from typing import Any
 
 import asyncssh
 
+from .._cancellation import time_limit
 from ..errors import SshError
 from ..model import Node, clean
 from ..ssh import Pool, portable, preamble
@@ -120,7 +121,7 @@ class _SftpCommandProxy:
         """Return the command's streams, positioned after the marker."""
         command = preamble.add_marker(f"exec {portable(_SERVER)}")
         writer, reader, errors = await self._ssh.open_session(command, encoding=None)
-        async with asyncio.timeout(_PREAMBLE_TIMEOUT):
+        async with time_limit(_PREAMBLE_TIMEOUT):
             await reader.readuntil(f"{preamble.MARK}\n".encode())
         return writer, reader, errors
 

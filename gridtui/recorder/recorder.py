@@ -16,6 +16,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
+from .._cancellation import time_limit
 from ..errors import GridtuiError, LockedError, StateError
 from ..events import Event, FactsReceived, MessageLogged, StatusUpdated
 from ..health import CONTROLLER
@@ -150,7 +151,7 @@ class Recorder:
         self._task = None
         self._chunk_pause = 0.0
         with contextlib.suppress(TimeoutError, GridtuiError):
-            async with asyncio.timeout(CLOSE_TIMEOUT):
+            async with time_limit(CLOSE_TIMEOUT):
                 writer = await self._in_thread(self._open)
                 if self._slot() > self._last_slot:
                     await self._collect_slot(self._slot())

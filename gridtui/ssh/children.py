@@ -79,7 +79,6 @@ def signal_later(process: ChildProcess, seconds: float, number: signal.Signals =
 async def terminate(process: ChildProcess, grace: float = GRACE) -> None:
     """Terminate the process group, kill any survivors, and wait for the leader."""
     signal_group(process)
-    # Not asyncio.timeout: in a cancelled task, Python 3.11.2 raises CancelledError when it expires.
     await asyncio.wait([process.exited], timeout=grace)
     signal_group(process, signal.SIGKILL)
     await process.wait()

@@ -21,6 +21,7 @@ import asyncssh
 from asyncssh.packet import Boolean, SSHPacket, String
 from asyncssh.sk import sk_available
 
+from .._cancellation import time_limit
 from ..model import clean
 
 _EXTENSION = 27
@@ -292,7 +293,7 @@ class Keyring:
             return {}
         agent = self._agents.setdefault(path, SharedAgent(path))
         try:
-            async with asyncio.timeout(AGENT_TIMEOUT):
+            async with time_limit(AGENT_TIMEOUT):
                 pairs = await agent.get_keys()
                 offer.limited = await agent.limited(frozenset(pair.public_data for pair in pairs))
         except (OSError, ValueError, asyncssh.Error) as error:

@@ -9,6 +9,7 @@ import signal as signals
 from collections.abc import Callable
 from typing import cast
 
+from .._cancellation import time_limit
 from ..errors import ConnectionLost, Evidence, ShellError, SshError
 from ..model import clean
 from .connection import BaseChannel, Completed, OutputCollector, Receiver
@@ -38,7 +39,7 @@ class LocalConnection:
     ) -> Completed:
         collector = OutputCollector(limit)
         try:
-            async with asyncio.timeout(timeout):
+            async with time_limit(timeout):
                 channel = await self.open(command, collector)
                 collector.stop = channel.close
                 channel.write(input)

@@ -17,6 +17,7 @@ from asyncssh.kex import get_kex_algs
 from asyncssh.mac import get_mac_algs
 from asyncssh.public_key import get_signature_alg
 
+from .._cancellation import time_limit
 from ..errors import LoginError, ResolveError, SshError
 from ..model import clean
 from . import failures, refusals
@@ -231,7 +232,7 @@ async def _connect(
 ) -> asyncssh.SSHClientConnection:
     """Connect with a timeout per stage, unlike asyncssh. Waiting for a slot does not count. Raises TimeoutError."""
     loop = asyncio.get_running_loop()
-    async with AsyncExitStack() as held, asyncio.timeout(None) as limit:
+    async with AsyncExitStack() as held, time_limit(None) as limit:
         attempt = await held.enter_async_context(gate.connect_slot(last))
         timer: asyncio.TimerHandle
         extended = False

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Self
 
 from .. import ssh_config
+from .._cancellation import time_limit
 from ..errors import (
     BannerError,
     ConnectError,
@@ -92,7 +93,7 @@ class MasterConnection:
         except OSError:
             return None
         try:
-            async with asyncio.timeout(_CHECK_TIMEOUT):
+            async with time_limit(_CHECK_TIMEOUT):
                 stdout, stderr = await asyncio.gather(_read_head(process.stdout), _read_head(process.stderr))
                 status = await process.wait()
         except TimeoutError:
@@ -190,7 +191,7 @@ class ControlMasters:
         reader.add_done_callback(self._readers.discard)
         assert process.stdout
         try:
-            async with asyncio.timeout(self._settings.connect_timeout + self._settings.login_timeout):
+            async with time_limit(self._settings.connect_timeout + self._settings.login_timeout):
                 ready = await process.stdout.readline()
                 if ready:
                     return link

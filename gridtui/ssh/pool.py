@@ -17,6 +17,7 @@ from functools import partial
 from typing import Self
 
 from .. import descriptors
+from .._cancellation import time_limit
 from ..errors import BannerError, ConnectError, HostKeyChanged, LoginError, ResolveError, SshError
 from ..model import Node, login_key
 from ..settings import SshSettings
@@ -149,28 +150,25 @@ class Pool:
 
     async def _connect(self, node: Node, chain: tuple[Node, ...]) -> RemoteConnection | LocalConnection:
         """`chain`: the nodes whose login waits for this jump host."""
-        if self._closed:
-            raise ConnectError(f"{node.name}: {_CLOSED}")
-        entry = self._entry(node)
-        if entry.connection and entry.connection.is_open:
-            return entry.connection
-        self.logins.check(login_key(node))
-        if entry.attempt is None:
-            entry.attempt = asyncio.create_task(self._attempt(entry, chain), name=f"login {node.name}")
-            entry.attempt.add_done_callback(lambda task: _forget_attempt(entry, task))
-        attempt = entry.attempt
-        entry.waiting += 1
-        try:
-            return await asyncio.shield(attempt)
-        except asyncio.CancelledError:
-            if entry.waiting == 1 and not attempt.done():
-                attempt.cancel()  # this was the last waiter
+        while not self._closed:
+            entry = self._entry(node)
+            if entry.connection and entry.connection.is_open:
+                return entry.connection
+            self.logins.check(login_key(node))
+            if entry.attempt is None:
+                entry.attempt = asyncio.create_task(self._attempt(entry, chain), name=f"login {node.name}")
+                entry.attempt.add_done_callback(partial(_forget_attempt, entry))
+            attempt = entry.attempt
+            entry.waiting += 1
+            try:
                 await asyncio.wait([attempt])
-            elif attempt.cancelled() and self._closed:
-                raise ConnectError(f"{node.name}: {_CLOSED}") from None
-            raise
-        finally:
-            entry.waiting -= 1
+            finally:
+                entry.waiting -= 1
+                if not entry.waiting and attempt.cancel():  # the last waiter was cancelled
+                    await asyncio.wait([attempt])
+            if not attempt.cancelled():  # else an earlier caller had given it up
+                return attempt.result()
+        raise ConnectError(f"{node.name}: {_CLOSED}")
 
     def _entry(self, node: Node) -> _PoolEntry:
         entry = self._entries.get(login_key(node))
@@ -266,7 +264,7 @@ class Pool:
         """Update the back-off from the connection's lifetime: one that drops at once is a failure."""
         begun = time.monotonic()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(STABLE_AFTER):
+            async with time_limit(STABLE_AFTER):
                 await connection.closed()
         if connection.is_open:
             entry.backoff.succeeded()

@@ -15,6 +15,7 @@ from typing import Any
 
 import asyncssh
 
+from .._cancellation import time_limit
 from ..errors import ConnectionLost, Evidence, ShellError, SshError
 from ..model import clean
 from . import failures, preamble, refusals
@@ -102,7 +103,7 @@ class RemoteConnection:
     ) -> Completed:
         collector = OutputCollector(limit)
         try:
-            async with asyncio.timeout(timeout):
+            async with time_limit(timeout):
                 channel = await self.open(command, collector)
                 collector.stop = channel.abort
                 channel.write(input)
@@ -371,6 +372,8 @@ class RemoteChannel(BaseChannel, asyncssh.SSHClientSession[bytes]):
     def connection_made(self, chan: asyncssh.SSHClientChannel[bytes]) -> None:
         self._channel = chan
         disable_packet_log(chan)
+        if self._receiver is None:
+            chan.close()  # the caller was cancelled, so the command must not be sent
 
     def data_received(self, data: bytes, datatype: Any) -> None:
         is_error = datatype == asyncssh.EXTENDED_DATA_STDERR

@@ -13,6 +13,8 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 
+from .._cancellation import time_limit
+
 INITIAL_LOGIN_SECONDS = 0.1
 """Initial estimate of a login's duration in seconds."""
 SLOW_FACTOR = 3.0
@@ -202,7 +204,7 @@ class Backoff:
     async def wait(self) -> None:
         while left := self.remaining:
             try:
-                async with asyncio.timeout(left):
+                async with time_limit(left):
                     await self._woken.wait()
                 return
             except TimeoutError:

@@ -17,6 +17,7 @@ from typing import Any
 import asyncssh
 
 from .. import lookup
+from .._cancellation import time_limit
 from ..model import clean
 from .route import Route
 
@@ -155,7 +156,7 @@ async def _wait_readable(sock: socket.socket, banner_wait: float) -> bool:
     readable = asyncio.Event()
     loop.add_reader(sock, readable.set)
     try:
-        async with asyncio.timeout(banner_wait):
+        async with time_limit(banner_wait):
             await readable.wait()
         return True
     except TimeoutError:

@@ -27,10 +27,11 @@ BUSY_TIMEOUT = 10.0
 _WAL_LIMIT = 8 << 20
 """Bytes that the write-ahead log may occupy after a checkpoint."""
 
+_LOCKED = (5, 6, 15)
 # Primary result code (sqlite.org/rescode.html) -> message and hint.
 _MESSAGES = {
     3: ("cannot be used: permission denied", "check its owner (ls -l)"),
-    **dict.fromkeys((5, 6, 15), ("is locked by another process", "wait for it to end; `fuser` shows the process")),
+    **dict.fromkeys(_LOCKED, ("is locked by another process", "wait for it to end; `fuser` shows the process")),
     7: ("cannot be used: out of memory", ""),
     8: ("cannot be written: it is read-only", "check the owner of the file and its directory (ls -ld)"),
     10: ("cannot be read or written", "the disk reports errors, or is full"),
@@ -50,6 +51,7 @@ class Database:
         self._connection = connection
         self._foreign = foreign
         self._inside = False
+        self._timeout = BUSY_TIMEOUT
 
     @classmethod
     def open(
@@ -217,14 +219,17 @@ class Database:
 
     @contextlib.contextmanager
     def busy_timeout(self, seconds: float) -> Iterator[None]:
-        """Temporarily limit the wait for another writer. Raises StateError."""
+        """Temporarily shorten the wait for another writer. Raises StateError."""
         with _translate_errors(self.path):
-            self._connection.execute(f"PRAGMA busy_timeout = {1000 * seconds:.0f}")
+            before = self._timeout
+            self._timeout = min(before, seconds)
+            self._connection.execute(f"PRAGMA busy_timeout = {1000 * self._timeout:.0f}")
             try:
                 yield
             finally:
+                self._timeout = before
                 with contextlib.suppress(_sqlite_error()):
-                    self._connection.execute(f"PRAGMA busy_timeout = {1000 * BUSY_TIMEOUT:.0f}")
+                    self._connection.execute(f"PRAGMA busy_timeout = {1000 * before:.0f}")
 
     def rows(self, sql: str, parameters: Sequence[Any] = ()) -> list[tuple[Any, ...]]:
         """Return all rows of a query. Raises StateError."""
@@ -257,6 +262,11 @@ def set_aside(path: Path) -> Path:
 def is_damaged(error: StateError) -> bool:
     """Whether a damaged file caused the error."""
     return error.__cause__ is not None and _indicates_damage(error.__cause__)
+
+
+def is_locked(error: StateError) -> bool:
+    """Whether another process's lock caused the error."""
+    return error.__cause__ is not None and _get_code(error.__cause__) in _LOCKED
 
 
 def _indicates_damage(error: BaseException) -> bool:

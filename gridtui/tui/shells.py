@@ -12,6 +12,7 @@ from functools import partial
 
 from textual.notifications import SeverityLevel
 
+from .._cancellation import time_limit
 from ..errors import GridtuiError, UsageError
 from ..model import Layer, Node
 from .feed import StatusFeed
@@ -309,7 +310,7 @@ class Shells:
         for leave in self._unwatch:
             leave()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(EXIT_TIMEOUT):
+            async with time_limit(EXIT_TIMEOUT):
                 await self._has_terminal.wait()
         for shell in self.opened:
             if shell.stopped and shell.program is not None:

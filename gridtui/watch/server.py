@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from .. import store, watch_socket
+from .._cancellation import time_limit
 from ..errors import GridtuiError, LockedError, StateError
 from ..events import MessageLogged, NodeRebooted, VerdictChanged
 from ..fleet import Fleet
@@ -156,7 +157,7 @@ class WatchServer:
 
         alive = asyncio.create_task(send_signs_of_life())
         try:
-            async with asyncio.timeout(watch_socket.TIMEOUT):
+            async with time_limit(watch_socket.TIMEOUT):
                 size = min(MAX_REQUEST, int.from_bytes(await reader.readexactly(4)))
                 kind, build, request = marshal.loads(await reader.readexactly(size))  # noqa: S302  # the directory has mode 0700
             try:

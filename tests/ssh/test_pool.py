@@ -45,6 +45,18 @@ async def test_login_survives_one_cancelled_caller(make_sshd: MakeSshd) -> None:
             await first
 
 
+async def test_a_cancelled_login_does_not_cancel_the_next_caller(make_sshd: MakeSshd) -> None:
+    sshd = make_sshd()
+    async with Pool(sshd.settings()) as pool:
+        first = asyncio.create_task(pool.connect(sshd.node()))
+        await asyncio.sleep(0)
+        first.cancel()
+        await asyncio.sleep(0)
+        assert (await pool.connect(sshd.node())).is_open
+        await asyncio.wait([first])
+        assert first.cancelled()
+
+
 async def test_login_is_cancelled_with_its_last_caller(make_sshd: MakeSshd) -> None:
     sshd = make_sshd()
     sshd.freeze()

@@ -71,6 +71,7 @@ def test_every_coroutine_and_iterator_has_a_blocking_form(original: type, twin: 
         for name, method in vars(original).items()
         if not name.startswith("_") and (inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method))
     }
+    names.discard("when_unlocked")  # the blocking changes wait by themselves
     assert names
     assert names - set(vars(twin)) == set(), "add these to gridtui/sync.py"
     for name in names - {"close", "submit_map", "submit_function"}:

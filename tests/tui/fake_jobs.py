@@ -123,6 +123,9 @@ class FakeJobs:
     def usage(self, since: float, until: float, step: float) -> Sequence[float]:
         return self.queue.usage(since, until, step)
 
+    async def when_unlocked(self, change):
+        return change()
+
     def cancel(self, ids: Sequence[JobId]) -> Sequence[JobId]:
         self._changes()
         return self.queue.cancel(ids, self._now())

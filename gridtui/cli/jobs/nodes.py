@@ -6,6 +6,7 @@ import contextlib
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -79,7 +80,7 @@ async def _apply_drain(
     with contextlib.closing(fleet.jobs) as jobs:
         names = await _select_nodes(fleet, where)
         for name in names:
-            jobs.drain(name, reason) if drained else jobs.undrain(name)
+            await jobs.when_unlocked(partial(jobs.drain, name, reason) if drained else partial(jobs.undrain, name))
         refusals = await jobs.forward_drain(names, drained, reason)
         accepted, engines = set(names) - refusals.keys(), dict[str, list[str]]()
         for node in await _list_engine_nodes(fleet) if accepted else ():

@@ -115,7 +115,7 @@ async def _run_session(fleet: Fleet, submission: Submission, command: str) -> in
         drawing.cancel()
         board.clear()
         if jobs.show(id).job.state not in ENDED:
-            jobs.cancel([id])
+            await jobs.when_unlocked(lambda: jobs.cancel([id]))
             await asyncio.wait({waiting}, timeout=_EXIT_TIMEOUT)
         job = jobs.show(id).job
         waiting.cancel()

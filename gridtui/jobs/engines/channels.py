@@ -11,6 +11,7 @@ from dataclasses import replace
 from functools import cached_property
 
 from ... import store
+from ..._cancellation import time_limit
 from ...errors import ConnectError, HostKeyError, LoginError, ShellError, SshError, StateError
 from ...model import Node
 from ...ssh import Connection, Pool, portable
@@ -27,7 +28,7 @@ CONNECT_TIMEOUT = 10.0
 async def connect(pool: Pool, node: Node) -> Connection:
     """Return the node's connection. Raises SshError."""
     try:
-        async with asyncio.timeout(CONNECT_TIMEOUT):
+        async with time_limit(CONNECT_TIMEOUT):
             return await pool.connect(node)
     except TimeoutError:
         raise ConnectError(f"{node.name}: not connected") from None

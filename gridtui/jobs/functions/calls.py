@@ -96,6 +96,7 @@ class FunctionCalls:
         self._jobs, self._run, self._probed = jobs, run, probed
         self._pending: set[_PendingCalls] = set()
         self._to_cancel: set[JobId] = set()
+        self._cancelling: asyncio.Task[None] | None = None
         self._environments: dict[tuple[str, str], tuple[float, Environment]] = {}
         """(time of the last check, environment) by requirements and selection."""
         self._pruned_at = -math.inf
@@ -332,22 +333,28 @@ class FunctionCalls:
             await asyncio.sleep(POLL_INTERVAL)
 
     def _schedule_cancel(self, future: JobFuture[Any]) -> None:
-        if not self._to_cancel:
+        if self._cancelling is None or self._cancelling.done():
             # Use one transaction: abandoning a map cancels thousands of futures.
-            asyncio.get_running_loop().call_soon(self._cancel)
+            self._cancelling = asyncio.create_task(self._cancel_when_unlocked())
         self._to_cancel.add(future.id)
+
+    async def _cancel_when_unlocked(self) -> None:
+        try:
+            await self._jobs.when_unlocked(self._cancel)
+        except GridtuiError as error:
+            _log.warning("cannot cancel %d jobs: %s", len(self._to_cancel), error)
+        self._to_cancel = set()
 
     def _cancel(self) -> None:
         """Cancel jobs whose futures are all cancelled."""
-        to_cancel, self._to_cancel = self._to_cancel, set()
+        to_cancel = self._to_cancel
         wanted = {
             id
             for one in self._pending
             for id in to_cancel & one.futures.keys()
             if not all(future.cancelled() for future in one.futures[id])
         }
-        with contextlib.suppress(GridtuiError):
-            self._jobs.cancel(list(to_cancel - wanted))
+        self._jobs.cancel(list(to_cancel - wanted))
 
 
 def _make_payload_root() -> Path:

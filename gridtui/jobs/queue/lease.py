@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
 
+from ..._cancellation import time_limit
 from ...errors import StateError, UsageError
 from ...store import files, lock
 
@@ -160,7 +161,7 @@ class WakeSocket:
         readable = asyncio.Event()
         loop.add_reader(self._socket, readable.set)
         try:
-            async with asyncio.timeout(timeout):
+            async with time_limit(timeout):
                 await readable.wait()
         except TimeoutError:
             pass

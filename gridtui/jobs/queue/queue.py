@@ -219,9 +219,9 @@ class Queue:
             yield waker
 
     @contextlib.contextmanager
-    def nonblocking(self) -> Iterator[None]:
-        """Make calls in this context raise StateError instead of waiting for a locked file."""
-        with self._database.busy_timeout(SHORT_LOCK_TIMEOUT):
+    def nonblocking(self, seconds: float = SHORT_LOCK_TIMEOUT) -> Iterator[None]:
+        """Make calls in this context raise StateError if the file stays locked for `seconds`."""
+        with self._database.busy_timeout(seconds):
             yield
 
     def update_heartbeat(self) -> None:

@@ -18,6 +18,7 @@ from collections import OrderedDict
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
 
+from ..._cancellation import time_limit
 from ...audit.entries import mask_secrets
 from ...errors import Evidence, ShellError, SshError
 from ...model import clean
@@ -90,7 +91,7 @@ class RunnerClient:
         for fresh in (False, True):
             runner = cls(connection, node, queue)
             try:
-                async with asyncio.timeout(GREETING_TIMEOUT):
+                async with time_limit(GREETING_TIMEOUT):
                     await runner._greet(shell)
                 return runner
             except TimeoutError:
@@ -279,7 +280,7 @@ class RunnerClient:
         request = self._requests[number] = _RunnerRequest()
         self._channel.write(before + f"{number} {args}\n".encode())
         try:
-            async with asyncio.timeout(REPLY_TIMEOUT if self._heartbeat else GREETING_TIMEOUT):
+            async with time_limit(REPLY_TIMEOUT if self._heartbeat else GREETING_TIMEOUT):
                 await request.done
         except TimeoutError:
             raise self._fail(ShellError(f"{self.node}: the runner does not answer")) from None

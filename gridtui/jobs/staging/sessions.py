@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass, field
 
+from ..._cancellation import time_limit
 from ...errors import ConnectionLost, Evidence, ShellError, StagingError
 from ...model import Node, clean, login_key
 from ...settings import SshSettings
@@ -107,7 +108,7 @@ async def run_script(link: MasterConnection, text: str, *arguments: str, limit: 
     output, errors = preamble.PreambleFilter(), preamble.PreambleFilter()
     tail = asyncio.create_task(_read_tail(process.stderr, errors))
     try:
-        async with asyncio.timeout(timeout):
+        async with time_limit(timeout):
             stdout = bytearray()
             while data := await process.stdout.read(1 << 16):
                 stdout += output.feed(data)

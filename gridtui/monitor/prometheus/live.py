@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from ... import health
+from ..._cancellation import time_limit
 from ...model import Node, PingMethod
 from ..monitor import Monitor
 from ..oneshot import Examination
@@ -99,7 +100,7 @@ class PrometheusSource:
             spent = time.monotonic() - started
             with suppress(TimeoutError):
                 # A slow server gets a pause too.
-                async with asyncio.timeout(max(self._reader.interval - spent, min(spent, self._reader.interval) / 2)):
+                async with time_limit(max(self._reader.interval - spent, min(spent, self._reader.interval) / 2)):
                     await self._wake.wait()
 
     async def _poll(self) -> None:

@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import TypeVar
 
+from ..._cancellation import time_limit
 from ...errors import SettingsError
 from ...inventory import Inventory, from_nodes
 from ...inventory.reload import ReloadedNodes
@@ -181,7 +182,7 @@ class PrometheusReader:
     async def examine(self, nodes: Mapping[str, Node], max_runtime: float | None) -> dict[str, Examination]:
         """Pass all nodes of the inventory: a match can be ambiguous because of any of them."""
         try:
-            async with asyncio.timeout(max_runtime):
+            async with time_limit(max_runtime):
                 return await run_detached(lambda: self.read(self.list_targets(), nodes.values()))
         except TimeoutError:
             raise self._client.build_error(_LATE) from None

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from ... import ssh_config
+from ..._cancellation import time_limit
 from ...errors import ConnectionLost, SshError
 from ...inventory import nodes
 from ...model import Node
@@ -98,7 +99,7 @@ class WarmWorker:
         if user:
             arguments = ["sudo", "-H", "-S", *(["-p", _PROMPT] if self._password else ["-n"]), "-u", user, *arguments]
         try:
-            async with asyncio.timeout(START_TIMEOUT):
+            async with time_limit(START_TIMEOUT):
                 self._channel = await connection.open(f"exec {portable('exec ' + quote(*arguments))}", self)
                 self.received_stderr(b"")  # sudo may have asked already
                 await self._output.readuntil(b"gridtui-worker\n")
@@ -192,7 +193,7 @@ class WarmRelay:
         for worker in workers:
             worker.close()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(2):
+            async with time_limit(2):
                 for worker in workers:
                     await worker.ended.wait()
 

@@ -12,6 +12,7 @@ import ipaddress
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from pathlib import Path
 
+from ..._cancellation import time_limit
 from ...errors import SshError
 from ...model import clean
 from ...ssh import children, preamble, system
@@ -251,7 +252,7 @@ class RelayLinks:
         future: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._waiting[kind, number, which] = future
         try:
-            async with asyncio.timeout(seconds):
+            async with time_limit(seconds):
                 return await future
         except TimeoutError:
             return f"no answer within {seconds:g} s"
@@ -282,7 +283,7 @@ async def measure_latencies(
         member.send("reach", str(other.number), other.ready.address, str(other.ready.port))
         pending.add((member.name, other.name))
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(_MEASURE_TIMEOUT):
+        async with time_limit(_MEASURE_TIMEOUT):
             while pending:
                 member, fields = await events.get()
                 match fields:

@@ -17,6 +17,7 @@ from importlib import resources
 
 import asyncssh
 
+from ..._cancellation import time_limit
 from ...errors import SshError
 from ...model import Node, clean
 from ...ssh import Connection, portable, preamble, quote
@@ -134,7 +135,7 @@ class RelayMember:
             if self._listener is not None:
                 return
             try:
-                async with asyncio.timeout(_FORWARD_TIMEOUT):
+                async with time_limit(_FORWARD_TIMEOUT):
                     self._listener = await self._connection.ssh.start_unix_server(
                         lambda: self.agent.serve, f"{self.ready.directory}/agent", encoding=None
                     )
@@ -152,7 +153,7 @@ class RelayMember:
         if self._channel:
             self._channel.write_eof()
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(timeout):
+                async with time_limit(timeout):
                     await self.ended.wait()
             self._channel.close()
         if self._listener is not None:

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 
+from ..._cancellation import time_limit
 from ...errors import SshError
 from ...fanout import FanOut
 from ...model import Node, clean
@@ -151,7 +152,7 @@ class Relay:
             await member.open(
                 connection, destination, text, self._manifest.uses_gzip(self._plan), self._manifest.top_names
             )
-            async with asyncio.timeout(_READY_TIMEOUT):
+            async with time_limit(_READY_TIMEOUT):
                 await self._ready[node.name]
             assert member.ready
             if member.ready.free < 2.1 * self._manifest.size:
@@ -187,7 +188,7 @@ class Relay:
         late_since: float | None = None
         while any(name not in self._fanout.results for name in self._members):
             try:
-                async with asyncio.timeout(0.5):
+                async with time_limit(0.5):
                     member, fields = await self._events.get()
             except TimeoutError:
                 pass

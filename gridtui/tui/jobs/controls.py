@@ -51,9 +51,9 @@ def confirm_change(
         on_message(str(error), "critical")
         return
 
-    def apply() -> None:
+    async def apply() -> None:
         try:
-            done = change()
+            done = await context.queue.jobs.when_unlocked(change)
         except GridtuiError as error:
             context.activity.record_change(f"{title} {lines[0][0]}", names, str(error))
             on_message(str(error), "critical")
@@ -62,7 +62,10 @@ def confirm_change(
             on_message(done, "ok")
         context.queue.invalidate()
 
-    confirm(context.app, title, lines, apply, lambda: on_message("nothing was changed", "text"))
+    def start() -> None:
+        context.app.run_worker(apply(), group="job change")
+
+    confirm(context.app, title, lines, start, lambda: on_message("nothing was changed", "text"))
 
 
 def toggle_drain(context: DashboardContext, node: str, on_message: MessageCallback) -> None:

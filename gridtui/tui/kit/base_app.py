@@ -31,6 +31,7 @@ from textual.widgets import Input
 from textual.worker import Worker, WorkerFailed
 from textual.worker_manager import WorkerManager
 
+from ..._cancellation import time_limit
 from ...terminals import in_browser
 from ..actions import BY_NAME, actions_for
 from . import themes
@@ -219,7 +220,7 @@ class BaseApp(App[int]):
     async def _settle(self, target: Widget) -> None:
         """Wait until the effects of an event are complete, then continue with the next one."""
         with contextlib.suppress(TimeoutError, ScreenStackError):
-            async with asyncio.timeout(SETTLE_TIMEOUT):
+            async with time_limit(SETTLE_TIMEOUT):
                 await _drain_ancestors(target)
                 before: object = None
                 while before != (now := (self.screen, self.focused)) and not self._exit:

@@ -14,6 +14,7 @@ import secrets
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
+from ..._cancellation import time_limit
 from ...errors import UsageError
 from ...ssh.quote import quote
 from .terminal import SSH_FAILED
@@ -173,7 +174,7 @@ async def _tmux(*argv: str) -> str:
     except OSError as error:
         raise UsageError(f"cannot run tmux: {os.strerror(error.errno or 0)}") from None
     try:
-        async with asyncio.timeout(TMUX_TIMEOUT):
+        async with time_limit(TMUX_TIMEOUT):
             out, stderr = await process.communicate()
     except TimeoutError:
         process.kill()

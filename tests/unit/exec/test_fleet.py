@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import os
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from gridtui.errors import PingError, SelectionError, UsageError
-from gridtui.exec import ExecStatus, Task
+from gridtui.exec import ExecStatus, Stop, Task
 from gridtui.fleet import Fleet
+from gridtui.model import MuteKind
 from gridtui.monitor import Monitor
+from gridtui.push import TransferPlan
 from gridtui.settings import GuardSettings, Settings
+from tests.waiting import async_until
 
 from ...ssh.openssh import Sshd
 
@@ -86,3 +91,68 @@ async def test_errors_of_the_caller_are_raised(fleet: Fleet) -> None:
         await fleet.exec("true", "nosuch")
     with pytest.raises(UsageError):
         await fleet.exec(Task(" "))
+
+
+@pytest.mark.invariant
+async def test_an_earlier_stop_runs_and_sends_nothing(fleet, tmp_path):
+    stop = Stop()
+    stop.ask()
+    (tmp_path / "file").touch()
+    plan = TransferPlan((str(tmp_path / "file"),), str(tmp_path / "trace"))
+    for results in (
+        await fleet.exec(f"touch {tmp_path}/trace", stop=stop),
+        await fleet.push(plan, stop=stop),
+        await fleet.push(plan, stop=stop, via_peers=True),
+    ):
+        assert list(results) == ["n1", "n2", "n3"] and not any(result.ok for result in results.values())
+    assert not (tmp_path / "trace").exists()
+
+
+async def test_cancelling_a_call_ends_its_command(fleet, tmp_path):
+    pid = tmp_path / "pid"
+    call = asyncio.create_task(fleet.exec(f"echo $$ >{pid}; exec sleep 60", "n1"))
+    await async_until(lambda: pid.exists() and pid.read_text())
+    call.cancel()
+    await asyncio.wait([call])
+    assert call.cancelled() and not os.path.exists(f"/proc/{pid.read_text().strip()}")  # noqa: ASYNC240
+
+
+async def test_names(fleet, tmp_path):
+    assert list(await fleet.exec(f"echo n2 >>{tmp_path}/ran", names=["n2", "n2"])) == ["n2"]
+    assert list(await fleet.exec(f"echo n1 >>{tmp_path}/ran", names="n1")) == ["n1"]
+    for call in (partial(fleet.exec, f"echo >>{tmp_path}/ran"), fleet.examine, fleet.posture, fleet.attest):
+        with pytest.raises(UsageError, match="unknown node `n9`"):
+            await call(names=["n1", "n9"])
+    assert (tmp_path / "ran").read_text() == "n2\nn1\n"
+    assert [mute.node for mute in await fleet.mute("n1", MuteKind.MAINTENANCE)] == ["n1"]
+    assert [mute.node for mute in await fleet.unmute("n1")] == ["n1"]
+
+
+@pytest.mark.parametrize("kind", [str, Path])
+async def test_one_path_is_one_source(fleet, tmp_path, kind):
+    path = kind(tmp_path / "inventory.ini")
+    assert list(Fleet.open(path, Settings()).nodes) == ["n1", "n2", "n3"]
+    assert await fleet.reload(path) == ""
+    assert TransferPlan(path, "/srv").sources == (str(path),)
+
+
+@pytest.mark.slow
+async def test_selections_use_only_a_monitor_that_has_values(fleet, sshd):
+    async with fleet:
+        assert await fleet.choose("n1", "cpu>=0") == [], "the monitor has no sample yet"
+        await async_until(lambda: fleet.select("state=up") == ["n1", "n2", "n3"])
+    assert fleet.select("state=up") == []
+    before = sshd.logins()
+    assert await fleet.choose("n1 & state=up") == ["n1"] and sshd.logins() == before + 1
+
+
+@pytest.mark.slow
+async def test_overlapping_checks_keep_the_receiver_of_notices(fleet):
+    fleet.note = note = lambda node, text: None
+    first = asyncio.create_task(fleet.check("n1"))
+    await asyncio.sleep(0)
+    second = asyncio.create_task(fleet.check("n2"))
+    await asyncio.sleep(0)
+    first.cancel()
+    await asyncio.wait([first, second])
+    assert fleet.note is note

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import re
+import sqlite3
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
 import pytest
 
-from gridtui.errors import LockedError, SelectionError, SshError, UsageError
+from gridtui.errors import LockedError, SelectionError, SshError, StateError, UsageError
 from gridtui.fanout import Stop
 from gridtui.jobs import dispatcher, engines, jobs, waiter
 from gridtui.jobs.download import download
@@ -367,3 +369,20 @@ async def test_a_download_replaces_nothing(here: Jobs, tmp_path: Path) -> None:
     logs = {path.name: path.read_text() for path in into.iterdir() if not path.name.startswith("result")}
     assert logs == {"job-1.1.log": "mine", "job-1.1-2.log": "1\n", "job-1.2.log": "2\n"}
     assert {path.read_text() for path in into.glob("result*")} == {"1\n", "2\n"}
+
+
+async def test_a_locked_queue_does_not_block_the_event_loop(fleet, world, tmp_path):
+    """The lock ends only when this task runs again, so a call that blocks would fail after 10 s."""
+    with contextlib.closing(Jobs(fleet)) as queue, contextlib.closing(sqlite3.connect(":memory:")) as other:
+        ids = [JobId(await queue.submit(Spec("true")))]
+        other.execute("ATTACH ? AS queue", [str(tmp_path / "state/gridtui/queue.db")])
+        other.execute("BEGIN IMMEDIATE")
+        waits = []
+        queue._queue._database._connection.set_trace_callback(waits.append)
+        with pytest.raises(StateError, match="locked"):
+            queue.hold(ids)
+        assert "PRAGMA busy_timeout = 400" in waits
+        calls = asyncio.gather(queue.submit(Spec("true")), queue.when_unlocked(lambda: queue.cancel(ids)))
+        await asyncio.sleep(0.1)
+        other.rollback()
+        assert await calls == [2, ids]

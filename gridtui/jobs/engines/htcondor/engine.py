@@ -16,6 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import ClassVar
 
+from ...._cancellation import time_limit
 from ....errors import EngineError, InputError, OutputError, SshError, UsageError
 from ....model import clean
 from ....settings import state_folder
@@ -163,7 +164,7 @@ class HtcondorEngine:
         interval = MIN_INTERVAL
         while True:
             try:
-                async with asyncio.timeout(interval):
+                async with time_limit(interval):
                     await self._changed.wait()
             except TimeoutError:
                 interval = min(interval * 1.3, MAX_INTERVAL)

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 from urllib.parse import quote
 
+from ...._cancellation import time_limit
 from ....errors import ConnectError, EngineError, OutputError
 from ....model import clean
 from ....settings import KubernetesSettings
@@ -264,7 +265,7 @@ class ApiClient:
             ) as socket,
         ):
             while stdin and (chunk := await asyncio.to_thread(stdin.read, CHUNK_SIZE)):
-                async with asyncio.timeout(EXEC_TIMEOUT):
+                async with time_limit(EXEC_TIMEOUT):
                     await socket.send_bytes(b"\0" + chunk)
             status = None
             while status is None:

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping, Sequenc
 from dataclasses import replace
 from pathlib import Path
 
+from ...._cancellation import time_limit
 from ....errors import ConnectError, EngineError, InputError, OutputError, UsageError
 from ....model import clean
 from ...model import AttemptKey, AttemptReport, Cause, EngineNode, KeptFiles, Order, Phase, SandboxLevel, Spec
@@ -218,7 +219,7 @@ class KubernetesEngine:
         async def stop(pod: PodState) -> None:
             """Signal the job, because deleting the pod would lose its log and outputs."""
             with contextlib.suppress(ConnectError, EngineError, TimeoutError):  # it has ended, or `end` is repeated
-                async with slots, asyncio.timeout(SIGNAL_TIMEOUT):
+                async with slots, time_limit(SIGNAL_TIMEOUT):
                     await self._api.execute(pod.name, "job", [*SCRIPT, "stop_job", str(math.ceil(grace))])
 
         with self._record_trouble():

@@ -11,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import ClassVar, Literal
 
+from ...._cancellation import time_limit
 from ....errors import EngineError, SshError
 from ....model import clean
 from ...model import AttemptKey, AttemptReport, EngineNode, KeptFiles, Order, Phase, Spec
@@ -101,7 +102,7 @@ class SlurmEngine:
         while True:
             interval = min(MAX_INTERVAL, max(MIN_INTERVAL, (time.monotonic() - self._last_change) / 5))
             try:
-                async with asyncio.timeout(
+                async with time_limit(
                     max(0.1, tracker.refreshed + interval - time.monotonic()) if tracker.tasks else None
                 ):
                     await tracker.changed.wait()

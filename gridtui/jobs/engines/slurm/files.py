@@ -16,6 +16,7 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from ...._cancellation import time_limit
 from ....errors import ConnectError, EngineError, OutputError, SshError
 from ....model import Node
 from ...model import AttemptKey, KeptFiles
@@ -81,7 +82,7 @@ class AttemptFiles:
         """Return the job login of an inventory node or a login host, without waiting for a long back-off."""
         node = (self._nodes.nodes.get(host) or await self._login.find()).for_jobs()
         try:
-            async with asyncio.timeout(CONNECT_TIMEOUT):
+            async with time_limit(CONNECT_TIMEOUT):
                 await self._login.connect(node)
         except TimeoutError:
             raise ConnectError(f"{host}: no answer within {CONNECT_TIMEOUT:g} s") from None
