@@ -10,16 +10,19 @@ import hashlib
 import os
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 
 from ..model import Node
 from ..ssh import portable, preamble, system
-from . import guard
 from .model import PARTIAL_DIRECTORY, Direction, TransferOptions, TransferPlan, normalise_destination, remote_path
 
 BUSY = "gridtui-push-busy"
 """Printed to standard error by the node if the destination is locked."""
 MISSING = "gridtui-push-missing"
 """Printed if rsync is missing, followed by the distribution's `ID` from os-release(5)."""
+
+FILE_LIST = ("--from0", "--no-implied-dirs")
+"""With `--files-from`, rsync then leaves the directories above the listed names as they are, and follows those that are links."""
 
 # The flock(1) file is in a directory private to the login user, because any user who can open a lock can hold it. After locking, the script
 # checks that the file still exists, since the previous holder removes it. Nothing is locked if the directory or file has an unexpected type
@@ -56,9 +59,6 @@ def build_remote_command(plan: TransferPlan, prints: bool = False) -> str:
     script = _WITH_LOCK.format(mark=preamble.MARK, missing=MISSING, busy=BUSY, begin=begin)
     root = ("sudo", "-n") if plan.options.sudo else ()
     words = [lock_name(plan.destination) if locked else "", *root, "rsync"]
-    if plan.options.careful and guard.deletes_on_nodes(plan) and (places := guard.find_targets(plan)):
-        words = [" ".join(root), str(len(places)), *places, "/bin/sh", "-c", script, "gridtui-push", *words]
-        script = guard.NODE_SCRIPT
     return portable(script, *words)
 
 
@@ -102,6 +102,20 @@ def build_options(plan: TransferPlan, progress: bool = False) -> list[str]:
     return [*words, *wanted.filters, *wanted.more]
 
 
+def split_plan(plan: TransferPlan, is_listed: bool) -> tuple[TransferPlan | None, TransferPlan]:
+    """Return the plans that delete and that copy, for a push with a file list: rsync deletes only in directories that it sends.
+
+    If every file `is_listed`, the copy needs no filters and no recursion.
+    """
+    wanted = plan.options
+    only_delete = ("--existing", "--ignore-existing", "--no-perms", "--no-owner", "--no-group", "--no-times")
+    deletion = replace(wanted, chmod="", chown="", checksum=False, more=(*wanted.more, *only_delete))
+    # --force lets a file replace a directory, as --delete would.
+    more = (*wanted.more, *["--force"] * wanted.delete, *["--recursive"] * (not is_listed))
+    copy = replace(wanted, delete=False, filters=(), more=more)
+    return replace(plan, options=deletion) if wanted.delete else None, replace(plan, options=copy)
+
+
 def build_argv(
     plan: TransferPlan,
     node: Node,
@@ -109,8 +123,12 @@ def build_argv(
     rate: int | None = None,
     progress: bool = False,
     prints: bool = False,
+    file_list: str = "",
 ) -> list[str]:
-    """Return the whole command line. `ssh` is the argument list up to the host, and `rate` is in bytes per second."""
+    """Return the whole command line. `ssh` is the argument list up to the host, and `rate` is in bytes per second.
+
+    `file_list` is a file with absolute paths, which replace the sources.
+    """
     rsh = system.rsh(preamble.wrap_with_filter(ssh) if prints else ssh)
     list_ = [
         "rsync",
@@ -123,7 +141,12 @@ def build_argv(
     if rate and (not plan.options.rate or rate < plan.options.rate):
         list_.append(f"--bwlimit={max(1, rate // 1024)}")
     if plan.direction is Direction.PUSH:
-        return [*list_, "--", *map(local_path, plan.sources), system.rsync_path(node, remote_path(plan.destination))]
+        sources = (
+            [f"--files-from={file_list}", *FILE_LIST, "--", "/"]
+            if file_list
+            else ["--", *map(local_path, plan.sources)]
+        )
+        return [*list_, *sources, system.rsync_path(node, remote_path(plan.destination))]
     first, *more = (remote_path(source) for source in plan.sources)
     return [
         *list_,

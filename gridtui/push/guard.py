@@ -1,7 +1,4 @@
-"""Safety checks for `--delete`.
-
-`find_dangers` checks path names before any login. `NODE_SCRIPT` resolves them on the node and protects the files that logins need.
-"""
+"""Which remote paths are dangerous, judged by their names. `precheck` resolves them on the node."""
 
 from __future__ import annotations
 
@@ -10,30 +7,55 @@ import posixpath
 
 from ..errors import UsageError
 from ..model import clean
-from .model import Direction, TransferPlan, remote_path
+from .model import Direction, TransferPlan, means_contents, remote_path
 
 _HOMES = ("/home", "/root", "/Users", "/export/home")
 _SYSTEM = ("usr", "var", "lib", "boot")
 """Top-level directories whose direct subdirectories the system also needs (Filesystem Hierarchy Standard)."""
 _LOGIN_DIRECTORIES = ("/etc/ssh", "/etc/pam.d", "/etc/security")
 """Directories that logins depend on, in addition to every `.ssh`."""
+_STATE = {
+    "": "bin boot dev efi lib lib32 lib64 libx32 nix proc run sbin snap sys",
+    "/usr": "bin include lib lib32 lib64 libexec libx32 sbin share",
+    "/usr/local": "bin sbin",
+    "/etc": """NetworkManager alternatives apk apparmor.d apt cron.d cron.daily dbus-1 default dnf dpkg gridtui grub.d init.d
+        initramfs-tools kernel ld.so.conf.d lvm mdadm modprobe.d netplan network pki polkit-1 profile.d selinux ssl sssd sudoers.d
+        sysconfig sysctl.d systemd udev ufw wireguard yum.repos.d zypp""",
+    "/var": "backups db mail run spool",
+    "/var/cache": "apt debconf dnf ldconfig",
+    "/var/log": "audit journal",
+    "/var/lib": """AccountsService NetworkManager alternatives apk apt cloud containerd containers dbus dhcp dkms dnf docker dpkg etcd
+        flatpak gridtui grub kubelet libvirt lxc lxd machines mysql nfs pacman pam pgsql polkit-1 postgresql private rpm selinux snapd
+        sss sudo systemd ucf yum zypp""",
+}
+_STATE_DIRECTORIES = frozenset(f"{parent}/{name}" for parent, names in _STATE.items() for name in names.split())
+"""The system's programs, its settings, and the databases of its package managers and services."""
+_WEB_ROOTS = ("/var/www/", "/usr/share/nginx/")
 
-DANGER = "gridtui-push-danger"
-"""Printed to standard error, followed by the path, when a node refuses to delete."""
-# Arguments: the sudo prefix, the number of paths, the paths, and the command to run if they are safe. A path is refused if it contains
-# something that logins need, or is inside such a directory.
-NODE_SCRIPT = (
-    'as=$1; n=$2; shift 2; at() {{ $as sh -c "cd \\"\\$1\\" 2>/dev/null && pwd -P" sh "$1"; }}; '
-    'below() {{ a=${{1%/}}; case "${{2%/}}/" in "$a"/*) return 0 ;; esac; return 1; }}; '
-    'needed() {{ u=$(id -un); for f in /etc/ssh/sshd_config /etc/ssh/sshd_config.d/*.conf; do [ -r "$f" ] || continue; '
-    "while read -r w p x; do case $w in [Aa]uthorized*[Ff]ile | [Hh]ost[Kk]ey | [Tt]rusted*[Kk]eys) ;; *) continue ;; esac; "
-    'case $p in *%h*) p=$HOME${{p#*%h}} ;; *%u*) p=${{p%%%u*}}$u${{p#*%u}} ;; esac; case $p in /*) echo "$p" ;; esac; done <"$f"; done; }}; '
-    'while [ "$n" -gt 0 ]; do p=$(at "$1"); n=$((n - 1)); shift; [ -n "$p" ] || continue; bad=; '
-    'case "$p/" in */.ssh/*) bad=1 ;; esac; $as test -e "$p/.ssh" && bad=1; below "$p" "$(at "$HOME")" && bad=1; '
-    'for q in {directories}; do q=$(at "$q"); [ -n "$q" ] || continue; if below "$p" "$q" || below "$q" "$p"; then bad=1; fi; done; '
-    'needed | {{ while read -r q; do below "$p" "$q" && exit 1; done; exit 0; }} || bad=1; '
-    '[ -z "$bad" ] || {{ echo "{danger} $p" >&2; exit 76; }}; done; exec "$@"'
-).format(directories=" ".join(_LOGIN_DIRECTORIES), danger=DANGER)
+
+def is_within(path: str, directory: str) -> bool:
+    """Whether a normalised path is the directory or lies below it."""
+    return f"{path}/".startswith(f"{directory.rstrip('/')}/")
+
+
+def is_in_system(path: str) -> bool:
+    """Whether packages, and not users, normally own this absolute path."""
+    return path.startswith(("/etc/", "/usr/", "/var/")) and not path.startswith((*_WEB_ROOTS, "/var/tmp/"))  # noqa: S108
+
+
+def find_dependant(path: str) -> str:
+    """Return "logins depend" or "the system depends" if an absolute path is inside or above what they need, else ""."""
+    if any(is_within(path, needed) or is_within(needed, path) for needed in _LOGIN_DIRECTORIES):
+        return "logins depend"
+    return (
+        "the system depends" if _is_state(path) or any(is_within(state, path) for state in _STATE_DIRECTORIES) else ""
+    )
+
+
+def _is_state(path: str) -> bool:
+    parts = path.split("/")
+    above = ("/".join(parts[:depth]) for depth in (2, 3, 4))
+    return not _STATE_DIRECTORIES.isdisjoint(above) and not path.startswith(_WEB_ROOTS)
 
 
 def check_sources(plan: TransferPlan) -> None:
@@ -63,7 +85,7 @@ def find_dangers(plan: TransferPlan) -> list[str]:
     found = [
         f"--delete with the empty directory {clean(source)} would remove everything in {clean(_target_directory(plan, source))}"
         for source in _source_directories(plan)
-        if (_means_contents(source) or not os.path.islink(source)) and _is_empty(source)
+        if (means_contents(source) or not os.path.islink(source)) and _is_empty(source)
     ]
     return found + [
         f"--delete in {clean(directory)}: {reason}"
@@ -79,7 +101,7 @@ def find_targets(plan: TransferPlan) -> list[str]:
 
 def _target_directory(plan: TransferPlan, source: str) -> str:
     directory = remote_path(plan.destination)
-    return directory if _means_contents(source) else posixpath.join(directory, os.path.basename(source))
+    return directory if means_contents(source) else posixpath.join(directory, os.path.basename(source))
 
 
 def explain_danger(directory: str) -> str:
@@ -102,14 +124,11 @@ def explain_danger(directory: str) -> str:
         return "this is a top-level directory"
     if parts[0] in _SYSTEM and len(parts) == 2:
         return "this is a system directory"
+    if _is_state(path):
+        return "the system depends on this directory"
     if any(posixpath.dirname(path) == home for home in _HOMES):
         return "this is a user's home directory" if not path.startswith("/root/") else ""
     return ""
-
-
-def _means_contents(source: str) -> bool:
-    """Return whether a source means the directory's contents (rsync(1), USAGE)."""
-    return source.endswith(("/", "/.")) or source == "."
 
 
 def _is_empty(parent: str) -> bool:

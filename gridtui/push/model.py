@@ -66,8 +66,8 @@ class TransferOptions:
 
     delete: bool = False
     """Delete files that are not in the source."""
-    careful: bool = False
-    """Resolve the targets of `delete` on the node first, and refuse if logins depend on them."""
+    careful: bool = True
+    """Resolve the targets of `delete` on the node first, and refuse if logins or the system depend on them."""
     dry_run: bool = False
     rate: int | None = None
     """Maximum bytes per second for each node."""
@@ -91,6 +91,8 @@ class TransferOptions:
     """Time to wait for the destination's lock. With 0, fail immediately."""
     more: tuple[str, ...] = ()
     """Extra rsync options, placed last."""
+    allow_lockout: bool = False
+    """Copy files that make a login fail, as when revoking a key."""
 
     def __post_init__(self) -> None:
         for text in (self.chmod, self.chown, *self.filters, *self.more):
@@ -132,6 +134,11 @@ def remote_path(path: str) -> str:
         path = path[2:].lstrip("/") or "./"
     # Without `./`, rsync would read `name:` as a host and `-name` as an option.
     return path if path.startswith(("/", "./", "../")) or path in (".", "..") else f"./{path}"
+
+
+def means_contents(source: str) -> bool:
+    """Return whether a source means the directory's contents (rsync(1), USAGE)."""
+    return os.path.basename(source) in ("", ".", "..")
 
 
 def normalise_destination(path: str) -> str:

@@ -13,7 +13,7 @@ from .._cancellation import time_limit
 from ..errors import LayerName, ShellError
 from ..ssh import children
 from ..ssh.masters import MasterConnection
-from . import command, guard
+from . import command
 from .model import TransferPlan, TransferProgress, TransferResult, TransferStage, TransferStatus
 from .output import RsyncProgress, RsyncStderr, RsyncStdout, explain_failure
 
@@ -54,8 +54,9 @@ class Rsync:
         *,
         rate: int | None = None,
         on_progress: OnTransferProgress | None = None,
+        file_list: str = "",
     ) -> None:
-        self._plan, self._link, self._rate = plan, link, rate
+        self._plan, self._link, self._rate, self._file_list = plan, link, rate, file_list
         self._on_progress = on_progress
         self._node = link.node.name
         self._process: children.ChildProcess | None = None
@@ -126,7 +127,13 @@ class Rsync:
         report, stderr = RsyncStdout(), RsyncStderr()
         link = self._link
         argv = command.build_argv(
-            self._plan, link.node, link.argv, self._rate, self._on_progress is not None, link.has_preamble
+            self._plan,
+            link.node,
+            link.argv,
+            self._rate,
+            self._on_progress is not None,
+            link.has_preamble,
+            self._file_list,
         )
         try:
             process = self._process = await children.start(argv, command.build_environment())
@@ -225,12 +232,6 @@ class Rsync:
             return TransferStatus.UNREACHABLE, lost.message.removeprefix(f"{self._node}: "), lost.layer
         if code in (30, 35):
             return TransferStatus.TIMEOUT, f"no data received for {self._plan.options.timeout} s", None
-        if path := stderr.find_marker(guard.DANGER):
-            return (
-                TransferStatus.FAILED,
-                f"nothing was deleted: logins depend on {path}; add --yes-delete to delete anyway",
-                None,
-            )
         text = "\n".join(stderr.lines)
         if self._plan.options.sudo and "password is required" in text:
             return TransferStatus.FAILED, "sudo needs a password: add a NOPASSWD rule for rsync (docs/EXEC.md)", None

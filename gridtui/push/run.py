@@ -6,22 +6,24 @@ import asyncio
 import contextlib
 import fcntl
 import os
+import tempfile
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
-from ..errors import SshError
+from ..errors import InputError, SshError
 from ..fanout import FanOut, HaltedError, Stop
 from ..model import Node, clean
 from ..settings import SshSettings
 from ..ssh.masters import ControlMasters, MasterConnection
 from ..ssh.throttle import HeldSlot, SlotLimiter
-from . import command, guard
+from . import command, guard, precheck
 from .command import install_hint
 from .model import FANOUT, Direction, TransferPlan, TransferProgress, TransferResult, TransferStage, TransferStatus
 from .rsync import LOCK_RETRY, OnTransferProgress, Rsync, RsyncMissingError
+from .sources import PushSources
 
 if TYPE_CHECKING:
     from ..ssh import Pool
@@ -66,6 +68,7 @@ class TransferRun:
     ) -> None:
         self._plan, self._nodes, self._settings = plan, nodes, settings
         self._pool, self._sftp = pool, sftp
+        self._sources = PushSources(plan)
         self._width = max(1, min(fanout, len(nodes)))
         self._logins, self._slots = SlotLimiter(self._width + _EXTRA_LOGINS), asyncio.Semaphore(self._width)
         self._timeout = timeout
@@ -137,10 +140,22 @@ class TransferRun:
             return await masters.open(node)
 
     async def _run_rsync(self, node: Node, link: MasterConnection) -> TransferResult:
-        rsync = Rsync(self._plan, link, rate=self._rate, on_progress=self._on_progress)
+        async def run_command(text: str, input: bytes) -> bytes:
+            return (await link.run(text, input, timeout=self._plan.options.timeout, limit=precheck.MAX_OUTPUT))[1]
+
         try:
-            with self._fanout.running(rsync):
-                return await rsync.finish()
+            async with self._fanout.interruptible():
+                is_push = self._plan.direction is Direction.PUSH
+                kept = await precheck.find_kept_directories(self._sources, run_command) if is_push else ()
+                names = await self._sources.build_file_list(kept) if kept else None
+        except TimeoutError:
+            return TransferResult(
+                node.name, TransferStatus.TIMEOUT, error=f"no data received for {self._plan.options.timeout} s"
+            )
+        except (precheck.RefusedError, InputError, OSError) as error:
+            return TransferResult(node.name, TransferStatus.FAILED, error=str(error))
+        try:
+            return await (self._supervise(self._plan, link) if names is None else self._send_listed(names, link))
         except RsyncMissingError as missing:
             hint = install_hint(missing.distribution)
             if self._sftp is SftpMode.NEVER or node.local or self._pool is None:
@@ -149,6 +164,32 @@ class TransferRun:
                 )
             result = await self._run_sftp(node)
             return result if result.ok else replace(result, error=f"rsync is not installed ({hint}): {result.error}")
+
+    async def _supervise(self, plan: TransferPlan, link: MasterConnection, file_list: str = "") -> TransferResult:
+        rsync = Rsync(plan, link, rate=self._rate, on_progress=self._on_progress, file_list=file_list)
+        with self._fanout.running(rsync):
+            return await rsync.finish()
+
+    async def _send_listed(self, names: bytes, link: MasterConnection) -> TransferResult:
+        deletion, copy = command.split_plan(self._plan, self._sources.is_filtered)
+        first = await self._supervise(deletion, link) if deletion else TransferResult(link.node.name, TransferStatus.OK)
+        if not first.ok:
+            return first
+        try:
+            with tempfile.NamedTemporaryFile(prefix="gridtui-push-") as file:
+                file.write(names)
+                file.flush()
+                result = await self._supervise(copy, link, file.name)
+        except OSError as error:
+            return replace(first, status=TransferStatus.FAILED, error=f"cannot write the file list: {error.strerror}")
+        except HaltedError as halt:
+            return replace(first, status=TransferStatus(halt.status), error=halt.reason)
+        return replace(
+            result,
+            bytes=first.bytes + result.bytes,
+            deleted=first.deleted + result.deleted,
+            changes=first.changes + result.changes,
+        )
 
     async def _run_sftp(self, node: Node) -> TransferResult:
         from .sftp import transfer_files  # loads asyncssh
@@ -159,7 +200,7 @@ class TransferRun:
         self._fanout.raise_if_halted()
         try:
             async with self._fanout.interruptible():
-                return await transfer_files(self._plan, node, pool, self._report)
+                return await transfer_files(self._sources, node, pool, self._report)
         except HaltedError as halt:
             return TransferResult(node.name, TransferStatus(halt.status), error=halt.reason, via="sftp")
 

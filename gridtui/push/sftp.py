@@ -13,18 +13,28 @@ import os
 import secrets
 import stat
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
 import asyncssh
 
 from .._cancellation import time_limit
-from ..errors import SshError
+from ..errors import ShellError, SshError
 from ..model import Node, clean
 from ..ssh import Pool, portable, preamble
-from . import command
-from .model import Direction, TransferPlan, TransferProgress, TransferResult, TransferStage, TransferStatus, remote_path
+from . import command, precheck
+from .model import (
+    Direction,
+    TransferPlan,
+    TransferProgress,
+    TransferResult,
+    TransferStage,
+    TransferStatus,
+    means_contents,
+    remote_path,
+)
+from .sources import PushSources
 
 _MAX_DEPTH = 200
 """Limits recursion, because a node could report an endless tree."""
@@ -46,10 +56,10 @@ class _SftpTransferError(Exception):
 
 
 async def transfer_files(
-    plan: TransferPlan, node: Node, pool: Pool, on_progress: Callable[[TransferProgress], None]
+    sources: PushSources, node: Node, pool: Pool, on_progress: Callable[[TransferProgress], None]
 ) -> TransferResult:
     """Run a plan over a pooled connection. Failures are returned as results."""
-    started = time.monotonic()
+    plan, started = sources.plan, time.monotonic()
     count = _SftpTotals()
 
     def result(status: TransferStatus, error: str = "", **more: Any) -> TransferResult:
@@ -74,12 +84,22 @@ async def transfer_files(
         ssh = getattr(connection, "ssh", None)
         if ssh is None:
             raise _SftpTransferError("SFTP is not available for the local node")
+
+        async def run_command(text: str, input: bytes) -> bytes:
+            try:
+                done = await connection.run(text, input=input, timeout=plan.options.timeout, limit=precheck.MAX_OUTPUT)
+            except ShellError:  # an account for SFTP only
+                return b""
+            return done.stdout
+
+        is_push = plan.direction is Direction.PUSH
+        kept = await precheck.find_kept_directories(sources, run_command, sets_owners=False) if is_push else ()
         async with await _start_client(ssh) as client:
             copier = _SftpCopier(client, node.name, count, on_progress)
-            await (copier.push(plan) if plan.direction is Direction.PUSH else copier.pull(plan))
+            await (copier.push(plan, kept) if is_push else copier.pull(plan))
     except SshError as error:
         return result(TransferStatus.UNREACHABLE, error.message, layer=error.layer)
-    except _SftpTransferError as error:
+    except (_SftpTransferError, precheck.RefusedError) as error:
         return result(TransferStatus.FAILED, str(error))
     except asyncssh.SFTPConnectionLost as error:
         return result(TransferStatus.UNREACHABLE, f"connection lost: {clean(error.reason, 200)}", layer="tcp")
@@ -154,14 +174,16 @@ class _SftpCopier:
     ) -> None:
         self._client, self._node, self._count, self._on_progress = client, node, count, on_progress
         self._reported_at = 0.0
+        self._kept: set[bytes] = set()
 
-    async def push(self, plan: TransferPlan) -> None:
-        """Upload the sources to the same paths as rsync would (rsync(1), USAGE)."""
+    async def push(self, plan: TransferPlan, kept: Iterable[str]) -> None:
+        """Upload the sources to the same paths as rsync would (rsync(1), USAGE). The `kept` directories keep their modes."""
         destination = os.fsencode(remote_path(plan.destination))
+        self._kept = {os.path.join(destination, os.fsencode(name)) if name else destination for name in kept}
         several = len(plan.sources) > 1 or destination.endswith(b"/")
         for text in plan.sources:
             source = os.fsencode(text)
-            if source.endswith((b"/", b"/.")) or source == b".":
+            if means_contents(text):
                 await self._upload_directory(source, destination, 0)
             elif several or stat.S_ISDIR(os.lstat(source).st_mode) or await self._client.isdir(destination):
                 await self._ensure_directory(destination)
@@ -186,13 +208,13 @@ class _SftpCopier:
         if depth > _MAX_DEPTH:
             raise _SftpTransferError(f"directories are nested too deeply: {clean(source, 300)}")
         info = os.stat(source)
-        await self._ensure_directory(target)
+        keeps_mode = await self._ensure_directory(target) and target in self._kept
         with os.scandir(source) as entries:
             names = sorted(entry.name for entry in entries)
         for name in names:
             await self._upload(os.path.join(source, name), os.path.join(target, name), depth + 1)
-        # Set last: the directory may be read-only, and adding files changes its time.
-        await self._client.setstat(target, _attributes(info))
+        if not keeps_mode:  # set last: the directory may be read-only, and adding files changes its time
+            await self._client.setstat(target, _attributes(info))
 
     async def _upload_file(self, source: bytes, target: bytes, info: os.stat_result) -> None:
         existing = await self._stat(target)
@@ -220,9 +242,11 @@ class _SftpCopier:
                 await self._client.remove(target)
             await self._client.rename(temporary, target)
 
-    async def _ensure_directory(self, path: bytes) -> None:
-        if not await self._client.isdir(path):
+    async def _ensure_directory(self, path: bytes) -> bool:
+        """Return whether it existed."""
+        if not (existed := await self._client.isdir(path)):
             await self._client.makedirs(path, exist_ok=True)
+        return existed
 
     async def _stat(self, path: bytes) -> asyncssh.SFTPAttrs | None:
         try:

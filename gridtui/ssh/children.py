@@ -47,13 +47,18 @@ class ChildProcess(asyncio.subprocess.Process):
         return code
 
 
-async def start(argv: Sequence[str], env: Mapping[str, str] | None = None, limit: int = 1 << 16) -> ChildProcess:
-    """Start a program with piped outputs and no input. Raises OSError."""
+async def start(
+    argv: Sequence[str],
+    env: Mapping[str, str] | None = None,
+    limit: int = 1 << 16,
+    stdin: int = asyncio.subprocess.DEVNULL,
+) -> ChildProcess:
+    """Start a program with piped outputs and, by default, no input. Raises OSError."""
     loop = asyncio.get_running_loop()
     transport, protocol = await loop.subprocess_exec(
         lambda: _ChildProtocol(limit, loop),
         *(os.fsencode(word) for word in argv),
-        stdin=asyncio.subprocess.DEVNULL,
+        stdin=stdin,
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
         env=env,

@@ -84,22 +84,31 @@ class MasterConnection:
         reason = next((line for line in reversed(self.log) if _LOST.match(line)), "closed by the node")
         return ConnectionLost(f"{self.node.name}: connection lost: {reason}", evidence=_evidence(self.node, self.log))
 
+    async def run(
+        self, command: str, input: bytes = b"", *, timeout: float, limit: int = _HEAD
+    ) -> tuple[int, bytes, bytes]:
+        """Return a command's exit status and the first `limit` bytes of each output. Raises OSError or TimeoutError."""
+        process = await children.start([*self.argv, self.host, command], stdin=asyncio.subprocess.PIPE)
+        try:
+            assert process.stdin
+            process.stdin.write(input)
+            process.stdin.close()
+            async with time_limit(timeout):
+                stdout, stderr = await asyncio.gather(
+                    _read_head(process.stdout, limit), _read_head(process.stderr, limit)
+                )
+                return await process.wait(), stdout, stderr
+        finally:
+            await children.terminate(process, grace=0.5)
+
     async def check_refusal(self) -> ShellError | None:
         """Return an error if the account cannot run commands. Use it to diagnose an unexplained failure."""
         if self.process is None or self.lost():
             return None
         try:
-            process = await children.start([*self.argv, self.host, preamble.add_marker("")])
+            status, stdout, stderr = await self.run(preamble.add_marker(""), timeout=_CHECK_TIMEOUT)
         except OSError:
             return None
-        try:
-            async with time_limit(_CHECK_TIMEOUT):
-                stdout, stderr = await asyncio.gather(_read_head(process.stdout), _read_head(process.stderr))
-                status = await process.wait()
-        except TimeoutError:
-            return None
-        finally:
-            await children.terminate(process, grace=0.5)
         if preamble.MARK.encode() in stdout or self.lost():
             return None
         if status == _FAILED and not refusals.find(stderr):
@@ -215,13 +224,13 @@ class ControlMasters:
         self._processes.discard(process)
 
 
-async def _read_head(stream: asyncio.StreamReader | None) -> bytes:
+async def _read_head(stream: asyncio.StreamReader | None, limit: int) -> bytes:
     """The beginning of an output; the rest is read and dropped, so that neither end blocks."""
     assert stream
-    head = b""
+    head = bytearray()
     while data := await stream.read(1 << 16):
-        head += data[: _HEAD - len(head)]
-    return head
+        head += data[: limit - len(head)]
+    return bytes(head)
 
 
 async def _read_log(process: children.ChildProcess, log: deque[str]) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -154,3 +155,43 @@ def test_without_rsync(lab: Lab, program: Program, tmp_path: Path) -> None:
     assert done.status == 0, done
     assert "over SFTP, without rsync: node3" in done.stderr
     assert lab.run("node3", ["stat", "-c", "%s", "/srv/push/file"]).stdout == "100000\n"
+
+
+@pytest.mark.invariant
+@pytest.mark.parametrize("transport", [[], ["--sftp", "only"], ["--via", "peers"]], ids=["rsync", "sftp", "peers"])
+def test_root_keeps_its_home_and_the_system(lab, program, tmp_path, transport):
+    """The sources belong to an ordinary user with Ubuntu's umask."""
+    for path in ("home/data", "dotfiles/.ssh/notes", "overlay/etc/ssh/notes", "overlay/bin/tool", "overlay/tmp/notes"):
+        fill(tmp_path / path, 1 << 20)
+    (tmp_path / "keys").mkdir()
+    (tmp_path / "keys/authorized_keys").write_text(lab.ssh("node1", "cat .ssh/authorized_keys"))
+    subprocess.run(
+        "chmod -R g+w home dotfiles overlay keys; chown -R 1000 home dotfiles overlay keys", shell=True, cwd=tmp_path
+    )
+    describe = "stat -c '%N %U %a' / /etc /etc/ssh /bin /usr/bin /tmp /root /root/.ssh /root/.ssh/authorized_keys"
+    before = lab.ssh("node1", describe)
+
+    def push(*words):
+        return program.run("-i", lab.inventory, "push", "--json", *transport, *words)
+
+    done = push("home/", "~")
+    assert {result["via"] for result in done.json["results"]} == {
+        transport[-1].replace("only", "sftp") if transport else "rsync"
+    }
+    assert [done.status, push("dotfiles/", "~").status, push("overlay/", "/").status] == [0, 0, 0]
+    refused = push("keys/", "~/.ssh")
+    assert refused.status == 1 and all(
+        "would make logins fail" in result["error"] for result in refused.json["results"]
+    )
+    for name in NAMES:
+        assert lab.ssh(name, describe) == before
+        lab.ssh(name, "rm data .ssh/notes /etc/ssh/notes /usr/bin/tool /tmp/notes")
+
+
+def test_the_system_is_not_deleted_through_a_link(lab, program, tmp_path):
+    fill(tmp_path / "site/index", 10)
+    lab.ssh("node1", "ln -s /var/lib/dpkg push", user="grid")
+    words = ["-i", lab.inventory, "push", "-w", "node1", "--delete", "site/"]
+    assert program.run(*words, "/var/lib/dpkg").status == 2
+    assert "the system depends on /var/lib/dpkg" in program.run(*words, "/home/grid/push").stderr
+    lab.ssh("node1", "test -s /var/lib/dpkg/status")

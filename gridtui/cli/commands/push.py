@@ -131,6 +131,7 @@ def parse_options(values: dict[str, Any]) -> tuple[TransferOptions, TransferRunO
 @selection_options
 @click.option("--delete", is_flag=True, help="Delete remote files that are not in the sources.")
 @click.option("--yes-delete", is_flag=True, help="Confirm a dangerous --delete.")
+@click.option("--allow-lockout", is_flag=True, help="Copy files that make a login fail, as when revoking a key.")
 @click.option(
     "--via",
     type=click.Choice(("star", "peers")),
@@ -145,6 +146,7 @@ def command(
     leave: str,
     delete: bool,
     yes_delete: bool,
+    allow_lockout: bool,
     via: str,
     paths: Sequence[str],
     **values: Any,
@@ -152,7 +154,7 @@ def command(
     """Copy files and directories to DEST on the selected nodes with rsync.
 
     As with rsync, `push site /srv` creates /srv/site, and `push site/ /srv` copies the contents of site into /srv. A relative DEST starts
-    at the home directory. Repeat an interrupted push to resume it.
+    at the home directory. If DEST exists, it keeps its owner and mode, as do homes and system directories. Repeat an interrupted push to resume it.
 
     Exit status: 0 ok, 1 failed on a node, 2 usage error, 3 nothing selected, 4 node unreachable, 130 interrupted.
     """
@@ -165,13 +167,15 @@ def command(
     run_options = replace(run_options, peers=via == "peers")
     if run_options.peers and (run_options.fanout or run_options.rate or run_options.sftp == "only"):
         raise UsageError("cannot combine --via peers with --fanout, --bwlimit-all or --sftp only")
-    plan = pushes.TransferPlan(tuple(sources), destination, options=replace(options, delete=delete))
+    plan = pushes.TransferPlan(
+        tuple(sources), destination, options=replace(options, delete=delete, allow_lockout=allow_lockout)
+    )
     fleet = context.fleet(ask=passphrases())
     if not options.dry_run:
         fleet.require_writable()
     pushes.guard.check_sources(plan)
-    if not yes_delete and not _confirm_delete(plan):
-        plan = replace(plan, options=replace(plan.options, careful=True))
+    if yes_delete or _confirm_delete(plan):
+        plan = replace(plan, options=replace(plan.options, careful=False))
     return run(run_transfer(fleet, plan, run_options, where, leave))
 
 

@@ -13,7 +13,6 @@ import grp
 import hashlib
 import os
 import pwd
-import re
 import shutil
 import stat
 import tarfile
@@ -21,15 +20,17 @@ import tempfile
 import threading
 import time
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
 
+from ...errors import InputError
 from ...model import clean
-from ...ssh import children, quote
+from ...ssh import quote
 from .. import command
-from ..model import TransferPlan, remote_path
+from ..model import TransferPlan, means_contents, remote_path
+from ..sources import PushSources, SourceEntry
 
 MIN_PART_SIZE = 1 << 20
 MAX_PART_SIZE = 32 << 20
@@ -41,9 +42,7 @@ _STALE_AFTER = 86400
 _TAR_BLOCK = 512
 CHUNK = 1 << 20
 
-_ESCAPED = re.compile(rb"\\#([0-7]{3})")
-
-
+_MAX_TOP_NAMES = 200
 _SMALL_FILE = 64 << 10
 """The mean file size in bytes below which headers are worth compressing."""
 
@@ -85,43 +84,20 @@ class ArchiveManifest:
         return plan.options.compress or self.size < _SMALL_FILE * len(self.entries)
 
 
-async def build_manifest(plan: TransferPlan) -> ArchiveManifest:
+async def build_manifest(sources: PushSources) -> ArchiveManifest:
     """List the plan's files with rsync. Raises RelayError if a source is unreadable or contains special files."""
+    try:
+        return await asyncio.to_thread(_build_manifest, await sources.list_all())
+    except InputError as error:
+        raise RelayError(str(error)) from None
+
+
+def _build_manifest(entries: Sequence[SourceEntry]) -> ArchiveManifest:
     result = ArchiveManifest([], 0, 0)
-    with tempfile.TemporaryDirectory(prefix="gridtui-peers-") as empty:
-        for index, source in enumerate(plan.sources):
-            names = await _list_names(plan, source, empty)
-            await asyncio.to_thread(_add_entries, result, index, os.fsencode(source), names)
-    return result
-
-
-async def _list_names(plan: TransferPlan, source: str, empty: str) -> list[bytes]:
-    argv = ["rsync", "--archive", "--dry-run", "--out-format=%n", *plan.options.filters]
-    try:
-        process = await children.start(
-            [*argv, "--", command.local_path(source), f"{empty}/"], command.build_environment()
-        )
-    except OSError as error:
-        raise RelayError(f"cannot run rsync on this machine: {error.strerror}") from None
-    try:
-        out, stderr = await process.communicate()
-    finally:
-        await children.terminate(process, 0)
-    if process.returncode:
-        raise RelayError(
-            f"rsync cannot read the source: {clean(stderr.strip().splitlines()[0] if stderr.strip() else b'')}"
-        )
-    return [_ESCAPED.sub(lambda match: bytes([int(match[1], 8) & 255]), line) for line in out.split(b"\n") if line]
-
-
-def _add_entries(result: ArchiveManifest, index: int, source: bytes, names: list[bytes]) -> None:
-    whole = source.endswith(b"/") or source.rstrip(b"/").rsplit(b"/", 1)[-1] in (b".", b"..")
-    parent = source if whole else os.path.dirname(source)
-    top_names: dict[bytes, None] = {}
-    for name in names:
-        path = os.path.join(parent, name) if parent else name
+    for entry in entries:
+        path = os.path.join(entry.parent, entry.name or ".")
         try:
-            status = os.lstat(path.rstrip(b"/") or b"/")
+            status = os.lstat(path)
         except OSError as error:
             raise RelayError(f"{clean(path)}: {(error.strerror or '').lower()}") from None
         kind = stat.S_IFMT(status.st_mode)
@@ -130,10 +106,10 @@ def _add_entries(result: ArchiveManifest, index: int, source: bytes, names: list
         if kind == stat.S_IFREG:
             result.files += 1
             result.size += status.st_size
-        if name not in (b"./", b"."):
-            top_names[name.split(b"/", 1)[0]] = None
-        result.entries.append(ArchiveEntry(path, b"t/%d/" % index + name))
-    result.top_names += [os.fsdecode(name) for name in list(top_names)[:200]]
+        if entry.name and "/" not in entry.name and len(result.top_names) < _MAX_TOP_NAMES:
+            result.top_names.append(entry.name)
+        result.entries.append(ArchiveEntry(os.fsencode(path), os.fsencode(f"t/{entry.source}/{entry.name}")))
+    return result
 
 
 def part_size(size: int, nodes: int) -> int:
@@ -343,8 +319,10 @@ _MAX_LINK_DESTS = 20
 """rsync's limit on `--link-dest` directories (rsync(1))."""
 
 
-def build_install_command(plan: TransferPlan, manifest: ArchiveManifest) -> tuple[str, str]:
+def build_install_command(plan: TransferPlan, manifest: ArchiveManifest, keep: bool = False) -> tuple[str, str]:
     """Return the destination, and shell text that moves `$stage/out` there with the same result as a direct push.
+
+    With `keep`, the destination keeps its owner and mode.
 
     With `--link-dest` pointing at the source, rsync links instead of copying: each file appears atomically and is written only once.
     Existing files that differ are replaced by a rename. rsync holds the same lock as in a direct push.
@@ -353,12 +331,15 @@ def build_install_command(plan: TransferPlan, manifest: ArchiveManifest) -> tupl
     text = [command.build_remote_command(plan), quote(*command.build_file_options(wanted))]
     sources = []
     for index, source in enumerate(plan.sources):
-        name = source.rstrip("/").rsplit("/", 1)[-1]
-        whole = source.endswith("/") or name in (".", "..")
-        sources.append(f'"$stage"/out/t/{index}/' + ("" if whole else quote(name)))
+        name = "" if means_contents(source) else quote(os.path.basename(source))
+        sources.append(f'"$stage"/out/t/{index}/{name}')
         if index < _MAX_LINK_DESTS and not wanted.sparse:
             text.append(f'--link-dest="$stage"/out/t/{index}')
     destination = remote_path(plan.destination)
+    if keep:
+        tops = " ".join(f'"$stage"/out/t/{index}/.' for index in range(len(sources)))
+        options = quote("--recursive", "--files-from=-", *command.FILE_LIST, "--", "/", destination)
+        return destination, f"find {tops} -mindepth 1 -maxdepth 1 -print0 2>/dev/null | {' '.join(text)} {options}"
     copied = " ".join([*text, "--", *sources, quote(destination)])
     moved = _build_rename_command(plan, sources[0], destination) if len(sources) == 1 and manifest.entries else ""
     can_rename = moved and not (wanted.chmod or wanted.chown or wanted.sparse)

@@ -17,9 +17,11 @@ from ...model import Node, clean
 from ...settings import SshSettings
 from ...ssh import Pool
 from ...ssh.masters import ControlMasters
+from .. import precheck
 from ..model import TransferPlan, TransferProgress, TransferResult, TransferStage, TransferStatus
 from ..rsync import OnTransferProgress, RateMeter
 from ..run import TransferRun
+from ..sources import PushSources
 from .links import RelayLinks, measure_latencies
 from .member import RelayMember, parse_ready
 from .payload import (
@@ -62,7 +64,7 @@ class Relay:
     ) -> None:
         self._plan, self._pool, self._settings, self._fanout = plan, pool, settings, fanout
         self._on_progress, self._on_note = on_progress, on_note
-        self._nodes = fanout.nodes
+        self._nodes, self._sources = fanout.nodes, PushSources(plan)
         self._started = time.monotonic()
         self.fallbacks: dict[str, str] = {}
         """The nodes that need a direct transfer, with the reason."""
@@ -92,7 +94,7 @@ class Relay:
 
     async def run(self) -> None:
         """Run until every node has a result or has fallen back. Raises RelayError if all must fall back."""
-        self._manifest = await build_manifest(self._plan)
+        self._manifest = await build_manifest(self._sources)
         if self._manifest.size < MIN_PART_SIZE:
             raise RelayError("less than 1 MB of data")
         if len(self._nodes) < 2:
@@ -148,7 +150,14 @@ class Relay:
             if node.is_login_encrypted:
                 raise RelayError("the address or user is encrypted, and rsync's arguments would show it")
             connection = await self._pool.connect(node)
-            destination, text = build_install_command(self._plan, self._manifest)
+
+            async def run_command(text: str, input: bytes) -> bytes:
+                done = await connection.run(text, input=input, timeout=_READY_TIMEOUT, limit=precheck.MAX_OUTPUT)
+                return done.stdout
+
+            if (kept := await precheck.find_kept_directories(self._sources, run_command)) - {""}:
+                raise RelayError("the sources contain directories of the system or of a home")
+            destination, text = build_install_command(self._plan, self._manifest, keep=bool(kept))
             await member.open(
                 connection, destination, text, self._manifest.uses_gzip(self._plan), self._manifest.top_names
             )
@@ -161,6 +170,9 @@ class Relay:
             await self._fall_back(node.name, "timed out waiting for the node's script")
         except RelayError as error:
             await self._fall_back(node.name, str(error))
+        except precheck.RefusedError as error:
+            await self._fall_back(node.name, None)
+            self._fanout.record(TransferResult(node.name, TransferStatus.FAILED, error=str(error), via="peers"))
         except SshError as error:
             await self._fall_back(node.name, None)
             reason = str(error).removeprefix(f"{node.name}: ")

@@ -1,7 +1,5 @@
 from __future__ import annotations
 
-import os
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -38,6 +36,12 @@ from gridtui.push import Direction, TransferOptions, TransferPlan, guard
         "/etc/ssh",
         "/etc/ssh/sshd_config.d",
         "/etc/pam.d",
+        "/var/lib/dpkg",
+        "/var/lib/docker/volumes",
+        "/etc/systemd/system",
+        "/usr/lib/x86_64-linux-gnu",
+        "/boot/efi/EFI",
+        "/var/spool/cron",
     ],
 )
 def test_dangerous(place: str) -> None:
@@ -55,6 +59,9 @@ def test_dangerous(place: str) -> None:
         "/root/site",
         "/usr/local/share/x",
         "/tmp/x",
+        "/var/lib/shop",
+        "/var/www/html",
+        "/usr/share/nginx/html",
         "./a/.ssh",
     ],
 )
@@ -104,60 +111,3 @@ def test_a_missing_source(site: Path) -> None:
     for missing in ("gone", "dangling/", "site/index/"):
         with pytest.raises(UsageError, match=missing.split("/")[0]):
             guard.check_sources(plan(f"{site}/{missing}", "/srv"))
-
-
-@pytest.fixture
-def home(tmp_path: Path) -> Path:
-    """A directory tree with links to the files that logins need."""
-    home = tmp_path / "home" / "ann"
-    (home / ".ssh").mkdir(parents=True)
-    (home / "site").mkdir()
-    (tmp_path / "www").mkdir()
-    for name, target in (
-        ("keys", home / ".ssh"),
-        ("ann", home),
-        ("all", "/"),
-        ("daemon", "/etc/ssh"),
-        ("site", home / "site"),
-    ):
-        (tmp_path / name).symlink_to(target)
-    return home
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("shell", ["dash", "bash", "busybox sh"])
-@pytest.mark.parametrize(
-    ("place", "refused"),
-    [
-        ("www", False),
-        ("site", False),
-        ("home/ann/site", False),
-        ("gone", False),
-        ("keys", True),
-        ("ann", True),
-        ("home", True),
-        ("all", True),
-        ("daemon", Path("/etc/ssh").is_dir()),
-        ("home/ann/../ann/.ssh", True),
-    ],
-)
-def test_a_node_checks_the_resolved_path(home: Path, tmp_path: Path, shell: str, place: str, refused: bool) -> None:
-    words = [
-        *shell.split(),
-        "-c",
-        guard.NODE_SCRIPT,
-        "x",
-        "",
-        "2",
-        "www",
-        str(tmp_path / place),
-        "echo",
-        "it's",
-        "done",
-    ]
-    done = subprocess.run(words, cwd=tmp_path, env={**os.environ, "HOME": str(home)}, capture_output=True, text=True)
-    if refused:
-        assert (done.returncode, done.stdout) == (76, "")
-        assert done.stderr == f"{guard.DANGER} {os.path.realpath(tmp_path / place)}\n"
-    else:
-        assert (done.returncode, done.stdout, done.stderr) == (0, "it's done\n", "")

@@ -24,8 +24,10 @@ from gridtui.push import (
     TransferResult,
     TransferRun,
     TransferStatus,
+    command,
     summary,
 )
+from gridtui.ssh import Pool
 from tests.ssh.openssh import Sshd
 
 from .conftest import needs_rsync
@@ -343,3 +345,37 @@ async def test_a_rate_for_all(server: Sshd, tmp_path: Path) -> None:
     outcomes = await TransferRun(plans[0], nodes[:1], server.settings(), rate=1 << 20).finish()
     assert all(one.ok for one in outcomes.values())
     assert asyncio.get_running_loop().time() - began > 1
+
+
+@pytest.mark.parametrize(
+    ("sftp", "options"),
+    [
+        (SftpMode.ONLY, {}),
+        (SftpMode.NEVER, {}),
+        (SftpMode.NEVER, {"delete": True}),
+        (SftpMode.NEVER, {"delete": True, "filters": ("--filter=:- .gitignore", "--exclude=/other")}),
+        (SftpMode.NEVER, {"chmod": "D750"}),
+    ],
+)
+async def test_the_destination_keeps_its_mode_and_all_else_is_as_with_rsync(server, tmp_path, sftp, options):
+    source, ours, theirs = tmp_path / "source", tmp_path / "ours", tmp_path / "theirs"
+    for path in ("source/private/key", "source/private/a.log", "source/#new\nline", "source/other", "source/swap"):
+        fill(tmp_path / path, 10)
+    (source / ".gitignore").write_text("*.log\n")
+    (source / "private").chmod(0o700)
+    source.chmod(0o775)
+    for target in (ours, theirs):
+        for path in ("stale", "private/stale", *(["swap/file"] if options.get("delete") else [])):
+            (target / path).parent.mkdir(parents=True, exist_ok=True)
+            (target / path).touch()
+        target.chmod(0o711)
+    plan = TransferPlan((f"{source}/",), str(ours), options=TransferOptions(**options))
+    async with Pool(server.settings()) as pool:
+        run = TransferRun(plan, [server.node("n")], server.settings(), pool=pool, sftp=sftp)
+        assert (result := (await run.finish())["n"]).ok, result
+    subprocess.run(["rsync", *command.build_options(plan), f"{source}/", theirs], check=True, capture_output=True)  # noqa: ASYNC221
+    listings = [
+        {path.relative_to(top): (path.lstat().st_mode, path.is_file() and path.read_bytes()) for path in top.rglob("*")}
+        for top in (ours, theirs)
+    ]
+    assert listings[0] == listings[1] and ours.stat().st_mode & 0o777 == 0o711

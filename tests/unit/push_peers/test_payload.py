@@ -21,6 +21,7 @@ from gridtui.push.peers.payload import (
     build_manifest,
     part_size,
 )
+from gridtui.push.sources import PushSources
 
 NAMES = [
     b"plain",
@@ -52,7 +53,7 @@ async def packed(
     plan: TransferPlan, tmp_path: Path, size: int = 4096
 ) -> tuple[ArchiveManifest, Path, list[ArchivePart]]:
     """Pack it and unpack it with the programs a node uses."""
-    manifest = await build_manifest(plan)
+    manifest = await build_manifest(PushSources(plan))
     parts: list[ArchivePart] = []
     out = tmp_path / "out"
     out.mkdir()
@@ -195,7 +196,7 @@ async def test_a_single_file_gets_the_destination_name(tmp_path: Path) -> None:
 async def test_special_files_cannot_be_relayed(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "fifo")
     with pytest.raises(RelayError, match="not a file, directory or link"):
-        await build_manifest(TransferPlan((f"{tmp_path}/",), "/x"))
+        await build_manifest(PushSources(TransferPlan((f"{tmp_path}/",), "/x")))
 
 
 @pytest.mark.needs("rsync")
@@ -204,7 +205,7 @@ async def test_a_shrinking_file_cannot_be_relayed(tmp_path: Path) -> None:
     source.mkdir()
     (source / "log").write_bytes(bytes(50_000))
     plan = TransferPlan((f"{source}/",), "/x")
-    manifest = await build_manifest(plan)
+    manifest = await build_manifest(PushSources(plan))
     real = os.lstat
 
     def grown(path: bytes) -> os.stat_result:
@@ -225,7 +226,7 @@ async def test_packing_is_bounded_and_can_be_stopped(tmp_path: Path) -> None:
     (source / "big").write_bytes(bytes(4096 * (MAX_PENDING_PARTS + 20)))
     plan = TransferPlan((f"{source}/",), "/x")
     parts: list[ArchivePart] = []
-    with ArchivePacker(plan, await build_manifest(plan), 4096, tmp_path) as packer:
+    with ArchivePacker(plan, await build_manifest(PushSources(plan)), 4096, tmp_path) as packer:
         task = asyncio.create_task(packer.run(parts.append))
         while len(parts) < MAX_PENDING_PARTS:  # noqa: ASYNC110 - as above
             await asyncio.sleep(0)
@@ -245,7 +246,7 @@ async def test_relaying_needs_local_rsync(tmp_path: Path, monkeypatch: pytest.Mo
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(command, "build_environment", lambda: {"PATH": str(tmp_path)})
     with pytest.raises(RelayError, match="cannot run rsync"):
-        await build_manifest(TransferPlan((f"{tmp_path}/",), "/x"))
+        await build_manifest(PushSources(TransferPlan((f"{tmp_path}/",), "/x")))
 
 
 def test_stale_parts_are_removed_after_a_day(tmp_path: Path) -> None:

@@ -1,0 +1,152 @@
+"""What a push keeps and refuses. The script only reads, so this machine is the node, with another home."""
+
+import os
+import subprocess
+
+import pytest
+
+from gridtui.push import TransferOptions, TransferPlan
+from gridtui.push.lockout import Account, NodeLogins, PushedFile
+from gridtui.push.precheck import RefusedError, find_kept_directories
+from gridtui.push.sources import PushSources
+
+pytestmark = pytest.mark.invariant
+
+KEY, OTHER = (f"ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAI{name * 9} {name}@laptop\n" for name in ("ann", "bob"))
+
+
+@pytest.fixture
+def check(tmp_path):
+    """Push `files` (name: text and mode) from a folder of mode 775."""
+    home, source = tmp_path / "people" / "ann", tmp_path / "source"
+    for folder in (home / ".ssh", home / ".config", home / "site", source):
+        folder.mkdir(parents=True)
+    (home / ".ssh/authorized_keys").write_text(KEY)
+    source.chmod(0o775)
+    links = {"keys": home / ".ssh", "ann": home, "all": "/", "programs": "/usr/lib", "site": home / "site"}
+    for name, target in links.items():
+        (tmp_path / name).symlink_to(target)
+
+    async def check(files, destination, shell="sh", answers=True, **options):
+        for name, (text, mode) in files.items():
+            (source / name).parent.mkdir(parents=True, exist_ok=True)
+            (source / name).write_text(text)
+            (source / name).chmod(mode)
+
+        async def run(command, script):
+            command = command.replace("/bin/sh -s", f"{shell} -s")
+            env = {**os.environ, "HOME": str(home), "SSH_CONNECTION": "::1 1 ::1 22"}
+            done = subprocess.run(command, shell=True, input=script, cwd=home, env=env, capture_output=True)  # noqa: ASYNC221
+            return done.stdout * answers
+
+        plan = TransferPlan((f"{source}/",), destination.format(tmp_path), options=TransferOptions(**options))
+        return await find_kept_directories(PushSources(plan), run)
+
+    return check
+
+
+def listing(names):
+    return dict.fromkeys(names.split(), ("", 420))
+
+
+@pytest.mark.parametrize("shell", ["dash", "bash", "busybox sh"])
+@pytest.mark.parametrize(
+    ("names", "destination", "kept"),
+    [
+        ("a/b", "new", set()),
+        ("a/b", "site", {""}),
+        (".ssh/config .config/a/b site/a .new/a", "~", {"", ".ssh", ".config"}),
+        ("ann/.ssh/config", "{}/people", {"", "ann", "ann/.ssh"}),
+        (
+            "etc/a bin/a usr/local/bin/a etc/gridtui-test/a",
+            "{}/all",
+            {"", "etc", "bin", "usr", "usr/local", "usr/local/bin"},
+        ),
+    ],
+)
+async def test_kept_directories(check, shell, names, destination, kept):
+    assert await check(listing(names), destination, shell) == kept
+
+
+async def test_without_an_answer_the_names_decide(check):
+    assert await check(listing(".ssh/config site/a"), "~", answers=False) == {"", ".ssh"}
+
+
+@pytest.mark.parametrize(
+    ("destination", "reason"),
+    [
+        ("{}/site", ""),
+        ("{}/gone", ""),
+        ("{}/keys", "logins depend"),
+        ("{}/ann", "logins depend"),
+        ("{}/people", "logins depend"),
+        ("{}/all", "logins depend"),
+        ("{}/programs", "the system depends on /usr/lib"),
+    ],
+)
+async def test_deleting_checks_the_resolved_path(check, destination, reason):
+    if reason:
+        with pytest.raises(RefusedError, match=reason):
+            await check(listing("a"), destination, delete=True)
+    await check(listing("a"), destination, delete=True, careful=not reason)
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "mode", "destination", "options", "reason"),
+    [
+        (".ssh/authorized_keys", KEY + OTHER, 0o600, "~", {}, ""),
+        (".ssh/authorized_keys", OTHER, 0o600, "~", {}, "lacks the key ann@laptop"),
+        (".ssh/authorized_keys", f"# {KEY}", 0o600, "~", {}, "lacks the key"),
+        (".ssh/authorized_keys", OTHER, 0o600, "~", {"allow_lockout": True}, ""),
+        pytest.param(
+            ".ssh/authorized_keys",
+            OTHER,
+            0o600,
+            "~",
+            {"filters": ("--exclude=.ssh",)},
+            "",
+            marks=pytest.mark.needs("rsync"),
+        ),
+        (".ssh/authorized_keys", OTHER, 0o600, "backup", {}, ""),
+        ("authorized_keys", KEY, 0o664, "{}/keys", {}, "--chmod go-w"),
+        ("authorized_keys", KEY, 0o664, "{}/keys", {"chmod": "D777,go-w"}, ""),
+        ("authorized_keys", KEY, 0o600, "{}/keys", {"chmod": "F666"}, "--chmod go-w"),
+        (".ssh", "", 0o644, "~", {}, "replace a directory"),
+        ("lib", "", 0o644, "/", {}, "replace a directory"),
+        ("etc/passwd", "ann:x:1000:1000::/home/ann:/bin/sh\n", 0o644, "/", {}, "lacks the account"),
+        ("sshd_config.d/a.conf", "Banner /etc/issue\n", 0o644, "/etc/ssh", {}, ""),
+        pytest.param(
+            "sshd_config", "Bannner x\n", 0o644, "/etc/ssh", {}, "sshd rejects it", marks=pytest.mark.needs("sshd")
+        ),
+    ],
+)
+async def test_files_that_logins_need(check, name, text, mode, destination, options, reason):
+    if reason:
+        with pytest.raises(RefusedError, match=reason):
+            await check({name: (text, mode)}, destination, **options)
+    else:
+        await check({name: (text, mode)}, destination, **options)
+
+
+@pytest.mark.parametrize(
+    ("path", "owner", "mode", "text", "reason"),
+    [
+        ("/home/bob/.ssh/authorized_keys", "root", 0o644, KEY, ""),
+        ("/home/bob/.ssh/authorized_keys", "root", 0o600, KEY, "--chown bob"),
+        ("/root/.ssh/authorized_keys", "bob", 0o600, KEY, "--chown root"),
+        ("/etc/ssh/keys/bob", "bob", 0o600, "", "lacks the key"),
+        ("/etc/ssh/ssh_host_ed25519_key", "root", 0o600, OTHER, "replaces the host key"),
+        ("/etc/ssh/ssh_host_ed25519_key", "root", 0o644, KEY, "others can read"),
+        ("/etc/sudoers", "bob", 0o440, "", "--chown root"),
+        ("/etc/ssh/sshd_config", "root", 0o644, "PermitRootLogin = no", "shuts out root"),
+        ("/etc/ssh/sshd_config", "root", 0o644, "Port 2222", "shuts out root"),
+        ("/etc/ssh/sshd_config", "root", 0o644, "AllowGroups sudo", "shuts out root"),
+        ("/etc/ssh/sshd_config", "root", 0o644, "Port 22\nPort 2222\nAllowUsers r*@::1\nMatch User x\nDenyUsers *", ""),
+    ],
+)
+def test_lockout_rules(path, owner, mode, text, reason):
+    passwd, settings = "bob:x:1000:1000::/home/bob:/bin/sh", "AuthorizedKeysFile /etc/ssh/keys/%u"
+    logins = NodeLogins.parse(Account("root", "0", "/root"), ["root"], "22", passwd, settings)
+    assert logins.depend_on(path)
+    found = logins.explain_lockout(PushedFile(path, owner, mode, text), KEY)
+    assert reason in found and bool(found) == bool(reason)
