@@ -718,7 +718,7 @@ class Fleet:
         """The log of changes. `gridtui.audit.read_records` lists them."""
         from .audit import AuditTrail
 
-        self._audit = self._audit or AuditTrail(self)
+        self._audit = self._audit or AuditTrail(self, lambda: self._pool.keys.list_login_keys() if self._pool else {})
         return self._audit
 
     async def _audited(

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from ..model import clean
+from .masking import MAX_TEXT, mask_secrets
 
 SCHEMA = 1
 NAMESPACE = "gridtui-audit"
@@ -22,23 +23,9 @@ UNSIGNED = "-"
 STARTED = "started"
 """The status of every node in the entry that precedes a change."""
 LOG_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,119}", re.ASCII)
-MAX_TEXT = 2000
 OK_STATUSES = frozenset(
     {"ok", "changed", "unchanged", "matching", "succeeded", "confirmed", "opened", "running", STARTED}
 )
-
-_VALUE = r"""("[^"]*"|'[^']*'|[^\s'"]+)"""
-_SENSITIVE = r"(?:passw(?:or)?d|passphrase|secret|token|credentials?|(?:api|access|private)[_-]?key)"
-_SECRETS = re.compile(
-    rf"({_SENSITIVE}\w{{0,20}}[\"']?\s?[=:]\s?|--[\w-]{{0,30}}{_SENSITIVE}\s+|\b(?:bearer|authorization: basic)\s+|\bsshpass\s+-p\s*){_VALUE}"
-    r"|(://[^\s/:@]{0,100}:)[^\s/@]+(?=@)",
-    re.IGNORECASE,
-)
-
-
-def mask_secrets(text: str) -> str:
-    """Return one sanitised line, without the values that look like passwords or tokens."""
-    return clean(_SECRETS.sub(lambda match: f"{match[1] or match[3]}***", text[: 2 * MAX_TEXT]), MAX_TEXT)
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,9 +14,10 @@ from ..settings import Settings
 from . import log, witnesses
 from .entries import STARTED, UNSIGNED, AuditRecord, LogHead, group_by_status
 from .signer import DISABLED, SshSigner
+from collections.abc import Callable
 
 if TYPE_CHECKING:
-    from ..ssh import Pool
+    from ..ssh import Connection, Pool
     from .verification import AuditReport, LogReport
 
 _NOT_REACHED = ("unreachable", "skipped", "cancelled", "timeout", "locked-out", "lost", "unknown")
@@ -39,14 +40,16 @@ class AuditTrail:
     for_agent = False
     """Mark entries as an AI agent's, and refuse a change that cannot be recorded."""
 
-    def __init__(self, fleet: AuditedFleet) -> None:
-        self._fleet = fleet
+    def __init__(self, fleet: AuditedFleet, list_login_keys: Callable[[], Mapping[str, bool]] = dict) -> None:
+        self._fleet, self._list_login_keys = fleet, list_login_keys
         identities = (node.identity for node in fleet.nodes.values() if "identity" not in node.encrypted)
         self._signer = SshSigner(fleet.settings.audit.key, list(filter(None, dict.fromkeys(identities)))[:3])
         self._warning = ""
 
     @contextlib.asynccontextmanager
-    async def record(self, kind: str, what: str, nodes: Sequence[Node]) -> AsyncIterator[dict[str, object]]:
+    async def record(
+        self, kind: str, what: str, nodes: Sequence[Node], *, witness: bool = True
+    ) -> AsyncIterator[dict[str, object]]:
         """Record a change before and after the block, which puts each node's status in the yielded mapping.
 
         The first entry remains if this process is killed. It is not signed, because the second one's signature covers it.
@@ -59,21 +62,32 @@ class AuditTrail:
         start = await self._append([AuditRecord(kind, what, {STARTED: list(statuses)})], signed=False)
         if self.for_agent and start is None:
             raise StateError("cannot write the audit log", hint="nothing was changed; the server's log has the reason")
+
+        def describe() -> list[AuditRecord]:
+            return [AuditRecord(kind, what, group_by_status(statuses), start=start.number if start else 0)]
+
         try:
             yield statuses
-        finally:
-            result = AuditRecord(kind, what, group_by_status(statuses), start=start.number if start else 0)
-            head = await self._append([result])
-        await self._witness(head, [node for node in nodes if statuses[node.name] not in _NOT_REACHED])
+        except BaseException:
+            await self._append(describe())
+            raise
+        await self.add(describe(), [node for node in nodes if witness and statuses[node.name] not in _NOT_REACHED])
 
     async def add(self, records: Sequence[AuditRecord], nodes: Sequence[Node] = ()) -> bool:
         """Record changes that have happened, with some of `nodes` as witnesses. Return whether they were stored."""
-        head = await self._append(records)
-        await self._witness(head, nodes)
+        async with contextlib.AsyncExitStack() as stack:
+            try:
+                # First, because a push has logged in only through ssh, and the key of our own login signs.
+                connections = await self._connect_witnesses(nodes, stack)
+            finally:
+                head = await self._append(records)
+            if head:
+                await asyncio.gather(*(witnesses.store_heads(connection, [head]) for connection in connections))
         return head is not None
 
     def add_shell(self, name: str, what: str) -> None:
         """Record that an interactive session is about to open. Blocks."""
+        self._signer.login_keys |= self._list_login_keys()
         with contextlib.suppress(GridtuiError):
             log.append([AuditRecord("shell", what, {"opened": [name]})], self._signer.sign)
 
@@ -105,6 +119,7 @@ class AuditTrail:
 
     async def _append(self, records: Sequence[AuditRecord], signed: bool = True) -> LogHead | None:
         head, warning = None, ""
+        self._signer.login_keys |= self._list_login_keys()
         try:
             # Shielded, so that a cancelled run still gets its entry.
             head = await asyncio.shield(asyncio.to_thread(log.append, records, self._signer.sign if signed else None))
@@ -117,8 +132,9 @@ class AuditTrail:
             self._fleet.alarm(None, warning)
         return head
 
-    async def _witness(self, head: LogHead | None, nodes: Sequence[Node]) -> None:
+    async def _connect_witnesses(self, nodes: Sequence[Node], stack: contextlib.AsyncExitStack) -> list[Connection | None]:
         nodes = [node for node in nodes if node.name in self._fleet.nodes]  # the inventory may have been reloaded
-        if head and self._fleet.settings.audit.witness and (chosen := witnesses.choose_witnesses(nodes)):
-            async with self._fleet.hold_connections() as pool:
-                await asyncio.gather(*(witnesses.store_heads(pool, node, [head]) for node in chosen))
+        if not self._fleet.settings.audit.witness or not (chosen := witnesses.choose_witnesses(nodes)):
+            return []
+        pool = await stack.enter_async_context(self._fleet.hold_connections())
+        return await asyncio.gather(*(witnesses.connect(pool, node) for node in chosen))

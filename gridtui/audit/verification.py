@@ -232,7 +232,7 @@ async def verify_logs(
             for one in result.logs
             if one.last_signed not in stored and one.last_signed and not one.problems
         ]:
-            await witnesses.store_heads(pool, node, heads)
+            await witnesses.store_heads(await witnesses.connect(pool, node), heads)
 
     if store:
         await asyncio.gather(*(store_missing(node) for node in remote if (node.name, node.user) in found))

@@ -13,7 +13,7 @@ from ..model import Node, clean
 from .entries import LogHead
 
 if TYPE_CHECKING:
-    from ..ssh import Pool
+    from ..ssh import Connection, Pool
 
 PER_CHANGE = 3
 STORE_TIMEOUT = 3.0
@@ -38,14 +38,22 @@ def choose_witnesses(nodes: Sequence[Node]) -> list[Node]:
     return list({node.name: node for node in (*one_per_owner.values(), *shuffled)}.values())[:PER_CHANGE]
 
 
-async def store_heads(pool: Pool, node: Node, heads: Sequence[LogHead]) -> None:
-    """Append the heads to the node's file. Failures are ignored: `audit verify` counts the witnesses."""
-    from ..ssh import portable
-
+async def connect(pool: Pool, node: Node) -> Connection | None:
+    """Return the connection to a witness. Failures here and in `store_heads` are ignored: `audit verify` counts the witnesses."""
     with contextlib.suppress(SshError, TimeoutError):
         async with time_limit(STORE_TIMEOUT):
-            connection, lines = await pool.connect(node), b"".join(head.encode() for head in heads)
-            await connection.run(f"exec {portable(_STORE)}", input=lines, limit=1024)
+            return await pool.connect(node)
+    return None
+
+
+async def store_heads(connection: Connection | None, heads: Sequence[LogHead]) -> None:
+    """Append the heads to the node's file."""
+    from ..ssh import portable
+
+    with contextlib.suppress(SshError):
+        if connection:
+            lines = b"".join(head.encode() for head in heads)
+            await connection.run(f"exec {portable(_STORE)}", input=lines, timeout=STORE_TIMEOUT, limit=1024)
 
 
 async def read_heads(pool: Pool, node: Node) -> list[LogHead]:

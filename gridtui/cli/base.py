@@ -40,6 +40,8 @@ class CliContext:
     warnings: list[str] = field(default_factory=list)
     """Warnings about ignored settings."""
     monitor_source: str | None = None
+    arguments: list[str] = field(default_factory=list)
+    """The whole command line."""
 
     def settings(self) -> Settings:
         """Load the settings and apply command-line overrides."""
@@ -151,11 +153,19 @@ def name_variables(command: click.Command, prefix: str) -> None:
             name_variables(part, f"{prefix}_{name.upper()}")
 
 
-def _require_selection(_: click.Context, parameter: click.Parameter, value: str | None) -> str:
-    """Reject an empty selection, so that `-w "$UNSET"` does not select all nodes."""
-    if value is not None and not value.strip():
+class _SelectionText(click.types.StringParamType):
+    envvar_list_splitter = "\0"  # a variable holds one selection, which may contain spaces
+
+
+def _join_selections(_: click.Context, parameter: click.Parameter, values: tuple[str, ...]) -> str:
+    """Reject an empty selection, so that `-w "$UNSET"` does not select all nodes. Every `-x` counts."""
+    if not all(value.strip() for value in values):
         raise click.BadParameter(f"the selection of {parameter.opts[0]} is empty; `@*` selects all nodes")
-    return value or ""
+    if len(values) > 1 and parameter.name == "leave":
+        return ",".join(f"({value})" for value in values)
+    if len(set(values)) > 1:
+        output.warning(clean(f"only the last -w counts; to select more, use -w '{','.join(values)}'"))
+    return values[-1] if values else ""
 
 
 def selection_options(function: Body) -> Body:
@@ -165,14 +175,18 @@ def selection_options(function: Body) -> Body:
         "--except",
         "leave",
         metavar="SEL",
-        callback=_require_selection,
+        type=_SelectionText(),
+        multiple=True,
+        callback=_join_selections,
         help="Exclude these nodes (same syntax as -w).",
     )(function)
     return click.option(
         "-w",
         "--where",
         metavar="SEL",
-        callback=_require_selection,
+        type=_SelectionText(),
+        multiple=True,
+        callback=_join_selections,
         help="Select nodes: `web[01-20]`, `@group`, `load<0.5 & @render ! state=down`.",
     )(function)
 

@@ -27,6 +27,7 @@ COMMANDS = {
     "attest": "Verify how nodes booted, with their TPM.",
     "audit": "List and verify the log of changes.",
     "check": "Run one health check, for cron or a monitoring system.",
+    "clean": "Remove what jobs and the audit log have left on nodes.",
     "cron": "Print or install a crontab line or timer for `gridtui check`.",
     "demo": "Open the dashboard with simulated nodes.",
     "doctor": "Check this machine's setup.",
@@ -133,7 +134,7 @@ def main(args: Sequence[str]) -> int:
     """Run a command line and return its exit status. Errors are printed as one line."""
     signal.signal(signal.SIGTERM, exit_on_signal)
     output.open_streams()
-    context = CliContext()
+    context = CliContext(arguments=list(args))
     checking = _is_check(args)
     try:
         status = cli.main(args=list(args), prog_name="gridtui", standalone_mode=False, obj=context)

@@ -94,6 +94,8 @@ class TrackedNode:
     """Seconds without contact during which other nodes responded. Other time does not count: the controller may be offline."""
     polled_at: float | None = None
     polling: bool = False
+    idle_since: float | None = None
+    """Since when the engine has been connected to the node without need."""
     failed_polls: int = 0
     """Consecutive polls without a response."""
     version: int = 0
@@ -264,7 +266,7 @@ class DispatchContext:
     on_warning: WarningCallback
     tracker: AttemptTracker
     inbox: DispatchInbox
-    spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
+    spawn: Callable[[Coroutine[Any, Any, object]], asyncio.Task[None]]
 
     def add_replies(self, reports: Iterable[AttemptReport], asked_at: float) -> None:
         """Add the result of a call, except outdated phases from a scheduler, which would look like a requeue."""
@@ -301,7 +303,7 @@ class DispatchTasks:
         self.task_group = asyncio.TaskGroup()
         self.tasks: set[asyncio.Task[None]] = set()
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def spawn(self, work: Coroutine[Any, Any, object]) -> asyncio.Task[None]:
         """Run a background task that ends with the dispatcher."""
         task = self.task_group.create_task(_ignore_engine_errors(work))
         self.tasks.add(task)
@@ -310,7 +312,7 @@ class DispatchTasks:
         return task
 
 
-async def _ignore_engine_errors(work: Coroutine[Any, Any, None]) -> None:
+async def _ignore_engine_errors(work: Coroutine[Any, Any, object]) -> None:
     """Ignore engine and connection errors. The operation is retried later, or is unsupported."""
     with contextlib.suppress(SshError, EngineError):
         await work

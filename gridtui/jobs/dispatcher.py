@@ -202,7 +202,7 @@ class Dispatcher:
             lots = routed[driver.engine.name]
             if any(other is not driver and other.launcher.has_plan for other in drivers):
                 lots = [lot for lot in lots if not lot.spec.licences]  # that plan may count on the free units
-            yield from (partial(driver.launcher.plan, lots), driver.place)
+            yield from (partial(driver.plan, lots), driver.place)
 
     async def _run_round(self) -> None:
         """Run each step once, leaving half of the time to node messages and other tasks on the event loop."""

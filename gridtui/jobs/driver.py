@@ -17,13 +17,15 @@ from .cluster.requests import ClusterRequestSender
 from .context import FINAL_PHASES, DispatchContext, TrackedAttempt, loop_time
 from .launcher import AttemptLauncher, RequestSender
 from .logs import JobLogStore
-from .model import AttemptKey, AttemptReport, Cause, Phase
+from .model import AttemptKey, AttemptReport, Cause, Needs, Phase, ReadyJobs
 from .poller import NodePoller
 from .publisher import OutputPublisher
 from .scheduler import Scheduler
 
 BATCH_SIZE = 128
 """Reports, results or orders per step. About 30 ms, so that a dashboard on the same event loop stays responsive."""
+_DEMAND_INTERVAL = 0.5
+"""Seconds after which the same jobs may fit other nodes."""
 
 
 class EngineDriver:
@@ -46,6 +48,9 @@ class EngineDriver:
             self.launcher = ClusterLauncher(context, self.scheduler, self._poller)
             self._publisher = OutputPublisher(context, logs, self._poller.refresh)
             self._requests = ClusterRequestSender(context, self._poller)
+        self._demands: set[tuple[str, Needs]] = set()
+        """The selections and needs of the waiting jobs."""
+        self._demands_expire = 0.0
         self.requests_pending = True
         """The queue may have new cancel, hold or release requests."""
         self.removals: set[asyncio.Task[None]] = set()
@@ -114,6 +119,15 @@ class EngineDriver:
         if self.requests_pending:
             self._requests.send(loop_time())
             self.requests_pending = False
+
+    def plan(self, lots: Sequence[ReadyJobs]) -> None:
+        if isinstance(self._poller, NodePoller):
+            demands = {(lot.spec.where, lot.spec.needs) for lot in lots}
+            if demands != self._demands or loop_time() >= self._demands_expire:
+                nodes = self.scheduler.find_candidates(demands, self._queue.node_restrictions())
+                self._demands, self._demands_expire = demands, loop_time() + _DEMAND_INTERVAL
+                self._poller.want(nodes)
+        self.launcher.plan(lots)
 
     def place(self) -> None:
         self.launcher.place(BATCH_SIZE)

@@ -423,10 +423,13 @@ class Jobs:
 
     # ---- operations that connect to nodes ----
 
-    async def offers(self) -> Sequence[placement.NodeOffer]:
-        """Return the free resources of each node on which gridtui itself places jobs."""
+    async def offers(self, *, contact: bool = True) -> Sequence[placement.NodeOffer]:
+        """Return the free resources of each node on which gridtui itself places jobs.
+
+        This installs the runner, to test the sandboxes. Without `contact`, the capabilities of nodes that are not in use stay unknown.
+        """
         async with self._open_survey() as survey:
-            return await survey.offers()
+            return await survey.offers(contact)
 
     async def engine_nodes(self, engine: str = "") -> Sequence[EngineNode]:
         """Return the nodes of all self-placing engines in use, and report unavailable ones to `on_warning`.

@@ -2,25 +2,30 @@
 
 Contact is measured by job reports, not by probes. Time without contact counts only while another node responds. If none does, the
 controller is probably offline and the jobs are still running.
+
+A poll installs the runner. So only nodes are polled that have attempts, or where a waiting job may go.
 """
 
 from __future__ import annotations
 
 import contextlib
+import math
 import socket
 from collections.abc import Collection, Iterable
 
-from ..errors import StateError
+from ..errors import EngineError, SshError, StateError
 from ..events import StatusUpdated
 from ..model import Node, PingMethod, Status
 from .context import DispatchContext, TrackedAttempt, loop_time
-from .model import ENDED, AttemptKey, AttemptReport, Phase
+from .model import AttemptKey, AttemptReport, Phase
 from .routing import accepts_engine
 
 POLL_INTERVAL = 30.0
 """Seconds without a report before a node is polled; less if `jobs.lost_after` is short."""
 POLL_RETRY = 3.0
 """Seconds before a node is polled again if it did not respond or confirm an order."""
+IDLE_AFTER = 10.0
+"""Seconds after which the engine disconnects from a node that no job needs."""
 
 
 class NodePoller:
@@ -50,18 +55,17 @@ class NodePoller:
         self._offline_for = 0.0
         """Seconds for which no node has responded."""
         self._outage_reported = False
-        self._dormant = True
-        """A dashboard that uses the background monitor opens no connections until there is a job."""
-        self._wake_if_needed()
+        self._wanted: Collection[str] = ()
+        """Nodes where a waiting job may go."""
+        self._used = context.queue.engines.used_nodes(self._engine.name)
+        """Nodes that may have attempts which were lost, or whose removal failed."""
 
-    def _wake_if_needed(self) -> None:
-        if self._dormant and (not self._fleet.attached or self._has_jobs()):
-            self._dormant = False
-            for name in self.up:
+    def want(self, nodes: Collection[str]) -> None:
+        """Connect to the nodes where a waiting job may go."""
+        new, self._wanted = self.up.intersection(nodes).difference(self._wanted), nodes
+        for name in new:
+            if self._engine.ground(name) is None:
                 self._start_poll(name)
-
-    def _has_jobs(self) -> bool:
-        return any(count for state, count in self._context.queue.counts().items() if state not in ENDED)
 
     async def watch(self) -> None:
         """Poll each node when it becomes reachable."""
@@ -80,17 +84,21 @@ class NodePoller:
             self.up.discard(name)
         elif name not in self.up:
             self.up.add(name)
-            self._start_poll(name)
+            if self._tracker.node(name, loop_time()).attempts or name in self._wanted:
+                self._start_poll(name)
 
     def check(self, elapsed: float) -> dict[str, list[AttemptKey]]:
         """Poll quiet nodes, and return the lost attempts by node. `elapsed` is seconds since the last check, without stalls."""
-        self._wake_if_needed()
         now = loop_time()
         interval = min(POLL_INTERVAL, self._lost_after / 4)
         responsive = self._take_responsive()
         remote = responsive - self._local
         self._report_outage(remote, elapsed, interval)
         lost: dict[str, list[AttemptKey]] = {}
+        # Without SSH samples, only other runners can show that a silent node is at fault, and not the network.
+        needs_witnesses = self._indirect and any(
+            record.attempts and now - record.last_contact > 2 * interval for _, record in self._tracker.nodes()
+        )
         for node, record in self._tracker.nodes():
             since_contact = now - record.last_contact
             if node in self._removed and not record.attempts and since_contact > POLL_RETRY:
@@ -109,13 +117,30 @@ class NodePoller:
                 else:
                     remaining.append(attempt)
             unconfirmed = any(not attempt.started and not attempt.in_flight for attempt in remaining)
-            needs_capabilities = node in self.up and self._engine.ground(node) is None
+            is_needed = bool(record.attempts) or node in self._wanted or needs_witnesses
+            is_connected = self._engine.ground(node) is not None
             # Back off: a node that cannot run jobs fails every poll.
-            needs_capabilities = needs_capabilities and now - (record.polled_at or 0.0) >= min(
+            is_due = node in self.up and now - (record.polled_at or -math.inf) >= min(
                 POLL_INTERVAL, POLL_RETRY * 2 ** min(record.failed_polls, 10)
             )
-            if needs_capabilities or (remaining and (unconfirmed or since_contact > interval)):
-                self._start_poll(node)
+            if is_needed or self._engine.surveys or not is_connected:
+                record.idle_since = None
+            elif record.idle_since is None:
+                record.idle_since = now
+            if is_needed:
+                self._used.add(node)
+                if (is_due and not is_connected) or (remaining and (unconfirmed or since_contact > interval)):
+                    self._start_poll(node)
+            elif record.polling or (is_connected and now - (record.idle_since or now) < IDLE_AFTER):
+                pass
+            elif node in self._used:
+                # A dashboard that uses the background monitor opens no connections by itself.
+                if is_due and (is_connected or self._tracker or self._wanted or not self._fleet.attached):
+                    record.polling, record.polled_at = True, now
+                    self._context.spawn(self._sweep(node))
+            elif is_connected:
+                record.idle_since = now
+                self._context.spawn(self._engine.disconnect(node))
         return lost
 
     def _take_responsive(self) -> set[str]:
@@ -143,15 +168,36 @@ class NodePoller:
     def _start_poll(self, node: str) -> None:
         now = loop_time()
         record = self._tracker.node(node, now)
-        if not record.attempts and (
-            self._dormant or not accepts_engine(self._fleet.nodes.get(node), self._engine.name)
-        ):
+        if not record.attempts and not accepts_engine(self._fleet.nodes.get(node), self._engine.name):
             return
         if not record.polling and (record.polled_at is None or now - record.polled_at >= POLL_RETRY):
             record.polling, record.polled_at = True, now
+            self._used.add(node)
             self._context.spawn(self._poll(node))
 
-    async def _poll(self, node: str) -> None:
+    async def _sweep(self, node: str) -> None:
+        """Look for attempts that are not tracked. The driver removes those that a poll reports."""
+        record = self._tracker.node(node)
+        try:
+            has_attempts = await self._engine.has_attempts(node)
+        except (SshError, EngineError):
+            record.failed_polls += 1
+            return
+        finally:
+            record.polling = False
+        if has_attempts:
+            record.polling = True
+            reports = await self._poll(node)
+            has_attempts = self._engine.ground(node) is None or any(
+                one.key.queue == self._context.queue.id for one in reports
+            )
+        if not has_attempts and not record.attempts:
+            self._used.discard(node)
+            record.polled_at = None  # a job that comes now need not wait
+            if node in self._wanted and self._engine.ground(node) is None:
+                self._start_poll(node)
+
+    async def _poll(self, node: str) -> list[AttemptReport]:
         record = self._tracker.node(node)
         reports: list[AttemptReport] = []
         try:
@@ -167,6 +213,7 @@ class NodePoller:
             record.failed_polls += 1
             record.polling = False
             self._context.inbox.add_reports(reports)
+        return reports
 
     def _record_session_bound(self, node: str, current: str) -> None:
         """Publish the nodes whose jobs end with the dispatcher's connection."""

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import cache
 
 from ..errors import SelectionError
 from ..model import NOTHING
 from .context import AttemptTracker, MonitoredFleet
 from .engines.protocol import Engine, Reservation
-from .model import JobId, Placement, ReadyJobs
+from .model import JobId, Needs, Placement, ReadyJobs
 from .placement import (
     MAX_SAMPLE_AGE,
     Licences,
@@ -21,8 +22,8 @@ from .placement import (
     reserve_ahead,
 )
 from .placement.fairness import MAX_RESERVED_NODES
-from .placement.offers import other_reservations, running_cpus
-from .placement.rules import LicencePool, array_allowance
+from .placement.offers import IN_MAINTENANCE, other_reservations, running_cpus
+from .placement.rules import LicencePool, array_allowance, is_too_small
 from .queue import NodeRestriction, Queue
 from .routing import accepts_engine
 
@@ -98,6 +99,23 @@ class Scheduler:
         )
         self._cache[name] = cache_key, result
         return result
+
+    def find_candidates(
+        self, demands: Collection[tuple[str, Needs]], restrictions: Mapping[str, NodeRestriction]
+    ) -> set[str]:
+        """Return the nodes where a job with one of these selections and needs may go, judged without contacting them."""
+        now, match, found = time.time(), cache(self.match()), set[str]()
+        offers = [
+            offer
+            for offer in self.offers(self._fleet.nodes if demands else (), restrictions, now)
+            if offer.closed != IN_MAINTENANCE and not (offer.node in restrictions and restrictions[offer.node].drained)
+        ]
+        for where, needs in demands:
+            found.update(
+                offer.node for offer in offers if offer.node in match(where) and not is_too_small(needs, offer)
+            )
+            offers = [offer for offer in offers if offer.node not in found]
+        return found
 
     def plan(
         self,

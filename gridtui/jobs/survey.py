@@ -29,12 +29,14 @@ class NodeSurvey:
         """`reserved` has the node that this process's dispatcher reserves for each large submission."""
         self._fleet, self._queue, self._engines, self._reserved = fleet, queue, engines, reserved
 
-    async def offers(self) -> list[placement.NodeOffer]:
+    async def offers(self, contact: bool) -> list[placement.NodeOffer]:
         found: dict[str, placement.NodeOffer] = {}
         for engine in map(self._engines.get_or_unavailable, engines_in_use(self._fleet, self._queue)):
             if engine.places:
                 async with self._fleet.monitoring():
-                    for offer in await self._read_offers(engine, self._build_scheduler(engine)):
+                    for offer in await self._read_offers(
+                        engine, self._build_scheduler(engine), self._fleet.nodes if contact else ()
+                    ):
                         found.setdefault(offer.node, replace(offer, engine=engine.name))
         return [found[name] for name in self._fleet.nodes if name in found]
 
@@ -62,7 +64,7 @@ class NodeSurvey:
                 if is_live(lot.spec.where):
                     await self._check_nodes(engine, find_candidates(self._fleet, lot.spec.where))
                 return NodeConstraints(engine.name, self._fleet, self._queue).explain(lot.spec, nodes, current, limit)
-            offers = await self._read_offers(engine, scheduler)
+            offers = await self._read_offers(engine, scheduler, find_candidates(self._fleet, lot.spec.where))
             if limit:
                 return [placement.NodeExplanation(offer.node, "no", 0.0, limit) for offer in offers]
             # Only the dispatcher knows which inputs are cached.
@@ -87,11 +89,15 @@ class NodeSurvey:
                 tracker.mark_ended(attempt)  # its load is still attributed to this queue
         return Scheduler(engine, self._fleet, tracker, self._fleet.settings.jobs.licences)
 
-    async def _read_offers(self, engine: GuardedEngine, scheduler: Scheduler) -> list[placement.NodeOffer]:
-        if not self._is_dispatching(engine):
-            await self._check_nodes(engine, self._fleet.nodes)
-        elif self._fleet.attached:  # the dispatcher may not have connected yet
-            await self._check_nodes(engine, [name for name in self._fleet.nodes if engine.ground(name) is None])
+    async def _read_offers(
+        self, engine: GuardedEngine, scheduler: Scheduler, names: Iterable[str]
+    ) -> list[placement.NodeOffer]:
+        """Return the offers of all nodes, after contacting those in `names`."""
+        engine.surveys += 1
+        try:
+            await self._check_nodes(engine, [name for name in names if engine.ground(name) is None])
+        finally:
+            engine.surveys -= 1
         return scheduler.offers(self._fleet.nodes, self._queue.node_restrictions(), time.time())
 
     async def _check_nodes(self, engine: GuardedEngine, names: Iterable[str]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 
-from ..audit.entries import MAX_TEXT, mask_secrets
+from ..audit.masking import MAX_TEXT, mask_secrets
 from ..errors import GridtuiError
 from ..inventory import Inventory, documents, vault
 from ..inventory.report import is_secret

@@ -5,7 +5,8 @@
     stdout         Ansible's output, sanitised
     outcomes.json  the outcome of each node; missing if the run is active or was killed
 
-They hold no secrets: variables are stored by name only, and `no_log` results are omitted. A file may be truncated (full disk, killed
+They hold no secrets: variables are stored by name only, and `no_log` results are omitted. If Ansible can decrypt a vault, so are
+all output, messages and diffs, because a template can change a secret beyond recognition. A file may be truncated (full disk, killed
 controller) or edited, so readers skip invalid entries.
 """
 
@@ -40,6 +41,7 @@ from .model import (
     TaskStarted,
     TaskState,
 )
+from dataclasses import replace
 
 FOLDER = "playbooks"
 RUN_ID = re.compile(r"[0-9]{8}T[0-9]{6}-[0-9a-f]{4}", re.ASCII)
@@ -51,6 +53,7 @@ _STORED_NAMES = {
     GuardChanged: "Guarded",
 }
 """The `event` field of events.jsonl. It is part of the file format, and independent of the class names."""
+_WITHHELD = "(not stored: it may contain values from the vault)"
 _MAX_BYTES = 64 << 20
 """Size limit of `events.jsonl` and of `stdout`."""
 
@@ -77,9 +80,9 @@ def new_id() -> str:
 class RunWriter:
     """Writes the files of one run. A context manager."""
 
-    def __init__(self, run: str, keep: int) -> None:
+    def __init__(self, run: str, keep: int, *, has_vault: bool = False) -> None:
         """Raises StateError."""
-        self.run = run
+        self.run, self.has_vault = run, has_vault
         base = _runs_directory()
         self.folder = base / run
         try:
@@ -89,6 +92,8 @@ class RunWriter:
         except OSError as error:
             raise StateError(f"cannot create {self.folder}: {error.strerror}") from error
         self._remaining = {self._events: _MAX_BYTES, self._stdout: _MAX_BYTES}
+        if has_vault:
+            self._append(self._stdout, _WITHHELD)
         prune(base, keep)
 
     def __enter__(self) -> Self:
@@ -127,14 +132,18 @@ class RunWriter:
         files.write_json(self.folder / "plan.json", document)
 
     def write_event(self, progress: PlaybookEvent) -> None:
+        if self.has_vault and isinstance(progress, TaskResult):
+            progress = replace(progress, text=progress.text and _WITHHELD, diff=progress.diff and _WITHHELD)
         line = {"time": round(time.time(), 3), "event": _STORED_NAMES[type(progress)], **asdict(progress)}
         self._append(self._events, json.dumps(line, ensure_ascii=False, default=str))
 
     def write_output(self, text: str) -> None:
-        for line in text.splitlines():
+        for line in () if self.has_vault else text.splitlines():
             self._append(self._stdout, clean(line, 10_000))
 
     def write_outcomes(self, outcomes: Iterable[PlaybookOutcome], error: str) -> None:
+        if self.has_vault:
+            outcomes = [replace(one, error=_WITHHELD, evidence="") if one.failed else one for one in outcomes]
         document = {
             "schema": 1,
             "run": self.run,

@@ -58,6 +58,12 @@ def read_configured_keys() -> frozenset[str]:
     return frozenset(key for section in parser.sections() for key in parser.options(section)) if parser else frozenset()
 
 
+def has_vault_password() -> bool:
+    """Whether Ansible can decrypt values."""
+    names = ("vault_password_file", "vault_identity_list")
+    return any(ansible_cfg.read_setting("defaults", name, f"ANSIBLE_{name.upper()}")[0] for name in names)
+
+
 def build_environment(
     folder: Path, run: str, ssh: SshSettings, *, strategy: str = "", facts: bool = True
 ) -> dict[str, str]:

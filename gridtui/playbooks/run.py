@@ -118,7 +118,7 @@ class PlaybookRun:
             await self._get_password()
         with (
             self._locked(),
-            RunWriter(self.run, self._settings.playbooks.keep) as self._artefacts,
+            RunWriter(self.run, self._settings.playbooks.keep, has_vault=invocation.has_vault_password()) as self._artefacts,
             scratch_directory() as folder,
         ):
             try:
@@ -405,8 +405,8 @@ class PlaybookRun:
             reason = "an earlier batch failed"
         return PlaybookOutcome(name, PlaybookStatus.SKIPPED, error=reason)
 
-    def _emit(self, progress: PlaybookEvent) -> None:
-        if self._artefacts:
+    def _emit(self, progress: PlaybookEvent, *, store: bool = True) -> None:
+        if self._artefacts and store:
             self._artefacts.write_event(progress)
         if self._on_progress:
             self._on_progress(progress)
@@ -416,7 +416,8 @@ class PlaybookRun:
         if isinstance(stdout := event.get("stdout"), str):
             self._artefacts.write_output(stdout)
         for progress in self._reader.feed(event):
-            self._emit(progress)
+            # Ansible's own warnings and errors quote values.
+            self._emit(progress, store=not (self._artefacts.has_vault and isinstance(progress, PlaybookNotice)))
             if guarded := guard.detect_guard_change(progress, self._plan.window):
                 self._emit(guarded)
 

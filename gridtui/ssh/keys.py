@@ -23,8 +23,13 @@ from asyncssh.sk import sk_available
 
 from .._cancellation import time_limit
 from ..model import clean
+import socket
+import struct
+import base64
 
-_EXTENSION = 27
+_SIGN_REQUEST, _EXTENSION = 13, 27
+_HUMAN_DELAY = 0.4
+"""Seconds. Nobody confirms a dialog or touches a token sooner."""
 
 RESTRICTION_TTL = 5.0
 """Seconds to cache which keys are restricted: `ssh-add` can restrict an existing key."""
@@ -39,19 +44,39 @@ class SharedAgent(asyncssh.SSHAgentClient):
         self._request_lock, self._check_lock = asyncio.Lock(), asyncio.Lock()
         self._known: tuple[float, frozenset[bytes], frozenset[bytes]] = (0, frozenset(), frozenset())
         """Time of the last restriction check, the keys checked, and the restricted ones."""
+        self.silent: set[bytes] = set()
+        """The public keys that have signed without asking the user."""
 
     async def _make_request(self, msgtype: int, *args: bytes) -> tuple[int, SSHPacket]:
         async with self._request_lock:
             while True:
                 fresh = self._writer is None
                 try:
-                    return await super()._make_request(msgtype, *args)
+                    if msgtype != _SIGN_REQUEST:
+                        return await super()._make_request(msgtype, *args)
+                    # The protocol does not tell which keys need a confirmation (`ssh-add -c`). A delay or a dialog process does.
+                    began, children = time.monotonic(), self._read_child_faults()
+                    reply = await super()._make_request(msgtype, *args)
+                    if time.monotonic() - began < _HUMAN_DELAY and children == self._read_child_faults():
+                        self.silent.add(SSHPacket(args[0]).get_string())
+                    return reply
                 except BaseException as error:
                     # Reconnect, or the unread reply would be taken for the reply to the next request.
                     self.close()
                     self._reader = self._writer = None
                     if fresh or not isinstance(error, OSError | ValueError):
                         raise
+
+    def _read_child_faults(self) -> list[bytes]:
+        """Return `cminflt` (proc(5)) of the agent, which grows when a child has ended. A daemon's socket names its parent."""
+        pids, found = [os.environ.get("SSH_AGENT_PID", "")], []
+        with contextlib.suppress(AttributeError, OSError):
+            peer = self._writer.get_extra_info("socket")  # type: ignore[union-attr]
+            pids.append(str(struct.unpack("3i", peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]))
+        for pid in filter(str.isdecimal, pids):
+            with contextlib.suppress(OSError):
+                found.append(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[8])
+        return found
 
     async def limited(self, agent_keys: frozenset[bytes]) -> frozenset[bytes]:
         """Return the keys that are restricted to certain hosts. Concurrent logins share the result."""
@@ -192,6 +217,16 @@ class Keyring:
         self._files: dict[Path, _IdentityFile] = {}
         self._locks: dict[Path, asyncio.Lock] = {}
         self._agents: dict[str, SharedAgent] = {}
+        self.accepted: dict[bytes, bytes] = {}
+        """The public keys that have logged in, and the form in which each did: itself or a certificate."""
+
+    def list_login_keys(self) -> dict[str, bool]:
+        """Return `TYPE BASE64` of the keys that have logged in, and whether the user's agent signs with each without asking."""
+        agent = self._agents.get(os.environ.get("SSH_AUTH_SOCK", ""))
+        return {
+            f"{SSHPacket(key).get_string().decode()} {base64.b64encode(key).decode()}": agent is not None and not agent.silent.isdisjoint((key, form))
+            for key, form in self.accepted.items()
+        }
 
     async def offer(
         self,

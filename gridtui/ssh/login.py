@@ -59,6 +59,7 @@ class LoginClient(asyncssh.SSHClient):
         """The keys that the agent has for this host."""
         self.methods: list[str] = []
         """The authentication methods that the server lists after rejecting all keys."""
+        self.last_pair: asyncssh.SSHKeyPair | None = None
         self.banner = ""
         self.verdict = ""
         """Banner text received after a key was offered, which is specific to this login."""
@@ -123,6 +124,7 @@ class LoginClient(asyncssh.SSHClient):
         version = str(self.connection.get_extra_info("server_version"))
         for pair in self._pairs:
             if negotiate_signature(pair, self._algorithms, theirs, version) and await self._may_use(pair):
+                self.last_pair = pair
                 return pair
         self._offer.locked += self._offer.unread
         self.methods = list(self.connection.get_server_auth_methods())
@@ -176,7 +178,10 @@ async def login(
             route.identities, certificates=route.certificates, only=route.identities_only, agent=route.agent
         )
         try:
-            return await _login(route, offer, login_timeout, gate, tunnel, until, last)
+            result = await _login(route, offer, login_timeout, gate, tunnel, until, last)
+            if pair := result.client.last_pair:
+                keys.accepted[pair.key_public_data] = pair.public_data
+            return result
         except LoginError:
             if not offer.locked:
                 raise

@@ -241,11 +241,17 @@ class Dashboard(BaseApp):
     def action_suspend(self) -> None:
         self.action_suspend_process()
 
-    def action_interrupt(self) -> None:
+    @property
+    def is_busy(self) -> bool:
         from .runs.run_screen import FORCED_STOP, RunScreen
 
-        if isinstance(screen := self.screen, RunScreen) and screen.running and screen.stop_requests < FORCED_STOP:
-            screen.stop()
+        return isinstance(screen := self.screen, RunScreen) and screen.running and screen.stop_requests < FORCED_STOP
+
+    def action_interrupt(self) -> None:
+        from .runs.run_screen import RunScreen
+
+        if self.is_busy and isinstance(self.screen, RunScreen):
+            self.screen.stop()
         else:
             self.exit(0)
 

@@ -327,3 +327,34 @@ def test_without_a_terminal_no_password_is_asked(program: Program, fleet: Path, 
     assert done.status == 1
     assert "sudo needs a password, but there is no terminal to ask for it" in done.stderr
     assert not fake_sudo.exists()
+
+
+@pytest.mark.invariant
+@pytest.mark.parametrize(
+    ("typed", "corrected"),
+    [
+        ("exec -b 'touch trace; echo' -w n1", "exec -b -w n1 -- 'touch trace; echo'"),
+        ("job submit script 5 -w n1", "job submit -w n1 script 5"),
+        ("push script root@n1:trace", "push script trace -w n1"),
+        ("push script script n1", "push script script -w n1"),
+    ],
+)
+def test_a_misplaced_selection_is_refused(program, tmp_path, typed, corrected):
+    inventory = program.inventory("all: {hosts: {'n[1:2]': {ansible_connection: local}}}")
+    (tmp_path / "script").write_text("#!/bin/sh\n")
+    done = program.run("-i", inventory, *shlex.split(typed))
+    assert done.status == 2 and done.stderr.endswith(f"fix: gridtui -i {inventory} {corrected}\n"), done
+    assert not list(tmp_path.rglob("trace")) and not list(tmp_path.rglob("queue.db"))
+
+
+def test_after_two_dashes_all_words_are_the_command_and_every_exclusion_counts(program, fleet):
+    done = program.run("-i", fleet, "exec", "-x", "n[2-4]", "-x", "here,dead", "--", "echo", "n1", "-w", "n2")
+    assert (done.status, done.stdout) == (0, "n1: n1 -w n2\n")
+
+
+@needs_tmux
+def test_a_terminal_shows_the_nodes_of_a_change_without_a_selection(program, fleet, tmp_path):
+    with Terminal(tmp_path, env=program.env) as screen:
+        screen.run([sys.executable, "-m", "gridtui", "-i", fleet, "exec", "echo", "hi"])
+        screen.until(lambda: "exit=4" in screen.screen(), 30)
+        assert "hi\n" in screen.screen().partition("on all 6 nodes: dead,here,n[1-4]\n")[2]

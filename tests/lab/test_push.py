@@ -161,12 +161,12 @@ def test_without_rsync(lab: Lab, program: Program, tmp_path: Path) -> None:
 @pytest.mark.parametrize("transport", [[], ["--sftp", "only"], ["--via", "peers"]], ids=["rsync", "sftp", "peers"])
 def test_root_keeps_its_home_and_the_system(lab, program, tmp_path, transport):
     """The sources belong to an ordinary user with Ubuntu's umask."""
-    for path in ("home/data", "dotfiles/.ssh/notes", "overlay/etc/ssh/notes", "overlay/bin/tool", "overlay/tmp/notes"):
+    for path in ("plain/data", "dotfiles/.ssh/notes", "overlay/etc/ssh/notes", "overlay/bin/tool", "overlay/tmp/notes"):
         fill(tmp_path / path, 1 << 20)
     (tmp_path / "keys").mkdir()
     (tmp_path / "keys/authorized_keys").write_text(lab.ssh("node1", "cat .ssh/authorized_keys"))
     subprocess.run(
-        "chmod -R g+w home dotfiles overlay keys; chown -R 1000 home dotfiles overlay keys", shell=True, cwd=tmp_path
+        "chmod -R g+w plain dotfiles overlay keys; chown -R 1000 plain dotfiles overlay keys", shell=True, cwd=tmp_path
     )
     describe = "stat -c '%N %U %a' / /etc /etc/ssh /bin /usr/bin /tmp /root /root/.ssh /root/.ssh/authorized_keys"
     before = lab.ssh("node1", describe)
@@ -174,10 +174,9 @@ def test_root_keeps_its_home_and_the_system(lab, program, tmp_path, transport):
     def push(*words):
         return program.run("-i", lab.inventory, "push", "--json", *transport, *words)
 
-    done = push("home/", "~")
-    assert {result["via"] for result in done.json["results"]} == {
-        transport[-1].replace("only", "sftp") if transport else "rsync"
-    }
+    done = push("plain/", "~")
+    via = transport[-1].replace("only", "sftp") if transport else "rsync"
+    assert {result["via"] for result in done.json["results"]} == {via}, done
     assert [done.status, push("dotfiles/", "~").status, push("overlay/", "/").status] == [0, 0, 0]
     refused = push("keys/", "~/.ssh")
     assert refused.status == 1 and all(

@@ -248,7 +248,7 @@ async def test_logind_kills_user_processes(lab: Lab) -> None:
     )
     try:
         async with open_runner(lab, "grid", name="node2") as runner:
-            assert "KillUserProcesses" in runner.greeting.session_bound
+            assert runner.greeting.session_bound.endswith("(KillUserProcesses); fix: loginctl enable-linger grid")
         sh(lab, "loginctl enable-linger grid; systemctl start user@$(id -u grid)", "node2")
         wanted = order("sleep 4715.5; exit 3")
         async with open_runner(lab, "grid", name="node2") as runner:

@@ -172,7 +172,7 @@ class FakeJobs:
     async def by_node(self) -> Mapping[tuple[str, str], Sequence[JobId]]:
         return self.queue.by_node()
 
-    async def offers(self) -> Sequence[NodeOffer]:
+    async def offers(self, *, contact=True) -> Sequence[NodeOffer]:
         return self.offered
 
     async def explain(self, id: JobId) -> Sequence[NodeExplanation]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from textual import events
 from textual.pilot import Pilot
 from textual.widgets import Input
 
@@ -506,3 +507,20 @@ async def test_examples_keys_that_apply_and_copied_output() -> None:
         copied = {label: value() if callable(value) else value for label, value in screen.copy_choices()}
         assert copied["output"] == f"{line}\n·[2J"
         assert copied["output of all nodes"] == f"--- db01,gpu02: ok\n{line}\n·[2J"
+
+
+async def test_the_prompt_runs_no_part_of_a_paste_and_no_misplaced_selection():
+    fleet = FakeFleet(3, settings=MANY)
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        prompt = (await opened(fleet, pilot, app)).query_one(Prompt)
+        app.post_message(events.Paste("cd /srv/old\rrm -rf *\r"))
+        await until(pilot, lambda: "dropped all 2 pasted lines" in notices(app))
+        app.post_message(events.Paste(f"\nreboot \\\n-w\t{next(iter(fleet.inventory.nodes))}\n"))
+        await until(pilot, lambda: prompt.value == f"reboot -w {next(iter(fleet.inventory.nodes))}")
+        await pilot.press("enter")
+        await until(pilot, lambda: "nothing was run" in screen_text(app))
+        await pilot.press("ctrl+c")
+        assert prompt.value == "" and app.return_code is None
+        await pilot.press("ctrl+c")
+    assert app.return_code == 0

@@ -17,6 +17,7 @@ from ..base import CliContext, Duration, as_json, run, selection_options, verb
 from ..interrupts import InterruptHandler
 from ..progress import choose_exit_status
 from ..prompts import passphrase_prompt as passphrases
+from ..targets import confirm_nodes, reject_misplaced
 
 if TYPE_CHECKING:
     from ...exec import ExecPlan, ExecResult, Task
@@ -84,7 +85,7 @@ def command(
 ) -> int:
     """Run COMMAND on the selected nodes and prefix each output line with the node's name.
 
-    As with ssh, the arguments are joined with spaces and passed to the node's login shell.
+    As with ssh, the arguments are joined with spaces and passed to the node's login shell. Options go before COMMAND.
 
     Ctrl-C terminates the commands and reports any that are still running. A second Ctrl-C exits immediately.
 
@@ -121,6 +122,7 @@ def command(
     limit = 0 if mode.streamed else execs.LIMIT
     fleet = context.fleet(ask=passphrases())
     fleet.require_writable()
+    reject_misplaced(context, fleet, words)
     execs.Task(text)  # validate before reading input or prompting
     if not sudo and (ask_become_pass or become_password_fd is not None):
         raise UsageError("a sudo password needs --sudo")
@@ -151,14 +153,10 @@ async def _exec(
     if not names:
         output.warning("nothing is selected")
         return exits.NOTHING
-    terminal = prompts.has_terminal()
-    if len(names) > fleet.settings.guard.confirm_above and not yes and terminal:
-        description = (
-            f"{'as root: ' if task.sudo else ''}{execs.sanitise_line(task.command.encode(errors='surrogateescape'))}"
-        )
-        if not prompts.confirm(f"Run `{description}` on {len(names)} nodes ({fleet.fold(names)})?"):
-            output.note("nothing was run")
-            return exits.INTERRUPTED
+    description = f"{'as root: ' * task.sudo}{execs.sanitise_line(task.command.encode(errors='surrogateescape'))}"
+    if not confirm_nodes(fleet, names, f"Run `{description}` on", is_selected=bool(where or leave), yes=yes):
+        output.note("nothing was run")
+        return exits.INTERRUPTED
 
     stop = execs.Stop()
     lines = exec_output.LinePrinter(names, raw=mode.raw, on_broken_pipe=stop.ask) if mode.streamed else None
@@ -184,7 +182,7 @@ async def _exec(
         stop, "terminating running commands and skipping the remaining nodes", lambda: output.progress("")
     )
     timestamp, start = time.time(), time.monotonic()
-    prompt = passwords.answer_with(password) if password else ask if terminal else None
+    prompt = passwords.answer_with(password) if password else ask if prompts.has_terminal() else None
     outcomes = await fleet.exec(task, names=names, plan=plan, lines=lines, ended=on_result, ask=prompt, stop=stop)
     seconds = time.monotonic() - start
     output.progress("")

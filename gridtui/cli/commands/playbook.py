@@ -18,6 +18,7 @@ from .. import exits, output, passwords
 from ..base import CliContext, Duration, as_json, run, selection_options, verb
 from ..interrupts import InterruptHandler
 from ..prompts import passphrase_prompt as passphrases
+from ..targets import announce_nodes, confirm_nodes
 
 if TYPE_CHECKING:
     from ...fleet import Fleet
@@ -193,18 +194,16 @@ async def _run(
     fleet: Fleet, plan: PlaybookPlan, display: _PlaybookDisplay, where: str, leave: str, password: str | None
 ) -> int:
     from ... import playbooks
-    from .. import playbook_output, prompts
+    from .. import playbook_output
 
     names = await fleet.choose(where, leave)
     if not names:
         output.warning("nothing is selected")
         return exits.NOTHING
-    terminal = prompts.has_terminal()
-    if len(names) > fleet.settings.guard.confirm_above and not (display.yes or plan.check) and terminal:
-        what = f"{'undo ' if plan.undo else ''}{', '.join(one.name for one in plan.playbooks)}"
-        if not prompts.confirm(f"Run {what} on {len(names)} nodes ({fleet.fold(names)})?"):
-            output.note("nothing was run")
-            return exits.INTERRUPTED
+    action = f"Run {'undo ' * plan.undo}{', '.join(one.name for one in plan.playbooks)} on"
+    if not plan.check and not confirm_nodes(fleet, names, action, is_selected=bool(where or leave), yes=display.yes):
+        output.note("nothing was run")
+        return exits.INTERRUPTED
     board = playbook_output.PlaybookBoard(names, fleet.fold, quiet=display.json)
     stop = playbooks.Stop()
     interrupts = InterruptHandler(stop, "no new tasks will start, and running tasks are interrupted", board.clear)
@@ -289,9 +288,12 @@ def rollback(context: CliContext, ask_become_pass: bool, become_password_fd: int
 async def _confirm_or_roll_back(
     context: CliContext, verb: str, run_id: str, where: str, leave: str, password: str | None, as_json: bool
 ) -> int:
+    from ...playbooks import artefacts
     from ...playbooks.guard import GuardVerdict
 
     fleet = context.fleet(ask=passphrases())
+    names = [name for name in artefacts.find_guarded(run_id).nodes if name in fleet.nodes]
+    announce_nodes(fleet, names, is_selected=bool(where or leave))
     action = fleet.confirm_playbook if verb == "confirm" else fleet.rollback_playbook
     found: Mapping[str, GuardResult] = await action(run_id, where, leave, password=password)
     if as_json:

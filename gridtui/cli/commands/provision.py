@@ -12,6 +12,7 @@ from .. import exits, output, passwords
 from ..base import CliContext, as_json, run, selection_options, verb
 from ..interrupts import InterruptHandler
 from ..prompts import passphrase_prompt as passphrases
+from ..targets import confirm_nodes
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -94,8 +95,7 @@ async def _provision(
         return exits.NOTHING
     terminal = prompts.has_terminal()
     dry = plan.dry_run
-    many = len(names) > fleet.settings.guard.confirm_above and not dry
-    if many and not yes and terminal and not prompts.confirm(f"Provision {len(names)} nodes ({fleet.fold(names)})?"):
+    if not dry and not confirm_nodes(fleet, names, "Provision", is_selected=bool(where or leave), yes=yes):
         output.note("nothing was done")
         return exits.INTERRUPTED
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import shlex
 import signal
 import time
 from collections.abc import Callable, Sequence
@@ -17,6 +18,7 @@ from ..base import CliContext, Duration, Rate, as_json, run, selection_options, 
 from ..interrupts import InterruptHandler
 from ..progress import choose_exit_status
 from ..prompts import passphrase_prompt as passphrases
+from ..targets import confirm_nodes
 
 if TYPE_CHECKING:
     from ...fleet import Fleet
@@ -173,10 +175,28 @@ def command(
     fleet = context.fleet(ask=passphrases())
     if not options.dry_run:
         fleet.require_writable()
+    _reject_node_in_destination(context, fleet, paths, is_selected=bool(where))
     pushes.guard.check_sources(plan)
     if yes_delete or _confirm_delete(plan):
         plan = replace(plan, options=replace(plan.options, careful=False))
     return run(run_transfer(fleet, plan, run_options, where, leave))
+
+
+def _reject_node_in_destination(context: CliContext, fleet: Fleet, paths: Sequence[str], *, is_selected: bool) -> None:
+    """Raise UsageError for `push file web1:/srv` and `push file /srv web1`, which would create such a name on every node."""
+    from ...exec.misplaced import names_nodes
+
+    *_, last = paths
+    host, colon, path = last.partition(":")
+    nodes = host if host.startswith("@") else host.rpartition("@")[2]
+    if (colon or (len(paths) > 2 and not is_selected)) and names_nodes(nodes, fleet.inventory, conditions=False):
+        words = list(context.arguments)
+        at = len(words) - 1 - words[::-1].index(last)
+        words[at : at + 1] = [*[path or "~"] * bool(colon), "-w", nodes]
+        raise UsageError(
+            f"DEST `{last}` would be a file name and select no nodes (if you mean that, write ./{last})",
+            hint=f"fix: gridtui {shlex.join(words)}",
+        )
 
 
 def _confirm_delete(plan: TransferPlan) -> bool:
@@ -197,18 +217,17 @@ async def run_transfer(
 ) -> int:
     """Run a plan, show progress and results, and return the exit status."""
     from ... import push as pushes
-    from .. import prompts, transfer_output
+    from .. import transfer_output
 
     names = await fleet.choose(where, leave)
     if not names:
         output.warning("nothing is selected")
         return exits.NOTHING
     changing = plan.direction is pushes.Direction.PUSH and not plan.options.dry_run
-    if changing and len(names) > fleet.settings.guard.confirm_above and not run_options.yes and prompts.has_terminal():
-        description = f"{'with --delete ' if plan.options.delete else ''}to {plan.destination!r}"
-        if not prompts.confirm(f"Push {description} on {len(names)} nodes ({fleet.fold(names)})?"):
-            output.note("nothing was transferred")
-            return exits.INTERRUPTED
+    action = f"Push {'with --delete ' * plan.options.delete}to {plan.destination!r} on"
+    if changing and not confirm_nodes(fleet, names, action, is_selected=bool(where or leave), yes=run_options.yes):
+        output.note("nothing was transferred")
+        return exits.INTERRUPTED
 
     board = transfer_output.TransferBoard(len(names))
     stop = pushes.Stop()

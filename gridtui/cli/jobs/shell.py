@@ -66,10 +66,12 @@ def shell_command(context: CliContext, words: Sequence[str], **values: Any) -> i
     """
     from ...jobs.runner.installer import SHELL_JOB
     from ..prompts import passphrase_prompt
+    from ..targets import reject_misplaced
 
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise UsageError("a shell needs a terminal", hint="use gridtui job submit --wait -- COMMAND")
     fleet = context.fleet(ask=passphrase_prompt())
+    reject_misplaced(context, fleet, words)
     values |= {"name": values["name"] or "shell", "sandbox": (SandboxLevel.PLAIN, SandboxLevel.PLAIN)}
     (submission,) = resolve_sbatch_options(fleet, [build_submission(SHELL_JOB, values, Path.cwd())])
     if (engine := fleet.jobs.engine_for(submission.spec)) != "ssh":

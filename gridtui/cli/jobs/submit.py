@@ -205,6 +205,7 @@ def submit_command(
     Exit status: 0, or with --wait as for `gridtui job wait`. With --wait, --json prints the final state of the jobs.
     """
     from ..prompts import passphrase_prompt
+    from ..targets import reject_misplaced
 
     numbers: list[int] = []
     try:
@@ -217,6 +218,8 @@ def submit_command(
         packages = any(one.requirements for one in submissions)
         fleet = context.fleet(ask=passphrase_prompt() if wait or packages else None)
         fleet.require_writable()
+        if args[1:] and args[0] != _COMMAND_MARKER and not values["where"]:
+            reject_misplaced(context, fleet, [word for word in args if word != _COMMAND_MARKER], is_script=True)
         submissions = resolve_sbatch_options(fleet, submissions)
         context.warn_of_network_state()
         return run(_submit(fleet, submissions, numbers, wait, as_json))

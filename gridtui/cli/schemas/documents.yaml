@@ -341,7 +341,7 @@ commands:
         needed: boolean; False if only some features depend on it.
         mend: string; Older name of fix.
   events: events | event; With --follow, each line is one event.
-  exec:
+  clean, exec:
     <<: *timed
     command: string
     results:

@@ -46,6 +46,8 @@ class RunnerChannel:
         self._listener: asyncio.Task[None] | None = None
         self.levels: frozenset[SandboxLevel] = frozenset()
         """Sandbox levels that work on the node; empty before its greeting."""
+        self.requests = 0
+        """Requests in progress."""
         self.degraded = ""
         """See `NodeCapabilities.degraded`."""
         self.error = ""
@@ -65,11 +67,14 @@ class RunnerChannel:
             self.error = str(error)
             raise
         self.error = ""
+        self.requests += 1
         try:
             yield runner
         except SshError:
             await self._disconnect(runner)
             raise
+        finally:
+            self.requests -= 1
 
     async def _open(self) -> RunnerClient:
         async with self._lock:
@@ -107,6 +112,7 @@ class RunnerChannel:
 _LOGINS_FILE = "job-logins.json"
 _MAX_LOGINS = 3
 """Logins per node, the current one included."""
+_LIST_SPOOL = portable(f'ls "{HOME}/spool" 2>/dev/null')
 _LIST_ATTEMPTS = portable(f'ls "{HOME}/spool" "{HOME}/kept" 2>/dev/null')
 
 
@@ -156,6 +162,13 @@ class JobLogins:
                     if str(key).encode() in await self._list(login):
                         return login
         return current
+
+    async def has_attempts(self, login: Node, queue: str) -> bool:
+        """Whether a login has attempts of the queue, apart from those that only keep files. Raises SshError."""
+        done = await (await connect(await self._pool(), login)).run(
+            _LIST_SPOOL, timeout=REPLY_TIMEOUT, limit=MAX_REPLY_BYTES
+        )
+        return any(key.startswith(f"{queue}.".encode()) for key in done.stdout.split())
 
     async def _list(self, login: Node) -> frozenset[bytes]:
         """The attempts of a login; none where the account is closed."""

@@ -30,6 +30,8 @@ class GuardedEngine:
         """`name` is the registered name, which may differ from the engine's own."""
         self.name = name or engine.name
         self._engine, self._on_warning = engine, on_warning
+        self.surveys = 0
+        """Queries in progress that need the capabilities of idle nodes."""
         self._reported: set[tuple[str, str]] = set()
 
     @property
@@ -48,6 +50,17 @@ class GuardedEngine:
     async def poll(self, node: str, keys: Sequence[AttemptKey]) -> Sequence[AttemptReport]:
         with self._translate_errors("poll", node):
             return await self._engine.poll(node, keys)
+
+    async def has_attempts(self, node: str) -> bool:
+        if (has_attempts := getattr(self._engine, "has_attempts", None)) is None:
+            return True
+        with self._translate_errors("has_attempts", node):
+            return bool(await has_attempts(node))
+
+    async def disconnect(self, node: str) -> None:
+        if (disconnect := getattr(self._engine, "disconnect", None)) is not None:
+            with self._translate_errors("disconnect", node):
+                await disconnect(node)
 
     def ground(self, node: str) -> NodeCapabilities | None:
         with suppress(SshError, EngineError), self._translate_errors("ground", node):

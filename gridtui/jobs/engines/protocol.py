@@ -31,7 +31,7 @@ A self-placing engine (`places` is false) hands attempts to a scheduler:
   crash or a failed `start`, the same keys are sent again, possibly in other groupings.
 - It ends an attempt that it can never run with `Cause.INVALID`, and one that it cannot take now with `Cause.REFUSED`.
 
-Optional members are those of `ClusterEngine`, `ReservingEngine` and `FileStoringEngine`, `progress` (a message per starting key) and
+Optional members are those of `ClusterEngine`, `ReservingEngine`, `DisconnectingEngine` and `FileStoringEngine`, `progress` (a message per starting key) and
 `trouble(node)` (why no job can start). The table `[jobs.NAME]` of a plug-in is in `settings.jobs.engines[NAME]`.
 """
 
@@ -200,6 +200,16 @@ class ReservingEngine(Protocol):
 
         Replaces the previous reservation. An empty one cancels it.
         """
+
+
+class DisconnectingEngine(Protocol):
+    """Optional, for engines whose `poll` installs or starts something on the node."""
+
+    async def has_attempts(self, node: str) -> bool:
+        """Whether `poll` would report attempts of this queue. Leaves nothing on the node. Raises SshError."""
+
+    async def disconnect(self, node: str) -> None:
+        """End what `poll` has started on a node that is no longer needed. `ground` then returns None."""
 
 
 class FileStoringEngine(Protocol):

@@ -1,6 +1,6 @@
 """The built-in engine, which needs only sshd on the nodes. Combines the runner, sandboxes and staging.
 
-Each node has one channel, opened on first use. An unresponsive node yields no report, and the next request opens a new channel.
+Each node has one channel, opened on first use and closed by `disconnect`. An unresponsive node yields no report, and the next request opens a new channel.
 """
 
 from __future__ import annotations
@@ -109,6 +109,13 @@ class SshEngine:
         await self._by_login(node, keys, ask)
         await self._release(node, ())
         return reports
+
+    async def has_attempts(self, node: str) -> bool:
+        return await self._logins.has_attempts(self._node(node).for_jobs(), self._queue)
+
+    async def disconnect(self, node: str) -> None:
+        idle = [channel for key, channel in self._channels.items() if key[0] == node and not channel.requests]
+        await asyncio.gather(*(channel.close() for channel in idle))
 
     def ground(self, node: str) -> NodeCapabilities | None:
         channel = self._current_channel(node)

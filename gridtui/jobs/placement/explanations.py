@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal, NamedTuple
 
 from ...model import NOTHING, size
-from ..model import Needs, ReadyJobs
+from ..model import Needs, ReadyJobs, SandboxLevel
 from ..sandbox import choose_level
 from .index import STEPS, InputSizes, NodeMatcher, input_distance
-from .offers import PENDING_REASONS, NodeOffer
+from .offers import NOT_CONTACTED, PENDING_REASONS, NodeOffer
 from .rules import (
     EPSILON,
     after_reserving,
@@ -20,6 +20,7 @@ from .rules import (
     format_cpus,
     format_users,
     hours_obstacle,
+    is_too_small,
     without_own_jobs,
 )
 
@@ -55,8 +56,8 @@ def explain(
     kept: Mapping[str, NodeReservation] = NOTHING,
 ) -> list[NodeExplanation]:
     """Return one explanation per node, by score and then name. `index` is the array element; `kept` has reservations by node."""
-    offers = list(offers)
     names = frozenset(match(lot.spec.where)) if lot.spec.where else None
+    offers = [offer if names is None or offer.node in names else _assume_open(offer) for offer in offers]
     failed = lot.avoid.get(index, frozenset())
     obstacles = {
         offer.node: find_obstacles(lot.spec, offer, names is None or offer.node in names, now) for offer in offers
@@ -128,6 +129,7 @@ def explain_wait(lot: ReadyJobs, offers: Sequence[NodeOffer], match: NodeMatcher
             return f"no node matches `{spec.where}`"
     if spec.idle is not None and (reason := hours_obstacle(spec.idle, now)):
         return reason
+    offers = [_assume_open(offer) if is_too_small(spec.needs, offer) else offer for offer in offers]
     if reason := _too_large(spec.needs, offers, matching):
         return reason
     groups: dict[tuple[bool, str], list[tuple[str, _WaitCause]]] = {}
@@ -143,6 +145,13 @@ def explain_wait(lot: ReadyJobs, offers: Sequence[NodeOffer], match: NodeMatcher
     if hint := groups[order[0]][0][1].help:
         parts.append(hint)
     return "; ".join(parts)
+
+
+def _assume_open(offer: NodeOffer) -> NodeOffer:
+    """A node that a job does not select or fit is never contacted for it, so that is the reason to report."""
+    if offer.closed != NOT_CONTACTED or (offer.slots and not offer.cpus):
+        return offer
+    return replace(offer, closed="", levels=frozenset(SandboxLevel))
 
 
 def _too_large(needs: Needs, offers: Sequence[NodeOffer], matching: str) -> str:

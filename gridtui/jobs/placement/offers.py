@@ -76,7 +76,9 @@ class LoadTrace:
 
 MAX_SAMPLE_AGE = 60.0
 """Seconds after which a sample is too old, or three of the node's intervals if that is longer."""
-PENDING_REASONS = ("not checked yet", "CPU count not known yet", "capabilities not known yet")
+IN_MAINTENANCE = "in maintenance"
+NOT_CONTACTED = "capabilities not known yet"
+PENDING_REASONS = ("not checked yet", "CPU count not known yet", NOT_CONTACTED)
 """Reasons why a node accepts no jobs during its first check."""
 MAX_JOBS_PER_CPU = 8
 """Each job has a supervising shell. A node accepts at least 16 jobs."""
@@ -264,7 +266,7 @@ def build_offer(
 def _closed_reason(status: Status, cpus: float, capabilities: NodeCapabilities | None, now: float) -> str:
     reach = status.reach
     if status.node.maintenance or status.verdict.maintenance:
-        return "in maintenance"
+        return IN_MAINTENANCE
     if reach.failed is not None:
         return f"down: {reach.error or reach.failed.value}"
     if reach.pending and reach.error:
@@ -276,7 +278,7 @@ def _closed_reason(status: Status, cpus: float, capabilities: NodeCapabilities |
     if not cpus:
         return PENDING_REASONS[1]
     if capabilities is None:
-        return PENDING_REASONS[2]
+        return NOT_CONTACTED
     return capabilities.closed
 
 

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
@@ -86,6 +87,12 @@ def find_obstacles(spec: Spec, offer: NodeOffer, matches: bool, now: float) -> l
     ):
         found.append(reason)
     return found
+
+
+def is_too_small(needs: Needs, offer: NodeOffer) -> bool:
+    """Whether the job exceeds the node's total resources, as far as they are known. GPUs must be known."""
+    lacks_cpus = (offer.cpus > 0 or offer.slots) and needs.cpus > offer.cpus + EPSILON
+    return lacks_cpus or needs.memory > (offer.memory or math.inf) or needs.gpus > len(offer.gpus)
 
 
 def exceeded_limits(needs: Needs, offer: NodeOffer) -> list[str]:

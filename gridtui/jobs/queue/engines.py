@@ -29,6 +29,13 @@ class EngineRecords:
         with self._database.read() as cursor:
             return select_engines(cursor)
 
+    def used_nodes(self, engine: str) -> set[str]:
+        """Return the nodes that have had attempts of the engine, or of an unrecorded one."""
+        return {
+            name
+            for (name,) in self._database.rows("SELECT DISTINCT node FROM attempt WHERE engine IN (?, '')", (engine,))
+        }
+
     def used(self, since: float = 0.0) -> list[str]:
         """Return the self-placing engines that got attempts after `since`, and may still have some."""
         return [name for (name,) in self._database.rows("SELECT engine FROM engine_use WHERE last > ?", (since,))]

@@ -7,7 +7,7 @@
                    └─ keeper      supervises one attempt; adopted by init
                         ├─ attend ── the job in its sandbox
                         └─ bound ── dd, writing `out`
-    pulse                         wakes all keepers; exits ten seconds after the last
+    pulse                         wakes all keepers; exits ten seconds after the last, and ends our systemd units
 
 Files in `~/.local/state/gridtui/jobs`, which older releases share:
 

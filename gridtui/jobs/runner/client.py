@@ -19,7 +19,7 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
 
 from ..._cancellation import time_limit
-from ...audit.entries import mask_secrets
+from ...audit.masking import mask_secrets
 from ...errors import Evidence, ShellError, SshError
 from ...model import clean
 from ...ssh import Channel, Connection

@@ -375,4 +375,5 @@ listen() { # reads requests and keeper events from one FIFO, in its own session
         case $number in *[!0-9]* | '' | 0) ;; *) say "$number ." ;; esac
     done
     rm -rf "$run/pool.$me".* "$run/ears/$me" ${ahead:+"$ahead"}
+    retire
 }

@@ -48,4 +48,17 @@ pulse() {
             [ $none != 0 ] || printf '%s\n' "$mine" >"$run/pulse"
         }
     done
+    retire
 }
+
+retire() { # ends root's units if no job is left. The scope ends by itself with its last process
+    [ "$uid" = 0 ] && [ -d /run/systemd/system ] || return 0
+    for mark in "$run"/live/*; do [ ! -e "$mark" ] || [ -e "$spool/${mark##*/}/ended" ] || [ ! -d "$spool/${mark##*/}" ] || return 0; done
+    for mark in "$run"/holder-*/holder; do
+        # shellcheck disable=SC3013 # supported by dash, bash and busybox
+        IFS= read -r number <"$mark" && [ "/proc/$number/cwd" -ef "${mark%/*}" ] && kill "$number"
+    done
+    # We may be inside the slice. Ignoring dependencies spares a job that starts between the test and the stop.
+    [ -e /etc/systemd/system/grid.slice ] || ! systemctl is-active grid.slice || systemd-run --quiet --collect --no-block /bin/sh -c \
+        'sleep 1; systemctl show -p RequiredBy grid.slice | grep -q =. || systemctl stop --job-mode=ignore-dependencies grid.slice'
+} >/dev/null 2>&1

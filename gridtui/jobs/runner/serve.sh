@@ -44,10 +44,11 @@ away() { # succeeds if a scope is needed and available; sets fleeting if jobs wi
     else
         XDG_RUNTIME_DIR=${XDG_RUNTIME_DIR:-/run/user/$uid}
         export XDG_RUNTIME_DIR
-        [ -e "/var/lib/systemd/linger/$user" ] || loginctl enable-linger 2>/dev/null
         [ -e "/var/lib/systemd/linger/$user" ] && systemd-run --user --quiet --scope true 2>/dev/null && return 0
     fi
     fleeting='logind kills processes at logout (KillUserProcesses), and no systemd scope is available'
+    [ "$uid" = 0 ] || [ -e "/var/lib/systemd/linger/$user" ] ||
+        fleeting="logind kills processes at logout (KillUserProcesses); fix: loginctl enable-linger $user"
     return 1
 }
 

@@ -16,6 +16,7 @@ from textual.binding import BindingType
 
 from ...errors import GridtuiError
 from ...jobs.model import EngineNode, JobId
+from ...jobs.placement.offers import NOT_CONTACTED
 from ...jobs.summaries import format_free, format_options, summarise_offer
 from ..actions import BY_NAME, bindings
 from ..kit import text
@@ -98,8 +99,10 @@ def build_rows(
     rows = []
     for listing in listings.values():
         for node in listing.nodes:
-            closed = node.closed or restricted.get(node.name, "")
-            state = node.state or ("down" if closed.startswith("down: ") else "closed" if closed else "ready")
+            is_unused = node.closed == NOT_CONTACTED  # watching installs no runner
+            closed = ("" if is_unused else node.closed) or restricted.get(node.name, "")
+            opened = "unused" if is_unused else "ready"
+            state = node.state or ("down" if closed.startswith("down: ") else "closed" if closed else opened)
             on_node = jobs.get((node.engine, node.name), ())
             rows.append(EngineNodeRow(node, state, closed, on_node, bool(listing.error), format_options(node.labels)))
     return sorted(
@@ -175,7 +178,11 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
         jobs, before = self.context.queue.jobs, self.listings.get(engine, EngineListing())
         started = self._due[engine] = time.monotonic()
         try:
-            nodes = [*map(summarise_offer, await jobs.offers())] if engine == "ssh" else await jobs.engine_nodes(engine)
+            nodes = (
+                [*map(summarise_offer, await jobs.offers(contact=False))]
+                if engine == "ssh"
+                else await jobs.engine_nodes(engine)
+            )
             self.listings[engine] = EngineListing(nodes, self.context.clock())
         except GridtuiError as error:
             self.listings[engine] = replace(before, error=str(error))

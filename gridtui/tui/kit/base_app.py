@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
+import re
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
@@ -110,6 +111,19 @@ class BaseApp(App[int]):
     def warn(self, problem: object) -> None:
         self.notify(str(problem), severity="warning")
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether Ctrl-C has an operation to stop."""
+        return False
+
+    def take_line(self, pasted: str) -> str:
+        """Return pasted text as one line. Refuse several lines, because a part of a script can do harm."""
+        lines = [line for line in re.sub(r"\\(\r\n?|\n)", "", pasted).splitlines() if line.strip()]
+        if len(lines) > 1:
+            self.warn(f"dropped all {len(lines)} pasted lines: this input takes one; join commands with `&&`")
+            return ""
+        return lines[0].replace("\t", " ") if lines else ""
+
     # ---- terminal ----
 
     @property
@@ -206,6 +220,12 @@ class BaseApp(App[int]):
     async def _deliver(self, event: Event) -> None:
         await self._wait_for_mount()
         target = self.focused or self.screen
+        if isinstance(target, Input):
+            if isinstance(event, Key) and event.key == "ctrl+c" and target.value and not self.is_busy:
+                target.clear()
+                return
+            if isinstance(event, Paste):
+                event.text = self.take_line(event.text)
         await super().on_event(event)
         if isinstance(event, Key):
             moves = event.key in self.cursor_keys and not isinstance(target, Input)

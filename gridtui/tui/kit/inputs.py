@@ -136,6 +136,9 @@ class PrintableInput(Input):
     def validate_value(self, value: str) -> str:
         return "".join(filter(str.isprintable, value))
 
+    def action_paste(self) -> None:
+        self.app.post_message(events.Paste(self.app.clipboard))  # the app checks it like a terminal's paste
+
 
 class CompletingInput(PrintableInput):
     """An input with completion and history. The callbacks for Enter and Esc run immediately, before the next key."""

@@ -16,6 +16,7 @@ from textual.widgets import Input, Static
 from ... import exec as execs
 from ...errors import StateError, UsageError
 from ...exec import summary
+from ...exec.misplaced import find_misplaced
 from ...model import Node
 from ...ssh import Pool
 from ..actions import bindings
@@ -248,7 +249,15 @@ class ExecScreen(SearchablePage, RunScreen):
         self.run_typed(event.value.strip())
 
     def run_typed(self, command: str) -> None:
-        """Run a command on the current targets."""
+        """Run a command on the current targets. As on the command line, `--` before it allows words that name nodes."""
+        if command.startswith("-- "):
+            command = command[3:].lstrip()
+        elif found := find_misplaced(command.split(), self.context.fleet.inventory):
+            named = text.plain(found.options[-1])
+            self.show_message(
+                f"nothing was run: mark nodes to select them; to pass `{named}` to the command, begin with `-- `"
+            )
+            return
         try:
             self.run_task(execs.Task(command, sudo=self._sudo, timeout=self._timeout), self.names)
         except UsageError as error:

@@ -9,6 +9,7 @@ class OfflineTrail(AuditTrail):
 
     def __init__(self, fleet):
         self._fleet, self._signer, self._warning = fleet, SshSigner(DISABLED), ""
+        self._list_login_keys = dict
 
-    async def _witness(self, head, nodes):
-        pass
+    async def _connect_witnesses(self, nodes, stack):
+        return []

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from gridtui.audit import AuditRecord, log, read_records
-from gridtui.audit.entries import mask_secrets
+from gridtui.audit.masking import mask_secrets
 from gridtui.audit.signer import SshSigner
 from gridtui.audit.verification import AllowedSigners, check_log, import_log
 from gridtui.audit.witnesses import choose_witnesses
@@ -60,6 +60,35 @@ def check(key, lines):
 )
 def test_secrets_are_masked(text, expected):
     assert mask_secrets(text) == expected
+
+
+@pytest.mark.parametrize(
+    "masked",
+    [
+        "sudo /usr/bin/mysql -u root -p*** -P 3306 shop",
+        "mysqldump -p shop | gzip; mkdir -p /srv",
+        "curl -sSu ann:*** https://host/x",
+        "curl --user 'ann:***' -u bob https://host:8443/x",
+        "sh -c 'redis-cli -a *** ping'; ls -a /",
+        "docker login -u ann -p *** && docker run -p 80:80 web",
+        "smbclient -U ann%*** //host/share",
+        "ipmitool -p 623 -U admin -P *** power on",
+        "ldapsearch -x -w *** -b dc=x",
+        "echo *** | sudo chpasswd",
+        "echo *** | sudo -S reboot",
+        "MYSQL_PWD=*** DB_PASS=*** PWD=/srv run",
+        """psql -c "ALTER USER ann PASSWORD '***'" """,
+        "htpasswd -b /etc/users ann ***",
+        "openssl pkcs12 -passin pass:***",
+        "keytool -storepass *** -list",
+        "nmcli dev wifi connect lab password ***",
+        "sshpass -p *** ssh -p 22 host",
+        "ssh -p 22 host tar -pxf a.tar; passwd -S ann",
+    ],
+)
+@pytest.mark.parametrize("secret", ["s3cr@t", "s:3!"])
+def test_password_forms_of_programs(masked, secret):
+    assert mask_secrets(masked.replace("***", secret)) == mask_secrets(masked) == masked
 
 
 @pytest.mark.slow

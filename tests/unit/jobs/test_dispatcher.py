@@ -1010,8 +1010,36 @@ async def test_each_job_succeeds_exactly_once_whatever_is_lost(
 async def test_session_bound_nodes_are_published(queue: Queue, world: World, grid: FakeFleet) -> None:
     for name in ("n1", "n3"):
         world.machines[name].fleeting = "logind"
+    queue.submit(Spec("true"))
     async with dispatching(queue, world, grid):
         await async_until(
             lambda: (holder := queue.dispatcher_info()) and holder.fleeting == {"n1": "logind", "n3": "logind"}
         )
     assert queue.dispatcher_info() is None
+
+
+async def test_only_nodes_where_a_job_may_go_are_contacted(queue, world, grid, monkeypatch):
+    monkeypatch.setattr(poller, "IDLE_AFTER", 0.1)
+    polled, disconnected, poll = set(), set(), MemoryEngine.poll
+
+    async def record_poll(engine, node, keys):
+        polled.add(node)
+        return await poll(engine, node, keys)
+
+    async def disconnect(engine, node):
+        disconnected.add(node)
+        engine._answered.discard(node)
+
+    monkeypatch.setattr(MemoryEngine, "poll", record_poll)
+    monkeypatch.setattr(MemoryEngine, "disconnect", disconnect, raising=False)
+    queue.drain("n3", "")
+    queue.submit(Spec("true"), held=True)
+    too_large = queue.submit(Spec("true", needs=Needs(gpus=1)))
+    queue.submit(Spec("true", where="n3"))
+    async with dispatching(queue, world, grid) as made:
+        for _ in range(2):  # also after it has disconnected
+            disconnected.clear()
+            number = queue.submit(Spec("true", where="n2"))
+            await async_until(lambda: disconnected)
+            assert (state(queue, number), polled, disconnected) == ("succeeded", {"n2"}, {"n2"})
+        assert made._explain(queue.ready_jobs(time.time()))[too_large].startswith("needs 1 GPU (2 nodes)")

@@ -1,0 +1,86 @@
+"""`gridtui clean`: remove what jobs and the audit log have left on nodes."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace
+from importlib import resources
+from typing import TYPE_CHECKING
+
+import click
+
+from .. import exits, output
+from ..base import CliContext, as_json, run, selection_options, verb
+from ..progress import choose_exit_status
+from ..prompts import passphrase_prompt
+from ..targets import confirm_nodes
+
+if TYPE_CHECKING:
+    from ...exec import Task
+    from ...fleet import Fleet
+
+
+@verb("clean")
+@selection_options
+@click.option("--dry-run", "-n", is_flag=True, help="Show what would be removed, without removing it.")
+@click.option("--force", is_flag=True, help="Also delete files of ended jobs that nobody has fetched.")
+@click.option("--yes", is_flag=True, help="Skip the confirmation for large selections.")
+@as_json
+def command(context: CliContext, where: str, leave: str, dry_run: bool, force: bool, yes: bool, as_json: bool) -> int:
+    """Remove what jobs and the audit log have left on nodes: the runner, cached inputs, Python environments and witnessed hashes.
+
+    A node with an active job, or with files that nobody has fetched, stays as it is. To take back playbooks, use `playbook run --undo`.
+
+    The exit status is the same as for `exec`.
+    """
+    fleet = context.fleet(ask=passphrase_prompt())
+    if not dry_run:
+        fleet.require_writable()
+    return run(_clean(fleet, _build_task(dry_run, force), where, leave, dry_run, yes, as_json))
+
+
+def _build_task(dry_run: bool, force: bool) -> Task:
+    from ...exec import Task
+    from ...jobs.jobs import queue_exists
+    from ...jobs.queue import Queue
+    from ...ssh import quote
+
+    attempts = [""]
+    if queue_exists():
+        with Queue.open() as queue:
+            attempts = [queue.id, *(str(placed.attempt.key) for placed in queue.placed())]
+    script = resources.files("gridtui.jobs").joinpath("cleanup.sh").read_text("utf-8")
+    arguments = quote("dry" * dry_run, "force" * force, *attempts)
+    return Task("exec /bin/sh", stdin=f"set -- {arguments}\n{script}".encode())
+
+
+async def _clean(fleet: Fleet, task: Task, where: str, leave: str, dry_run: bool, yes: bool, as_json: bool) -> int:
+    from ...exec import ExecPlan, ExecRun, gather
+    from .. import exec_output
+
+    names = await fleet.choose(where, leave)
+    if not names:
+        output.warning("nothing is selected")
+        return exits.NOTHING
+    if not dry_run and not confirm_nodes(fleet, names, "Clean", is_selected=bool(where or leave), yes=yes):
+        output.note("nothing was removed")
+        return exits.INTERRUPTED
+    nodes, timestamp, start = [fleet.nodes[name] for name in names], time.time(), time.monotonic()
+    recording = fleet.audit.record("clean", "files of jobs and the audit log", () if dry_run else nodes, witness=False)
+    async with fleet.hold_connections() as pool, recording as statuses:
+        results = await ExecRun(task, [node.for_jobs() for node in nodes], pool, ExecPlan()).finish()
+        admins = [node for node in nodes if node.job_user and results[node.name].ok]
+        for name, result in (await ExecRun(task, admins, pool, ExecPlan()).finish()).items():
+            results[name] = replace(result, stdout=results[name].stdout + result.stdout)
+        statuses.update((name, result.status) for name, result in results.items())
+    seconds = time.monotonic() - start
+    if as_json:
+        exec_output.print_json(replace(task, command="clean"), results, timestamp, seconds)
+    else:
+        shown = (
+            replace(result, stdout=result.stdout or b"nothing to remove\n" * result.ok) for result in results.values()
+        )
+        exec_output.print_groups(gather(shown), fleet.fold)
+        output.flush()
+    exec_output.print_summary(list(results.values()), seconds, fleet.fold)
+    return choose_exit_status({result.status for result in results.values()})

@@ -1,0 +1,51 @@
+"""Make sure that a change reaches the nodes that the user means."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+import click
+
+from ..errors import UsageError
+from . import output, prompts
+from .base import CliContext
+
+if TYPE_CHECKING:
+    from ..fleet import Fleet
+
+
+def reject_misplaced(context: CliContext, fleet: Fleet, words: Sequence[str], *, is_script: bool = False) -> None:
+    """Raise UsageError, with the corrected line, if a selection is among the `words` that end the command line."""
+    from ..exec.misplaced import find_misplaced
+
+    before = context.arguments[: len(context.arguments) - len(words)]
+    if not words or before[-1:] == ["--"]:
+        return
+    params = (param for param in click.get_current_context().command.params if isinstance(param, click.Option))
+    options = {name: not (param.is_flag or param.count) for param in params for name in param.opts}
+    if found := find_misplaced(words, fleet.inventory, {"-x": True, **options}):
+        corrected = shlex.join(["gridtui", *before, *found.options, *["--"] * (not is_script), *found.command])
+        escape = "your own -w before the script" if is_script else "`--` before the command"
+        meant = found.options[1:] if found.options[0] not in words else found.options
+        raise UsageError(
+            f"`{shlex.join(meant)}` would be part of the command and select no nodes (if you mean that, put {escape})",
+            hint=f"fix: {corrected}",
+        )
+
+
+def announce_nodes(fleet: Fleet, names: Sequence[str], *, is_selected: bool) -> None:
+    """On a terminal, name the nodes of a change that has no selection."""
+    if not is_selected and sys.stderr.isatty():
+        whole = "all " * (1 < len(names) == len(fleet.nodes))
+        output.note(f"on {whole}{len(names)} node{'s' * (len(names) > 1)}: {fleet.fold(names)}")
+
+
+def confirm_nodes(fleet: Fleet, names: Sequence[str], action: str, *, is_selected: bool, yes: bool) -> bool:
+    """Announce the nodes of a change, or ask if they are many. Return whether to continue."""
+    if yes or len(names) <= fleet.settings.guard.confirm_above or not prompts.has_terminal():
+        announce_nodes(fleet, names, is_selected=is_selected)
+        return True
+    return prompts.confirm(f"{action} {len(names)} nodes ({fleet.fold(names)})?")
