@@ -46,7 +46,7 @@ class Stop:
 
     def __init__(self) -> None:
         self.count = 0
-        self._callbacks: list[Callable[[], None]] = []
+        self._callbacks: list[Callable[[], object]] = []
 
     def ask(self) -> None:
         """Request a stop."""
@@ -54,7 +54,7 @@ class Stop:
         for callback in tuple(self._callbacks):
             callback()
 
-    def listen(self, hear: Callable[[], None]) -> None:
+    def listen(self, hear: Callable[[], object]) -> None:
         """Register a callback for every request."""
         self._callbacks.append(hear)
 

@@ -47,7 +47,7 @@ from .model import (
     find_nodes,
     list_names,
 )
-from .settings import Settings, describe_monitoring, load, scale_intervals
+from .settings import Settings, describe_monitoring, load, scale_intervals, state_folder
 
 if TYPE_CHECKING:
     from . import exec as execs
@@ -74,6 +74,8 @@ if TYPE_CHECKING:
     from .monitor.oneshot import ExtraQuery
     from .monitor.prometheus.reader import PrometheusReader
     from .playbooks.guard import GuardResult
+    from .playbooks.model import ConfirmLosses
+    from .playbooks.pauses import ConfirmPause
     from .posture import PostureReport
     from .probes import Containers, Journal, Process
     from .recorder import Recorder
@@ -894,8 +896,12 @@ class Fleet:
         ended: Callable[[books.PlaybookOutcome], None] | None = None,
         ask: SecretPrompt | None = None,
         stop: books.Stop | None = None,
+        confirm_losses: ConfirmLosses | None = None,
+        confirm_pause: ConfirmPause | None = None,
     ) -> books.PlaybookResult:
         """Run playbooks on the selected nodes. `ask` prompts for the sudo password.
+
+        `confirm_losses` sees what hardening would take away, and can decline. `confirm_pause` answers `pause` tasks.
 
         Raises SelectionError, UsageError, LockedError or StateError.
         """
@@ -921,7 +927,11 @@ class Fleet:
             stop=stop,
             around=self._get_drain_hook(plan),
             inventory=self.inventory,
+            confirm_losses=confirm_losses,
+            confirm_pause=confirm_pause,
         )
+        if plan.undo and not plan.check:
+            _forget_provisioning(nodes, [playbook.name for playbook in plan.playbooks])
         # The values of variables may be secrets.
         words = [*(one.name for one in plan.playbooks), *["--undo"] * plan.undo, *(f"-e {name}" for name in plan.extra)]
         async with self.audit.record("playbook", " ".join(words), () if plan.check else nodes) as statuses:
@@ -982,6 +992,8 @@ class Fleet:
         stored = artefacts.find_guarded(run)
         chosen = await self.choose(where, leave) if where or leave else list(self.nodes)
         nodes = [self.nodes[name] for name in chosen if name in stored.nodes]
+        if verb == "rollback":
+            _forget_provisioning(nodes, stored.playbooks)
         async with self.audit.record(
             "playbook", f"{verb} {', '.join(stored.playbooks)} ({stored.run})", nodes
         ) as statuses:
@@ -1001,8 +1013,11 @@ class Fleet:
         ended: Callable[[provisions.ProvisionOutcome], None] | None = None,
         vouch: provisions.ConfirmHostKeys | None = None,
         stop: provisions.Stop | None = None,
+        confirm_losses: ConfirmLosses | None = None,
     ) -> dict[str, provisions.ProvisionOutcome]:
         """Provision the selected nodes; idempotent. `vouch` asks the user to confirm all unknown host keys at once.
+
+        `confirm_losses` sees what hardening would take away, and can decline.
 
         Raises SelectionError, UsageError, LockedError or StateError.
         """
@@ -1021,6 +1036,7 @@ class Fleet:
             vouch=vouch,
             ask=self.ask,
             stop=stop,
+            confirm_losses=confirm_losses,
         )
         what = f"profile {plan.profile or 'default'}"
         return await self._audited("provision", what, () if plan.dry_run else nodes, run.finish)
@@ -1253,6 +1269,14 @@ class Fleet:
             self._monitor.emit(MessageLogged(time.time(), node, text, alarm=True))
         elif self.note:
             self.note(node or "", text)
+
+
+def _forget_provisioning(nodes: Iterable[Node], playbooks: Sequence[str]) -> None:
+    """Make `provision` run these playbooks again."""
+    if (state_folder() / "provision").is_dir():
+        from .provision.state import forget_playbooks
+
+        forget_playbooks([node.name for node in nodes], playbooks)
 
 
 def _list_paths(sources: str | Path | Sequence[str | Path]) -> tuple[Path, ...]:

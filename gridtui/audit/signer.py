@@ -6,10 +6,10 @@ import os
 import subprocess
 import tempfile
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from pathlib import Path
 
 from .entries import NAMESPACE
-from itertools import chain
 
 TIMEOUT = 5.0
 """Seconds; an agent may wait for a confirmation."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Protocol
 
@@ -14,7 +14,6 @@ from ..settings import Settings
 from . import log, witnesses
 from .entries import STARTED, UNSIGNED, AuditRecord, LogHead, group_by_status
 from .signer import DISABLED, SshSigner
-from collections.abc import Callable
 
 if TYPE_CHECKING:
     from ..ssh import Connection, Pool
@@ -132,7 +131,9 @@ class AuditTrail:
             self._fleet.alarm(None, warning)
         return head
 
-    async def _connect_witnesses(self, nodes: Sequence[Node], stack: contextlib.AsyncExitStack) -> list[Connection | None]:
+    async def _connect_witnesses(
+        self, nodes: Sequence[Node], stack: contextlib.AsyncExitStack
+    ) -> list[Connection | None]:
         nodes = [node for node in nodes if node.name in self._fleet.nodes]  # the inventory may have been reloaded
         if not self._fleet.settings.audit.witness or not (chosen := witnesses.choose_witnesses(nodes)):
             return []

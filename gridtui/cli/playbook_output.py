@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Iterable, Sequence
+from dataclasses import asdict
 
 from .. import playbooks as books
 from ..fanout import Fold
@@ -141,6 +142,7 @@ def print_json(
             "seconds": round(seconds, 6),
             "error": result.error or None,
             "results": [outcome_document(one) for one in result.outcomes.values()],
+            "losses": [asdict(loss) for loss in result.losses],
             "tasks": [
                 {
                     "number": one.number,

@@ -11,6 +11,7 @@ import os
 import sys
 import termios
 
+from ..fanout import Stop
 from ..fleet import SecretPrompt
 
 _TERMINAL = "/dev/tty"
@@ -47,18 +48,29 @@ def _read_answer(prompt: str) -> bytes:
         os.close(handle)
 
 
-async def read_secret(question: str) -> str | None:
-    """Read a line without echo and without blocking the event loop. Return None for empty input or a closed terminal."""
+async def confirm_in_run(question: str, stop: Stop) -> bool:
+    """Like `confirm`, while a run handles Ctrl-C. A stop request answers no."""
+    reading = asyncio.ensure_future(read_secret(f"{question} [y/N]", echo=True))
+    stop.listen(reading.cancel)
+    try:
+        await asyncio.wait([reading])
+    finally:
+        reading.cancel()
+    return not reading.cancelled() and (reading.result() or "").strip().lower() in ("y", "yes")
+
+
+async def read_secret(question: str, *, echo: bool = False) -> str | None:
+    """Read a line, by default without echo, without blocking the event loop. Return None for empty input or a closed terminal."""
     from .progress import ProgressBoard
 
     try:
         with ProgressBoard.paused():  # a redraw would overwrite the prompt
-            return await _secret(question)
+            return await _read_line(question, echo)
     except (OSError, termios.error):
         return None
 
 
-async def _secret(question: str) -> str | None:
+async def _read_line(question: str, echo: bool) -> str | None:
     handle = os.open(_TERMINAL, os.O_RDWR | os.O_NOCTTY)
     loop = asyncio.get_running_loop()
     ready: asyncio.Future[bytes] = loop.create_future()
@@ -74,17 +86,20 @@ async def _secret(question: str) -> str | None:
     try:
         before = termios.tcgetattr(handle)
         silent = [*before]
-        silent[3] &= ~termios.ECHO
+        silent[3] &= ~0 if echo else ~termios.ECHO
         termios.tcsetattr(handle, termios.TCSAFLUSH, silent)
         try:
-            os.write(handle, f"{question.rstrip(': ')}: ".encode(errors="surrogateescape"))
+            os.write(
+                handle, (f"{question} " if echo else f"{question.rstrip(': ')}: ").encode(errors="surrogateescape")
+            )
             loop.add_reader(handle, read)
             line = await ready
         finally:
             loop.remove_reader(handle)
             with contextlib.suppress(termios.error):
                 termios.tcsetattr(handle, termios.TCSAFLUSH, before)
-            os.write(handle, b"\n")
+            if not (echo and ready.done() and not ready.cancelled()):
+                os.write(handle, b"\n")
     finally:
         os.close(handle)
     return line.decode("utf-8", "replace").rstrip("\r\n") or None

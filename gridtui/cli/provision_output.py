@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import asdict
 from typing import TYPE_CHECKING
 
 from ..fanout import Fold
@@ -126,6 +127,13 @@ def print_json(outcomes: Mapping[str, ProvisionOutcome], started: float, seconds
         for one in outcomes.values()
     ]
     output.document(
-        {"schema": 1, "dry_run": dry_run, "time": started, "seconds": round(seconds, 6), "results": results},
+        {
+            "schema": 1,
+            "dry_run": dry_run,
+            "time": started,
+            "seconds": round(seconds, 6),
+            "results": results,
+            "losses": [asdict(loss) for outcome in outcomes.values() for loss in outcome.losses],
+        },
         ascii_only=True,
     )

@@ -1,4 +1,4 @@
-"""Make sure that a change reaches the nodes that the user means."""
+"""Make sure that a change reaches the nodes that the user means, and takes away only what the user accepts."""
 
 from __future__ import annotations
 
@@ -14,7 +14,9 @@ from . import output, prompts
 from .base import CliContext
 
 if TYPE_CHECKING:
+    from ..fanout import Stop
     from ..fleet import Fleet
+    from ..playbooks import PlaybookLoss
 
 
 def reject_misplaced(context: CliContext, fleet: Fleet, words: Sequence[str], *, is_script: bool = False) -> None:
@@ -49,3 +51,15 @@ def confirm_nodes(fleet: Fleet, names: Sequence[str], action: str, *, is_selecte
         announce_nodes(fleet, names, is_selected=is_selected)
         return True
     return prompts.confirm(f"{action} {len(names)} nodes ({fleet.fold(names)})?")
+
+
+async def confirm_losses(losses: Sequence[PlaybookLoss], *, fleet: Fleet, stop: Stop, ask: bool) -> bool:
+    """Print what hardening takes away. With `ask` and a terminal, let the user decide."""
+    from ..playbooks.losses import format_losses
+    from .progress import ProgressBoard
+
+    with ProgressBoard.paused():
+        output.note(output.styled("what the nodes will lose:", "yellow", sys.stderr))
+        for line in format_losses(losses, fleet.fold):
+            output.note(f"  {line}")
+        return not (ask and prompts.has_terminal()) or await prompts.confirm_in_run("Continue?", stop)

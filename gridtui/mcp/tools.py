@@ -11,7 +11,7 @@ from typing import Annotated, Any, Generic, TypeVar, get_args, get_type_hints
 
 from pydantic import BaseModel, ConfigDict, Field, StringConstraints, ValidationError
 
-from ..audit.entries import MAX_TEXT
+from ..audit.masking import MAX_TEXT
 from ..errors import UsageError
 from .access import AgentAccess, fold
 from .redaction import Redactor

@@ -21,7 +21,7 @@ import secrets
 import shutil
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Self
 
@@ -41,7 +41,6 @@ from .model import (
     TaskStarted,
     TaskState,
 )
-from dataclasses import replace
 
 FOLDER = "playbooks"
 RUN_ID = re.compile(r"[0-9]{8}T[0-9]{6}-[0-9a-f]{4}", re.ASCII)

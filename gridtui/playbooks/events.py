@@ -229,6 +229,8 @@ class AnsibleEventReader:
         if len(self.output) < 200:
             self.output += lines
         for line in lines:
+            if line.startswith("[WARNING]: Not waiting for response to prompt"):
+                continue  # gridtui asks
             if line.startswith("[WARNING]: "):
                 yield PlaybookNotice(line.removeprefix("[WARNING]: "))
             elif kind == "error" and line.startswith("[ERROR]: "):

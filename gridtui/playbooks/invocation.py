@@ -20,6 +20,7 @@ from ..ssh import preamble
 from ..ssh.quote import quote
 from ..ssh_config import quote_path
 from ..ssh_config.files import SYSTEM
+from . import pauses
 
 RUN_MARKER = "LC_GRIDTUI_RUN"
 """Holds the run id, to find the run's processes on a node. The connection plugin adds it to each command. For tasks that bypass the plugin
@@ -92,7 +93,9 @@ def build_environment(
         "ANSIBLE_SSH_ARGS": build_ssh_args(
             run, ssh, ansible_cfg.read_setting("ssh_connection", "ssh_args", "ANSIBLE_SSH_ARGS")[0]
         ),
-        "ANSIBLE_CONNECTION_PLUGINS": _connection_plugins(),
+        "ANSIBLE_CONNECTION_PLUGINS": _plugin_path("connection", "warm/plugin"),
+        "ANSIBLE_CALLBACK_PLUGINS": _plugin_path("callback", "plugin"),
+        "GRIDTUI_PAUSE_SOCKET": str(folder / pauses.SOCKET),
         "GRIDTUI_RUN_MARK": f"{RUN_MARKER}={run}",
         "GRIDTUI_RUN_SOCKET": str(folder / SOCKET) if (folder / SOCKET).exists() else "",
         "ANSIBLE_NOCOLOR": "True",
@@ -110,13 +113,13 @@ def build_environment(
     return variables
 
 
-def _connection_plugins() -> str:
-    """Return the user's connection plugin path, or Ansible's default, with gridtui's directory appended."""
-    user_config, _, base = ansible_cfg.read_setting("defaults", "connection_plugins", "ANSIBLE_CONNECTION_PLUGINS")
+def _plugin_path(kind: str, own: str) -> str:
+    """Return the user's path for a kind of plugin, or Ansible's default, with gridtui's directory appended."""
+    user_config, _, base = ansible_cfg.read_setting("defaults", f"{kind}_plugins", f"ANSIBLE_{kind.upper()}_PLUGINS")
     home = ansible_cfg.read_setting("defaults", "home", "ANSIBLE_HOME")[0] or "~/.ansible"
-    places = (user_config or f"{home}/plugins/connection:/usr/share/ansible/plugins/connection").split(":")
+    places = (user_config or f"{home}/plugins/{kind}:/usr/share/ansible/plugins/{kind}").split(":")
     folders = [base / os.path.expanduser(os.path.expandvars(place)) for place in places]
-    return ":".join(map(str, [*folders, Path(__file__).parent / "warm" / "plugin"]))
+    return ":".join(map(str, [*folders, Path(__file__).parent / own]))
 
 
 def with_jump_hosts(folder: Path, ssh: SshSettings) -> SshSettings:

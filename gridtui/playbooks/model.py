@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -189,6 +189,22 @@ class PlaybookOutcome:
 
 
 @dataclass(frozen=True, slots=True)
+class PlaybookLoss:
+    """Something that works on a node now, and that a playbook takes away."""
+
+    node: str
+    playbook: str
+    what: str
+    keep: str = ""
+    """The variable that prevents it."""
+
+
+ConfirmLosses = Callable[[Sequence[PlaybookLoss]], Awaitable[bool]]
+"""Shows the losses of a run before anything changes, and returns whether to continue."""
+DECLINED = "not confirmed; nothing was changed"
+
+
+@dataclass(frozen=True, slots=True)
 class PlaybookResult:
     """How a whole run ended."""
 
@@ -198,6 +214,7 @@ class PlaybookResult:
     outcomes: Mapping[str, PlaybookOutcome] = field(default_factory=dict)
     error: str = ""
     """Why nothing ran: a syntax error, a missing playbook, a rejected password."""
+    losses: tuple[PlaybookLoss, ...] = ()
 
 
 def parse_variables(pairs: Iterable[str]) -> dict[str, object]:

@@ -11,26 +11,31 @@ import hashlib
 import json
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
+from functools import partial
 from itertools import dropwhile, takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ..errors import LockedError, UsageError
+from ..errors import LockedError, SshError, UsageError
 from ..fanout import FanOut, Stop
-from ..model import Node
+from ..inventory import fold
+from ..model import Node, clean
 from ..settings import Settings, state_folder
 from ..ssh.keys import PassphrasePrompt
 from ..store import lock
-from . import analysis, batches, drift, guard, invocation, remote, summary
+from . import analysis, batches, drift, guard, invocation, losses, pauses, remote, summary
 from .artefacts import RunWriter, new_id
 from .events import AnsibleEventReader, find_startup_error
 from .model import (
+    DECLINED,
     NO_PLAY,
     BatchStarted,
     BatchWrapper,
+    ConfirmLosses,
     Playbook,
     PlaybookCallback,
     PlaybookEvent,
+    PlaybookLoss,
     PlaybookNotice,
     PlaybookOutcome,
     PlaybookPlan,
@@ -56,7 +61,7 @@ class PlaybookRun:
 
     `sources` are the inventory files for Ansible, and `hold` provides a connection pool. `told` receives progress events and `ended` each
     outcome. `ask` prompts for the sudo password and `passphrase` for a key's passphrase. Shipped playbooks are skipped only if the whole
-    `inventory` is given.
+    `inventory` is given. Without `confirm_losses`, losses are notices; without `confirm_pause`, a `pause` ends the run.
     """
 
     def __init__(
@@ -74,7 +79,15 @@ class PlaybookRun:
         stop: Stop | None = None,
         around: BatchWrapper | None = None,
         inventory: Inventory | None = None,
+        confirm_losses: ConfirmLosses | None = None,
+        confirm_pause: pauses.ConfirmPause | None = None,
+        find_losses: bool = True,
     ) -> None:
+        self._confirm_losses, self._confirm_pause = confirm_losses, confirm_pause
+        self._finds_losses = find_losses and not plan.undo
+        self._losses: list[PlaybookLoss] = []
+        self._refusal = ""
+        """Why a question ended the current Ansible process."""
         self._plan, self._settings, self._hold = plan, settings, hold
         self._ask, self._passphrase = ask, passphrase
         self._nodes = {node.name: node for node in nodes}
@@ -108,6 +121,10 @@ class PlaybookRun:
         if not self._plan.playbooks:
             raise UsageError("no playbook to run")
         ansible = invocation.find_ansible()
+        for playbook in self._plan.playbooks:
+            pauses.check_questions(
+                playbook, self._plan.extra, can_ask=bool(self._confirm_pause), has_tags=bool(self._plan.tags)
+            )
         sizes = self._plan.batches
         if self._around and not sizes:
             sizes = batches.parse_value(self._plan.extra.get("reboot_batch", 1))  # same as the play's `serial`
@@ -118,7 +135,9 @@ class PlaybookRun:
             await self._get_password()
         with (
             self._locked(),
-            RunWriter(self.run, self._settings.playbooks.keep, has_vault=invocation.has_vault_password()) as self._artefacts,
+            RunWriter(
+                self.run, self._settings.playbooks.keep, has_vault=invocation.has_vault_password()
+            ) as self._artefacts,
             scratch_directory() as folder,
         ):
             try:
@@ -127,7 +146,7 @@ class PlaybookRun:
             finally:
                 self._outcomes = self._fanout.finish()
                 self._artefacts.write_outcomes(self._outcomes.values(), self._error)
-        return PlaybookResult(self.run, self._artefacts.folder, self._outcomes, self._error)
+        return PlaybookResult(self.run, self._artefacts.folder, self._outcomes, self._error, tuple(self._losses))
 
     @property
     def _cuts(self) -> bool:
@@ -171,6 +190,33 @@ class PlaybookRun:
         for name, found in self._matching.items():
             if found.issuperset(playbooks):
                 self._fanout.record(PlaybookOutcome(name, PlaybookStatus.MATCHING))
+        if self._finds_losses:
+            pending = [node for name, node in self._nodes.items() if name not in self._outcomes]
+            reports = await asyncio.gather(*(self._find_losses(node, pool) for node in pending))
+            self._losses = [loss for report in reports for loss in report]
+            for line in losses.format_losses(self._losses, fold):
+                self._emit(PlaybookNotice(line, alarm=True), show=not self._confirm_losses)
+            if self._losses and self._confirm_losses and not await self._confirm_losses(self._losses):
+                self._error = DECLINED
+
+    async def _find_losses(self, node: Node, pool: Pool) -> list[PlaybookLoss]:
+        """Fail the node if one of the playbooks would refuse it after the others have changed it."""
+        variables = {**node.vars, **self._plan.extra}
+        if not (roles := losses.select_roles(self._plan.playbooks, variables)):
+            return []
+        try:
+            script = losses.build_script(roles, variables)
+            done = await remote.run_as_root(node, await pool.connect(node), self._secret, script)
+            if done.exit_status:
+                reason = clean(done.stderr, 200) or f"exit status {done.exit_status}"
+                return [losses.describe_failure(node, roles, reason)]
+            login = "" if node.local else (await pool.locate(node)).user
+            return losses.find_losses(node, roles, variables, done.stdout, [login, node.job_user or ""])
+        except SshError as error:
+            return [losses.describe_failure(node, roles, error.message)]
+        except UsageError as error:
+            self._fanout.record(PlaybookOutcome(node.name, PlaybookStatus.FAILED, error=str(error)))
+            return []
 
     async def _find_matching(self, names: Sequence[str], playbooks: Sequence[Playbook]) -> None:
         async def find(node: Node) -> None:
@@ -252,7 +298,9 @@ class PlaybookRun:
             status = await self._run_ansible(names, playbooks, change, ansible, folder, f"{number}.{part}")
             if status and not reader.started and not self._stop.count:
                 self._error = (
-                    find_startup_error(reader.output) or f"ansible-playbook exited with status {status} and no output"
+                    self._refusal
+                    or find_startup_error(reader.output)
+                    or f"ansible-playbook exited with status {status} and no output"
                 )
                 return
             failures = self._find_failures(names, status)
@@ -288,7 +336,11 @@ class PlaybookRun:
             facts=analysis.needs_facts([playbook.path for playbook in playbooks], self._nodes.values()),
         )
         env |= invocation.install_ssh_wrapper(folder, env)
-        async with remote.password_pipe(work_directory, self._secret) as secret:
+        self._refusal = ""
+        async with (
+            remote.password_pipe(work_directory, self._secret) as secret,
+            pauses.answer_questions(folder, self._confirm_pause, partial(setattr, self, "_refusal")),
+        ):
             arguments = invocation.build_arguments(
                 ansible,
                 [playbook.path for playbook in playbooks],
@@ -318,15 +370,17 @@ class PlaybookRun:
     ) -> dict[str, PlaybookOutcome]:
         """Confirm the change on successful nodes and roll it back on failed ones. Return the failures."""
         counts, plan = self._reader.counts, self._plan
-        partial = {name: outcome for name, outcome in failures.items() if counts[name].ok}
+        half_done = {name: outcome for name, outcome in failures.items() if counts[name].ok}
         succeeded = [self._nodes[name] for name in names if name not in failures]
         access = guard.GuardAccess(self._settings.ssh, self._secret, self._passphrase)
         if self._stop.count > 1:
             self._emit(PlaybookNotice(f"nodes will roll back unconfirmed changes within {plan.window:g} s"))
             return {}
-        if plan.confirm or partial:
+        if plan.confirm or half_done:
             to_confirm = succeeded if plan.confirm else []
-            found = await guard.settle_batch(to_confirm, partial, self._nodes, change, plan.window, access, self._emit)
+            found = await guard.settle_batch(
+                to_confirm, half_done, self._nodes, change, plan.window, access, self._emit
+            )
             if plan.confirm:
                 return self._add_counts(found)
         else:
@@ -373,7 +427,7 @@ class PlaybookRun:
         crash = (
             ""
             if status in (0, 2, 4) or self._stop.count
-            else find_startup_error(reader.output) or f"Ansible exited with status {status}"
+            else self._refusal or find_startup_error(reader.output) or f"Ansible exited with status {status}"
         )
         for name in names:
             count, stats = reader.counts[name], reader.stats
@@ -405,10 +459,10 @@ class PlaybookRun:
             reason = "an earlier batch failed"
         return PlaybookOutcome(name, PlaybookStatus.SKIPPED, error=reason)
 
-    def _emit(self, progress: PlaybookEvent, *, store: bool = True) -> None:
+    def _emit(self, progress: PlaybookEvent, *, store: bool = True, show: bool = True) -> None:
         if self._artefacts and store:
             self._artefacts.write_event(progress)
-        if self._on_progress:
+        if self._on_progress and show:
             self._on_progress(progress)
 
     def _on_event(self, event: dict[str, Any]) -> None:

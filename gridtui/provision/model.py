@@ -10,9 +10,12 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
 
+from ..playbooks import PlaybookLoss
 from .password import Password
 
 CONTACT, KEY, ROOT, PYTHON, READY = "contact", "key", "root", "python", "ready"
+PRECHECK = "precheck"
+"""Reported only if it fails."""
 
 FANOUT = 16
 """Nodes in parallel during the steps before the playbooks, one thread each."""
@@ -137,6 +140,7 @@ class ProvisionOutcome:
     """The login that provisioned the node; empty where ssh_config names it."""
     become_prompt: str = ""
     """`sudo` or `su`, where that login needed a password to become root."""
+    losses: tuple[PlaybookLoss, ...] = ()
 
     @property
     def ok(self) -> bool:

@@ -7,12 +7,15 @@ import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from itertools import dropwhile
 from pathlib import Path
 from typing import Any
 
 from .. import playbooks
 from ..errors import GridtuiError
 from ..fanout import Stop
+from ..playbooks import losses, pauses
+from ..playbooks.drift import RECORDS
 from ..settings import Settings
 from ..ssh import Pool
 from ..ssh.keys import PassphrasePrompt
@@ -66,6 +69,29 @@ class PlaybookSteps:
         for node_run in node_runs:
             if node_run.pending and not node_run.outcome:
                 node_run.cancel()
+
+    def precheck(self, node_run: NodeProvisioning) -> None:
+        """Find what is to run and what that takes away, without changing the node. Blocks. Raises GridtuiError."""
+        session, record, profile = node_run.session, node_run.record, node_run.profile
+        assert session
+        assert session.root
+        assert record
+        # Another controller may have undone a playbook, and with it what later ones built on it.
+        present = session.root.run(f"ls {RECORDS} 2>/dev/null", timeout=30.0, limit=65536).stdout.split()
+        for name in dropwhile(lambda name: not self._is_undone(name, present), profile.playbooks):
+            record.done.pop(name, None)
+        pending = [self._playbooks[name] for name in profile.playbooks if not self.is_applied(node_run, name)]
+        for playbook in pending:
+            pauses.check_questions(playbook, profile.vars, can_ask=False)
+        variables = {**node_run.node.vars, **profile.vars}
+        if roles := losses.select_roles(pending, variables):
+            done = session.root.run(losses.build_script(roles, variables))
+            logins = [session.root.contact.user, node_run.grid_user, node_run.node.job_user or ""]
+            node_run.losses = losses.find_losses(node_run.node, roles, variables, done.stdout, logins)
+
+    def _is_undone(self, name: str, records: Sequence[bytes]) -> bool:
+        playbook = self._playbooks[name]
+        return playbook.shipped and playbook.undoable and playbook.path.stem.encode() not in records
 
     def report_dry_run(self, node_run: NodeProvisioning) -> None:
         for name in node_run.profile.playbooks:
@@ -127,6 +153,7 @@ class PlaybookSteps:
             ask=password if asked else None,
             passphrase=self._ask,
             stop=self._stop,
+            find_losses=False,  # `precheck` has reported them
         )
         try:
             result = await run.finish()

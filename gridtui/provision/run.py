@@ -18,6 +18,7 @@ from ..errors import GridtuiError, SshError, UsageError
 from ..fanout import STOPPED, Stop
 from ..inventory import override_login
 from ..model import Node, clean
+from ..playbooks.model import DECLINED, ConfirmLosses
 from ..settings import Settings
 from ..ssh import Pool
 from ..ssh.keys import PassphrasePrompt
@@ -29,6 +30,7 @@ from .login import JumpHosts
 from .model import (
     CONTACT,
     GRID_USER,
+    PRECHECK,
     READY,
     ConfirmHostKeys,
     ProvisionOutcome,
@@ -40,7 +42,7 @@ from .model import (
 from .playbook_steps import PlaybookSteps
 from .profile import load
 from .state import NodeProvisioning, ProvisionCallbacks, ProvisionStopped, StepFailed
-from .steps import STEPS, BootstrapSession, StepResult
+from .steps import STEPS, BootstrapSession, StepResult, become_root, log_in
 
 _READY_TIMEOUT = 60.0
 
@@ -64,7 +66,9 @@ class ProvisionRun:
         vouch: ConfirmHostKeys | None = None,
         ask: PassphrasePrompt | None = None,
         stop: Stop | None = None,
+        confirm_losses: ConfirmLosses | None = None,
     ) -> None:
+        self._confirm_losses = confirm_losses
         self._plan, self._settings = plan, settings
         self._confirm_host_keys, self._ask = vouch, ask
         self._callbacks = ProvisionCallbacks(told, ended)
@@ -104,6 +108,8 @@ class ProvisionRun:
                     self._confirm_host_keys,
                     for_each,
                 )
+                await for_each(self._unfinished(), self._inspect)
+                await self._confirm()
                 await for_each(self._unfinished(), self._bootstrap)
                 if not self._plan.dry_run:
                     await self._playbooks.run(self._unfinished())
@@ -151,8 +157,8 @@ class ProvisionRun:
         assert node_run.record
         return node_run.record.user or None if inventory_user == node_run.grid_user else None
 
-    def _bootstrap(self, node_run: NodeProvisioning) -> None:
-        """Run the steps before the playbooks. Blocks."""
+    def _inspect(self, node_run: NodeProvisioning) -> None:
+        """Log in, and check everything that can be checked without a change. Blocks."""
         assert node_run.key
         assert node_run.record
         session = node_run.session = BootstrapSession(
@@ -161,12 +167,35 @@ class ProvisionRun:
         session.python = _named_python(node_run)
         if node_run.node.user in (None, node_run.record.user):
             session.method = node_run.record.method
+        if self._stop.count:
+            raise ProvisionStopped
+        _run_step(node_run, session, CONTACT, log_in)
+        if session.contact and session.contact.pinned:
+            node_run.fingerprint = session.contact.pinned
+        try:
+            become_root(session)
+        except GridtuiError:
+            return  # the step `root` reports it
+        try:
+            self._playbooks.precheck(node_run)
+        except GridtuiError as error:
+            raise StepFailed(PRECHECK, error) from error
+
+    async def _confirm(self) -> None:
+        losses = [loss for node_run in self._unfinished() for loss in node_run.losses]
+        if losses and self._confirm_losses and not self._stop.count and not await self._confirm_losses(losses):
+            for node_run in self._unfinished():
+                node_run.finish(ProvisionStatus.SKIPPED, DECLINED)
+
+    def _bootstrap(self, node_run: NodeProvisioning) -> None:
+        """Run the steps before the playbooks. Blocks."""
+        session = node_run.session
+        assert session
+        assert node_run.record
         for name, work in STEPS:
             if self._stop.count:
                 raise ProvisionStopped
             _run_step(node_run, session, name, work)
-        if session.contact and session.contact.pinned:
-            node_run.fingerprint = session.contact.pinned
         if self._plan.dry_run:
             self._playbooks.report_dry_run(node_run)
         elif session.root:

@@ -13,12 +13,14 @@ import re
 import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
+from itertools import dropwhile
 from pathlib import Path
 from typing import Any
 
 from ..errors import GridtuiError, NewerFormatError, SshError, StateError
 from ..fanout import STOPPED
 from ..model import Node, clean
+from ..playbooks import PlaybookLoss
 from ..store import ensure_state_dir, read_json, write_json
 from . import keys
 from .model import ProvisionOutcome, ProvisionStatus, ProvisionStep, StepCallback, StepState
@@ -84,7 +86,20 @@ def load_record(name: str, where: str) -> ProvisionRecord:
     except OSError as error:
         raise StateError(f"cannot create {place}: {error.strerror}") from None
     digest = hashlib.sha256(f"{name}\n{where}".encode()).hexdigest()[:12]
-    path = place / f"{_SAFE.sub('_', name)[:60]}-{digest}.json"
+    return _read_record(place / f"{_SAFE.sub('_', name)[:60]}-{digest}.json")
+
+
+def forget_playbooks(names: Iterable[str], playbooks: Iterable[str]) -> None:
+    """Make playbooks that are taken back run again on these nodes, and all that ran after them. Raises StateError."""
+    stems, prefixes = {Path(name).stem for name in playbooks}, {_SAFE.sub("_", name)[:60] for name in names}
+    for path in (ensure_state_dir() / "provision").glob("*.json"):
+        if path.name.rpartition("-")[0] in prefixes:
+            record = _read_record(path)
+            if undone := list(dropwhile(lambda name: Path(name).stem not in stems, record.done)):
+                record.drop(undone)
+
+
+def _read_record(path: Path) -> ProvisionRecord:
     try:
         data = read_json(path)
     except StateError:
@@ -169,6 +184,7 @@ class NodeProvisioning:
     fingerprint: str = ""
     messages: list[str] = field(default_factory=list)
     """Debug output of the current step."""
+    losses: list[PlaybookLoss] = field(default_factory=list)
 
     def report_progress(self, step: str, text: str = "") -> None:
         self.callbacks.step(ProvisionStep(self.node.name, step, StepState.RUNNING, clean(text, 200)))
@@ -216,6 +232,7 @@ class NodeProvisioning:
             self.fingerprint,
             admin,
             root.method if root and root.asked else "",
+            tuple(self.losses),
         )
         if self.callbacks.on_result:
             self.callbacks.on_result(self.outcome)

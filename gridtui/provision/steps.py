@@ -1,6 +1,6 @@
 """The blocking, idempotent steps before a node's first playbook, and confirmation through su.
 
-Each step takes a `BootstrapSession` and returns a `StepResult` or raises GridtuiError. `STEPS` gives their order.
+Each step takes a `BootstrapSession` and returns a `StepResult` or raises GridtuiError. `STEPS` gives the order after `log_in`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from .connection import LoginConnection
 from .contact import authorize, connect
 from .keys import ControllerKey
 from .login import JumpHosts
-from .model import CONTACT, KEY, PYTHON, ROOT, ProvisionPlan
+from .model import KEY, PYTHON, ROOT, ProvisionPlan
 from .password import Password
 from .root import RootError, RootShell
 from .scripts import GUARD
@@ -58,6 +58,8 @@ class BootstrapSession:
     contact: LoginConnection | None = None
     root: RootShell | None = None
     info: scripts.NodeInfo = field(default_factory=scripts.NodeInfo)
+    root_result: StepResult | GridtuiError | None = None
+    """The precheck needs root before the step `root`. A refused password must not be tried twice."""
     python: str = ""
     """`ansible_python_interpreter`; empty where Ansible discovers it."""
 
@@ -131,7 +133,18 @@ def install_key(session: BootstrapSession) -> StepResult:
 
 
 def become_root(session: BootstrapSession) -> StepResult:
-    """Become root, take the node's lock, and check that the system is writable."""
+    """Become root, take the node's lock, and check that the system is writable. Later calls repeat the result."""
+    if session.root_result is None:
+        try:
+            session.root_result = _become_root(session)
+        except GridtuiError as error:
+            session.root_result = error
+    if isinstance(session.root_result, GridtuiError):
+        raise session.root_result
+    return session.root_result
+
+
+def _become_root(session: BootstrapSession) -> StepResult:
     assert session.contact
     has, wanted = session.info.has, session.plan.become_method
     method = ""
@@ -179,7 +192,6 @@ def install_python(session: BootstrapSession) -> StepResult:
 
 
 STEPS: tuple[tuple[str, Callable[[BootstrapSession], StepResult]], ...] = (
-    (CONTACT, log_in),
     (KEY, install_key),
     (ROOT, become_root),
     (PYTHON, install_python),

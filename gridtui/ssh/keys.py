@@ -7,11 +7,14 @@ session-bind@openssh.com). Binding takes 2 ms, so all other logins share one age
 from __future__ import annotations
 
 import asyncio
+import base64
 import contextlib
 import copy
 import os
 import re
 import shlex
+import socket
+import struct
 import time
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, field
@@ -23,9 +26,6 @@ from asyncssh.sk import sk_available
 
 from .._cancellation import time_limit
 from ..model import clean
-import socket
-import struct
-import base64
 
 _SIGN_REQUEST, _EXTENSION = 13, 27
 _HUMAN_DELAY = 0.4
@@ -224,7 +224,8 @@ class Keyring:
         """Return `TYPE BASE64` of the keys that have logged in, and whether the user's agent signs with each without asking."""
         agent = self._agents.get(os.environ.get("SSH_AUTH_SOCK", ""))
         return {
-            f"{SSHPacket(key).get_string().decode()} {base64.b64encode(key).decode()}": agent is not None and not agent.silent.isdisjoint((key, form))
+            f"{SSHPacket(key).get_string().decode()} {base64.b64encode(key).decode()}": agent is not None
+            and not agent.silent.isdisjoint((key, form))
             for key, form in self.accepted.items()
         }
 

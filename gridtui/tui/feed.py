@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from ..playbooks.artefacts import StoredRun
     from ..playbooks.catalogue import Catalogue
     from ..playbooks.guard import GuardResult
-    from ..playbooks.model import PlaybookCallback, PlaybookOutcome, PlaybookPlan, PlaybookResult
+    from ..playbooks.model import ConfirmLosses, PlaybookCallback, PlaybookOutcome, PlaybookPlan, PlaybookResult
     from ..posture.model import PostureReport
     from ..probes import Containers, Journal, Process
 
@@ -188,6 +188,8 @@ class FleetSource(Protocol):
         ended: Callable[[PlaybookOutcome], None] | None = None,
         ask: Callable[[str], Awaitable[str | None]] | None = None,
         stop: Stop | None = None,
+        confirm_losses: ConfirmLosses | None = None,
+        confirm_pause: Callable[[str], Awaitable[bool]] | None = None,
     ) -> PlaybookResult: ...
     async def rollback_playbook(
         self,

@@ -93,9 +93,9 @@ def _load() -> None:
     with warnings.catch_warnings(action="ignore"):
         for path in sorted(package.rglob("*.py")):
             name = ".".join(path.relative_to(REPOSITORY).with_suffix("").parts)
-            if not name.startswith(("gridtui.tui.", "gridtui.playbooks.warm.plugin.")) and not name.endswith(
-                "__main__"
-            ):
+            if not name.startswith(
+                ("gridtui.tui.", "gridtui.playbooks.warm.plugin.", "gridtui.playbooks.plugin.")
+            ) and not name.endswith("__main__"):
                 importlib.import_module(name.removesuffix(".__init__"))
         importlib.import_module("gridtui.__main__")
     gc.freeze()

@@ -270,6 +270,7 @@ class FakeFleet:
         self.settings = settings or Settings()
         self.audit = OfflineTrail(self)
         self.inventory = inventories.localhost()
+        self.losses = []
         self.ran: list[tuple[Task, tuple[str, ...]]] = []
         self.pushed: list[tuple[push.TransferPlan, tuple[str, ...], bool]] = []
         self.answer = answer
@@ -614,8 +615,12 @@ class FakeFleet:
         ended: Callable[[books.PlaybookOutcome], None] | None = None,
         ask: Callable[[str], Awaitable[str | None]] | None = None,
         stop: Stop | None = None,
+        confirm_losses=None,
+        confirm_pause=None,
     ) -> books.PlaybookResult:
         assert names is not None and told and ended and stop
+        if self.losses and not await confirm_losses(self.losses):
+            return books.PlaybookResult("run", Path(), error="not confirmed")
         if not plan.check:
             self.require_writable()
         if self.refusal is not None:

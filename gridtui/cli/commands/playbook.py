@@ -8,6 +8,7 @@ import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import compress
 from typing import TYPE_CHECKING, Any
 
@@ -18,7 +19,7 @@ from .. import exits, output, passwords
 from ..base import CliContext, Duration, as_json, run, selection_options, verb
 from ..interrupts import InterruptHandler
 from ..prompts import passphrase_prompt as passphrases
-from ..targets import announce_nodes, confirm_nodes
+from ..targets import announce_nodes, confirm_losses, confirm_nodes
 
 if TYPE_CHECKING:
     from ...fleet import Fleet
@@ -153,6 +154,8 @@ def run_playbooks(
 ) -> int:
     """Run playbooks on the selected nodes. NAME is a name from `gridtui playbook list`, or a path.
 
+    Before `ssh`, `firewall` or `updates` changes anything, it prints what each node will lose, and asks on a terminal.
+
     A change that may cut the link is rolled back by the node unless a new login confirms it. Press Ctrl-C once to stop gracefully, twice to
     stop immediately.
 
@@ -194,7 +197,8 @@ async def _run(
     fleet: Fleet, plan: PlaybookPlan, display: _PlaybookDisplay, where: str, leave: str, password: str | None
 ) -> int:
     from ... import playbooks
-    from .. import playbook_output
+    from ...playbooks.model import DECLINED
+    from .. import playbook_output, prompts
 
     names = await fleet.choose(where, leave)
     if not names:
@@ -209,6 +213,11 @@ async def _run(
     interrupts = InterruptHandler(stop, "no new tasks will start, and running tasks are interrupted", board.clear)
     began, start = time.time(), time.monotonic()
     ticking = asyncio.create_task(board.tick())
+
+    async def confirm_pause(prompt: str) -> bool:
+        board.flush()
+        return await prompts.confirm_in_run(f"{prompt}\nContinue?", stop)
+
     try:
         result = await fleet.playbook(
             plan,
@@ -217,6 +226,8 @@ async def _run(
             ended=board.on_result,
             ask=passwords.answer_with(password) if password else None,
             stop=stop,
+            confirm_losses=partial(confirm_losses, fleet=fleet, stop=stop, ask=not (display.yes or plan.check)),
+            confirm_pause=confirm_pause if prompts.has_terminal() else None,
         )
     finally:
         ticking.cancel()
@@ -226,6 +237,9 @@ async def _run(
         playbook_output.print_json(plan, result, board.results, began, seconds)
     elif plan.diff:
         playbook_output.print_diffs(board.results, fleet.fold)
+    if result.error == DECLINED:
+        output.note(DECLINED)
+        return interrupts.status
     if result.error:
         output.note(f"{output.styled('error', 'red', sys.stderr)}: {result.error}")
     if not display.json or not result.error:

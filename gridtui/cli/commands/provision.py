@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -12,7 +13,7 @@ from .. import exits, output, passwords
 from ..base import CliContext, as_json, run, selection_options, verb
 from ..interrupts import InterruptHandler
 from ..prompts import passphrase_prompt as passphrases
-from ..targets import confirm_nodes
+from ..targets import confirm_losses, confirm_nodes
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -67,7 +68,7 @@ if TYPE_CHECKING:
 def command(context: CliContext, where: str, leave: str, as_json: bool, yes: bool, **values: Any) -> int:
     """Set up new machines as grid nodes: log in, install your key and Python, run the profile's playbooks, and check the result.
 
-    Completed steps are skipped, so the same command resumes after a failure or an interruption.
+    Before any change, it prints what each node will lose, and asks on a terminal. Completed steps are skipped, so the same command resumes after a failure or an interruption.
 
     Exit status: 0 all ready, 1 failed on a node, 2 usage error, 3 no nodes selected, 4 unreachable node, 130 interrupted.
     """
@@ -87,6 +88,7 @@ async def _provision(
     fleet: Fleet, plan: ProvisionPlan, where: str, leave: str, as_json: bool, yes: bool, verbosity: int
 ) -> int:
     from ... import provision
+    from ...playbooks.model import DECLINED
     from .. import prompts, provision_output
 
     names = await fleet.choose(where, leave)
@@ -105,9 +107,8 @@ async def _provision(
     async def confirm_host_keys(host_keys: Sequence[PresentedHostKey]) -> bool:
         board.clear()
         provision_output.print_host_keys(host_keys)
-        return prompts.confirm(
-            f"Trust all {len(host_keys)} host keys?" if len(host_keys) > 1 else "Trust this host key?"
-        )
+        question = f"Trust all {len(host_keys)} host keys?" if len(host_keys) > 1 else "Trust this host key?"
+        return await prompts.confirm_in_run(question, stop)
 
     interrupts = InterruptHandler(stop, "waiting for the current step to finish", board.clear)
     began, start = time.time(), time.monotonic()
@@ -119,6 +120,7 @@ async def _provision(
             ended=board.on_result,
             vouch=confirm_host_keys if terminal else None,
             stop=stop,
+            confirm_losses=partial(confirm_losses, fleet=fleet, stop=stop, ask=not (yes or dry)),
         )
     finally:
         board.clear()
@@ -128,7 +130,7 @@ async def _provision(
     elif dry:
         provision_output.print_dry_run(outcomes)
     provision_output.print_summary(outcomes, fleet.nodes, plan.identity, seconds, fleet.fold, verbosity)
-    if stop.count:
+    if stop.count or any(outcome.error == DECLINED for outcome in outcomes.values()):
         return interrupts.status
     results = outcomes.values()
     if any(one.status is provision.ProvisionStatus.UNREACHABLE for one in results):

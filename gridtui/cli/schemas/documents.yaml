@@ -180,6 +180,10 @@ types:
     <<: *playbook_run
     schema: version
     results: playbook_outcome[]
+  loss:
+    node, playbook: string
+    what: string; What works now, and no longer after the playbook.
+    keep: string; The variable that prevents it, or empty.
   provision_status: (ok changed failed unreachable cancelled skipped planned)
   step_state: (running ok changed failed unreachable would skipped)
 
@@ -519,6 +523,7 @@ commands:
     check: boolean; A dry run.
     error: string?
     results: playbook_outcome[]
+    losses: loss[]
     tasks:
       - number: integer
         task, role, node, text, diff: string
@@ -560,6 +565,7 @@ commands:
   provision:
     <<: *timed
     dry_run: boolean
+    losses: loss[]
     results:
       - <<: *outcome
         status: provision_status

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, ClassVar, TypeVar, cast
 
 from textual import on
@@ -143,7 +144,7 @@ def wrap_styled(content: str, cells: int, role: str = "text") -> list[StyledText
 
 
 class SecretPrompter:
-    """Asks for secrets one at a time. Usable from any task on the app's loop."""
+    """Asks for secrets and confirmations, one at a time. Usable from any task on the app's loop."""
 
     def __init__(self, app: BaseApp) -> None:
         self._app = app
@@ -151,16 +152,22 @@ class SecretPrompter:
 
     async def ask_secret(self, question: str) -> str | None:
         """Return the secret, or None if the user entered none."""
+        return await self._ask(partial(SecretScreen, question))
 
+    async def confirm(self, title: str, lines: Sequence[Span]) -> bool:
+        """Ask a yes/no question."""
+        return bool(await self._ask(partial(ConfirmScreen, title, lines, self._app.key("yes"), self._app.key("no"))))
+
+    async def _ask(self, create: Callable[[], Dialog[AnswerT | None]]) -> AnswerT | None:
         async with self._lock:
-            await self._app.wait_for_typing_pause()  # otherwise the rest of that line would become the secret
-            answer: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
+            await self._app.wait_for_typing_pause()  # otherwise the rest of that line would become the answer
+            answer: asyncio.Future[AnswerT | None] = asyncio.get_running_loop().create_future()
 
-            def answered(content: str | None) -> None:
+            def answered(content: AnswerT | None) -> None:
                 if not answer.done():
                     answer.set_result(content)
 
-            screen = SecretScreen(question)
+            screen = create()
 
             def show() -> None:
                 self._app.push_screen(screen, answered)

@@ -13,6 +13,8 @@ from textual.binding import BindingType
 
 from ...errors import GridtuiError
 from ...fanout import Stop
+from ...playbooks import PlaybookLoss, PlaybookNotice
+from ...playbooks.losses import format_losses
 from ...playbooks.model import PlaybookOutcome, PlaybookPlan
 from ..actions import BY_NAME, bindings
 from ..kit import text
@@ -30,6 +32,8 @@ from .run_screen import RunScreen
 REBUILD_BACKOFF = 20
 """Wait this many times a page's build time before rebuilding it: 10,000 different diffs take longer than a tick."""
 LOG, FAILURES, CHANGES, NODE = "log", "failures", "changes", "node"
+
+_MAX_LOSSES = 6
 
 
 class PlaybookScreen(RunScreen):
@@ -130,14 +134,28 @@ class PlaybookScreen(RunScreen):
         self._user_chose_view = False
         self._grid.move_cursor(0)
         self.show()
+        prompter = self.context.prompter
+
+        async def confirm_losses(losses: Sequence[PlaybookLoss]) -> bool:
+            lines = format_losses(losses, self.context.fleet.fold)
+            for line in lines:
+                run_state.on_progress(PlaybookNotice(line, alarm=True))
+            if len(lines) > _MAX_LOSSES:
+                lines[_MAX_LOSSES - 1 :] = [f"… and {len(lines) - _MAX_LOSSES + 1} more, which the log lists"]
+            return plan.check or await prompter.confirm(
+                "The nodes will lose this. Continue?", [(line, "text") for line in lines]
+            )
+
         try:
             result = await self.context.fleet.playbook(
                 plan,
                 names=names,
                 told=run_state.on_progress,
                 ended=run_state.on_result,
-                ask=self.context.prompter.ask_secret,
+                ask=prompter.ask_secret,
                 stop=stop,
+                confirm_losses=confirm_losses,
+                confirm_pause=lambda prompt: prompter.confirm("Continue the playbook?", [(prompt, "strong")]),
             )
             run_state.finish(result)
         except GridtuiError as error:

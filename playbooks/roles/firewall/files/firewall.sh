@@ -32,20 +32,31 @@ login() {
     echo "${found:-}"
 }
 
-active() {
-    if [ -d /run/systemd/system ]; then
-        systemctl is-active --quiet "$1"
-    else
-        [ "$1" = ufw.service ] && ufw status 2>/dev/null | grep -q '^Status: active'
-    fi
+runs() { systemctl is-active --quiet "$1" || [ "$(systemctl is-enabled "$1")" = enabled ]; } # now, or after the next boot
+
+# Other tables that filter incoming packets: `closed NAME` if one drops by default, else `open NAME`. Bans are no firewall.
+tables() {
+    if command -v nft >/dev/null; then nft -s list ruleset; fi | awk -v own="inet $1" '
+        $1 == "table" { name = $2 " " $3 }
+        $1 == "chain" { input = 0 }
+        name == own || name ~ / f2b-/ { next }
+        / hook input / { input = 1; if (/policy drop/) kind[name] = "closed"; next }
+        input && /^[ \t]*(counter )?(log .*)?(counter )?(drop|reject)( |$)/ { kind[name] = "closed" }
+        input && / (drop|reject)( |$)/ && !(name in kind) { kind[name] = "open" }
+        END { for (name in kind) print kind[name], "the nftables table " name }' | sort
+    ! iptables-save | grep -qE '^:INPUT DROP|^-A INPUT -j (DROP|REJECT)' || echo closed iptables
 }
 
 others() {
-    ! active firewalld.service || echo firewalld
-    if active ufw.service && { ! command -v ufw >/dev/null || ufw status 2>/dev/null | grep -q '^Status: active'; }; then
+    ! runs firewalld.service || echo firewalld
+    # `ufw enable` loads the rules without starting its unit.
+    if ufw status | grep -q '^Status: active' || { grep -qi '^ENABLED=.\{0,1\}yes' /etc/ufw/ufw.conf && runs ufw.service; } ||
+        { ! command -v ufw >/dev/null && systemctl is-active --quiet ufw.service; }; then
         echo ufw
     fi
-}
+    # Where our rules are already set up, somebody has decided to use both.
+    [ -e $RULES ] || tables "$1" | sed -n 's/^closed //p'
+} 2>/dev/null
 
 # The ports that sshd listens on now, and those that it will listen on after a reboot.
 ports() {
@@ -95,7 +106,8 @@ look() {
     printf '== %s\n%s\n' \
         version "$(nft --version | sed -n 's/^nftables v\([0-9.]*\).*/\1/p')" \
         systemd "$(ls -d /run/systemd/system)" \
-        others "$(others)" \
+        others "$(others "$1")" \
+        tables "$(tables "$1" | sed 's/^[a-z]* //')" \
         login "$(login)" \
         links "$(ip -o address)" \
         ports "$(ports)" \
@@ -140,7 +152,7 @@ unload() {
 
 case $1 in
     look) look "$2" ;;
-    state) installed "$2" | digest && others && ports ;;
+    state) installed "$2" | digest && others "$2" && ports ;;
     check) nft -c -f - ;;
     load) load "$2" "$3" "$4" ;;
     mesh) mesh ;;

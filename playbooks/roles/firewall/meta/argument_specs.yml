@@ -78,5 +78,5 @@ argument_specs:
         description: Rate limit for that log, in nft syntax.
         type: str
       firewall_beside:
-        description: Continue if firewalld or ufw is active. A packet must then pass both firewalls.
+        description: Continue if firewalld, ufw or other default-drop rules are active. A packet must then pass both firewalls.
         type: bool

@@ -4,6 +4,7 @@ updates_state: "{{ gridtui_undo | default(false) | bool | ternary('absent', 'pre
 
 updates_which: security
 updates_left_out: []
+updates_gpu_drivers: false
 updates_at: "*-*-* 02:00:00"
 updates_spread: 90min
 updates_restart_services: true

@@ -1,6 +1,7 @@
 # The timers of the role updates. CHECK 1 changes nothing. Prints a line per change.
 #
 #   look                          the package manager: apt, dnf or dnf5
+#   dnf                           automatic.conf, a separator, and the excluded packages of dnf.conf
 #   apply CHECK RELOAD TIMER...   enable and start the timers, and stop the reboot window unless it is among them
 set -eu
 if [ "$1" = look ]; then
@@ -10,6 +11,15 @@ if [ "$1" = look ]; then
     else
         case $(readlink -f /usr/bin/dnf) in */dnf5) echo dnf5 ;; *) echo dnf ;; esac
     fi
+    exit
+fi
+if [ "$1" = dnf ]; then
+    # An earlier release replaced the whole file. Its record has the owner's.
+    file=/etc/dnf/automatic.conf
+    ! grep -qs '^# Written by the playbook updates' $file || file=/var/lib/gridtui/record/updates/copies$file
+    cat $file 2>/dev/null || :
+    printf '\n== dnf.conf\n'
+    grep -s ^exclude /etc/dnf/dnf.conf || :
     exit
 fi
 check=$2 reload=$3

@@ -7,12 +7,15 @@ argument_specs:
         description: Use absent to restore the original state.
         choices: [present, absent]
       updates_which:
-        description: Install only security updates, or all updates of the distribution's release.
+        description: Add the security updates, or all updates of the distribution's release, to the origins that the node allows.
         choices: [security, all]
       updates_left_out:
-        description: Packages to exclude, as regular expressions for apt or wildcards for dnf.
+        description: Packages to exclude besides the node's own list, as regular expressions for apt or wildcards for dnf.
         type: list
         elements: str
+      updates_gpu_drivers:
+        description: Also update the drivers of NVIDIA and AMD. A new driver breaks CUDA until the next reboot.
+        type: bool
       updates_at:
         description: When updates are installed (systemd.time(7)).
         type: str

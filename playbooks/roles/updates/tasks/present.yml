@@ -21,8 +21,17 @@
     record_packages: "{{ updates_packages }}"
     record_files: "{{ updates_files | map(attribute='path') + [updates_window_link] }}"
     record_units: "{{ updates_timers }}"
-    record_looks: [systemctl show -p ActiveState gridtui-reboot.timer]
+    record_looks: [systemctl show -p ActiveState gridtui-reboot.timer, grep -s ^exclude /etc/dnf/dnf.conf || true]
     record_sources: ["{{ updates_window_script }}"]
+
+# After the installation, which creates the file.
+- name: Read the settings of dnf
+  ansible.builtin.command:
+    argv: [sh, -c, "{{ lookup('ansible.builtin.file', 'updates.sh') }}", updates, dnf]
+  register: updates_dnf_read
+  changed_when: false
+  check_mode: false
+  when: not updates_apt | bool
 
 - name: Write the files
   ansible.builtin.import_role:

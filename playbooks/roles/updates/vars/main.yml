@@ -15,8 +15,21 @@ updates_apt_files:
   - {path: /etc/needrestart}
   - {path: /etc/needrestart/conf.d}
   - {path: /etc/needrestart/conf.d/gridtui.conf, content: "{{ lookup('ansible.builtin.template', 'needrestart.conf') }}"}
+# Not Ubuntu's linux-modules-nvidia-*: a new kernel needs them, and apt holds them back if they need a new driver.
+updates_apt_drivers: [nvidia-, libnvidia-, ".*-nvidia[0-9]$", xserver-xorg-video-nvidia, firmware-nvidia, cuda-drivers, libcuda1, libnvcuvid1, amdgpu]
+updates_dnf_drivers: ["*nvidia*", "cuda-driver*", "amdgpu*"]
+updates_dnf_texts: "{{ updates_dnf_read.stdout.split('== dnf.conf') }}"
+updates_dnf_commands:
+  upgrade_type: "{{ (updates_which == 'all') | ternary('default', 'security') }}"
+  download_updates: "yes"
+  apply_updates: "yes"
+  reboot: never # reboots have a window of their own
+updates_dnf_excludes: "{{ updates_left_out + ([] if updates_gpu_drivers | bool else updates_dnf_drivers) }}"
 updates_dnf_files:
-  - {path: /etc/dnf/automatic.conf, content: "{{ lookup('ansible.builtin.template', 'automatic.conf') }}"}
+  - path: /etc/dnf/automatic.conf
+    content: >-
+      {{ updates_dnf_texts[0] | gridtui_merge_automatic(updates_dnf_commands, updates_dnf_excludes, updates_dnf_texts[1])
+         if updates_dnf_read.stdout is defined else '' }}
 updates_timer_files:
   - path: /etc/systemd/system/{{ updates_timer }}.d
   - path: /etc/systemd/system/{{ updates_timer }}.d/gridtui.conf

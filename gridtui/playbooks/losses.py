@@ -1,0 +1,269 @@
+"""What the hardening playbooks would take away from a node, and what would stop them, found before anything changes.
+
+It needs a root shell but neither Ansible nor Python on the node, so that it also works before provisioning. A variable that only Ansible
+can evaluate counts as unset, which can make the report too long but not too short.
+"""
+
+from __future__ import annotations
+
+import fnmatch
+import ipaddress
+import re
+import runpy
+import sys
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cache
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from ..errors import UsageError
+from ..fanout import Fold
+from ..model import Node, clean
+from ..ssh import quote
+from .catalogue import shipped
+from .model import Playbook, PlaybookLoss
+
+_ROLES = ("ssh", "firewall", "updates")
+_NO_SHELLS = ("nologin", "false", "sync", "halt", "shutdown")
+_ADMIN_GROUPS = ("root", "sudo", "wheel", "admin")
+_DHCP_CLIENTS = (68, 546)
+_TUNNELS = ("the kernel", "tailscaled", "zerotier-one", "wireguard-go", "openvpn", "mosh-server", "nebula")
+"""Programs whose UDP ports in the range for clients are servers."""
+_PUBLISHERS = ("docker-proxy", "conmon")
+_SERVICES = {("udp", 5353): " (NAME.local)"}
+
+
+def select_roles(playbooks: Iterable[Playbook], variables: Mapping[str, Any]) -> list[str]:
+    """Return the roles to examine: those of the shipped playbooks that can take something away."""
+    names = [playbook.path.stem for playbook in playbooks if playbook.shipped and not variables.get("gridtui_undo")]
+    return [name for name in names if name in _ROLES and variables.get(f"{name}_state") != "absent"]
+
+
+def build_script(roles: Sequence[str], variables: Mapping[str, Any]) -> str:
+    """Return the script for root whose output `find_losses` reads."""
+    lines = [Path(__file__).with_suffix(".sh").read_text("utf-8"), "exec 2>/dev/null </dev/null"]
+    if "firewall" in roles:
+        table = quote(str(_read_settings("firewall", variables)["table"]))
+        lines += ["(", f"set -- look {table}", (shipped() / "roles/firewall/files/firewall.sh").read_text("utf-8"), ")"]
+    return "\n".join([*lines, *roles, "section end"])
+
+
+def find_losses(
+    node: Node, roles: Sequence[str], variables: Mapping[str, Any], output: bytes, logins: Sequence[str]
+) -> list[PlaybookLoss]:
+    """Read the script's output. `logins` are the accounts with the controller's key. Raises UsageError if a playbook would refuse."""
+    parts = re.split(r"^== (\w+)$", output.decode("utf-8", "replace"), flags=re.M)
+    facts = defaultdict(str, zip(parts[1::2], map(str.strip, parts[2::2]), strict=True))
+    if "end" not in facts:
+        return [describe_failure(node, roles, "the node's answer is incomplete")]
+    losses = []
+    for role in roles:
+        settings = _read_settings(role, variables)
+        try:
+            found = list(_check_ssh(settings, facts, logins) if role == "ssh" else _CHECKS[role](settings, facts))
+        except UsageError as error:
+            raise UsageError(clean(f"{role}: {error}; nothing was changed")) from None
+        except (ValueError, TypeError, KeyError, AttributeError):
+            losses.append(describe_failure(node, [role], "a variable or the node's answer is invalid"))
+        else:
+            losses += [PlaybookLoss(node.name, role, clean(what), clean(keep)) for what, keep in found]
+    return losses
+
+
+def describe_failure(node: Node, roles: Sequence[str], reason: str) -> PlaybookLoss:
+    return PlaybookLoss(node.name, ", ".join(roles), clean(f"cannot tell what is lost: {reason}"))
+
+
+def format_losses(losses: Iterable[PlaybookLoss], fold: Fold) -> list[str]:
+    """Return one line for each distinct loss, with its nodes."""
+    groups: dict[tuple[str, str, str], list[str]] = {}
+    for loss in losses:
+        groups.setdefault((loss.playbook, loss.what, loss.keep), []).append(loss.node)
+    return [
+        f"{fold(nodes)}: {playbook}: {what}" + f"; keep: {keep}" * bool(keep)
+        for (playbook, what, keep), nodes in groups.items()
+    ]
+
+
+@cache
+def _load_defaults(role: str) -> dict[str, Any]:
+    import yaml
+
+    return dict(yaml.safe_load((shipped() / f"roles/{role}/defaults/main.yml").read_text("utf-8")))
+
+
+def _read_settings(role: str, variables: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the role's variables without its prefix. `unknown` has those that only Ansible can evaluate."""
+    settings: dict[str, Any] = {"unknown": set()}
+    for name, default in _load_defaults(role).items():
+        value, short = variables.get(name, default), name.removeprefix(f"{role}_")
+        if name in variables and re.search(r"\{[{%]|<vault>", str(value)):
+            value = default
+            settings["unknown"].add(short)
+        elif isinstance(default, bool):
+            value = str(value).lower() in ("true", "yes", "on", "1")
+        elif isinstance(default, list) and isinstance(value, str):
+            value = value.replace(",", " ").split()
+        settings[short] = value
+    return settings
+
+
+# ---- firewall
+
+
+class _Listener(NamedTuple):
+    program: str
+    protocol: str
+    port: int
+
+
+def _check_firewall(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    planner = runpy.run_path(str(shipped() / "roles/firewall/filter_plugins/gridtui_firewall.py"))
+    try:
+        planner["validate"]({**settings, "beside": settings["beside"] or "beside" in settings["unknown"]}, facts)
+    except planner["InvalidFirewall"] as error:
+        raise UsageError(str(error)) from None
+    if facts["tables"] and not facts["table"]:
+        yield f"adds its rules to those of {', '.join(facts['tables'].splitlines())}; a packet must pass both", ""
+    rules = "\n".join(f"{item.get('proto', 'tcp')} dport {item['port']} accept" for item in settings["services"])
+    before, after = (
+        facts["table"].partition("chain input {")[2].partition("\n\t}")[0],
+        "\n".join([rules, *settings["rules"]]),
+    )
+    trusted = [
+        link.ip
+        for name, link in planner["parse_links"](facts["links"])
+        if any(
+            fnmatch.fnmatchcase(name, pattern) for pattern in (*settings["interfaces"], *settings["guests"], "gridtui0")
+        )
+    ]
+
+    def opens(text: str, listener: _Listener) -> bool:
+        lists = re.findall(rf"(?:{listener.protocol}|th) dport ([-{{}}0-9, ]+).*accept", text)
+        return any(planner["includes_port"](ports, [listener.port]) for ports in lists)
+
+    closed: dict[str, list[_Listener]] = {}
+    for listener in sorted(set(_list_listeners(facts, trusted))):
+        is_kept = opens(after, listener) or (listener.program in _PUBLISHERS and not settings["filter_published"])
+        if not is_kept and (not facts["table"] or opens(before, listener)):
+            closed.setdefault(listener.program, []).append(listener)
+    for program, listeners in closed.items():
+        ports = ", ".join(f"{port}/{protocol}{_SERVICES.get((protocol, port), '')}" for _, protocol, port in listeners)
+        entries = ", ".join(
+            f"{{port: {port}{', proto: udp' * (protocol == 'udp')}}}" for _, protocol, port in listeners
+        )
+        yield f"closes {ports} of {program} to all but the grid", f"firewall_services: [{entries}]"
+
+
+def _list_listeners(facts: Mapping[str, str], trusted: Sequence[object]) -> Iterator[_Listener]:
+    """Yield the sockets that other machines can reach and the firewall does not open by itself (proc(5), /proc/net/tcp)."""
+    programs: dict[str, str] = {}
+    for inode, name in re.findall(r"^(\d+) (.+)", facts["programs"], re.M):
+        if programs.get(inode, "systemd") == "systemd":  # it holds the sockets that it activates
+            programs[inode] = name
+    first, last = map(int, facts["ephemeral"].split() or (32768, 60999))
+    own = {
+        "tcp": facts["ports"].split() + facts["login"].split()[3:],
+        "udp": [*map(str, _DHCP_CLIENTS), facts["mesh_port"]],
+    }
+    for protocol, words, number, inode in re.findall(
+        r"^(tcp|udp) (\w{8}|\w{32}):(\w{4}) (\d+)$", facts["sockets"], re.M
+    ):
+        # Each word is in the node's byte order, which is almost always ours.
+        address = ipaddress.ip_address(
+            b"".join(int(word, 16).to_bytes(4, sys.byteorder) for word in re.findall(".{8}", words))
+        )
+        address = getattr(address, "ipv4_mapped", None) or address
+        program, port = programs.get(inode, "the kernel"), int(number, 16)
+        is_client = protocol == "udp" and first <= port <= last and program not in _TUNNELS
+        if not (address.is_loopback or address in trusted or is_client or str(port) in own[protocol]):
+            yield _Listener(program, protocol, port)
+
+
+# ---- ssh
+
+
+def _check_ssh(
+    settings: Mapping[str, Any], facts: Mapping[str, str], logins: Sequence[str]
+) -> Iterator[tuple[str, str]]:
+    if facts["sshd_error"]:
+        raise UsageError(f"sshd's configuration is already invalid: {facts['sshd_error']}")
+    sshd: dict[str, list[str]] = defaultdict(list)
+    for name, value in re.findall(r"^(\w+) (.+)", facts["sshd"], re.M):
+        sshd[name] += value.split()
+    if not sshd:
+        yield "cannot tell what is lost: `sshd -T` printed nothing", ""
+        return
+    takes_passwords = "yes" in (*sshd["passwordauthentication"], *sshd["kbdinteractiveauthentication"])
+    loses_passwords = takes_passwords and not settings["password_authentication"]
+    restricts = settings["group"] and not any(
+        sshd[f"{verb}{kind}"] for verb in ("allow", "deny") for kind in ("users", "groups")
+    )
+    root_login = {"False": "no", "True": "yes"}.get(str(settings["permit_root_login"]), settings["permit_root_login"])
+
+    def is_allowed(kind: str, names: Sequence[str]) -> bool:
+        def lists(patterns: Sequence[str]) -> bool:
+            return any(fnmatch.fnmatchcase(name, pattern.partition("@")[0]) for pattern in patterns for name in names)
+
+        return not lists(sshd[f"deny{kind}"]) and (not sshd[f"allow{kind}"] or lists(sshd[f"allow{kind}"]))
+
+    outside, password_only, weak = [], [], []
+    for name, uid, shell, usable, groups, keys in (line.split(":") for line in facts["accounts"].splitlines()):
+        has_key = bool(keys.strip()) or name in logins
+        has_password = usable == "yes" and takes_passwords and Path(shell).name not in _NO_SHELLS
+        if uid == "0":
+            has_password &= sshd["permitrootlogin"] == ["yes"]
+            has_key &= sshd["permitrootlogin"] != ["no"]
+        if not (has_key or has_password) or not (is_allowed("users", [name]) and is_allowed("groups", groups.split())):
+            continue
+        if uid == "0" and (root_login in ("no", "forced-commands-only") or (not has_key and root_login != "yes")):
+            yield f"locks out {name}", f'ssh_permit_root_login: "{"prohibit-password" if has_key else "yes"}"'
+        if (
+            restricts
+            and name not in (*logins, *settings["users"])
+            and {settings["group"], *_ADMIN_GROUPS}.isdisjoint(groups.split())
+        ):
+            outside.append(name)
+        if not has_key and loses_passwords:
+            password_only.append(name)
+        sizes = [
+            int(bits) if kind == "RSA" else 0 if kind == "DSA" else 2048
+            for bits, kind in re.findall(r"(\d+)\((\S+)\)", keys)
+        ]
+        if sizes and max(sizes) < 2048 and sshd["requiredrsasize"] != ["2048"] and name not in logins:
+            weak.append(name)
+    if outside:
+        users = ", ".join([*(user for user in settings["users"] if "{{" not in user), *outside])
+        yield (
+            f"locks out {', '.join(outside)} (not in the group {settings['group']}, sudo or wheel)",
+            f"ssh_users: [{users}]",
+        )
+    if password_only:
+        yield f"locks out {', '.join(password_only)} (a password, but no key)", "ssh_password_authentication: true"
+    if weak:
+        yield (
+            f"locks out {', '.join(weak)} (only DSA or short RSA keys)",
+            "a new key, or ssh_settings: {RequiredRSASize: 1024}",
+        )
+    if facts["directory"] and (restricts or loses_passwords):
+        keep = ", ".join(['ssh_group: ""'] * bool(restricts) + ["ssh_password_authentication: true"] * loses_passwords)
+        yield f"may lock out accounts from {facts['directory'].split()[0]}, which cannot be listed", keep
+    chosen = [name.lower() for name in (*settings["settings"], *settings["tuning"])]
+    if facts["xauth"] and sshd["x11forwarding"] == ["yes"] and "x11forwarding" not in chosen:
+        yield "turns off X11 forwarding", "ssh_settings: {X11Forwarding: true}"
+
+
+# ---- updates
+
+
+def _check_updates(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    if not facts["systemd"]:
+        raise UsageError("the node has no systemd for the timers")
+    if facts["reboots"] and not settings["reboot_at"]:
+        yield "turns off automatic reboots after updates", 'updates_reboot_at: "*-*-* 04:00:00"'
+    if facts["masked"]:
+        yield f"starts {', '.join(facts['masked'].split())}, which somebody had masked", "leave the node out with -x"
+
+
+_CHECKS = {"firewall": _check_firewall, "updates": _check_updates}

@@ -1,0 +1,41 @@
+"""An Ansible callback that holds the play after a `pause` until gridtui's user has answered. Only ansible-playbook loads this file.
+
+Without a terminal, `pause` returns at once. Its result reaches this callback before Ansible starts the next task.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+from typing import Any
+
+from ansible.plugins.callback import CallbackBase
+
+
+class CallbackModule(CallbackBase):  # type: ignore[misc]
+    CALLBACK_VERSION = 2.0
+    CALLBACK_TYPE = "notification"
+    CALLBACK_NAME = "gridtui_pause"
+    CALLBACK_NEEDS_ENABLED = False
+
+    def v2_playbook_on_vars_prompt(self, varname: str, *_: Any, **__: Any) -> None:
+        _ask({"variable": str(varname)})
+
+    def v2_runner_on_ok(self, result: Any) -> None:
+        task = getattr(result, "task", None) or result._task  # public from ansible-core 2.19 on
+        if task.action.rpartition(".")[2] == "pause" and task.args.get("seconds") is task.args.get("minutes") is None:
+            _ask({"prompt": str(task.args.get("prompt") or task.get_name()), "register": bool(task.register)})
+
+
+def _ask(question: dict[str, object]) -> None:
+    """Exit unless gridtui allows the play to continue. Ansible would turn any other exception into a warning."""
+    try:
+        with socket.socket(socket.AF_UNIX) as link:
+            link.connect(os.environ["GRIDTUI_PAUSE_SOCKET"])
+            link.sendall(json.dumps(question).encode() + b"\n")
+            if link.recv(1) == b"y":
+                return
+    except (OSError, KeyError):
+        pass
+    raise SystemExit(99)  # as after Ctrl-C
