@@ -105,6 +105,8 @@ def _read_settings(role: str, variables: Mapping[str, Any]) -> dict[str, Any]:
             value = str(value).lower() in ("true", "yes", "on", "1")
         elif isinstance(default, list) and isinstance(value, str):
             value = value.replace(",", " ").split()
+        if value is default and name == "ssh_users":
+            value = [str(variables.get("gridtui_grid_user", "grid"))]
         settings[short] = value
     return settings
 
@@ -234,7 +236,7 @@ def _check_ssh(
         if sizes and max(sizes) < 2048 and sshd["requiredrsasize"] != ["2048"] and name not in logins:
             weak.append(name)
     if outside:
-        users = ", ".join([*(user for user in settings["users"] if "{{" not in user), *outside])
+        users = ", ".join([*settings["users"], *outside])
         yield (
             f"locks out {', '.join(outside)} (not in the group {settings['group']}, sudo or wheel)",
             f"ssh_users: [{users}]",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 import sys
 from pathlib import Path
 
@@ -11,6 +12,7 @@ from gridtui.cli.playbook_output import PlaybookBoard
 from gridtui.playbooks import TaskResult, TaskState
 
 from ..e2e.program import Program
+from ..e2e.terminal import Terminal
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -135,3 +137,61 @@ def test_a_message_is_shown_whole_and_an_error_by_its_first_line(capsys):
     board.flush()
     lines = [line.strip() for line in capsys.readouterr().err.splitlines()]
     assert lines == ["1 Show: changed: n1:", "SSH before: a", "SSH after: b", "2 Fail: failed: n1: cause"]
+
+
+def write_play(tmp_path, *tasks, header=""):
+    lines = "".join(f"    - {task}\n" for task in tasks)
+    (tmp_path / "play.yml").write_text(f"- hosts: all\n  gather_facts: false\n{header}  tasks:\n{lines}")
+
+
+WIPE = "copy: {content: x, dest: '{{ playbook_dir }}/wiped'}"
+PAUSE = "pause: {prompt: 'Really wipe?'}"
+
+
+@pytest.mark.parametrize(
+    ("task", "header", "reason"),
+    [
+        (PAUSE, "", "cannot ask `Really wipe?` (pause) without a terminal"),
+        ("include_tasks: asks.yml", "", "cannot ask `Really wipe?` (pause) without a terminal"),
+        ("meta: noop", "  vars_prompt: [{name: disk, default: sda}]\n", "cannot ask for disk (vars_prompt)"),
+    ],
+)
+def test_a_question_is_never_skipped(program, inventory, tmp_path, task, header, reason):
+    (tmp_path / "asks.yml").write_text(f"- {PAUSE}\n")
+    write_play(tmp_path, task, WIPE, header=header)
+    done = program.run("-i", inventory, "playbook", "run", "./play.yml", start_new_session=True)
+    assert done.status in (1, 2) and reason in done.stderr, done
+    assert not (tmp_path / "wiped").exists()
+
+
+def test_a_play_runs_if_it_asks_nothing(program, inventory, tmp_path):
+    tasks = ("pause: {seconds: 0}", f"{{{PAUSE}, when: disk != 'sdb'}}", WIPE)
+    write_play(tmp_path, *tasks, header="  vars_prompt: [{name: disk}]\n")
+    done = program.run("-i", inventory, "playbook", "run", "./play.yml", "-w", "n1", "-e", "disk=sdb")
+    assert done.status == 0 and (tmp_path / "wiped").exists(), done
+
+
+@pytest.mark.needs("tmux")
+@pytest.mark.parametrize(("answer", "status"), [("y", 0), ("n", 1)])
+def test_a_terminal_answers_a_pause(program, inventory, tmp_path, answer, status):
+    write_play(tmp_path, PAUSE, WIPE)
+    with Terminal(tmp_path, env=program.env) as screen:
+        screen.run([sys.executable, "-m", "gridtui", "-i", inventory, "playbook", "run", tmp_path / "play.yml"])
+        screen.until(lambda: "Really wipe?\nContinue? [y/N]" in screen.screen(), 60)
+        assert not (tmp_path / "wiped").exists()
+        screen.type(answer)
+        screen.until(lambda: f"exit={status}" in screen.screen(), 60)
+    assert (tmp_path / "wiped").exists() == (answer == "y")
+
+
+def test_vault_values_are_shown_but_not_stored(program, inventory, tmp_path):
+    (tmp_path / "password").write_text("sesame\n")
+    (tmp_path / "secrets.yml").write_text("token: hunter2\n")
+    program.env["ANSIBLE_VAULT_PASSWORD_FILE"] = str(tmp_path / "password")
+    vault = [Path(sys.executable).with_name("ansible-vault"), "encrypt", tmp_path / "secrets.yml"]
+    subprocess.run(vault, env=program.env, check=True, stdin=subprocess.DEVNULL, capture_output=True)
+    tasks = ("copy: {content: '{{ token }}', dest: '{{ playbook_dir }}/out'}", "fail: {msg: '{{ token }}'}")
+    write_play(tmp_path, *tasks, header="  vars_files: [secrets.yml]\n")
+    done = program.run("-i", inventory, "playbook", "run", "./play.yml", "--diff", "-w", "n1")
+    assert "+hunter2" in done.stdout, done
+    assert [path for path in program.state.rglob("*") if path.is_file() and b"hunter2" in path.read_bytes()] == []

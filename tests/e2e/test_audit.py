@@ -2,10 +2,11 @@
 
 import signal
 import time
+from base64 import b64decode
 
 import pytest
 
-from ..ssh.openssh import Sshd, keygen
+from ..ssh.openssh import Agent, Sshd, keygen, public
 from ..unit.audit.forgery import rewrite_log, sign
 from .program import Program
 
@@ -118,3 +119,26 @@ def test_an_unwritable_log_is_reported_and_stops_nothing(grid):
     (program.state / "gridtui/audit").touch()
     done = program.run("exec", "--", "true")
     assert done.status == 0 and done.stderr.count("change missing from the audit log") == 1
+
+
+@pytest.mark.parametrize("prompting", ["other", "login"])
+def test_signing_uses_the_login_key_and_opens_no_dialog(grid, tmp_path, monkeypatch, prompting):
+    program, a, _ = grid
+    askpass = tmp_path / "askpass"
+    askpass.write_text(f"#!/bin/sh\necho >>{tmp_path}/dialogs\n")
+    askpass.chmod(0o700)
+    (tmp_path / "dialogs").touch()
+    for name, value in (("SSH_ASKPASS", str(askpass)), ("SSH_ASKPASS_REQUIRE", "force"), ("DISPLAY", ":0")):
+        monkeypatch.setenv(name, value)
+    with Agent(tmp_path) as agent:
+        for name, key in (("other", keygen(tmp_path / "other")), ("login", a.identity)):
+            agent.add(*["-c"] * (name == prompting), key)
+        a.identity.unlink()
+        program.env["SSH_AUTH_SOCK"] = str(agent.socket)
+        assert program.run("exec", "-w", "a", "--", "true").status == 0
+        dialogs = len((tmp_path / "dialogs").read_text())
+        signature = program.run("audit", "export").stdout.splitlines()[-1].split("\t")[1]
+    if prompting == "login":
+        assert (dialogs, signature) == (1, "-")  # only the login asked
+    else:
+        assert dialogs == 0 and b64decode(public(a.identity).split()[1]) in b64decode(signature)

@@ -154,6 +154,15 @@ def test_another_firewall_is_refused(node: Node1) -> None:
 
 
 @pytest.mark.usefixtures("nothing_changed")
+def test_an_existing_ruleset_is_refused(node):
+    node.sh("nft 'table inet own { chain in { type filter hook input priority 0; policy drop; accept; }; }'")
+    try:
+        assert "the nftables table inet own is active here" in node.play(must_succeed=False).output
+    finally:
+        node.sh("nft delete table inet own")
+
+
+@pytest.mark.usefixtures("nothing_changed")
 def test_invalid_rules_are_refused(node: Node1) -> None:
     refused = node.play(must_succeed=False, firewall_rules=["tcp dport nonsense accept"])
     assert "nonsense" in refused.output and refused.failed == {"node1": 1} and refused.changed == {"node1": 0}

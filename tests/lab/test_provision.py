@@ -199,6 +199,14 @@ def test_again_changes_nothing(bare: Bare, program: Program) -> None:
     assert changed == ""
 
 
+def test_an_undone_playbook_runs_again(bare, program):
+    words = ("-w", "bare1", "-e", "ansible_user=root")
+    undone = program.run("-i", program.folder / "inventory.yaml", "playbook", "run", "sandbox", "--undo", *words)
+    assert undone.status == 0, undone
+    found = states(results(start(program, "-w", "bare1").wait(300))["bare1"])
+    assert (found["firewall"], found["sandbox"], found["ready"]) == ("ok", "changed", "ok")
+
+
 def test_a_second_controller_is_refused(bare: Bare, program: Program, tmp_path: Path) -> None:
     """The node's lock excludes a run from another machine."""
     theirs = (
@@ -266,3 +274,22 @@ def test_an_expired_password_is_reported(bare: Bare, program: Program) -> None:
     done = start(program, *words, password=ADMIN_PASSWORD).wait(60)
     assert done.status == 4, done
     assert "expired" in results(done)["bare3"]["error"]
+
+
+def test_everything_is_checked_before_the_first_change(bare, program):
+    bare.remake("bare3")
+    forget(program, bare.nodes[2].address)
+    words = ("-w", "bare3", "--user", "root", "--host-keys", "accept-new")
+    owner = """
+        useradd -m ann; mkdir ~ann/.ssh; cp /etc/ssh/ssh_host_ed25519_key.pub ~ann/.ssh/authorized_keys
+        systemd-run -q systemd-socket-activate -l 445 true
+        printf '#!/bin/sh\\necho Status: active\\n' >/usr/local/sbin/ufw; chmod +x /usr/local/sbin/ufw; touch /run/before
+    """
+    bare.run("bare3", ["sh", "-c", owner])
+    refused = start(program, *words, password=ROOT_PASSWORD).wait(60)
+    assert refused.status == 1 and "ufw is active here" in results(refused)["bare3"]["error"], refused
+    assert bare.run("bare3", ["find", "/etc", "/root", "/home", "/usr", "-newer", "/run/before"]).stdout == ""
+    bare.run("bare3", ["rm", "/usr/local/sbin/ufw"])
+    planned = start(program, *words, "--dry-run", password=ROOT_PASSWORD).wait(60)
+    for loss in ("locks out ann (not in", "locks out admin (a password", "closes 445/tcp of systemd-socket"):
+        assert any(loss in one["what"] for one in planned.json["losses"]) and loss in planned.stderr, planned

@@ -29,6 +29,8 @@ def sh(lab: Lab, command: str, name: str = "node1", check: bool = True) -> str:
 
 
 def test_automatic_updates(lab: Lab) -> None:
+    owner = 'Unattended-Upgrade { Package-Blacklist { "docker-ce"; }; Origins-Pattern { "site=apt.example"; }; };'
+    sh(lab, f"echo '{owner}' >/etc/apt/apt.conf.d/51owner")
     before = sh(lab, BEFORE + "; true")
     settings: dict[str, Any] = {
         "updates_reboot_at": "Sun *-*-* 04:00:00",
@@ -45,10 +47,11 @@ def test_automatic_updates(lab: Lab) -> None:
     # Check the settings as the tools parse them.
     known = sh(lab, "apt-config dump")
     assert 'APT::Periodic::Unattended-Upgrade "1";' in known
-    assert 'Unattended-Upgrade::Package-Blacklist:: "linux-image-.*";' in known
+    for package in ("linux-image-.*", "docker-ce", "nvidia-"):
+        assert f'Unattended-Upgrade::Package-Blacklist:: "{package}";' in known
     dry = sh(lab, "timeout 100 unattended-upgrade --dry-run --verbose 2>&1")
     (origins,) = (line for line in dry.splitlines() if line.startswith("Allowed origins"))
-    assert "label=Debian-Security" in origins and "label=Debian," not in origins + ","
+    assert "label=Debian-Security" in origins and "site=apt.example" in origins
     timers = sh(lab, "systemctl list-timers --all --no-legend")
     assert "Sun" in next(line for line in timers.splitlines() if "gridtui-reboot.timer" in line)
     assert "02:00:00" in sh(lab, "systemctl show -p TimersCalendar apt-daily-upgrade.timer")

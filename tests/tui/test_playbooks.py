@@ -13,7 +13,7 @@ from textual.pilot import Pilot
 from gridtui.errors import LockedError
 from gridtui.fleet import Fleet
 from gridtui.playbooks.artefacts import StoredRun
-from gridtui.playbooks.model import PlaybookPlan, TaskResult, TaskStarted, TaskState
+from gridtui.playbooks.model import PlaybookLoss, PlaybookPlan, TaskResult, TaskStarted, TaskState
 from gridtui.settings import GuardSettings, PlaybookSettings, Settings
 from gridtui.tui.app import Dashboard
 from gridtui.tui.kit.dialogs import ConfirmScreen, SecretScreen
@@ -440,3 +440,20 @@ async def test_jumping_between_sections() -> None:
         assert pane(app)[lines.cursor].startswith("✖ failed: motd")
         await pilot.press("N")
         assert pane(app)[lines.cursor].startswith("▲ unreachable")
+
+
+async def test_losses_need_confirmation():
+    fleet = FakeFleet(3, settings=MANY)
+    fleet.story = successful_run
+    fleet.losses = [PlaybookLoss(name, "ssh", "locks out [b]alice", "ssh_users: [alice]") for name in fleet.nodes]
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await open_catalog(pilot, app)
+        await pilot.press("enter")
+        await ended(pilot, app)
+        await pilot.press("enter")
+        await until(pilot, lambda: isinstance(app.screen, ConfirmScreen))
+        assert "ssh: locks out [b]alice; keep: ssh_users: [alice]" in screen_text(app)
+        await pilot.press("n")
+        await ended(pilot, app)
+        assert [plan.check for plan, _ in fleet.played] == [True]

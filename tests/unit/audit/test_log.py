@@ -112,7 +112,10 @@ def test_an_encrypted_key_signs_only_through_the_agent(key, tmp_path, monkeypatc
         expected = public(key).split()[:2]
         key.unlink()
         monkeypatch.setenv("SSH_AUTH_SOCK", str(agent.socket))
-        assert log.append([AuditRecord("exec", "true")], SshSigner("").sign).signature != "-"
+        signer = SshSigner("")
+        assert signer.sign(b"x") == ""  # the agent might ask before it signs
+        signer.login_keys = {" ".join(expected): True}
+        assert log.append([AuditRecord("exec", "true")], signer.sign).signature != "-"
         assert [one.split() for one in SshSigner("").public_keys()] == [expected]
         assert SshSigner("none").sign(b"x") == ""
 

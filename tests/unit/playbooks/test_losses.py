@@ -1,0 +1,72 @@
+"""What hardening takes away, from a node's facts; and the owner's automatic.conf."""
+
+import runpy
+
+import pytest
+
+from gridtui.model import Node
+from gridtui.playbooks.catalogue import shipped
+from gridtui.playbooks.losses import find_losses
+
+SSHD = "passwordauthentication yes\npermitrootlogin without-password"
+
+
+def describe(role, variables, **facts):
+    names = ("version", "others", "links", "login")
+    facts = dict.fromkeys(names, "") | {"systemd": "yes", "sshd": SSHD, "ports": "22", **facts, "end": ""}
+    output = "".join(f"== {name}\n{text}\n" for name, text in facts.items()).encode()
+    return "; ".join(
+        f"{loss.what} -> {loss.keep}" for loss in find_losses(Node("a", "a"), [role], variables, output, ["me"])
+    )
+
+
+@pytest.mark.parametrize(
+    ("account", "variables", "sshd", "expected"),
+    [
+        ("ann:1000:/bin/sh:no:ann:256(ED25519)", {}, "", "ssh_users: [grid, ann]"),
+        ("ann:1000:/bin/sh:no:ann:256(ED25519)", {"ssh_users": ["ann"]}, "", ""),
+        ("ann:1000:/bin/sh:no:ann:256(ED25519)", {"ssh_users": "{{ people }}"}, "", "locks out ann"),
+        ("ann:1000:/bin/sh:no:ann:256(ED25519)", {"ssh_group": ""}, "", ""),
+        ("ann:1000:/bin/sh:no:ann:256(ED25519)", {}, "allowusers ann", ""),
+        ("ann:1000:/bin/sh:no:ann sudo:1024(RSA)", {}, "", "short RSA"),
+        ("ann:1000:/bin/sh:yes:ann sudo:", {}, "", "ssh_password_authentication: true"),
+        ("ann:1000:/bin/sh:yes:ann sudo:", {"ssh_password_authentication": "yes"}, "", ""),
+        ("ann:1000:/bin/sh:yes:ann sudo:", {}, "denygroups sudo", ""),
+        ("mail:8:/usr/sbin/nologin:yes:mail:", {}, "", ""),
+        ("me:1000:/bin/sh:yes:me:", {}, "", ""),
+        ("grid:1000:/bin/sh:no:grid:256(ED25519)", {}, "", ""),
+        ("root:0:/bin/sh:no:root:256(ED25519)", {"ssh_permit_root_login": False}, "", "locks out root"),
+        ("not an account", {}, "", "cannot tell"),
+    ],
+)
+def test_locked_out_accounts(account, variables, sshd, expected):
+    found = describe("ssh", variables, accounts=account, sshd=f"{SSHD}\n{sshd}")
+    assert expected in found and bool(found) == bool(expected)
+
+
+@pytest.mark.parametrize(
+    ("socket", "variables", "expected"),
+    [
+        ("tcp 00000000:01BD 7", {}, "closes 445/tcp of smbd to all but the grid -> firewall_services: [{port: 445}]"),
+        (f"udp {'0' * 32}:14E9 7", {}, "5353/udp (NAME.local)"),
+        ("tcp 00000000:0801 0", {}, "2049/tcp of the kernel"),
+        ("tcp 00000000:01BD 7", {"firewall_services": [{"port": "440-450"}]}, ""),
+        ("tcp 00000000:01BD 7", {"firewall_services": [{"port": 445, "proto": "udp"}]}, "445/tcp"),
+        ("tcp 0100007F:01BD 7", {}, ""),
+        ("tcp 00000000:0016 7", {}, ""),
+        ("udp 00000000:A000 7", {}, ""),
+    ],
+)
+def test_closed_ports(socket, variables, expected):
+    found = describe("firewall", variables, sockets=socket, programs="7 smbd\n7 systemd")
+    assert expected in found and bool(found) == bool(expected)
+
+
+def test_the_owners_automatic_conf_is_kept():
+    merge = runpy.run_path(str(shipped() / "roles/updates/filter_plugins/gridtui_updates.py"))["merge_automatic"]
+    owner = "[commands]\napply_updates = no\n# mine\n[emitters]\nemit_via = email\n[base]\nexclude = kernel*,\n  zfs"
+    merged = merge(owner, {"apply_updates": "yes"}, ["*nvidia*"], "excludepkgs=docker-ce")
+    assert merged.startswith("[commands]\napply_updates = yes\n# mine\n[emitters]\nemit_via = email\n[base]\n")
+    assert merged.endswith("\nexcludepkgs = kernel* zfs docker-ce *nvidia*\n")
+    assert merge(merged, {"apply_updates": "yes"}, ["*nvidia*"], "excludepkgs=docker-ce") == merged
+    assert merge(merged, {}, [], "").endswith("[base]\nexcludepkgs = kernel* zfs\n")
