@@ -266,7 +266,7 @@ class AuditSettings:
     """The audit log."""
 
     key: str = ""
-    """SSH key that signs the log, or `none`. Empty: the agent's first key, else the login key."""
+    """SSH key that signs the log, or `none`. Empty: the key that logged in, unless it prompts."""
     signers: str = ""
     """File with other users' keys. Empty: `allowed_signers` in the configuration directory."""
     witness: bool = True
