@@ -337,9 +337,11 @@ def build_install_command(plan: TransferPlan, manifest: ArchiveManifest, keep: b
             text.append(f'--link-dest="$stage"/out/t/{index}')
     destination = remote_path(plan.destination)
     if keep:
-        tops = " ".join(f'"$stage"/out/t/{index}/.' for index in range(len(sources)))
-        options = quote("--recursive", "--files-from=-", *command.FILE_LIST, "--", "/", destination)
-        return destination, f"find {tops} -mindepth 1 -maxdepth 1 -print0 2>/dev/null | {' '.join(text)} {options}"
+        # Relative names, because rsync splits each at its first `/./`, and $stage may contain one.
+        tops = " ".join(f"{index}/." for index in range(len(sources)))
+        names = f'(cd "$stage"/out/t && find {tops} -mindepth 1 -maxdepth 1 -print0 2>/dev/null)'
+        options = quote("--recursive", "--files-from=-", *command.FILE_LIST, "--")
+        return destination, f'{names} | {" ".join(text)} {options} "$stage"/out/t/ {quote(destination)}'
     copied = " ".join([*text, "--", *sources, quote(destination)])
     moved = _build_rename_command(plan, sources[0], destination) if len(sources) == 1 and manifest.entries else ""
     can_rename = moved and not (wanted.chmod or wanted.chown or wanted.sparse)
