@@ -36,7 +36,8 @@ _SERVICES = {("udp", 5353): " (NAME.local)"}
 
 def select_roles(playbooks: Iterable[Playbook], variables: Mapping[str, Any]) -> list[str]:
     """Return the roles to examine: those of the shipped playbooks that can take something away."""
-    names = [playbook.path.stem for playbook in playbooks if playbook.shipped and not variables.get("gridtui_undo")]
+    paths = [playbook.path.resolve() for playbook in playbooks if not variables.get("gridtui_undo")]
+    names = [path.stem for path in paths if path.parent == shipped().resolve()]
     return [name for name in names if name in _ROLES and variables.get(f"{name}_state") != "absent"]
 
 
