@@ -181,7 +181,7 @@ def validate(settings: Mapping[str, Any], node: Mapping[str, str]) -> None:
             require(named or parse_network(item), name, item, "192.0.2.1, 192.0.2.0/24 or 2001:db8::/64")
     if node["others"] and not settings["beside"]:
         other = re.sub(r"[^\w -]", "?", node["others"].splitlines()[0][:100])
-        raise InvalidFirewall(f"{other} is active here: disable it, or use both with -e firewall_beside=true")
+        raise InvalidFirewall(f"{other} is active here: disable it, or use both with the variable firewall_beside=true")
     if old := re.match(r"0\.[0-8]\b[.0-9]*", node["version"]):
         raise InvalidFirewall(f"nft {old[0]} is too old: 0.9.0 is needed")
 
