@@ -51,7 +51,7 @@ async def test_complete_preview_and_apply_a_push(fleet: Fleet, tmp_path: Path) -
     async with contextlib.AsyncExitStack() as stack, app.run_test(size=WIDE) as pilot:
         stack.push_async_callback(fleet.close)
         await wait_for_start(app, pilot)
-        await until(pilot, lambda: all(fleet.status(name).sample for name in fleet.nodes))
+        await until(pilot, lambda: all(app.context.feed.status(name).sample for name in fleet.nodes))
         await pilot.press("P")
 
         async def complete(field: str, name: str, then: str) -> None:

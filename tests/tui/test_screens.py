@@ -333,12 +333,14 @@ async def test_a_filter_is_live() -> None:
         await until(pilot, lambda: len(table(app).names) == 1)
 
 
-async def test_keys_are_text_while_a_filter_is_typed_but_ctrl_c_leaves() -> None:
+async def test_keys_are_text_while_a_filter_is_typed_and_ctrl_c_clears_before_it_leaves() -> None:
     app = make_dashboard()
     async with app.run_test() as pilot:
         await wait_for_start(app, pilot)
         await pilot.press("slash", "q", "u")
         assert app.screen.query_one(Input).value == "qu"
+        await pilot.press("ctrl+c")
+        await until(pilot, lambda: app.screen.query_one(Input).value == "")
         await pilot.press("ctrl+c")
         await until(pilot, lambda: app.return_value == 0)
 

@@ -15,7 +15,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
 
-from ..._cancellation import time_limit
 from ...errors import StateError, UsageError
 from ...store import files, lock
 
@@ -154,6 +153,8 @@ class WakeSocket:
     async def wait(self, timeout: float | None = None) -> bool:
         """Wait for wake-ups and consume them. Returns False on timeout."""
         import asyncio
+
+        from ..._cancellation import time_limit
 
         if self.drain():
             return True

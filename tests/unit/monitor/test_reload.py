@@ -59,7 +59,7 @@ async def test_only_a_changed_login_reconnects(write: Callable[..., Path]) -> No
         assert list(fleet.history("label", "mem"))[: len(memory)] == memory
         await watched.until(lambda: fleet.status("label").verdict.state is State.WARNING, 30, "new threshold")
         assert fleet.status("gone").reach.error == "removed from the inventory"
-        with pytest.raises(UsageError, match="gone is not in the inventory"):
+        with pytest.raises(UsageError, match="unknown node `gone`"):
             await fleet.exec("true", names=["gone"])
 
         nodes = fleet.nodes
