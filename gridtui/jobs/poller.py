@@ -189,7 +189,7 @@ class NodePoller:
             record.polling = True
             reports = await self._poll(node)
             has_attempts = self._engine.ground(node) is None or any(
-                one.key.queue == self._context.queue.id for one in reports
+                report.key.queue == self._context.queue.id for report in reports
             )
         if not has_attempts and not record.attempts:
             self._used.discard(node)

@@ -142,7 +142,9 @@ class RunWriter:
 
     def write_outcomes(self, outcomes: Iterable[PlaybookOutcome], error: str) -> None:
         if self.has_vault:
-            outcomes = [replace(one, error=_WITHHELD, evidence="") if one.failed else one for one in outcomes]
+            outcomes = [
+                replace(outcome, error=_WITHHELD, evidence="") if outcome.failed else outcome for outcome in outcomes
+            ]
         document = {
             "schema": 1,
             "run": self.run,
