@@ -30,7 +30,7 @@ COMMANDS = {
     "clean": "Remove what jobs and the audit log have left on nodes.",
     "cron": "Print or install a crontab line or timer for `gridtui check`.",
     "demo": "Open the dashboard with simulated nodes.",
-    "doctor": "Check this machine's setup.",
+    "doctor": "Check this machine's setup and the nodes' job limits.",
     "events": "List recorded events.",
     "exec": "Run a command on many nodes.",
     "export": "Serve the metrics of all nodes to Prometheus.",

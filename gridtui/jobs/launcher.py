@@ -16,7 +16,7 @@ from dataclasses import replace
 from ..errors import EngineError, GridtuiError, InputError, OutputError, SshError
 from ..model import clean
 from .context import DispatchContext, TrackedAttempt, loop_time
-from .model import AttemptKey, AttemptReport, Cause, Phase, Placement, ReadyJobs, Spec
+from .model import AttemptKey, AttemptReport, Cause, JobLimits, Phase, Placement, ReadyJobs, Spec
 from .placement import explain_wait, limit_obstacle
 from .scheduler import Scheduler
 from .staging import snapshots
@@ -41,6 +41,7 @@ class AttemptLauncher:
         """Input sizes by submission and digest; None while they are being read."""
         self._orders = OrderSender(context)
         self._reserved_at = 0.0
+        self._reported_limits: set[JobLimits] = set()
 
     @property
     def has_plan(self) -> bool:
@@ -86,16 +87,22 @@ class AttemptLauncher:
         restrictions = self._queue.node_restrictions()
         closed = {node for node, one in restrictions.items() if one.closed(now)}  # may be drained since planning
         by_node: dict[str, list[TrackedAttempt]] = defaultdict(list)
-        for order in self._queue.place(
-            [one for one in planned[:limit] if one.node not in closed], now, self._engine.name
-        ):
+        placements = {one.id: one for one in planned[:limit] if one.node not in closed}
+        for order in self._queue.place(list(placements.values()), now, self._engine.name):
             attempt = self._tracker.add(order, self._users[order.key.id.number], loop_time(), now)
             by_node[attempt.node].append(attempt)
+            if order.spec.needs.memory:
+                self._warn_if_unlimited(order.node, placements[order.key.id].limits)
         for attempts in by_node.values():
             self.send(attempts)
         if planned[limit:]:
             self._planned = planned[limit:]
             self._context.inbox.has_work.set()
+
+    def _warn_if_unlimited(self, node: str, limits: JobLimits | None) -> None:
+        if limits and "memory" not in limits.enforced and limits not in self._reported_limits:
+            self._reported_limits.add(limits)
+            self._context.on_warning(node, f"memory is limited per process, not per job: {limits.why or 'no cgroup'}")
 
     def _with_known_inputs(self, lots: Sequence[ReadyJobs]) -> Sequence[ReadyJobs]:
         """Return the submissions whose inputs are known, and start reading the inputs of the others."""

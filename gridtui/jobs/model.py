@@ -20,6 +20,7 @@ from ..errors import UsageError
 from ..model import NOTHING, clean
 
 NO_FAILURES: Mapping[int | None, frozenset[str]] = MappingProxyType({})
+LIMITS = ("cpu", "memory", "tasks")
 FUNCTION_OUTPUTS = (".gridtui-results/",)
 """The outputs of a job that calls a function (`functions/on_node.py`)."""
 VARIABLE_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}", re.ASCII)
@@ -116,6 +117,33 @@ class Needs:
     """Bytes that must be free for the job's directory."""
     wall: float | None = None
     """Time limit in seconds."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobLimits:
+    """The limits that a node's kernel enforces for a job as a whole."""
+
+    enforced: tuple[str, ...] = ()
+    """Those of `cpu`, `memory` and `tasks`."""
+    why: str = ""
+    """Why the others are missing, and the fix."""
+    has_docker: bool = False
+    """Docker's daemon limits containers by itself."""
+
+    def __str__(self) -> str:
+        missing = [name for name in LIMITS if name not in self.enforced]
+        if not missing:
+            return ", ".join(self.enforced)
+        names = " or ".join(filter(None, (", ".join(missing[:-1]), missing[-1])))
+        return f"no {names} limit{f': {self.why}' if self.why else ''}"
+
+    def for_sandbox(self, sandbox: Sandbox) -> JobLimits | None:
+        """None if these limits do not apply."""
+        return None if sandbox.image and self.has_docker else self
+
+    @property
+    def is_complete(self) -> bool:
+        return len(self.enforced) == len(LIMITS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -447,6 +475,8 @@ class Attempt:
     """Where the attempt ran before its engine requeued it."""
     verdict: ResultVerdict | None = None
     """Only for successful attempts of verified jobs."""
+    limits: JobLimits | None = None
+    """None if unknown, as with a scheduler or Docker."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -503,6 +533,7 @@ class Placement:
     node: str
     level: SandboxLevel
     gpus: tuple[int, ...] = ()
+    limits: JobLimits | None = None
 
 
 @dataclass(frozen=True, slots=True)

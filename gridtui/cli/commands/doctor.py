@@ -1,9 +1,10 @@
-"""`gridtui doctor`: check this machine's setup and suggest fixes."""
+"""`gridtui doctor`: check this machine's setup and the nodes' job limits, and suggest fixes."""
 
 from __future__ import annotations
 
 import contextlib
 import os
+import re
 import resource
 import shutil
 import sys
@@ -19,10 +20,13 @@ from ..base import CliContext, as_json, run, verb
 
 if TYPE_CHECKING:
     from ...fleet import Fleet
+    from ...jobs.model import JobLimits
+    from ...model import Node
     from ...monitor.prometheus.reader import PrometheusReader
     from ...settings import Settings
     from ...ssh.route import Route
 
+NODE_TIMEOUT = 60.0
 DESCRIPTORS_PER_NODE = 2
 DESCRIPTORS_SPARE = 64
 _ENGINE_FIXES = {
@@ -46,7 +50,7 @@ class SetupFinding:
 @verb("doctor")
 @as_json
 def command(context: CliContext, as_json: bool) -> int:
-    """Check this machine's setup and print a fix for each problem.
+    """Check this machine's setup and the nodes' job limits, and print a fix for each problem.
 
     Exits with 1 if a requirement is missing. Problems that affect only some features are marked `note`.
     """
@@ -114,6 +118,35 @@ def _check_setup(context: CliContext) -> Iterator[SetupFinding]:
     yield from _check_integrations(settings)
     if fleet is not None:
         yield from _check_engines(fleet)
+        yield from run(_check_job_limits(fleet))
+
+
+async def _check_job_limits(fleet: Fleet) -> list[SetupFinding]:
+    """Ask each node which limits its job login can get. Nothing is installed."""
+    import asyncio
+
+    from ...jobs.routing import accepts_engine
+    from ...jobs.sandbox import launcher, parse_capabilities
+    from ...ssh import portable
+
+    async def ask(node: Node) -> JobLimits | None:
+        with contextlib.suppress(GridtuiError):
+            connection = await pool.connect(node.for_jobs())
+            done = await connection.run(portable(launcher.FIND_LIMITS), timeout=NODE_TIMEOUT)
+            return parse_capabilities(done.stdout.decode(errors="replace")).job_limits
+        return None
+
+    nodes = [node for node in fleet.nodes.values() if accepts_engine(node, "ssh") and not fleet.prometheus]
+    groups: dict[JobLimits | None, list[str]] = {}
+    async with fleet.hold_connections() as pool:
+        for node, limits in zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True):
+            groups.setdefault(limits, []).append(node.name)
+    findings = []
+    for limits, names in groups.items():
+        text, *fix = re.split("; fix[:,] ", str(limits or "no answer; fix: gridtui check"), maxsplit=1)
+        is_ok = bool(limits and limits.is_complete)
+        findings.append(SetupFinding("job limits", is_ok, f"{fleet.fold(names)}: {text}", "".join(fix), needed=False))
+    return findings
 
 
 def _check_engines(fleet: Fleet) -> list[SetupFinding]:

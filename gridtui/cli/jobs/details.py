@@ -123,6 +123,7 @@ def _print_summary(
         ),
         ("after", ", ".join(_format_dependency(each) for each in after)),
         *_spec_fields(spec, one.priority),
+        ("limits", clean(str(attempts[-1].limits), 300) if attempts and attempts[-1].limits else ""),
     ]
     first, *rest = spec.command.rstrip("\n").split("\n")
     for name, text in lines:

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from ...jobs.model import ENDED, PLACED, Attempt, Job, JobState, Spec, SubmissionStage
+from ...jobs.model import ENDED, PLACED, Attempt, Job, JobLimits, JobState, Spec, SubmissionStage
 from ...jobs.summaries import notable_engine
 from ...model import clean, duration, size
 from .. import output
@@ -198,4 +198,9 @@ def attempt_document(one: Attempt) -> dict[str, Any]:
         "engine_id": one.engine_id or None,
         "earlier_nodes": list(one.earlier_nodes),
         "verdict": one.verdict,
+        **limit_fields(one.limits),
     }
+
+
+def limit_fields(limits: JobLimits | None) -> dict[str, Any]:
+    return {"limits": list(limits.enforced) if limits else None, "limits_why": (limits and limits.why) or None}

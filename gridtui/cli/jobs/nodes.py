@@ -120,8 +120,10 @@ async def _select_nodes(fleet: Fleet, where: str) -> list[str]:
 def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
     """List the free and total CPUs, memory and GPUs of each node, and the users who hold the rest.
 
-    Also shows why a node gets no jobs: down, drained, in quarantine or failing. Connects to the nodes.
+    Also shows the limits that it enforces, and why it gets no jobs: down, drained, in quarantine or failing. Connects to the nodes.
     """
+    from ...inventory.names import fold
+
     offers, listed = _fetch_nodes(context, engine)
     now = time.time()
     with open_queue(context) as queue:
@@ -156,6 +158,7 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
                 "fleeting": session_bound.get(name),
                 "session_bound": session_bound.get(name),
                 "degraded": (offer.degraded if offer else "") or None,
+                **formats.limit_fields(offer.limits if offer else None),
                 **_node_fields(node),
                 "held": _usage_by_user(jobs, offer),
             }
@@ -168,11 +171,14 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
         _print_table(rows, now, with_resources=bool(offers or listed))
     else:
         output.note("no node has jobs, and none is drained or in quarantine")
-    if session_bound:
-        from ...inventory.names import fold
-
-        for line in formats.session_bound_warnings(session_bound, fold):
-            output.warning(line)
+    unlimited: dict[str, list[str]] = {}
+    for offer in offers.values():
+        if offer.limits and not offer.limits.is_complete:
+            unlimited.setdefault(str(offer.limits), []).append(offer.node)
+    for text, names in unlimited.items():
+        output.note(clean(f"{fold(names)}: {text}", 1000))
+    for line in formats.session_bound_warnings(session_bound, fold):
+        output.warning(line)
     output.note(
         "no dispatcher is running"
         if holder is None
@@ -243,11 +249,12 @@ def _print_table(rows: Sequence[dict[str, Any]], now: float, *, with_resources: 
             ]
     for row, line in zip(rows, lines, strict=True):
         line += [
+            "" if row["limits"] is None else ",".join(row["limits"]) or "none",
             row["engine"] or "",
             _format_state(row, now),
             clean(row["why"] or (row["closed"] or row["degraded"] or "").removeprefix("down: ")),
         ]
-    formats.print_table([*head, "ENGINE", "STATE", "WHY"], lines, range(1, 6) if with_resources else (1, 2))
+    formats.print_table([*head, "LIMITS", "ENGINE", "STATE", "WHY"], lines, range(1, 6) if with_resources else (1, 2))
 
 
 def _format_state(row: dict[str, Any], now: float) -> str:

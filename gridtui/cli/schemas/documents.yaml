@@ -447,6 +447,8 @@ commands:
         closed: string?; Why the node accepts no jobs.
         session_bound: string?; Why jobs end when the dispatcher disconnects.
         fleeting: string?; Older name of session_bound.
+        limits: string[]?; Those of cpu, memory and tasks that the node enforces for a whole job.
+        limits_why: string?; Why the others are missing, and the fix.
         labels: string{}
         cpus_total, cpus_free: number?
         memory_total, memory_free: bytes?
@@ -480,6 +482,8 @@ commands:
         outputs: string?; The local directory of the outputs.
         earlier_nodes: string[]
         verdict: result_verdict?
+        limits: string[]?; Those of cpu, memory and tasks that the node enforces for a whole job.
+        limits_why: string?; Why the others are missing, and the fix.
     kept: kept_files[]; Files that remain on nodes.
   job submit: submitted_jobs | awaited_jobs; The second form is that of --wait.
   job usage:

@@ -16,13 +16,15 @@ from ...errors import ConnectError, HostKeyError, LoginError, ShellError, SshErr
 from ...model import Node
 from ...ssh import Connection, Pool, portable
 from .. import sandbox
-from ..model import AttemptKey, AttemptReport, SandboxLevel
+from ..model import AttemptKey, AttemptReport
 from ..runner import Greeting, RunnerClient
-from ..runner.client import MAX_REPLY_BYTES, REPLY_TIMEOUT
+from ..runner.client import MAX_REPLY_BYTES, PROBING, REPLY_TIMEOUT
 from ..runner.installer import HOME
 
 CONNECT_TIMEOUT = 10.0
 """Seconds. The pool continues to connect for other callers, so a later call may succeed."""
+SLOW_PROBE = 5.0
+"""Seconds after which the sandbox probe is named as the reason for waiting."""
 
 
 async def connect(pool: Pool, node: Node) -> Connection:
@@ -44,12 +46,11 @@ class RunnerChannel:
         self._runner: RunnerClient | None = None
         self._lock = asyncio.Lock()
         self._listener: asyncio.Task[None] | None = None
-        self.levels: frozenset[SandboxLevel] = frozenset()
-        """Sandbox levels that work on the node; empty before its greeting."""
+        self._slow_probe: asyncio.TimerHandle | None = None
+        self.offered = sandbox.SandboxCapabilities()
+        """Empty before the node's greeting."""
         self.requests = 0
         """Requests in progress."""
-        self.degraded = ""
-        """See `NodeCapabilities.degraded`."""
         self.error = ""
         """Why the last connection to the runner failed, if it did."""
 
@@ -83,11 +84,19 @@ class RunnerChannel:
             if self._runner is not None:
                 await self._disconnect(self._runner)
             connection = await connect(await self._pool(), self._node)
-            self._runner = runner = await RunnerClient.open(connection, self._node.name, queue=self._queue)
-            offered = sandbox.parse_capabilities(runner.greeting.levels)
-            self.levels, self.degraded = offered.levels, offered.degraded
+            try:
+                runner = await RunnerClient.open(
+                    connection, self._node.name, queue=self._queue, on_probe=self._on_probe
+                )
+            finally:
+                if self._slow_probe:
+                    self._slow_probe.cancel()
+            self._runner, self.offered = runner, sandbox.parse_capabilities(runner.greeting.levels)
             self._listener = asyncio.create_task(self._listen(runner))
             return runner
+
+    def _on_probe(self) -> None:
+        self._slow_probe = asyncio.get_running_loop().call_later(SLOW_PROBE, setattr, self, "error", PROBING)
 
     async def _listen(self, runner: RunnerClient) -> None:
         with contextlib.suppress(SshError):

@@ -46,7 +46,7 @@ from typing import Protocol
 from ...model import Node, duration, size
 from ...settings import Settings
 from ...ssh import Pool
-from ..model import AttemptKey, AttemptReport, EngineNode, KeptFiles, Order, SandboxLevel, Spec
+from ..model import AttemptKey, AttemptReport, EngineNode, JobLimits, KeptFiles, Order, SandboxLevel, Spec
 
 
 class NodeSource(Protocol):
@@ -117,6 +117,7 @@ class NodeCapabilities:
     degraded: str = ""
     """Why jobs get a weaker sandbox than the node has installed, if they do."""
     policy: OwnerPolicy | None = None
+    limits: JobLimits | None = None
 
 
 class Engine(Protocol):

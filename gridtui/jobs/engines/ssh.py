@@ -123,15 +123,16 @@ class SshEngine:
             return None
         greeting = channel.greeting
         return NodeCapabilities(
-            channel.levels,
+            channel.offered.levels,
             greeting.free,
             greeting.closed,
             greeting.idle_closed,
             self._stage.get_cached_digests(node) if self._stage else frozenset(),
             greeting.session_bound,
             tuple(one for one in greeting.reserved if one.queue != self._queue and (self._queue or not one.ahead)),
-            channel.degraded,
+            channel.offered.degraded,
             greeting.policy,
+            channel.offered.job_limits,
         )
 
     def trouble(self, node: str) -> str:

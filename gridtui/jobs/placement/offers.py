@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from ...model import Node, Sample, Status, duration
 from ...probes.gpus import Gpu
 from ..engines.protocol import NodeCapabilities, OwnerPolicy, Reservation
-from ..model import Needs, SandboxLevel
+from ..model import JobLimits, Needs, SandboxLevel
 
 LOAD_TIME_CONSTANT = 60.0
 """Seconds; from kernel/sched/loadavg.c."""
@@ -161,6 +161,7 @@ class NodeOffer:
     owned_by: str = ""
     """See `Node.owner`."""
     policy: OwnerPolicy | None = None
+    limits: JobLimits | None = None
 
     @property
     def cpus_reserved(self) -> float:
@@ -260,6 +261,7 @@ def build_offer(
         degraded=ground.degraded if ground is not None else "",
         owned_by=status.node.owner,
         policy=policy,
+        limits=ground.limits if ground is not None else None,
     )
 
 

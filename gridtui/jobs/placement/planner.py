@@ -264,7 +264,9 @@ class _PlacementRound:
         assert level is not None
         gpus = node_index.take(profile, node)
         self._served[lot.user] = self._now
-        self._placements.append(Placement(JobId(lot.number, index), node_index.offers[node].node, level, gpus))
+        offer = node_index.offers[node]
+        limits = offer.limits and offer.limits.for_sandbox(lot.spec.sandbox)
+        self._placements.append(Placement(JobId(lot.number, index), offer.node, level, gpus, limits))
         return True
 
     def _skip(self, turn: SubmissionTurn, profile: JobProfile, fitting: int) -> int:

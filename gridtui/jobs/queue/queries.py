@@ -22,6 +22,7 @@ from ..model import (
     Cause,
     Job,
     JobId,
+    JobLimits,
     JobState,
     ResultVerdict,
     SandboxLevel,
@@ -47,7 +48,7 @@ if TYPE_CHECKING:
 _JOB = "number, element, state, item, attempt, node, exit, why, started, ended, not_before, "
 _JOB += ", ".join(map(attempt_column, ("engine", "engine_id")))
 _ATTEMPT = "a.number, a.element, a.attempt, a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.level, a.cpu, a.memory, a.fetched, a.kept"
-_ATTEMPT += ", a.engine, a.engine_id, a.earlier_nodes, a.verdict"
+_ATTEMPT += ", a.engine, a.engine_id, a.earlier_nodes, a.verdict, a.limits"
 _PROGRESS = "number, name, user, priority, submitted, stage, is_array, cpus, awaited, started, ended, waits, "
 _PROGRESS += ", ".join(STATES)
 _LABELLED = "(labels <> '{}' AND EXISTS (SELECT 1 FROM json_each(labels) one WHERE instr(lower(one.key || '=' || one.value), ?)))"
@@ -227,7 +228,8 @@ def select_leftovers(cursor: sqlite3.Cursor, queue: str, number: int) -> list[At
 
 def _build_attempt(queue: str, row: tuple[Any, ...]) -> Attempt:
     number, element, attempt, node, placed_at, started, ended, status, cause, reason, level, cpu, memory, *rest = row
-    path, kept, engine, engine_id, earlier_nodes, verdict = rest
+    path, kept, engine, engine_id, earlier_nodes, verdict, limits = rest
+    enforced, unlimited = json.loads(limits) if limits else ((), "")
     key = AttemptKey(queue, job_id(number, element), attempt)
     cause = Cause(cause) if cause else None
     return Attempt(
@@ -248,6 +250,7 @@ def _build_attempt(queue: str, row: tuple[Any, ...]) -> Attempt:
         engine_id,
         tuple(json.loads(earlier_nodes)),
         ResultVerdict(verdict) if verdict else None,
+        JobLimits(tuple(enforced), unlimited) if limits else None,
     )
 
 

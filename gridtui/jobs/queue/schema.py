@@ -213,7 +213,12 @@ CREATE TRIGGER attempt_verify BEFORE INSERT ON attempt WHEN NEW.unaudited = 0 AN
 END;
 """
 
-MIGRATIONS = (FIRST, SECOND, THIRD, FOURTH, FIFTH)
+SIXTH = """
+-- the limits that its node enforces: [names, why not all] as JSON; empty if unknown
+ALTER TABLE attempt ADD COLUMN limits TEXT NOT NULL DEFAULT '';
+"""
+
+MIGRATIONS = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH)
 
 
 _MAPPINGS = ("labels", "env", "licences", "engine_options")

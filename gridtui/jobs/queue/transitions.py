@@ -116,8 +116,8 @@ def place(
         attempt += 1
         gpus = " ".join(map(str, one.gpus))
         tx.cursor.execute(
-            "INSERT INTO attempt (number, element, attempt, node, cpus, level, gpus, placed, engine, self_placed, unaudited)"
-            " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 2)",
+            "INSERT INTO attempt (number, element, attempt, node, cpus, level, gpus, placed, engine, self_placed, limits, unaudited)"
+            " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 2)",
             (
                 number,
                 element,
@@ -129,6 +129,7 @@ def place(
                 tx.now,
                 engine,
                 not one.node,
+                json.dumps([one.limits.enforced, one.limits.why]) if one.limits else "",
             ),
         )
         tx.cursor.execute(

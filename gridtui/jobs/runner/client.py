@@ -15,7 +15,7 @@ import re
 import secrets
 import time
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import replace
 
 from ..._cancellation import time_limit
@@ -45,6 +45,8 @@ MAX_READ_BYTES = 256 << 10
 
 MAX_REPLY_BYTES = 16 << 20
 """Enough for about 100,000 attempts."""
+
+PROBING = "the node is still testing its sandboxes, which it does once per boot"
 
 _HOME = re.compile(r"/[^\x00-\x1f\x7f]{1,1000}")
 
@@ -80,23 +82,34 @@ class RunnerClient:
         self._wake = asyncio.Event()
         self._running: set[AttemptKey] = set()
         self._tails: set[asyncio.Task[None]] = set()
-        self._absent = False
+        self._absent = self._probing = False
+        self._on_probe: Callable[[], object] | None = None
         self._error: SshError | None = None
         self._ended = asyncio.Event()
         self._heartbeat: asyncio.Task[None] | None = None
 
     @classmethod
-    async def open(cls, connection: Connection, node: str, *, queue: str = "", shell: str = SHELL) -> RunnerClient:
-        """Connect to the runner, installing its script if needed. Raises SshError."""
+    async def open(
+        cls,
+        connection: Connection,
+        node: str,
+        *,
+        queue: str = "",
+        shell: str = SHELL,
+        on_probe: Callable[[], object] | None = None,
+    ) -> RunnerClient:
+        """Connect to the runner, installing its script if needed. `on_probe` is called if it first tests its sandboxes. Raises SshError."""
         for fresh in (False, True):
             runner = cls(connection, node, queue)
+            runner._on_probe = on_probe
             try:
                 async with time_limit(GREETING_TIMEOUT):
                     await runner._greet(shell)
                 return runner
             except TimeoutError:
                 await runner.close()
-                raise ShellError(f"{node}: the runner did not start within {GREETING_TIMEOUT:g} s") from None
+                reason = PROBING if runner._probing else f"the runner did not start within {GREETING_TIMEOUT:g} s"
+                raise ShellError(f"{node}: {reason}") from None
             except SshError:
                 await runner.close()
                 if fresh or not runner._absent:
@@ -280,7 +293,7 @@ class RunnerClient:
         request = self._requests[number] = _RunnerRequest()
         self._channel.write(before + f"{number} {args}\n".encode())
         try:
-            async with time_limit(REPLY_TIMEOUT if self._heartbeat else GREETING_TIMEOUT):
+            async with time_limit(REPLY_TIMEOUT if self._heartbeat else None):
                 await request.done
         except TimeoutError:
             raise self._fail(ShellError(f"{self.node}: the runner does not answer")) from None
@@ -387,6 +400,10 @@ class RunnerClient:
                 self._lines.reset_noise()
         elif line == b"absent" and not self.greeting.home:
             self._absent = True
+        elif line == b"probing" and not self._probing:
+            self._probing = True
+            if self._on_probe:
+                self._on_probe()
         elif line.startswith(b"unfit ") and not self.greeting.home:
             self._fail(ShellError(f"{self.node}: cannot run jobs: {clean(line[6:], 300)}"))
 

@@ -49,3 +49,9 @@ there() { kill -0 "$1"; } # PID: whether any process has it
 
 # FIFO, text: write without blocking or SIGPIPE if there is no reader. Only for readers that are never stopped.
 put() { printf '%s\n' "$2" 2>/dev/null 1<>"$1"; }
+
+why_unwritable() { # prints a colon and the system's reason if it can find one. A shell's own message does not name a full disk
+    said=$(head -c 8192 /dev/zero 2>&1 >"$home/.test.$$")
+    rm -f "$home/.test.$$"
+    printf %s "${said:+: ${said##*: }}"
+} 2>/dev/null

@@ -41,7 +41,7 @@ def build_serve_command(queue: str, shell: str = SHELL) -> str:
 def build_install_command() -> str:
     """Return the command that installs the script atomically from standard input."""
     text = (
-        f'umask 077; d="{HOME}"; t="$d/.runner-{VERSION}.$$"; mkdir -p "$d" && cat >"$t" && [ "$(wc -c <"$t")" -eq {len(build_script())} ] '
+        f'export LC_ALL=C; umask 077; d="{HOME}"; t="$d/.runner-{VERSION}.$$"; mkdir -p "$d" && cat >"$t" && [ "$(wc -c <"$t")" -eq {len(build_script())} ] '
         f'&& mv -f "$t" "$d/runner-{VERSION}" && find "$d" -maxdepth 1 -name "runner-*" -mtime +7 -exec rm -f {{}} + && exit; '
         's=$?; rm -f "$t"; exit $s'
     )

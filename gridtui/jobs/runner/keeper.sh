@@ -229,6 +229,8 @@ keep() {
             cause=broken && why=$(tail -n 1 out | head -c 300)
         elif [ "$oomed" ]; then
             cause=memory why='memory limit exceeded'
+        elif [ "$code" = 126 ] && findmnt -no OPTIONS -T "$job" | tail -n 1 | grep -qw noexec; then
+            why="exit 126: $home is mounted noexec; fix: name the interpreter, or set XDG_STATE_HOME on the node"
         fi
     fi
     finish "${ending:-$cause}" "$why"
@@ -344,7 +346,7 @@ stop_copying() { # fails if the copier has exited
     return 0
 } 2>/dev/null
 
-give_way() { # lowers the weight, freezes, then evicts; resumes if the owner leaves
+give_way() { # throttles, freezes, then evicts; resumes if the owner leaves
     no idle-jobs
     if [ "$closed" ]; then
         stop "$grace" "evicted $closed"
@@ -359,7 +361,10 @@ give_way() { # lowers the weight, freezes, then evicts; resumes if the owner lea
             weight normal
             return 0
         fi
-        [ "$back" ] || { back=$now && weight low; }
+        if [ -z "$back" ]; then
+            back=$now
+            weight low || { yielded=$((now + idle_freeze)) && hold; } # freeze early, but evict at the usual time
+        fi
         if [ -z "$yielded" ] && [ "$now" -ge $((back + idle_freeze)) ]; then
             yielded=$now
             hold

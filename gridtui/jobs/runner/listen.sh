@@ -122,14 +122,14 @@ start() { # key, texts: launcher, command, script, inputs; wall, grace, output l
         }
         if [ ! -d "$spool/$key" ]; then
             [ "$ready" -gt 0 ] || stock || { (prune "$limit") && stock; } || {
-                refuse 'cannot create the job directory: no space left, or not writable'
+                refuse "cannot create the job directory in $home$(why_unwritable)"
                 return
             }
             ready=$((ready - 1))
             mv "$pool.$made/$ready" "$spool/$key" 2>/dev/null
         fi
         if [ ! -d "$spool/$key" ]; then
-            refuse 'cannot create the job directory: no space left, or not writable'
+            refuse "cannot create the job directory in $home$(why_unwritable)"
             return
         fi
         # The exclusive creation guarantees a single keeper. From here on the attempt is visible and its FIFO is open,

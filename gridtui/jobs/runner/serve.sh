@@ -60,11 +60,27 @@ tried() { # whether the sandbox probe is newer than the installed programs, id r
     done
 }
 
+# A slow node may need longer than a controller waits. So the probe has its own session, and the next channel waits for the same probe.
+await_probe() { # shell
+    echo probing
+    while IFS=' ' read -r who born 2>/dev/null <"$run/prober" && alive "$who" "$born"; do sleep 1; done
+    tried || setsid "$@" "$0" probe >/dev/null 2>&1 </dev/null
+    [ -s "$levels" ] || unfit "cannot write to $home$(why_unwritable)"
+}
+
+store_probe() {
+    process self
+    printf '%s %s\n' "$proc_id" "$proc_born" >"$run/prober"
+    find "$home" -maxdepth 1 -name 'probe.*' -mtime +0 -exec rm -rf {} + # left by a power cut
+    (probe) >"$levels.$$" && mv -f "$levels.$$" "$levels"
+    rm -f "$levels.$$" "$run/prober"
+}
+
 serve() { # queue, shell: forwards requests into the FIFO, because a shell cannot wait on two inputs
     queue=$1
     shift
     for each in "$spool" "$kept" "$run/ears" "$run/live"; do
-        mkdir -p "$each" 2>/dev/null || unfit "cannot write to $home"
+        [ -d "$each" ] || said=$(mkdir -p "$each" 2>&1) || unfit "cannot write to $home: ${said##*: }"
     done
     for each in setsid mkfifo dd head tail; do
         command -v $each >/dev/null || unfit "$each is not installed"
@@ -72,13 +88,9 @@ serve() { # queue, shell: forwards requests into the FIFO, because a shell canno
     clean
     process self
     me=$queue.$proc_id.$proc_born ear=$run/ears/$queue.$proc_id.$proc_born
-    tried || {
-        # Use a separate process, because the probe moves between cgroups.
-        "$@" "$0" probe >"$levels.$$" 2>/dev/null </dev/null
-        mv -f "$levels.$$" "$levels"
-    }
+    tried || await_probe "$@"
     uptime
-    { mkdir "$ear" && mkfifo "$ear/fifo" && printf '%012d\n' "$now" >"$ear/beat"; } 2>/dev/null || unfit "cannot write to $run"
+    { mkdir "$ear" && mkfifo "$ear/fifo" && printf '%012d\n' "$now" >"$ear/beat"; } 2>/dev/null || unfit "cannot write to $home$(why_unwritable)"
     set -- setsid "$@"
     # Some busybox builds lack nice. Our load then cannot be distinguished from other load.
     command -v nice >/dev/null && set -- nice -n 1 "$@"
@@ -112,7 +124,7 @@ unfit() {
 case ${1-} in
     serve) shift && serve "$@" ;;
     listen) listen "$2" "$3" "$4" ;;
-    probe) probe ;;
+    probe) store_probe ;;
     owner)
         root=${2-} run=${3:-$run}
         no jobs

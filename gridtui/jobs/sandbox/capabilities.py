@@ -7,10 +7,9 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 from ...model import clean
-from ..model import Sandbox, SandboxLevel
+from ..model import LIMITS, JobLimits, Sandbox, SandboxLevel
 
 _LEVELS = {level.word: level for level in SandboxLevel}
-_RESOURCES = frozenset({"memory", "tasks", "cpu"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,28 +23,41 @@ class SandboxCapabilities:
     """`podman` or `docker`."""
     degraded: str = ""
     """Why jobs get a weaker sandbox than is installed; otherwise empty."""
+    unlimited: str = ""
+    """Why `enforced` is incomplete, and the fix."""
+
+    @property
+    def job_limits(self) -> JobLimits | None:
+        """None if unknown."""
+        enforced = tuple(name for name in LIMITS if name in self.enforced)
+        why = "" if enforced == LIMITS else self.unlimited
+        return JobLimits(enforced, why, self.engine == "docker") if self.limits else None
 
 
 def parse_capabilities(text: str) -> SandboxCapabilities:
     """Parse untrusted output, ignoring unknown lines. Never raises."""
     levels: set[SandboxLevel] = set()
-    limits, engine = "", ""
+    limits, engine, unlimited = "", "", ""
     enforced: frozenset[str] = frozenset()
     failed: dict[SandboxLevel, str] = {}
     for line in text.splitlines()[:64]:
         if line in _LEVELS:
             levels.add(_LEVELS[line])
         elif match := re.fullmatch(r"limits (scope|tree|ulimit)((?: [a-z]{1,8}){0,8})", line, re.ASCII):
-            limits, enforced = match[1], frozenset(match[2].split()) & _RESOURCES
+            limits, enforced = match[1], frozenset(match[2].split()).intersection(LIMITS)
         elif match := re.fullmatch(r"engine (podman|docker)(?: --cgroups=disabled)?", line, re.ASCII):
             engine = match[1]
-        elif match := re.fullmatch(r"failed (bwrap|systemd) (.*)", line):
+        elif line.startswith("unlimited "):
+            unlimited = clean(line.removeprefix("unlimited ").strip(), 200)
+        elif match := re.fullmatch(r"failed (plain|bwrap|systemd) (.*)", line):
             failed[_LEVELS[match[1]]] = clean(match[2].strip(), 200)
     best, lost = choose_level(Sandbox(), levels), max(failed, default=SandboxLevel.PLAIN)
     degraded = ""
     if best is not None and lost > best:
         degraded = f"cannot start the sandbox {lost.word}, jobs get {best.word}: {failed[lost]}"
-    return SandboxCapabilities(frozenset(levels), limits, enforced, engine, degraded)
+    elif best is None and SandboxLevel.PLAIN in failed:
+        degraded = f"cannot start a job: {failed[SandboxLevel.PLAIN]}"
+    return SandboxCapabilities(frozenset(levels), limits, enforced, engine, degraded, unlimited)
 
 
 def choose_level(sandbox: Sandbox, levels: Collection[SandboxLevel]) -> SandboxLevel | None:

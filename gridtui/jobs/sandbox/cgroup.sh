@@ -157,6 +157,7 @@ box_settle() {
         return 1
     fi
     while IFS=: read -r box_word box_names box_path; do
+        [ -n "$box_names" ] || continue # the line of v2
         box_path=$box_mount/${box_names#name=}$box_base/cgroup.procs
         [ -e "$box_path" ] || [ "$box_names" = name=systemd ] || continue
         for box_pid in $box_pids; do echo "$box_pid" >"$box_path"; done
@@ -243,15 +244,19 @@ box_continue() {
 }
 freeze() (box_reset && box_freeze 1)
 thaw() (box_reset && box_freeze 0)
-# weight low|normal. Without a cgroup of ours, only root can go back to normal.
+# weight low|normal: fails if `low` cannot help other users. A cgroup's weight counts only against its siblings, so lower the quota.
 weight() (
     box_reset
-    box_nice=0 box_weight=100 box_shares=1024
-    [ "$1" = normal ] || box_nice=19 box_weight=1 box_shares=2
+    box_nice=0 box_quota=$((box_cpus * 1000))
+    [ "$1" = normal ] || box_nice=19 box_quota=$((box_cpus < 20 ? 1000 : box_cpus * 50))
+    [ $box_quota != 0 ] || box_quota=''
     for box_path in $box_v2 $box_v1; do
-        if [ -e "$box_path/cpu.weight" ]; then echo $box_weight >"$box_path/cpu.weight" && return; fi
-        if [ -e "$box_path/cpu.shares" ]; then echo $box_shares >"$box_path/cpu.shares" && return; fi
+        if [ -e "$box_path/cpu.max" ]; then echo "${box_quota:-max} 100000" >"$box_path/cpu.max" && return; fi
+        if [ -e "$box_path/cpu.cfs_quota_us" ]; then echo "${box_quota:--1}" >"$box_path/cpu.cfs_quota_us" && return; fi
     done
+    # With the cpu controller, the kernel gives each user an equal share, whatever the nice values.
+    ! grep -qsw cpu "$box_unified/user.slice/cgroup.subtree_control" || return
+    ! grep -Eq '[:,]cpu[:,].*/user-' /proc/self/cgroup || return
     for box_pid in $(box_members); do
         # With autogroup scheduling, nice applies only within the session.
         echo $box_nice >"/proc/$box_pid/autogroup"

@@ -6,7 +6,7 @@ The keeper sets `job`, `work`, `unit`, `uid`, `levels` (the file with the probe'
     began               succeed if the job's own command was started
     signal NAME         signal the job's processes, but not those of the sandbox
     freeze, thaw
-    weight low|normal   without a cgroup, only root can return to normal
+    weight low|normal   fail if `low` cannot help other users; without a cgroup, only root can return to normal
     usage               print `cpu SECONDS` and `memory BYTES` if known; call it in the shell that waited for `launch`
     oom                 succeed after an OOM kill; call it after `usage`
     sweep               remove all processes, cgroups, units and containers; idempotent, and callable from any process
@@ -44,7 +44,7 @@ def _build_probe() -> bytes:
     for level in SandboxLevel:
         variables, body = _build_parts(order, level)
         functions.append(f"level_{level.word}() {{\n{variables}level_shared\n{body}}}\n")
-    return ("".join(functions) + read_fragment("probe.sh")).encode()
+    return ("".join(functions) + read_fragment("available.sh") + read_fragment("probe.sh")).encode()
 
 
 def _build_parts(order: Order, level: SandboxLevel) -> tuple[str, str]:
@@ -133,5 +133,7 @@ def _format_container_mount(mount: Mount) -> str:
     return f'{_check_source(mount)}set -- "$@" --mount {quote(line)}\n'
 
 
+FIND_LIMITS = read_fragment("available.sh") + 'find_limits; echo "limits tree$available"; echo "unlimited $lacking"'
+"""A script that changes nothing, and prints the limits that the probe is expected to find."""
 PROBE = _build_probe()
 """The script that tests each level. Run it once per boot and store its output as the file `levels`."""

@@ -1,6 +1,7 @@
 # shellcheck shell=sh disable=SC2034,SC2154 # variables are shared with the keeper and the other fragments
 # Test each level with the real launcher. Prints the working levels, and: `limits` (the method and the enforced resources), `engine` (the container
-# engine and its options), `version` (of systemd), `failed` (an installed level that does not start, with the reason).
+# engine and its options), `version` (of systemd), `failed` (an installed level that does not start, with the reason),
+# `unlimited` (why a resource is not enforced).
 # The runner runs it once per boot. It takes under a second, or up to two with podman. Failures go to standard error.
 PATH=${PATH:-/bin}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 LC_ALL=C
@@ -14,6 +15,10 @@ root=0
 jobs=${XDG_STATE_HOME:-${HOME:-/}/.local/state}/gridtui/jobs
 base=$(mkdir -p "$jobs" 2>/dev/null && mktemp -d "$jobs/probe.XXXXXX" 2>/dev/null) || base=$(mktemp -d) || exit 1
 trap 'rm -rf "$base"' EXIT
+trap 'exit 1' HUP INT TERM
+# Seconds after which a test counts as hung. Slow nodes get more.
+IFS=. read -r since seconds </proc/uptime
+seconds=60
 levels=$base/levels
 
 # try LEVEL: a minimal keeper. Succeeds if the test job does.
@@ -28,7 +33,7 @@ try() {
         (
             nap=''
             trap 'kill "$nap"; exit' TERM
-            sleep 20 &
+            sleep $seconds &
             nap=$!
             wait "$nap"
             kill -s KILL "$pid"
@@ -57,9 +62,10 @@ offer() {
 apart='#!/bin/sh
 exit 0'
 limits='ulimit'
-if have busctl && [ -d /run/systemd/system ]; then
+find_limits
+if [ "$may_scope" ]; then
     echo limits scope >"$levels"
-    ! try plain || limits=scope
+    if try plain; then limits=scope; else lacking=${lacking:-$(reason)}; fi
 fi
 if [ $limits = ulimit ] && [ $root = 1 ]; then
     echo limits tree >"$levels"
@@ -75,8 +81,11 @@ fi
 said="${said% }
 version $(systemctl --version 2>/dev/null | sed -n '1s/^systemd \([0-9]*\).*/\1/p')"
 printf '%s\n' "$said" | tee "$levels"
+[ -z "$lacking" ] || printf 'unlimited %s\n' "$lacking"
 
-if try plain; then echo plain; fi
+if try plain; then echo plain; else printf 'failed plain %s\n' "$(reason)"; fi
+IFS=. read -r seconds each </proc/uptime
+seconds=$((20 + 10 * (seconds - since)))
 # From here on, check that only the job directory is writable and that the network is isolated.
 # shellcheck disable=SC2016
 apart='#!/bin/sh
@@ -98,7 +107,7 @@ fi
 
 # A hung container daemon must not block all other jobs.
 patience=''
-! timeout 5 true 2>/dev/null || patience='timeout 20'
+! timeout 5 true 2>/dev/null || patience="timeout $seconds"
 
 # Build a test image from the node's shell and its libraries.
 image() (

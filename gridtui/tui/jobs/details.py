@@ -89,6 +89,7 @@ def format_attempts(found: Sequence[Attempt], chosen: int, now: float, cells: in
         for note, style in (
             (format_engine(attempt), "dim"),
             (format_requeues(attempt), "warning"),
+            (str(attempt.limits) if attempt.limits and not attempt.limits.is_complete else "", "dim"),
             (attempt.why, role),
         ):
             if note:
