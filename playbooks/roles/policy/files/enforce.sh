@@ -8,12 +8,36 @@ CLOSED_MILLICORES=100 CLOSED_BYTES=268435456
 # Rounds before closing, so that gridtui's jobs can end in an orderly way.
 GRACE_ROUNDS=4
 
+# Reads `systemctl cat`, and prints those of our limits that are stricter than the slice's other settings.
+# shellcheck disable=SC2016
+stricter_program='
+function amount(text, percent) {
+    if (text ~ /%$/) return text * percent
+    return text ~ /^[0-9]/ ? text * 1024 ^ index("KMGTPE", substr(text, length(text))) : -1
+}
+BEGIN { cpu = memory = -1; while ((getline <"/proc/meminfo") > 0) if ($1 == "MemTotal:") total = $2 * 1024 }
+/^# \// { is_ours = $2 ~ /zz-gridtui-policy/ }
+!is_ours { gsub(/[ \t\r]/, ""); split($0, parts, "=") }
+!is_ours && parts[1] == "CPUQuota" { cpu = amount(parts[2], 10) }
+!is_ours && parts[1] == "MemoryMax" { memory = amount(parts[2], total / 100) }
+END {
+    if (millicores > 0 && (cpu < 0 || millicores < cpu)) printf "CPUQuota=%d%%\n", (millicores + 9) / 10
+    if (bytes > 0 && (memory < 0 || bytes < memory)) printf "MemoryMax=%.0f\n", bytes
+}'
+
+# The drop-in sorts last. Those of `systemctl set-property` do not, so they lose against others at the next reload.
 limit() { # uid, millicores, bytes; 0 for no limit
-    [ "$(cat "$state/$1.limits" 2>/dev/null)" != "$2 $3" ] || return 0
-    quota='' bytes=infinity
-    [ "$2" = 0 ] || quota=$((($2 + 9) / 10))%
-    [ "$3" = 0 ] || bytes=$3
-    systemctl set-property --runtime "user-$1.slice" "CPUQuota=$quota" "MemoryMax=$bytes" && echo "$2 $3" >"$state/$1.limits"
+    drop_in=/run/systemd/system/user-$1.slice.d/zz-gridtui-policy.conf
+    # Earlier releases used set-property, and noted the values in this file.
+    [ ! -s "$state/$1.limits" ] || systemctl set-property --runtime "user-$1.slice" CPUQuota= MemoryMax=infinity
+    : >"$state/$1.limits"
+    wanted=$(systemctl cat "user-$1.slice" 2>/dev/null | awk -v millicores="$2" -v bytes="$3" "$stricter_program")
+    [ "$wanted" != "$(sed 1d "$drop_in" 2>/dev/null)" ] || return 0
+    if [ "$wanted" ]; then
+        mkdir -p "${drop_in%/*}" && printf '[Slice]\n%s\n' "$wanted" >"$drop_in"
+    else
+        rm -f "$drop_in"
+    fi && systemctl daemon-reload
 }
 
 close() { # login, uid
