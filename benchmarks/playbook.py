@@ -1,8 +1,8 @@
-"""`gridtui playbook run` against `ansible-playbook` with its defaults: five forks, no pipelining, facts for every play.
+"""`gridtui playbook run` against `ansible-playbook` with its defaults: five forks and no pipelining.
 
     python -m benchmarks.playbook [--only own|shipped] [--nodes 4] [--runs 3] [--peers PYTHON]
 
-own: ten tasks on logins of one sshd on this machine, with and without facts. shipped: seven playbooks on three lab nodes, one round.
+own: facts and ten tasks, on logins of one sshd on this machine. shipped: seven playbooks on three lab nodes, one round.
 In the `first` run everything changes, in the `repeat` run nothing may. `--peers` names the Python of an environment with
 ansible-core, mitogen and pyinfra, which then make the same ten changes. Nodes and controller share this machine's cores.
 """
@@ -55,7 +55,6 @@ _PLAY = """\
       ansible.builtin.copy: {{content: "f = 5\\n", dest: "{{{{ place }}}}/f.conf", mode: "0600"}}
       when: seen.stat.exists
 """
-_TEMPLATE = {"": "for {{ inventory_hostname }}\n", " with facts": "for {{ ansible_facts.hostname }}\n"}
 
 _DEPLOY = """\
 from pyinfra import host
@@ -138,29 +137,28 @@ def own(options: argparse.Namespace) -> bool:
         tempfile.TemporaryDirectory(prefix="gt-") as name,
         farm(Path(name) / "farm", options.nodes, "Subsystem sftp internal-sftp") as work,
     ):
-        for facts, template in _TEMPLATE.items():
-            folder, target = Path(name) / f"play{len(facts)}", Path(name) / "target"
-            folder.mkdir()
-            (folder / "b.j2").write_text(template)
-            for state in TARGETS:
-                costs: dict[str, list[measure.Cost]] = {}
-                for _ in range(options.runs):  # interleaved, so that background load affects all equally
-                    for method, run in methods(work, folder, target, options.peers).items():
-                        if state == "first":
-                            shutil.rmtree(target, ignore_errors=True)
-                        target.mkdir(exist_ok=True)
-                        costs.setdefault(method, []).append(checked(run(), state))
-                middle = {method: measure.median_of(seen) for method, seen in costs.items()}
-                measure.table(f"{state}{facts}, {options.nodes} nodes", middle, against="ansible-playbook")
-                met &= measure.check_target(
-                    "wall against stock", middle["gridtui"].wall / middle["ansible-playbook"].wall, TARGETS[state]
-                )
+        folder, target = Path(name) / "play", Path(name) / "target"
+        folder.mkdir()
+        (folder / "b.j2").write_text("for {{ ansible_facts.hostname }}\n")
+        for state in TARGETS:
+            costs: dict[str, list[measure.Cost]] = {}
+            for _ in range(options.runs):  # interleaved, so that background load affects all equally
+                for method, run in methods(work, folder, target, options.peers).items():
+                    if state == "first":
+                        shutil.rmtree(target, ignore_errors=True)
+                    target.mkdir(exist_ok=True)
+                    costs.setdefault(method, []).append(checked(run(), state))
+            middle = {method: measure.median_of(seen) for method, seen in costs.items()}
+            measure.table(f"{state}, {options.nodes} nodes", middle, against="ansible-playbook")
+            met &= measure.check_target(
+                "wall against stock", middle["gridtui"].wall / middle["ansible-playbook"].wall, TARGETS[state]
+            )
     return met
 
 
 def shipped() -> bool:
     """Seven playbooks, on new nodes for each program."""
-    lab = Lab(say=narrate)
+    lab = Lab(say=narrate, login="root")
     costs: dict[str, dict[str, measure.Cost]] = {state: {} for state in TARGETS}
     stock = [BIN / "ansible-playbook", "-i", lab.inventory, *(ROOT / "playbooks" / f"{name}.yml" for name in SEVEN)]
     ours = [BIN / "gridtui", "-i", lab.inventory, "playbook", "run", *SEVEN]

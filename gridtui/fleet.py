@@ -754,6 +754,7 @@ class Fleet:
         self.require_writable()
         ended = self._with_refresh(ended)
         nodes = await self._resolve_nodes(names, where, leave)
+        nodes = await self._unlock_sudo_passwords(nodes) if task.sudo else nodes
         async with self.hold_connections() as pool:
             run = execs.ExecRun(
                 task, nodes, pool, plan or execs.ExecPlan(), lines=lines, ended=ended, ask=ask, stop=stop
@@ -916,7 +917,7 @@ class Fleet:
         nodes = await self._resolve_nodes(names, where, leave)
         run = books.PlaybookRun(
             plan,
-            [inventories.override_login(node, plan.extra) for node in nodes],
+            [_apply_login(node, plan) for node in await self._unlock_sudo_passwords(nodes)],
             self.inventory.sources,
             self.settings,
             self.hold_connections,
@@ -938,6 +939,11 @@ class Fleet:
             result = await run.finish()
             statuses.update((name, outcome.status) for name, outcome in result.outcomes.items())
             return result
+
+    async def _unlock_sudo_passwords(self, nodes: Sequence[Node]) -> list[Node]:
+        from .inventory.become import unlock_passwords
+
+        return await asyncio.to_thread(unlock_passwords, nodes, self.inventory.sources)
 
     def _get_drain_hook(self, plan: books.PlaybookPlan) -> books.BatchWrapper | None:
         """Return a hook that lets jobs finish before a reboot, if one is needed."""
@@ -1269,6 +1275,12 @@ class Fleet:
             self._monitor.emit(MessageLogged(time.time(), node, text, alarm=True))
         elif self.note:
             self.note(node or "", text)
+
+
+def _apply_login(node: Node, plan: books.PlaybookPlan) -> Node:
+    """As in Ansible, `-e` overrides the inventory, and the inventory overrides `--user`."""
+    is_unnamed = plan.user and node.vars.keys().isdisjoint(("ansible_user", "ansible_ssh_user"))
+    return inventories.override_login(replace(node, user=plan.user) if is_unnamed else node, plan.extra)
 
 
 def _forget_provisioning(nodes: Iterable[Node], playbooks: Sequence[str]) -> None:

@@ -44,14 +44,21 @@ def read_password(name: str, ask: bool, descriptor: int | None, option: str) -> 
     if descriptor is not None:
         text = _read_line(descriptor, option)
     elif ask:
-        from . import prompts
-
-        if not prompts.has_terminal():
-            raise UsageError(f"there is no terminal to ask for the {name}", hint=f"use {option} 3 3<FILE")
-        text = run(prompts.read_secret(f"{name} for all nodes")) or ""
+        return ask_password(name, f"{name} for all nodes", f"use {option} 3 3<FILE")
     else:
         return None
     if not text:
+        raise UsageError(f"the {name} is empty")
+    return text
+
+
+def ask_password(name: str, question: str, hint: str) -> str:
+    """Read a password from the terminal. Raises UsageError, with `hint` if there is none."""
+    from . import prompts
+
+    if not prompts.has_terminal():
+        raise UsageError(f"there is no terminal to ask for the {name}", hint=hint)
+    if not (text := run(prompts.read_secret(question))):
         raise UsageError(f"the {name} is empty")
     return text
 

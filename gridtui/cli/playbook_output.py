@@ -31,9 +31,10 @@ _FAILED = (TaskState.FAILED, TaskState.UNREACHABLE)
 class PlaybookBoard(ProgressBoard):
     """Shows each node's tasks on a terminal, and otherwise prints one line per task."""
 
-    def __init__(self, names: Sequence[str], fold: Fold, *, quiet: bool = False) -> None:
+    def __init__(self, names: Sequence[str], fold: Fold, *, quiet: bool = False, is_brief: bool = False) -> None:
+        """`is_brief` leaves out the lines of tasks that change nothing and have no message."""
         super().__init__(quiet=quiet)
-        self._fold = fold
+        self._fold, self._is_brief = fold, is_brief
         self._states: dict[str, dict[int, TaskState]] = {name: {} for name in names}
         self._done: set[str] = set()
         self._batch: tuple[str, ...] = tuple(names)
@@ -81,6 +82,8 @@ class PlaybookBoard(ProgressBoard):
         for (number, title, state, text), nodes in found.items():
             if self.enabled and state not in _FAILED and not text:
                 continue  # shown on the board
+            if self._is_brief and state in (TaskState.OK, TaskState.SKIPPED) and not text:
+                continue
             line = f"{number:3} {title}: {state}: {self._fold(nodes)}"
             self.note(f"{line}: {text}" if text else line, "red" if state in _FAILED else "")
 

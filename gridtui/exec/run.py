@@ -79,7 +79,7 @@ class ExecRun:
             connection,
             self._budget,
             lines=self._on_lines,
-            password=self._password,
+            password=self._password and self._password.for_node(node),
             grace=GRACE_ROOT if is_root else GRACE,
             remote=not node.local,
         )

@@ -12,7 +12,7 @@ import secrets
 from collections.abc import Awaitable, Callable
 from enum import Enum, auto
 
-from ..model import clean
+from ..model import Node, clean
 from ..ssh import portable, quote
 
 Ask = Callable[[str], Awaitable["str | None"]]
@@ -31,13 +31,25 @@ class SudoPassword:
     With central accounts, a typo sent to 200 nodes would lock the account.
     """
 
-    def __init__(self, ask: Ask | None) -> None:
-        self._ask = ask
+    def __init__(self, ask: Ask | None, missing: str = "") -> None:
+        """`missing` says why there is no password, if that is known."""
+        self._ask, self._missing = ask, missing
         self._asked = False
         self._secret: str | None = None
         self._lock = asyncio.Lock()
         self._accepted = False
         self._refused_by = ""
+
+    def for_node(self, node: Node) -> SudoPassword:
+        """As in Ansible, a password in the inventory wins."""
+        from ..inventory import become
+
+        async def answer(_: str) -> str | None:
+            return secret
+
+        if secret := become.find_password(node):
+            return SudoPassword(answer)
+        return SudoPassword(None, why) if not self._ask and (why := become.explain_missing(node)) else self
 
     async def get(self, node: str) -> str:
         """Return the password. The caller must then call one of the `mark_*` methods. Raises NoPasswordError."""
@@ -52,7 +64,7 @@ class SudoPassword:
                 self._asked = True
             if self._secret is None:
                 reason = "none was given" if self._ask else "there is no terminal to ask for it"
-                raise NoPasswordError(f"sudo needs a password, but {reason}")
+                raise NoPasswordError(f"sudo needs a password, but {self._missing or reason}")
         except BaseException:
             self._lock.release()
             raise
@@ -100,14 +112,17 @@ class SudoHandshake:
 
     def command(self, text: str) -> str:
         """Return shell text that runs `text` as root in the login shell."""
-        run = self.script(f'exec "$1" -c {quote(text)}')
+        run = self._build(f'exec "$1" -c {quote(text)}', "sudo")
         # Only "$SHELL" is left to the login shell to expand: sh, bash, zsh, fish and csh all understand it.
         return f'{run} "$SHELL"'
 
     def script(self, text: str) -> str:
-        """Return shell text that runs `text` as root in POSIX sh."""
+        """Return shell text that runs `text` as root in POSIX sh, with messages in English."""
+        return self._build(text, "env LC_ALL=C sudo")
+
+    def _build(self, text: str, sudo: str) -> str:
         started = f"printf %s {self._start} >&2\n"
-        return f"exec sudo -S -p {self._prompt} -- {portable(started + text)}"
+        return f"exec {sudo} -S -p {self._prompt} -- {portable(started + text)}"
 
     def feed(self, data: bytes) -> bytes:
         """Consume standard error, update `stage`, and return the part that belongs to the command."""

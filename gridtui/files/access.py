@@ -173,5 +173,10 @@ class NodeFiles:
                 raise FileError("unreachable", str(error)) from error
             budget = OutputBudget(task.limit)
             return await Execution(
-                node.name, task, connection, budget, password=password, remote=not node.local
+                node.name,
+                task,
+                connection,
+                budget,
+                password=password and password.for_node(node),
+                remote=not node.local,
             ).finish()

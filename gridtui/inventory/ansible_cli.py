@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from ..errors import Evidence, InventoryError
+from ..errors import Evidence, InventoryError, UsageError
 from ..library_warnings import python_options
 from ..model import clean
 from . import ansible_cfg, documents
@@ -108,6 +108,27 @@ def list_inventory(sources: Sequence[Path]) -> tuple[dict[str, Any], dict[str, s
         if line.startswith(_WARNING) and not (_FAILED.match(line) or line.startswith(f"{_WARNING}Unable to parse "))
     ]
     return data, left_out, warnings
+
+
+def list_hosts(sources: Sequence[Path], pattern: str) -> list[str]:
+    """Return the hosts that ansible-playbook's `--limit` selects. Raises UsageError."""
+    if (ansible := find("ansible")) is None:
+        raise UsageError("ansible is not installed", hint="install ansible-core: `pip install ansible-core`")
+    argv = [*command(ansible), "all,localhost", "--list-hosts", f"--limit={pattern}"]
+    argv += [part for source in sources for part in ("-i", os.path.abspath(source))]
+    environment = {
+        **os.environ,
+        "ANSIBLE_NOCOLOR": "true",
+        "ANSIBLE_HOST_PATTERN_MISMATCH": "error",
+        "LC_ALL": "C.UTF-8",
+    }
+    done = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, check=False, env=environment)
+    if done.returncode:
+        reason = re.search(rb"(?:\[ERROR\]:|ERROR!) (.*)", done.stderr)
+        raise UsageError(
+            f"invalid --limit: {clean(reason[1].replace(b', ignoring', b'') if reason else done.stderr[-300:], 300)}"
+        )
+    return re.findall(r"^    (\S.*)", os.fsdecode(done.stdout), re.M)
 
 
 def _parse_skipped(stderr: str) -> dict[str, str]:

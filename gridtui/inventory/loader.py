@@ -147,11 +147,13 @@ class ParsedInventory:
         return {variable: value for layer in layers for variable, value in layer.items()}
 
 
-def parse(paths: Sequence[Path], drafts: Mapping[Path, bytes] | None = None) -> ParsedInventory:
+def parse(
+    paths: Sequence[Path], drafts: Mapping[Path, bytes] | None = None, vault: Vault | None = None
+) -> ParsedInventory:
     """Load sources as if the files in `drafts` had those contents. Raises InventoryError."""
     locator = Locator(drafts)
     with _pause_gc():
-        return _load(paths, locator.raise_error, locator)
+        return _load(paths, locator.raise_error, locator, vault or Vault())
 
 
 def load(paths: Sequence[Path]) -> Inventory:
@@ -190,7 +192,7 @@ def validate(paths: Sequence[Path], most: int = 100) -> tuple[list[InventoryErro
     inventory = None
     try:
         with _pause_gc():
-            inventory = _load(paths, collect, locator).inventory
+            inventory = _load(paths, collect, locator, Vault()).inventory
     except InventoryError as error:
         found.setdefault(str(error), error)
     except _ErrorLimitError:
@@ -204,9 +206,8 @@ class _ErrorLimitError(Exception):
     """The error limit was reached."""
 
 
-def _load(paths: Sequence[Path], fail: ErrorCallback, locator: Locator) -> ParsedInventory:
+def _load(paths: Sequence[Path], fail: ErrorCallback, locator: Locator, vault: Vault) -> ParsedInventory:
     sources = [Path(path) for path in paths]
-    vault = Vault()
     tree = read_sources(sources, fail, locator)
     if tree is None:
         tree = InventoryTree(fail, locator)

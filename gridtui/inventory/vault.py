@@ -49,11 +49,11 @@ class _VaultFile:
 class Vault:
     """The encrypted values and files of one inventory."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_unlocked: bool = False) -> None:
         self.mentioned: set[str] = set()
         """Names in the templates of variables that gridtui needs."""
         self._files: dict[Path, _VaultFile] = {}
-        self._unlocked = False
+        self._unlocked = is_unlocked
         self._known: dict[str, frozenset[str]] | None = None
         self._passwords: list[tuple[str, bytes]] | None = None
         self._password_error = VaultError("no vault password file is set", HINT)

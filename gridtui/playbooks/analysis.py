@@ -1,4 +1,4 @@
-"""Static analysis of playbooks: the files that they use, and whether they need facts or reachable nodes."""
+"""Static analysis of playbooks: the files that they use, and whether they need reachable nodes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from ..model import Node
+from ..inventory import ansible_cfg
 from .model import Playbook
 
 _NEIGHBOURS = ("tasks", "handlers", "vars", "templates", "files", "group_vars", "host_vars")
@@ -47,8 +47,9 @@ def find_files(playbooks: Sequence[Path]) -> Iterator[Path]:
 
 def _global_role_paths() -> list[Path]:
     """Return Ansible's global role directories."""
-    places = os.environ.get("ANSIBLE_ROLES_PATH", "~/.ansible/roles:/usr/share/ansible/roles:/etc/ansible/roles")
-    return [Path(place).expanduser() for place in places.split(":") if place]
+    places, _, base = ansible_cfg.read_setting("defaults", "roles_path", "ANSIBLE_ROLES_PATH")
+    places = places or "~/.ansible/roles:/usr/share/ansible/roles:/etc/ansible/roles"
+    return [base / os.path.expanduser(os.path.expandvars(place)) for place in places.split(":") if place]
 
 
 def list_files(folder: Path) -> list[Path]:
@@ -80,50 +81,6 @@ def digest_files(paths: Iterable[Path]) -> str:
         hasher.update(os.fsencode(f"{path.name} {len(content)}\n"))
         hasher.update(content)
     return hasher.hexdigest()
-
-
-_MAX_TOTAL_BYTES = 4 << 20
-"""Above this many bytes of text, assume that facts are needed."""
-
-_MAGIC_VARIABLES = (
-    "host port user connection become become_\\w+ ssh_\\w+ scp_\\w+ sftp_\\w+ python_interpreter pipelining shell_\\w+ check_mode diff_mode"
-    " play_\\w+ playbook_python run_tags skip_tags version limit forks inventory_sources verbosity role_\\w+ parent_role_\\w+"
-    " dependent_role_names search_path loop loop_var index_var failed_task failed_result config_file collection_name managed"
-)
-_FACT = re.compile(
-    rf"\bansible_(?!(?:{_MAGIC_VARIABLES.replace(' ', '|')})\b)\w+"
-    r"|facts?\b|\bhostvars\b|\bvars\s*\[|lookup\(\s*['\"]vars|\bquery\(\s*['\"]vars|\bgather_subset\b"
-    r"|\b(?:setup|package|service|yum|dnf|reboot|group_by)\s*:"
-    r"|^\s*-?\s*(?!ansible\.)[a-z_]\w*\.[a-z_]\w*\.[a-z_]\w*\s*:"
-    r"|\b(?:import_playbook|collections)\s*:",
-    re.M,
-)
-_PLUGINS = tuple(f"{kind}_plugins" for kind in ("action", "filter", "lookup", "test", "vars", "strategy"))
-_STATIC_DIRECTORIES = ("files", "library", "module_utils")
-"""Static files and modules cannot read facts."""
-
-
-def needs_facts(playbooks: Sequence[Path], nodes: Iterable[Node]) -> bool:
-    """Whether the playbooks may use facts. Gathering them is the slowest task of most plays.
-
-    Errs towards yes: anything that resembles a fact counts, and so do plugins and modules of collections. A play with `gather_facts: true`
-    always gathers.
-    """
-    if any("{{" in text and _FACT.search(text) for node in nodes for text in map(str, node.vars.values())):
-        return True
-    if any((playbook.parent / name).is_dir() for playbook in playbooks for name in _PLUGINS):
-        return True
-    remaining = _MAX_TOTAL_BYTES
-    for path in find_files(playbooks):
-        if path.parent.name in _PLUGINS:
-            return True
-        if not set(path.parts[-3:-1]).isdisjoint(_STATIC_DIRECTORIES):
-            continue
-        text = read_start(path)
-        remaining -= len(text)
-        if remaining < 0 or _FACT.search(text):
-            return True
-    return False
 
 
 SSH_CONNECTIONS = (None, "ssh", "smart", "ansible.builtin.ssh")

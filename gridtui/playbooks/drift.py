@@ -47,7 +47,7 @@ def digest_inputs(plan: PlaybookPlan, inventory: Inventory) -> str:
 
     The whole inventory counts, because each node's firewall, mesh and bans depend on all other nodes.
     """
-    if plan.tags or any(name.startswith("ansible_") for name in plan.extra):
+    if plan.is_partial or plan.user or any(name.startswith("ansible_") for name in plan.extra):
         return ""  # a partial run, or a different login from the one that reads the state
     hasher = hashlib.sha256()
     for name, groups, variables in [
@@ -58,7 +58,7 @@ def digest_inputs(plan: PlaybookPlan, inventory: Inventory) -> str:
             return ""
         hasher.update(json.dumps([name, groups, repr(dict(variables))]).encode())
     # The files too: encrypted values are not among the variables.
-    places = [*inventory.sources, catalogue.shipped()]
+    places = [*inventory.sources, *plan.extra_files, catalogue.shipped()]
     for folder in (*(source.parent for source in inventory.sources), Path(ansible_cfg.trusted_cwd() or "/")):
         places += [folder / "group_vars", folder / "host_vars"]
     paths = {
@@ -171,10 +171,12 @@ class Manifests:
 
     def __init__(self, plan: PlaybookPlan, pool: Pool, secret: str | None) -> None:
         self._plan, self._pool, self._secret = plan, pool, secret
-        wanted = plan.playbooks if plan.skip_matching and not plan.check else ()
+        is_usual = not (plan.check or plan.skip_tags or plan.start_at_task or plan.user)
+        wanted = plan.playbooks if plan.skip_matching and is_usual else ()
         self._playbooks = [one for one in wanted if not one.shipped and _NAME.fullmatch(_name(one))]
         self._file_digests = {
-            _name(one): analysis.digest_files(analysis.find_files([one.path])) for one in self._playbooks
+            _name(one): analysis.digest_files([*analysis.find_files([one.path]), *plan.extra_files])
+            for one in self._playbooks
         }
         self._latest_runs = _find_latest_runs() if self._playbooks else {}
 
@@ -204,7 +206,8 @@ class Manifests:
             )
 
     def _digest_for(self, playbook: Playbook, node: Node) -> str:
-        own = json.dumps([dict(node.vars), dict(self._plan.extra), self._plan.tags], sort_keys=True, default=str)
+        options = [*self._plan.tags, *["--become"] * self._plan.become]
+        own = json.dumps([dict(node.vars), dict(self._plan.extra), options], sort_keys=True, default=str)
         return hashlib.sha256(f"{self._file_digests[_name(playbook)]}\n{own}".encode()).hexdigest()
 
     async def _call(self, node: Node, script: str, arguments: Sequence[str]) -> str:

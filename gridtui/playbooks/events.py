@@ -141,6 +141,7 @@ class AnsibleEventReader:
         self._tasks: dict[str, tuple[int, str, str]] = {}
         self._seen: dict[tuple[int, str], int] = {}
         self._part = 0
+        self._other_failures: dict[str, str] = {}
         self.counts: dict[str, TaskCounts] = {name: TaskCounts() for name in self._nodes}
         self.stats: AnsibleStats | None = None
         self.started = False
@@ -161,8 +162,12 @@ class AnsibleEventReader:
         elif kind == "playbook_on_play_start":
             self.started = True
         elif kind in _STATES:
-            if result := self._read_result(_STATES[str(kind)], data, _strip_escapes(event.get("stdout"))):
+            result = self._read_result(_STATES[str(kind)], data)
+            if result.node in self._nodes:
+                self._count(result, _strip_escapes(event.get("stdout")))
                 yield result
+            else:
+                yield from self._read_other_host(result)
         elif kind == "playbook_on_stats":
             self.stats = AnsibleStats(_parse_counts(data.get("failures")), _parse_counts(data.get("dark")))
         elif kind in ("warning", "error", "system_warning", "verbose", "deprecated"):
@@ -177,10 +182,25 @@ class AnsibleEventReader:
         self._tasks[_strip_escapes(data.get("task_uuid"))] = (number, name, role)
         return TaskStarted(number, name, role, clean(_strip_escapes(data.get("play")), 300))
 
-    def _read_result(self, state: TaskState, data: Mapping[str, Any], stdout: str) -> TaskResult | None:
+    def _read_other_host(self, result: TaskResult) -> Iterator[PlaybookNotice]:
+        """Report a result of `localhost`, or of a host from `add_host`."""
+        has_failed = result.state in (TaskState.FAILED, TaskState.UNREACHABLE)
+        text = ": ".join(filter(None, (result.task, result.state, " ".join(result.text.splitlines()))))
+        if has_failed:
+            self._other_failures[result.node] = text
+        if result.node and (result.text or result.state not in (TaskState.OK, TaskState.SKIPPED)):
+            yield PlaybookNotice(clean(text, _MAX_WIDTH), result.node, alarm=has_failed)
+
+    def find_other_failure(self) -> str:
+        """Return the error of a host outside the run that has failed, or ""."""
+        failed = {**self.stats.failures, **self.stats.dark} if self.stats else {}
+        return next(
+            (clean(f"{host}: {text}", 400) for host, text in self._other_failures.items() if failed.get(host)), ""
+        )
+
+    def _read_result(self, state: TaskState, data: Mapping[str, Any]) -> TaskResult:
         node = data.get("host")
-        if not isinstance(node, str) or node not in self._nodes:
-            return None  # delegated to a host outside the run, or forged
+        node = node if isinstance(node, str) and node in self._nodes else clean(_strip_escapes(node), 100)
         payload = data.get("res")
         payload = payload if isinstance(payload, dict) else {}
         if state is TaskState.OK and payload.get("changed") is True:
@@ -193,11 +213,9 @@ class AnsibleEventReader:
         )
         seconds = data.get("duration")
         seconds = float(seconds) if isinstance(seconds, int | float) and math.isfinite(seconds) else 0.0
-        result = TaskResult(
+        return TaskResult(
             node, number, name, state, role, seconds, extract_message(payload, state), format_diff(payload)
         )
-        self._count(result, stdout)
-        return result
 
     def _count(self, result: TaskResult, stdout: str) -> None:
         count = self.counts[result.node]

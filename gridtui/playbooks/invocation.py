@@ -21,6 +21,7 @@ from ..ssh.quote import quote
 from ..ssh_config import quote_path
 from ..ssh_config.files import SYSTEM
 from . import pauses
+from .model import PlaybookPlan
 
 RUN_MARKER = "LC_GRIDTUI_RUN"
 """Holds the run id, to find the run's processes on a node. The connection plugin adds it to each command. For tasks that bypass the plugin
@@ -65,18 +66,12 @@ def has_vault_password() -> bool:
     return any(ansible_cfg.read_setting("defaults", name, f"ANSIBLE_{name.upper()}")[0] for name in names)
 
 
-def build_environment(
-    folder: Path, run: str, ssh: SshSettings, *, strategy: str = "", facts: bool = True
-) -> dict[str, str]:
-    """Return the variables to add to the user's environment for one run.
-
-    `folder` is the scratch directory. `facts` is the default for plays without `gather_facts`.
-    """
+def build_environment(folder: Path, run: str, ssh: SshSettings, *, strategy: str = "") -> dict[str, str]:
+    """Return the variables to add to the user's environment for one run. `folder` is the scratch directory."""
     user_config = read_configured_keys()
     defaults = {
-        # One ssh command per task; facts at most once per run.
+        # One ssh command per task.
         "ANSIBLE_PIPELINING": ("pipelining", "True"),
-        "ANSIBLE_GATHERING": ("gathering", "smart" if facts else "explicit"),
         "ANSIBLE_INTERNAL_POLL_INTERVAL": ("internal_poll_interval", "0.005"),
         "ANSIBLE_PYTHON_INTERPRETER": ("interpreter_python", "auto_silent"),
         "ANSIBLE_DEPRECATION_WARNINGS": ("deprecation_warnings", "False"),
@@ -91,7 +86,7 @@ def build_environment(
         "ANSIBLE_LOCAL_TEMP": str(folder / "t"),
         "ANSIBLE_HOST_KEY_CHECKING": "True",
         "ANSIBLE_SSH_ARGS": build_ssh_args(
-            run, ssh, ansible_cfg.read_setting("ssh_connection", "ssh_args", "ANSIBLE_SSH_ARGS")[0]
+            ssh, ansible_cfg.read_setting("ssh_connection", "ssh_args", "ANSIBLE_SSH_ARGS")[0]
         ),
         "ANSIBLE_CONNECTION_PLUGINS": _plugin_path("connection", "warm/plugin"),
         "ANSIBLE_CALLBACK_PLUGINS": _plugin_path("callback", "plugin"),
@@ -105,8 +100,7 @@ def build_environment(
         "ANSIBLE_DISPLAY_ARGS_TO_STDOUT": "False",
         "ANSIBLE_KEEP_REMOTE_FILES": "False",
         "ANSIBLE_RETRY_FILES_ENABLED": "False",
-        # Ansible requires UTF-8, and gridtui parses its English messages.
-        "LC_ALL": "C.UTF-8",
+        RUN_MARKER: run,
     }
     if strategy:
         variables["ANSIBLE_STRATEGY"] = strategy
@@ -137,7 +131,7 @@ def with_jump_hosts(folder: Path, ssh: SshSettings) -> SshSettings:
     return replace(ssh, config=str(path))
 
 
-def build_ssh_args(run: str, ssh: SshSettings, extra: str = "") -> str:
+def build_ssh_args(ssh: SshSettings, extra: str = "") -> str:
     """Return ANSIBLE_SSH_ARGS. It precedes the inventory's options, and the first value of an option wins (ssh(1))."""
     options = {
         "ControlMaster": "auto",
@@ -153,35 +147,37 @@ def build_ssh_args(run: str, ssh: SshSettings, extra: str = "") -> str:
         words += ["-F", "none" if ssh.config == "none" else str(Path(ssh.config).expanduser())]
     if ssh.known_hosts:
         options["UserKnownHostsFile"] = quote_path(Path(ssh.known_hosts).expanduser())
-    options["SetEnv"] = f"{RUN_MARKER}={run}"  # last: the relay reads the user's options after it
+    # Last: the relay reads the user's options after it. SetEnv would replace the user's, whereas SendEnv adds.
+    options["SendEnv"] = RUN_MARKER
     words += [part for name, value in options.items() for part in ("-o", f"{name}={value}")]
     return " ".join([*(quote(word) for word in words), *([extra] if extra else [])])
 
 
 def build_arguments(
     ansible: str,
+    plan: PlaybookPlan,
     playbooks: Sequence[Path],
     sources: Sequence[str],
     limit: Path,
-    variables: Path,
+    variables: Sequence[Path],
     *,
     forks: int,
-    check: bool = False,
-    diff: bool = False,
-    tags: Sequence[str] = (),
     password: Path | None = None,
 ) -> list[str]:
-    """Return ansible-playbook's arguments. `limit` is a file of node names, `variables` a JSON file, `password` a pipe."""
+    """Return ansible-playbook's arguments. `limit` is a file of host patterns, `variables` are files, `password` is a pipe."""
     arguments = [*command(ansible), *(part for source in sources for part in ("-i", source))]
-    arguments += ["--limit", f"@{limit}", "--forks", str(forks), "--extra-vars", f"@{variables}"]
-    if check:
-        arguments.append("--check")
-    if diff:
-        arguments.append("--diff")
-    if tags:
-        arguments += ["--tags", ",".join(tags)]
-    if password:
-        arguments += ["--become-password-file", str(password)]
+    arguments += ["--limit", f"@{limit}", "--forks", str(forks)]
+    arguments += [part for path in variables for part in ("--extra-vars", f"@{path}")]
+    flags = {"--check": plan.check, "--diff": plan.diff, "--become": plan.become}
+    options = {
+        "--tags": ",".join(plan.tags),
+        "--skip-tags": ",".join(plan.skip_tags),
+        "--start-at-task": plan.start_at_task,
+        "--user": plan.user,
+        "--become-password-file": password,
+    }
+    arguments += [flag for flag, is_set in flags.items() if is_set]
+    arguments += [f"{name}={value}" for name, value in options.items() if value]
     return [*arguments, *map(str, playbooks)]
 
 
@@ -204,7 +200,8 @@ SSH_EXECUTABLE = "ANSIBLE_SSH_EXECUTABLE"
 
 # Strips whatever the login shell prints before a command's output. Ansible reads paths and file contents from that output, so a noisy
 # .bashrc would corrupt them. If the first command of a connection finds the shell silent, later ones go straight to ssh. If the marker
-# never appears, the output is passed on, because it explains why the account cannot run commands.
+# never appears, the output is passed on, because it explains why the account cannot run commands. A command of several words comes from
+# another program, such as Mitogen or rsync, and is left alone.
 _SSH_WRAPPER = f"""#!/bin/sh
 for word; do
     case $word in
@@ -212,6 +209,8 @@ for word; do
     ControlPath=*) socket=${{word#*=}} ;;
     esac
 done
+while getopts :B:b:c:D:E:e:F:I:i:J:L:l:m:o:P:p:Q:R:S:W:w: _; do :; done
+[ $(($# - OPTIND)) = 1 ] || exec ssh "$@"
 socket=${{socket#\\"}} socket=${{socket%\\"}}
 [ -z "$socket" ] || [ ! -e "$socket.silent" ] || exec ssh "$@"
 left=$#

@@ -54,8 +54,7 @@ def find_losses(
     node: Node, roles: Sequence[str], variables: Mapping[str, Any], output: bytes, logins: Sequence[str]
 ) -> list[PlaybookLoss]:
     """Read the script's output. `logins` are the accounts with the controller's key. Raises UsageError if a playbook would refuse."""
-    parts = re.split(r"^== (\w+)$", output.decode("utf-8", "replace"), flags=re.M)
-    facts = defaultdict(str, zip(parts[1::2], map(str.strip, parts[2::2]), strict=True))
+    facts = _parse_sections(output)
     if "end" not in facts:
         return [describe_failure(node, roles, "the node's answer is incomplete")]
     losses = []
@@ -70,6 +69,18 @@ def find_losses(
         else:
             losses += [PlaybookLoss(node.name, role, clean(what), clean(keep)) for what, keep in found]
     return losses
+
+
+def find_other_firewall(variables: Mapping[str, Any], output: bytes) -> str:
+    """Return the name of a firewall because of which the role `firewall` would refuse the node, or ""."""
+    settings = _read_settings("firewall", variables)
+    is_wanted = settings["beside"] or "beside" in settings["unknown"]
+    return "" if is_wanted else clean(_parse_sections(output)["others"].partition("\n")[0], 100)
+
+
+def _parse_sections(output: bytes) -> Mapping[str, str]:
+    parts = re.split(r"^== (\w+)$", output.decode("utf-8", "replace"), flags=re.M)
+    return defaultdict(str, zip(parts[1::2], map(str.strip, parts[2::2]), strict=True))
 
 
 def describe_failure(node: Node, roles: Sequence[str], reason: str) -> PlaybookLoss:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
 
-from ..errors import UsageError
 from ..fanout import Stop
 from ..model import NOTHING
 
@@ -97,6 +96,24 @@ class PlaybookPlan:
     """Ansible's strategy plugin, e.g. `mitogen_linear`; empty for the default."""
     become_password: bool = False
     """Ask for sudo's password, once."""
+    skip_tags: tuple[str, ...] = ()
+    start_at_task: str = ""
+    become: bool = False
+    user: str = ""
+    """The login where the inventory names none."""
+    extra_sources: tuple[Path | Mapping[str, object], ...] = ()
+    """Files and mappings that Ansible gets in this order, instead of `extra`. `extra` then has what gridtui could read of them."""
+    with_localhost: bool = False
+    """Also run plays for `localhost`, although only some nodes are selected."""
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether some tasks are left out."""
+        return bool(self.tags or self.skip_tags or self.start_at_task)
+
+    @property
+    def extra_files(self) -> list[Path]:
+        return [source for source in self.extra_sources if isinstance(source, Path)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,21 +230,5 @@ class PlaybookResult:
     folder: Path
     outcomes: Mapping[str, PlaybookOutcome] = field(default_factory=dict)
     error: str = ""
-    """Why nothing ran: a syntax error, a missing playbook, a rejected password."""
+    """Why the run ended early: a syntax error, a missing playbook, a rejected password, a failed play for localhost."""
     losses: tuple[PlaybookLoss, ...] = ()
-
-
-def parse_variables(pairs: Iterable[str]) -> dict[str, object]:
-    """Parse `name=value` pairs. Values are YAML, as in an inventory. Raises UsageError."""
-    import yaml
-
-    found: dict[str, object] = {}
-    for pair in pairs:
-        name, sign, value = pair.partition("=")
-        if not sign or not name.isidentifier():
-            raise UsageError(f"invalid variable {pair!r}", hint="use name=value")
-        try:
-            found[name] = yaml.safe_load(value) if value else ""
-        except yaml.YAMLError:
-            raise UsageError(f"the value of {name} is not valid YAML", hint=f"quote it: {name}='\"a: b\"'") from None
-    return found

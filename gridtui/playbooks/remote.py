@@ -16,7 +16,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ..errors import SshError
-from ..model import Node
+from ..inventory import become
+from ..model import Node, clean
 from ..ssh.connection import Completed, Connection
 from ..ssh.quote import portable
 from .analysis import SSH_CONNECTIONS
@@ -75,7 +76,9 @@ async def verify_password(nodes: Sequence[Node], pool: Pool, secret: str) -> str
             continue
         try:
             connection = await pool.connect(node)
-            done = await connection.run("sudo -S -k -p '' true", input=f"{secret}\n".encode(), timeout=_SUDO_TIMEOUT)
+            done = await connection.run(
+                "env LC_ALL=C sudo -S -k -p '' true", input=f"{secret}\n".encode(), timeout=_SUDO_TIMEOUT
+            )
         except SshError:
             continue
         if done.exit_status == 0:
@@ -86,11 +89,8 @@ async def verify_password(nodes: Sequence[Node], pool: Pool, secret: str) -> str
 
 
 def choose_password(node: Node, asked: str | None) -> str | None:
-    """The password for sudo on a node: as in Ansible, the inventory's wins. Templates and encrypted values are not evaluated."""
-    for name in ("ansible_sudo_pass", "ansible_become_pass", "ansible_become_password"):
-        if isinstance(value := node.vars.get(name), str | int) and not re.search(r"\{[{%]", str(value)):
-            return str(value)
-    return asked
+    """The password for sudo on a node: as in Ansible, the inventory's wins."""
+    return become.find_password(node) or asked
 
 
 async def run_as_root(
@@ -122,6 +122,33 @@ async def find_unreachable(nodes: Sequence[Node], pool: Pool) -> list[PlaybookOu
         return None
 
     return [found for found in await asyncio.gather(*map(probe, nodes)) if found]
+
+
+_CHECK_HOME = r"""
+export LC_ALL=C
+file=$HOME/.gridtui-test.$$
+said=$({ touch "$file" && head -c 262144 /dev/zero >"$file"; } 2>&1) || echo "cannot write to $HOME: ${said##*: }"
+rm -f "$file"
+case ,$(findmnt -no OPTIONS -T "$HOME" | tail -n 1), in *,noexec,*) [ "$said" ] || echo "$HOME is mounted noexec" ;; esac
+"""
+
+
+async def diagnose(node: Node, pool: Pool, secret: str | None, evidence: str) -> str:
+    """If a failure mentions the temporary directory or sudo, test that. Return the cause in English, or ""."""
+    fix = ""
+    if re.search(r"\.ansible/tmp|\.ansible_async", evidence):
+        script, fix = _CHECK_HOME, "; fix that, or set ansible_remote_tmp and ansible_async_dir"
+    elif re.search(r"^sudo(-rs)?\b", evidence, re.M):
+        script = "LC_ALL=C sudo -n true 2>&1"
+        if choose_password(node, secret):  # then it is not the missing password
+            script += " | grep -v -e password -e authentication"
+    else:
+        return ""
+    try:
+        done = await (await pool.connect(node)).run(portable(script), timeout=_SUDO_TIMEOUT)
+    except SshError:
+        return ""
+    return f"{cause}{fix}" if (cause := clean(done.stdout.strip(), 200)) else ""
 
 
 _TERMINATE_TIMEOUT = 15.0

@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import hashlib
 import json
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from itertools import dropwhile, takewhile
@@ -104,6 +104,7 @@ class PlaybookRun:
         self._outcomes = self._fanout.results
         self._changes: list[str] = []
         self._error = ""
+        self._is_batched = False
         self._secret: str | None = None
         self._cancellable: asyncio.Future[None] | None = None
         self._warm = contextlib.AsyncExitStack()
@@ -121,9 +122,10 @@ class PlaybookRun:
         if not self._plan.playbooks:
             raise UsageError("no playbook to run")
         ansible = invocation.find_ansible()
-        for playbook in self._plan.playbooks:
+        # An encrypted file may have the answers.
+        for playbook in () if self._plan.extra_files else self._plan.playbooks:
             pauses.check_questions(
-                playbook, self._plan.extra, can_ask=bool(self._confirm_pause), has_tags=bool(self._plan.tags)
+                playbook, self._plan.extra, can_ask=bool(self._confirm_pause), has_tags=self._plan.is_partial
             )
         sizes = self._plan.batches
         if self._around and not sizes:
@@ -238,6 +240,7 @@ class PlaybookRun:
     # Batches
 
     async def _run_batches(self, parts: Sequence[tuple[str, ...]], ansible: str, folder: Path) -> None:
+        self._is_batched = len(parts) > 1
         for number, batch in enumerate(parts, 1):
             if self._stop.count or self._error:
                 return
@@ -307,12 +310,15 @@ class PlaybookRun:
             if change in self._changes:
                 failures |= await self._confirm_or_roll_back(names, failures, change, last=last)
             remaining = [name for name in remaining if name not in failures]
-            for outcome in failures.values():
-                self._fanout.record(outcome)
+            await self._record_failures(failures.values())
+            if error := reader.find_other_failure():
+                self._error = error
+                break
             # Only trailing shipped playbooks: a later user playbook may have changed what the others manage.
             shipped = list(takewhile(lambda one: one.shipped, reversed(playbooks)))
             await self._until_stopped(self._drift.remember(self._touched(set(names) - set(failures)), shipped))
-        await self._until_stopped(self._manifests.update(self._touched(remaining), self.run))
+        else:
+            await self._until_stopped(self._manifests.update(self._touched(remaining), self.run))
         for name in remaining:
             self._fanout.record(self._success_outcome(name))
 
@@ -325,15 +331,15 @@ class PlaybookRun:
         """Run ansible-playbook once and return its exit status."""
         plan, work_directory = self._plan, folder / ident
         work_directory.mkdir(mode=0o700)
-        limit, variables = work_directory / "limit", work_directory / "variables.json"
-        limit.write_text("".join(f"{name}\n" for name in names))
-        variables.write_text(json.dumps(self._build_variables(playbooks, change)))
+        limit = work_directory / "limit"
+        limit.write_text("".join(f"{pattern}\n" for pattern in self._build_limit(names, playbooks)))
+        sources = [self._build_variables(playbooks, change), *(plan.extra_sources or [plan.extra])]
+        variables = [_to_file(source, work_directory / f"variables-{at}.json") for at, source in enumerate(sources)]
         env = invocation.build_environment(
             folder,
             self.run,
             invocation.with_jump_hosts(work_directory, self._settings.ssh),
             strategy=plan.strategy or self._settings.playbooks.strategy,
-            facts=analysis.needs_facts([playbook.path for playbook in playbooks], self._nodes.values()),
         )
         env |= invocation.install_ssh_wrapper(folder, env)
         self._refusal = ""
@@ -343,14 +349,12 @@ class PlaybookRun:
         ):
             arguments = invocation.build_arguments(
                 ansible,
+                plan,
                 [playbook.path for playbook in playbooks],
                 self._sources,
                 limit,
                 variables,
                 forks=invocation.choose_forks(len(names), plan.forks or self._settings.playbooks.forks),
-                check=plan.check,
-                diff=plan.diff,
-                tags=plan.tags,
                 password=secret,
             )
             assert self._artefacts
@@ -401,7 +405,7 @@ class PlaybookRun:
         return {name: summary.add_counts(outcome, self._reader.counts[name]) for name, outcome in outcomes.items()}
 
     def _build_variables(self, playbooks: Sequence[Playbook], change: str) -> dict[str, object]:
-        """Return the extra variables. The user's override gridtui's."""
+        """Return gridtui's extra variables. The user's override them."""
         ours: dict[str, object] = {"gridtui_run": change}
         if any(playbook.cuts for playbook in playbooks):
             ours |= {"gridtui_window": round(self._plan.window), "gridtui_confirm": False, "gridtui_serial": "100%"}
@@ -409,7 +413,15 @@ class PlaybookRun:
             ours["gridtui_undo"] = True
         if down := [name for name, one in self._outcomes.items() if one.status is PlaybookStatus.UNREACHABLE]:
             ours["gridtui_unreachable"] = down  # a role that delegates need not wait for them again
-        return {**ours, **self._plan.extra}
+        return ours
+
+    def _build_limit(self, names: Sequence[str], playbooks: Sequence[Playbook]) -> list[str]:
+        """A run on the whole inventory also covers `localhost` and hosts from `add_host`, as without `--limit`."""
+        if self._is_batched or all(playbook.shipped for playbook in playbooks):
+            return list(names)
+        if self._inventory and self._inventory.nodes.keys() == self._nodes.keys():
+            return ["all", "localhost", *(f"!{name}" for name in self._nodes.keys() - names)]
+        return [*names, *["localhost"] * self._plan.with_localhost]
 
     async def _terminate_tasks(self, names: Sequence[str]) -> None:
         await self._warm.aclose()
@@ -443,6 +455,17 @@ class PlaybookRun:
             if node_status:
                 failures[name] = summary.explain_outcome(self._nodes[name], count, node_status, error=error)
         return failures
+
+    async def _record_failures(self, outcomes: Collection[PlaybookOutcome]) -> None:
+        """Add the causes that Ansible's messages hide, or give in the node's language."""
+        causes = [""] * len(outcomes)
+        if outcomes and not self._stop.count:
+            async with self._hold() as pool:
+                causes = await asyncio.gather(
+                    *(remote.diagnose(self._nodes[one.node], pool, self._secret, one.evidence) for one in outcomes)
+                )
+        for outcome, cause in zip(outcomes, causes, strict=True):
+            self._fanout.record(summary.add_cause(outcome, cause))
 
     def _success_outcome(self, name: str) -> PlaybookOutcome:
         count = self._reader.counts[name]
@@ -515,6 +538,13 @@ class PlaybookRun:
             asyncio.get_running_loop().call_later(STOP_GRACE, process.terminate)
         else:
             process.terminate()
+
+
+def _to_file(variables: Path | Mapping[str, object], path: Path) -> Path:
+    if isinstance(variables, Path):
+        return variables
+    path.write_text(json.dumps(dict(variables), default=str))
+    return path
 
 
 def _order_playbooks(plan: PlaybookPlan) -> Sequence[Playbook]:

@@ -1,6 +1,6 @@
 """Explains each node's outcome in one line and groups identical task results.
 
-Relies on the English messages of Ansible and ssh, which run with LC_ALL=C.UTF-8.
+Ansible and ssh always write English. For a node's own messages, see `remote.diagnose`.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ def group_identical(results: Iterable[TaskResult], part: Callable[[TaskResult], 
 
 
 _PREFIXES = ("Task failed: ", "Module failed: ", "Action failed: ", "Finalization of task args for ")
-_GENERIC_ERRORS = ("non-zero return code", "MODULE FAILURE")
+_GENERIC_ERRORS = ("non-zero return code", "MODULE FAILURE", "Module result deserialization failed")
 """First lines of a failure that give no reason."""
 _ERROR = re.compile(r"(?:E:|(?:\S+: )?(?:error|fatal)\b)", re.I)
 _HINTS = (
@@ -67,10 +67,15 @@ _HINTS = (
         "Python is missing on the node: install it with `gridtui provision`",
     ),
     (
-        r"Missing sudo password|a password is required",
+        r"Missing sudo password|a password is required|interactive authentication is required",
         "pass the sudo password with --ask-become-pass or --become-password-fd",
     ),
     (r"Incorrect sudo password", "sudo rejected the password"),
+    (
+        r"waiting for privilege escalation prompt",
+        "with sudo-rs, upgrade ansible-core to 2.21, or set ansible_become_exe to the classic sudo (Ubuntu: sudo.ws)",
+    ),
+    (r"sudo: (?:command )?not found", "install sudo, or set ansible_become_method"),
     (r"requiretty|must have a tty", "sudoers has requiretty: set ANSIBLE_PIPELINING=0"),
     (r"Read-only file system|\[Errno 30\]", "the file system is read-only"),
     (r"No space left on device|\[Errno 28\]", "the disk is full"),
@@ -97,7 +102,7 @@ def explain_outcome(node: Node, count: TaskCounts, status: PlaybookStatus, *, er
             cause = translate_ssh_error(node, details)
             text = str(cause).removeprefix(f"{node.name}: ")
             return replace(base, error=text, evidence=failure.text, layer=cause.layer)
-        return replace(base, error=last, evidence=failure.text)
+        return add_cause(replace(base, error=last, evidence=failure.text), _find_hint(failure.text))
     if status is PlaybookStatus.FAILED and failure and not error:
         first = _pick_reason([line for line in failure.text.splitlines() if line])
         task = f"{failure.role}: {failure.task}" if failure.role else failure.task
@@ -107,6 +112,12 @@ def explain_outcome(node: Node, count: TaskCounts, status: PlaybookStatus, *, er
         evidence = f"{count.origin}\n{failure.text}" if count.origin else failure.text
         return replace(base, error=text, evidence=evidence)
     return base
+
+
+def add_cause(outcome: PlaybookOutcome, cause: str) -> PlaybookOutcome:
+    """Append a hint, or the one for an English message of sudo."""
+    cause = _find_hint(cause) if cause.startswith("sudo") else cause
+    return outcome if cause in outcome.error else replace(outcome, error=f"{outcome.error}; {cause}")
 
 
 def add_counts(outcome: PlaybookOutcome, count: TaskCounts) -> PlaybookOutcome:

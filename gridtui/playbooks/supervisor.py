@@ -8,6 +8,7 @@ gone, SCRATCH_DIR is removed. Imports only the standard library, to start in abo
 """
 
 import ctypes
+import locale
 import os
 import shutil
 import signal
@@ -72,6 +73,7 @@ def _start(libc: ctypes.CDLL, program: list[str]) -> int:
         libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
         for number in (signal.SIGINT, signal.SIGHUP, signal.SIGTERM):
             signal.signal(number, signal.SIG_DFL)
+        _ensure_utf8()
         null = os.open(os.devnull, os.O_RDONLY)
         os.dup2(null, 0)
         os.execvp(program[0], program)  # noqa: S606  # an argument list
@@ -79,6 +81,17 @@ def _start(libc: ctypes.CDLL, program: list[str]) -> int:
         os.write(2, f"{program[0]}: {error.strerror}\n".encode())
     finally:
         os._exit(127)
+
+
+def _ensure_utf8() -> None:
+    """Ansible refuses other locales. A usable one stays, because ssh passes it on to the tasks."""
+    try:
+        locale.setlocale(locale.LC_ALL, "")
+        is_usable = locale.nl_langinfo(locale.CODESET) == "UTF-8"
+    except locale.Error:
+        is_usable = False
+    if not is_usable:
+        os.environ["LC_ALL"] = "C.UTF-8"
 
 
 def _wait(child: int) -> int:

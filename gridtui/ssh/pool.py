@@ -73,10 +73,12 @@ class Pool:
         note: Callable[[str, str], None] | None = None,
         until: float = math.inf,
         last: Container[str] = (),
+        *,
+        sends_environment: bool = False,
     ) -> None:
         self._settings, self._until, self._last = settings, until, last
         self.keys = Keyring(ask)
-        self._routes = RouteCache(settings)
+        self._routes = RouteCache(settings, sends_environment)
         self.logins = LoginRegistry(LoginThrottle(settings.logins, settings.logins_per_host), note)
         self._entries: dict[object, _PoolEntry] = {}
         """By `login_key`."""

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import fnmatch
 import hashlib
 import os
 import re
 import socket
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache, lru_cache
 from pathlib import Path
 
@@ -87,8 +88,9 @@ class Route:
 class RouteCache:
     """Resolves and caches the routes of nodes."""
 
-    def __init__(self, settings: SshSettings) -> None:
-        self._settings = settings
+    def __init__(self, settings: SshSettings, sends_environment: bool = False) -> None:
+        """`sends_environment` applies SendEnv, which usually gives commands the controller's locale."""
+        self._settings, self._sends_environment = settings, sends_environment
         self._routes: dict[str, tuple[Node, Route]] = {}
         self._running: dict[str, asyncio.Future[Options]] = {}
         """Running `ssh -G` calls, shared by the nodes that need the same result."""
@@ -138,6 +140,9 @@ class RouteCache:
 
     def _add(self, node: Node, config: Options) -> Route:
         route = _build_route(node, self._settings, config)
+        if self._sends_environment:
+            names = (name for pattern in config.get("sendenv", ()) for name in fnmatch.filter(os.environ, pattern))
+            route = replace(route, environment={name: os.environ[name] for name in names} | dict(route.environment))
         self._routes[node.name] = (node, route)
         return route
 

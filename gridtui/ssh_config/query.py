@@ -236,7 +236,7 @@ def _run(arguments: list[str], stop: threading.Event | None = None, text: str = 
     return found
 
 
-def _open_unnamed_file() -> IO[bytes]:
+def open_unnamed_file() -> IO[bytes]:
     """Prefer memory, which works with a full disk. Pythons that are built for old systems, such as conda's, lack the call for it."""
     if hasattr(os, "memfd_create"):
         return open(os.memfd_create("gridtui"), "w+b")
@@ -251,8 +251,8 @@ def _communicate(argv: list[str], stop: threading.Event, text: str) -> tuple[int
 
     with (
         contextlib.ExitStack() as turn,
-        _open_unnamed_file() as given,
-        _open_unnamed_file() as errors,
+        open_unnamed_file() as given,
+        open_unnamed_file() as errors,
     ):
         given.write(text.encode("utf-8", "surrogateescape"))
         given.seek(0)

@@ -95,6 +95,17 @@ async def test_each_version_of_ansible(play, version, tmp_path, monkeypatch):
     assert connection == "ssh" and worker not in os.listdir("/proc")
 
 
+async def test_a_module_can_start_another_interpreter(play, tmp_path):
+    """As apt and dnf do."""
+    respawn = """from ansible.module_utils.common import respawn
+assert respawn.probe_interpreters_for_module([sys.executable], "os")
+if not respawn.has_respawned():
+    respawn.respawn_module(sys.executable)
+used,"""
+    (tmp_path / "library" / "probe.py").write_text(PROBE.replace("used,", respawn, 1))
+    await play(probe("not p.warm"))
+
+
 async def test_connection_changes_in_a_play_are_honoured(play, tmp_path):
     python = tmp_path / "python3"
     python.symlink_to(sys.executable)

@@ -298,7 +298,7 @@ async def test_stored_runs_are_listed_and_opened(tmp_path: Path) -> None:
     ("words", "found"),
     [
         ("", {}),
-        ("a=1 b=yes c='x y' d=", {"a": 1, "b": True, "c": "x y", "d": ""}),
+        ("a=1 b=yes c='x y' d=", {"a": "1", "b": True, "c": "x y", "d": ""}),
         ("a='\"1\"'", {"a": "1"}),
         ("a=[1,2]", {"a": [1, 2]}),
     ],

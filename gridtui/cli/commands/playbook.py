@@ -7,7 +7,8 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import compress
 from typing import TYPE_CHECKING, Any
@@ -15,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...errors import UsageError
-from .. import exits, output, passwords
+from .. import ansible_options, exits, output, passwords
 from ..base import CliContext, Duration, as_json, run, selection_options, verb
 from ..interrupts import InterruptHandler
 from ..prompts import passphrase_prompt as passphrases
@@ -114,18 +115,19 @@ class _PlaybookDisplay:
 
 @verb("run", short_help="Run playbooks on many nodes.")
 @selection_options
-@click.option("--check", is_flag=True, help="Report what would change, without changing it (dry run).")
-@click.option("--diff", is_flag=True, help="Show changed lines, grouping nodes with identical diffs.")
+@click.option("-C", "--check", is_flag=True, help="Report what would change, without changing it (dry run).")
+@click.option("-D", "--diff", is_flag=True, help="Show changed lines, grouping nodes with identical diffs.")
 @click.option("--undo", is_flag=True, help="Undo the playbook's changes.")
 @click.option(
     "-e",
     "--extra",
+    "--extra-vars",
     "extra",
     multiple=True,
     metavar="K=V",
-    help="Set a variable with the highest precedence; V is YAML. Not for secrets.",
+    help="Set variables with the highest precedence: `K=V …`, JSON or @FILE. Secrets belong in an encrypted file.",
 )
-@click.option("--tags", metavar="TAGS", help="Run only tasks with one of these comma-separated tags.")
+@ansible_options.add_options
 @click.option(
     "--confirm-within",
     type=Duration(5, 3600),
@@ -138,7 +140,7 @@ class _PlaybookDisplay:
     metavar="SIZES",
     help="Run in batches, e.g. `1,10%,100%`; the last size repeats.  [default: growing batches for guarded changes]",
 )
-@click.option("--forks", type=click.IntRange(1), metavar="N", help="Run on N nodes in parallel.")
+@click.option("-f", "--forks", type=click.IntRange(1), metavar="N", help="Run on N nodes in parallel.")
 @click.option("--strategy", metavar="NAME", help="Use this Ansible strategy plugin.")
 @click.option(
     "--skip-matching/--no-skip-matching",
@@ -162,9 +164,11 @@ def run_playbooks(
     Exit status: 0 success, 1 failed on a node, 2 usage error, 3 no nodes selected, 4 unreachable node, 130 interrupted.
     """
     from ... import playbooks
-    from ...playbooks import model
+    from ...inventory import ansible_cli
+    from ...playbooks import variables
 
     settings = context.settings()
+    extra, extra_sources = variables.parse_extra(values["extra"])
     catalogue = playbooks.read(settings.playbooks.paths)
     plan = playbooks.PlaybookPlan(
         tuple(catalogue.find(name) for name in names),
@@ -175,8 +179,9 @@ def run_playbooks(
         window=values["confirm_within"] or playbooks.WINDOW,
         confirm=not values["no_confirm"],
         skip_matching=values["skip_matching"],
-        extra=model.parse_variables(values["extra"]),
-        tags=tuple(tag.strip() for tag in (values["tags"] or "").split(",") if tag.strip()),
+        extra=extra,
+        extra_sources=extra_sources,
+        **ansible_options.build_plan_fields(values),
         forks=values["forks"] or 0,
         strategy=values["strategy"] or "",
         become_password=values["ask_become_pass"] or values["become_password_fd"] is not None,
@@ -186,29 +191,42 @@ def run_playbooks(
             f"cannot undo {', '.join(unsupported)}: not marked as undoable",
             hint="handle `gridtui_undo` in the playbook and add `# gridtui: can be undone`",
         )
-    fleet = context.fleet(ask=passphrases())
-    if not plan.check:
-        fleet.require_writable()
-    password = passwords.read_sudo_password(values["ask_become_pass"], values["become_password_fd"])
-    return run(_run(fleet, plan, _PlaybookDisplay(as_json, yes, context.verbosity), where, leave, password))
+    with ExitStack() as stack:
+        ansible_options.apply_vault_options(values, stack)
+        fleet = context.fleet(ask=passphrases())
+        if not plan.check:
+            fleet.require_writable()
+        limit = set(ansible_cli.list_hosts(fleet.inventory.sources, values["limit"])) if values["limit"] else None
+        plan = replace(plan, with_localhost=bool(limit and "localhost" in limit - fleet.nodes.keys()))
+        password = passwords.read_sudo_password(values["ask_become_pass"], values["become_password_fd"])
+        return run(_run(fleet, plan, _PlaybookDisplay(as_json, yes, context.verbosity), where, leave, limit, password))
 
 
 async def _run(
-    fleet: Fleet, plan: PlaybookPlan, display: _PlaybookDisplay, where: str, leave: str, password: str | None
+    fleet: Fleet,
+    plan: PlaybookPlan,
+    display: _PlaybookDisplay,
+    where: str,
+    leave: str,
+    limit: set[str] | None,
+    password: str | None,
 ) -> int:
     from ... import playbooks
     from ...playbooks.model import DECLINED
     from .. import playbook_output, prompts
 
-    names = await fleet.choose(where, leave)
+    names = [name for name in await fleet.choose(where, leave) if limit is None or name in limit]
     if not names:
         output.warning("nothing is selected")
         return exits.NOTHING
     action = f"Run {'undo ' * plan.undo}{', '.join(one.name for one in plan.playbooks)} on"
-    if not plan.check and not confirm_nodes(fleet, names, action, is_selected=bool(where or leave), yes=display.yes):
+    if not plan.check and not confirm_nodes(
+        fleet, names, action, is_selected=bool(where or leave or limit), yes=display.yes
+    ):
         output.note("nothing was run")
         return exits.INTERRUPTED
-    board = playbook_output.PlaybookBoard(names, fleet.fold, quiet=display.json)
+    is_brief = plan.check and not display.verbosity and all(one.shipped for one in plan.playbooks)
+    board = playbook_output.PlaybookBoard(names, fleet.fold, quiet=display.json, is_brief=is_brief)
     stop = playbooks.Stop()
     interrupts = InterruptHandler(stop, "no new tasks will start, and running tasks are interrupted", board.clear)
     began, start = time.time(), time.monotonic()

@@ -95,7 +95,7 @@ class WarmWorker:
 
     async def start(self, connection: Connection, user: str, python: str, mark: str) -> bool:
         """Return whether the worker started. If not, ssh gets the command and Ansible reports the cause."""
-        arguments = ["/bin/sh", "-c", f"{mark} LC_ALL=C.UTF-8 exec {quote(python, '-c', _BOOT)}"]
+        arguments = ["/bin/sh", "-c", f"{mark} exec {quote(python, '-c', _BOOT)}"]
         if user:
             arguments = ["sudo", "-H", "-S", *(["-p", _PROMPT] if self._password else ["-n"]), "-u", user, *arguments]
         try:
@@ -220,7 +220,9 @@ class WarmRelay:
 
     def _find(self, request: Mapping[str, str]) -> _NodeWorkers | None:
         """The node with exactly this login: a play can change user, port, key and jump host."""
-        user_args = request["ssh_args"].rpartition(self._mark)[2]  # our own options end with the mark
+        user_args = request["ssh_args"].rpartition(f"SendEnv={invocation.RUN_MARKER}")[
+            2
+        ]  # our own options end with the mark
         try:
             options, unknown = nodes.parse_ssh_args(
                 f"{user_args} {request['ssh_common_args']} {request['ssh_extra_args']}"
@@ -284,7 +286,7 @@ async def serve(
 
     Uses new connections: the dashboard's can be days old, with the groups and limits of that login.
     """
-    async with Pool(settings, ask=ask) as pool:
+    async with Pool(settings, ask=ask, sends_environment=True) as pool:
         relay = WarmRelay(nodes, pool, settings, run, folder)
         server = await asyncio.start_unix_server(relay.accept, folder / invocation.SOCKET)
         try:

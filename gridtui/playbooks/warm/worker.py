@@ -10,12 +10,14 @@ Reply: exit status, output, error output; or `restart` when a new process has to
 from __future__ import annotations
 
 import base64
+import contextlib
 import functools
 import gc
 import importlib.abc
 import importlib.util
 import io
 import os
+import re
 import select
 import signal
 import site
@@ -31,6 +33,18 @@ LOGIN_FILES = "passwd group environment default/locale localtime sudoers sudoers
 @functools.lru_cache(maxsize=4096)
 def compile_once(source: bytes, path: str) -> Any:
     return compile(source, path, "exec", dont_inherit=True)
+
+
+@functools.lru_cache(maxsize=4096)
+def uses_own_path(source: bytes) -> bool:
+    return bool(re.search(rb"(?<![\w.])__file__|get_module_path\(", source))
+
+
+def read_first_environment() -> dict[bytes, bytes]:
+    """Python has since set LC_CTYPE if the locale is C (PEP 538)."""
+    with contextlib.suppress(OSError), open("/proc/self/environ", "rb") as file:
+        return {name: value for name, _, value in (pair.partition(b"=") for pair in file.read().split(b"\0")) if name}
+    return dict(os.environb)
 
 
 class Importer(importlib.abc.SourceLoader):
@@ -71,6 +85,9 @@ class Importer(importlib.abc.SourceLoader):
                 if self.get_filename(name) in files:
                     importlib.import_module(name)
             for path, source in files.items():
+                # Such code needs the archive's real path, as apt and dnf do to start another interpreter.
+                if path not in self.imported and (path.endswith("/respawn.py") or uses_own_path(source)):
+                    return False
                 compile_once(source, path)
         except (Exception, SystemExit):  # normal execution lets Ansible report the error
             return False
@@ -160,7 +177,7 @@ def serve() -> bytes:
                     os.close(pipe)
                 if not warm:
                     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
-                    os.execl("/bin/sh", "/bin/sh", "-c", command)  # noqa: S606 - the command is shell text
+                    os.execle("/bin/sh", "/bin/sh", "-c", command, read_first_environment())  # noqa: S606 - shell text
                 return data
             for pipe in theirs:
                 os.close(pipe)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import shlex
 from collections.abc import Callable, Hashable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import ClassVar
 
-import yaml
 from textual import on
 from textual.app import ComposeResult
 from textual.binding import BindingType
@@ -16,7 +17,8 @@ from textual.widgets import Input
 
 from ...errors import GridtuiError, UsageError
 from ...playbooks import batches
-from ...playbooks.model import BATCHES, Playbook, PlaybookPlan, parse_variables
+from ...playbooks.model import BATCHES, Playbook, PlaybookPlan
+from ...playbooks.variables import parse_value
 from ..actions import BY_NAME, bindings
 from ..kit import text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
@@ -95,33 +97,26 @@ def format_options(plan: PlaybookPlan, key: Callable[[str], str], cells: int) ->
 
 
 def parse_variable_line(content: str) -> dict[str, object]:
-    """`name=value other="two words"`; values are YAML scalars and lists. Raises UsageError."""
+    """`name=value other="two words"`; values are as for `-e`. Raises UsageError."""
     try:
         parts = shlex.split(content)
     except ValueError as error:
         raise UsageError(f"invalid variables: {str(error).lower()}") from None
-    return parse_variables(parts)
+    if invalid := [part for part in parts if "=" not in part]:
+        raise UsageError(f"invalid variable {invalid[0]!r}", hint="use name=value")
+    return {name: parse_value(name, text) for name, _, text in (part.partition("=") for part in parts)}
 
 
 def format_variables(extra: Mapping[str, object]) -> str:
-    """The inverse of `parse_variables`."""
-    content = []
-    for name, value in extra.items():
-        # YAML ends a scalar document with the line `...`.
-        dumped = (
-            value
-            if isinstance(value, str) and _is_plain_yaml(value)
-            else yaml.safe_dump(value, default_flow_style=True, width=10**6)
-        )
-        content.append(f"{name}={shlex.quote(dumped.removesuffix('...' + chr(10)).strip()) if dumped else ''}")
-    return " ".join(content)
+    """The inverse of `parse_variable_line`."""
 
+    def format_value(name: str, value: object) -> str:
+        with suppress(UsageError):
+            if isinstance(value, str) and parse_value(name, value) == value:
+                return value and shlex.quote(value)
+        return shlex.quote(json.dumps(value, ensure_ascii=False, default=str))
 
-def _is_plain_yaml(value: str) -> bool:
-    try:
-        return bool(yaml.safe_load(value) == value)
-    except yaml.YAMLError:
-        return False
+    return " ".join(f"{name}={format_value(name, value)}" for name, value in extra.items())
 
 
 def parse_batches(content: str) -> tuple[str, ...]:

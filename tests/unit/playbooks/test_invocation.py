@@ -17,7 +17,7 @@ from gridtui.settings import SshSettings
 def _no_ansible_of_the_user(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("HOME", str(tmp_path))
-    for name in ("ANSIBLE_CONFIG", "ANSIBLE_PIPELINING", "ANSIBLE_GATHERING", "ANSIBLE_SSH_ARGS"):
+    for name in ("ANSIBLE_CONFIG", "ANSIBLE_PIPELINING", "ANSIBLE_SSH_ARGS"):
         monkeypatch.delenv(name, raising=False)
 
 
@@ -47,7 +47,7 @@ def test_host_key_checking_cannot_be_disabled(monkeypatch: pytest.MonkeyPatch) -
     ],
 )
 def test_settings_reach_ssh(ssh: SshSettings, expected: list[str]) -> None:
-    words = shlex.split(invocation.build_ssh_args("run", ssh))
+    words = shlex.split(invocation.build_ssh_args(ssh))
     assert all(word in words for word in expected), words
 
 
@@ -62,10 +62,8 @@ def test_settings_reach_the_ssh_of_a_jump_host(tmp_path: Path) -> None:
 
 def test_user_settings_override_the_defaults(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     assert environment()["ANSIBLE_PIPELINING"] == "True"
-    assert environment(facts=False)["ANSIBLE_GATHERING"] == "explicit"
-    (tmp_path / "ansible.cfg").write_text("[defaults]\ngathering = implicit\n[ssh_connection]\npipelining = false\n")
-    found = environment()
-    assert "ANSIBLE_PIPELINING" not in found and "ANSIBLE_GATHERING" not in found
+    (tmp_path / "ansible.cfg").write_text("[ssh_connection]\npipelining = false\n")
+    assert "ANSIBLE_PIPELINING" not in environment()
     monkeypatch.setenv("ANSIBLE_PIPELINING", "0")
     assert environment()["ANSIBLE_PIPELINING"] == "0"
 

@@ -53,5 +53,11 @@ def test_control_commands_are_passed_unchanged(program: str, tmp_path: Path) -> 
     assert (tmp_path / "log").read_text() == "true\n"
 
 
+def test_a_command_of_several_words_is_passed_unchanged(program: str, tmp_path: Path) -> None:
+    """Mitogen's last word is an argument of its Python."""
+    call(program, "", "-l", "user", "-C", "host", "python3", "-c", "code", "true")
+    assert (tmp_path / "log").read_text() == "true\n"
+
+
 def test_the_users_own_program_stays(tmp_path: Path) -> None:
     assert invocation.install_ssh_wrapper(tmp_path, {invocation.SSH_EXECUTABLE: "/opt/ssh"}) == {}

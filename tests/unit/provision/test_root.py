@@ -19,7 +19,7 @@ def test_endless_output_uses_bounded_memory() -> None:
 
 def test_output_is_parsed_in_any_chunks() -> None:
     talk = SuHandshake()
-    mark = talk.command("id").partition("printf %s ")[2].split()[0]
+    mark = talk.script("id").partition("printf %s ")[2].split()[0]
     for byte in b"a word of the day\nPassword: ":
         assert talk.feed(bytes([byte])) == b""
     assert talk.stage.name == "ASKED"
