@@ -37,9 +37,10 @@ hello() {
 check_journal() {
     command -v journalctl >/dev/null || fail 1 "journalctl is not installed"
     case $(run journalctl -n 1 2>&1 >/dev/null) in
-    *"password is required"* | *sudoers* | *"not allowed"* | *sudo*"not found"* | \
+    *"password is required"* | *"authentication is required"* | *"afraid I can"* | *sudoers* | *"not allowed"* | *sudo*"not found"* | \
         *"insufficient permissions"* | *"not seeing messages"* | *"Permission denied"*)
         fail 77 "permission denied (needs group adm or systemd-journal)" ;;
+    *"must have a tty"*) fail 77 "sudo refused: sudoers has requiretty" ;;
     *"No journal files were found"*) fail 1 "the node has no journal" ;;
     esac
     for unit; do

@@ -19,7 +19,7 @@ ENGINES = ("docker", "podman")
 _MARKER = re.compile(rb"@([0-9a-f]{16}) (docker|podman|end) ?(own|root)? ?(\d{1,3})?")
 _DENIED = re.compile(
     rb"permission denied|connect: operation not permitted|a password is required|sudo: .*not allowed|may not run sudo"
-    rb"|is not in the sudoers|sudo: command not found|sudo: not found",
+    rb"|authentication is required|I'm afraid I can|is not in the sudoers|sudo: command not found|sudo: not found",
     re.I,
 )
 _ABSENT = re.compile(rb"cannot connect to the docker daemon|is the docker daemon running", re.I)

@@ -20,6 +20,10 @@ BUSY = "gridtui-push-busy"
 """Printed to standard error by the node if the destination is locked."""
 MISSING = "gridtui-push-missing"
 """Printed if rsync is missing, followed by the distribution's `ID` from os-release(5)."""
+NO_SUDO = "gridtui-push-no-sudo"
+"""Printed if sudo is missing."""
+SUDO_FAILED = "gridtui-push-sudo-failed"
+"""Printed after sudo's own message. Its status is 1, which rsync uses only for unknown options."""
 
 FILE_LIST = ("--from0", "--no-implied-dirs")
 """With `--files-from`, rsync then leaves the directories above the listed names as they are, and follows those that are links."""
@@ -29,7 +33,8 @@ FILE_LIST = ("--from0", "--no-implied-dirs")
 # or owner, or if /proc is unavailable. There is no final exec: sudo closes inherited descriptors, so this shell holds the lock until rsync
 # exits, even after the connection breaks.
 _WITH_LOCK = (
-    'echo {mark} >&2; l=$1; shift; command -v "$1" >/dev/null 2>&1 || {{ i=; [ -r /etc/os-release ] && i=$(. /etc/os-release; echo "$ID"); '
+    'echo {mark} >&2; export LC_ALL=C; l=$1; shift; [ "$1" != sudo ] || command -v sudo >/dev/null 2>&1 || {{ echo {no_sudo} >&2; exit 127; }}; '
+    'command -v rsync >/dev/null 2>&1 || {{ i=; [ -r /etc/os-release ] && i=$(. /etc/os-release; echo "$ID"); '
     'echo "{missing} $i" >&2; exit 127; }}; '
     "d=/tmp/.gridtui-$(id -u); "
     'if [ -n "$l" ] && command -v flock >/dev/null 2>&1; then l=$d/$l; n=0; while :; do n=$((n+1)); mkdir -m 700 "$d" 2>/dev/null; '
@@ -40,7 +45,8 @@ _WITH_LOCK = (
     "flock -n 9 || {{ echo {busy} >&2; exit 75; }}; "
     '[ -e /proc/self/fd/9 ] || break; [ "$l" -ef /proc/self/fd/9 ] && break; '
     'elif [ -e "$l" ]; then l=; break; fi; done; else l=; fi; '
-    '{begin}"$@"; s=$?; [ -z "$l" ] || {{ rm -f "$l"; rmdir "$d" 2>/dev/null; }}; exit $s'
+    '{begin}"$@"; s=$?; [ "$1 $s" != "sudo 1" ] || echo {sudo_failed} >&2; '
+    '[ -z "$l" ] || {{ rm -f "$l"; rmdir "$d" 2>/dev/null; }}; exit $s'
 )
 
 
@@ -56,7 +62,9 @@ def build_remote_command(plan: TransferPlan, prints: bool = False) -> str:
     """
     locked = plan.direction is Direction.PUSH and not plan.options.dry_run
     begin = f"echo {preamble.MARK}; " if prints else ""
-    script = _WITH_LOCK.format(mark=preamble.MARK, missing=MISSING, busy=BUSY, begin=begin)
+    script = _WITH_LOCK.format(
+        mark=preamble.MARK, missing=MISSING, busy=BUSY, no_sudo=NO_SUDO, sudo_failed=SUDO_FAILED, begin=begin
+    )
     root = ("sudo", "-n") if plan.options.sudo else ()
     words = [lock_name(plan.destination) if locked else "", *root, "rsync"]
     return portable(script, *words)

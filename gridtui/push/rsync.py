@@ -232,12 +232,25 @@ class Rsync:
             return TransferStatus.UNREACHABLE, lost.message.removeprefix(f"{self._node}: "), lost.layer
         if code in (30, 35):
             return TransferStatus.TIMEOUT, f"no data received for {self._plan.options.timeout} s", None
-        text = "\n".join(stderr.lines)
-        if self._plan.options.sudo and "password is required" in text:
-            return TransferStatus.FAILED, "sudo needs a password: add a NOPASSWD rule for rsync (docs/EXEC.md)", None
+        if self._plan.options.sudo and (reason := _explain_sudo_failure(stderr)):
+            return TransferStatus.FAILED, reason, None
         if code == 255 and not self._link.node.local:
             return TransferStatus.UNREACHABLE, explain_failure(code, stderr), "shell"
         return TransferStatus.FAILED, explain_failure(code, stderr), None
+
+
+def _explain_sudo_failure(stderr: RsyncStderr) -> str:
+    """Return sudo's own message with a fix, or "" if sudo did not fail."""
+    if command.NO_SUDO in stderr.lines:
+        return "sudo is not installed; fix: install it, or push as root (doas is not supported)"
+    if command.SUDO_FAILED not in stderr.lines[1:]:
+        return ""
+    said = stderr.lines[stderr.lines.index(command.SUDO_FAILED, 1) - 1]
+    if said.startswith("rsync"):
+        return ""
+    cause = "needs a password" if "password is required" in said or "authentication is required" in said else "refused"
+    fix = "`Defaults:LOGIN !requiretty` to sudoers" if " tty" in said else "a NOPASSWD rule for rsync (docs/EXEC.md)"
+    return f"sudo {cause} ({said.removeprefix('sudo: ')}); fix: add {fix}"
 
 
 class RateMeter:

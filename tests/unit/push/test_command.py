@@ -84,12 +84,8 @@ def test_the_smaller_rate_counts() -> None:
 
 def test_a_dry_run_takes_no_lock() -> None:
     assert command.lock_name("/b") in command.build_remote_command(TransferPlan(("a",), "/b/"))
-    assert (
-        "/tmp/"
-        not in command.build_remote_command(TransferPlan(("a",), "/b", options=TransferOptions(dry_run=True))).split(
-            "gridtui-push", 2
-        )[2]
-    )
+    dry_run = TransferPlan(("a",), "/b", options=TransferOptions(dry_run=True))
+    assert command.lock_name("/b") not in command.build_remote_command(dry_run)
     assert command.lock_name("~/b") == command.lock_name("./b/")
 
 
