@@ -52,7 +52,8 @@ class PlaybookSteps:
     async def run(self, node_runs: Sequence[NodeProvisioning]) -> None:
         """Run each node's pending playbooks. A failed node drops out and the others continue."""
         for node_run in node_runs:
-            for name in node_run.profile.playbooks:
+            self._report_left_out(node_run)
+            for name in node_run.playbooks:
                 if self.is_applied(node_run, name):
                     node_run.finish_step(name, StepState.OK, "already applied")
                 else:
@@ -78,7 +79,8 @@ class PlaybookSteps:
         assert record
         # Another controller may have undone a playbook, and with it what later ones built on it.
         present = session.root.run(f"ls {RECORDS} 2>/dev/null", timeout=30.0, limit=65536).stdout.split()
-        for name in dropwhile(lambda name: not self._is_undone(name, present), profile.playbooks):
+        recorded = [name for name in profile.playbooks if name in record.done]
+        for name in dropwhile(lambda name: not self._is_undone(name, present), recorded):
             record.done.pop(name, None)
         pending = [self._playbooks[name] for name in profile.playbooks if not self.is_applied(node_run, name)]
         for playbook in pending:
@@ -86,6 +88,12 @@ class PlaybookSteps:
         variables = {**node_run.node.vars, **profile.vars}
         if roles := losses.select_roles(pending, variables):
             done = session.root.run(losses.build_script(roles, variables))
+            if "firewall" in roles and (other := losses.find_other_firewall(variables, done.stdout)):
+                roles.remove("firewall")
+                name = next(name for name in profile.playbooks if self._playbooks[name].path.stem == "firewall")
+                node_run.left_out[name] = (
+                    f"{other} is active and stays in charge; to add gridtui's rules, set firewall_beside: true"
+                )
             logins = [session.root.contact.user, node_run.grid_user, node_run.node.job_user or ""]
             node_run.losses = losses.find_losses(node_run.node, roles, variables, done.stdout, logins)
 
@@ -94,11 +102,17 @@ class PlaybookSteps:
         return playbook.shipped and playbook.undoable and playbook.path.stem.encode() not in records
 
     def report_dry_run(self, node_run: NodeProvisioning) -> None:
-        for name in node_run.profile.playbooks:
+        self._report_left_out(node_run)
+        for name in node_run.playbooks:
             done = self.is_applied(node_run, name)
             node_run.finish_step(
                 name, StepState.OK if done else StepState.WOULD, "already applied" if done else "would run"
             )
+
+    def _report_left_out(self, node_run: NodeProvisioning) -> None:
+        for name, reason in node_run.left_out.items():
+            node_run.messages.append(reason)  # for the summary
+            node_run.finish_step(name, StepState.OK, reason)
 
     async def close(self) -> None:
         if self._pool:

@@ -140,7 +140,7 @@ class RootShell:
             self.secret.refused(node)
         elif handshake.stage is SudoStage.ANSWERED:
             # sudo accepts the correct password of a user who has no sudo rights.
-            allowed = b"sudoers" not in handshake.stderr and b"not allowed" not in handshake.stderr
+            allowed = not any(text in handshake.stderr for text in (b"sudoers", b"not allowed", b"I'm afraid I can't"))
             (self.secret.refused if allowed else self.secret.accepted)(node)
         raise RootError(
             f"{where}: {handshake.explain_failure(exit_status)}",

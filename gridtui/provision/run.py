@@ -206,7 +206,7 @@ class ProvisionRun:
         """Run the checks that need root. Blocks."""
         session = node_run.session
         assert session
-        checks = scripts.select_checks(scripts.ROOT_CHECKS, node_run.profile.playbooks)
+        checks = scripts.select_checks(scripts.ROOT_CHECKS, node_run.playbooks)
         node_run.report_progress(READY)
         try:
             session.reconnect()

@@ -185,6 +185,12 @@ class NodeProvisioning:
     messages: list[str] = field(default_factory=list)
     """Debug output of the current step."""
     losses: list[PlaybookLoss] = field(default_factory=list)
+    left_out: dict[str, str] = field(default_factory=dict)
+    """Why playbooks of the profile do not run on this node."""
+
+    @property
+    def playbooks(self) -> list[str]:
+        return [name for name in self.profile.playbooks if name not in self.left_out]
 
     def report_progress(self, step: str, text: str = "") -> None:
         self.callbacks.step(ProvisionStep(self.node.name, step, StepState.RUNNING, clean(text, 200)))
