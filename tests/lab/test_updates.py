@@ -22,6 +22,16 @@ BEFORE = (
     "find /etc -xdev | grep -v -e gridtui-guard -e '/etc/.*-$' | sort; dpkg-query -W; "
     "systemctl is-enabled apt-daily.timer apt-daily-upgrade.timer; systemctl list-units --failed --plain --no-legend"
 )
+# Prints those ORIGIN/ARCHIVE that unattended-upgrades would take from, if their codename were this node's.
+FILTER_ORIGINS = """
+import runpy, sys, types
+tool = runpy.run_path("/usr/bin/unattended-upgrade")
+for text in sys.argv[1:]:
+    name, archive = text.split("/")
+    origin = types.SimpleNamespace(origin=name, label=name, archive=archive, codename="bookworm", site="a", component="main")
+    if tool["is_allowed_origin"](origin, tool["get_allowed_origins"]()):
+        print(text)
+"""
 
 
 def sh(lab: Lab, command: str, name: str = "node1", check: bool = True) -> str:
@@ -52,6 +62,9 @@ def test_automatic_updates(lab: Lab) -> None:
     dry = sh(lab, "timeout 100 unattended-upgrade --dry-run --verbose 2>&1")
     (origins,) = (line for line in dry.splitlines() if line.startswith("Allowed origins"))
     assert "label=Debian-Security" in origins and "site=apt.example" in origins
+    allowed = {"Raspbian/stable", "Raspberry Pi Foundation/stable", "Ubuntu/bookworm", "Ubuntu/noble-security"}
+    asked = [*allowed, "Ubuntu/bookworm-updates", "Ubuntu/bookworm-proposed", "Docker/bookworm"]
+    assert set(lab.run("node1", ["python3", "-c", FILTER_ORIGINS, *asked]).stdout.splitlines()) == allowed
     timers = sh(lab, "systemctl list-timers --all --no-legend")
     assert "Sun" in next(line for line in timers.splitlines() if "gridtui-reboot.timer" in line)
     assert "02:00:00" in sh(lab, "systemctl show -p TimersCalendar apt-daily-upgrade.timer")
