@@ -17,7 +17,9 @@ from .quotes import SHA256
 
 MAX_EVENTS = 5000
 _MAX_LINES = 10
-_NO_ACTION = 3
+_NO_ACTION, _TAGGED = 3, 6
+_TAGS = {0x8F3B22EC: "initrd", 0x8F3B22ED: "kernel command line"}
+"""Those of Linux's EFI stub (drivers/firmware/efi/libstub/efistub.h)."""
 _VARIABLES = (0x80000001, 0x80000002, 0x8000000C, 0x800000E0)
 _IMAGES = (0x80000003, 0x80000004, 0x80000005)
 _NAMES = {
@@ -105,6 +107,10 @@ def _describe(kind: int, data: bytes) -> str:
         return clean(f"EFI variable {variable.decode('utf-16-le', 'replace')}", 100)
     if kind in _IMAGES:
         return clean(f"EFI program {_find_file(data[32:])}".strip(), 200)
+    if kind == _TAGGED:  # a tag, a length and a description
+        if name := _TAGS.get(int.from_bytes(data[:4], "little")):
+            return name
+        data = data[8:]
     text = ""
     if re.fullmatch(rb"(?:[ -~]\0){2,}\0*", data):
         text = data.replace(b"\0", b"").decode()
@@ -133,6 +139,8 @@ def explain_difference(pcr: int, before: Sequence[BootEvent] | None, after: Sequ
     for operation, old_start, old_end, new_start, new_end in matcher.get_opcodes():
         if operation != "equal":
             old, new = [one.text for one in before[old_start:old_end]], [one.text for one in after[new_start:new_end]]
+            if len(old) == len(new):  # earlier releases stored tagged events without their description
+                old = [now if was == "event 0x6" else was for was, now in zip(old, new, strict=True)]
             lines += [f"removed {text}" for text in old if text not in new]
             lines += [f"{'changed' if text in old else 'added'} {text}" for text in new]
     more = [f"and {len(lines) - _MAX_LINES} more"] if len(lines) > _MAX_LINES else []

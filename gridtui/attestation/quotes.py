@@ -66,7 +66,7 @@ class Quote:
         stream.read(_CLOCK_AND_FIRMWARE_BYTES)
         banks, algorithm = int.from_bytes(stream.read(4)), int.from_bytes(stream.read(2))
         if (banks, algorithm, int.from_bytes(read_sized(1), "little")) != (1, SHA256, sum(1 << pcr for pcr in PCRS)):
-            raise QuoteError("the quote covers other registers; the TPM's SHA-256 bank may be disabled")
+            raise QuoteError("the quote covers other registers")
         if len(self.values) != 32 * len(PCRS) or read_sized() != hashlib.sha256(self.values).digest():
             raise QuoteError("the registers' values are not those that the TPM signed")
         return {pcr: self.values[32 * at : 32 * at + 32].hex() for at, pcr in enumerate(PCRS)}

@@ -5,6 +5,7 @@ import base64
 import contextlib
 import os
 import random
+import struct
 import subprocess
 import time
 from dataclasses import replace
@@ -130,6 +131,25 @@ def test_the_event_log_is_read_like_tpm2_eventlog_and_may_be_damaged(chip):
     for at in range(len(log)):
         assert 9 not in read_events(log[:at], values)
         read_events(log[:at] + generator.randbytes(4) + log[at + 4 :], values)
+
+
+async def test_a_tpm_without_a_sha256_bank_is_no_forgery(chip, make_sshd):
+    chip.run("tpm2_pcrallocate sha1:all+sha256:none")
+    chip.close()
+    with contextlib.suppress(subprocess.CalledProcessError):  # it cannot extend the missing bank
+        chip.boot(tpm.boot())
+    sshd = make_sshd(options=[f"SetEnv HOME={chip.folder} TPM2TOOLS_TCTI={chip.env['TPM2TOOLS_TCTI']}"])
+    result = (await Fleet(inventory.from_nodes([sshd.node("a")]), Settings(ssh=sshd.settings())).attest())["a"]
+    assert (result.status, result.why.partition(";")[0]) == ("failed", "the TPM has no SHA-256 bank")
+
+
+def test_a_changed_kernel_command_line_is_named(chip):
+    def boot(options):
+        chip.boot([(9, 6, struct.pack("<II", 0x8F3B22ED, 26) + b"LOADED_IMAGE::LoadOptions\0", options)])
+        return chip.quote()
+
+    judge(boot(b"quiet"), enrol=True)
+    assert judge(boot(b"init=/bin/sh")) == ("changed", "PCR 9 (kernel and initrd): changed kernel command line")
 
 
 async def test_the_selection_follows_the_tpm(chip, make_sshd, monkeypatch):
