@@ -139,7 +139,7 @@ async def star(payload: Payload, nodes: list[Node], pool: Pool, verbose: bool) -
 
 async def plain(payload: Payload, nodes: list[Node], pool: Pool, verbose: bool) -> list[TransferResult]:
     """`rsync -a` for each node, all at once."""
-    lab = Lab()
+    lab = Lab(login="root")
     running = [
         await asyncio.create_subprocess_exec(
             "rsync", "-a", "-e", f"ssh -F {lab.ssh_config}", f"{payload.folder}/", f"{node.name}:{TARGET}"
@@ -190,7 +190,7 @@ def main() -> int:
     parser.add_argument("--peers-only", action="store_true")
     parser.add_argument("--verbose", action="store_true")
     options = parser.parse_args()
-    lab = Lab(say=narrate)
+    lab = Lab(say=narrate, login="root")
     methods = ["peers"] if options.peers_only else ["peers", "star", "rsync"]
     met = []
     with lab.lock(timeout=900), tempfile.TemporaryDirectory(prefix="gridtui-bench-") as parent:

@@ -86,7 +86,7 @@ def main() -> None:
     print(f"hardening; Debian {options.debian}; {' '.join(options.playbooks)}", flush=True)
     try:
         run(Path(__file__).parents[1] / "tests/needs.sh", "nmap", "ssh-audit", "ssh", "debootstrap", "dockerd")
-        lab = Lab(recipe=image.DEBIAN[options.debian], say=narrate)
+        lab = Lab(recipe=image.DEBIAN[options.debian], say=narrate, login="root")
         with lab.lock(), tempfile.TemporaryDirectory(prefix="gridtui-hardening-") as state:
             if lab.nodes:
                 raise LabError("the lab is in use; fix: run `tests/lab/lab down`, or set another GRIDTUI_LAB_NUMBER")

@@ -79,7 +79,7 @@ def main() -> int:
 @contextlib.contextmanager
 def nodes(*, slurm: bool) -> Iterator[Lab]:
     """Start four fresh nodes, without Slurm if its image cannot be built."""
-    lab = Lab(recipe=RECIPE if slurm else image.NODE, say=narrate)
+    lab = Lab(recipe=RECIPE if slurm else image.NODE, say=narrate, login="root")
     with lab.lock(timeout=60):
         if lab.nodes:
             raise LabError("the lab is in use; fix: run `tests/lab/lab down`, or set another GRIDTUI_LAB_NUMBER")

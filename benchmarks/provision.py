@@ -36,7 +36,7 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=1)
     runs = parser.parse_args().runs
     print(measure.machine())
-    lab = Lab(say=narrate)
+    lab = Lab(say=narrate, login="root")
     with lab.lock(timeout=60):
         ours = not lab.nodes
         if ours:

@@ -8,11 +8,17 @@ from functools import cache
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
-SMOKE = ("tests/lab/test_smoke.py", "tests/compat/test_state.py", "tests/compat/test_surface.py")
+SMOKE = (
+    "tests/lab/test_smoke.py",
+    "tests/lab/test_kernel_smoke.py",
+    "tests/compat/test_state.py",
+    "tests/compat/test_surface.py",
+)
 RECENT = 24 * 3600
 """Seconds before the newest commit in which a commit counts as recent."""
 
 TOPICS = {
+    r"gridtui/jobs/sandbox/|playbooks/roles/(policy|sandbox)\b": "lab/test_kernel",
     r"playbooks/(roles/)?base\b": "node_setup logins sudoers provision",
     r"playbooks/(roles/)?(firewall|mesh)\b": "network_access",
     r"playbooks/(roles/)?(gossip|policy)\b": "lab/test_owners",
@@ -30,7 +36,7 @@ TOPICS = {
     r"gridtui/jobs/engines/": "slurm htcondor kubernetes",
     r"gridtui/(monitor|health|ping|probes)/": "test_check faults/ watch hosts distributions",
     r"gridtui/notify/": "watch",
-    r"gridtui/playbooks/": "warm lab/test_guard late rack",
+    r"gridtui/playbooks/": "warm lab/test_guard late rack differential setups",
     r"gridtui/provision/": "contact logins python_example",
     r"gridtui/push/": "broadcast",
     r"gridtui/recorder/": "history replay",

@@ -8,6 +8,7 @@ from __future__ import annotations
 import argparse
 import sys
 
+from . import kernel
 from .docker import LabError
 from .lab import Lab, narrate
 
@@ -17,18 +18,20 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="tests/lab/lab", description="Real systemd nodes in Docker.")
     commands = parser.add_subparsers(dest="command", required=True)
     up = commands.add_parser("up", help="start the nodes and print the inventory's path")
-    up.add_argument("--nodes", type=int, default=3, metavar="N", help="how many (3)")
+    up.add_argument("--nodes", type=int, metavar="N", help="how many (3, or 1 with --kernel)")
+    up.add_argument("--kernel", type=int, choices=kernel.IMAGES, help="give them their own kernel, of this Debian")
     commands.add_parser("down", help="remove nodes, network and keys; the image stays")
     commands.add_parser("status", help="each node, its address and its state")
     commands.add_parser("image", help="make the image if need be and print its name")
     options = parser.parse_args()
-    lab = Lab(say=narrate)
+    release = getattr(options, "kernel", None)
+    lab = kernel.KernelLab(recipe=kernel.IMAGES[release], say=narrate) if release else Lab(say=narrate)
     try:
         if options.command == "status":
             return _status(lab)
         with lab.lock():
             if options.command == "up":
-                lab.up(options.nodes)
+                lab.up((1 if release else 3) if options.nodes is None else options.nodes)
                 sys.stdout.write(f"{lab.inventory}\n")
             elif options.command == "down":
                 lab.down()

@@ -6,6 +6,7 @@ A run holds the lab alone, and after each test every node is put back to running
 
 from __future__ import annotations
 
+import platform
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,8 +14,8 @@ import pytest
 
 from tests.programs import need
 
-from . import image
-from .lab import Lab, narrate
+from . import image, kernel
+from .lab import LOGIN, Lab, narrate
 
 HERE = Path(__file__).parent
 NODES = 3
@@ -54,17 +55,36 @@ def _lab() -> Iterator[Lab]:
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """A module with `DEBIAN = (12, 13)` is run on nodes of each of these releases; the others on Debian 12."""
-    if "lab" in metafunc.fixturenames and (releases := getattr(metafunc.module, "DEBIAN", ())):
-        metafunc.parametrize("lab", releases, indirect=True, scope="module")
+    for name in {"lab", "kernel_lab"}.intersection(metafunc.fixturenames):
+        if releases := getattr(metafunc.module, "DEBIAN", ()):
+            metafunc.parametrize(name, releases, indirect=True, scope="module")
 
 
 @pytest.fixture(scope="module")
 def lab(_lab: Lab, request: pytest.FixtureRequest) -> Lab:
-    """At least three running nodes. Each module gets new ones, so the order of modules does not matter. Its `IMAGES` may replace `image.DEBIAN`."""
+    """At least three running nodes. Each module gets new ones, so the order of modules does not matter.
+
+    Its `IMAGES` may replace `image.DEBIAN`. The inventory logs in as an ordinary user, unless the module says `LOGIN = "root"`.
+    """
+    _lab.login = getattr(request.module, "LOGIN", LOGIN)
     release = getattr(request, "param", 12)
     _lab.recipe = getattr(request.module, "IMAGES", image.DEBIAN)[release]
     _lab.remake(at_least=NODES)
     return _lab
+
+
+@pytest.fixture(scope="module")
+def kernel_lab(_lab: Lab, request: pytest.FixtureRequest) -> Iterator[Lab]:
+    """One node with its own kernel, `node1`."""
+    if platform.machine() != "x86_64":
+        pytest.skip("User-mode Linux needs x86")
+    lab = kernel.KernelLab(recipe=kernel.IMAGES[getattr(request, "param", 12)], say=narrate)
+    lab.remove_nodes()
+    try:
+        lab.up(1)
+        yield lab
+    finally:
+        lab.remove_nodes()
 
 
 @pytest.fixture(autouse=True)

@@ -66,8 +66,14 @@ install() { apt-get -q -y --no-install-recommends install "$@"; }
 install "$@" || { apt-get -q update && install "$@"; }
 """
 
-SETUP = "useradd --create-home --shell /bin/bash grid"
-"""The plain user of a node."""
+SETUP = """
+set -eu
+useradd --create-home --shell /bin/bash grid
+useradd --create-home --shell /bin/bash lab
+echo 'lab ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/lab
+chmod 440 /etc/sudoers.d/lab
+"""
+"""The ordinary users of a node. `lab` is the usual login and has sudo, as on a cloud image; `grid` has no rights."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +118,8 @@ PLAYBOOKS = (
     "wireguard-tools",
 )
 
-_ADDED = ("busybox", "iputils-ping", "nftables", "procps", "python3", "rsync", "sudo")
+_LOGIND = ("dbus-user-session", "libpam-systemd")
+_ADDED = (*_LOGIND, "busybox", "iputils-ping", "nftables", "procps", "python3", "rsync", "sudo")
 
 _BASE = Recipe(
     name="base",
@@ -141,7 +148,7 @@ ADMIN_PASSWORD, ROOT_PASSWORD = "installed-7Qm2-admin", "installed-9Xk4-root"
 BARE = Recipe(
     name="bare",
     base=_BASE,
-    packages=(),
+    packages=_LOGIND,
     setup=f"""
 set -eu
 useradd --create-home --shell /bin/bash admin

@@ -26,6 +26,7 @@ NETWORK = f"gridtui-lab{NUMBER or ''}"
 SUBNET = ipaddress.ip_network(f"198.18.{NUMBER}.0/24")  # RFC 2544: set apart for tests like this one
 FIRST = 10  # node1 is 198.18.0.11
 MOST = 200
+LOGIN = "lab"
 LABEL = f"gridtui.lab{NUMBER or ''}"
 
 CAPABILITIES = ("SYS_ADMIN", "NET_ADMIN", "NET_RAW", "SYS_PTRACE", "SYS_NICE", "AUDIT_CONTROL", "MKNOD")
@@ -79,7 +80,9 @@ class Lab:
         folder: Path | None = None,
         recipe: image.Recipe = image.NODE,
         say: Callable[[str], None] | None = None,
+        login: str = LOGIN,
     ) -> None:
+        self.login = login
         self.folder = folder or state_folder()
         self.recipe = recipe
         self.inventory = self.folder / "inventory.yaml"
@@ -105,6 +108,10 @@ class Lab:
     def is_up(self, count: int = 1) -> bool:
         """Whether at least `count` nodes exist and their files do too."""
         return self.inventory.exists() and self.key.exists() and len(self.nodes) >= count
+
+    def inventory_as(self, login: str) -> str:
+        """The text of the inventory, with another login."""
+        return self.inventory.read_text().replace(f"ansible_user: {self.login}", f"ansible_user: {login}")
 
     def up(self, count: int = 3) -> None:
         """Make exactly `count` running nodes and write the files. What is there already is kept.
@@ -152,10 +159,13 @@ class Lab:
         self._remove(nodes)
         self.up(max(at_least, len(nodes)))
 
+    def remove_nodes(self) -> None:
+        self._remove(self.nodes)
+
     def down(self) -> None:
         """Remove nodes, network and files, and end the daemon if it is ours and unused. The image stays in Docker."""
         if self.daemon.answers():
-            self._remove(self.nodes)
+            self.remove_nodes()
             docker("network", "rm", NETWORK, check=False)
         if self.daemon.end_if_unused():
             self._say("ended dockerd")
@@ -307,7 +317,7 @@ class Lab:
             gateway = str(SUBNET[1])
             docker("network", "create", f"--subnet={SUBNET}", f"--gateway={gateway}", f"--label={LABEL}", NETWORK)
 
-    def _create(self, node: Node) -> None:
+    def _create(self, node: Node, options: Sequence[str] = (), command: Sequence[str] = ()) -> None:
         docker(
             "create",
             f"--name={node.container}",
@@ -316,17 +326,19 @@ class Lab:
             f"--network={NETWORK}",
             f"--ip={node.address}",
             *RUN,
+            *options,
             self.recipe.tag,
+            *command,
         )
         # Written before the first start, so that there is never a moment when sshd runs without it.
         docker("cp", "--archive", "-", f"{node.container}:/", stdin=self._authorized_keys())
 
     def _authorized_keys(self) -> bytes:
-        """A tar archive that lets our key in as root and as grid (uid 1000, the image's only user)."""
+        """A tar archive that lets our key in as root and as the image's users."""
         text = self.key.with_suffix(".pub").read_bytes()
         buffer = io.BytesIO()
         with tarfile.open(fileobj=buffer, mode="w") as tar:
-            for home, uid in (("root", 0), ("home/grid", 1000)):
+            for home, uid in (("root", 0), ("home/grid", 1000), ("home/lab", 1001)):
                 folder = tarfile.TarInfo(f"{home}/.ssh")
                 folder.type, folder.mode, folder.uid, folder.gid = tarfile.DIRTYPE, 0o700, uid, uid
                 tar.addfile(folder)
@@ -339,7 +351,7 @@ class Lab:
         """known_hosts from the nodes' own files (never from the network), inventory and ssh_config."""
         lines = []
         for node in nodes:
-            keys = self.run(node.name, ["sh", "-c", "cat /etc/ssh/ssh_host_*_key.pub"]).stdout
+            keys = docker("exec", node.container, "sh", "-c", "cat /etc/ssh/ssh_host_*_key.pub").stdout
             lines += [f"{node.address} {' '.join(key.split()[:2])}" for key in keys.splitlines()]
         self.known_hosts.write_text("\n".join(lines) + "\n")
         hosts = "".join(f"    {node.name}:\n      ansible_host: {node.address}\n" for node in nodes)
@@ -347,7 +359,7 @@ class Lab:
         known = json.dumps(f"-o UserKnownHostsFile={shlex.quote(str(self.known_hosts))}")
         self.inventory.write_text(
             f"lab:\n  hosts:\n{hosts}  vars:\n"
-            "    ansible_user: root\n"
+            f"    ansible_user: {self.login}\n"
             f"    ansible_ssh_private_key_file: {json.dumps(str(self.key))}\n"
             f"    ansible_ssh_common_args: {known}\n"
         )

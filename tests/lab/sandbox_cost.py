@@ -50,7 +50,7 @@ rm -rf "$1"
 
 
 def main() -> None:
-    lab = Lab()
+    lab = Lab(login="root")
     for place in (Place(lab, "node1", "grid"), Place(lab, "node2", "root")):
         levels = f"{place.spool}/../levels"
         offered = sandbox.parse_capabilities(place.sh(f"cat {levels}")).levels

@@ -32,7 +32,7 @@ DIGEST = f"cd '{TARGET}' && find . -type f -print0 | LC_ALL=C sort -z | xargs -0
 # The brackets keep pgrep from matching its own shell.
 LEFT = (
     "ls -d /tmp/[g]ridtui-peers-* /tmp/.[g]ridtui-peers-* /tmp/*/.[g]ridtui-peers-* 2>/dev/null; "
-    "grep -h '[g]ridtui-peers' /root/.ssh/authorized_keys; pgrep -a -x rsync; pgrep -a -x ssh; pgrep -af '[g]ridtui-peers'"
+    "grep -h '[g]ridtui-peers' /home/lab/.ssh/authorized_keys; pgrep -a -x rsync; pgrep -a -x ssh; pgrep -af '[g]ridtui-peers'"
 )
 
 
@@ -105,7 +105,7 @@ def left(lab: Lab, names: list[str], seconds: float = 20) -> list[str]:
 
 
 def keys(lab: Lab, names: list[str]) -> list[str]:
-    return [lab.run(name, ["cat", "/root/.ssh/authorized_keys"]).stdout for name in names]
+    return [lab.run(name, ["cat", "/home/lab/.ssh/authorized_keys"]).stdout for name in names]
 
 
 def whole_or_nothing(lab: Lab, names: list[str], source: Path) -> bool:
@@ -149,7 +149,9 @@ async def test_delete_removes_extra_files(
 ) -> None:
     for node in nodes:
         lab.run(
-            node.name, ["sh", "-c", f"mkdir -p '{TARGET}' && echo old >'{TARGET}/large' && echo x >'{TARGET}/extra'"]
+            node.name,
+            ["sh", "-c", f"mkdir -p '{TARGET}' && echo old >'{TARGET}/large' && echo x >'{TARGET}/extra'"],
+            user="lab",
         )
     plan = TransferPlan((f"{source}/",), TARGET, options=TransferOptions(delete=True))
     outcomes = await broadcast(plan, nodes, pool, SshSettings())

@@ -16,6 +16,7 @@ from ..e2e.program import Program
 from ..e2e.terminal import Terminal
 from ..thresholds import disable_rules
 
+LOGIN = "root"  # an administrator edits and publishes system files
 pytestmark = pytest.mark.timeout(180)
 
 INSTALL_SHOP = """

@@ -19,6 +19,7 @@ from .image import INSTALL
 from .lab import Lab
 from .test_posture import TABLE
 
+LOGIN = "root"  # only it gets the sandbox `systemd`
 DEBIAN = (12, 13)
 
 NETAVARK = """

@@ -24,6 +24,7 @@ from tests.waiting import async_until, until
 
 from . import image
 
+LOGIN = "root"  # drains need the pool's administrator
 DEBIAN = (13,)
 # The largest dependencies are preinstalled.
 DEPENDENCIES = ("libdate-manip-perl", "libpython3.13", "libscitokens0t64", "python3-cryptography", "python3-requests")

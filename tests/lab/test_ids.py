@@ -72,7 +72,7 @@ def node(lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node1]:
 def check(lab: Lab, tmp_path: Path) -> Iterator[Callable[[], dict[str, Any]]]:
     """`gridtui check --json` of node1 as the plain user: its state, reasons and metrics."""
     inventory = tmp_path / "grid.yaml"
-    inventory.write_text(lab.inventory.read_text().replace("ansible_user: root", "ansible_user: grid"))
+    inventory.write_text(lab.inventory_as("grid"))
     with Program(tmp_path) as program:
         program.settings(disable_rules())
 

@@ -17,10 +17,10 @@ from gridtui.ssh import Pool
 
 from .lab import Lab
 
-GREETS = "sed -i '1i echo Welcome' /root/.bashrc"
+GREETS = "sed -i '1i echo Welcome' /home/lab/.bashrc"
 TCSH = """export DEBIAN_FRONTEND=noninteractive
 install() { apt-get -q -y --no-install-recommends install tcsh; }
-{ install || { apt-get -q update && install; }; } && chsh -s /bin/tcsh root && echo 'echo Hello' >/root/.tcshrc"""
+{ install || { apt-get -q update && install; }; } && chsh -s /bin/tcsh lab && echo 'echo Hello' >/home/lab/.tcshrc"""
 ONE_SESSION = "echo 'MaxSessions 1' >/etc/ssh/sshd_config.d/one.conf && systemctl reload ssh"
 
 
@@ -55,7 +55,7 @@ async def test_a_login_shell_may_greet_or_be_tcsh(lab: Lab, fleet: Fleet, tmp_pa
     data.write_bytes(bytes(range(256)) * (1 << 13))
     settings = fleet.settings.ssh
     async with Pool(settings) as pool:
-        outcomes = await broadcast(TransferPlan((str(data),), "/srv/"), list(fleet.nodes.values()), pool, settings)
+        outcomes = await broadcast(TransferPlan((str(data),), "/home/lab/"), list(fleet.nodes.values()), pool, settings)
     assert [(outcome.via, outcome.error) for outcome in outcomes] == [("peers", "")] * 3
     assert any(outcome.feeder for outcome in outcomes)
 

@@ -90,7 +90,7 @@ class Grid:
 
 def spool(lab: Lab, fleet: Fleet, node: str) -> list[str]:
     """List the attempts on a node."""
-    found = lab.run(node, ["ls", "/root/.local/state/gridtui/jobs/spool"], check=False).stdout
+    found = lab.run(node, ["ls", "/home/lab/.local/state/gridtui/jobs/spool"], check=False).stdout
     return [name for name in found.split() if name.startswith(fleet.jobs.queue_id)]
 
 
@@ -139,8 +139,7 @@ async def test_from_submission_to_fetched_outputs(lab: Lab, inventory: list[Path
         shown = fleet.jobs.show(job.id)
         text = b"".join([piece async for piece in fleet.jobs.logs(job.id)]).decode()
         assert text == (f"{job.node}\n" if job.id.number == number else "why\n")
-        assert shown.attempts[0].level is not None
-        assert shown.attempts[0].level >= SandboxLevel.BWRAP, "the strongest that a node offers"
+        assert shown.attempts[0].level is SandboxLevel.PLAIN, "the node has no bubblewrap"
     [attempt] = fleet.jobs.show(JobId(failing)).attempts
     assert (attempt.node, attempt.exit) == ("node2", 7)
     assert (Path(attempt.fetched) / "half").read_text() == "half\n", "of failures, too"

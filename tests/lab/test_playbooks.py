@@ -59,7 +59,7 @@ GUARDED = """\
       ansible.builtin.command: systemctl --no-block stop ssh.socket ssh.service
       when: inventory_hostname in locked | default([])
 """
-LEFT = "find /tmp /root/.ansible/tmp /home/grid/.ansible/tmp -maxdepth 1 -name 'ansible*' 2>/dev/null; pgrep -af 'sleep 987|ansible' | grep -v pgrep"
+LEFT = "find /tmp /root/.ansible/tmp /home/lab/.ansible/tmp /home/grid/.ansible/tmp -maxdepth 1 -name 'ansible*' 2>/dev/null; pgrep -af 'sleep 987|ansible' | grep -v pgrep"
 
 
 @pytest.fixture
@@ -132,7 +132,7 @@ def test_a_node_dies_in_the_middle(lab: Lab, program: Program, tmp_path: Path) -
 
 def test_passwords(lab: Lab, program: Program, tmp_path: Path) -> None:
     """The correct password works and is not stored; a wrong one is tried on one node only."""
-    inventory = program.inventory(lab.inventory.read_text().replace("ansible_user: root", "ansible_user: grid"))
+    inventory = program.inventory(lab.inventory_as("grid"))
     play = write(tmp_path, CHANGE)
     script = "echo grid:sesame-817 | chpasswd && echo 'grid ALL=(ALL) ALL' >/etc/sudoers.d/asks && chmod 440 /etc/sudoers.d/asks"
     for node in lab.nodes:

@@ -12,6 +12,7 @@ from ..e2e.program import Done, Program
 from ..thresholds import disable_rules
 from .lab import Lab
 
+LOGIN = "root"  # a complete scan needs it
 pytestmark = pytest.mark.timeout(300)
 
 DROPIN = "/etc/ssh/sshd_config.d/10-posture.conf"
@@ -128,7 +129,7 @@ def test_findings_and_drift_match_the_node(lab: Lab, scanner: Scanner) -> None:
 
 def test_without_root_and_with_sudo(lab: Lab, scanner: Scanner, tmp_path: Path) -> None:
     inventory = tmp_path / "grid.yaml"
-    inventory.write_text(lab.inventory.read_text().replace("ansible_user: root", "ansible_user: grid"))
+    inventory.write_text(lab.inventory_as("grid"))
     plain = scanner.at("node2", inventory=inventory)
     assert not plain["root"]
     unknown = {one["id"] for one in plain["unknown"] if one["needs_root"]}
@@ -147,7 +148,7 @@ def test_without_root_and_with_sudo(lab: Lab, scanner: Scanner, tmp_path: Path) 
     scanner.sh("node2", "echo 'grid ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/posture; chmod 440 /etc/sudoers.d/posture")
     assert not scanner.at("node2", "--no-sudo", inventory=inventory)["root"]
     root = scanner.at("node2", inventory=inventory)
-    assert root["root"] and seen(root, "sudo-everything") == "grid ALL=(ALL) NOPASSWD: ALL"
+    assert root["root"] and "grid ALL=(ALL) NOPASSWD: ALL" in seen(root, "sudo-everything")
     assert "firewall-missing" in ids(root) and root["confidence"] > plain["confidence"]
     assert root["drift"]["worse"] == [], "what root sees now was unknown before: no drift"
 

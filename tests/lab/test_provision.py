@@ -283,13 +283,13 @@ def test_everything_is_checked_before_the_first_change(bare, program):
     owner = """
         useradd -m ann; mkdir ~ann/.ssh; cp /etc/ssh/ssh_host_ed25519_key.pub ~ann/.ssh/authorized_keys
         systemd-run -q systemd-socket-activate -l 445 true
-        printf '#!/bin/sh\\necho Status: active\\n' >/usr/local/sbin/ufw; chmod +x /usr/local/sbin/ufw; touch /run/before
+        printf '#!/bin/sh\\necho nftables v0.8.2\\n' >/usr/local/sbin/nft; chmod +x /usr/local/sbin/nft; touch /run/before
     """
     bare.run("bare3", ["sh", "-c", owner])
     refused = start(program, *words, password=ROOT_PASSWORD).wait(60)
-    assert refused.status == 1 and "ufw is active here" in results(refused)["bare3"]["error"], refused
+    assert refused.status == 1 and "nft 0.8.2 is too old" in results(refused)["bare3"]["error"], refused
     assert bare.run("bare3", ["find", "/etc", "/root", "/home", "/usr", "-newer", "/run/before"]).stdout == ""
-    bare.run("bare3", ["rm", "/usr/local/sbin/ufw"])
+    bare.run("bare3", ["rm", "/usr/local/sbin/nft"])
     planned = start(program, *words, "--dry-run", password=ROOT_PASSWORD).wait(60)
     for loss in ("locks out ann (not in", "locks out admin (a password", "closes 445/tcp of systemd-socket"):
         assert any(loss in one["what"] for one in planned.json["losses"]) and loss in planned.stderr, planned

@@ -29,7 +29,7 @@ def program(lab: Lab, tmp_path: Path) -> Iterator[Program]:
         yield program
     for node in lab.nodes:
         if lab.states().get(node.name) == "running":
-            lab.run(node.name, ["sh", "-c", "rm -rf /srv/push /home/grid/push"], check=False)
+            lab.run(node.name, ["sh", "-c", "rm -rf /srv/push /home/lab/push /home/grid/push"], check=False)
 
 
 @pytest.fixture
@@ -40,13 +40,18 @@ def big(tmp_path: Path) -> Path:
 def received(lab: Lab, name: str) -> int:
     """Bytes of `big` that are on the node, finished or not."""
     found = lab.run(
-        name, ["sh", "-c", "cat /srv/push/big /srv/push/.big* /srv/push/.gridtui-partial/big 2>/dev/null | wc -c"]
+        name,
+        [
+            "sh",
+            "-c",
+            "cat /home/lab/push/big /home/lab/push/.big* /home/lab/push/.gridtui-partial/big 2>/dev/null | wc -c",
+        ],
     )
     return int(found.stdout)
 
 
 def digest(lab: Lab, name: str) -> str:
-    return lab.run(name, ["sha256sum", "/srv/push/big"]).stdout.split()[0]
+    return lab.run(name, ["sha256sum", "/home/lab/push/big"]).stdout.split()[0]
 
 
 def half_way(lab: Lab, running: Running, name: str) -> None:
@@ -56,10 +61,10 @@ def half_way(lab: Lab, running: Running, name: str) -> None:
 def test_push_and_pull(lab: Lab, program: Program, tmp_path: Path) -> None:
     for part in ("with blank", "new\nline", "'\"", "-n", os.fsdecode(b"\xff")):
         fill(tmp_path / "site" / part, 1000)
-    pushed = program.run("-i", lab.inventory, "push", "--json", f"{tmp_path}/site/", "/srv/push")
+    pushed = program.run("-i", lab.inventory, "push", "--json", f"{tmp_path}/site/", "/home/lab/push")
     assert pushed.status == 0, pushed
     assert [result["files"] for result in pushed.json["results"]] == [5, 5, 5]
-    pulled = program.run("-i", lab.inventory, "pull", "/srv/push/", "back")
+    pulled = program.run("-i", lab.inventory, "pull", "/home/lab/push/", "back")
     assert pulled.status == 0, pulled
     for name in NAMES:
         assert sorted(os.listdir(tmp_path / "back" / name)) == sorted(os.listdir(tmp_path / "site"))
@@ -67,7 +72,7 @@ def test_push_and_pull(lab: Lab, program: Program, tmp_path: Path) -> None:
 
 
 def test_one_dies_in_the_middle(lab: Lab, program: Program, big: Path) -> None:
-    running = program.start("-i", lab.inventory, "push", "--json", "--bwlimit", "3m", big, "/srv/push/")
+    running = program.start("-i", lab.inventory, "push", "--json", "--bwlimit", "3m", big, "/home/lab/push/")
     half_way(lab, running, "node2")
     lab.stop("node2")
     done = running.wait(90)
@@ -78,14 +83,14 @@ def test_one_dies_in_the_middle(lab: Lab, program: Program, big: Path) -> None:
     expected = hashlib.sha256(big.read_bytes()).hexdigest()
     assert {digest(lab, name) for name in ("node1", "node3")} == {expected}
     lab.start("node2")
-    again = program.run("-i", lab.inventory, "push", big, "/srv/push/")
+    again = program.run("-i", lab.inventory, "push", big, "/home/lab/push/")
     assert again.status == 0, again
     assert digest(lab, "node2") == expected
 
 
 def test_a_link_is_cut_and_back(lab: Lab, program: Program, big: Path) -> None:
     running = program.start(
-        "-i", lab.inventory, "push", "-w", "node1", "-t", "5", "--json", "--bwlimit", "4m", big, "/srv/push/"
+        "-i", lab.inventory, "push", "-w", "node1", "-t", "5", "--json", "--bwlimit", "4m", big, "/home/lab/push/"
     )
     half_way(lab, running, "node1")
     lab.run("node1", ["ip", "link", "set", "eth0", "down"])
@@ -97,18 +102,18 @@ def test_a_link_is_cut_and_back(lab: Lab, program: Program, big: Path) -> None:
     finally:
         lab.run("node1", ["sh", "-c", f"ip link set eth0 up; ip route replace default via {SUBNET[1]}"])
     again = program.run(
-        "-i", lab.inventory, "push", "-w", "node1", "-t", "5", "--wait", "90", "--json", big, "/srv/push/"
+        "-i", lab.inventory, "push", "-w", "node1", "-t", "5", "--wait", "90", "--json", big, "/home/lab/push/"
     )
     assert again.status == 0, again
     (result,) = again.json["results"]
     assert result["literal"] <= SIZE - arrived + BLOCK, (result, arrived)
     assert digest(lab, "node1") == hashlib.sha256(big.read_bytes()).hexdigest()
-    assert lab.run("node1", ["ls", "-A", "/srv/push"]).stdout.split() == ["big"]
+    assert lab.run("node1", ["ls", "-A", "/home/lab/push"]).stdout.split() == ["big"]
 
 
 def as_grid(lab: Lab, program: Program) -> Path:
     """The inventory of a plain user."""
-    return program.inventory(lab.inventory.read_text().replace("ansible_user: root", "ansible_user: grid"))
+    return program.inventory(lab.inventory_as("grid"))
 
 
 def test_a_plain_user(lab: Lab, program: Program, tmp_path: Path) -> None:
@@ -146,15 +151,15 @@ def test_without_rsync(lab: Lab, program: Program, tmp_path: Path) -> None:
     source = fill(tmp_path / "file", 100_000)
     lab.run("node3", ["mv", "/usr/bin/rsync", "/usr/bin/rsync.away"])
     try:
-        refused = program.run("-i", lab.inventory, "push", "--sftp", "never", source, "/srv/push/")
-        done = program.run("-i", lab.inventory, "push", source, "/srv/push/")
+        refused = program.run("-i", lab.inventory, "push", "--sftp", "never", source, "/home/lab/push/")
+        done = program.run("-i", lab.inventory, "push", source, "/home/lab/push/")
     finally:
         lab.run("node3", ["mv", "/usr/bin/rsync.away", "/usr/bin/rsync"])
     assert refused.status == 1, refused
     assert "failed: node3: rsync is not installed: run `apt-get install rsync`" in refused.stderr
     assert done.status == 0, done
     assert "over SFTP, without rsync: node3" in done.stderr
-    assert lab.run("node3", ["stat", "-c", "%s", "/srv/push/file"]).stdout == "100000\n"
+    assert lab.run("node3", ["stat", "-c", "%s", "/home/lab/push/file"]).stdout == "100000\n"
 
 
 @pytest.mark.invariant
@@ -172,7 +177,7 @@ def test_root_keeps_its_home_and_the_system(lab, program, tmp_path, transport):
     before = lab.ssh("node1", describe)
 
     def push(*words):
-        return program.run("-i", lab.inventory, "push", "--json", *transport, *words)
+        return program.run("-i", program.inventory(lab.inventory_as("root")), "push", "--json", *transport, *words)
 
     done = push("plain/", "~")
     via = transport[-1].replace("only", "sftp") if transport else "rsync"
@@ -190,7 +195,7 @@ def test_root_keeps_its_home_and_the_system(lab, program, tmp_path, transport):
 def test_the_system_is_not_deleted_through_a_link(lab, program, tmp_path):
     fill(tmp_path / "site/index", 10)
     lab.ssh("node1", "ln -s /var/lib/dpkg push", user="grid")
-    words = ["-i", lab.inventory, "push", "-w", "node1", "--delete", "site/"]
+    words = ["-i", program.inventory(lab.inventory_as("root")), "push", "-w", "node1", "--delete", "site/"]
     assert program.run(*words, "/var/lib/dpkg").status == 2
     assert "the system depends on /var/lib/dpkg" in program.run(*words, "/home/grid/push").stderr
     lab.ssh("node1", "test -s /var/lib/dpkg/status")

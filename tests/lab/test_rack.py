@@ -27,7 +27,7 @@ sed -i /^AcceptEnv/d /etc/ssh/sshd_config && systemctl restart ssh
 def rack(lab):
     for name in ("node1", "node2"):
         lab.run(name, ["sh", "-ec", ADMIN])
-    return lab.inventory.read_text().replace("ansible_user: root", "ansible_user: admin")
+    return lab.inventory_as("admin")
 
 
 @pytest.fixture

@@ -180,5 +180,6 @@ def test_all_of_them_together_twice(lab: Lab, tmp_path: Path) -> None:
         "/etc/ssh/sshd_config.d:",
         "/etc/sudoers.d:",
         "README",
+        "lab",
     ]
     assert sh(lab, "node2", "systemctl --failed --no-legend; pgrep -a 'catatonit|podman'; find /home -nouser") == ""

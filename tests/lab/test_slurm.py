@@ -36,6 +36,7 @@ from .lab import Lab
 from .slurm import IMAGES as IMAGES
 
 pytestmark = pytest.mark.timeout(120)
+LOGIN = "root"  # drains need Slurm's administrator
 DEBIAN = (int(os.environ.get("GRIDTUI_LAB_DEBIAN", "12")),)
 NAMES = ("node1", "node2", "node3")
 ROOT = f"/home/grid/.local/state/gridtui/slurm/gridtui-{QUEUE}"

@@ -30,7 +30,7 @@ def test_exec(run):
 
 
 def test_push(run, tmp_path):
-    smoke.push(run, NAMES, tmp_path, "/srv/arrived.txt")
+    smoke.push(run, NAMES, tmp_path, "/home/lab/arrived.txt")
 
 
 def test_a_job(run):

@@ -15,6 +15,7 @@ import pytest
 from .lab import Lab
 from .plays import ROOT, play
 
+LOGIN = "root"  # its login is the one that must survive
 pytestmark = pytest.mark.timeout(180)
 
 PLAN = "".join((ROOT / "playbooks/roles/ssh/files" / name).read_text() for name in ("daemon.sh", "plan.sh"))

@@ -109,11 +109,11 @@ async def test_a_damaged_cache_and_a_deleted_input(lab: Lab, tmp_path: Path) -> 
     )
 
     def objects(text: str) -> str:
-        folder = "/root/.local/state/gridtui/jobs/cache/objects"
+        folder = "/home/lab/.local/state/gridtui/jobs/cache/objects"
         return lab.run("node1", ["sh", "-c", f"cd {folder} && {text}"]).stdout
 
     def clear() -> None:
-        lab.run("node1", ["rm", "-rf", "/root/.local/state/gridtui/jobs/cache"])
+        lab.run("node1", ["rm", "-rf", "/home/lab/.local/state/gridtui/jobs/cache"])
 
     clear()  # objects from other tests would be damaged too
     slots = tmp_path / "slots.yaml"

@@ -9,6 +9,7 @@ from tests.waiting import until
 from ..e2e.program import Program
 from .test_dashboard import NAMES, opened
 
+LOGIN = "root"  # only its jobs start units
 pytestmark = [pytest.mark.invariant, pytest.mark.needs("tmux"), pytest.mark.timeout(180)]
 
 # Logins write logs, and systemd keeps notes on its units.
@@ -32,6 +33,7 @@ def describe(lab, name):
         (kind, line)
         for kind, words in _PROBES.items()
         for line in lab.run(name, words, check=False).stdout.splitlines()
+        if "session-" not in line
     }
 
 
@@ -50,6 +52,8 @@ def wait_until_as_before(lab, before, ignore=lambda name, kind: False):
 @pytest.fixture
 def before(lab):
     for name in NAMES:
+        stay = "echo UserStopDelaySec=infinity >>/etc/systemd/logind.conf; systemctl restart systemd-logind"
+        lab.run(name, ["sh", "-c", stay])  # logind's own units are the same before and after
         lab.ssh(name, "true")
         lab.run(name, ["sh", "-c", "systemctl stop '*.timer'"])
     return {name: describe(lab, name) for name in NAMES}

@@ -1,0 +1,2 @@
+#!/bin/sh
+echo "script got $1 in $LANG"

@@ -1,0 +1,2 @@
+- name: Show an included variable
+  debug: {var: from_file}
