@@ -144,10 +144,13 @@ def own(options: argparse.Namespace) -> bool:
             costs: dict[str, list[measure.Cost]] = {}
             for _ in range(options.runs):  # interleaved, so that background load affects all equally
                 for method, run in methods(work, folder, target, options.peers).items():
+                    own_files = Path(name) / method  # each tool writes slightly different ones
                     if state == "first":
-                        shutil.rmtree(target, ignore_errors=True)
-                    target.mkdir(exist_ok=True)
+                        shutil.rmtree(own_files, ignore_errors=True)
+                        own_files.mkdir()
+                    own_files.rename(target)
                     costs.setdefault(method, []).append(checked(run(), state))
+                    target.rename(own_files)
             middle = {method: measure.median_of(seen) for method, seen in costs.items()}
             measure.table(f"{state}, {options.nodes} nodes", middle, against="ansible-playbook")
             met &= measure.check_target(

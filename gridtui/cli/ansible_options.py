@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from contextlib import ExitStack
 from typing import Any
 
 import click
@@ -58,7 +57,7 @@ def build_plan_fields(values: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def apply_vault_options(values: Mapping[str, Any], stack: ExitStack) -> None:
+def apply_vault_options(values: Mapping[str, Any]) -> None:
     """Put the passwords' places into the environment, where both the inventory's loader and Ansible find them. Raises UsageError."""
     from ..inventory import ansible_cfg
     from ..ssh_config.query import open_unnamed_file
@@ -70,7 +69,7 @@ def apply_vault_options(values: Mapping[str, Any], stack: ExitStack) -> None:
     for label, path in given:
         if path == "prompt":
             name = f"vault password{f' ({label})' * (label != 'default')}"
-            file = stack.enter_context(open_unnamed_file())
+            file = click.get_current_context().with_resource(open_unnamed_file())
             os.fchmod(file.fileno(), 0o600)  # Ansible would run an executable file
             os.write(file.fileno(), passwords.ask_password(name, name, "use --vault-password-file FILE").encode())
             place = f"/proc/{os.getpid()}/fd/{file.fileno()}"

@@ -470,7 +470,7 @@ class PlaybookRun:
     def _success_outcome(self, name: str) -> PlaybookOutcome:
         count = self._reader.counts[name]
         if not count.touched:
-            return PlaybookOutcome(name, PlaybookStatus.SKIPPED, error=NO_PLAY)
+            return PlaybookOutcome(name, PlaybookStatus.SKIPPED, error="nothing was run" if self._error else NO_PLAY)
         return summary.explain_outcome(
             self._nodes[name], count, PlaybookStatus.CHANGED if count.changed else PlaybookStatus.OK
         )

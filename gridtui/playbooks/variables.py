@@ -13,6 +13,7 @@ from pathlib import Path
 from ..errors import InventoryError, UsageError
 from ..inventory import documents
 from .catalogue import shipped
+from .invocation import has_vault_password
 
 _WORD = re.compile(r"""(?:"(?:\\.|[^"\\])*"|'[^']*'|\{\{.*?\}\}|\{%.*?%\}|\S)+""", re.S)
 _QUOTED = re.compile(r""""(?:\\.|[^"\\])*"|'[^']*'""", re.S)
@@ -82,6 +83,8 @@ def _read_file(path: Path) -> dict[str, object]:
         found = None if text.startswith(documents.VAULT_HEADER) else documents.parse_yaml(text, path, lambda _: None)
     except InventoryError as error:
         raise UsageError(str(error)) from None
+    if text.startswith(documents.VAULT_HEADER) and not has_vault_password():
+        raise UsageError(f"cannot decrypt {path}: no vault password", hint="add -J, or --vault-password-file FILE")
     return {} if found is None else _require_mapping(found, str(path))
 
 

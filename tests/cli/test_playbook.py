@@ -139,6 +139,40 @@ def test_a_message_is_shown_whole_and_an_error_by_its_first_line(capsys):
     assert lines == ["1 Show: changed: n1:", "SSH before: a", "SSH after: b", "2 Fail: failed: n1: cause"]
 
 
+def test_a_brief_board_shows_only_changes_and_messages(capsys):
+    board = PlaybookBoard(["n1"], ",".join, is_brief=True)
+    for number, (state, text) in enumerate([("ok", ""), ("skipped", ""), ("ok", "note"), ("changed", "")]):
+        board.on_progress(TaskResult("n1", number, "Task", TaskState(state), text=text))
+    board.flush()
+    assert [line.split()[0] for line in capsys.readouterr().err.splitlines()] == ["2", "3"]
+
+
+@pytest.mark.parametrize(
+    ("words", "ran"),
+    [
+        ("", "localhost n1 n2 n3"),
+        ("-w n1", "n1"),
+        ("--limit all:!n2", "n1 n3"),
+        ("-l n2,localhost -t none,mark", "localhost n2"),
+        ("-l n3,localhost --start-at-task nodes", "n3"),
+    ],
+)
+def test_plays_run_where_ansible_would_run_them(program, inventory, tmp_path, words, ran):
+    play = "- {hosts: NAME, gather_facts: false, tasks: [{name: TASK, tags: mark, command: 'touch {{ playbook_dir }}/ran-{{ inventory_hostname }}'}]}\n"
+    plays = (
+        play.replace("NAME", hosts).replace("TASK", task) for hosts, task in (("localhost", "here"), ("all", "nodes"))
+    )
+    (tmp_path / "play.yml").write_text("".join(plays))
+    done = program.run("-i", inventory, "playbook", "run", "./play.yml", *words.split())
+    assert (done.status, sorted(path.name[4:] for path in tmp_path.glob("ran-*"))) == (0, ran.split()), done
+
+
+def test_a_failed_play_for_localhost_fails_the_run(program, inventory, tmp_path):
+    (tmp_path / "play.yml").write_text("- {hosts: localhost, gather_facts: false, tasks: [fail: {msg: no build}]}\n")
+    done = program.run("-i", inventory, "playbook", "run", "./play.yml", "--json")
+    assert (done.status, done.json["error"]) == (1, "localhost: fail: failed: no build")
+
+
 def write_play(tmp_path, *tasks, header=""):
     lines = "".join(f"    - {task}\n" for task in tasks)
     (tmp_path / "play.yml").write_text(f"- hosts: all\n  gather_facts: false\n{header}  tasks:\n{lines}")

@@ -24,22 +24,21 @@ VOLATILE = re.compile(
     r"|warnings"  # with pipelining, a module warns when it creates its temporary directory
 )
 NOISY = {"gather_facts": "ansible_facts", "apt": "std", "raw": "stderr", "script": "stderr", "pause": "stdout"}
-RANDOM = re.compile(r"[\w./]*/ansible-(module)?tmp-[^\"\\]*|/tmp/ansible\.\w+|node[12]")
+RANDOM = re.compile(r"\S*/ansible-(module)?tmp-\S*|/tmp/ansible\.\w+|node[12]")
 
 
 def normalise(value):
     if isinstance(value, dict):
         return {name: normalise(item) for name, item in value.items() if not VOLATILE.fullmatch(name)}
+    if isinstance(value, str):
+        return RANDOM.sub("*", value)
     return list(map(normalise, value)) if isinstance(value, list) else value
 
 
 def read_results(path):
-    lines = map(json.loads, RANDOM.sub("*", path.read_text()).splitlines())
+    lines = normalise([json.loads(line) for line in path.read_text().splitlines()])
     return [
-        [
-            *head,
-            {name: value for name, value in normalise(result).items() if not name.startswith(NOISY.get(head[1], "?"))},
-        ]
+        [*head, {name: value for name, value in result.items() if not name.startswith(NOISY.get(head[1], "?"))}]
         for *head, result in lines
     ]
 

@@ -13,14 +13,13 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ...errors import GridtuiError
+from ...errors import GridtuiError, SshError
 from ...model import clean
 from .. import exits, output
 from ..base import CliContext, as_json, run, verb
 
 if TYPE_CHECKING:
     from ...fleet import Fleet
-    from ...jobs.model import JobLimits
     from ...model import Node
     from ...monitor.prometheus.reader import PrometheusReader
     from ...settings import Settings
@@ -125,26 +124,28 @@ async def _check_job_limits(fleet: Fleet) -> list[SetupFinding]:
     """Ask each node which limits its job login can get. Nothing is installed."""
     import asyncio
 
+    from ...jobs.model import LIMITS, JobLimits
     from ...jobs.routing import accepts_engine
     from ...jobs.sandbox import launcher, parse_capabilities
     from ...ssh import portable
 
-    async def ask(node: Node) -> JobLimits | None:
-        with contextlib.suppress(GridtuiError):
+    async def ask(node: Node) -> str:
+        try:
             connection = await pool.connect(node.for_jobs())
             done = await connection.run(portable(launcher.FIND_LIMITS), timeout=NODE_TIMEOUT)
-            return parse_capabilities(done.stdout.decode(errors="replace")).job_limits
-        return None
+        except SshError as error:
+            return f"not checked, because the node fails at the layer {error.layer}; fix: gridtui check"
+        return str(parse_capabilities(done.stdout.decode(errors="replace")).job_limits or "unexpected reply")
 
     nodes = [node for node in fleet.nodes.values() if accepts_engine(node, "ssh") and not fleet.prometheus]
-    groups: dict[JobLimits | None, list[str]] = {}
+    groups: dict[str, list[str]] = {}
     async with fleet.hold_connections() as pool:
-        for node, limits in zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True):
-            groups.setdefault(limits, []).append(node.name)
+        for node, answer in zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True):
+            groups.setdefault(answer, []).append(node.name)
     findings = []
-    for limits, names in groups.items():
-        text, *fix = re.split("; fix[:,] ", str(limits or "no answer; fix: gridtui check"), maxsplit=1)
-        is_ok = bool(limits and limits.is_complete)
+    for answer, names in groups.items():
+        text, *fix = re.split("; fix[:,] ", answer, maxsplit=1)
+        is_ok = answer == str(JobLimits(LIMITS))
         findings.append(SetupFinding("job limits", is_ok, f"{fleet.fold(names)}: {text}", "".join(fix), needed=False))
     return findings
 

@@ -7,7 +7,6 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import compress
@@ -168,6 +167,7 @@ def run_playbooks(
     from ...playbooks import variables
 
     settings = context.settings()
+    ansible_options.apply_vault_options(values)
     extra, extra_sources = variables.parse_extra(values["extra"])
     catalogue = playbooks.read(settings.playbooks.paths)
     plan = playbooks.PlaybookPlan(
@@ -191,15 +191,13 @@ def run_playbooks(
             f"cannot undo {', '.join(unsupported)}: not marked as undoable",
             hint="handle `gridtui_undo` in the playbook and add `# gridtui: can be undone`",
         )
-    with ExitStack() as stack:
-        ansible_options.apply_vault_options(values, stack)
-        fleet = context.fleet(ask=passphrases())
-        if not plan.check:
-            fleet.require_writable()
-        limit = set(ansible_cli.list_hosts(fleet.inventory.sources, values["limit"])) if values["limit"] else None
-        plan = replace(plan, with_localhost=bool(limit and "localhost" in limit - fleet.nodes.keys()))
-        password = passwords.read_sudo_password(values["ask_become_pass"], values["become_password_fd"])
-        return run(_run(fleet, plan, _PlaybookDisplay(as_json, yes, context.verbosity), where, leave, limit, password))
+    fleet = context.fleet(ask=passphrases())
+    if not plan.check:
+        fleet.require_writable()
+    limit = set(ansible_cli.list_hosts(fleet.inventory.sources, values["limit"])) if values["limit"] else None
+    plan = replace(plan, with_localhost=bool(limit and "localhost" in limit - fleet.nodes.keys()))
+    password = passwords.read_sudo_password(values["ask_become_pass"], values["become_password_fd"])
+    return run(_run(fleet, plan, _PlaybookDisplay(as_json, yes, context.verbosity), where, leave, limit, password))
 
 
 async def _run(

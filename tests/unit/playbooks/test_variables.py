@@ -38,8 +38,11 @@ def test_invalid(text):
         parse_extra([text])
 
 
-def test_later_options_win_and_files_are_left_to_ansible(tmp_path):
+def test_later_options_win_and_files_are_left_to_ansible(tmp_path, monkeypatch):
     (plain := tmp_path / "plain.yml").write_text("a: 2\nb: 2\n")
     (encrypted := tmp_path / "vault.yml").write_text("$ANSIBLE_VAULT;1.1;AES256\n3030\n")
+    with pytest.raises(UsageError, match="no vault password"):
+        parse_extra([f"@{encrypted}"])
+    monkeypatch.setenv("ANSIBLE_VAULT_PASSWORD_FILE", "key")
     known, sources = parse_extra(["a=1", f"@{plain}", f"@{encrypted}", "b=3"])
     assert (known, sources) == ({"a": 2, "b": "3"}, ({"a": "1"}, plain, encrypted, {"b": "3"}))
