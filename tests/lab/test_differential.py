@@ -13,9 +13,9 @@ from ..e2e.program import Program
 DEBIAN = (13,)
 FOLDER = Path(__file__).with_name("differential")
 FILES = r"""
-find /srv /etc/ansible /etc/systemd/system/*web* /etc/systemd/system/*/web* /var/spool/cron /home/member /tmp/clone -name .git -prune -o -name .ansible -prune \
+find /srv /etc/ansible /etc/systemd/system/*web* /etc/systemd/system/*/web* /home/member /tmp/clone -name .git -prune -o -name .ansible -prune \
     -o -printf '%p %y %m %u %g %l\n' -type f -exec cksum {} \; | sort
-cksum /etc/passwd /etc/group; dpkg --get-selections
+cksum /etc/passwd /etc/group; dpkg --get-selections; crontab -l
 """
 # Times, process and inode numbers, and whole inventories of the machine.
 VOLATILE = re.compile(
