@@ -328,7 +328,7 @@ async def test_results_on_a_dead_node_are_lost(
         order = replace(bench.order("true"), allowed=("node3",))
         await watcher.engine.start([order])
         await watcher.until(order.key, Phase.ENDED)
-        site.run("systemctl kill ssh; systemctl stop ssh", "node3")
+        site.run("systemctl stop ssh; pkill sshd || :", "node3")
         monkeypatch.setattr(files, "CONNECT_TIMEOUT", 2)
         try:
             with pytest.raises(SshError):
