@@ -9,16 +9,17 @@ from __future__ import annotations
 import asyncio
 import glob
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
+from datetime import tzinfo
 
 from ..errors import ProbeError
 from ..exec.lines import LINE, LineSplitter
-from ..model import clean
+from ..model import clean, duration
 from .model import MAX_FILES, LogLine
 from .readers import ReaderContext, SourceReader, decode
 from .shell import LogAccessError, LogShell
-from .timestamps import parse_timestamp
+from .timestamps import infer_zone, parse_timestamp
 
 MAX_LAG = 16 << 20
 """Unread bytes of a file above which the reader skips to its end."""
@@ -26,6 +27,8 @@ _CHUNK = 1 << 17
 _OVERLAP = 256
 _ENTRY_TIME = 2.0
 """Seconds for which lines without a timestamp continue the previous line."""
+_DISORDER = 200
+"""Older lines in a row after which no line of the period is expected."""
 _LISTED = re.compile(r"(\d+:\d+) (\d{1,18}) -?(\d{1,11}) ([^\0]+)", re.ASCII)
 _PROBLEMS = {"missing": "no such file", "denied": "permission denied", "unsupported": "not a plain text file"}
 
@@ -50,6 +53,9 @@ class _FilePosition:
     stamp_until: float = 0.0
     """The time until which lines without a timestamp get `stamp`."""
     binary: bool = False
+    zone: tzinfo | None = None
+    """Of times that name none, once the file has shown it."""
+    has_stamps: bool = False
 
     @property
     def rotated(self) -> bool:
@@ -81,7 +87,7 @@ class FileReader(SourceReader):
             else:
                 for file in files.values():
                     if file.inode not in self._positions:
-                        await self._read_backlog(file, self.context.memory // len(files))
+                        await self._read_backlog(file, files.values())
                 self.has_backlog = True
             problems |= {one.name: "unsupported" for one in self._positions.values() if one.binary}
             problem = "; ".join(f"{_PROBLEMS[kind]}: {_label(path)}" for path, kind in problems.items())
@@ -102,8 +108,8 @@ class FileReader(SourceReader):
                 files[match[1]] = _ListedFile(match[1], int(match[2]), int(match[3]), match[4])
         return files, problems
 
-    async def _read_backlog(self, file: _ListedFile, memory: int) -> None:
-        wanted, since = self.context.lines, self.query.since or 0.0
+    async def _read_backlog(self, file: _ListedFile, files: Collection[_ListedFile]) -> None:
+        wanted, since, memory = self.context.lines, self.convert_since(self._shell), self.context.memory // len(files)
         size = min(file.size, memory // 2, (wanted + 1) * LINE)
         count = wanted + 1 if self.query.since is None else min(wanted + 1, 1000)
         while True:  # go back until the lines are older than `since`
@@ -116,14 +122,34 @@ class FileReader(SourceReader):
             rows = [] if position.binary else position.splitter.feed(data.partition(b"\n")[2] if full else data)
             rows += [] if self.query.follow else position.splitter.end()
             lines = await self._parse(position, rows, backlog=True)
-            recent = [line for line in lines if line.time >= since]
-            complete = bool(lines) and lines[0].time < since
-            if complete or count > wanted or len(data) == size:
+            # What follows a line of the period was written in it, whatever its own time says.
+            first = next((at for at, line in enumerate(lines) if since <= line.time), len(lines))
+            recent, complete = lines[first:], bool(first)
+            if (complete and first >= _DISORDER) or count > wanted or len(data) == size:
                 break
             count = min(wanted + 1, count * 10)
         self._positions[file.inode] = position
         extra = max(0, len(recent) - wanted)
         self.add_backlog(position.name, recent[extra:], more=bool(extra), full=full and not complete)
+        if position.zone not in (None, self._shell.zone) and lines:
+            self.inform(f"{position.name}: its times fit {position.zone}, not the node's zone, and are read so")
+        if not since or position.binary:
+            return
+        if recent and not position.has_stamps:
+            self.inform(f"{position.name}: no timestamps found; all lines are shown, with the time of its last change")
+        elif lines and not recent and file.modified > since + _ENTRY_TIME:
+            self.inform(
+                f"{position.name} changed {duration(self._shell.now() - file.modified)} ago, but its last timestamp is "
+                f"{duration(self._shell.now() - lines[-1].time)} old; lines may be missing; fix: read it with -n"
+            )
+        if not (complete or extra or full):
+            await self._report_rotations(file, since, {one.path for one in files})
+
+    async def _report_rotations(self, file: _ListedFile, since: float, listed: Collection[str]) -> None:
+        rows = re.findall(rb"^(\d{1,11}) (.+)$", await self._shell.call("rotations", file.path), re.M)
+        paths = [path.decode(errors="surrogateescape") for modified, path in rows if int(modified) >= since]
+        if names := [_label(path).rpartition("/")[2] for path in paths if path not in listed]:
+            self.inform(f"{_label(file.path)} was rotated in this period; not read: {', '.join(names)}")
 
     async def _read_changes(self, files: dict[str, _ListedFile]) -> None:
         rotated = [one.file.path for one in self._positions.values() if one.rotated]
@@ -193,9 +219,16 @@ class FileReader(SourceReader):
     async def _parse(self, position: _FilePosition, rows: list[bytes], backlog: bool = False) -> list[LogLine]:
         now, modified = self._shell.now(), position.file.modified
         lines: list[LogLine] = []
+        if position.zone is None and position.offset >= position.file.size:
+            position.zone = infer_zone([decode(row) for row in rows[-100:]], self._shell.zone, modified)
+        zone, previous = position.zone or self._shell.zone, position.stamp
         for start in range(0, len(rows), 200):
             texts = [decode(row) for row in rows[start : start + 200]]
-            stamps = [parse_timestamp(text, self._shell.zone, modified) for text in texts]
+            stamps = []
+            for text in texts:
+                stamps.append(parse_timestamp(text, zone, modified, previous))
+                previous = stamps[-1] or previous
+            position.has_stamps |= any(stamps)
             if now > position.stamp_until:
                 position.stamp = next(filter(None, stamps), modified) if backlog else min(now, modified + 1)
             for text, stamp in zip(texts, stamps, strict=True):

@@ -56,6 +56,11 @@ journal() {
     run journalctl -q -a --no-pager -o json "$fields" "$@"
 }
 
+# The time of the journal's oldest entry.
+journal_start() {
+    run journalctl -q --no-pager -o short-unix 2>/dev/null | sed 's/[^0-9].*//;q'
+}
+
 # find_container NAME: print its engine, whether it is running, and its start time.
 find_container() {
     problem="" code=1
@@ -106,6 +111,13 @@ list() {
     done
     shift "$patterns"
     [ $# = 0 ] || stat -L -c '%d:%i %s %Y %n' "$@" || [ $? = 1 ] # 1: a file has just been removed
+}
+
+# rotations PATH: `MTIME PATH` of the copies that logrotate and its like make.
+rotations() {
+    for file in "$1"[._-][0-9]* "$1".old "${1%.log}"[._-][0-9][0-9][0-9][0-9][-0-9][0-9]*.log* "${1%.log}".[0-9]*.log*; do
+        [ ! -s "$file" ] || stat -L -c '%Y %n' "$file"
+    done | sort -ru | sed 20q
 }
 
 # bytes PATH DEVICE:INODE OFFSET COUNT: nothing if the file was replaced since it was listed.

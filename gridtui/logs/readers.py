@@ -16,9 +16,9 @@ from typing import Any
 
 from ..errors import ProbeError
 from ..exec.lines import LineSplitter, sanitise_line
-from ..model import clean
+from ..model import clean, duration
 from .merge import LogMerger, measure
-from .model import MAX_TIME, LogLine, LogNotice, LogQuery, NoticeKind
+from .model import MAX_TIME, LogLine, LogNotice, LogQuery, NoticeKind, format_time
 from .shell import LogShell
 
 RETRY = 2.0
@@ -57,6 +57,7 @@ class SourceReader:
         self.state: LogNotice | None = None
         self.connected = False
         self.has_backlog = False
+        self._reported_skew = False
 
     async def read(self, shell: LogShell) -> None:
         """Read from the current position. Raises SshError or ProbeError."""
@@ -69,6 +70,14 @@ class SourceReader:
 
     def inform(self, text: str, dropped: int = 0) -> None:
         self.context.told(LogNotice(self.node, self.source, "info", clean(text, 500), dropped))
+
+    def convert_since(self, shell: LogShell) -> float:
+        """Return the start of the period by the node's clock; 0 without one."""
+        if self.query.since and shell.skew and not self._reported_skew:
+            self._reported_skew = True
+            error = f"{duration(abs(shell.skew))} {'ahead' if shell.skew > 0 else 'behind'}"
+            self.inform(f"the node's clock is {error}: the period was adjusted, but the lines have the node's times")
+        return max(0.0, self.query.since + shell.skew) if self.query.since else 0.0
 
     def add_backlog(self, name: str, lines: Sequence[LogLine], *, more: bool, full: bool) -> None:
         """`more`: older lines match the query. `full`: they did not fit in memory."""
@@ -106,7 +115,7 @@ class JournalReader(SourceReader):
             await self._read_new(shell, [*call, "--follow"], follow=True)
 
     async def _read_backlog(self, shell: LogShell, call: list[str]) -> None:
-        since, wanted = int(self.query.since or 0), self.context.lines
+        since, wanted = int(self.convert_since(shell)), self.context.lines
         entries: list[list[LogLine]] = []
         splitter, newest, space, count = LineSplitter(_MAX_ENTRY), "", self.context.memory, 0
         # Without --reverse, --since and --lines together select the oldest lines.
@@ -118,6 +127,10 @@ class JournalReader(SourceReader):
         self._cursor, self._since, self.has_backlog = newest, max(since, shell.started), True
         backlog = [line for lines in reversed(entries) for line in lines]
         self.add_backlog(self.source, backlog, more=count > wanted, full=space < 0)
+        if since and count <= wanted:
+            start = (await shell.call("journal_start")).strip()
+            if start.isdigit() and since < int(start[:11]):
+                self.inform(f"the journal begins at {format_time(int(start[:11]))[:19]}; it has no earlier lines")
 
     async def _read_new(self, shell: LogShell, call: list[str], follow: bool) -> None:
         # Not --after-cursor: it skips an unread entry if the cursor's entry no longer exists.
@@ -175,7 +188,7 @@ class ContainerReader(SourceReader):
     def __init__(self, context: ReaderContext, node: str, name: str) -> None:
         super().__init__(context, node, f"container {name}")
         self.name = name
-        self._position = (self.query.since or 0.0, 0)
+        self._position = (0.0, 0)
         """The newest time, and the number of lines read with this time."""
 
     async def read(self, shell: LogShell) -> None:
@@ -184,6 +197,7 @@ class ContainerReader(SourceReader):
             reply = await shell.call("find_container", self.name)
             engine, running = "podman" if reply.startswith(b"podman") else "docker", b"true" in reply
             if not self.has_backlog:
+                self._position = self.convert_since(shell), 0
                 await self._read_lines(shell, engine, f"--tail={self.context.lines + 1}")
             self.set_state("ready", "" if running else f"{self.source} is not running")
             if not self.query.follow:

@@ -46,7 +46,8 @@ class LogShell:
         self.zone: tzinfo = UTC
         self.started = 0
         """The node's time when the shell started."""
-        self._skew = 0.0
+        self.skew = 0.0
+        """Seconds by which the node's clock is ahead."""
         self._channel: Channel | None = None
         self._unread = bytearray()
         self._changed = asyncio.Event()
@@ -64,11 +65,11 @@ class LogShell:
         self.started = int(match[2])
         self.zone = find_zone(match[4], match[3], self.started)
         skew = self.started - time.time()
-        self._skew = skew if abs(skew) > 5 else 0.0  # less may be rounding and latency
+        self.skew = skew if abs(skew) > 5 else 0.0  # less may be rounding and latency
 
     def now(self) -> float:
         """The time on the node."""
-        return time.time() + self._skew
+        return time.time() + self.skew
 
     def close(self) -> None:
         """Let the shell exit by itself first: closing a channel requests a signal, which sshd may log as an error."""

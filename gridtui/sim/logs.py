@@ -86,6 +86,8 @@ class SimLogShell:
     def _call(self, function: str, words: list[str], now: int) -> str:
         if function == "hello":
             return f"0 {now} +0000 \n"
+        if function == "journal_start":
+            return ""
         if function == "check_journal":
             return "".join(f"{word}\n" for word in words if not self._match([word]))
         if function == "find_container":

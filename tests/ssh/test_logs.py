@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -83,6 +84,45 @@ async def test_since_goes_back_as_far_as_the_memory_allows(
     log = await LogCollector().read(fleet, files=str(path), since=1_700_000_500)
     assert log.texts == texts[-len(log.texts) :]
     assert log.messages == [f"{path}: limit reached; older lines are not shown"]
+
+
+def stamp(minutes: int, hours: float = 0) -> str:
+    return time.strftime("%F %T", time.gmtime(time.time() - 60 * minutes + 3600 * hours))
+
+
+@pytest.mark.parametrize(
+    ("zone", "rows", "shown", "note"),
+    [
+        ("CET-1", [(50, 1), (1, 1)], 1, ""),
+        ("CET-1", [(50, 0), (1, 0)], 1, "fit UTC, not the node's zone"),
+        ("PST8", [(50, 0), (1, 0)], 1, "fit UTC, not the node's zone"),
+        ("UTC", [(50, 5.5), (1, 5.5)], 1, "fit UTC+05:30"),
+        ("UTC", [(50, -7), (1, -7)], 1, "fit UTC-07:00"),
+        ("UTC", [(50, 0), (9, 0), (8, -2), (0, 0)], 3, ""),
+        ("UTC", [(50, 0), "another format"], 0, "but its last timestamp is 50 min old"),
+        ("UTC", ["no", "times"], 2, "no timestamps found"),
+        ("UTC", [(1, 0)], 1, "not read: app.log.2.gz"),
+    ],
+)
+async def test_a_period_has_its_lines_or_a_note(fleet, path, monkeypatch, zone, rows, shown, note):
+    monkeypatch.setattr("gridtui.logs.shell.COMMAND", f"env TZ={zone} sh -s")
+    texts = [row if isinstance(row, str) else stamp(*row) for row in rows]
+    path.write_text("\n".join(texts) + "\n")
+    for name in ("app.log.2.gz", "app.log.3.gz") if "not read" in note else ():
+        append(path.with_name(name), "x")
+        os.utime(path.with_name(name), (0, 0) if "3" in name else None)
+    log = await LogCollector().read(fleet, files=str(path), since=time.time() - 1800)
+    assert log.texts == texts[len(texts) - shown :]
+    assert [note in message for message in log.messages] == [True] * bool(note), log.messages
+
+
+async def test_a_period_follows_a_wrong_clock(fleet, path, monkeypatch):
+    path.write_text(f"{stamp(50)}Z\n{stamp(1)}Z\n")
+    now = time.time() + 7200
+    monkeypatch.setattr("gridtui.logs.shell.time", type("Clock", (), {"time": lambda: now}))
+    log = await LogCollector().read(fleet, files=str(path), since=now - 1800)
+    assert len(log.texts) == 1
+    assert log.messages[0].startswith("the node's clock is 2 h behind")
 
 
 async def test_unreadable_files_are_named(fleet: Fleet, path: Path, tmp_path: Path) -> None:

@@ -39,6 +39,10 @@ NOON = datetime(2026, 1, 2, 12, tzinfo=UTC).timestamp()
         (f"type=LOGIN msg=audit({NOON:.0f}.500:7): x", 0.5),
         (f'{{"level":30,"time":{NOON:.0f}500}}', 0.5),
         (f'{{"msg":"{"x" * 200}","ts":"2026-01-02T12:00:00Z"}}', 0),
+        ("Fri Jan  2 07:00:00 EST 2026 x", 0),
+        ("2026-01-02 14:00:00 EET x", 0),
+        ("Jan 02, 2026 1:00:00 PM org.example.Main", 0),
+        ("2026-01-02 12:30:00 AM x", -12.5 * 3600),
         ("  at 2026-01-02 13:00:00", None),
         ("expires 2030-01-01 00:00:00", None),
         ("2026-13-45 99:00:00", None),
@@ -118,3 +122,9 @@ async def test_only_the_flooding_source_waits() -> None:
     assert not loud.done()
     merger.take(math.inf)
     await loud
+
+
+def test_the_hour_that_repeats_follows_the_previous_line():
+    oslo, change = find_zone("zoneinfo/Europe/Oslo", "+0100", NOON), 1761440400
+    assert parse_timestamp("2025-10-26 02:10:00", oslo, NOON, change - 3100) == change - 3000
+    assert parse_timestamp("2025-10-26 02:10:00", oslo, NOON, change - 5) == change + 600
