@@ -33,6 +33,7 @@ from .discovery import refresh_members
 from .errors import GridtuiError, SelectionError, ShellError, SshError, StateError, UsageError
 from .events import Event, MessageLogged
 from .inventory.sources import serf_seeds
+from .metrics import CHECK, FROM_COMMANDS
 from .model import (
     NOTHING,
     Mute,
@@ -44,6 +45,7 @@ from .model import (
     State,
     Status,
     Verdict,
+    clean,
     find_nodes,
     list_names,
 )
@@ -60,7 +62,7 @@ if TYPE_CHECKING:
     from .exec.signals import SignalResult
     from .files.access import NodeFiles
     from .forwards import Forwards
-    from .health import CheckReport, Range, ReasonDetail
+    from .health import CheckReport, Range, ReasonDetail, Rules
     from .inventory import Inventory
     from .inventory.selections import Selection
     from .jobs.functions import Environment, FunctionCalls, JobFuture
@@ -435,6 +437,9 @@ class Fleet:
         return chosen.resolve(self.inventory, self.status if self._monitor else self.build_status)
 
     def _validate_selection(self, chosen: Selection) -> None:
+        for name in (field.split(".")[1] for field in chosen.fields if field.startswith(f"{CHECK}.")):
+            if not any(check.name == name for node in self.nodes.values() for check in node.checks):
+                raise SelectionError(f"unknown check `{clean(name, 60)}`", hint="define it in gridtui_checks")
         if self.prometheus:
             from .monitor.prometheus import require_fields
 
@@ -622,7 +627,8 @@ class Fleet:
         seen: Callable[[Examination], None] | None = None,
     ) -> dict[str, Examination | None]:
         """Return each selected node's facts, or the layer that failed. Raises SelectionError."""
-        return await self.examine(where, leave, sample=False, facts=True, max_runtime=max_runtime, seen=seen)
+        exams = await self.examine(where, leave, sample=False, facts=True, max_runtime=max_runtime, seen=seen)
+        return {name: exam for name, exam in exams.items() if not self.nodes[name].ping_only}
 
     async def posture(
         self,
@@ -1151,8 +1157,18 @@ class Fleet:
 
     holding = hold_connections  # released name
 
-    async def choose(self, where: str = "", leave: str = "") -> list[str]:
-        """Return the selected names in inventory order, examining nodes first if the selection needs live values."""
+    async def choose(self, where: str = "", leave: str = "", *, ping_only: bool = False) -> list[str]:
+        """Return the selected names in inventory order, examining nodes first if the selection needs live values.
+
+        Without `ping_only`, such hosts are left out, and a selection of nothing else raises SelectionError.
+        """
+        names = await self._choose(where, leave)
+        logins = names if ping_only else [name for name in names if not self.nodes[name].ping_only]
+        if names and not logins:
+            raise SelectionError(f"cannot log in to {self.fold(names)}: gridtui_ping_only is set")
+        return logins
+
+    async def _choose(self, where: str, leave: str) -> list[str]:
         if self._monitor and (where.strip() or leave.strip()) and self._has_values(where.strip(), leave.strip()):
             left = set(self.select(leave)) if leave.strip() else set()
             found = self.select(where) if where.strip() else list(self.nodes)
@@ -1167,7 +1183,7 @@ class Fleet:
         for status in map(self.status, chosen.candidates(self.inventory) if chosen.needs else ()):
             has_sample = required.SAMPLE not in chosen.needs or (status.sample and "cpu" in status.sample.metrics)
             has_facts = required.FACTS not in chosen.needs or status.facts
-            if status.reach.pending or (status.reach.up and not (has_sample and has_facts)):
+            if status.reach.pending or (status.reach.up and not (status.node.ping_only or (has_sample and has_facts))):
                 return False
         return True
 
@@ -1229,12 +1245,15 @@ class Fleet:
         also: Mapping[str, ExtraQuery] = NOTHING,
         last: Container[str] = (),
         on_notice: Callable[[str, str], None] | None = None,
+        rules: Mapping[str, Rules] = NOTHING,
     ) -> dict[str, Examination | None]:
         """Examine the selected nodes concurrently. Nodes not reached within `max_runtime` map to None. Raises SelectionError.
 
         A selection by live values is resolved after examining all its candidates. `also` maps names to an extra query; nodes in `last` log
-        in after all others. `on_notice` gets the connection notices of this call in place of `note`.
+        in after all others. `on_notice` gets the connection notices of this call in place of `note`. Nodes with `rules` also run their custom
+        checks and slow queries.
         """
+        from .health import rules_by_node
         from .monitor.oneshot import examine_nodes
 
         chosen = inventories.combine_selections(*((where, leave) if names is None else ("", "")), self.inventory)
@@ -1243,6 +1262,8 @@ class Fleet:
             sample or inventories.RequiredData.SAMPLE in chosen.needs,
             facts or inventories.RequiredData.FACTS in chosen.needs,
         )
+        if not rules and any(name.startswith(FROM_COMMANDS) for name in chosen.fields):
+            rules = rules_by_node(nodes, self.settings)
         make_pool, timeout = (
             partial(self._make_pool, last=last, on_notice=on_notice),
             self.settings.intervals.ping_timeout,
@@ -1255,7 +1276,7 @@ class Fleet:
                     seen(found[node.name])
         else:
             results = await examine_nodes(
-                nodes, make_pool, sample, facts, counters or {}, also, timeout, max_runtime, seen
+                nodes, make_pool, sample, facts, counters or {}, also, timeout, max_runtime, seen, rules
             )
         if not chosen.needs:
             return results

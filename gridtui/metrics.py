@@ -5,7 +5,7 @@ A resource's bare name (`mem`) is its usage in percent, from 0 to 100. Other val
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Literal
@@ -63,6 +63,15 @@ _ALL = (
     Metric("users", "", "logged-in users"),
     Metric("users.idle", "s", "idle time of the least idle user"),
     Metric("units.failed", "", "failed systemd units"),
+    Metric("units.restarts", "", "most automatic restarts of a service that restarted within 5 minutes"),
+    Metric("fs.readonly", "", "1 when a file system has turned read-only"),
+    Metric("fs.errors", "", "most errors that an ext4 or btrfs file system has recorded"),
+    Metric("raid.state", "", "worst RAID or pool: 0 fine, 1 rebuilding, 2 degraded"),
+    Metric("smart.state", "", "worst disk: 0 fine, 1 worn or with bad sectors, 2 failing"),
+    Metric("mounts.state", "", "worst mount: 0 fine, 1 missing but marked nofail, 2 missing or hung"),
+    Metric("containers.failed", "", "1 when a container is unhealthy, restarting or crashed"),
+    Metric("oom.kills", "", "processes killed for memory within 10 minutes"),
+    Metric("power.undervoltage", "", "1 when a Raspberry Pi reports under-voltage"),
     Metric("reboot", "", "1 when a reboot is required"),
     Metric("ids.age", "s", "time since the node's intrusion detection last reported"),
     Metric("ids.bans", "", "addresses that are banned for failed logins"),
@@ -89,8 +98,32 @@ _ALL = (
     Metric("loss", "%", "recent packet loss"),
 )
 
-METRICS: Mapping[str, Metric] = MappingProxyType({metric.name: metric for metric in _ALL})
+CHECK = "check"
+"""The rule for custom checks. Their metrics are `check.NAME` (the exit status) and `check.NAME.LABEL` (performance data)."""
+
+
+class _MetricTable(Mapping[str, Metric]):
+    """Lists the built-in metrics, and also answers for those of custom checks."""
+
+    _built_in = MappingProxyType({metric.name: metric for metric in _ALL})
+
+    def __getitem__(self, name: str) -> Metric:
+        if str(name).startswith(f"{CHECK}."):
+            return Metric(name, "", name)
+        return self._built_in[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._built_in)
+
+    def __len__(self) -> int:
+        return len(self._built_in)
+
+
+METRICS: Mapping[str, Metric] = MappingProxyType(_MetricTable())
 """All metrics by name, in documentation order."""
+
+FROM_COMMANDS = ("smart.", "mounts.", "containers.", f"{CHECK}.")
+"""Prefixes of the metrics that need a command of their own, beside the sample."""
 
 MEASURED_BY_MONITOR: frozenset[str] = frozenset({"rtt", "rtt.min", "rtt.avg", "rtt.max", "jitter", "loss"})
 """Metrics that come from pings and need no login. All others come from probes."""

@@ -69,6 +69,19 @@ def worst(*states: State) -> State:
 
 
 @dataclass(frozen=True, slots=True)
+class CustomCheck:
+    """One entry of `gridtui_checks`: a command that follows the monitoring-plugins convention."""
+
+    name: str
+    command: str = field(repr=False)
+    """May contain secrets."""
+    interval: float | None = None
+    """Seconds. None: in every direct check, and once a minute in a monitor."""
+    timeout: float = 30.0
+    sudo: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class Node:
     """One machine of the inventory, with its effective variables."""
 
@@ -110,6 +123,10 @@ class Node:
     """Fields encrypted with ansible-vault. They are never printed, stored or put on a command line; see `public`."""
     job_user: str | None = None
     """`gridtui_job_user`: the login for jobs and live metrics; None: `user`."""
+    checks: tuple[CustomCheck, ...] = ()
+    """`gridtui_checks`."""
+    ping_only: bool = False
+    """`gridtui_ping_only`: a switch or printer, which is never logged in to."""
 
     @property
     def owner(self) -> str:
@@ -259,8 +276,17 @@ class Facts:
 
 
 @dataclass(frozen=True, slots=True)
+class Reading:
+    """One object's value for one rule. `Sample.parts["readings"]` maps each rule whose source answered to its readings by object."""
+
+    value: float
+    text: str = ""
+    """What is wrong, if the value violates the rule."""
+
+
+@dataclass(frozen=True, slots=True)
 class Reason:
-    """One violated rule."""
+    """One problem: a violated rule, and the object that violates it."""
 
     rule: str
     """The rule's name: `reach`, `disk`, `load`, ..."""
@@ -271,6 +297,23 @@ class Reason:
     value: float | None = None
     soft: bool = False
     """Not yet confirmed by enough samples: shown, but without effect on the state."""
+    object: str = ""
+    """The unit, mount point, disk, sensor, GPU, container or check; '' if the rule is about the whole node."""
+
+    @property
+    def key(self) -> str:
+        """The problem's name on its node, such as `mem` or `disk:/boot`."""
+        return join_key(self.rule, self.object)
+
+
+def join_key(rule: str, object: str) -> str:
+    return f"{rule}:{object}" if object else rule
+
+
+def split_key(key: str) -> tuple[str, str]:
+    """Return the rule and the object."""
+    rule, _, object = key.partition(":")
+    return rule, object
 
 
 class MuteKind(StrEnum):
@@ -296,7 +339,7 @@ class Mute:
     who: str = ""
     why: str = ""
     rules: tuple[tuple[str, State], ...] = ()
-    """For an acknowledgement: the covered rules and their states."""
+    """For an acknowledgement: the covered problems (`Reason.key`) and their states. A bare rule covers all its objects."""
     ended: float | None = None
     """For an acknowledgement: when all of `rules` were resolved."""
     place: str = ""
@@ -325,6 +368,13 @@ class Verdict:
     """The parent or controller whose failure makes this node unreachable. A blamed node raises no alert."""
     mute: Mute | None = None
     """The mute in effect. A maintenance mute also sets `maintenance`."""
+    acknowledged: frozenset[str] = frozenset()
+    """The keys of the acknowledged reasons, while other reasons keep the node's alert active."""
+
+    @property
+    def problem_since(self) -> float:
+        """When the worst confirmed reason began; without one, `since`."""
+        return next((reason.since for reason in self.reasons if not reason.soft), self.since)
 
     @property
     def known(self) -> bool:

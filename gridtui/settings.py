@@ -357,9 +357,11 @@ def load(path: Path | None = None, warning: WarningCallback = lambda text: None)
         raise SettingsError(f"cannot read {source}: {error.strerror}") from None
     settings: Settings = _build(Settings, _parse_toml(data, str(source)), str(source), "", warning)
     if settings.thresholds:
-        from .metrics import METRICS
+        from .metrics import CHECK, METRICS
 
-        _drop_unknown(settings.thresholds, {*METRICS, "reach", "flapping"}, f"{source}: thresholds.", "metric", warning)
+        known = {*METRICS, CHECK, "reach", "flapping"}
+        known |= {name for name in settings.thresholds if name in METRICS or name.partition(":")[0] in known}
+        _drop_unknown(settings.thresholds, known, f"{source}: thresholds.", "metric", warning)
     if settings.ssh.host_keys not in ("strict", "accept-new"):
         raise SettingsError(
             f"{source}: ssh.host_keys is {settings.ssh.host_keys!r}; it must be `strict` or `accept-new`"

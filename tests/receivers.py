@@ -29,6 +29,7 @@ class HttpReceiver:
                 self.end_headers()
 
             def do_GET(self):
+                receiver.login = self.headers["Authorization"]
                 receiver.pings.append(self.path)
                 self.send_response(200)
                 self.end_headers()

@@ -118,6 +118,7 @@ def encode_verdict(verdict: Verdict) -> dict[str, Any]:
         "reasons": [
             {
                 "rule": reason.rule,
+                "object": reason.object,
                 "state": reason.state.name,
                 "text": reason.text,
                 "since": reason.since,

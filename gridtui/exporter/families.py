@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from ..health import CheckReport, NodeReport
-from ..metrics import METRICS, Metric
+from ..metrics import CHECK, METRICS, Metric
 from ..model import MuteKind, State
 
 # Unit -> suffix and divisor. Dividing makes 91 % exactly 0.91.
@@ -112,6 +112,8 @@ def build_families(report: CheckReport, *, live: bool = False) -> Iterator[Metri
         if node.layer is not None:
             family.add(1, _build_labels(node=node.name, layer=node.layer.value))
     yield family
+    yield from _build_problems(report)
+    yield from _build_custom_checks(report)
     for metric in METRICS.values():
         _, divisor = _UNITS[metric.unit]
         family = MetricFamily(metric_name(metric), f"{metric.text[0].upper()}{metric.text[1:]}.")
@@ -119,3 +121,32 @@ def build_families(report: CheckReport, *, live: bool = False) -> Iterator[Metri
             if (number := node.metrics.get(metric.name)) is not None:
                 family.add(number / divisor, labels)
         yield family
+
+
+def _build_problems(report: CheckReport) -> tuple[MetricFamily, ...]:
+    state = MetricFamily("gridtui_problem_state", "State of a confirmed problem: 1 WARNING, 2 CRITICAL, 3 UNKNOWN.")
+    since = MetricFamily("gridtui_problem_since_seconds", "When the problem began, seconds since the epoch.")
+    alert = MetricFamily("gridtui_problem_alert", "Whether the problem is neither muted nor blamed on another node.")
+    for verdict in (node.verdict for node in report.nodes):
+        for reason in verdict.reasons:
+            if not reason.soft:
+                labels = _build_labels(node=verdict.node, rule=reason.rule, object=reason.object)
+                state.add(reason.state, labels)
+                since.add(reason.since, labels)
+                alert.add(verdict.alert and reason.key not in verdict.acknowledged, labels)
+    return state, since, alert
+
+
+def _build_custom_checks(report: CheckReport) -> tuple[MetricFamily, ...]:
+    state = MetricFamily(
+        "gridtui_custom_check_state", "Result of a custom check: 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN."
+    )
+    value = MetricFamily("gridtui_custom_check_value", "Performance data of a custom check.")
+    for node in report.nodes:
+        for name, number in node.metrics.items() if CHECK in node.metrics else ():
+            match name.split(".", 2):
+                case "check", check:
+                    state.add(number, _build_labels(node=node.name, check=check))
+                case "check", check, label:
+                    value.add(number, _build_labels(node=node.name, check=check, label=label))
+    return state, value

@@ -21,6 +21,11 @@ def is_down(verdict: Verdict) -> bool:
     return bool(verdict.reasons) and any(reason.rule == REACH and not reason.soft for reason in verdict.reasons)
 
 
+def is_unobserved(verdict: Verdict) -> bool:
+    """Whether the node delivers no samples, so that the absence of a problem means nothing."""
+    return not verdict.known or is_down(verdict) or any(reason.rule == PROBE for reason in verdict.reasons)
+
+
 def generalise_error(text: str, node: str) -> str:
     """Mask the name, addresses and fingerprints: often the only difference between the errors of many nodes."""
     return _NODE_SPECIFIC.sub("#", re.sub(rf"(?<!\w){re.escape(clean(node))}(?!\w)", "#", text) if node else text)

@@ -1,6 +1,6 @@
 """Turn observations into verdicts, with debouncing, hysteresis and flap detection.
 
-Each rule has a warning and a critical trigger. A trigger turns on after `raise_after` consecutive samples beyond its threshold, and off
+For each of its objects, a rule has a warning and a critical trigger. A trigger turns on after `raise_after` consecutive samples beyond its threshold, and off
 after `clear_after` consecutive samples that clear it by the margin. A node's state is that of its worst trigger. The first observation
 counts immediately.
 """
@@ -10,13 +10,15 @@ from __future__ import annotations
 import math
 from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import pairwise
 from types import MappingProxyType
 from typing import Any
 
-from ..metrics import MEASURED_BY_MONITOR
-from ..model import NOTHING, Layer, Reach, Reason, State, Verdict, clean, worst
-from .messages import describe_recovery, describe_violation, get_clock_error, name_affected
+from ..metrics import CHECK, MEASURED_BY_MONITOR
+from ..model import NOTHING, Layer, Reach, Reading, Reason, State, Verdict, clean, join_key, split_key, worst
+from .messages import NOT_MEASURED, describe_outage, describe_recovery, describe_violation, get_clock_error
+from .objects import is_fine_when_absent, read_objects
 from .rules import FLAPPING, PROBE, REACH, Range, Rule, Rules
 from .state import FLAP_WINDOW, INACTIVE, HealthState, RuleState, Trigger
 
@@ -58,6 +60,8 @@ _GAP_FACTOR = 5.0
 """A pause of this many usual intervals is a gap."""
 _SATURATED = 1000
 """A count that satisfies any rule."""
+_INTERMITTENT = ("loss", "rtt", "jitter", "users.idle", "posture.")
+"""Prefixes of the metrics that healthy nodes lack at times. Only their alerts end when they disappear."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,6 +136,7 @@ def _evaluate_fully(health: HealthState, observation: Observation, rules: Rules)
     elif reach.up and not down and metrics is not None:
         levels = _update_metrics(levels, observation, metrics, rules, now)
         silent = len(metrics) <= len(MEASURED_BY_MONITOR) and metrics.keys() <= MEASURED_BY_MONITOR
+        silent &= not rules.ping_only
         probe = _update_probe(probe, "reachable, but sends no samples" if silent else "", rules, now)
     # Flapping uses raw reachability. Debounced, a node that answers every second time would stay healthy.
     raw = (
@@ -145,9 +150,9 @@ def _evaluate_fully(health: HealthState, observation: Observation, rules: Rules)
     if probe is not INACTIVE and (not down or reach.pending):
         reasons += _probe_reasons(probe)
     if not down:
-        for name, level in levels.items():
-            if level is not INACTIVE and name in rules.metrics:
-                reasons += _metric_reasons(name, level)
+        for key, level in levels.items():
+            if level is not INACTIVE:
+                reasons += _metric_reasons(key, level)
     if flaps:
         started = next((reason.since for reason in before.reasons if reason.rule == FLAPPING), now)
         text = f"flapping: {_count_changes(history)} changes in {len(history)} observations"
@@ -176,7 +181,7 @@ def has_changed(before: Verdict | None, after: Verdict) -> bool:
 
 
 def _change_key(verdict: Verdict) -> tuple[object, ...]:
-    counted = frozenset((reason.rule, reason.state) for reason in verdict.reasons if not reason.soft)
+    counted = frozenset((reason.key, reason.state) for reason in verdict.reasons if not reason.soft)
     return (verdict.state, verdict.layer, counted, verdict.flapping, _is_muted(verdict), verdict.blamed)
 
 
@@ -197,9 +202,9 @@ def _reset_changed_rules(health: HealthState, rules: Rules) -> HealthState:
         return health
     limits = rules.limits
     levels = {
-        name: level
-        for name, level in health.levels.items()
-        if name in limits and health.limits.get(name, limits[name]) == limits[name]
+        key: level
+        for key, level in health.levels.items()
+        if (name := split_key(key)[0]) in limits and health.limits.get(name, limits[name]) == limits[name]
     }
     return replace(health, levels=MappingProxyType(levels), limits=limits, source_rules=rules.metrics)
 
@@ -286,9 +291,7 @@ def _update_reach(old: RuleState, observation: Observation, rule: Rule, now: flo
         return INACTIVE
     if reach.failed is None:
         return replace(old, crit=crit)
-    return RuleState(
-        crit=crit, text=clean(reach.error) or f"no answer at {reach.failed.value}", setup=observation.setup
-    )
+    return RuleState(crit=crit, text=describe_outage(reach.failed, clean(reach.error)), setup=observation.setup)
 
 
 def _update_probe(old: RuleState, silent: str, rules: Rules, now: float) -> RuleState:
@@ -304,34 +307,77 @@ def _update_metrics(
     known: Mapping[str, RuleState], observation: Observation, metrics: Mapping[str, float], rules: Rules, now: float
 ) -> Mapping[str, RuleState]:
     levels: dict[str, RuleState] = {}
-    for name, (low, high) in rules.zones.items():
-        old, value = known.get(name), metrics.get(name)
-        if value is not None and low <= value <= high and (old is INACTIVE or old is None):
-            levels[name] = INACTIVE
-        elif value is not None and math.isfinite(value) and not (name == "loss" and value >= 100):
-            rule = rules.metrics[name]
-            if name in observation.rechecked:
-                rule = replace(rule, clear_after=1)
-            levels[name] = _update_metric(old, rule, value, observation, now)
-        elif old is not None:
-            # No value. This includes 100 % loss on a reachable node, which means that ICMP is filtered.
-            levels[name] = _update_missing(old, rules.quiet_after)
+    troubled: dict[str, dict[str, RuleState]] = {}
+    for key, level in known.items():
+        if level is not INACTIVE:
+            metric, name = split_key(key)
+            troubled.setdefault(metric, {})[name] = level
+    for metric, (low, high) in rules.zones.items():
+        value = metrics.get(metric)
+        if value is not None and low <= value <= high and metric not in troubled:
+            levels[metric] = INACTIVE
+            continue
+        # 100 % loss on a reachable node means that ICMP is filtered.
+        if value is not None and (not math.isfinite(value) or (metric == "loss" and value >= 100)):
+            value = None
+        if value is not None or metric in known:
+            levels[metric] = INACTIVE  # so a returning metric or a new object is debounced
+            start = INACTIVE if metric in known else None
+            levels |= _update_objects(metric, value, troubled.get(metric, {}), start, observation, rules, now)
     return MappingProxyType(levels)
 
 
-def _update_missing(old: RuleState, quiet_after: int) -> RuleState:
-    if old is INACTIVE:
-        return INACTIVE
-    missing = old.missing + 1
-    if missing >= quiet_after:
-        # The rule keeps its entry, so a returning metric is debounced again.
+def _update_objects(
+    metric: str,
+    value: float | None,
+    troubled: Mapping[str, RuleState],
+    start: RuleState | None,
+    observation: Observation,
+    rules: Rules,
+    now: float,
+) -> dict[str, RuleState]:
+    """Return the states of those objects of a metric that have a problem. `start` is the previous state of the others."""
+    find_rule, levels = partial(rules.find, metric), {}
+    readings = {} if value is None else read_objects(metric, value, observation.parts, find_rule)
+    for name in {**troubled, **readings}:
+        if (rule := find_rule(name)) is None:
+            continue
+        if metric in observation.rechecked:
+            rule = replace(rule, clear_after=1)
+        reading = readings.get(name)
+        if reading is None and value is not None and (not name or is_fine_when_absent(metric, name)):
+            reading = Reading(0.0)
+        if reading is not None and not math.isnan(reading.value):
+            level = _update_metric(troubled.get(name, start), rule, reading, observation, now)
+        else:
+            level = _update_missing(troubled.get(name, INACTIVE), metric, rules.quiet_after)
+        if level is not INACTIVE:
+            levels[join_key(metric, name)] = level
+    return levels
+
+
+def _update_missing(old: RuleState, metric: str, quiet_after: int) -> RuleState:
+    """A confirmed problem stays, because the fault may be the reason why it cannot be measured."""
+    may_end = old.state is State.OK or metric.startswith(_INTERMITTENT)
+    if old is INACTIVE or (may_end and old.missing + 1 >= quiet_after):
         return INACTIVE
     last_bad_text = old.last_bad_text or old.text
-    return replace(old, missing=missing, last_bad_text=last_bad_text, text=f"not measured now (was: {last_bad_text})")
+    text = f"{NOT_MEASURED} (was: {last_bad_text})"
+    return replace(old, missing=min(old.missing + 1, _SATURATED), last_bad_text=last_bad_text, text=text)
 
 
-def _update_metric(old: RuleState | None, rule: Rule, value: float, observation: Observation, now: float) -> RuleState:
-    effective = value
+def drop_unmeasured(health: HealthState, keys: Container[str]) -> HealthState:
+    """End those of these problems that are no longer measured. The verdict follows at the next observation."""
+    levels = {key: level for key, level in health.levels.items() if not (level.missing and key in keys)}
+    return health if len(levels) == len(health.levels) else replace(health, levels=MappingProxyType(levels))
+
+
+def _update_metric(
+    old: RuleState | None, rule: Rule, reading: Reading, observation: Observation, now: float
+) -> RuleState:
+    value = effective = reading.value
+    if unknown := rule.metric == CHECK and value == State.UNKNOWN:
+        effective = State.WARNING
     if rule.metric == "clock":
         # Only the offset beyond the measurement error counts.
         error = get_clock_error(observation.parts)
@@ -352,21 +398,14 @@ def _update_metric(old: RuleState | None, rule: Rule, value: float, observation:
     crit = step(old.crit if old else None, rule.crit)
     if not (warn.on or warn.count or crit.on or crit.count):
         return INACTIVE
-    lowest = rule.warn or rule.crit
-    names = name_affected(rule.metric, observation.parts, lowest.alerts if lowest else None)
-    text = describe_violation(rule.metric, value, names)
+    text = reading.text or describe_violation(rule.metric, value, parts=observation.parts)
     active, limit = (crit, rule.crit) if crit.on else (warn, rule.warn)
-    if old is None or not active.on or (limit and limit.alerts(effective)):
-        return RuleState(warn, crit, 0, value, text)
+    is_fault = rule.metric == "units.failed" or rule.metric in observation.parts.get("readings", ())
+    if old is None or not active.on or (limit and limit.alerts(effective)) or (is_fault and not acceptable):
+        return RuleState(warn, crit, 0, value, text, unknown=unknown)
     last_bad_text = old.last_bad_text or old.text
-    return RuleState(
-        warn,
-        crit,
-        0,
-        value,
-        describe_recovery(rule.metric, value, last_bad_text, active.count, rule.clear_after),
-        last_bad_text,
-    )
+    text = describe_recovery(rule.metric, None if is_fault else value, last_bad_text, active.count, rule.clear_after)
+    return RuleState(warn, crit, 0, value, text, last_bad_text, unknown=old.unknown)
 
 
 def _reach_reasons(level: RuleState, reach: Reach, rule: Rule, layer: Layer | None) -> list[Reason]:
@@ -376,7 +415,7 @@ def _reach_reasons(level: RuleState, reach: Reach, rule: Rule, layer: Layer | No
         if reach.up:
             text = f"reachable again, {trigger.count} of {rule.clear_after} times in a row (was: {text})"
         elif layer is not None:
-            text = f"down at {layer.value}: {text}" if text else f"down at {layer.value}"
+            text = f"down: {text}"
         return [Reason(REACH, State.CRITICAL, text, trigger.since)]
     if trigger.count:
         return [Reason(REACH, State.CRITICAL, level.text, trigger.since, soft=True)]
@@ -389,15 +428,16 @@ def _probe_reasons(level: RuleState) -> list[Reason]:
     return []
 
 
-def _metric_reasons(name: str, level: RuleState) -> list[Reason]:
-    """Return the rule's confirmed reason, and a soft one if it is about to get worse."""
+def _metric_reasons(key: str, level: RuleState) -> list[Reason]:
+    """Return the problem's confirmed reason, and a soft one if it is about to get worse."""
+    metric, name = split_key(key)
     reasons: list[Reason] = []
     counted = level.crit if level.crit.on else level.warn
     if level.state is not State.OK:
-        reasons.append(Reason(name, level.state, level.text, counted.since, level.value))
-    for state, trigger in ((State.CRITICAL, level.crit), (State.WARNING, level.warn)):
+        reasons.append(Reason(metric, level.state, level.text, counted.since, level.value, object=name))
+    for state, trigger in ((State.CRITICAL, level.crit), (level.warn_state, level.warn)):
         if not trigger.on and trigger.count and level.state is not State.CRITICAL:
-            reasons.append(Reason(name, state, level.text, trigger.since, level.value, soft=True))
+            reasons.append(Reason(metric, state, level.text, trigger.since, level.value, True, name))
             break
     return reasons
 
@@ -430,10 +470,10 @@ def _explain_reason(reason: Reason, health: HealthState, rules: Rules) -> Reason
         )
     if reason.rule == PROBE:
         return ReasonDetail(reason, None, None, health.probe.warn.count, rules.silent_after if reason.soft else 1)
-    metric_rule = rules.metrics.get(reason.rule)
+    metric_rule = rules.find(reason.rule, reason.object)
     if metric_rule is None:
         return ReasonDetail(reason)
-    level = health.levels.get(reason.rule, RuleState())
+    level = health.levels.get(reason.key, RuleState())
     critical = reason.state is State.CRITICAL
     trigger = level.crit if critical else level.warn
     return ReasonDetail(

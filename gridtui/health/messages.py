@@ -3,15 +3,26 @@
 from __future__ import annotations
 
 import math
+import re
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from ..metrics import METRICS
-from ..model import Mute, MuteKind, clean, duration, size
+from ..model import NOTHING, Layer, Mute, MuteKind, clean, duration, size
 
 _MAX_NAMES = 3
 """Further names are only counted."""
+NOT_MEASURED = "not measured now"
+TOP_RESOURCES: Mapping[str, str] = {
+    **dict.fromkeys(("mem", "mem.free", "mem.used", "swap", "psi.mem", "psi.mem.full"), "mem"),
+    **dict.fromkeys(("load", "load5", "load15", "load.cpu", "cpu", "psi.cpu"), "cpu"),
+}
+"""The metrics whose alerts name the top process, and the resource by which it is chosen."""
+_NO_REPLY = re.compile(
+    r"(?:\S+ port \d+|\S+@\S+): (?:no (?:answer|TCP connection|route to host)|connection timed out|host is down)"
+)
+_REFUSED = re.compile(r"(?:\S+ port |\S+@\S+:)(\d+): connection refused")
 
 
 def format_metric(metric: str, value: float) -> str:
@@ -26,23 +37,23 @@ def format_metric(metric: str, value: float) -> str:
     return f"{_format_number(value)} {unit}".rstrip()
 
 
-def describe_violation(metric: str, value: float, names: Iterable[str] = ()) -> str:
-    """Describe a violated threshold. `names` are the affected file systems, sensors or units, worst first."""
+def describe_violation(metric: str, value: float, name: str = "", parts: Mapping[str, Any] = NOTHING) -> str:
+    """Describe a violated threshold. `name` is the file system or sensor. `parts` add the top process."""
+    top = parts.get("top", {}).get(TOP_RESOURCES.get(metric))
+    return _describe_value(metric, value, clean(name, 80), parts) + (f"; top process: {top}" if top else "")
+
+
+def _describe_value(metric: str, value: float, name: str, parts: Mapping[str, Any]) -> str:
     shown = format_metric(metric, value)
-    worst, *others = [*names] or [""]
-    worst = clean(worst, 80)
-    also = f" (also {_join_names(others)})" if others else ""
     match metric:
         case "disk":
-            return f"{worst or 'the fullest file system'} is {shown} full{also}"
+            return f"{name or 'the fullest file system'} is {shown} full"
         case "disk.inodes":
-            return f"{worst or 'a file system'} has {shown} of its inodes in use{also}"
+            return f"{name or 'a file system'} has {shown} of its inodes in use"
         case "units.failed":
-            count = int(value)
-            unit = "unit" if count == 1 else "units"
-            return f"{count} failed {unit}{': ' + _join_names([worst, *others]) if worst else ''}"
+            return _pluralise(value, "failed unit", "failed units")
         case "temp" | "gpu.temp":
-            return f"{worst or METRICS[metric].text} is at {shown}{also}"
+            return f"{name or METRICS[metric].text} is at {shown}"
         case "clock":
             return f"the clock is {_format_seconds(abs(value))} {'ahead' if value > 0 else 'behind'}"
         case "loss":
@@ -62,11 +73,8 @@ def describe_violation(metric: str, value: float, names: Iterable[str] = ()) -> 
         case "ids.changed.age":
             return f"files were not compared with the baseline for {shown}"
         case "posture.drift":
-            return (
-                f"posture got worse{': ' + _join_names([worst, *others]) if worst else ''}"
-                if value
-                else "no posture drift"
-            )
+            names = _join_names(parts.get("posture", ()))
+            return f"posture got worse{names and ': '}{names}" if value else "no posture drift"
         case "posture.high":
             return f"{_pluralise(value, 'finding', 'findings')} of high severity (gridtui posture)"
         case "posture.score":
@@ -78,9 +86,20 @@ def describe_violation(metric: str, value: float, names: Iterable[str] = ()) -> 
     return f"{METRICS[metric].text if metric in METRICS else metric}: {shown}"
 
 
-def describe_recovery(metric: str, value: float, was: str, count: int, needed: int) -> str:
+def describe_outage(layer: Layer, error: str) -> str:
+    """Say in everyday words how a node is down. An unusual error is quoted."""
+    if layer is Layer.ICMP and _NO_REPLY.match(error):
+        return "no reply to ping or SSH"
+    if layer is Layer.TCP and _NO_REPLY.match(error):
+        return "no reply to SSH"
+    if layer is Layer.TCP and (match := _REFUSED.match(error)):
+        return f"connection refused; is sshd running on port {match[1]}?"
+    return error or f"no answer at {layer.value}"
+
+
+def describe_recovery(metric: str, value: float | None, was: str, count: int, needed: int) -> str:
     """Explain why a recovered value has not cleared its state. `count` is 0 while the value is within the margin."""
-    now = f"back to {format_metric(metric, value)}"
+    now = "fine again" if value is None else f"back to {format_metric(metric, value)}"
     why = f"{count} of {needed} times in a row" if count else "still close to the threshold"
     return f"{now}, {why} (was: {was})"
 
@@ -126,45 +145,6 @@ def _format_number(value: float) -> str:
     digits = 0 if abs(value) >= 100 else 1 if abs(value) >= 1 else 3
     text = f"{value:.{digits}f}"
     return text.rstrip("0").rstrip(".") if "." in text else text
-
-
-# Metric -> part of the sample, name attribute, value attribute. Read by attribute because `health` must not import `probes`; a missing or
-# unsupported part only loses the detail.
-_SOURCES: Mapping[str, tuple[str, str, str]] = {
-    "disk": ("filesystems", "mount", "percent"),
-    "disk.inodes": ("filesystems", "mount", "inodes_percent"),
-    "temp": ("temperatures", "sensor", "celsius"),
-    "gpu.temp": ("gpus", "name", "celsius"),
-    "units.failed": ("units", "name", ""),
-    "posture.drift": ("posture", "name", ""),
-}
-
-
-def name_affected(metric: str, parts: Mapping[str, Any], alerts: Callable[[float], bool] | None) -> tuple[str, ...]:
-    """Name the file systems, sensors, GPUs or units beyond the threshold, worst first; if there is none, only the worst."""
-    source = _SOURCES.get(metric)
-    if source is None:
-        return ()
-    part, name_of, value_of = source
-    items = parts.get(part)
-    if not isinstance(items, tuple):
-        return ()
-    found: list[tuple[float, str]] = []
-    for index, item in enumerate(items):
-        name = getattr(item, name_of, None)
-        value = getattr(item, value_of, None) if value_of else 0.0
-        if not isinstance(name, str) or not isinstance(value, int | float) or not math.isfinite(value):
-            continue
-        # Read-only images are normally full; the metric ignores them too.
-        if getattr(item, "read_only", False):
-            continue
-        # A node's GPUs usually share one name.
-        found.append((float(value), f"GPU {index} ({name})" if part == "gpus" else name))
-    found.sort(key=lambda pair: -pair[0])
-    if not value_of:
-        return tuple(name for _, name in found)
-    beyond = tuple(name for value, name in found if alerts is not None and alerts(value))
-    return beyond or tuple(name for _, name in found[:1])
 
 
 def get_clock_error(parts: Mapping[str, Any]) -> float:

@@ -1,8 +1,8 @@
 """How acknowledgements, silences and maintenance affect verdicts, and their JSON form.
 
-A mute suppresses the alert but does not change the state. An acknowledgement covers the rules that were violated when it was given, at the
-same or a lower severity. It ends when none of them is violated. It is then stored for another day, because a less frequent check may still
-see the old alert.
+A mute suppresses the alert but does not change the state. An acknowledgement covers the problems that existed when it was given, at the
+same or a lower severity. It ends for each problem when that is resolved. It is then stored for another day, because a less frequent check may
+still see the old alert.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from ..model import Mute, MuteKind, Node, State, Verdict, clean, worst
-from .causes import is_down
+from ..model import Mute, MuteKind, Node, State, Verdict, clean, split_key, worst
+from .causes import is_unobserved
 from .state import read_number
 
 SCHEMA = 1
@@ -33,10 +33,10 @@ def get_location(node: Node) -> str:
 
 
 def get_violations(verdict: Verdict) -> dict[str, State]:
-    """Return the state of each violated rule. The key is '' for a verdict without confirmed reasons."""
+    """Return the state of each problem. The key is '' for a verdict without confirmed reasons."""
     if verdict.state is State.OK:
         return {}
-    return {reason.rule: reason.state for reason in verdict.reasons if not reason.soft} or {"": verdict.state}
+    return {reason.key: reason.state for reason in verdict.reasons if not reason.soft} or {"": verdict.state}
 
 
 def create_acknowledgement(
@@ -48,8 +48,9 @@ def create_acknowledgement(
     rules = get_violations(verdict)
     for mute in known:
         if mute.kind is MuteKind.ACKNOWLEDGED and mute.ended is None:
-            for rule, state in mute.rules:
-                rules[rule] = worst(state, rules.get(rule, State.OK))
+            for key, state in mute.rules:
+                if not any(other.startswith(f"{key}:") for other in rules):
+                    rules[key] = worst(state, rules.get(key, State.OK))
     return Mute(
         MuteKind.ACKNOWLEDGED,
         node.name,
@@ -81,45 +82,50 @@ def is_active(mute: Mute, now: float) -> bool:
     return mute.since - (mute.until - mute.since) <= now < mute.until
 
 
-def covers(mute: Mute, verdict: Verdict, now: float) -> bool:
-    """Whether the mute suppresses the verdict's alert."""
-    if not is_active(mute, now):
-        return False
-    if mute.kind is not MuteKind.ACKNOWLEDGED:
-        return True
-    rules = dict(mute.rules)
-    found = get_violations(verdict)
-    if not found or not all(
-        rule in rules and worst(rules[rule], state) is rules[rule] for rule, state in found.items()
-    ):
-        return False
-    return mute.ended is None or _get_start(verdict) <= mute.ended
-
-
-def _get_start(verdict: Verdict) -> float:
-    return max((reason.since for reason in verdict.reasons if not reason.soft), default=verdict.since)
+def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute]) -> dict[str, Mute]:
+    """Return the acknowledgement of each problem that has one."""
+    found, starts = {}, {reason.key: reason.since for reason in verdict.reasons if not reason.soft}
+    for mute in mutes:
+        covered = dict(mute.rules)
+        for key, state in get_violations(verdict).items() if covered else ():
+            limit = covered.get(key, covered.get(split_key(key)[0]))
+            is_same = mute.ended is None or starts.get(key, verdict.since) <= mute.ended
+            if limit is not None and worst(limit, state) is limit and is_same:
+                found[key] = mute
+    return found
 
 
 def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float) -> Verdict:
-    """Attach the strongest applicable mute: maintenance, then silence, then acknowledgement."""
-    found = [mute for mute in mutes if covers(mute, verdict, now)]
+    """Attach the strongest mute that covers all problems: maintenance, then silence, then acknowledgement."""
+    active = [mute for mute in mutes if is_active(mute, now)]
+    found = [mute for mute in active if mute.kind is not MuteKind.ACKNOWLEDGED]
+    acknowledged = find_acknowledged(verdict, active)
+    if len(acknowledged) == len(get_violations(verdict)):
+        found += acknowledged.values()
     if not found:
-        return verdict if verdict.mute is None else replace(verdict, mute=None)
+        is_current = verdict.mute is None and verdict.acknowledged == acknowledged.keys()
+        return verdict if is_current else replace(verdict, mute=None, acknowledged=frozenset(acknowledged))
     mute = min(found, key=lambda one: _RANK.index(one.kind))
-    return replace(verdict, mute=mute, maintenance=verdict.maintenance or mute.kind is MuteKind.MAINTENANCE)
+    maintenance = verdict.maintenance or mute.kind is MuteKind.MAINTENANCE
+    return replace(verdict, mute=mute, maintenance=maintenance, acknowledged=frozenset())
 
 
-def is_resolved(mute: Mute, verdict: Verdict) -> bool:
-    """Whether the acknowledged problems are gone. While a node is down, its metrics are unknown."""
-    if mute.kind is not MuteKind.ACKNOWLEDGED or mute.ended is not None or verdict.state is State.UNKNOWN:
-        return False
-    rules = {rule for rule, _ in mute.rules}
-    return rules.isdisjoint(get_violations(verdict)) and (not is_down(verdict) or rules == {""})
+def find_resolved(mute: Mute, verdict: Verdict) -> set[str]:
+    """Return the acknowledged problems that are gone. While a node is down, its metrics are unknown."""
+    if mute.ended is not None or is_unobserved(verdict):
+        return set()
+    present = get_violations(verdict)
+    return {key for key, _ in mute.rules} - present.keys() - {split_key(key)[0] for key in present}
 
 
-def mark_ended(mute: Mute, when: float) -> Mute:
-    """Set the end time of an acknowledgement, unless it has one."""
-    return mute if mute.ended is not None else replace(mute, ended=max(when, mute.since))
+def mark_ended(mute: Mute, ended: Mapping[str, float]) -> list[Mute]:
+    """Split an acknowledgement into the problems that continue, and those that have `ended` at these times."""
+    gone = tuple(rule for rule in mute.rules if rule[0] in ended)
+    if mute.ended is not None or not gone:
+        return [mute]
+    rest = replace(mute, rules=tuple(rule for rule in mute.rules if rule not in gone))
+    when = max(mute.since, *(ended[key] for key, _ in gone))
+    return [part for part in (rest, replace(mute, rules=gone, ended=when)) if part.rules]
 
 
 def prune(mutes: Iterable[Mute], now: float) -> list[Mute]:
@@ -186,7 +192,7 @@ def _read_mute(item: Any) -> Mute | None:
 def _read_rules(found: Mapping[Any, Any]) -> tuple[tuple[str, State], ...]:
     return tuple(
         sorted(
-            (clean(rule, MAX_TEXT_LENGTH), State[name])
+            (clean(rule), State[name])
             for rule, name in found.items()
             if isinstance(rule, str) and isinstance(name, str) and name in State.__members__
         )

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 
 from .. import amounts
 from ..errors import SettingsError, UsageError
-from ..metrics import METRICS
-from ..model import Reason, State, Verdict, clean
+from ..metrics import CHECK, METRICS
+from ..model import Reason, State, Verdict, clean, join_key, split_key
 from .causes import CONTROLLER
 from .rules import FLAPPING, PROBE, REACH
 
@@ -22,12 +22,12 @@ class Policy:
     nodes: str
     """A selection that needs no live values."""
     rule: str
-    """The rule whose alerts are counted, or `ANY`."""
+    """The rule whose alerts are counted, `RULE:OBJECT`, or `ANY`."""
     limits: tuple[tuple[State, int, bool], ...]
     """The state above a number, and whether that is a percentage. Worst first."""
 
     def covers(self, reason: Reason) -> bool:
-        return not reason.soft and self.rule in (ANY, reason.rule)
+        return not reason.soft and self.rule in (ANY, reason.rule, reason.key)
 
     def judge(self, count: int, total: int) -> State:
         for state, limit, percent in self.limits:
@@ -64,8 +64,10 @@ def parse_policy(name: str, table: object) -> Policy:
         raise SettingsError(f"invalid {where}: it needs `warn` or `crit`", hint='write nodes = "@render", crit = "10%"')
     if unknown := table.keys() - _FIELDS:
         raise SettingsError(f"unknown setting {where}.{clean(min(unknown), 60)}", hint=f"use {', '.join(_FIELDS)}")
-    problem = str(table.get("problem", "down")).strip().lower()
-    if problem not in (*METRICS, "down", ANY, FLAPPING, PROBE):
+    problem = str(table.get("problem", "down")).strip()
+    rule, subject = split_key(problem)
+    problem = join_key(rule := rule.lower(), subject)
+    if rule not in METRICS and rule not in ("down", ANY, CHECK, FLAPPING, PROBE):
         raise SettingsError(f"invalid {where}.problem `{clean(problem, 60)}`", hint="use `down`, `any` or a metric")
     limits = []
     for key, state in (("crit", State.CRITICAL), ("warn", State.WARNING)):
@@ -101,9 +103,9 @@ def evaluate_policies(members: Mapping[Policy, Iterable[str]], verdicts: Mapping
 
 
 def find_covered(results: Iterable[PolicyResult], verdicts: Mapping[str, Verdict]) -> set[tuple[str, str]]:
-    """Return the node and rule of each reason that a policy judges instead."""
+    """Return the node and key of each reason that a policy judges instead."""
     return {
-        (name, reason.rule)
+        (name, reason.key)
         for result in results
         for name in result.matching
         for reason in verdicts[name].reasons

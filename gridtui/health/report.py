@@ -89,7 +89,11 @@ class CheckReport:
         for node in self.all:
             if (verdict := node.verdict).alert:
                 reasons = [reason for reason in verdict.reasons if not reason.soft]
-                own = [reason.state for reason in reasons if (node.name, reason.rule) not in covered]
+                own = [
+                    reason.state
+                    for reason in reasons
+                    if (node.name, reason.key) not in covered and reason.key not in verdict.acknowledged
+                ]
                 states += [verdict.state] if len(own) == len(reasons) else own
         return worst(*states)
 
@@ -154,7 +158,12 @@ class AlertGroups:
 
 def _alert_key(alert: Alert) -> tuple[bool, int, bool, float]:
     # The controller comes first because it may explain the rest.
-    return (alert.node != CONTROLLER, _ORDER.index(alert.verdict.state), alert.verdict.layer is None, -alert.since)
+    return (
+        alert.node != CONTROLLER,
+        _ORDER.index(alert.verdict.state),
+        alert.verdict.layer is None,
+        -alert.verdict.problem_since,
+    )
 
 
 def group_alerts(verdicts: Iterable[Verdict]) -> AlertGroups:

@@ -10,14 +10,16 @@ import difflib
 import math
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from fnmatch import fnmatchcase
 from types import MappingProxyType
 from typing import Any
 
 from ..amounts import format_number, parse_bool, parse_quantity
 from ..errors import SettingsError, UsageError
-from ..metrics import METRICS
-from ..model import Node, clean
+from ..metrics import CHECK, METRICS
+from ..model import CustomCheck, Node, clean, split_key
 from ..settings import Settings
+from .objects import OBJECT_RULES
 
 _EXAMPLES = "try `10`, `10:`, `~:10`, `10:20`, `@10:20`"
 
@@ -146,11 +148,18 @@ class Rules:
     reach: Rule = Rule(REACH)
     flapping: bool = True
     quiet_after: int = 5
-    """Consecutive samples without a metric that clear its rule."""
+    """Consecutive samples without a metric that end an unconfirmed problem. A confirmed one stays."""
     silent_after: int = 2
     """Consecutive empty samples that make a reachable node UNKNOWN."""
     maintenance: bool = False
     """`Node.maintenance`."""
+    objects: Mapping[str, Rule] = field(default_factory=dict)
+    """Rules for single objects, by `RULE:PATTERN`. The last match applies."""
+    checks: tuple[CustomCheck, ...] = ()
+    """`Node.checks`."""
+    sudo: bool = False
+    """Whether disks and containers may be queried with `sudo -n`."""
+    ping_only: bool = False
     zones: Mapping[str, tuple[float, float]] = field(init=False, default_factory=dict)
     """The acceptable interval of each metric, so that most values need only one comparison."""
     limits: Mapping[str, str] = field(init=False, default_factory=dict)
@@ -159,18 +168,40 @@ class Rules:
     def undamped(self) -> Rules:
         """Return the same thresholds without debouncing or margins."""
         once: dict[str, Any] = {"raise_after": 1, "clear_after": 1}
-        metrics = {name: replace(rule, clear=0.0, **once) for name, rule in self.metrics.items()}
-        return replace(self, metrics=metrics, reach=replace(self.reach, **once), quiet_after=1, silent_after=1)
+        metrics, objects = (
+            {name: replace(rule, clear=0.0, **once) for name, rule in rules.items()}
+            for rules in (self.metrics, self.objects)
+        )
+        reach = replace(self.reach, **once)
+        return replace(self, metrics=metrics, objects=objects, reach=reach, quiet_after=1, silent_after=1)
+
+    def find(self, metric: str, name: str) -> Rule | None:
+        """Return the rule for one object; None if it has no thresholds."""
+        rule = self.metrics.get(metric)
+        for key, own in self.objects.items():
+            pattern = split_key(key)[1]
+            if own.metric == metric and (name in (pattern, f"{pattern}.service") or fnmatchcase(name, pattern)):
+                rule = own
+        return rule if rule and (rule.warn or rule.crit) else None
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "zones", {name: _zone(rule) for name, rule in self.metrics.items()})
-        limits = {name: f"{rule.warn or ''}/{rule.crit or ''}" for name, rule in self.metrics.items()}
+        zones, limits = {}, {}
+        for name, rule in self.metrics.items():
+            own = {key: one for key, one in self.objects.items() if one.metric == name}
+            zones[name] = _zone(rule, *own.values())
+            texts = [_format_limits(rule), *(f"{key} {_format_limits(one)}" for key, one in own.items())]
+            limits[name] = ", ".join(texts)
+        object.__setattr__(self, "zones", zones)
         object.__setattr__(self, "limits", limits)
 
 
-def _zone(rule: Rule) -> tuple[float, float]:
+def _format_limits(rule: Rule) -> str:
+    return f"{rule.warn or ''}/{rule.crit or ''}"
+
+
+def _zone(*rules: Rule) -> tuple[float, float]:
     """Return the interval in which no threshold alerts; empty if one is inverted with `@`."""
-    ranges = [limit for limit in (rule.warn, rule.crit) if limit]
+    ranges = [limit for rule in rules for limit in (rule.warn, rule.crit) if limit]
     if any(limit.inside for limit in ranges):
         return math.inf, -math.inf
     return max((r.start for r in ranges), default=-math.inf), min((r.end for r in ranges), default=math.inf)
@@ -199,6 +230,11 @@ DEFAULT_RULES: Mapping[str, Rule] = MappingProxyType(
             _default("gpu.temp", "88", "95", 3.0),
             _default("clock", "-1:1", "-10:10", 0.2),
             _default("units.failed", "0"),
+            # One or two restarts are what `Restart=` is for.
+            _default("units.restarts", "2", clear=0.0),
+            _default("fs.readonly", crit="0"),
+            *(_default(name, "0") for name in ("fs.errors", "containers.failed", "oom.kills", "power.undervoltage")),
+            *(_default(name, "0", "1", 0.0) for name in ("raid.state", "smart.state", "mounts.state", CHECK)),
             # The `ids` playbook admits only nodes and controllers, so any ban comes from inside. Bans expire.
             _default("ids.bans", "0"),
             # One failure every three minutes for an hour is more than typing mistakes.
@@ -235,37 +271,43 @@ def rules_for(
     rules = {name: replace(rule, raise_after=count, clear_after=count) for name, rule in DEFAULT_RULES.items()}
     # The live monitor already confirms in three ways that a node is unreachable.
     rules[REACH] = Rule(REACH, raise_after=1, clear_after=1) if live else Rule(REACH)
-    blank = Rule("", raise_after=count, clear_after=count)
-    flapping = True
+    rules["oom.kills"] = replace(rules["oom.kills"], raise_after=1)  # an event: a later sample may not show it
+    flapping, changes = True, list[tuple[str, Any, str]]()
     for thresholds, where in (
         (settings.thresholds, "settings: thresholds"),
         (node.thresholds, f"node {node.name}: gridtui_thresholds"),
     ):
-        for name, value in thresholds.items():
-            if name == FLAPPING:
-                flapping = _parse_bool(value, f"{where}.{name}")
+        for key, value in thresholds.items():
+            if key == FLAPPING:
+                flapping = _parse_bool(value, f"{where}.{key}")
                 continue
-            _check_name(name, where)
-            rule = _parse_rule(rules.get(name) or replace(blank, metric=name), value, f"{where}.{name}")
-            if rule is None:
-                rules.pop(name, None)
-            else:
-                rules[name] = rule
-    for name in (*warn, *crit):
-        rules.setdefault(name, replace(blank, metric=name))
-    for name, limit in warn.items():
-        rules[name] = replace(rules[name], warn=limit)
-    for name, limit in crit.items():
-        rules[name] = replace(rules[name], crit=limit)
+            if key != REACH and (error := _explain_key(key, REACH, FLAPPING)):
+                raise SettingsError(f"{where}: {error[0]}", hint=error[1])
+            changes.append((key, value, f"{where}.{key}"))
+    for name, limits in (("warn", warn), ("crit", crit)):
+        changes += [(key, {name: limit and str(limit)}, f"--{name} {key}") for key, limit in limits.items()]
+    # Objects come last, because they inherit from their metric's final rule.
+    for key, value, where in sorted(changes, key=lambda change: ":" in change[0]):
+        metric = split_key(key)[0]
+        blank = Rule(metric, raise_after=count, clear_after=count)
+        general = rules.setdefault(metric, blank)
+        rules[key] = _parse_rule(rules.get(key, general), value, where) or blank
     reach = rules.pop(REACH)
-    used = {name: rule for name, rule in rules.items() if rule.warn or rule.crit}
+    objects = {key: rules.pop(key) for key in list(rules) if ":" in key}
+    wanted = {rule.metric for rule in (*rules.values(), *objects.values()) if rule.warn or rule.crit}
+    if not node.checks:
+        wanted.discard(CHECK)
     return Rules(
-        metrics=MappingProxyType(used),
+        metrics=MappingProxyType({name: rule for name, rule in rules.items() if name in wanted}),
         reach=reach,
         flapping=flapping,
         quiet_after=15 if live else 5,
         silent_after=15 if live else 2,
         maintenance=node.maintenance,
+        objects=objects,
+        checks=node.checks,
+        sudo=settings.posture.sudo,
+        ping_only=node.ping_only,
     )
 
 
@@ -277,10 +319,10 @@ def rules_by_node(
     live: bool = False,
 ) -> dict[str, Rules]:
     """Return each node's rules by name. Nodes with equal configuration share one object. Raises SettingsError."""
-    shared: dict[tuple[str, bool], Rules] = {}
+    shared: dict[object, Rules] = {}
     found = {}
     for node in nodes:
-        key = str(node.thresholds), node.maintenance
+        key = str(node.thresholds), node.maintenance, node.checks, node.ping_only
         if key not in shared:
             shared[key] = rules_for(node, settings, warn, crit, live)
         found[node.name] = shared[key]
@@ -288,31 +330,39 @@ def rules_by_node(
 
 
 def parse_thresholds(arguments: Iterable[str], option: str = "--warn") -> dict[str, Range | None]:
-    """Parse arguments such as `disk=80`, `mem.free=8G:` or `load.cpu=off`. Raises UsageError."""
+    """Parse arguments such as `disk=80`, `disk:/boot=99`, `mem.free=8G:` or `load.cpu=off`. Raises UsageError."""
     found: dict[str, Range | None] = {}
     for argument in arguments:
-        name, equals, text = argument.partition("=")
+        name, equals, text = argument.rpartition("=")
         name = name.strip()
         if not equals:
             raise UsageError(f"{option} {argument}: missing `=`", hint="write METRIC=RANGE, as in disk=80")
-        if name not in METRICS:
-            raise UsageError(f"{option} {argument}: unknown metric {name!r}", hint=_suggest_name(name, METRICS))
+        if error := _explain_key(name):
+            raise UsageError(f"{option} {argument}: {error[0]}", hint=error[1])
         try:
-            found[name] = None if _is_off(text) else Range.parse(text, METRICS[name].unit)
+            found[name] = None if _is_off(text) else Range.parse(text, _get_unit(name))
         except ValueError as error:
             raise UsageError(f"{option} {argument}: {error}") from None
     return found
 
 
-def _check_name(name: Any, where: str) -> None:
-    if name not in METRICS and name != REACH:
-        known = (*METRICS, REACH, FLAPPING)
-        raise SettingsError(f"{where}: unknown metric {name!r}", hint=_suggest_name(str(name), known))
+def _explain_key(key: str, *others: str) -> tuple[str, str] | None:
+    """Return a message and a hint, unless `key` is `METRIC` or `METRIC:OBJECT`. `others` are suggested too."""
+    metric, name = split_key(key) if type(key) is str else (key, "")
+    if metric not in METRICS and metric != CHECK:
+        near = difflib.get_close_matches(str(metric), [*METRICS, CHECK, *others], 1)
+        hint = f"did you mean {near[0]}?" if near else "`gridtui check --json` shows the names"
+        return f"unknown metric {metric!r}", hint
+    if ":" in key and metric not in OBJECT_RULES:
+        return f"{metric} has no objects", f"these have: {', '.join(sorted(OBJECT_RULES))}"
+    if ":" in key and (not name or name[0] == " " or (metric.startswith("disk") and name[0] not in "/*")):
+        return f"invalid object in {key!r}", "write it as in disk:/boot or units.failed:backup.service"
+    return None
 
 
-def _suggest_name(name: str, known: Iterable[str]) -> str:
-    near = difflib.get_close_matches(name, list(known), 1)
-    return f"did you mean {near[0]}?" if near else "`gridtui check --json` shows the names"
+def _get_unit(key: str) -> str:
+    metric = METRICS.get(split_key(key)[0])
+    return metric.unit if metric else ""
 
 
 def _parse_bool(value: Any, where: str) -> bool:
@@ -375,7 +425,7 @@ def _parse_range(item: Any, metric: str, where: str) -> Range:
     if not isinstance(item, str):
         raise SettingsError(f"{where}: invalid range {item!r}; try 10, 10:, ~:10, 10:20 or @10:20")
     try:
-        return Range.parse(item, METRICS[metric].unit)
+        return Range.parse(item, _get_unit(metric))
     except ValueError as error:
         raise SettingsError(f"{where}: {error}") from None
 

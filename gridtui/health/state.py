@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import Any
 
-from ..model import NOTHING, Layer, Mute, MuteKind, Reason, State, Verdict, clean
+from ..model import NOTHING, Layer, Mute, MuteKind, Reason, State, Verdict, clean, join_key, split_key
+from .objects import find_stored_objects
 
 SCHEMA = 1
 """Documents with any other version are ignored."""
@@ -42,6 +43,8 @@ class RuleState:
     """Text of the last bad sample, while the state is held despite a good one."""
     setup: bool = False
     """For `reach`: the last failure was a setup error."""
+    unknown: bool = False
+    """For a custom check: `warn` stands for UNKNOWN."""
 
     @property
     def is_inactive(self) -> bool:
@@ -50,7 +53,11 @@ class RuleState:
 
     @property
     def state(self) -> State:
-        return State.CRITICAL if self.crit.on else State.WARNING if self.warn.on else State.OK
+        return State.CRITICAL if self.crit.on else self.warn_state if self.warn.on else State.OK
+
+    @property
+    def warn_state(self) -> State:
+        return State.UNKNOWN if self.unknown else State.WARNING
 
 
 INACTIVE = RuleState()
@@ -71,7 +78,7 @@ class HealthState:
     reach: RuleState = INACTIVE
     probe: RuleState = INACTIVE
     levels: Mapping[str, RuleState] = field(default_factory=lambda: NOTHING)
-    """By metric."""
+    """By `Reason.key`. Each metric that was ever measured has an entry; an object only while it has a problem."""
     history: tuple[int, ...] = ()
     """`State` values of recent observations, oldest first, for flap detection."""
     limits: Mapping[str, str] = field(default_factory=dict)
@@ -135,13 +142,7 @@ class HealthState:
             # Older versions did not write `setup`.
             reach=_read_rule(document.get("reach"), setup=document.get("layer") == Layer.LOGIN) or INACTIVE,
             probe=_read_rule(document.get("probe")) or INACTIVE,
-            levels=MappingProxyType(
-                {
-                    str(name): level
-                    for name, item in (levels.items() if isinstance(levels, dict) else ())
-                    if (level := _read_rule(item)) is not None
-                }
-            ),
+            levels=MappingProxyType(_read_levels(levels) if isinstance(levels, dict) else {}),
             history=_read_history(document.get("history")),
             limits=(
                 {str(name): text for name, text in limits.items() if isinstance(text, str)}
@@ -177,6 +178,7 @@ def _write_rule(level: RuleState) -> dict[str, Any]:
         "text": level.text,
         "was": level.last_bad_text,
         "setup": level.setup,
+        "unknown": level.unknown,
     }
 
 
@@ -189,8 +191,20 @@ def _read_rule(item: Any, setup: bool = False) -> RuleState | None:
     if warn is None or crit is None or type(missing) is not int or missing < 0:
         return None
     texts = _read_text(item.get("text")), _read_text(item.get("was"))
-    level = RuleState(warn, crit, missing, read_number(item.get("value")), *texts, item.get("setup", setup) is True)
+    flags = item.get("setup", setup) is True, item.get("unknown") is True
+    level = RuleState(warn, crit, missing, read_number(item.get("value")), *texts, *flags)
     return INACTIVE if level.is_inactive else level
+
+
+def _read_levels(items: dict[str, Any]) -> dict[str, RuleState]:
+    levels: dict[str, RuleState] = {}
+    for key, item in items.items():
+        if (level := _read_rule(item)) is INACTIVE:
+            levels[key] = INACTIVE
+        elif level is not None:
+            levels.setdefault(split_key(key)[0], INACTIVE)
+            levels |= {join_key(key, name): level for name in find_stored_objects(key, level.text)}
+    return levels
 
 
 def _write_reason(reason: Reason) -> dict[str, Any]:
@@ -201,6 +215,7 @@ def _write_reason(reason: Reason) -> dict[str, Any]:
         "since": reason.since,
         "value": reason.value,
         "soft": reason.soft,
+        "object": reason.object,
     }
 
 
@@ -211,11 +226,16 @@ def _read_reason(item: Any) -> Reason | None:
     if state is None or since is None or not isinstance(rule, str):
         return None
     value = read_number(item.get("value"))
-    return Reason(clean(rule), state, _read_text(item.get("text")), since, value, item.get("soft") is True)
+    text, name = _read_text(item.get("text")), _read_text(item.get("object"))
+    return Reason(clean(rule), state, text, since, value, item.get("soft") is True, name)
 
 
 def _read_reasons(items: Any) -> tuple[Reason, ...]:
-    return tuple(filter(None, map(_read_reason, items))) if isinstance(items, list) else ()
+    return tuple(
+        replace(reason, object=reason.object or name)
+        for reason in filter(None, map(_read_reason, items if isinstance(items, list) else ()))
+        for name in ([""] if reason.object else find_stored_objects(reason.rule, reason.text))
+    )
 
 
 def _read_history(item: Any) -> tuple[int, ...]:

@@ -5,13 +5,13 @@ from __future__ import annotations
 import difflib
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
 from .. import amounts
 from ..errors import UsageError
 from ..metrics import METRICS
-from ..model import clean
+from ..model import CustomCheck, clean
 from ..settings import MAX_INTERVAL, MIN_INTERVAL
 from .documents import VaultValue
 
@@ -27,6 +27,8 @@ NAMES = (
     "gridtui_slots",
     "gridtui_job_user",
     "gridtui_engine",
+    "gridtui_checks",
+    "gridtui_ping_only",
 )
 PLAYBOOK_VARS = (
     "gridtui_profile",
@@ -50,6 +52,9 @@ FACTS = ("name", "state", "layer", "os", "os.version", "kernel", "arch", "virt",
 ATTESTED = "attested"
 """A selection field too, unless the inventory has a node or label of that name."""
 
+MAX_CHECKS = 100
+"""Per node."""
+
 _LABEL_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.-]*")
 _SLOTS = re.compile(r"[0-9]{1,6}(?:\.[0-9]{1,6})?", re.ASCII)
 
@@ -68,6 +73,8 @@ class GridtuiVars:
     parent: str | None = None
     maintenance: bool = False
     job_user: str | None = None
+    checks: tuple[CustomCheck, ...] = ()
+    ping_only: bool = False
 
 
 class VariableError(ValueError):
@@ -102,8 +109,10 @@ def read(
                 setattr(own, name.removeprefix("gridtui_"), _parse_seconds(name, value))
             elif name == "gridtui_parent":
                 own.parent = _parse_parent(value)
-            elif name == "gridtui_maintenance":
-                own.maintenance = _parse_bool(name, value)
+            elif name in ("gridtui_maintenance", "gridtui_ping_only"):
+                setattr(own, name.removeprefix("gridtui_"), _parse_bool(name, value))
+            elif name == "gridtui_checks":
+                own.checks = _parse_checks(value)
             elif name == "gridtui_posture_accept":
                 _check_ids(name, value)
             elif name == "gridtui_slots":
@@ -151,6 +160,41 @@ def _parse_thresholds(value: Any) -> Mapping[str, Any]:
             "gridtui_thresholds must be a mapping of rules", "write `gridtui_thresholds: {disk: {warn: 80, crit: 90}}`"
         )
     return value
+
+
+def _parse_checks(value: Any) -> tuple[CustomCheck, ...]:
+    if value is None:
+        return ()
+    if not isinstance(value, Mapping):
+        raise VariableError(
+            "gridtui_checks must be a mapping", 'write `gridtui_checks: {web: "check_http -H localhost"}`'
+        )
+    if len(value) > MAX_CHECKS:
+        raise VariableError(f"gridtui_checks has {len(value)} entries", f"the maximum is {MAX_CHECKS}")
+    return tuple(_parse_check(str(name), item) for name, item in value.items() if item is not None)
+
+
+def _parse_check(name: str, item: Any) -> CustomCheck:
+    where = f"gridtui_checks.{clean(name, 64)}"
+    if not re.fullmatch(r"[A-Za-z0-9_-]{1,64}", name):
+        raise VariableError(f"invalid name {where}", "use up to 64 letters, digits, _ and -")
+    fields = item if isinstance(item, Mapping) else {"command": item}
+    if unknown := fields.keys() - {"command", "interval", "timeout", "sudo"}:
+        raise VariableError(
+            f"unknown setting {where}.{clean(str(unknown.pop()), 40)}", "use command, interval, timeout, sudo"
+        )
+    if not isinstance(command := fields.get("command"), str) or not command.strip() or "\0" in command:
+        raise VariableError(f"{where} needs a command", "write it as text, in quotes")
+    interval, timeout = (
+        None if fields.get(key) is None else _parse_with(f"{where}.{key}", _read_check_time, str(fields[key]))
+        for key in ("interval", "timeout")
+    )
+    check = CustomCheck(name, command, interval, sudo=_parse_bool(f"{where}.sudo", fields.get("sudo")))
+    return replace(check, timeout=timeout or check.timeout)
+
+
+def _read_check_time(text: str) -> float:
+    return amounts.parse_duration(text, least=1, most=7 * 86400)
 
 
 def _parse_seconds(name: str, value: Any) -> float | None:

@@ -109,6 +109,7 @@ _FIELDS = {
     "common_args": ("ssh_options", "port", "user", "identity"),
     "extra_args": ("ssh_options", "port", "user", "identity"),
     "thresholds": ("thresholds",),
+    "checks": ("checks",),
     "parent": ("parent",),
     "job_user": ("job_user",),
 }
@@ -133,6 +134,15 @@ def build_all(
 
     errors: list[InventoryError] = []
 
+    tagged = [host.variables for host in hosts.values() if f"{gridtui_vars.LABEL}serf" in host.variables]
+    verdicts: dict[str, bool] = {}
+
+    def uses_tags(value: Any) -> bool:
+        if tagged and repr(value) not in verdicts:
+            names = templates.find_mentioned_names([value], [host.variables for host in hosts.values()])
+            verdicts[repr(value)] = any(name.startswith(gridtui_vars.LABEL) for name in names)
+        return verdicts.get(repr(value), False)
+
     def build_one(name: str, host: EffectiveHost) -> Node:
         result, before = evaluated.get(name), len(errors)
 
@@ -155,6 +165,10 @@ def build_all(
         for problem in result.problems if result else ():
             mark_unusable(problem.variable, problem.message, problem.hint)
         node = build(name, host.groups, host.variables, on_error, on_warning, result, defaults)
+        if node.checks and result and "gridtui_checks" in result.values and uses_tags(host.variables["gridtui_checks"]):
+            message = f"gridtui_checks of {name} uses a label, which any Serf member can set"
+            mark_unusable("gridtui_checks", message, "use a variable of your own")
+            node = replace(node, checks=())
         return replace(node, problem=str(errors[before])) if len(errors) > before else node
 
     return {name: build_one(name, host) for name, host in hosts.items()}, errors
@@ -211,6 +225,8 @@ def build(
         ping_interval=own.ping_interval,
         encrypted=encrypted,
         job_user=None if local else own.job_user,
+        checks=own.checks,
+        ping_only=own.ping_only and not local,
     )
 
 

@@ -41,7 +41,8 @@ fi
 # The controller uses the same directories if it shares this home, so name each entry.
 status=0
 for path in "$jobs"/runner-* "$jobs"/.runner-* "$jobs"/probe.* "$jobs/spool" "$jobs/kept" "$jobs/cache" "$jobs/run" "$jobs/yielding" \
-    "$shared/witness" "$shared/slurm" "$shared"/htcondor/*/ /var/tmp/gridtui-python-* "${GRIDTUI_CLAIMS:-/dev/shm/gridtui}/$(id -u)",* "/tmp/gridtui/$(id -u)",*; do
+    "$shared/witness" "$shared/slurm" "$shared"/htcondor/*/ /var/tmp/gridtui-python-* "${GRIDTUI_CLAIMS:-/dev/shm/gridtui}/$(id -u)",* "/tmp/gridtui/$(id -u)",* \
+    "/tmp/gridtui-oom-$(id -u)"; do
     # shellcheck disable=SC3067 # supported by dash, bash and busybox
     if [ -L "${path%/}" ] || [ ! -O "$path" ]; then continue; fi
     if [ "$dry" ]; then

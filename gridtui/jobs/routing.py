@@ -29,7 +29,7 @@ def assigned_engine(node: Node) -> str:
 
 def accepts_engine(node: Node | None, engine: str) -> bool:
     """Whether the node is not assigned to another engine. None is a node outside the inventory."""
-    return node is None or assigned_engine(node) in ("", engine)
+    return node is None or (assigned_engine(node) in ("", engine) and not node.ping_only)
 
 
 def find_candidates(fleet: MonitoredFleet, where: str) -> list[str]:

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
-from .. import health, store
+from .. import health, store, watch_socket
 from .. import inventory as inventories
 from ..errors import LockedError, NewerFormatError, SelectionError, SettingsError, StateError
+from ..health.evaluation import drop_unmeasured
 from ..health.policies import Policy, evaluate_policies, parse_policy
 from ..model import Layer, PingMethod, Reach, State, Verdict
 from ..settings import Settings
@@ -35,13 +37,6 @@ _POSTURE_MARGIN = 5.0
 """Posture queries end this many seconds before the time limit, so they cannot make a responsive node UNKNOWN."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Regression:
-    """One posture regression, in the shape that `health.messages` reads from a sample's parts."""
-
-    name: str
-
-
 @dataclass(slots=True)
 class CheckState:
     """Health states and rate counters carried between runs, as JSON in the state directory."""
@@ -50,7 +45,7 @@ class CheckState:
     states: dict[str, health.HealthState] = field(default_factory=dict)
     counters: dict[str, Mapping[str, Any]] = field(default_factory=dict)
     posture: PostureSchedule = field(default_factory=PostureSchedule)
-    ended: dict[str, float] = field(default_factory=dict)
+    ended: dict[tuple[str, str], float] = field(default_factory=dict)
     """When each node's acknowledged problems were resolved, if this run and the previous one agree."""
     previous_warnings: frozenset[str] = frozenset()
     warnings: set[str] = field(default_factory=set)
@@ -189,6 +184,8 @@ async def run_check(
         require_fields(name for name, limit in (*warn.items(), *crit.items()) if limit is not None)
     started = time.time()
     with CheckState.open(identify_check(fleet, where, leave), on_error, keep) as stored:
+        if not keep:
+            await _adopt_history(fleet, stored, bool(where or leave))
         for text in fleet.warnings:
             if on_warning and stored.is_new(text):
                 on_warning(text)
@@ -208,6 +205,7 @@ async def run_check(
                 seen=on_result,
                 also=also,
                 last=last,
+                rules=rules,
                 on_notice=None if fleet.monitor else lambda node, text: notes.append((node, text)),
             )
         except PrometheusError as error:
@@ -224,6 +222,28 @@ async def run_check(
                 on_error(StateError(str(error)))
         end_acks = keep and not warn and not crit
         return conclude_check(fleet, started, exams, rules, stored, damp, end_acks, on_error, on_warning)
+
+
+async def _adopt_history(fleet: CheckedFleet, stored: CheckState, is_partial: bool) -> None:
+    """Let `alerts` and `ack` see the problems that only their history shows, as the check of all nodes or the monitor knows it."""
+    if is_partial:
+        with CheckState.open(identify_check(fleet, "", ""), keep=False) as whole:
+            for name, state in whole.states.items():
+                if name not in stored.states or stored.states[name].time < state.time:
+                    stored.states[name], stored.counters[name] = state, whole.counters.get(name, {})
+
+    def ask_monitor() -> Any:
+        name = watch_socket.identify(map(str, fleet.inventory.sources))
+        with suppress(OSError, ValueError, EOFError), closing(watch_socket.open_socket(name)) as end:
+            end.sendall(watch_socket.encode(("history", watch_socket.get_build(), None)))
+            return watch_socket.receive(end)
+
+    if fleet.settings.monitor.attach and isinstance(reply := await asyncio.to_thread(ask_monitor), dict):
+        for name, (document, commands) in reply.items():
+            stored.states[name], stored.counters[name] = (
+                health.HealthState.from_json(name, document),
+                {"commands": commands},
+            )
 
 
 def identify_check(fleet: CheckedFleet, where: str, leave: str) -> list[str]:
@@ -255,6 +275,13 @@ def conclude_check(
     if mutes.error:
         on_error(mutes.error)
     members, warnings = bind_policies(fleet.settings, inventory)
+    unwatched: dict[str, list[str]] = {}
+    for name, exam in exams.items():
+        for text in exam.sample.parts.get("unwatched", ()) if exam and exam.sample else ():
+            unwatched.setdefault(text, []).append(name)
+    warnings += [f"{inventories.fold(names)}: {text}" for text, names in unwatched.items()]
+    if fleet.prometheus and any(one.checks for one in rules.values()):
+        warnings.append("gridtui_checks do not run with Prometheus as the source")
     for text in warnings:
         if on_warning and stored.is_new(text):
             on_warning(text)
@@ -320,6 +347,7 @@ def plan_posture(
         stored.posture.refresh(posture_schedule.get_store_path(inventory.sources), settings.every)
     except StateError as error:
         on_error(error)
+    names = [name for name in names if not inventory.nodes[name].ping_only]
     due_names = stored.posture.list_due(names, time.time(), settings.every)
     if not due_names:
         return None
@@ -373,6 +401,8 @@ def build_report(
     for name, exam in exams.items():
         previous = stored.states.get(name)
         before[name], times[name] = (previous.verdict, previous.time) if previous else (None, 0.0)
+        if previous and mutes and (dismissed := mutes.find_dismissed(previous.verdict)):
+            previous = drop_unmeasured(previous, dismissed)
         summary = stored.posture.summaries.get(name)
         metrics[name] = _collect_metrics(exam, summary)
         observation = _build_observation(exam, started, summary, metrics[name])
@@ -394,9 +424,9 @@ def build_report(
     controller_changed = health.has_changed(controller_before, controller)
     if mutes is not None and mutes.names:
         for name in mutes.names & blamed.keys():
-            was = before[name]
-            if was is not None and mutes.is_resolved(was) and mutes.is_resolved(blamed[name]):
-                stored.ended[name] = times[name]
+            if was := before[name]:
+                for key in mutes.find_resolved(was) & mutes.find_resolved(blamed[name]):
+                    stored.ended[name, key] = times[name]
             blamed[name] = mutes.apply(blamed[name], started)
     for name, verdict in blamed.items():
         # Store blame and mutes too: it is a change when a node stays down after its parent recovers.
@@ -467,7 +497,7 @@ def _build_observation(
         return health.Observation(reach=Reach(now, pending=True), time=now)
     parts = exam.sample.parts if exam.sample else {}
     if summary and summary.worse:
-        parts = {**parts, "posture": tuple(map(_Regression, summary.worse))}
+        parts = {**parts, "posture": summary.worse}
     return health.Observation(
         exam.reach, metrics if exam.reach.up else None, parts, now, setup=exam.setup_error is not None
     )

@@ -98,6 +98,10 @@ CHILD_GRACE = 10.0
 """Seconds that a node has to recover after its parent, before it raises its own alert."""
 
 
+def _describe_access(node: Node) -> object:
+    return login_key(node), node.problem, node.ping_only
+
+
 def _create_ssh_source(nodes: int, settings: Settings, pool: Pool) -> NodeSource:
     count = choose_worker_count(settings.monitor.workers, nodes)
     return WorkerSource(count, settings.ssh, pool) if count > 1 else SshSource(pool)
@@ -159,7 +163,7 @@ class Monitor:
             blank.reach = replace(blank.reach, error="removed from the inventory")
         for name, node in nodes.items():
             watch = self._watchers.get(name)
-            if watch is None or (login_key(watch.node), watch.node.problem) != (login_key(node), node.problem):
+            if watch is None or _describe_access(watch.node) != _describe_access(node):
                 self._start_watcher(node, rules[name])
         for name, node in nodes.items():
             if (watch := self._watchers[name]).node is not node and watch.node != node:
@@ -377,7 +381,11 @@ class Monitor:
         while True:
             await asyncio.to_thread(self.mutes.refresh)
             self.apply_mutes()
-            verdicts = (self._watchers[name].state.verdict for name in self.mutes.names if name in self._watchers)
+            muted = [self._watchers[name] for name in self.mutes.names if name in self._watchers]
+            for watch in muted:
+                if dismissed := self.mutes.find_dismissed(watch.state.verdict):
+                    watch.drop_unmeasured(dismissed)
+            verdicts = (watch.state.verdict for watch in muted if watch.is_complete)
             if ended := self.mutes.poll_resolved(verdicts, time.time()):
                 try:
                     await asyncio.to_thread(self.mutes.end, ended)

@@ -17,6 +17,7 @@ from pathlib import Path
 from .. import store
 from ..errors import LockedError, NewerFormatError, StateError, UsageError
 from ..health import mutes as rules
+from ..health.messages import NOT_MEASURED
 from ..model import NOTHING, Mute, MuteKind, Node, Status, Verdict, find_nodes, list_names
 from ..settings import state_folder
 
@@ -24,7 +25,7 @@ NAME = "alerts"
 LOCK_TIMEOUT = 2.0
 """Seconds."""
 RESOLVE_DELAY = 60.0
-"""Seconds without any acknowledged problem after which the acknowledgement ends."""
+"""Seconds without an acknowledged problem after which its acknowledgement ends."""
 
 Stamp = tuple[int, int, int] | None
 
@@ -95,7 +96,7 @@ class MuteStore:
         """May be replaced; the next `refresh` follows."""
         self._known: Mapping[str, tuple[Mute, ...]] = {}
         self._stamp: Stamp = None
-        self._resolved_since: dict[str, float] = {}
+        self._resolved_since: dict[tuple[str, str], float] = {}
         self._lock = threading.Lock()
         self.error: StateError | None = None
         """The last read error. The caller clears it after reporting it."""
@@ -112,7 +113,7 @@ class MuteStore:
     def apply(self, verdict: Verdict, now: float) -> Verdict:
         known = self._known.get(verdict.node)
         if known is None:
-            return verdict if verdict.mute is None else rules.apply_mutes(verdict, (), now)
+            return verdict if verdict.mute is None and not verdict.acknowledged else rules.apply_mutes(verdict, (), now)
         return rules.apply_mutes(verdict, known, now)
 
     def refresh(self) -> bool:
@@ -175,39 +176,37 @@ class MuteStore:
         self._change(edit)
         return removed
 
-    def end(self, ended: Mapping[str, float]) -> None:
-        """Set the end time of each node's acknowledgement. Raises like `add`."""
-        places = {
-            (name, rules.get_location(node)): when for name, when in ended.items() if (node := self.nodes.get(name))
-        }
-
-        def edit(known: Sequence[Mute]) -> list[Mute]:
-            return [
-                rules.mark_ended(mute, when)
-                if (when := places.get((mute.node, mute.place))) is not None and mute.kind is MuteKind.ACKNOWLEDGED
-                else mute
-                for mute in known
+    def end(self, ended: Mapping[tuple[str, str], float]) -> None:
+        """Set the end time of acknowledged problems, given by node and key. Raises like `add`."""
+        places: dict[tuple[str, str], dict[str, float]] = {}
+        for (name, key), when in ended.items():
+            if node := self.nodes.get(name):
+                places.setdefault((name, rules.get_location(node)), {})[key] = when
+        self._change(
+            lambda known: [
+                part for one in known for part in rules.mark_ended(one, places.get((one.node, one.place), {}))
             ]
+        )
 
-        self._change(edit)
+    def find_resolved(self, verdict: Verdict) -> set[str]:
+        return {key for mute in self.get(verdict.node) for key in rules.find_resolved(mute, verdict)}
 
-    def is_resolved(self, verdict: Verdict) -> bool:
-        return any(rules.is_resolved(mute, verdict) for mute in self.get(verdict.node))
+    def find_dismissed(self, verdict: Verdict) -> set[str]:
+        """Return the problems that were acknowledged and are no longer measured. Nothing else would end them."""
+        gone = {reason.key for reason in verdict.reasons if reason.text.startswith(NOT_MEASURED)}
+        return gone and gone & rules.find_acknowledged(verdict, self.get(verdict.node)).keys()
 
-    def poll_resolved(self, verdicts: Iterable[Verdict], now: float) -> dict[str, float]:
-        """Return the nodes whose acknowledged problems have been gone for `RESOLVE_DELAY`, and since when. Call it regularly."""
-        found: dict[str, float] = {}
-        for verdict in verdicts:
-            name = verdict.node
-            if self.is_resolved(verdict):
-                started = self._resolved_since.setdefault(name, now)
-                if started > now:  # the clock was set back
-                    self._resolved_since[name] = now
-                elif now - started >= RESOLVE_DELAY:
-                    found[name] = self._resolved_since.pop(name)
-            else:
-                self._resolved_since.pop(name, None)
-        return found
+    def poll_resolved(self, verdicts: Iterable[Verdict], now: float) -> dict[tuple[str, str], float]:
+        """Return the acknowledged problems that have been gone for `RESOLVE_DELAY`, and since when. Call it regularly."""
+        since = {
+            (verdict.node, key): min(
+                now, self._resolved_since.get((verdict.node, key), now)
+            )  # the clock may be set back
+            for verdict in verdicts
+            for key in self.find_resolved(verdict)
+        }
+        self._resolved_since = {problem: when for problem, when in since.items() if now - when < RESOLVE_DELAY}
+        return {problem: when for problem, when in since.items() if problem not in self._resolved_since}
 
     def _change(self, edit: Callable[[Sequence[Mute]], list[Mute]]) -> None:
         path = state_folder() / f"{NAME}.json"

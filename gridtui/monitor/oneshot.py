@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING, Any
 from .. import health, ping, probes
 from .._cancellation import time_limit
 from ..errors import NameServerError, PingError, ProbeError, ShellError, SshError
-from ..model import Facts, Layer, Node, PingMethod, Reach, RoundTrips, Sample
+from ..model import NOTHING, Facts, Layer, Node, PingMethod, Reach, RoundTrips, Sample
 from .channel import NO_SHELL, SHELL_HINT, find_hung_probes
-from .watcher import as_setup_error, find_failed_layer, read_facts
+from .commands import NodeCommands
+from .watcher import NO_ICMP, NO_PING_REPLY, as_setup_error, find_failed_layer, read_facts
 
 if TYPE_CHECKING:
     from ..ssh import Channel, Connection, Pool
@@ -26,6 +27,8 @@ ExtraQuery = Callable[["Node", "Connection"], Awaitable[Any]]
 
 DEADLINE_MARGIN = 0.25
 """Seconds before the time limit at which silent nodes are reported as down."""
+COMMAND_MARGIN = 1.0
+"""Seconds before that at which commands are given up."""
 PING_COUNT = 3
 PING_SPACING = 0.03
 """Seconds between pings; all are sent while the login runs."""
@@ -74,6 +77,7 @@ async def examine_nodes(
     timeout: float,
     max_runtime: float | None,
     on_result: Callable[[Examination], None] | None,
+    rules: Mapping[str, health.Rules] = NOTHING,
 ) -> dict[str, Examination | None]:
     """Implement `Fleet.examine`. `make_pool` takes the deadline on the loop's clock."""
     results: dict[str, Examination | None] = {node.name: None for node in nodes}
@@ -92,6 +96,7 @@ async def examine_nodes(
             also=also.get(node.name),
             turn=turn,
             until=until,
+            rules=rules.get(node.name),
         )
         if on_result:
             on_result(result)
@@ -129,11 +134,12 @@ async def examine(
     also: ExtraQuery | None = None,
     turn: int = 0,
     until: float = math.inf,
+    rules: health.Rules | None = None,
 ) -> Examination:
     """Ping `node`, log in and sample it. `counters` are those of the previous run; `timeout` is the seconds per ping.
 
     `turn` is the node's index, used to pace pings. `until` is the deadline on the loop's clock. `also` runs last on the same connection; it
-    must have its own timeout and never raise.
+    must have its own timeout and never raise. With `rules`, the sample includes the commands that they need.
     """
     started = time.monotonic()
     now = time.time()
@@ -144,13 +150,15 @@ async def examine(
         try:
             endpoint = await pool.locate(node)
             # A node behind a gateway cannot be pinged; the login shows whether it is up.
-            target = "" if endpoint.jump else (await ping.resolve_address(endpoint.host))[0]
+            target = "" if endpoint.jump and not node.ping_only else (await ping.resolve_address(endpoint.host))[0]
         except SshError as error:
             failed = Reach(now, Layer(error.layer), str(error))
             seconds = time.monotonic() - started
             return Examination(
                 node, failed, ring.trips(PingMethod.ICMP), seconds=seconds, setup_error=as_setup_error(error)
             )
+        if node.ping_only and pinger:
+            return await _examine_by_ping(node, pinger, target, endpoint.port, timeout, turn)
         method = pinger.method if target and pinger else PingMethod.SSH
         echoes = (
             asyncio.create_task(
@@ -160,7 +168,7 @@ async def examine(
             else None
         )
     try:
-        exam, ssh_error = await _query_node(node, pool, counters, sample, facts, also, until)
+        exam, ssh_error = await _query_node(node, pool, counters, sample, facts, also, until, rules)
         if echoes:
             await echoes
     finally:
@@ -174,6 +182,25 @@ async def examine(
     return replace(
         exam, reach=reach, trips=trips, seconds=seconds, setup_error=as_setup_error(ssh_error), address=target
     )
+
+
+async def _examine_by_ping(
+    node: Node, pinger: ping.Pinger, host: str, port: int, timeout: float, turn: int
+) -> Examination:
+    started, ring = time.monotonic(), ping.RoundTripRing(PING_COUNT)
+    for begin in (turn * PING_COUNT / ping.PACE, 0.0):  # nothing else can confirm a loss
+        await _send_pings(pinger, host, port, timeout, ring, begin)
+        if ring.trips(pinger.method).received == PING_COUNT:
+            break
+    trips, reach = ring.trips(pinger.method), Reach(time.time(), method=pinger.method)
+    if not trips.received:
+        is_blind = pinger.method is PingMethod.TCP
+        reach = (
+            replace(reach, error=NO_ICMP, pending=True)
+            if is_blind
+            else replace(reach, failed=Layer.ICMP, error=NO_PING_REPLY)
+        )
+    return Examination(node, reach, trips, seconds=time.monotonic() - started, address=host)
 
 
 async def _send_pings(
@@ -194,6 +221,7 @@ async def _query_node(
     facts: bool,
     also: ExtraQuery | None,
     until: float,
+    rules: health.Rules | None,
 ) -> tuple[Examination, SshError | None]:
     """Return the result without pings, and the SSH error if there was one."""
     blank = Examination(node, Reach(time.time(), pending=True), RoundTrips(PingMethod.ICMP))
@@ -204,6 +232,10 @@ async def _query_node(
                 await read_facts(node, connection, _choose_timeout(SAMPLE_TIMEOUT * 2, until)) if facts else None
             )
             latest, after = await _take_sample(node, connection, counters, until) if sample else (None, None)
+            if latest and after is not None and rules:
+                commands = NodeCommands((counters or {}).get("commands"))
+                await _run_commands(commands, connection, latest, rules, until)
+                after = {**after, "commands": commands.to_json()}
             extra = await also(node, connection) if also else None
         finally:
             await connection.close()
@@ -212,6 +244,27 @@ async def _query_node(
     except ProbeError as error:
         return replace(blank, reach=Reach(time.time(), Layer.SHELL, str(error))), None
     return replace(blank, reach=Reach(time.time()), sample=latest, facts=node_facts, counters=after, also=extra), None
+
+
+async def _run_commands(
+    commands: NodeCommands, connection: Connection, sample: Sample, rules: health.Rules, until: float
+) -> None:
+    """Extend the sample. A slow command ends before the deadline, so that the rest of the sample counts."""
+    commands.extend(sample, rules)
+    if due := commands.take_due(sample, rules, direct=True):
+        tasks = {asyncio.create_task(commands.run(command, connection, sample, rules.sudo)): command for command in due}
+        left = until - COMMAND_MARGIN - asyncio.get_running_loop().time()
+        try:
+            await asyncio.wait(tasks, timeout=None if math.isinf(left) else max(0.0, left))
+        finally:
+            late = [task for task in tasks if task.cancel()]
+            await asyncio.wait(tasks)
+        for task, command in tasks.items():
+            if task in late:
+                commands.give_up(command)
+            else:
+                task.result()
+        commands.extend(sample, rules)
 
 
 def _choose_timeout(longest: float, until: float) -> float:

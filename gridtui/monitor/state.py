@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from .. import health, ping
 from ..events import Event, FactsReceived, NodeRebooted
+from ..health.evaluation import drop_unmeasured
 from ..health.rules import PROBE
 from ..metrics import MEASURED_BY_MONITOR
 from ..model import Facts, Layer, Node, PingMethod, Reach, Reason, RoundTrips, Sample, State, Status, Verdict
@@ -154,6 +155,11 @@ class MonitoredNode:
         """Whether the node is down and answers neither ping nor TCP."""
         return self.state.verdict.layer in NETWORK_LAYERS and not self.answering
 
+    @property
+    def is_complete(self) -> bool:
+        """Whether every command that is due has run at least once. Before that, a missing problem is not a recovery."""
+        return not (self.sample and self.sample.parts.get("pending"))
+
     # ---- observations ----
 
     def set_facts(self, facts: Facts) -> None:
@@ -195,6 +201,17 @@ class MonitoredNode:
         if not self.reach.up:
             # Pings lost while the node was down must not raise a loss alert.
             self._recent = ping.RoundTripRing(PING_WINDOW)
+
+    def mark_answering(self) -> None:
+        """Record a ping reply of a host that has no samples."""
+        now = time.time()
+        if not self.reach.up:
+            self.reach = Reach(now, method=self.method)
+            if self.state.seen:
+                self._recent = ping.RoundTripRing(PING_WINDOW)
+        trips = self.trips()
+        # One lost ping of the first few is not a rate.
+        self.evaluate(health.Observation(self.reach, trip_metrics(trips) if trips.sent >= 20 else {}, time=now))
 
     def mark_down(self, layer: Layer, error: str, setup_error: SshError | None = None) -> None:
         now, self.setup_error = time.time(), setup_error
@@ -249,6 +266,13 @@ class MonitoredNode:
         self.node, self.rules = node, rules
         self.state = replace(self.state, verdict=replace(self.state.verdict, maintenance=node.maintenance))
         self._host.on_change(self)
+
+    def describe_commands(self) -> object:
+        """Return `NodeCommands.to_json`, if this process runs the commands."""
+        return None
+
+    def drop_unmeasured(self, keys: Container[str]) -> None:
+        self.state = drop_unmeasured(self.state, keys)
 
     def refresh(self) -> None:
         """Take a full sample soon, if the node is connected."""

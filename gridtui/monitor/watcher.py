@@ -21,6 +21,7 @@ from ..events import MessageLogged
 from ..inventory.gridtui_vars import ATTESTED
 from ..model import Facts, Layer, Node, PingMethod, Reach, Sample
 from .channel import SHELL_HINT, ProbeBatch, ProbeChannel
+from .commands import NodeCommands
 from .state import NETWORK_LAYERS, MonitoredNode, NodeHost
 
 if TYPE_CHECKING:
@@ -53,6 +54,10 @@ RECONNECT_GRACE = 3.0
 """Seconds after a lost connection in which one failed attempt is tolerated; sshd restarts faster."""
 MAX_INITIAL_LOSSES = 3
 """Lost pings that start a verification although none was ever answered. After that, ICMP is assumed to be filtered."""
+MAX_PINGS_LOST = 5
+"""Lost pings in a row after which a ping-only host is down. Nothing else can confirm it, and switches answer pings last."""
+NO_PING_REPLY = "no reply to ping"
+NO_ICMP = "cannot ping: this user may not send ICMP, and TCP gets no reply; fix: see `gridtui doctor`"
 PROBE_PAUSE = 30.0
 """Seconds before a failed channel is reopened; the cause is the shell, not the network."""
 ATTEST_INTERVAL = 60.0
@@ -87,6 +92,8 @@ class NodeWatcher(MonitoredNode):
         self._verification: asyncio.Task[None] | None = None
         self._retry: asyncio.Event | None = None
         self._early_retry_at = 0.0
+        self._commands = NodeCommands()
+        self._command_tasks: set[asyncio.Task[str]] = set()
 
     @property
     def logins_pending(self) -> bool:
@@ -120,6 +127,10 @@ class NodeWatcher(MonitoredNode):
         """Connect, sample and reconnect until cancelled. Failures become the node's status."""
         try:
             await self._locate()
+            while self.node.ping_only:
+                await self._wait(PROBE_PAUSE)
+                if self.reach.failed:
+                    await self._locate()  # the name may resolve differently now
             while True:
                 try:
                     self._connection = await self._pool.connect(self.node)
@@ -139,6 +150,8 @@ class NodeWatcher(MonitoredNode):
         """End sampling at once; cancelling `run` takes effect later."""
         if self._verification:
             self._verification.cancel()
+        for task in self._command_tasks:
+            task.cancel()
         if self._channel:
             self._channel.close()
 
@@ -149,6 +162,9 @@ class NodeWatcher(MonitoredNode):
             self._start_pings()
         if node.interval != before.interval and self._channel:
             self._channel.reschedule()
+
+    def describe_commands(self) -> object:
+        return self._commands.to_json()
 
     def retry(self) -> None:
         self._pool.forget(self.node)
@@ -179,7 +195,7 @@ class NodeWatcher(MonitoredNode):
         while True:
             try:
                 self._endpoint = await self._pool.locate(self.node)
-                if self._endpoint.jump:
+                if self._endpoint.jump and not self.node.ping_only:
                     self.method = PingMethod.SSH
                     return
                 self._address, _ = await ping.resolve_address(self._endpoint.host)
@@ -286,6 +302,9 @@ class NodeWatcher(MonitoredNode):
 
     def _on_ping(self, _: str, rtt: float | None) -> None:
         self.add_ping(rtt)
+        if self.node.ping_only:
+            self._judge_ping(rtt)
+            return
         if rtt is not None:
             self._ping_answered = True
             back, self._pings_lost = self._pings_lost > 0, 0
@@ -299,8 +318,18 @@ class NodeWatcher(MonitoredNode):
         if self._ping_answered or self._pings_lost <= MAX_INITIAL_LOSSES:
             self.verify_reach()
 
+    def _judge_ping(self, rtt: float | None) -> None:
+        self._pings_lost = 0 if rtt is not None else self._pings_lost + 1
+        self._ping_answered |= rtt is not None
+        if rtt is not None:
+            self.mark_answering()
+        elif self._pings_lost >= MAX_PINGS_LOST and (self._ping_answered or self.method is not PingMethod.TCP):
+            self.mark_down(Layer.ICMP, NO_PING_REPLY)
+        elif self._pings_lost >= MAX_PINGS_LOST:
+            self.mark_unknown(NO_ICMP)
+
     def verify_reach(self) -> None:
-        if self.reach.up and self._verification is None:
+        if self.reach.up and self._verification is None and not self.node.ping_only:
             self._verification = asyncio.create_task(self._verify())
             self._verification.add_done_callback(self._on_verified)
 
@@ -350,7 +379,18 @@ class NodeWatcher(MonitoredNode):
             self.add_ping(rtt)
         self._failures = 0
         self._lost_at = None
+        self._commands.extend(sample, self.rules)
         self.add_sample(sample, rechecked)
+        if connection := self._connection:
+            for command in self._commands.take_due(sample, self.rules):
+                task = asyncio.create_task(self._commands.run(command, connection, sample, self.rules.sudo))
+                self._command_tasks.add(task)
+                task.add_done_callback(self._on_command_done)
+
+    def _on_command_done(self, task: asyncio.Task[str]) -> None:
+        self._command_tasks.discard(task)
+        if not task.cancelled() and (problem := task.result()):
+            self._host.emit(MessageLogged(time.time(), self.node.name, problem))
 
 
 class SshSource:

@@ -7,8 +7,9 @@ the exception: only checks evaluate it.
 from __future__ import annotations
 
 import asyncio
+import re
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -22,7 +23,7 @@ from ..health.policies import Policy, PolicyResult, evaluate_policies
 from ..inventory import Inventory
 from ..model import State, Verdict
 from ..monitor.check import bind_policies
-from ..settings import Settings, state_folder
+from ..settings import NotifySettings, Settings, state_folder
 from ..watch_socket import identify
 from .alerts import Message, find_problems
 from .outbox import Outbox
@@ -37,6 +38,7 @@ IDLE_INTERVAL = 5.0
 """Seconds between looks for retries, escalations and digests."""
 WARM_UP = 15.0
 """Seconds until a monitor has all metrics. Before that, a missing problem is not a recovery."""
+HEARTBEAT_INTERVAL = 60.0
 ABANDONED_AFTER = 30.0
 """Seconds. A monitor touches its lock at every poll."""
 
@@ -47,6 +49,10 @@ def _is_posture(rule: str) -> bool:
 
 def _scope(inventory: Inventory) -> str:
     return identify(map(str, inventory.sources))
+
+
+def _list_nodes(inventory: Inventory) -> Container[str] | None:
+    return None if inventory.left_out else inventory.nodes
 
 
 def _is_abandoned(scope: str) -> bool:
@@ -62,7 +68,7 @@ def add_report(
 ) -> list[Message]:
     """Track the result of a check. With `thresholds` of its own (`METRIC=RANGE`), it has its own problems."""
     verdicts = {CONTROLLER: Verdict(CONTROLLER, State.OK, report.time)} | {one.name: one.verdict for one in report.all}
-    scope, own = _scope(inventory), {text.partition("=")[0].strip() for text in thresholds}
+    scope, own = _scope(inventory), {re.split("[:=]", text)[0].strip() for text in thresholds}
     with ExitStack() as stack:
         try:
             stack.enter_context(store.lock(f"notify-{scope}", timeout=0.2))
@@ -72,7 +78,7 @@ def add_report(
         findings = find_problems(
             verdicts, report.policies, selection, lambda rule: alone or rule in own or _is_posture(rule)
         )
-        return outbox.add_findings(" ".join([scope, *thresholds]), findings, inventory.nodes)
+        return outbox.add_findings(" ".join([scope, *thresholds]), findings, _list_nodes(inventory))
 
 
 class LiveNotifier:
@@ -124,14 +130,15 @@ class LiveNotifier:
         if not await asyncio.to_thread(self._claim, scope):
             return
         findings = find_problems(verdicts, policies, "", lambda rule: not _is_posture(rule))
-        if time.time() < self._warm_at:
-            findings = replace(findings, is_fine=lambda _: False)
+        is_warm, is_fine = time.time() >= self._warm_at, findings.is_fine
+        waiting = {name for name in monitor.nodes if not monitor.watch(name).is_complete}
+        findings = replace(findings, is_fine=lambda key: is_warm and key[0] not in waiting and is_fine(key))
         problems = {key: (one.state, one.muted) for key, one in findings.problems.items()}
         if not self._is_due((problems, [one.matching for one in policies], findings.explained)):
             return
         outbox = await asyncio.to_thread(Outbox, settings)
         if outbox.services:
-            await asyncio.to_thread(outbox.add_findings, scope, findings, inventory.nodes)
+            await asyncio.to_thread(outbox.add_findings, scope, findings, _list_nodes(inventory))
             if self._delivery is None or self._delivery.done():
                 self._delivery = asyncio.create_task(self._deliver(outbox))
 
@@ -182,3 +189,23 @@ class LiveNotifier:
                 self._log(text)
         except GridtuiError as error:
             self._report_once(f"cannot notify: {error}")
+
+
+async def send_heartbeats(settings: NotifySettings, log: Callable[[str], None]) -> None:
+    """Serve the dead man's switch of the background monitor. A dashboard does not: it would hide that the monitor has died."""
+
+    def beat(first: bool) -> list[str]:
+        try:
+            outbox = Outbox(settings)
+            errors = outbox.ping("start") if first else []
+            return errors + outbox.ping("failure" if outbox.is_failing() else "success")
+        except GridtuiError as error:
+            return [f"cannot request the heartbeat URLs: {error}"]
+
+    reported = None
+    while True:
+        errors = await asyncio.to_thread(beat, reported is None)
+        for text in set(errors).difference(reported or ()):
+            log(text)
+        reported = errors
+        await asyncio.sleep(HEARTBEAT_INTERVAL)

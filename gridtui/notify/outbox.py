@@ -5,12 +5,13 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any
 
 from .. import amounts, store
 from ..errors import LockedError, SettingsError, StateError, UsageError
+from ..health.objects import find_stored_objects
 from ..model import State, duration
 from ..settings import NotifySettings, Settings, state_folder
 from . import alerts, services
@@ -53,7 +54,7 @@ class NotifyState:
 
     def to_json(self) -> dict[str, Any]:
         return {
-            "schema": 1,
+            "schema": 2,
             **{item.name: getattr(self, item.name) for item in fields(self)},
             "problems": {scope: list(map(asdict, known.values())) for scope, known in self.problems.items() if known},
             "messages": list(map(asdict, self.messages)),
@@ -67,7 +68,7 @@ class NotifyState:
 
         return cls(
             {
-                scope: {(one["subject"], one["rule"]): build(Problem, one) for one in known}
+                scope: {problem.key: problem for problem in (build(Problem, one) for one in known)}
                 for scope, known in document["problems"].items()
             },
             [(State(state), text) for state, text in document["events"]],
@@ -77,6 +78,20 @@ class NotifyState:
             [build(Message, one) for one in document["messages"]],
             {id: ServiceFailure(**one) for id, one in document["failures"].items()},
         )
+
+
+def _add_objects(document: dict[str, Any]) -> dict[str, Any]:
+    """Migrate version 1, which has one problem per rule."""
+    with suppress(KeyError, TypeError, AttributeError):  # reported by `read`
+        document["problems"] = {
+            scope: [
+                one | {"object": name, "known_critical": one["state"] == State.CRITICAL and not one["pending"]}
+                for one in known
+                for name in find_stored_objects(one["rule"], one["text"])
+            ]
+            for scope, known in document["problems"].items()
+        }
+    return document
 
 
 class Outbox:
@@ -105,7 +120,7 @@ class Outbox:
 
     def read(self) -> NotifyState:
         path = state_folder() / f"{NAME}.json"
-        document = store.read_json(path)
+        document = store.read_json(path, [_add_objects])
         try:
             return NotifyState() if document is None else NotifyState.from_json(document)
         except (KeyError, TypeError, ValueError, AttributeError):
@@ -122,12 +137,14 @@ class Outbox:
 
     # ---- composing ----
 
-    def add_findings(self, scope: str, findings: Findings, nodes: Container[str]) -> list[Message]:
-        """Track an inventory's problems, and queue and return the messages that are due. `nodes` is the whole inventory."""
+    def add_findings(self, scope: str, findings: Findings, nodes: Container[str] | None) -> list[Message]:
+        """Track an inventory's problems, and queue and return the messages that are due. `nodes` is the whole inventory,
+        or None if a part of it cannot be read.
+        """
         with self._edit() as state:
             now, known = self._clock(), state.problems.setdefault(scope, {})
-            for key in [key for key in known if " " not in key[0] and key[0] not in nodes]:
-                del known[key]
+            if nodes is not None:
+                alerts.close_removed(known, nodes, now)
             alerts.track(known, findings, now)
             messages = self._announce(state, known, now)
             overdue = alerts.list_overdue(known, findings, now - self.settings.escalate_after)
@@ -156,15 +173,25 @@ class Outbox:
             return []
         state.sent = [(at, urgent) for at, urgent in state.sent if 0 <= now - at < self.settings.period]
         critical = any(one.state is State.CRITICAL and not one.resolved for one in news)
-        used = sum(urgent or not critical for _, urgent in state.sent)  # warnings must not delay a critical alert
-        if self._is_quiet(now, critical) or (used >= self.settings.limit and not hurry):
+        counted = [
+            at for at, urgent in state.sent if urgent or not critical
+        ]  # warnings must not delay a critical alert
+        events, limit = state.events, self.settings.limit
+        if len(counted) >= limit and not hurry:
+            news, events = alerts.list_urgent(known), []
+        if self._is_quiet(now, critical) or not (news or events):
             return []
-        messages = [self._queue(state, alerts.compose(news, state.events, now))]
+        state.sent.append((now, critical))
+        note = ""
+        if len(state.sent) >= limit and known and not hurry:
+            until = time.strftime("%H:%M", time.localtime(state.sent[-limit][0] + self.settings.period + 59))
+            note = f"Further changes are held until {until}, except the first CRITICAL of a node."
+        messages = [self._queue(state, alerts.compose(news, events, now, note=note))]
         if ended := [one for one in news if one.resolved and one.escalated]:
             messages.append(self._queue(state, alerts.compose(ended, (), now), ESCALATION))
-        alerts.mark_announced(known, now)
-        state.events = []
-        state.sent.append((now, critical))
+        alerts.mark_announced(known, news, now)
+        if events:
+            state.events = []
         return messages
 
     def _is_quiet(self, now: float, critical: bool) -> bool:

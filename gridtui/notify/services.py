@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import hashlib
 import re
+from base64 import b64encode
 from dataclasses import dataclass, field
+from functools import lru_cache
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
-from urllib.parse import unquote
+from urllib.parse import unquote, unquote_to_bytes, urlsplit
 
 from ..errors import SettingsError
 from ..model import State, clean
@@ -78,8 +80,9 @@ def require_apprise() -> None:
         )
 
 
+@lru_cache(256)
 def load_plugin(service: Service) -> apprise.NotifyBase:
-    """Raises SettingsError."""
+    """One object per service, because it keeps the pace that the service allows. Raises SettingsError."""
     require_apprise()
     import apprise
 
@@ -102,6 +105,8 @@ def send(service: Service, title: str, body: str, state: State, timeout: float) 
     plugin.socket_read_timeout = plugin.socket_connect_timeout = timeout
     if plugin.overflow_mode == apprise.OverflowMode.UPSTREAM:
         plugin.overflow_mode = apprise.OverflowMode.TRUNCATE
+    if plugin.title_maxlen <= 0:  # Apprise would put it before the text, where it displaces a problem from an SMS
+        title = ""
     with apprise.Apprise(plugin).notify(body, title, _TYPES[state], body_format="text") as result:
         return "" if result else _redact(next((entry.message for entry in result.logs()), "not accepted"), service)
 
@@ -110,10 +115,16 @@ def ping(service: Service) -> str:
     """Request a heartbeat URL, and return why that failed, or ''. Blocks."""
     from http.client import HTTPException
     from urllib.error import HTTPError
-    from urllib.request import urlopen
+    from urllib.request import Request, urlopen
 
     try:
-        urlopen(service.url, timeout=HEARTBEAT_TIMEOUT).close()  # noqa: S310  # the scheme is checked
+        url = urlsplit(service.url)
+        login, _, host = url.netloc.rpartition("@")
+        request = Request(url._replace(netloc=host).geturl())  # noqa: S310  # the scheme is checked
+        if login:
+            secret = b64encode(unquote_to_bytes(login if ":" in login else f"{login}:")).decode()
+            request.add_unredirected_header("Authorization", f"Basic {secret}")
+        urlopen(request, timeout=HEARTBEAT_TIMEOUT).close()  # noqa: S310
     except HTTPError as error:
         error.close()
         return f"HTTP status {error.code}"

@@ -207,7 +207,8 @@ async def _connect(host: str, port: int, timeout: float, quietly: bool = False) 
         sock.close()
         if isinstance(error, TimeoutError) and not getattr(error, "errno", None):
             raise ConnectError(
-                f"{where}: no answer within {timeout:g} s", hint="the node is down, or a firewall drops the packets"
+                f"{where}: no answer within {round(timeout, 1) or timeout:g} s",
+                hint="the node is down, or a firewall drops the packets",
             ) from None
         if isinstance(error, ConnectionRefusedError):
             raise ConnectError(f"{where}: connection refused", hint="is sshd running there, on this port?") from error

@@ -16,6 +16,7 @@ _MODULES = (
     "pressure",
     "overhead",
     "devices",
+    "cgroup",
     "gpus",
     "temperatures",
     "reboot",
@@ -24,6 +25,10 @@ _MODULES = (
     "ids",
     "power",
     "filesystems",
+    "faults",
+    "queries",
+    "restarts",
+    "oom",
 )
 
 PROBES: tuple[Probe, ...] = tuple(import_module(f".{name}", __package__).PROBE for name in _MODULES)

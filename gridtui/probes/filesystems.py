@@ -58,6 +58,16 @@ class FileSystem:
         return 100.0 * (self.inodes - self.inodes_free) / self.inodes
 
 
+def unescape(point: bytes) -> bytes:
+    return _OCTAL.sub(lambda octal: bytes([int(octal[1], 8)]), point)
+
+
+def list_mounts(text: bytes) -> list[tuple[str, str, bool]]:
+    """Return the device and mount point of each local mount, and whether it is mounted `rw`."""
+    matches = filter(None, map(_MOUNT.fullmatch, lines(text, MAX_MOUNTS)))
+    return [(match[1].decode(), clean(unescape(match[4]), 256), match[3] == b"rw") for match in matches]
+
+
 def parse(mounts: bytes, figures: bytes) -> tuple[FileSystem, ...] | Unsupported:
     """Match mount points with their `stat -f` lines, which have the same order but may have gaps."""
     found: list[FileSystem] = []
@@ -65,7 +75,7 @@ def parse(mounts: bytes, figures: bytes) -> tuple[FileSystem, ...] | Unsupported
     listed = [match for line in lines(mounts, MAX_MOUNTS) if (match := _MOUNT.fullmatch(line))]
     for match in listed:
         device, kind, mode, escaped = match.groups()
-        name = _OCTAL.sub(lambda octal: bytes([int(octal[1], 8)]), escaped)
+        name = unescape(escaped)
         numbers = _STAT.match(figures, at)
         # Match the known name literally, so that a newline in it cannot forge another line.
         if numbers is None or not (figures + b"\n").startswith(name + b"\n", numbers.end()):
@@ -109,10 +119,11 @@ def metrics(value: tuple[FileSystem, ...]) -> Mapping[str, float]:
 
 
 # mountinfo: id parent major:minor root mount-point options [optional fields] - type source super-options. Spaces are octal escapes.
-# The table is parsed again only when its text changes. The selected mount points are stored in "$@".
+# The table is parsed again only when its text changes. The selected mount points are stored in "$@", and the devices whose
+# file system is read-only in $R.
 _SETUP = (
-    "M=; L=; tab='\t'; "
-    'm() { dev=$3; root=$4; mp=$5; op=$6; shift 6; while [ $# -gt 0 ] && [ "$1" != - ]; do shift; done; ty=$2; }; '
+    "tab='\t'; "
+    'm() { dev=$3; root=$4; mp=$5; op=$6; shift 6; while [ $# -gt 0 ] && [ "$1" != - ]; do shift; done; ty=$2; so=$4; }; '
     # decode: mountinfo's escapes in $mp to plain text in $e
     "e() { e=; r=$mp; while :; do case $r in "
     """*\\\\*) e=$e${r%%\\\\*}; r=${r#*\\\\}; case $r in 040*) e="$e ";; 011*) e=$e$tab;; 012*) e=$e$nl;; 134*) e=$e\\\\;; 043*) e="$e#";; esac; r=${r#???};; """
@@ -122,13 +133,13 @@ _SETUP = (
     """for h in $A; do case $mp in "$h"/*) IFS=' '; return 0;; esac; done; IFS=' '; return 1; }"""
 )
 _SCAN = (
-    "M=$x; X=; A=; L=; D=' '; c=0; set --; IFS=$nl; "
+    "M=$x; X=; A=; L=; R=; D=' '; c=0; set --; IFS=$nl; "
     f"for l in $x; do IFS=' '; m $l; case $ty in autofs) A=$A$mp$nl;; {LOCAL_TYPES}|{_HARMLESS}) ;; *) if [ \"$mp\" != / ]; then X=$X$mp$nl; fi;; esac; done; "
     "IFS=$nl; for l in $x; do IFS=' '; m $l; "
     f"case $ty:$mp in overlay:/|tmpfs:/|tmpfs:/tmp) ;; *) case $ty in {LOCAL_TYPES}) ;; *) continue;; esac;; esac; "
     'case ,$op, in *,ro,*) op=ro;; *) op=rw;; esac; case $D in *" $dev:rw "*|*" $dev:$op "*) continue;; esac; b && continue; e; '
     # Skip bind-mounted files such as a container's /etc/hosts: they belong to the host.
-    '[ -d "$e" ] || continue; D="$D$dev:$op "; '
+    '[ -d "$e" ] || continue; D="$D$dev:$op "; case ,$so, in *,ro,*|*,emergency_ro,*|*,shutdown,*) R="$R $dev";; esac; '
     f'L="$L$dev $ty $op $mp$nl"; set -- "$@" "$e"; c=$((c+1)); [ $c -ge {MAX_MOUNTS} ] && break; done; IFS=\' \''
 )
 _SHELL = (

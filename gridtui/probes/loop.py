@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
 
+from . import cgroup
 from .catalogue import PROBES
 from .frame import Tier
 from .probe import Probe
@@ -36,7 +37,10 @@ _SKIP_HOST_FILES = (
     "set +f; set -- /proc/[0-9]*/task/*; set -f; c=$(cat /proc/loadavg); c=${c#*/}; r=; for i in $F; do case $i in "
     '*/loadavg) [ "${c%% *}" -le $(($# + 50)) ] || continue;; '
     '*/arcstats|*/pressure/*) case $x in *" $i "*) ;; *) continue;; esac;; '
-    'esac; r="$r $i"; done; F=$r; set --; fi'
+    'esac; r="$r $i"; done; F=$r; set --; '
+    # Without lxcfs, a container's values come from its cgroup: see `cgroup`.
+    'elif [ "$C" ]; then V=1; r=; for i in $F; do case $i in */arcstats) continue;; '
+    '*/pressure/*) i=$G/${i##*/}.pressure; [ -e "$i" ] || continue;; esac; r="$r $i"; done; F="$r $C"; fi'
 )
 
 FAST_FILES: tuple[str, ...] = tuple(path for probe in PROBES for path in probe.files)
@@ -50,11 +54,12 @@ def script(nonce: str, skip: AbstractSet[str] = frozenset()) -> bytes:
     parts = [
         # The user's environment must not affect tool output, and only blocks may reach the channel.
         f"set -f; umask 077; LC_ALL=C; PATH={_PATH}:$PATH; IFS=' '; export LC_ALL PATH; unset CDPATH POSIXLY_CORRECT; exec 2>/dev/null",
-        f"N={nonce}; S=; cd /",
+        f"N={nonce}; S=; M=; L=; R=; U=; V=; W=; cd /",  # probes share these, and any of them may be skipped
         "nl=$(echo; echo x); nl=${nl%x}",
         # `timeout` limits commands that can hang (systemctl, nvidia-smi). Old busybox has another syntax and runs them without a limit.
         'T=; if timeout -k 1 5 true; then T="timeout -k 1 5"; elif timeout 5 true; then T="timeout 5"; fi',
         f'F="{files}"',
+        cgroup.SETUP,
         _SKIP_HOST_FILES,
         # bash writes line by line, and each write can become a packet, so join the lines (see `frame.NEWLINE_SUBSTITUTE`).
         """j() { :; }; P='%s\\n%s\\n%s\\n'; if [ "$BASH_VERSION" ]; then P='%s\\037%s\\037%s\\n'; u=$(printf '\\037'); """

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ..model import Unsupported, clean
+from ..model import Reading, Unsupported, clean
 from .frame import Tier
 
 MALFORMED = "malformed"
 """Prefix of `Unsupported.why` for invalid output."""
+
+RuleReadings = Mapping[str, Mapping[str, Reading]]
+"""By rule and object."""
 
 _MAX_BYTES = 1 << 20  # above the limit of a block; parse is also called on files
 
@@ -41,6 +45,14 @@ def parse_safely(probe: Probe, *texts: bytes) -> Any:
         return probe.parse(*texts)
     except (ValueError, IndexError, KeyError, OverflowError, ArithmeticError) as error:
         return malformed(str(error))
+
+
+def find_maxima(readings: RuleReadings) -> dict[str, float]:
+    """Return the metric of each rule: the value of its worst object."""
+    return {
+        rule: max((one.value for one in found.values() if not math.isnan(one.value)), default=0.0)
+        for rule, found in readings.items()
+    }
 
 
 def malformed(text: str | bytes) -> Unsupported:

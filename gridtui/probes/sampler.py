@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import Any
 
 from ..model import NOTHING, Cost, Sample, Unsupported
-from . import clock, cpu, devices, disks, load, memory, network, overhead, pressure, uptime
+from . import cgroup, clock, cpu, devices, disks, load, memory, network, overhead, pressure, uptime
 from .catalogue import PROBES
 from .cpu import CORES, Times, cores
 from .devices import MAX_DEVICES
@@ -96,7 +96,7 @@ def _numbers(data: object, count: int) -> tuple[int, ...] | None:
 MIN_INTERVAL = 0.05
 """Minimum seconds between samples for a rate. The uptime has a resolution of 0.01 s."""
 
-_SLOW = tuple(probe for probe in PROBES if probe.sections and probe is not devices.PROBE)
+_SLOW = tuple(probe for probe in PROBES if probe.sections and probe.tier is not Tier.FAST)
 _COST_WINDOW = 100  # blocks in the moving average of the cost
 _COST_MIN_BLOCKS = 8  # blocks needed to average out the 10 ms resolution
 _FILES = len(FAST_FILES)
@@ -200,6 +200,7 @@ class Sampler:
         self.node = node
         self._before: Counters | None = from_json(counters)
         self._devices = devices.Devices()
+        self._container: cgroup.ContainerLimits | Unsupported = Unsupported()
         self._slow_parts: dict[str, Any] = {"taken": NOTHING}
         self._slow_metrics: dict[str, Mapping[str, float]] = {}
         self._slow: dict[str, float] = {}
@@ -222,13 +223,20 @@ class Sampler:
         part.
         """
         text = block.sections.get(FAST_SECTION, b"")
-        boot, up, loadavg, stat, meminfo, arcstats, diskstats, netdev, *stalls, own = _split_files(text)
+        files = original = _split_files(text)
         if "devices" in block.sections:
             self._devices = devices.parse(block.sections["devices"])
+            self._container = cgroup.parse(block.sections.get("cgroup", b""))
+        if isinstance(self._container, cgroup.ContainerLimits):
+            files = cgroup.localise(files, self._container)
+            text = SEPARATOR.join(files)
+        boot, up, loadavg, stat, meminfo, arcstats, diskstats, netdev, *stalls, own = files
 
         out: dict[str, float] = {}
         age = uptime.parse(boot, up)
         memory.measure(out, meminfo, arcstats)
+        if files is not original and "mem.free" in out:
+            out["mem.free"] = min(out["mem.free"], cgroup.read_host_available(original[4]))
         pressure.measure(out, *stalls)
         load.measure(out, loadavg)
         if "load" in out and (cpus := cpu.count(stat)):

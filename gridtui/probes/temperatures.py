@@ -18,6 +18,8 @@ _LINE = re.compile(
 _MILLI = re.compile(rb"-?\d{1,7}")
 # Unconnected sensors report extreme values such as -128 or 255 degrees.
 _LOWEST, _HIGHEST = -55.0, 150.0
+# The analogue inputs of Nuvoton, Winbond and ITE chips. Their other inputs pass on the CPU's own sensor.
+_ANALOGUE = re.compile(r"(?:nct6|w836|it8[5-7])\w* (?:(AUXTIN)\d*|SYSTIN|CPUTIN|temp\d+)$")
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +30,12 @@ class Temperature:
     celsius: float
     critical: float | None = None
     """The hardware's critical threshold."""
+
+
+def is_connected(item: Temperature) -> bool:
+    """An analogue input without a sensor reads up to 127 °C for ever. An auxiliary one is rarely connected."""
+    match = _ANALOGUE.search(item.sensor)
+    return match is None or item.celsius < (90 if match[1] else 99)
 
 
 def parse(text: bytes) -> tuple[Temperature, ...] | Unsupported:
@@ -47,14 +55,12 @@ def parse(text: bytes) -> tuple[Temperature, ...] | Unsupported:
             labels[kind, number, index] = clean(value, 32)
         elif _MILLI.fullmatch(value) and _LOWEST < (celsius := int(value) / 1000) < _HIGHEST:
             (limits if what == b"crit" else inputs)[kind, number, index or b""] = celsius
-    if not inputs:
-        return Unsupported("no temperature sensors")
     found: list[Temperature] = []
     for (kind, number, index), celsius in list(inputs.items())[:MAX_SENSORS]:
         base = names.get((kind, number)) or f"{kind.decode().rpartition('/')[2]}{number.decode()}"
         label = labels.get((kind, number, index)) or (f"temp{index.decode()}" if index else "")
         found.append(Temperature(f"{base} {label}".strip(), celsius, limits.get((kind, number, index))))
-    return tuple(found)
+    return tuple(filter(is_connected, found)) or Unsupported("no temperature sensors")
 
 
 def metrics(value: tuple[Temperature, ...]) -> Mapping[str, float]:

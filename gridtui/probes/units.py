@@ -44,9 +44,11 @@ def metrics(value: tuple[Unit, ...]) -> Mapping[str, float]:
     return {"units.failed": float(len(value))}
 
 
+# $U is also for the probe `restarts`.
 _SHELL = (
     f"{marker('units')}; if [ -d /run/systemd/system ]; then "
-    '$T systemctl list-units --state=failed --all --full --plain --no-legend --no-pager; echo "status $?"; fi'
+    "U=$($T systemctl list-units --state=failed,auto-restart --all --full --plain --no-legend --no-pager); "
+    """printf '%s\\nstatus %s\\n' "$U" $?; fi"""
 )
 
 PROBE = Probe("units", Tier.SLOW, parse, metrics, sections=("units",), fragment=_SHELL)

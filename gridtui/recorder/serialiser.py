@@ -14,7 +14,7 @@ from typing import Any, get_type_hints
 
 from ..errors import StateError
 from ..events import Event, MessageLogged, NodeRebooted, VerdictChanged
-from ..model import Facts, Layer, Mute, MuteKind, Node, PingMethod, Reach, Reason, State, Verdict, clean
+from ..model import Facts, Layer, Mute, MuteKind, Node, PingMethod, Reach, Reason, State, Verdict, clean, split_key
 
 
 class RowKind(IntEnum):
@@ -53,7 +53,7 @@ def _encode_verdict(value: Verdict) -> dict[str, Any]:
 
 def _encode_reason(reason: Reason) -> list[Any]:
     value = reason.value if reason.value is not None and math.isfinite(reason.value) else None
-    return [reason.rule, int(reason.state), reason.text, reason.since, value, int(reason.soft)]
+    return [reason.key, int(reason.state), reason.text, reason.since, value, int(reason.soft)]
 
 
 def _encode_reach(value: Reach) -> dict[str, Any]:
@@ -130,14 +130,16 @@ def read_number(value: Any) -> float:
 def _read_verdict(node: str, data: Mapping[str, Any]) -> Verdict:
     reasons = tuple(
         Reason(
-            clean(str(rule)),
+            rule,
             State(code),
             clean(str(text)),
             read_number(since),
             None if value is None else read_number(value),
             bool(soft),
+            name,
         )
-        for rule, code, text, since, value, soft in data.get("r", ())
+        for key, code, text, since, value, soft in data.get("r", ())
+        for rule, name in [split_key(clean(str(key)))]
     )
     layer, blamed = data.get("l"), data.get("b")
     return Verdict(

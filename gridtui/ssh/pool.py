@@ -105,6 +105,8 @@ class Pool:
 
     async def connect(self, node: Node) -> Connection:
         """Return the open connection, or log in after waiting for the back-off and a slot. Raises SshError."""
+        if node.ping_only:
+            raise ResolveError(f"cannot log in to {node.name}: gridtui_ping_only is set")
         try:
             return await self._connect(node, ())
         except SshError as error:

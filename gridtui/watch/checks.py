@@ -99,7 +99,7 @@ class LiveChecks:
             for name, watch in zip(names, watches, strict=True)
         }
         if direct:
-            exams |= await fleet.examine(names=direct, facts=facts, max_runtime=max_runtime)
+            exams |= await fleet.examine(names=direct, facts=facts, max_runtime=max_runtime, rules=rules)
             if fleet.inventory is not inventory:
                 raise CheckDeclined
             for name in direct:
@@ -120,6 +120,11 @@ class LiveChecks:
         )
         cached.save = cached.save or asyncio.create_task(self._save(cached))
         return report
+
+    def describe_history(self) -> dict[str, tuple[object, object]]:
+        """Return the health state and the command results of each node that has a problem, as JSON data."""
+        watches = (watch for watch in map(self._monitor.watch, self._monitor.nodes) if watch.state.verdict.reasons)
+        return {watch.node.name: (watch.state.to_json(), watch.describe_commands()) for watch in watches}
 
     def _get_rules(self, warn: Thresholds, crit: Thresholds) -> Mapping[str, health.Rules]:
         nodes, settings = self._fleet.nodes, self._fleet.settings
@@ -201,6 +206,8 @@ def _is_current(watch: MonitoredNode, now: float, facts: bool) -> bool:
     """The monitor never repeats a rejected login or host key, so it would not notice that the user has fixed it."""
     if watch.reach.failed:
         return watch.setup_error is None or watch.setup_error.retry
+    if watch.node.ping_only or not watch.is_complete:
+        return watch.is_complete and watch.reach.up
     if watch.reach.pending or watch.sample is None or watch.history.count < 2 or (facts and watch.facts is None):
         return False
     return now - watch.sample.time <= MAX_SAMPLE_AGE * watch.sample_interval + 5

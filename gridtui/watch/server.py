@@ -21,6 +21,7 @@ from ..inventory.reload import InventoryWatch
 from ..model import State
 from ..monitor.attached import share_nodes
 from ..monitor.workers.link import WorkerLink
+from ..notify.live import send_heartbeats
 from ..settings import describe_monitoring
 from ..store.files import translate_errors
 from .checks import CheckDeclined, LiveChecks
@@ -101,6 +102,7 @@ class WatchServer:
     async def _work(self, stop: asyncio.Future[Any]) -> None:
         async with asyncio.TaskGroup() as group:
             parts = [group.create_task(part()) for part in (self._log_events, self._follow_files, self._scan_posture)]
+            parts.append(group.create_task(send_heartbeats(self.fleet.settings.notify, self.log)))
             notify_systemd("READY=1\nSTATUS=monitoring")
             self.log(f"monitoring {len(self.fleet.nodes):,} node{'s' * (len(self.fleet.nodes) != 1)}")
             while not stop.done():
@@ -167,6 +169,8 @@ class WatchServer:
                     raise CheckDeclined("its inventory has changed, or it reads from Prometheus")
                 if kind == "check":
                     await self._on_check(self, request, reply)
+                elif kind == "history":
+                    await reply(self.checks.describe_history())
                 else:
                     await self._attach(request, reply, WorkerLink(reader, writer))
             except CheckDeclined as declined:

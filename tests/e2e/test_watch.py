@@ -194,9 +194,7 @@ def test_300_nodes_failing_at_once_cause_one_message(site):
     assert site.ask("--changed").status in (0, 2)
     assert site.ask("--changed").status == 2
     (message,) = site.http.messages
-    counts = re.match(
-        r"CRITICAL (\d+) nodes: down at tcp: .*; (\d+) more unreachable as a result\n\n", message["message"]
-    )
+    counts = re.match(r"CRITICAL (\d+) nodes are down: .*; (\d+) more unreachable as a result\n\n", message["message"])
     assert sum(map(int, counts.groups())) == 300  # some are behind gateways
 
 
@@ -207,7 +205,7 @@ def test_cron_notifies_and_sends_heartbeats(site):
     site.services.write_text(f"{http.url}\n{http.heartbeats}")
     site.switch([name], False)
     preview = run("notify", "--dry-run").stdout
-    assert preview.startswith(f"To: json (line 1)\nTitle: CRITICAL {name}: down at tcp")
+    assert preview.startswith(f"To: json (line 1)\nTitle: CRITICAL {name} (down)")
     assert (run("check").status, http.messages, http.pings) == (2, [], [])
 
     http.status = 503

@@ -78,7 +78,9 @@ def kernel_lab(_lab: Lab, request: pytest.FixtureRequest) -> Iterator[Lab]:
     """One node with its own kernel, `node1`."""
     if platform.machine() != "x86_64":
         pytest.skip("User-mode Linux needs x86")
-    lab = kernel.KernelLab(recipe=kernel.IMAGES[getattr(request, "param", 12)], say=narrate)
+    lab = kernel.KernelLab(
+        recipe=getattr(request.module, "IMAGES", kernel.IMAGES)[getattr(request, "param", 12)], say=narrate
+    )
     lab.remove_nodes()
     try:
         lab.up(1)

@@ -39,7 +39,7 @@ def row(of: Status, cells: int = 100) -> str:
 
 
 def down(layer: Layer = Layer.TCP, **changes: object) -> Status:
-    verdict = Verdict("web01", State.CRITICAL, NOW - 180, layer, (Reason("reach", State.CRITICAL, "tcp", NOW),))
+    verdict = Verdict("web01", State.CRITICAL, NOW - 900, layer, (Reason("reach", State.CRITICAL, "tcp", NOW - 180),))
     return status(
         reach=Reach(NOW, layer, "connection refused"),
         verdict=replace(verdict, **changes),  # type: ignore[arg-type]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...errors import GridtuiError, StateError, UsageError
-from ...model import Mute, MuteKind, State, clean, duration
+from ...model import Mute, MuteKind, Reason, State, clean, duration
 from .. import exits, output
 from ..base import CliContext, Duration, as_json, run, selection_options, verb
 
@@ -73,6 +73,7 @@ def _encode_alert(alert: Alert) -> dict[str, Any]:
         "layer": verdict.layer.value if verdict.layer else None,
         "since": alert.since,
         "reasons": [document.encode_reason(reason) for reason in alert.reasons],
+        "acknowledged": sorted(verdict.acknowledged),
         "behind": list(alert.behind),
         "mute": document.encode_mute(verdict.mute),
     }
@@ -88,23 +89,26 @@ def _encode_mutes(mutes: Sequence[Mute]) -> dict[str, Any]:
 def _print_table(fleet: Fleet, grouped: AlertGroups, mutes: list[Mute], now: float) -> None:
     from ...health import describe_mute
 
-    rows = {}
+    rows = []
     for alert in (*grouped.active, *grouped.muted):
-        label = alert.verdict.state.name if alert.verdict.alert else "maintenance"
-        text = "; ".join(clean(reason.text) for reason in alert.reasons) or "no data"
-        if count := len(alert.behind):
-            text += f"; {count} node{'' if count == 1 else 's'} behind it: {fleet.fold(alert.behind)}"
-        if mute := alert.verdict.mute:
-            label, text = mute.kind.value, f"{describe_mute(mute)}; {text}"
-        rules = ",".join(reason.rule for reason in alert.reasons)
-        rows[alert.node] = label, alert.node, duration(now - alert.since), rules, text
-    healthy = [
+        verdict = alert.verdict
+        for reason in alert.reasons or [Reason("", verdict.state, "no data", alert.since)]:
+            label, text = reason.state.name if verdict.alert else "maintenance", clean(reason.text)
+            if count := len(alert.behind):
+                text += f"; {count} node{'' if count == 1 else 's'} behind it: {fleet.fold(alert.behind)}"
+            if mute := verdict.mute:
+                label, text = mute.kind.value, f"{describe_mute(mute)}; {text}"
+            elif reason.key in verdict.acknowledged:
+                label = MuteKind.ACKNOWLEDGED.value
+            rows.append((label, alert.node, duration(now - reason.since), reason.key, text))
+    unhealthy = {row[1] for row in rows}
+    rows += [
         (mute.kind.value, mute.node, duration(now - mute.since), "", f"healthy; {describe_mute(mute)}")
         for mute in mutes
-        if mute.node not in rows
+        if mute.node not in unhealthy
     ]
-    if rows or healthy:
-        output.table(("STATE", "NODE", "FOR", "RULE", "REASON"), [*rows.values(), *healthy])
+    if rows:
+        output.table(("STATE", "NODE", "FOR", "RULE", "REASON"), rows)
     muted = f", {len(grouped.muted)} acknowledged, silenced or in maintenance" if grouped.muted else ""
     output.note(f"{len(grouped.active)} alert{'' if len(grouped.active) == 1 else 's'}{muted}")
 
@@ -182,7 +186,7 @@ def _change_mutes(
         verdicts = {node.name: node.verdict for node in report.nodes}
         names = list(verdicts)
     else:
-        verdicts, names = {}, run(fleet.choose(where, leave))
+        verdicts, names = {}, run(fleet.choose(where, leave, ping_only=True))
     if not names:
         output.warning("nothing is selected")
         return exits.NOTHING

@@ -222,7 +222,7 @@ def _describe_state(snapshot: StateSnapshot) -> tuple[str, str, tuple[str, ...]]
     verdict, reach = snapshot
     if reach.pending and not verdict.known:
         return "pending", "", ()
-    rules = tuple(sorted(reason.rule for reason in verdict.reasons if not reason.soft))
+    rules = tuple(sorted(reason.key for reason in verdict.reasons if not reason.soft))
     return recordings.format_state(verdict), recordings.format_reasons(verdict), rules
 
 

@@ -66,6 +66,7 @@ def _encode_node(node: NodeReport) -> dict[str, Any]:
         "alert": verdict.alert,
         "maintenance": verdict.maintenance,
         "mute": encode_mute(verdict.mute),
+        "acknowledged": sorted(verdict.acknowledged),
         **dict.fromkeys(("caused_by", "blamed"), verdict.blamed),
         "flapping": verdict.flapping,
         "changed": node.changed,
@@ -91,6 +92,7 @@ def encode_reason(found: Reason) -> dict[str, Any]:
     value = found.value if found.value is not None and math.isfinite(found.value) else None
     return {
         "rule": found.rule,
+        "object": found.object,
         "state": found.state.name,
         "text": found.text,
         "since": found.since,

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from ...amounts import format_number
 from ...health import CheckReport, NodeReport, Range
-from ...metrics import METRICS
+from ...metrics import CHECK, METRICS
 from ...model import clean
 from .text import describe_problem, group_by_problem, join_names, list_fixes, severity_key, summarise
 
@@ -84,7 +84,7 @@ def _headline(report: CheckReport, fold: Callable[[Iterable[str]], str]) -> str:
         why = (
             node.layer.value
             if node.down and node.layer
-            else ", ".join(reason.rule for reason in node.verdict.reasons if not reason.soft)
+            else ", ".join(dict.fromkeys(reason.rule for reason in node.verdict.reasons if not reason.soft))
         )
         groups.setdefault(why, []).append(node.name)
     named = ", ".join(f"{fold(names)}{f' ({why})' if why else ''}" for why, names in groups.items())
@@ -109,6 +109,9 @@ def _format_node_data(node: NodeReport) -> Iterator[str]:
         uom = _UOM.get(metric.unit, "")
         warn, crit = (rule.warn, rule.crit) if rule else (None, None)
         yield _format_datum(f"{node.name}::{name}", _format_number(value) + uom, warn, crit)
+    for name, value in node.metrics.items():
+        if name.startswith(f"{CHECK}."):
+            yield _format_datum(f"{node.name}::{name}", _format_number(value))
 
 
 def _format_datum(

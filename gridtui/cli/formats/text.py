@@ -48,25 +48,35 @@ def summarise(report: CheckReport) -> str:
 
 
 def distinct_reasons(verdict: Verdict) -> list[Reason]:
-    """Return one reason per rule; a confirmed reason hides a soft one."""
-    counted = {reason.rule for reason in verdict.reasons if not reason.soft}
-    return [reason for reason in verdict.reasons if not reason.soft or reason.rule not in counted]
+    """Return one reason per problem; a confirmed reason hides a soft one."""
+    counted = {reason.key for reason in verdict.reasons if not reason.soft}
+    return [reason for reason in verdict.reasons if not reason.soft or reason.key not in counted]
 
 
-def describe_problem(node: NodeReport) -> str:
-    """Describe a node's problems in one line, without setup hints; '' if it has none."""
+def describe_problem(node: NodeReport, now: float = 0.0) -> str:
+    """Describe a node's problems in one line, without setup hints; '' if it has none. With `now`, each has its age."""
     if node.verdict.state is State.OK and not node.verdict.reasons:
         return ""
     found = distinct_reasons(node.verdict)
     hint = f"; {clean(node.setup_error.hint)}" if node.setup_error else ""
-    texts = [clean(reason.text).removesuffix(hint) + (" (unconfirmed)" if reason.soft else "") for reason in found]
+    texts = [
+        clean(reason.text).removesuffix(hint)
+        + (" (unconfirmed)" if reason.soft else _format_age(now - reason.since))
+        + " (acknowledged)" * (reason.key in node.verdict.acknowledged)
+        for reason in found
+    ]
     if node.verdict.state is not State.OK and all(reason.soft for reason in found):
-        texts.insert(0, clean(node.reach.error if node.reach else "") or "not checked in time")
+        error = clean(node.reach.error if node.reach else "") or "not checked in time"
+        texts.insert(0, error + _format_age(now - node.verdict.since))
     return "; ".join(texts)
 
 
-def group_by_problem(nodes: Iterable[NodeReport]) -> list[tuple[list[NodeReport], str]]:
-    """Group nodes by problem, worst first, keeping their order within each group."""
+def _format_age(seconds: float) -> str:
+    return f", for {duration(seconds)}" if seconds >= 1 else ""
+
+
+def group_by_problem(nodes: Iterable[NodeReport], now: float = 0.0) -> list[tuple[list[NodeReport], str]]:
+    """Group nodes by problem, worst first, keeping their order within each group. With `now`, the text has the longest ages."""
     groups: dict[tuple[object, ...], list[NodeReport]] = {}
     for node in sorted(nodes, key=severity_key):
         verdict = node.verdict
@@ -78,7 +88,7 @@ def group_by_problem(nodes: Iterable[NodeReport]) -> list[tuple[list[NodeReport]
     return [
         (
             group,
-            describe_problem(group[0])
+            describe_problem(min(group, key=lambda node: node.verdict.problem_since) if now else group[0], now)
             + (" (and similar)" if len({describe_problem(node) for node in group}) > 1 else ""),
         )
         for group in groups.values()
@@ -170,7 +180,7 @@ def render(
         for one in report.policies
         if one.matching
     ]
-    rows += [_build_row(nodes, text, report.time, fold) for nodes, text in group_by_problem(shown)]
+    rows += [_build_row(nodes, text, fold) for nodes, text in group_by_problem(shown, report.time)]
     label_width = max((len(label) for label, *_ in rows), default=0)
     name_width = min(_MAX_NAME_WIDTH, max((display_width(names) for _, _, names, _ in rows), default=0))
     lines = [head]
@@ -180,9 +190,7 @@ def render(
     return "\n".join([*lines, *list_fixes(shown, fold, accept)]) + "\n"
 
 
-def _build_row(
-    nodes: list[NodeReport], text: str, now: float, fold: Callable[[Iterable[str]], str]
-) -> tuple[str, str, str, str]:
+def _build_row(nodes: list[NodeReport], text: str, fold: Callable[[Iterable[str]], str]) -> tuple[str, str, str, str]:
     verdict = nodes[0].verdict
     label, colour = verdict.state.name, _COLOURS[verdict.state]
     if verdict.state is not State.OK and verdict.maintenance:
@@ -195,8 +203,6 @@ def _build_row(
     if verdict.blamed is not None:
         behind = f"behind {clean(verdict.blamed)}, which is down"
         text = f"{behind if verdict.blamed != CONTROLLER else 'because of this machine'}; {text}"
-    if verdict.state is not State.OK and (past := now - min(node.verdict.since for node in nodes)) >= 1:
-        text += f", for {duration(past)}"
     if verdict.state is not State.OK and (note := _describe_mute(verdict)):
         text += f"; {note}"
     return label, colour, clean(fold([node.name for node in nodes])), text

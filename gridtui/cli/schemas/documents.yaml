@@ -21,6 +21,7 @@ types:
   mute_kind: (acknowledged silenced maintenance)
   recorded_reason: &recorded_reason
     rule, text: string
+    object: string; The unit, mount point, disk, sensor, GPU, container or check; empty for the whole node.
     state: state
     since: time
     value: number?; The measured value that violates the rule.
@@ -54,6 +55,7 @@ types:
     name: string
     reasons: reason[]
     behind: string[]; Nodes that are unreachable because this one is down.
+    acknowledged: string[]; Acknowledged reasons, as RULE or RULE:OBJECT, while others are not.
     mute: mute?
   policy:
     name, text: string
@@ -331,6 +333,7 @@ commands:
         alert, maintenance, flapping: boolean
         changed: boolean; Since the previous run.
         mute: mute?
+        acknowledged: string[]; Acknowledged reasons, as RULE or RULE:OBJECT, while others are not.
         ping: ping_method?
         metrics: number{}; By name, in percent, bytes, seconds, degrees Celsius or watts.
     policies: policy[]

@@ -18,7 +18,12 @@ box_counts() {
             [ ! -r "$box_path/$box_word" ] || { read -r box_rest <"$box_path/$box_word" && echo "memory $box_rest"; }
         done
         if box_find oom_kill "$box_path/memory.events" || box_find oom_kill "$box_path/memory.oom_control"; then
-            [ "$box_rest" = 0 ] || echo oom
+            [ "$box_rest" != 0 ] || continue
+            echo oom
+            # Monitors do not report kills by the job's own limit, and its cgroup is about to go: see probes/oom.py.
+            box_kills=$box_rest
+            if box_find oom "$box_path/memory.events" && [ "$box_rest" = 0 ]; then continue; fi
+            (umask 022 && mkdir -p "/tmp/gridtui-oom-$(id -u)/${box_path##*/},$box_kills")
         fi
     done
 } 2>/dev/null

@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ...errors import GridtuiError, SelectionError
-from ...metrics import MEASURED_BY_MONITOR, METRICS
+from ...metrics import FROM_COMMANDS, MEASURED_BY_MONITOR, METRICS
 
 _UNAVAILABLE = {
     "has",
     "attested",
     *MEASURED_BY_MONITOR,
-    *(name for name in METRICS if name.startswith(("users", "ids", "posture"))),
+    *(name for name in METRICS if name.startswith(("users", "ids", "posture", "fs.", "raid.", "oom.", "power."))),
+    "units.restarts",
 }
 
 
@@ -25,5 +26,5 @@ class PrometheusError(GridtuiError):
 
 def require_fields(fields: Iterable[str]) -> None:
     """Raise SelectionError for a field that only SSH provides. Otherwise `-x users>0` would exclude no node."""
-    if missing := _UNAVAILABLE.intersection(fields):
+    if missing := {name for name in fields if name in _UNAVAILABLE or name.startswith(FROM_COMMANDS)}:
         raise SelectionError(f"`{min(missing)}` is not available from Prometheus", hint="use `gridtui --source ssh`")

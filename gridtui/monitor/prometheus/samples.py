@@ -207,7 +207,8 @@ def _read_temperatures(series: NodeSeries) -> tuple[temperatures.Temperature, ..
         }
         for name in ("temp", "critical")
     )
-    return tuple(temperatures.Temperature(name, found[name], limits.get(name)) for name in sorted(found))
+    sensors = (temperatures.Temperature(name, found[name], limits.get(name)) for name in sorted(found))
+    return tuple(filter(temperatures.is_connected, sensors))
 
 
 def _read_power(series: NodeSeries) -> power.Power | Unsupported | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -124,6 +124,9 @@ class MirroredNode(MonitoredNode):
         self._send("call", node.name, "update", _strip(node), rules)
         super().update(node, rules)
 
+    def drop_unmeasured(self, keys: Container[str]) -> None:
+        self._send("call", self.node.name, "drop_unmeasured", keys)
+
     def refresh(self) -> None:
         self._send("call", self.node.name, "refresh")
 
@@ -143,4 +146,4 @@ class MirroredNode(MonitoredNode):
 
 def _strip(node: Node) -> Node:
     """Remove what a worker does not need. Variables may hold secrets."""
-    return replace(node, vars=NOTHING, labels=NOTHING, thresholds=NOTHING, groups=())
+    return replace(node, vars=NOTHING, labels=NOTHING, thresholds=NOTHING, groups=(), checks=())

@@ -195,7 +195,11 @@ def format_row(row: AlertRow, name: int, now: float, cells: int, opened: bool = 
 def _list_causes(row: Alert | Mute | ResolvedAlert) -> list[str]:
     if isinstance(row, Mute):
         return ["healthy"]
-    return [format_cause(reason.text) for reason in row.verdict.reasons if not reason.soft] or ["no data"]
+    return [
+        format_cause(reason.text) + " (acknowledged)" * (reason.key in row.verdict.acknowledged)
+        for reason in row.verdict.reasons
+        if not reason.soft
+    ] or ["no data"]
 
 
 def _format_note(row: Alert | Mute | ResolvedAlert, now: float) -> str:
@@ -212,7 +216,7 @@ def explain(row: AlertRow, now: float) -> str:
     if isinstance(row, DependentNode):
         return f"behind {text.plain(row.parent)}: no separate alert"
     causes = [
-        f"{format_cause(reason.text)} (rule {text.plain(reason.rule)}{', pending' if reason.soft else ''})"
+        f"{format_cause(reason.text)} (rule {text.plain(reason.key)}{', pending' if reason.soft else ''})"
         for reason in (() if isinstance(row, Mute) else row.verdict.reasons)
     ]
     return "; ".join(filter(None, (*causes, _format_note(row, now))))
@@ -233,7 +237,7 @@ def _clock(when: float, now: float) -> str:
 
 def _since(row: Alert | Mute | ResolvedAlert) -> float:
     if isinstance(row, Alert):
-        return row.since
+        return row.verdict.problem_since
     return row.since if isinstance(row, Mute) else row.time
 
 

@@ -185,7 +185,7 @@ def _name(data: CellData, cells: int) -> StyledText:
 def _age_key(status: Status) -> float | None:
     """Minus the start of a node's problem, which sorts like its age."""
     verdict = status.verdict
-    return -verdict.since if verdict.since and verdict.known and verdict.state is not State.OK else None
+    return -verdict.problem_since if verdict.since and verdict.known and verdict.state is not State.OK else None
 
 
 def _age(data: CellData, cells: int) -> StyledText:

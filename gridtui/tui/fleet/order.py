@@ -209,7 +209,7 @@ def bundle_dependents(lines: Sequence[Line], status: Callable[[str], Status], ex
                 depth=parent.depth + 1 if parent else 0,
                 folded=key not in expanded,
                 gateway=gateway,
-                since=status(members[0]).verdict.since,
+                since=status(members[0]).verdict.problem_since,
             )
             after[gateway if gateway in loose else members[0]] = [header] if header.folded else [header, *members]
         result += [parent] if parent else []

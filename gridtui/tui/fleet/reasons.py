@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 
+from ...health.messages import describe_outage
 from ...model import Status
 from ..kit import text
 from ..kit.states import DisplayState, StateKind
 
-_LAYER = re.compile(r"^down at \w+: ")
+_LAYER = re.compile(r"^down(?: at \w+)?: ")
 _KEY_DETAILS = re.compile(r"(?:the (?:\S+ )?)?host key(?: SHA256:\S+)?(?: of \S+)?")
 _ADVICE = re.compile(r"(; |(?<=CHANGED): ).*|(?<=^ALARM: )\S+ presents an? ")
 _ABBREVIATIONS = (
@@ -46,7 +47,7 @@ def list_causes(status: Status, state: DisplayState) -> list[str]:
     if state.kind is StateKind.PENDING:
         return [text.plain(status.reach.error) or "waiting for the first reply"]
     if status.reach.failed is not None and status.reach.error:
-        return [format_cause(status.reach.error)]
+        return [format_cause(describe_outage(status.reach.failed, status.reach.error))]
     return [format_cause(reason.text) for reason in verdict.reasons[: 1 if state.no_data else None]]
 
 

@@ -136,7 +136,7 @@ def describe_node(status: Status, now: float) -> list[StyledText]:
 
         chunks.append(((text.plain(describe_mute(verdict.mute, now)), "accent"),))
     if verdict.known and verdict.state is not State.OK and verdict.since:
-        chunks.append(((f"for {text.age(now - verdict.since)}", "dim"),))
+        chunks.append(((f"for {text.age(now - verdict.problem_since)}", "dim"),))
     if status.facts is not None and not verdict.reasons:
         facts = status.facts
         about = (facts.os_name, facts.kernel, f"{facts.cpus} CPUs" if facts.cpus else "", facts.cpu_model)

@@ -20,7 +20,7 @@ UNKNOWN = "·"
 LOST = "×"
 """A lost ping in a sparkline."""
 
-_ADDRESS = re.compile(r"(^|^down at \w+: )[^\s@]+@\S+: ")
+_ADDRESS = re.compile(r"(^|^down(?: at \w+)?: )[^\s@]+@\S+: ")
 _TICKS = "▁▂▃▄▅▆▇"  # no full block, which would touch the row above
 
 

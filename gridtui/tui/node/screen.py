@@ -176,7 +176,7 @@ class NodeScreen(Page):
         if facts is not None:
             about = (facts.os_name, facts.kernel, f"{facts.cpus} CPUs" if facts.cpus else "")
             first += [((text.plain(fact), "dim"),) for fact in about if fact]
-        since = f"for {text.age(now - verdict.since)}" if verdict.since else ""
+        since = f"for {text.age(now - verdict.problem_since)}" if verdict.since else ""
         second: list[StyledText] = [((f"{style.label} {since}".rstrip(), style.role),)]
         if self.node not in self.context.fleet.nodes:
             second = [(("removed from the inventory", "warning"),)]
@@ -184,7 +184,7 @@ class NodeScreen(Page):
             second.append(((text.plain(status.reach.error), "text"),))
         error = status.reach.error if status.reach.failed is not None else ""
         for reason in verdict.reasons:
-            if error and text.plain(error) in text.plain(reason.text):
+            if error and reason.rule == "reach":
                 continue  # the connection error is already shown
             soft = " (pending)" if reason.soft else ""
             second.append(((text.plain(reason.text), STATE_ROLES[reason.state]), (soft, "dim")))

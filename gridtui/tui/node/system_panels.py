@@ -212,7 +212,7 @@ def _format_reason(reason: Reason, cells: int) -> list[StyledText]:
 def problem_rows(data: PanelData, cells: int) -> list[PanelRow]:
     """Each problem with its rule and threshold. Unlike the summary, this never truncates: a host key fingerprint is useful only in full."""
     details = {id(detail.reason): detail for detail in data.explanations}
-    by_rule = {(detail.reason.rule, detail.reason.state): detail for detail in data.explanations}
+    by_rule = {(detail.reason.key, detail.reason.state): detail for detail in data.explanations}
     mute = data.status.verdict.mute
     found: list[PanelRow] = []
     if mute is not None:
@@ -220,8 +220,8 @@ def problem_rows(data: PanelData, cells: int) -> list[PanelRow]:
         found += [PanelRow(((line, "accent"),)) for line in text.wrap(label, max(20, cells))]
     for reason in data.status.verdict.reasons:
         found += [PanelRow(parts, reason.rule) for parts in _format_reason(reason, cells)]
-        detail = details.get(id(reason)) or by_rule.get((reason.rule, reason.state))
-        words = [f"rule {reason.rule}, {_LEVELS[reason.state]}"]
+        detail = details.get(id(reason)) or by_rule.get((reason.key, reason.state))
+        words = [f"rule {text.plain(reason.key)}, {_LEVELS[reason.state]}"]
         if detail is not None and detail.range is not None:
             words.append(_format_threshold(reason.rule, detail.range))
         if reason.value is not None and reason.rule in METRICS:

@@ -32,14 +32,14 @@ def up(name: str, **options: Any) -> NodeReport:
 
 
 def down(name: str, error: str = "connection refused", **options: Any) -> NodeReport:
-    reason = Reason("reach", State.CRITICAL, f"down at tcp: {error}", NOW - 190)
+    reason = Reason("reach", State.CRITICAL, f"down: {error}", NOW - 190)
     verdict = Verdict(name, State.CRITICAL, NOW - 180, Layer.TCP, (reason,), **options)
     return NodeReport(verdict, Reach(NOW, Layer.TCP, error), changed=True)
 
 
 def full(name: str, state: State = State.WARNING, **options: Any) -> NodeReport:
-    reason = Reason("disk", state, "/ is 91 % full", NOW - 60, 91.0)
-    return NodeReport(Verdict(name, state, NOW - 7500, None, (reason,), **options), Reach(NOW), {"disk": 91.0})
+    reason = Reason("disk", state, "/ is 91 % full", NOW - 7500, 91.0, object="/")
+    return NodeReport(Verdict(name, state, NOW - 60, None, (reason,), **options), Reach(NOW), {"disk": 91.0})
 
 
 def unknown(name: str) -> NodeReport:
@@ -91,7 +91,7 @@ def test_counts_put_each_node_into_one_place() -> None:
         (
             [full("b"), up("a"), down("node2")],
             "CRITICAL: 1 of 3 nodes down, 1 warning (1.2 s)\n"
-            "CRITICAL  node2  down at tcp: connection refused, for 3 min\n"
+            "CRITICAL  node2  down: connection refused, for 3 min\n"
             "WARNING   b      / is 91 % full, for 2 h 5 min\n",
         ),
         (
@@ -104,17 +104,17 @@ def test_counts_put_each_node_into_one_place() -> None:
         (
             [down("gw"), down("a", blamed="gw"), down("b", blamed="gw")],
             "CRITICAL: 1 of 3 nodes down, 2 behind an unreachable parent (1.2 s)\n"
-            "CRITICAL  gw     down at tcp: connection refused, for 3 min\n"
-            "blamed    {a b}  behind gw, which is down; down at tcp: connection refused, for 3 min\n",
+            "CRITICAL  gw     down: connection refused, for 3 min\n"
+            "blamed    {a b}  behind gw, which is down; down: connection refused, for 3 min\n",
         ),
         (
             [down("a", "10.0.0.1 refused"), down("b", "10.0.0.2 refused"), down("c", "timed out")],
             "CRITICAL: 3 of 3 nodes down (1.2 s)\n"
-            "CRITICAL  {a b}  down at tcp: 10.0.0.1 refused (and similar), for 3 min\n"
-            "CRITICAL  c      down at tcp: timed out, for 3 min\n",
+            "CRITICAL  {a b}  down: 10.0.0.1 refused, for 3 min (and similar)\n"
+            "CRITICAL  c      down: timed out, for 3 min\n",
         ),
         ([up("a"), down("b", maintenance=True)], "OK: 1 of 2 nodes up, 1 in maintenance (1.2 s)\n"
-         "maintenance  b  down at tcp: connection refused, for 3 min\n"),
+         "maintenance  b  down: connection refused, for 3 min\n"),
     ],
 )  # fmt: skip
 def test_text(nodes: list[NodeReport], text: str) -> None:
@@ -139,7 +139,7 @@ def test_quiet_and_changed_are_for_cron() -> None:
     assert render("text", report(full("a")), changed=True) == ""
     assert render("text", report(full("a"), down("b"), up("c", changed=True)), changed=True) == (
         "CRITICAL: 1 of 3 nodes down, 1 warning (1.2 s)\n"
-        "CRITICAL  b  down at tcp: connection refused, for 3 min\n"
+        "CRITICAL  b  down: connection refused, for 3 min\n"
         "OK        c  resolved\n"
     )
 
@@ -156,7 +156,7 @@ def test_json() -> None:
     assert [(n["name"], n["state"], n["layer"], n["since"], n["up"]) for n in document["nodes"]] == [
         ("a", "OK", None, NOW - 9000, True),
         ("b", "CRITICAL", "tcp", NOW - 180, False),
-        ("c", "WARNING", None, NOW - 7500, True),
+        ("c", "WARNING", None, NOW - 60, True),
         ("d", "UNKNOWN", None, NOW, None),
     ]
     assert (
@@ -164,7 +164,15 @@ def test_json() -> None:
         and not document["nodes"][1]["alert"]
     )
     assert document["nodes"][2]["reasons"] == [
-        {"rule": "disk", "state": "WARNING", "text": "/ is 91 % full", "since": NOW - 60, "value": 91.0, "soft": False}
+        {
+            "rule": "disk",
+            "object": "/",
+            "state": "WARNING",
+            "text": "/ is 91 % full",
+            "since": NOW - 7500,
+            "value": 91.0,
+            "soft": False,
+        }
     ]
     assert document["nodes"][0]["metrics"] == {"rtt": 0.0012, "disk": 50.0}
 
@@ -304,7 +312,7 @@ def test_nodes_without_a_known_host_key_share_one_line() -> None:
 
 
 def test_a_worsening_rule_is_reported_once() -> None:
-    worse = Reason("disk", State.CRITICAL, "/ is 91 % full", NOW, 91.0, soft=True)
+    worse = Reason("disk", State.CRITICAL, "/ is 91 % full", NOW, 91.0, soft=True, object="/")
     node = full("a")
     node = replace(node, verdict=replace(node.verdict, reasons=(*node.verdict.reasons, worse)))
     for form in ("text", "nagios", "json"):

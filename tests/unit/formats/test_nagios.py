@@ -80,7 +80,7 @@ def up(name: str, **metrics: float) -> NodeReport:
     return NodeReport(Verdict(name, State.OK, NOW), Reach(NOW), metrics, RULES)
 
 
-def down(name: str, text: str = "down at tcp: connection refused") -> NodeReport:
+def down(name: str, text: str = "down: connection refused") -> NodeReport:
     reason = Reason("reach", State.CRITICAL, text, NOW)
     return NodeReport(Verdict(name, State.CRITICAL, NOW, Layer.TCP, (reason,)), Reach(NOW, Layer.TCP), {}, RULES)
 
@@ -122,7 +122,7 @@ def test_problems() -> None:
     )
     assert output.state == "CRITICAL"
     assert output.text == "1 of 3 nodes down: node2 (tcp)"
-    assert output.long == ["CRITICAL node2: down at tcp: connection refused"]
+    assert output.long == ["CRITICAL node2: down: connection refused"]
     assert output.data["up"] == {"bare": "up", "value": "2", "min": "0", "max": "3"}
     assert output.data["node3::clock"]["warn"] == "-1:1"
 

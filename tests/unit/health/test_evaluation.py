@@ -107,11 +107,9 @@ def test_a_down_node_has_a_layer_and_start_time() -> None:
     ]
     assert down.layer is Layer.TCP and down.since == START + 180
     # The reason remembers when it began, the state when it counted.
-    assert [(r.text, r.since, r.soft) for r in down.reasons] == [
-        ("down at tcp: connection refused", START + 120, False)
-    ]
+    assert [(r.text, r.since, r.soft) for r in down.reasons] == [("down: connection refused", START + 120, False)]
     assert moved.layer is Layer.ICMP and moved.since == down.since
-    assert moved.reasons[0].text == "down at icmp: no echo" and moved.reasons[0].since == START + 120
+    assert moved.reasons[0].text == "down: no echo" and moved.reasons[0].since == START + 120
     assert answering.state is State.CRITICAL and answering.layer is Layer.ICMP
     assert answering.reasons[0].text == "reachable again, 1 of 2 times in a row (was: no echo)"
     assert healthy.state is State.OK and healthy.since == START + 360 and not healthy.reasons and healthy.layer is None
@@ -120,7 +118,7 @@ def test_a_down_node_has_a_layer_and_start_time() -> None:
 def test_errors_from_nodes_are_sanitised() -> None:
     reach = Reach(0, Layer.BANNER, "\x1b[31m\nboo" + "x" * 9000)
     text = evaluate(HealthState.blank("n1"), Observation(reach, time=START), RULES).verdict.reasons[0].text
-    assert text.startswith("down at banner: ·[31m·boo") and len(text) < 5000
+    assert text.startswith("down: ·[31m·boo") and len(text) < 5000
 
 
 @pytest.mark.parametrize(
@@ -144,11 +142,10 @@ def test_levels(values: list[float | None], expected: str) -> None:
     assert states(measured(values, only(clear=4.1))) == expected
 
 
-def test_a_metric_that_is_missing_is_held_for_a_while_and_then_quiet() -> None:
-    run = measured([96, *[None] * 6, 96, 96], only())
-    assert states(run) == "CCCCCOOOC"  # held for four samples; back again, it has to be seen twice
-    assert run[4].verdict.reasons[0].text == "not measured now (was: the fullest file system is 96 % full)"
-    assert not run[5].verdict.reasons
+def test_a_metric_that_disappears_does_not_resolve_its_alert() -> None:
+    run = measured([96, *[None] * 20, 50, 50], only())
+    assert states(run) == "C" * 22 + "O"
+    assert run[20].verdict.reasons[0].text == "not measured now (was: the fullest file system is 96 % full)"
     assert states(measured([96, float("nan"), float("inf")], only())) == "CCC"
 
 
@@ -212,9 +209,9 @@ def test_the_worst_reason_comes_first() -> None:
     metrics = FINE | {"disk": 91.0, "mem": 99.0, "units.failed": 2.0}
     parts = {"units": (SimpleNamespace(name="a.service"), SimpleNamespace(name="b.service"))}
     verdict = evaluate(HealthState.blank("n1"), Observation(REACHES["."], metrics, parts, START), RULES).verdict
-    assert [reason.rule for reason in verdict.reasons] == ["mem", "disk", "units.failed"]
+    assert [reason.rule for reason in verdict.reasons] == ["mem", "disk", "units.failed", "units.failed"]
     assert verdict.state is State.CRITICAL
-    assert verdict.reasons[2].text == "2 failed units: a.service, b.service"
+    assert verdict.reasons[2].text == "a.service has failed"
 
 
 @pytest.mark.parametrize(
@@ -265,7 +262,7 @@ def test_a_check_that_slows_down_loses_one_count_at_most(step: float) -> None:
         ([96], 3600, [50], "O"),  # one run, hours ago: nothing to hold a state with
         ([96, 96, 96], 2 * 86400, [50], "O"),
         ([96, 96, 96], 2 * 86400, [89.9], "O"),  # no margin either
-        ([96, 96, 96], 2 * 86400, [None], "O"),
+        ([96, 96, 96], 2 * 86400, [None], "C"),
         ([96, 96, 96], 2 * 86400, [96, 50, 50], "CCO"),
         ([50, 50, 50], 2 * 86400, [96, 96], "OC"),
         ([96, 96, 96], 240, [50], "C"),

@@ -24,13 +24,15 @@ def block(language: str) -> str:
 
 def test_the_examples_are_valid() -> None:
     settings = Settings(thresholds=tomllib.loads(block("toml"))["thresholds"])
-    thresholds = yaml.safe_load(block("yaml"))["gridtui_thresholds"]
+    thresholds = yaml.safe_load(block("yaml(?=\ngridtui_thresholds)"))["gridtui_thresholds"]
     rules = rules_for(Node("n", "n", thresholds=thresholds), settings)
     assert "load.cpu" not in rules.metrics
     assert rules.metrics["disk"].warn == Range(0, 80)
     assert rules.metrics["mem.free"].warn == Range(8 * 2**30)
     assert rules.metrics["temp"].clear_after == 4
     assert rules.reach.raise_after == 3
+    assert rules.find("disk", "/data2").crit == Range(0, 99)
+    assert rules.find("disk", "/boot") is rules.find("units.failed", "fwupd-refresh.service") is None
 
 
 def test_the_table_lists_every_default_rule_with_its_numbers() -> None:

@@ -39,9 +39,19 @@ def ack(verdict: Verdict, now: float = NOW, known: tuple[Mute, ...] = ()) -> Mut
     return found
 
 
+def covers(mute, verdict, now):
+    return not mutes.apply_mutes(verdict, [mute], now).alert
+
+
+def end(mute, when):
+    (ended,) = mutes.mark_ended(mute, {key: when for key, _ in mute.rules})
+    return ended
+
+
 DISK = reason("disk")
 DISK_CRITICAL = reason("disk", State.CRITICAL)
 TEMP = reason("temp")
+ROOT, DATA = replace(DISK, object="/"), replace(DISK, object="/data")
 
 
 @pytest.mark.parametrize(
@@ -53,6 +63,8 @@ TEMP = reason("temp")
         (unhealthy(DISK), unhealthy(DISK, TEMP), False),
         (unhealthy(DISK), unhealthy(DISK, replace(TEMP, soft=True)), True),
         (unhealthy(DISK, TEMP), unhealthy(TEMP), True),
+        (unhealthy(ROOT), unhealthy(ROOT, DATA), False),
+        (unhealthy(DISK), unhealthy(ROOT, DATA), True),  # as released versions stored it
         (unhealthy(DISK), down(), False),
         (down(), down(), True),
         (down(), unhealthy(DISK), False),
@@ -68,6 +80,14 @@ def test_an_acknowledgement_covers_only_the_current_problems(then: Verdict, now:
     assert verdict.reasons == now.reasons
 
 
+def test_an_acknowledgement_ends_for_each_object_alone():
+    given = ack(unhealthy(ROOT, DATA))
+    assert mutes.find_resolved(given, unhealthy(ROOT)) == {"disk:/data"}
+    parts = mutes.mark_ended(given, {"disk:/data": NOW + 60})
+    again = mutes.apply_mutes(unhealthy(ROOT, replace(DATA, since=NOW + 99)), parts, NOW + 100)
+    assert (again.alert, again.acknowledged) == (True, {"disk:/"})
+
+
 def test_healthy_and_blamed_nodes_cannot_be_acknowledged() -> None:
     for verdict in (Verdict("web01", State.OK, NOW), down(blamed="gw")):
         assert mutes.create_acknowledgement(NODE, verdict, NOW, "ada", "") is None
@@ -76,25 +96,25 @@ def test_healthy_and_blamed_nodes_cannot_be_acknowledged() -> None:
 def test_a_second_acknowledgement_extends_the_first() -> None:
     first = ack(unhealthy(DISK))
     second = ack(down(), known=(first,))
-    assert mutes.covers(second, unhealthy(DISK), NOW)
-    assert mutes.covers(second, down(), NOW)
-    ended = mutes.mark_ended(first, NOW + 10)
-    assert not mutes.covers(ack(down(), known=(ended,)), unhealthy(reason("disk", since=NOW + 20)), NOW + 30)
+    assert covers(second, unhealthy(DISK), NOW)
+    assert covers(second, down(), NOW)
+    ended = end(first, NOW + 10)
+    assert not covers(ack(down(), known=(ended,)), unhealthy(reason("disk", since=NOW + 20)), NOW + 30)
 
 
 def test_an_acknowledgement_ends_with_its_alert() -> None:
     given = ack(unhealthy(DISK))
-    assert mutes.is_resolved(given, Verdict("web01", State.OK, NOW + 60))
-    assert mutes.is_resolved(given, unhealthy(TEMP))
-    assert not mutes.is_resolved(given, unhealthy(DISK))
+    assert mutes.find_resolved(given, Verdict("web01", State.OK, NOW + 60))
+    assert mutes.find_resolved(given, unhealthy(TEMP))
+    assert not mutes.find_resolved(given, unhealthy(DISK))
     # The disk is unknown while the node is down or unchecked.
-    assert not mutes.is_resolved(given, down())
-    assert not mutes.is_resolved(given, Verdict("web01", State.UNKNOWN, NOW + 60))
-    over = mutes.mark_ended(given, NOW + 60)
+    assert not mutes.find_resolved(given, down())
+    assert not mutes.find_resolved(given, Verdict("web01", State.UNKNOWN, NOW + 60))
+    over = end(given, NOW + 60)
     # A less frequent check still sees the old alert; a later problem is a new one.
-    assert mutes.covers(over, unhealthy(DISK), NOW + 90)
-    assert not mutes.covers(over, unhealthy(reason("disk", since=NOW + 61)), NOW + 90)
-    assert mutes.mark_ended(over, NOW + 500) == over
+    assert covers(over, unhealthy(DISK), NOW + 90)
+    assert not covers(over, unhealthy(reason("disk", since=NOW + 61)), NOW + 90)
+    assert end(over, NOW + 500) == over
 
 
 @pytest.mark.parametrize(
@@ -153,7 +173,7 @@ def test_user_and_comment_are_sanitised_and_truncated() -> None:
         (mutes.create_mute(NODE, MuteKind.MAINTENANCE, NOW, None, "", ""), 1e9, False),
         (ack(down()), 86400 * 200, False),
         (ack(down()), 86400 * 400, True),
-        (mutes.mark_ended(ack(down()), NOW + 60), 61 + 86400, True),
+        (end(ack(down()), NOW + 60), 61 + 86400, True),
     ],
 )
 def test_ended_mutes_are_pruned_after_a_day(mute: Mute, later: float, gone: bool) -> None:
@@ -232,8 +252,8 @@ def test_alerts_are_grouped_and_sorted() -> None:
     silence = mutes.create_mute(NODE, MuteKind.SILENCED, NOW, NOW + 60, "ada", "")
     listing = group_alerts(
         [
-            unhealthy(DISK, name="a", since=NOW - 50),
-            unhealthy(DISK, name="b", since=NOW - 10),
+            unhealthy(reason("disk", since=NOW - 50), name="a"),
+            unhealthy(reason("disk", since=NOW - 10), name="b"),
             down("gw"),
             down("n1", blamed="gw"),
             down("n2", blamed="gw"),

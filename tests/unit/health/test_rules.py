@@ -18,9 +18,11 @@ def rules(settings: dict[str, Any] | None = None, node: dict[str, Any] | None = 
 
 
 def test_the_defaults_are_rules_over_real_metrics() -> None:
-    assert set(DEFAULT_RULES) <= set(METRICS)
-    assert dict(rules().metrics) == dict(DEFAULT_RULES)
-    assert all(rule.raise_after == rule.clear_after == 2 for rule in (*rules().metrics.values(), rules().reach))
+    assert set(DEFAULT_RULES) - set(METRICS) == {"check"}
+    assert rules().metrics.keys() == DEFAULT_RULES.keys() - {"check"}
+    assert [rule.metric for rule in (*rules().metrics.values(), rules().reach) if rule.raise_after != 2] == [
+        "oom.kills"
+    ]
 
 
 def test_a_busy_but_healthy_node_is_fine() -> None:

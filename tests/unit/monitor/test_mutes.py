@@ -218,7 +218,7 @@ def test_an_acknowledgement_lasts_until_recovery() -> None:
     ended: list[bool] = []
     for _ in range(4):
         runs.check(down=False)
-        ended.append("web" in runs.ended)
+        ended.append(("web", "reach") in runs.ended)
         if runs.ended:
             runs.mutes.end(runs.ended)
     assert ended == [False, False, True, False], "two runs to clear, and one more"
@@ -310,8 +310,8 @@ def test_an_acknowledgement_ends_after_the_resolve_delay() -> None:
     assert mutes.poll_resolved([unhealthy], NOW + 69.5) == {}, "it was not over"
     assert mutes.poll_resolved([healthy], NOW + 80) == {}
     assert mutes.poll_resolved([healthy], NOW - 3600) == {}, "the clock was set back"
-    assert mutes.poll_resolved([healthy], NOW - 3600 + 61) == {"web": NOW - 3600}
-    mutes.end({"web": NOW + 5000})
+    assert mutes.poll_resolved([healthy], NOW - 3600 + 61) == {("web", ""): NOW - 3600}
+    mutes.end({("web", ""): NOW + 5000})
     assert mutes.poll_resolved([healthy], NOW + 300) == {}
     assert mutes.list_active(NOW + 300) == []
     (stored,) = mutes.get("web")

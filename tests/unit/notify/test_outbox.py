@@ -25,7 +25,7 @@ NOON = time.mktime((2026, 6, 1, 12, 0, 0, 0, 0, -1))
 NAMES = [f"n{number:03}" for number in range(1, 401)]
 
 
-def down(name, text="down at tcp: connection refused", **more):
+def down(name, text="down: connection refused", **more):
     return Verdict(name, State.CRITICAL, NOON, Layer.TCP, (Reason("reach", State.CRITICAL, text, NOON),), **more)
 
 
@@ -72,11 +72,11 @@ def http():
 
 
 def test_300_nodes_are_one_line_and_so_is_their_recovery(site):
-    failed = [down(name, f"down at tcp: 10.0.0.{at} refused") for at, name in enumerate(NAMES[:300])]
-    assert site.lines(*failed) == ["CRITICAL 300 nodes: down at tcp: 10.0.0.0 refused (and similar); nodes: n[001-300]"]
+    failed = [down(name, f"down: 10.0.0.{at} refused") for at, name in enumerate(NAMES[:300])]
+    assert site.lines(*failed) == ["CRITICAL 300 nodes are down: 10.0.0.0 refused (and similar); nodes: n[001-300]"]
     assert site.lines(*failed, after=60) == []
     assert site.lines(after=60) == [
-        "RESOLVED 300 nodes, after 2 min; was: down at tcp: 10.0.0.0 refused (and similar); nodes: n[001-300]"
+        "RESOLVED 300 nodes, after 2 min; was: down: 10.0.0.0 refused (and similar); nodes: n[001-300]"
     ]
     assert site.lines() == []
 
@@ -84,15 +84,15 @@ def test_300_nodes_are_one_line_and_so_is_their_recovery(site):
 def test_different_causes_stay_apart_and_blamed_nodes_join_their_gateway(site):
     assert site.lines(
         disk("n009"),
-        down("n001", "down at login: the host key has CHANGED"),
-        down("n002", "down at login: the host key is unknown"),
+        down("n001", "down: the host key has CHANGED"),
+        down("n002", "down: the host key is unknown"),
         down("n003"),
         down("n004", blamed="n003"),
         down("n005", blamed="n003"),
     ) == [
-        "CRITICAL n001: down at login: the host key has CHANGED",
-        "CRITICAL n002: down at login: the host key is unknown",
-        "CRITICAL n003: down at tcp: connection refused; 2 more unreachable as a result",
+        "CRITICAL n001 is down: the host key has CHANGED",
+        "CRITICAL n002 is down: the host key is unknown",
+        "CRITICAL n003 is down: connection refused; 2 more unreachable as a result",
         "WARNING n009: / is 91 % full",
     ]
 
@@ -123,15 +123,66 @@ def test_a_worse_state_and_the_end_of_a_mute_alert_again(site):
     assert site.lines(worse) == ["CRITICAL n001: / is 99 % full"]
 
 
-def test_changes_beyond_the_limit_become_a_digest(tmp_path):
-    site, first = Site(tmp_path, limit=1), down("n001")
-    site.observe(first)
-    assert site.lines(first, down("n002"), after=10) == []
-    assert site.lines(down("n003"), after=10) == []
-    assert site.lines(first, down("n003"), after=280) == [
-        "CRITICAL n003: down at tcp: connection refused",
-        "RESOLVED n002, after 20 s; was: down at tcp: connection refused",
+def test_the_rate_limit_never_holds_the_first_critical_of_a_node(tmp_path):
+    site, first, full = Site(tmp_path, limit=1), down("n001"), disk("n002", State.CRITICAL)
+    assert "Further changes are held until 12:05, except" in site.observe(first)[0].body
+    assert site.lines(full, after=10) == ["CRITICAL n002: / is 91 % full"]
+    worse = replace(full, reasons=(*full.reasons, Reason("mem", State.CRITICAL, "memory is full", NOON)))
+    assert site.lines(worse, after=10) == []
+    assert site.lines(worse, after=290) == [
+        "CRITICAL n002: memory is full",
+        "RESOLVED n001, after 10 s; was: down: connection refused",
     ]
+    assert site.lines(worse, first) == ["CRITICAL n001 is down: connection refused"]
+
+
+@pytest.mark.parametrize(
+    ("last", "line"),
+    [
+        ([], "RESOLVED n001, 7 times, 2 min in total; was: down: connection refused"),
+        (
+            [down("n001")],
+            "CRITICAL n001 is down: connection refused; it ended and came back 7 times, after 2 min in total",
+        ),
+    ],
+)
+def test_held_outages_are_counted(tmp_path, last, line):
+    site, lines = Site(tmp_path, limit=1), []
+    for _ in range(7):
+        outage = replace(down("n001"), reasons=(replace(down("n001").reasons[0], since=site.now + 15),))
+        lines += site.lines(outage, after=15) + site.lines(after=18)
+    assert lines[1:] + site.lines(*last, after=300) == [line]
+
+
+def test_each_object_is_announced_once_and_a_removed_node_is_closed(site):
+    a, b = (Reason("units.failed", State.WARNING, f"{name} has failed", NOON, object=name) for name in "ab")
+    site.observe(Verdict("n001", State.WARNING, NOON, reasons=(a,)))
+    (message,) = site.observe(Verdict("n001", State.WARNING, NOON, reasons=(a, b), acknowledged=frozenset({a.key})))
+    assert (message.title, message.body.split("\n\n")[0]) == (
+        "WARNING n001 (units.failed b)",
+        "WARNING n001: b has failed",
+    )
+    nothing = find_problems({}, [], "", lambda rule: True)
+    assert site.outbox.add_findings("scope", nothing, None) == []
+    assert (
+        "CLOSED n001, removed from the inventory; was: b has" in site.outbox.add_findings("scope", nothing, ())[0].body
+    )
+
+
+def test_version_1_is_migrated_without_repeating_or_resolving_an_alert(site):
+    problem = {"subject": "n001", "rule": "disk", "state": 1, "text": "/a b is 91 % full (also /c, /d)", "since": NOON}
+    problem |= {"muted": False, "behind": 0, "pending": False, "announced": NOON, "escalated": False, "resolved": 0.0}
+    document = {"events": [], "jobs": {}, "sent": [], "count": 1, "messages": [], "failures": {}}
+    store.write_json(
+        store.ensure_state_dir() / "notifications.json", document | {"schema": 1, "problems": {"scope": [problem]}}
+    )
+    reasons = tuple(Reason("disk", State.WARNING, name, NOON, object=name) for name in ("/a b", "/c", "/d", "/new"))
+    assert site.lines(Verdict("n001", State.WARNING, NOON, reasons=reasons)) == ["WARNING n001: /new"]
+
+
+def test_a_heartbeat_url_may_hold_a_password(tmp_path, http):
+    assert Site(tmp_path, f"success=http://ada:p%40ss@{http.address}/up").outbox.ping("success") == []
+    assert (http.pings, http.login) == (["/up"], "Basic YWRhOnBAc3M=")
 
 
 def test_warnings_do_not_use_up_the_limit_of_critical_alerts(tmp_path):
@@ -168,7 +219,7 @@ def test_escalation_happens_once_unless_acknowledged(site):
     assert site.lines(*now, after=1799) == []
     (message,) = site.observe(*now, after=1)
     assert message.tag == "escalation"
-    assert message.title == "Not acknowledged for 30 min: CRITICAL n001: down at tcp: connection refused"
+    assert message.title == "Not acknowledged for 30 min: CRITICAL n001 (down)"
     assert site.lines(*now, after=9000) == []
     assert [line[:16] for line in site.lines(disk("n003"))] == ["RESOLVED 2 nodes", "! RESOLVED n001,"]
 
@@ -191,11 +242,12 @@ def test_in_the_end_the_receiver_knows_exactly_the_current_problems(tmp_path, se
             failed = {name for name in "abc" if chance.random() < 0.4}
         verdicts = [down(f"n00{ord(name) - 96}", f"cause {name * 2}x") for name in failed]
         for line in site.lines(*verdicts, after=chance.choice((1, 100)) if step < 40 else 300, names=NAMES[:3]):
+            name = line.partition("cause ")[2][0]
             if line.startswith("CRITICAL"):
-                assert line[-2] not in believed
-                believed.add(line[-2])
+                assert name not in believed or "came back" in line
+                believed.add(name)
             else:
-                believed.discard(line[-2])
+                believed.discard(name)
     assert believed == failed
 
 
@@ -208,7 +260,7 @@ def test_node_text_stays_text(tmp_path):
         assert site.outbox.deliver() == []
     (mail,) = smtp.mails
     assert mail["Bcc"] is None
-    assert mail["Subject"].startswith("WARNING n001: /é··Bcc")
+    assert mail["Subject"] == "WARNING n001 (disk)"
     html = mail.get_body(("html",)).get_content()
     assert "&lt;b&gt;" in html
     assert "<b>" not in html
@@ -255,7 +307,7 @@ def test_a_rejected_message_does_not_block_later_ones_forever(tmp_path, http):
     for _ in range(6):
         assert http.titles == []
         site.outbox.deliver(now=True)
-    assert http.titles == ["WARNING n002: / is 91 % full"]
+    assert http.titles == ["WARNING n002 (disk)"]
     assert [message.id for message in site.outbox.read().messages] == [1]
 
 

@@ -244,7 +244,7 @@ def test_mappings_are_frozen_whole_and_comparable() -> None:
     take(reading, machine.block())
     move(machine)
     sample = take(reading, machine.block(Tier.SLOW))
-    assert set(sample.parts) == {probe.name for probe in PROBES} - {"overhead", "devices"} | {"taken"}
+    assert set(sample.parts) == {probe.name for probe in PROBES} - {"overhead", "devices", "cgroup"} | {"taken"}
     assert len(sample.metrics) == len(list(sample.metrics)) == len(dict(sample.metrics))
     assert set(sample.metrics) <= set(METRICS)
     assert sample.metrics.get("no such") is None

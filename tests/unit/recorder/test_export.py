@@ -34,7 +34,7 @@ def recording_of(path: Path, hours: int = 3) -> None:
     gateway = Node("gw-acme", "10.66.0.254", groups=("hooli",))
     tape = RecordingWriter(path, HistorySettings())
     tape.begin([web, gateway], START)
-    reason = Reason("disk:/srv/hooli", State.CRITICAL, "/srv/hooli is 99 % full", START + 50, 99.0)
+    reason = Reason("disk", State.CRITICAL, "/srv/hooli is 99 % full", START + 50, 99.0, object="/srv/hooli")
     mute = Mute(MuteKind.SILENCED, "web-acme", START, START + 900, "berta", "hooli knows")
     after = Verdict("web-acme", State.CRITICAL, START + 50, Layer.TCP, (reason,), blamed="gw-acme", mute=mute)
     events: list[tuple[Event, Reach | None]] = [
@@ -90,7 +90,7 @@ def test_nothing_of_the_owner_is_left(tmp_path: Path) -> None:
         changed, noted, again = recording.events(0, 1e12)
         assert isinstance(changed, VerdictChanged) and changed.node == "node01" and changed.time == START + 50
         assert changed.after.blamed == "node02" and changed.after.layer is Layer.TCP
-        assert changed.after.reasons[0].rule.startswith("disk:") and changed.after.reasons[0].value == 99.0
+        assert changed.after.reasons[0].key == "disk:part1" and changed.after.reasons[0].value == 99.0
         assert changed.after.mute is not None and changed.after.mute.hush is MuteKind.SILENCED
         assert (
             isinstance(noted, MessageLogged)

@@ -145,7 +145,7 @@ async def test_nodes_without_data_have_a_reason(site: Site) -> None:
     assert [(node.verdict.state, node.verdict.reasons[0].text.partition(";")[0]) for node in report.nodes] == [
         (State.UNKNOWN, "stale: not scraped for over 3 min"),
         (State.UNKNOWN, "no longer scraped by Prometheus"),
-        (State.CRITICAL, "down at exporter: Prometheus cannot scrape [2001:db8::1]:81"),
+        (State.CRITICAL, "down: Prometheus cannot scrape [2001:db8::1]:81"),
         (State.UNKNOWN, "several machines are twin:9100"),
         (State.UNKNOWN, "not scraped by Prometheus"),
     ]
