@@ -203,7 +203,8 @@ def compose(
         )
         ending = one.resolved and (one.closed or True)
         groups.setdefault((ending, one.state, one.key[1], cause, one.earlier), []).append(one)
-    lines = [*map(_describe, groups.values()), *((state, text.partition(": ")[0], text) for state, text in events)]
+    lines = [*map(_describe, groups.values())]
+    lines += ((state, text.partition("; " if text.startswith("job ") else ": ")[0], text) for state, text in events)
     lines.sort(key=lambda line: (State.CRITICAL, State.WARNING, State.UNKNOWN, State.OK).index(line[0]))
     texts, title = [_as_text(text, 1500) for *_, text in lines], _as_text(prefix + lines[0][1], 120)
     more = f" (+{len(texts) - 1} more)" if len(texts) > 1 else ""

@@ -238,7 +238,6 @@ def test_jobs_notify_once(site):
     site.program.run(*submit, "--", "true")
     (title,) = site.http.titles
     assert title.startswith("job 1 (frames): 2 succeeded, 1 failed after ")
-    assert "; 1.2 on here: " in title
 
 
 async def test_a_fleet_uses_the_monitor_and_continues_without_it(site, monkeypatch):

@@ -115,8 +115,7 @@ def test_the_text_names_node_layer_and_reason(lab: Lab, check: Check) -> None:
     done = settled(check, CRITICAL)
     first, second = done.stdout.splitlines()
     assert first.startswith("CRITICAL: 1 of 3 nodes down")
-    assert second.split()[:2] == ["CRITICAL", "node3"]
-    assert "icmp" in second
+    assert second == "CRITICAL  node3  down: no reply to ping or SSH"
 
 
 def test_the_plugin_format_follows_the_grammar(lab: Lab, check: Check) -> None:

@@ -36,7 +36,8 @@ def write(lab: Lab, path: str, text: str) -> None:
 @pytest.fixture(scope="module")
 def doomed(lab: Lab) -> Iterator[Lab]:
     """node1 with a unit that has failed; `grid` may become root without a password, and may not read the journal by itself."""
-    write(lab, "/run/doomed.sh", "echo '[b]boom[/]'\nprintf 'cut\\033[2J\\n'\nexit 3\n")
+    # journald asks the running process for its unit, so the script must outlive its last line.
+    write(lab, "/run/doomed.sh", "echo '[b]boom[/]'\nprintf 'cut\\033[2J\\n'\nsleep 1\nexit 3\n")
     write(lab, f"/run/systemd/system/{UNIT}", "[Service]\nType=oneshot\nExecStart=/bin/sh /run/doomed.sh\n")
     lab.run(NAME, ["systemctl", "daemon-reload"])
     lab.run(NAME, ["systemctl", "start", UNIT], check=False)

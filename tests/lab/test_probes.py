@@ -60,6 +60,19 @@ def number(lab: Lab, command: str, name: str = "node1") -> float:
     return float(lab.run(name, ["sh", "-c", command]).stdout.split()[0])
 
 
+@pytest.fixture
+def as_machine(lab):
+    """Hide node1's cgroup, so that it reports the kernel's values as a machine does."""
+    folder = "/sys/fs/cgroup"
+    file = lab.run("node1", ["sh", "-c", f"ls -d {folder}/memory {folder}/memory.current; :"]).stdout.strip()
+    if file.endswith(".current"):
+        pytest.skip("systemd needs the only cgroup hierarchy")
+    lab.run("node1", ["mount", "-t", "tmpfs", "none", file])
+    yield
+    lab.run("node1", ["umount", file])
+
+
+@pytest.mark.usefixtures("as_machine")
 async def test_memory_matches_free(lab: Lab) -> None:
     def free() -> dict[str, float]:
         rows = [line.split() for line in lab.run("node1", ["free", "-b"]).stdout.splitlines()]
@@ -112,6 +125,7 @@ async def test_a_file_system_that_fills_up_is_seen(lab: Lab) -> None:
         lab.run("node2", ["umount", "/srv/full"])
 
 
+@pytest.mark.usefixtures("as_machine")
 async def test_load_uptime_and_processors(lab: Lab) -> None:
     def proc() -> dict[str, float]:
         text = lab.run("node1", ["sh", "-c", "cat /proc/loadavg /proc/uptime; nproc --all"]).stdout.split()
@@ -140,6 +154,7 @@ async def test_load_uptime_and_processors(lab: Lab) -> None:
     assert seen["load.cpu"] == pytest.approx(seen["load"] / found.facts.cpus, abs=0.01)
 
 
+@pytest.mark.usefixtures("as_machine")
 async def test_cpu_matches_proc_stat(lab: Lab) -> None:
     def stat() -> list[float]:
         return [float(value) for value in lab.run("node1", ["head", "-n1", "/proc/stat"]).stdout.split()[1:9]]

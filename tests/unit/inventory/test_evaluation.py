@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 from functools import cache
 from pathlib import Path
@@ -280,6 +281,7 @@ def test_encrypted_values_are_read_with_ansibles_password(
     ]
     shown = json.dumps([node_as_json(node) for node in nodes.values()]) + repr(loaded.warnings)
     kept = "".join(file.read_text() for file in (here.parent / "state").rglob("*") if file.is_file())
+    kept = re.sub("[0-9a-f]{12,}", "", kept)  # a digest may contain any digits
     for secret in ("al1ce", "h1dden", "2222", "2201", "vault_user"):
         assert secret not in kept
         assert secret == "vault_user" or secret not in shown
