@@ -22,16 +22,21 @@ _REAP_TENTHS = 10
 """Tenths of a second to wait after each signal."""
 
 # /proc/PID/fd shows both ends of a pipe as the same `pipe:[inode]`: proc(5).
+# The children are read before sshd's pipes, or a command that starts in between would look like an orphan.
 _REAP_SCRIPT = """
 exec 2>/dev/null
 up=$PPID
 [ -r /proc/$up/fd ] || exit 3
 orphans() {
+    set --
+    for child in $(cat /proc/$up/task/*/children); do
+        [ "$child" = $$ ] || set -- "$@" "$child" "$(readlink /proc/$child/fd/1)" "$(readlink /proc/$child/fd/2)"
+    done
     held=" "
     for end in /proc/$up/fd/*; do held="$held$(readlink "$end") "; done
-    for child in $(cat /proc/$up/task/*/children); do
-        [ "$child" = $$ ] && continue
-        out=$(readlink /proc/$child/fd/1) err=$(readlink /proc/$child/fd/2)
+    while [ $# != 0 ]; do
+        child=$1 out=$2 err=$3
+        shift 3
         case $out in pipe:*) ;; *) out=$err ;; esac
         case $out in pipe:*) ;; *) continue ;; esac
         case $held in *" $out "*) continue ;; esac
