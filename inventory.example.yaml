@@ -64,6 +64,11 @@ all:
           gridtui_slots: 4
           # The engine that runs jobs here: ssh, slurm, htcondor or kubernetes. Default: any of them.
           gridtui_engine: ssh
+          # Your own checks: Nagios plugins, or any command with their exit statuses.
+          gridtui_checks:
+            backup: check_file_age -w 90000 -c 180000 /srv/backup/latest
+          # For a switch or printer without SSH: only ping it.
+          gridtui_ping_only: false
       vars:
         gridtui_thresholds:
           disk: {warn: 90, crit: 97}
