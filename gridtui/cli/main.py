@@ -50,6 +50,7 @@ COMMANDS = {
     "pull": "Copy files from nodes, into one directory per node.",
     "push": "Copy files to nodes.",
     "replay": "Replay a recording in the dashboard.",
+    "run": "Run a command with the current folder on a free node.",
     "schema": "Print the JSON Schema of a command's --json output.",
     "serve": "Show the dashboard in a browser.",
     "silence": "Silence alerts for a limited time.",

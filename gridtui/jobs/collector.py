@@ -6,7 +6,6 @@ The queue records the files of each attempt. A fetch removes them from the node 
 from __future__ import annotations
 
 import asyncio
-import filecmp
 import glob
 import os
 import shutil
@@ -26,6 +25,7 @@ from .results import (
     find_leftovers,
     format_files,
     incoming_directory,
+    is_same_file,
     move_into_place,
     subtract_fetched,
 )
@@ -126,7 +126,7 @@ class FileCollector:
                 name
                 for name, place in places.items()
                 if os.path.lexists(os.path.join(old, place))
-                and not _same_content(os.path.join(new, name), os.path.join(old, place))
+                and not is_same_file(os.path.join(new, name), os.path.join(old, place))
             ]
 
         counted = await asyncio.to_thread(count_outputs, fetched, spec, arrived, on_node.files) if whole else 0
@@ -135,10 +135,3 @@ class FileCollector:
         remaining = subtract_fetched(on_node if whole else kept, fetched, counted)
         await self._record_remaining(attempt, remaining)
         return CollectionResult(key, node, str(directory), moved, remaining)
-
-
-def _same_content(one: bytes, other: bytes) -> bool:
-    """Whether two files have the same content, or two links the same target."""
-    if os.path.islink(one) or os.path.islink(other):
-        return os.path.islink(one) and os.path.islink(other) and os.readlink(one) == os.readlink(other)
-    return os.path.isfile(one) and os.path.isfile(other) and filecmp.cmp(one, other, shallow=False)

@@ -157,6 +157,8 @@ class EngineDriver:
                     self._tracker.move(attempt, report.node, loop_time())
                     attempt.started, attempt.engine_queued = True, report.phase in (Phase.WAITING, Phase.HELD)
                     attempt.frozen = report.phase in (Phase.FROZEN, Phase.HELD)
+                    if attempt.order.spec.checkpoints and not attempt.ended and report.phase not in FINAL_PHASES:
+                        self._publisher.save_checkpoint(attempt)
                     if report.cause is Cause.REFUSED and isinstance(self.launcher, ClusterLauncher):
                         self.launcher.slow_down(attempt, report.why)
             elif attempt and not attempt.in_flight:

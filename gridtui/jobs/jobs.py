@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -474,11 +474,26 @@ class Jobs:
         `follow` continues until the given attempt, or else the job, has ended. With a `silent` callback, an unreachable node is reported to
         it and retried for a minute. Raises SshError or EngineError if the log cannot be read from the node.
         """
-        from .logs import JobLogStore, read_log
-
-        async with self._open_engines() as engines:
-            async for chunk in read_log(self._queue, JobLogStore(self._queue.id), engines, id, attempt, follow, silent):
+        async with contextlib.aclosing(self.read_streams(id, attempt, follow, silent)) as streams:
+            async for _, chunk in streams:
                 yield chunk
+
+    async def read_streams(
+        self, id: JobId, attempt: int | None, follow: bool, on_note: Callable[[str], None] | None
+    ) -> AsyncGenerator[tuple[bool, bytes]]:
+        """Like `logs`, with whether each chunk is standard error. That is known only for projects."""
+        from .logs import JobLogStore, read_log
+        from .streams import StreamSplitter
+
+        splitter = StreamSplitter() if self._queue.spec(id.number).project else None
+        async with self._open_engines() as engines:
+            async for chunk in read_log(
+                self._queue, JobLogStore(self._queue.id), engines, id, attempt, follow, on_note
+            ):
+                for pair in splitter.feed(chunk) if splitter else [(False, chunk)]:
+                    yield pair
+        for pair in splitter.feed(b"") if splitter else ():
+            yield pair
 
     def leftovers(self, ids: Sequence[JobId]) -> Sequence[Attempt]:
         """Return ended attempts that have files on nodes (`Attempt.kept`) or a note on their outputs (`Attempt.why`)."""

@@ -124,11 +124,14 @@ class AttemptLauncher:
 
     def send(self, attempts: Sequence[TrackedAttempt]) -> None:
         """Send orders without inputs as one batch, and the others separately, so that a transfer delays only its own job."""
-        without_inputs = [attempt for attempt in attempts if not attempt.order.spec.inputs]
-        for batch in ([without_inputs] if without_inputs else []) + [
-            [attempt] for attempt in attempts if attempt.order.spec.inputs
-        ]:
-            self._orders.send(batch)
+        without_inputs = []
+        for attempt in attempts:
+            if attempt.order.spec.inputs or attempt.order.spec.checkpoints:
+                self._orders.send([attempt])
+            else:
+                without_inputs.append(attempt)
+        if without_inputs:
+            self._orders.send(without_inputs)
 
 
 class OrderSender:

@@ -2,6 +2,8 @@
 
 <state>/jobs/<queue>/<number>/<index or ->.<attempt>.log       the log
 <state>/jobs/<queue>/<number>/<index or ->.<attempt>/          the outputs, if the job has no `into`
+<state>/jobs/<queue>/<number>/<index or ->.checkpoint/         see checkpoints.py
+<state>/jobs/<queue>/<number>/<index or ->.delivered.json      the files that a project has got back
 """
 
 from __future__ import annotations
@@ -15,11 +17,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ..errors import EngineError, SshError, StateError, UsageError
-from ..model import clean
+from ..model import clean, size
 from ..store import ensure_state_dir
-from .model import ENDED, PLACED, Attempt, AttemptKey, JobId, JobState, Spec
+from .model import ENDED, PLACED, PROJECT_INPUT, Attempt, AttemptKey, JobId, JobState, Spec
 from .staging import expand_placeholders
 from .staging.outputs import is_shared_path
+from .streams import StreamSplitter
 
 if TYPE_CHECKING:
     from .engine_set import EngineSet
@@ -38,7 +41,23 @@ class JobLogStore:
 
     def outputs(self, key: AttemptKey, spec: Spec) -> Path:
         """Return the directory for an attempt's outputs."""
+        if spec.project and not spec.into:
+            is_sent = any(one.name == PROJECT_INPUT for one in spec.inputs)
+            return Path(spec.project, "" if is_sent else expand_placeholders("job-{number}/{index}", key.id, ""))
         return expand_placeholders(spec.into, key.id, spec.name) if spec.into else self._path(key, "")
+
+    def checkpoints(self, key: AttemptKey) -> Path:
+        return self.log(key).with_suffix("").with_suffix(".checkpoint")
+
+    def delivered(self, key: AttemptKey) -> Path:
+        return self.checkpoints(key).with_suffix(".delivered.json")
+
+    def read_tail(self, key: AttemptKey) -> bytes:
+        """Return the end of a stored log, if there is one."""
+        with contextlib.suppress(OSError), self.log(key).open("rb") as stream:
+            stream.seek(max(0, stream.seek(0, os.SEEK_END) - 4096))
+            return stream.read()
+        return b""
 
     def unverified(self, key: AttemptKey) -> Path:
         """Return where the outputs of a verified job wait until they are accepted."""
@@ -75,7 +94,11 @@ class JobLogStore:
             path.parent.mkdir(parents=True, exist_ok=True)
             part = path.with_name(f".{path.name}.{key}")
             try:
-                shutil.copyfile(log, part)
+                with log.open("rb") as source, part.open("wb") as target:
+                    join = StreamSplitter().join if spec.project else bytes
+                    while chunk := source.read(CHUNK_SIZE):
+                        target.write(join(chunk))
+                    target.write(join(b""))
                 os.replace(part, path)
             finally:
                 part.unlink(missing_ok=True)
@@ -115,6 +138,7 @@ async def read_log(
     queue.job(id)  # raises UsageError for an unknown job
     offset, delay, finished = 0, MIN_INTERVAL, 0
     current, requeues = number, 0
+    limit = queue.spec(id.number).output_limit
     clock = asyncio.get_running_loop().time
     since: float | None = None
     while True:
@@ -142,8 +166,14 @@ async def read_log(
                     offset += len(data)
                     delay = MIN_INTERVAL
                     yield data
+                    if on_unreachable and offset - len(data) < limit - limit // 16 <= offset:
+                        on_unreachable(
+                            f"the log has reached --output-limit {size(limit)}; its end follows after the job"
+                        )
                 since = None
             except (SshError, EngineError) as error:
+                if queue.job(id).state not in PLACED:
+                    continue  # the dispatcher has stored the log and closed the connection
                 if not follow or on_unreachable is None or (since is not None and clock() - since > FOLLOW_TIMEOUT):
                     raise
                 if since is None:

@@ -23,6 +23,9 @@ NO_FAILURES: Mapping[int | None, frozenset[str]] = MappingProxyType({})
 LIMITS = ("cpu", "memory", "tasks")
 FUNCTION_OUTPUTS = (".gridtui-results/",)
 """The outputs of a job that calls a function (`functions/on_node.py`)."""
+PROJECT_INPUT, PROJECT_OUTPUTS = ".", ("*", ".*")
+"""The input name of a project's folder, and the patterns for all of its files."""
+PROJECT_OUTPUT_LIMIT = 1 << 30
 VARIABLE_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}", re.ASCII)
 """A valid environment variable name (POSIX.1, 8.1)."""
 
@@ -101,6 +104,8 @@ class Sandbox:
     image: str = ""
     """For CONTAINER only. The node must have the image or be able to pull it."""
     mounts: tuple[Mount, ...] = ()
+    weakest: bool = False
+    """Take the weakest level that the node allows instead."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -273,6 +278,10 @@ class Spec:
     verify: Verification | None = None
     notify: bool = False
     """Send a notification when all jobs of the submission have ended."""
+    project: str = ""
+    """A local directory to run in, as `gridtui run` does: it goes along, the login shell runs the command, and changed files come back."""
+    checkpoints: tuple[str, ...] = ()
+    """Glob patterns of files that are saved while the job runs. The next attempt starts with them."""
 
     def __post_init__(self) -> None:
         if not self.command.strip():
@@ -283,7 +292,7 @@ class Spec:
             if not VARIABLE_NAME.fullmatch(name):
                 raise UsageError(f"invalid environment variable name {name!r}")
         for one in self.inputs:
-            parts = one.name.split("/")
+            parts = [] if one.name == PROJECT_INPUT and self.project else one.name.split("/")
             if not one.name.isprintable() or one.name.startswith("~") or not {"", ".", ".."}.isdisjoint(parts):
                 raise UsageError(f"invalid input name {one.name!r}", hint="names are relative to the job's directory")
         if self.sandbox.image.startswith("-"):
@@ -562,8 +571,9 @@ def with_absolute_paths(spec: Spec) -> Spec:
     inputs = tuple(replace(one, path=_absolute_path(one.path, f"path of input {one.name}")) for one in spec.inputs)
     into = _absolute_path(spec.into, "output directory") if spec.into else ""
     log = _absolute_path(spec.log, "log file") if spec.log else ""
-    same = (inputs, into, log) == (spec.inputs, spec.into, spec.log)
-    return spec if same else replace(spec, inputs=inputs, into=into, log=log)
+    project = _absolute_path(spec.project, "project") if spec.project else ""
+    same = (inputs, into, log, project) == (spec.inputs, spec.into, spec.log, spec.project)
+    return spec if same else replace(spec, inputs=inputs, into=into, log=log, project=project)
 
 
 def _absolute_path(path: str, what: str) -> str:

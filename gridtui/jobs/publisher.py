@@ -16,11 +16,24 @@ from pathlib import Path
 from ..errors import ConnectError, EngineError, GridtuiError, OutputError, SshError, StateError, UsageError
 from ..model import clean
 from . import results
+from .checkpoints import CheckpointStore
 from .context import AttemptOutputs, DispatchContext, TrackedAttempt
 from .logs import JobLogStore
-from .model import FUNCTION_OUTPUTS, AttemptKey, AttemptReport, Cause, JobId, KeptFiles, ResultVerdict
+from .model import (
+    FUNCTION_OUTPUTS,
+    PROJECT_OUTPUTS,
+    AttemptKey,
+    AttemptReport,
+    Cause,
+    JobId,
+    KeptFiles,
+    ResultVerdict,
+    Spec,
+)
+from .projects import merge_changes
 from .queue import Queue
 from .queue.transitions import is_success
+from .sandbox.hints import explain_failure
 from .staging.outputs import ConflictCheck, is_shared_path
 from .staging.patterns import find_unmatched
 from .verifier import ResultVerifier
@@ -47,6 +60,34 @@ class OutputPublisher:
         self._active: set[AttemptKey] = set()
         self._unwritable: set[AttemptKey] = set()
         """Attempts whose outputs cannot be written locally. One warning covers all of them."""
+        self._merge_lock = asyncio.Lock()
+        self._checkpoint_tasks: dict[AttemptKey, asyncio.Task[None]] = {}
+        self._new_checkpoints: set[AttemptKey] = set()
+
+    def save_checkpoint(self, attempt: TrackedAttempt) -> None:
+        """Fetch a running attempt's newest checkpoint in the background."""
+        key = attempt.order.key
+        self._new_checkpoints.add(key)
+        if key not in self._checkpoint_tasks:
+            self._checkpoint_tasks[key] = self._context.spawn(self._fetch_checkpoints(attempt.node, key))
+
+    async def _fetch_checkpoints(self, node: str, key: AttemptKey) -> None:
+        try:
+            while key in self._new_checkpoints:
+                self._new_checkpoints.discard(key)
+                try:
+                    await self._engine.fetch_checkpoint(node, key)
+                except SshError:
+                    pass  # the node reports the attempt again when it is back
+                except GridtuiError as error:
+                    self._context.on_warning(node, f"job {key.id} keeps its previous checkpoint: {error}")
+        finally:
+            del self._checkpoint_tasks[key]
+
+    async def _stop_checkpoints(self, key: AttemptKey) -> None:
+        self._new_checkpoints.discard(key)
+        if task := self._checkpoint_tasks.get(key):
+            await asyncio.wait([task])
 
     def start(self, attempt: TrackedAttempt, report: AttemptReport) -> None:
         """Start fetching, or finish at once if the report already contains everything."""
@@ -58,12 +99,16 @@ class OutputPublisher:
             return
         # A short function result is part of the log.
         has_outputs = order.spec.outputs and (order.spec.outputs != FUNCTION_OUTPUTS or report.files is None)
+        if order.spec.project and report.files == 0:
+            has_outputs = False
         has_log = len(report.tail) == report.output if report.output else report.silent
-        if has_log and not (has_outputs or order.spec.log or report.files or order.spec.verify):
+        if has_log and not (
+            has_outputs or order.spec.log or report.files or order.spec.verify or order.spec.checkpoints
+        ):
             with contextlib.suppress(StateError):  # on error, fall back to a fetch, which retries
                 if report.tail:
                     self._logs.write(key, report.tail)
-                self._inbox.add_outputs(AttemptOutputs(key))
+                self._inbox.add_outputs(AttemptOutputs(key, note=_explain(order.spec, report, report.tail)))
                 return
         self._active.add(key)
         attempt.fetch_task = self._context.spawn(self._fetch_and_clean_up(attempt, report))
@@ -71,6 +116,9 @@ class OutputPublisher:
     def abandon(self, key: AttemptKey) -> None:
         """Stop retrying the fetch of an attempt."""
         self._active.discard(key)
+        self._new_checkpoints.discard(key)
+        if task := self._checkpoint_tasks.get(key):
+            task.cancel()
         self._unwritable.discard(key)
 
     async def _fetch_and_clean_up(self, attempt: TrackedAttempt, report: AttemptReport) -> None:
@@ -79,7 +127,9 @@ class OutputPublisher:
         try:
             await self._fetch_with_retries(attempt, report)
         finally:
-            if key not in self._active and _shares_directory(attempt):  # otherwise the next dispatcher resumes
+            if key not in self._active and (
+                _shares_directory(attempt) or spec.project
+            ):  # otherwise the next dispatcher resumes
                 with contextlib.suppress(UsageError):  # invalid output directory
                     arrived = results.incoming_directory(self._logs.outputs(key, spec), key)
                     await asyncio.to_thread(shutil.rmtree, arrived, ignore_errors=True)
@@ -99,10 +149,16 @@ class OutputPublisher:
                         fetched, counted, note = await self._fetch(attempt, report, into, log)
                     missing = (
                         []
-                        if reason or not spec.outputs
+                        if reason
+                        or not spec.outputs
+                        or (spec.project and (spec.outputs == PROJECT_OUTPUTS or not report.files))
                         else await asyncio.to_thread(find_unmatched, spec.outputs, fetched)
                     )
-                    remaining = await self._list_remaining(attempt, report, fetched, counted, bool(missing or reason))
+                    remaining = None
+                    if reason or report.cause is not Cause.EVICTED:  # the next attempt writes them again
+                        remaining = await self._list_remaining(
+                            attempt, report, fetched, counted, bool(missing or reason)
+                        )
                     if spec.verify and is_success(report.exit, report.cause) and not (missing or reason):
                         names, fetched = fetched, None  # after an error, some files may have moved
                         self._finish(await self._verify(attempt, names, remaining))
@@ -112,6 +168,9 @@ class OutputPublisher:
                     await self._context.show_note([key], f"cannot fetch the outputs yet: {error}")
                     if attempt.cancel_sent_at is not None:
                         self._finish(AttemptOutputs(key, "", False, str(error), KeptFiles(files=report.files or 0)))
+                elif report.cause is Cause.EVICTED and (failures := failures + 1) >= MAX_FAILURES:
+                    # The node is probably shutting down, and the job should continue elsewhere.
+                    self._finish(AttemptOutputs(key, "", False, str(error), KeptFiles(files=report.files or 0)))
                 await asyncio.sleep(RETRY_DELAY)  # until the node responds or is considered lost
             except (StateError, OutputError) as error:
                 if not self._unwritable:
@@ -138,7 +197,10 @@ class OutputPublisher:
                 final = bool(missing) and report.exit == 0 and report.cause in (None, Cause.EXIT)
                 if final:
                     reason = _describe_missing(missing, remaining, attempt)  # a failed job has a better reason
-                notes = filter(None, (reason or note, await asyncio.to_thread(self._logs.copy, key, spec)))
+                hint = _explain(spec, report, self._logs.read_tail(key) if report.exit else b"")
+                notes = filter(None, (hint, reason or note, await asyncio.to_thread(self._logs.copy, key, spec)))
+                if spec.checkpoints and is_success(report.exit, report.cause) and not reason:
+                    await asyncio.to_thread(CheckpointStore(self._logs.checkpoints(key)).remove)
                 self._finish(
                     AttemptOutputs(key, str(into) if fetched else "", not reason, "; ".join(notes), remaining, final)
                 )
@@ -151,11 +213,23 @@ class OutputPublisher:
         Array elements that share a directory never overwrite each other's files.
         """
         key, spec = attempt.order.key, attempt.order.spec
-        target = results.incoming_directory(into, key) if _shares_directory(attempt) and not spec.verify else into
+        has_succeeded = is_success(report.exit, report.cause)
+        if spec.checkpoints:
+            await self._stop_checkpoints(key)
+            if not has_succeeded:
+                await self._engine.fetch_checkpoint(attempt.node, key)
+        is_shared = (spec.project and not spec.into) or (_shares_directory(attempt) and not spec.verify)
+        target = results.incoming_directory(into, key) if is_shared else into
         fetched = await self._engine.fetch(attempt.node, key, spec.outputs, target, log, spec.output_limit)
         counted = (
             await asyncio.to_thread(results.count_outputs, fetched, spec, target, report.files or 0) if fetched else 0
         )
+        if spec.project and not spec.into:
+            checkpoint = None if has_succeeded else CheckpointStore(self._logs.checkpoints(key)).find_newest()
+            if fetched or checkpoint:
+                merge = partial(merge_changes, into, key, fetched, self._logs.delivered(key), checkpoint)
+                async with self._merge_lock:
+                    return fetched, counted, (await asyncio.to_thread(merge)).note
         if target == into or not fetched:
             return fetched, counted, ""
         taken = partial(_claim_names, key.id)
@@ -202,6 +276,10 @@ class OutputPublisher:
                 self._context.on_warning(None, "job outputs can be written again")
             self.abandon(outputs.key)
             self._inbox.add_outputs(outputs)
+
+
+def _explain(spec: Spec, report: AttemptReport, tail: bytes) -> str:
+    return explain_failure(spec, report.level, tail) if report.exit and report.cause is Cause.EXIT else ""
 
 
 def _shares_directory(attempt: TrackedAttempt) -> bool:

@@ -6,6 +6,7 @@ Name conflicts are resolved by renaming. Only the same array element may overwri
 from __future__ import annotations
 
 import contextlib
+import filecmp
 import os
 import shutil
 from collections.abc import Iterable, Mapping, Sequence
@@ -45,6 +46,7 @@ def count_outputs(fetched: Sequence[str], spec: Spec, directory: Path, total: in
     """Count the fetched files that are certainly part of the engine's `total`, which excludes unchanged inputs. Blocks."""
     files = [name for name in fetched if not name.endswith("/")]
     sent = [name for name in files if any(name == one.name or name.startswith(f"{one.name}/") for one in spec.inputs)]
+    sent = files if spec.project else sent
     counted = len(files) - len(sent)
     if counted < total and sent and spec.snapshot:
         from .staging import snapshots
@@ -136,3 +138,10 @@ def deliver(
     except OSError as error:
         raise OutputError(f"{clean(str(into), 300)}: {(error.strerror or str(error)).lower()}") from error
     return move_into_place(into, key, fetched, patterns, taken)
+
+
+def is_same_file(one: bytes, other: bytes) -> bool:
+    """Whether two files have the same content, or two links the same target."""
+    if os.path.islink(one) or os.path.islink(other):
+        return os.path.islink(one) and os.path.islink(other) and os.readlink(one) == os.readlink(other)
+    return os.path.isfile(one) and os.path.isfile(other) and filecmp.cmp(one, other, shallow=False)

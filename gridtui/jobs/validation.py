@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cache, partial
+from itertools import pairwise
 from shlex import quote
 from typing import TYPE_CHECKING
 
@@ -14,6 +15,7 @@ from ..errors import EngineError, SshError, UsageError
 from ..model import clean
 from .model import FUNCTION_OUTPUTS, AttemptKey, JobId, Order, Spec, Verification, with_absolute_paths
 from .routing import SCHEDULERS, EngineRouter, accepts_engine, find_candidates, find_owners
+from .spec.headers import find_schedulers
 from .spec.submission import Submission, check_licences
 
 if TYPE_CHECKING:
@@ -49,6 +51,8 @@ async def validate_submissions(
                 f"invalid engine option {clean(min(spec.engine_options), 60)}: the engine ssh has no options",
                 hint="remove it, or choose another engine with --engine",
             )
+        if spec.checkpoints and engine != "ssh":
+            raise UsageError(f"cannot save checkpoints with the engine {engine}", hint="use --engine ssh")
         if spec.verify:
             _check_verification(spec, spec.verify, engine, owners(spec.where))
         if spec.engine_options or spec.verify or engine in SCHEDULERS:
@@ -74,6 +78,8 @@ def _check_verification(spec: Spec, rule: Verification, engine: str, owners: set
         raise UsageError(
             f"cannot verify results with the engine {engine}: it chooses the nodes", hint="use --engine ssh"
         )
+    if spec.project or spec.checkpoints:
+        raise UsageError("cannot verify a project or a job with checkpoints", hint="use `job submit --input --output`")
     if spec.late_inputs and FUNCTION_OUTPUTS[0] not in spec.outputs:
         raise UsageError("cannot verify results with late inputs: they may differ between runs")
     if len(owners) < rule.quorum:
@@ -112,14 +118,29 @@ def _validate(one: Submission, fleet: MonitoredFleet) -> Spec:
         raise UsageError("the job's Python environment is missing", hint="submit the result of `Fleet.equip`")
     spec = with_absolute_paths(one.spec)
     check_licences(spec.licences, fleet.settings.jobs.licences)
-    if spec.outputs or spec.into or spec.log:
+    if spec.project:
+        from .projects import prepare_project
+
+        spec = prepare_project(spec, bool(one.array or one.each))
+    if (indices := one.array or range(1, len(one.each) + 1)) and "#SBATCH" in find_schedulers(spec.command):
+        spec = replace(spec, env={**spec.env, **_describe_array(indices)})
+    if spec.outputs or spec.into or spec.log or spec.checkpoints:
         from . import staging
 
+        staging.parse_patterns(spec.checkpoints)
         staging.parse_patterns(spec.outputs)
         staging.check_placeholders(spec.into)
         staging.check_placeholders(spec.log)
         _check_output_conflict(one)
     return spec
+
+
+def _describe_array(indices: Sequence[int]) -> dict[str, str]:
+    """Return the variables that Slurm gives to all elements (sbatch(1))."""
+    steps = {after - before for before, after in pairwise(indices)}
+    step = steps.pop() if len(steps) == 1 else 1
+    values = {"COUNT": len(indices), "MIN": min(indices), "MAX": max(indices), "STEP": step}
+    return {f"SLURM_ARRAY_TASK_{name}": str(value) for name, value in values.items()}
 
 
 def _check_output_conflict(one: Submission) -> None:

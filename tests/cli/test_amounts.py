@@ -46,7 +46,11 @@ def test_no_option_reads_durations_by_itself() -> None:
     assert [name for name, option in OPTIONS.items() if "float" in option.type.name] == []
     # `--since` and its like take a moment, `cron --every` one of the schedules; fields of jobs are tested below.
     others = {name for name, option in OPTIONS.items() if option.metavar == "TIME" and option.type.name != "duration"}
-    assert {name.split()[-1] for name in others if not name.startswith("job ")} <= {"--since", "--until", "--at"}
+    assert {name.split()[-1] for name in others if not name.startswith(("job ", "run "))} <= {
+        "--since",
+        "--until",
+        "--at",
+    }
 
 
 @pytest.mark.parametrize("name", ["exec --timeout", "exec --timeout-all", "push --timeout-all", "push --wait"])

@@ -362,7 +362,7 @@ def test_aliases_from_other_schedulers(inside: Inside) -> None:
         assert inside.run("job", name, "1").stdout == inside.run("job", "list", "1").stdout != ""
     assert inside.run("job", "log", "1").stderr == "no output yet: the job has not started\n"
     assert inside.run("job", "kill", "1.1").status == 0 and states(inside)["1.1"] == "cancelled"
-    for name, advice in (("run", "submit --wait"), ("rm", "`gridtui job discard` removes"), ("lits", "mean `list`?")):
+    for name, advice in (("run", "gridtui run --"), ("rm", "`gridtui job discard` removes"), ("lits", "mean `list`?")):
         done = inside.run("job", name, "1")
         assert done.status == 2 and f"unknown command `gridtui job {name}`; " in done.stderr and advice in done.stderr
 

@@ -164,12 +164,12 @@ def test_commands_work_beside_a_dispatcher(program: Program, fleet: Path) -> Non
     gate = program.folder / "gate"
     dispatcher = program.start("-i", fleet, "job", "dispatch", fresh=True)
     until(lambda: bool(program.run("job", "nodes", "--json").json["dispatcher"]), "no dispatcher started", timeout=LONG)
-    command = f"printf 'begun \\033[31m\\n'; while [ ! -e {gate} ]; do sleep 0.1; done; echo done"
+    command = f"printf 'begun \\033[2J\\n'; while [ ! -e {gate} ]; do sleep 0.1; done; echo done"
     submitted = run(program, fleet, "submit", "--sandbox", "plain", "--", command)
     assert (submitted.stdout, submitted.stderr) == ("1\n", "")
     following = program.start("-i", fleet, "job", "logs", "-f", "1")
     until(
-        lambda: "begun ·[31m\n".encode() in following.so_far(),
+        lambda: "begun ·[2J\n".encode() in following.so_far(),
         lambda: (
             f"nothing is followed: {following.so_far()!r} {dispatcher.so_far()!r} {program.run('job', 'show', '1')}"
         ),
@@ -177,7 +177,7 @@ def test_commands_work_beside_a_dispatcher(program: Program, fleet: Path) -> Non
     )
     waiting = program.start("-i", fleet, "job", "wait", "1")
     gate.touch()
-    assert following.wait(LONG).stdout == "begun ·[31m\ndone\n"
+    assert following.wait(LONG).stdout == "begun ·[2J\ndone\n"
     assert waiting.wait(LONG).status == 0
     assert run(program, fleet, "submit", "--sandbox", "plain", "--", "sleep 600").stdout == "2\n"
     until(lambda: state(program, "2") == "running", "the second one does not run", timeout=LONG)
@@ -286,3 +286,30 @@ def test_unrequested_files_stay_on_their_node(program: Program, fleet: Path) -> 
     done = run(program, fleet, "discard", "2")
     assert (done.status, done.stderr) == (0, "discarded: files of 2\n")
     assert run(program, fleet, "discard", "2").status == 3
+
+
+def test_run_works_in_place_where_the_node_sees_the_folder(program: Program, fleet: Path) -> None:
+    project = program.folder / "project"
+    project.mkdir()
+    (project / "tool").write_text('#!/bin/sh\nprintf "%s|" "$PWD" "$0" "$@"; echo note >&2; exit 7\n')
+    (project / "tool").chmod(0o755)
+    done = program.run("-i", fleet, "run", "-w", "n1", "tool", "a b", "$HOME", cwd=project, timeout=LONG)
+    assert (done.status, done.stdout, done.stderr) == (7, f"{project}|./tool|a b|$HOME|", "note\n")
+    assert [path.name for path in project.iterdir()] == ["tool"]
+
+
+def test_a_long_job_can_be_observed(program: Program, fleet: Path) -> None:
+    command = r"printf '1%%\r50%%'; until [ -e $GO ]; do sleep 0.1; done; seq 9999; sleep 60"
+    options = "--sandbox", "plain", "--output-limit", "16k", "--env", f"GO={program.folder / 'go'}"
+    waiting = program.start("-i", fleet, "job", "submit", "--wait", *options, "--", command)
+    until(lambda: b"1%\r50%" in waiting.so_far(), timeout=LONG)
+    waiting.send(signal.SIGKILL)
+    waiting.wait()
+    assert re.match(r"no dispatcher is running, so these states are \d+ s old", run(program, fleet, "list").stderr)
+    following = program.start("-i", fleet, "job", "logs", "-f", "1")
+    until(lambda: following.so_far() == b"1%\r50%", timeout=LONG)
+    (program.folder / "go").touch()
+    until(lambda: b"the log has reached --output-limit 16" in following.so_far(), timeout=LONG)
+    run(program, fleet, "cancel", "1")
+    run(program, fleet, "wait")
+    assert following.wait().stdout.endswith("\n9999\n")

@@ -54,10 +54,10 @@ ALIASES = {
 """Equivalent commands of Slurm, PBS and Docker."""
 
 HINTS = {
-    "run": "`gridtui job submit --wait -- COMMAND` submits a job and waits until it has ended",
-    "srun": "`gridtui job shell` is `srun --pty bash`; `gridtui job submit --wait -- COMMAND` waits until a job has ended",
+    "run": "`gridtui run -- COMMAND` runs a command with the current folder on a free node",
+    "srun": "`gridtui job shell` is `srun --pty bash`; `gridtui run -- COMMAND` is `srun COMMAND`",
     "rm": "`gridtui job cancel` cancels jobs, `gridtui job discard` removes their files from nodes",
-    "attach": "`gridtui job logs -f` follows a job's output",
+    "attach": "`gridtui run --attach ID` or `gridtui job logs -f` follows a job's output",
     "tail": "`gridtui job logs -f` follows a job's output",
     "exec": "`gridtui exec -w NODE -- COMMAND` runs a command on a node",
     "history": "`gridtui job list --all` includes ended jobs",

@@ -145,6 +145,8 @@ def _spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
     requested += [f"{size(needs.disk)} of disk"] if needs.disk else []
     requested += [f"{duration(needs.wall)} at most"] if needs.wall else []
     kept = [format_sandbox(sandbox.least, sandbox.most), "network" if sandbox.network else "no network"]
+    if sandbox.weakest:
+        kept[0] = f"the weakest of {kept[0]}"
     if spec.engine:
         kept = [f"decided by {spec.engine}"]
     kept += [sandbox.image] if sandbox.image else []
@@ -167,6 +169,8 @@ def _spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
         # Values may be secrets, so only --yaml and --json print them.
         ("env", clean(", ".join(spec.env))),
         ("arguments", clean(spec.arguments)),
+        ("project", clean(spec.project)),
+        ("checkpoints", clean(", ".join(spec.checkpoints))),
         ("inputs", clean(", ".join(each.name for each in spec.inputs))),
         ("snapshot", spec.snapshot[:12]),
         ("outputs", clean(", ".join(spec.outputs))),

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from ...jobs.model import ENDED, PLACED, Attempt, Job, JobLimits, JobState, Spec, SubmissionStage
 from ...jobs.summaries import notable_engine
-from ...model import clean, duration, size
+from ...model import duration, size
 from .. import output
 
 if TYPE_CHECKING:
@@ -54,9 +54,12 @@ def list_busy_engines(queue: Queue) -> list[str]:
 
 
 def note_if_outdated(queue: Queue) -> None:
-    """A scheduler starts and ends jobs by itself, but only a dispatcher records that."""
-    if queue.dispatcher_info() is None and (engines := " and ".join(list_busy_engines(queue))):
-        output.note(clean(f"no dispatcher is running, so states from {engines} may be outdated; run gridtui job wait"))
+    """Jobs start and end by themselves, but only a dispatcher records that."""
+    counts = queue.counts()
+    if queue.dispatcher_info() is None and (any(counts.get(state) for state in PLACED) or list_busy_engines(queue)):
+        last = queue.read_last_heartbeat()
+        age = "may be outdated" if last is None else f"are {duration(max(0.0, time.time() - last))} old"
+        output.note(f"no dispatcher is running, so these states {age}; run gridtui job wait")
 
 
 def submission_state(one: SubmissionProgress) -> JobState:

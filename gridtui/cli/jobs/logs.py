@@ -16,6 +16,7 @@ from ...jobs.spec.arrays import parse_ids as read_ids
 from .. import exits, output
 from ..base import CliContext, run, verb
 from . import open_queue
+from .live import LivePrinter
 
 if TYPE_CHECKING:
     from ...fleet import Fleet
@@ -73,18 +74,28 @@ async def _print_interruptibly(fleet: Fleet, ids: Sequence[JobId], attempt: int 
 async def _print_logs(fleet: Fleet, ids: Sequence[JobId], attempt: int | None, follow: bool, raw: bool) -> None:
     from ...exec.lines import LineSplitter, sanitise_lines
 
+    printer = LivePrinter(sys.stdout, raw)
+
+    def note(text: str) -> None:
+        if not raw:
+            printer.end_line()
+        output.note(text)
+
     async with fleet.hold_connections():
         for id in ids:
             lines, title = LineSplitter(), f"--- {id}" if len(ids) > 1 else ""
-            async for chunk in fleet.jobs.logs(id, attempt, follow, output.note):
+            async for chunk in fleet.jobs.logs(id, attempt, follow, note):
                 if title:
                     output.data(output.styled(title, "bold"))
                     title = ""
-                if raw:
-                    output.raw(chunk)
+                if raw or follow:
+                    printer.write(chunk)
                 elif found := lines.feed(chunk):
                     output.data(sanitise_lines(found) + "\n")
                     output.flush()
             if left := lines.end():
                 output.data(sanitise_lines(left) + "\n")
             output.flush()
+    if follow and not raw:
+        printer.write(b"")
+        printer.end_line()

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 Body = TypeVar("Body", bound=Callable[..., Any])
 
-_COMMAND_MARKER = "\0"
+COMMAND_MARKER = "\0"
 """Marks the start of a command after `--`. No real argument can contain NUL."""
 _SBATCH = "gridtui.sbatch"
 """The key in click's `meta` for options that depend on the engine."""
@@ -42,12 +42,12 @@ class SubmitCommand(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if "--" in args:
             at = args.index("--")
-            args = [*args[: at + 1], _COMMAND_MARKER, *args[at + 1 :]]
+            args = [*args[: at + 1], COMMAND_MARKER, *args[at + 1 :]]
         args = self.translate_options(ctx, args)
         found, _, _ = self.make_parser(ctx).parse_args(list(args))
         given = found.get("args")
-        first = given[0] if isinstance(given, list | tuple) and given else _COMMAND_MARKER
-        if first != _COMMAND_MARKER and "file" not in found and os.path.isfile(first):
+        first = given[0] if isinstance(given, list | tuple) and given else COMMAND_MARKER
+        if first != COMMAND_MARKER and "file" not in found and os.path.isfile(first):
             args = [*self._read_header_options(ctx, Path(first), found), *args]
         return super().parse_args(ctx, args)
 
@@ -103,7 +103,7 @@ class SubmitCommand(click.Command):
         try:
             with click.Context(self, info_name=self.name, obj=CliContext()) as probe:
                 super().parse_args(probe, list(header_args))
-                if probe.params["args"] or probe.params["file"]:
+                if probe.params["args"] or probe.params.get("file"):
                     raise click.UsageError("a script header can contain only job options")
         except click.exceptions.Exit:
             raise SpecError("this option is not allowed in a script header", file=str(path), line=line) from None
@@ -167,28 +167,28 @@ def add_field_options(fields: Mapping[str, JobField], prefix: str = "") -> Calla
     return decorate
 
 
+def add_job_options(function: Body) -> Body:
+    """Add the options for `build_from_options`."""
+    grid_help = "Run one job for each combination of parameters: `lr=0.1,0.01` or `seed=1-5`."
+    idle_help = "Run only on idle nodes, and yield when the owner returns."
+    function = add_field_options(IDLE, "idle-")(function)
+    function = click.option("--idle", "only_idle", is_flag=True, help=idle_help)(function)
+    function = click.option("--grid", "parameters", metavar="NAME=VALUE,...", multiple=True, help=grid_help)(function)
+    function = click.option("--each", metavar="FILE", help="Run one job for each line; `-` is standard input.")(
+        function
+    )
+    return add_field_options(FIELDS)(function)
+
+
 @verb("submit", short_help="Submit a command, a script or a job file.", kind=SubmitCommand)
 @click.option("-f", "--file", metavar="FILE", help="Read jobs from a YAML file; `-` is standard input.")
-@add_field_options(FIELDS)
-@click.option("--each", metavar="FILE", help="Run one job for each line; `-` is standard input.")
-@click.option(
-    "--grid",
-    "parameters",
-    metavar="NAME=VALUE,...",
-    multiple=True,
-    help="Run one job for each combination of parameters: `lr=0.1,0.01` or `seed=1-5`.",
-)
-@click.option("--idle", "only_idle", is_flag=True, help="Run only on idle nodes, and yield when the owner returns.")
-@add_field_options(IDLE, "idle-")
-@click.option("--wait", is_flag=True, help="Wait for the jobs to end, like `gridtui job wait`.")
+@add_job_options
+@click.option("--wait", is_flag=True, help="Wait for the jobs to end. A single job's output goes to standard error.")
 @as_json
 @click.argument("args", nargs=-1, type=click.UNPROCESSED, metavar="SCRIPT [ARGUMENTS...] | -- COMMAND...")
 def submit_command(
     context: CliContext,
     file: str | None,
-    each: str | None,
-    parameters: Sequence[str],
-    only_idle: bool,
     wait: bool,
     as_json: bool,
     args: Sequence[str],
@@ -213,13 +213,13 @@ def submit_command(
             _reject_job_options(click.get_current_context(), args)
             submissions = [_override_engine(one, values) for one in _read_job_file(file)]
         else:
-            submissions = [_build_from_options(args, each, parameters, only_idle, values)]
+            submissions = [build_from_options(args, values)]
         _warn_if_normalised(submissions)
         packages = any(one.requirements for one in submissions)
         fleet = context.fleet(ask=passphrase_prompt() if wait or packages else None)
         fleet.require_writable()
-        if args[1:] and args[0] != _COMMAND_MARKER and not values["where"]:
-            reject_misplaced(context, fleet, [word for word in args if word != _COMMAND_MARKER], is_script=True)
+        if args[1:] and args[0] != COMMAND_MARKER and not values["where"]:
+            reject_misplaced(context, fleet, [word for word in args if word != COMMAND_MARKER], is_script=True)
         submissions = resolve_sbatch_options(fleet, submissions)
         context.warn_of_network_state()
         return run(_submit(fleet, submissions, numbers, wait, as_json))
@@ -282,9 +282,8 @@ def _warn_if_normalised(submissions: Sequence[Submission]) -> None:
         output.warning(f"{names}: removed CRLF line endings or a byte order mark")
 
 
-def _build_from_options(
-    args: Sequence[str], each: str | None, parameters: Sequence[str], only_idle: bool, values: dict[str, Any]
-) -> Submission:
+def build_from_options(args: Sequence[str], values: dict[str, Any]) -> Submission:
+    each, parameters, only_idle = values["each"], values["parameters"], values["only_idle"]
     command, suggested, arguments = _read_command(args)
     given = {name: value for name, value in values.items() if not name.startswith("idle_")}
     details = {name.removeprefix("idle_"): value for name, value in values.items() if name.startswith("idle_")}
@@ -311,17 +310,17 @@ def _build_from_options(
 
 def _read_command(args: Sequence[str]) -> tuple[str, str, Sequence[str]]:
     """Return the command, a default job name, and the script's arguments."""
-    if not args or tuple(args) == (_COMMAND_MARKER,):
+    if not args or tuple(args) == (COMMAND_MARKER,):
         raise UsageError(
             "a job needs a command, a script or a file", hint="gridtui job submit -- COMMAND, or SCRIPT, or -f FILE"
         )
     first, *rest = args
-    if first == _COMMAND_MARKER:
-        return " ".join(rest), parsers.suggest_name(rest[0].split()[0] if rest[0].split() else ""), ()
+    if first == COMMAND_MARKER:
+        return " ".join(rest), parsers.suggest_command_name(" ".join(rest)), ()
     path = Path(first)
     if not os.path.exists(first):  # `Path.exists` raises for a name that is too long
         raise UsageError(f"cannot find script {parsers.quote_input(first)}", hint="for a command, put `--` before it")
-    return script.read_script(path), parsers.suggest_name(path.name), [word for word in rest if word != _COMMAND_MARKER]
+    return script.read_script(path), parsers.suggest_name(path.name), [word for word in rest if word != COMMAND_MARKER]
 
 
 def _read_each(each: str) -> tuple[str, ...]:
@@ -341,14 +340,7 @@ async def _submit(
     jobs, router = fleet.jobs, EngineRouter(fleet)
     jobs.on_warning = output.warning
     no_dispatcher = jobs.dispatcher_info() is None
-    if any(one.requirements for one in submissions):
-        if any(one.requirements and router.engine_for(one.spec) == "kubernetes" for one in submissions):
-            raise UsageError("cannot install requirements with kubernetes", hint="use an --image that has the packages")
-        output.progress("installing Python packages on nodes")
-        try:
-            submissions = await fleet.prepare_environments(submissions)
-        finally:
-            output.progress("")
+    submissions = await install_requirements(fleet, submissions)
     async with _defer_interrupt():
         found = await jobs.submit_all(submissions)
         if as_json and not wait:
@@ -373,7 +365,20 @@ async def _submit(
         return exits.OK
     from .wait import wait as wait_for
 
-    return await wait_for(fleet, [JobId(number) for number in found], as_json=as_json)
+    is_single = len(submissions) == 1 and not (submissions[0].array or submissions[0].each)
+    return await wait_for(fleet, [JobId(number) for number in found], as_json=as_json, is_live=is_single)
+
+
+async def install_requirements(fleet: Fleet, submissions: Sequence[Submission]) -> Sequence[Submission]:
+    if not any(one.requirements for one in submissions):
+        return submissions
+    if any(one.requirements and fleet.jobs.engine_for(one.spec) == "kubernetes" for one in submissions):
+        raise UsageError("cannot install requirements with kubernetes", hint="use an --image that has the packages")
+    output.progress("installing Python packages on nodes")
+    try:
+        return await fleet.prepare_environments(submissions)
+    finally:
+        output.progress("")
 
 
 @contextlib.asynccontextmanager

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from ...errors import EngineError, SshError
 from ...fanout import Stop
 from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SubmissionStage
 from ...jobs.spec.arrays import parse_ids as read_ids
@@ -21,6 +22,7 @@ from ..interrupts import InterruptHandler
 from ..progress import ProgressBoard, ProgressRow, format_bar
 from . import formats
 from .fetch import describe_remaining_files, format_fetch_hint, format_job_ids
+from .live import LivePrinter, follow_job, report_retries
 
 if TYPE_CHECKING:
     from ...fleet import Fleet
@@ -48,17 +50,33 @@ def wait_command(context: CliContext, as_json: bool, words: Sequence[str]) -> in
     return run(wait(fleet, read_ids(words), as_json=as_json))
 
 
-async def wait(fleet: Fleet, ids: Sequence[JobId], *, as_json: bool = False) -> int:
-    """Wait for jobs, show progress and the summary, and return the exit status."""
+async def wait(fleet: Fleet, ids: Sequence[JobId], *, as_json: bool = False, is_live: bool = False) -> int:
+    """Wait for jobs, show progress and the summary, and return the exit status. `is_live` also shows the first job's output."""
     board, stop = JobWaitBoard(), Stop()
     resume = " ".join(["gridtui job wait", *map(str, ids[:5])]) if len(ids) <= 5 else "gridtui job wait"
     message = f"running jobs continue, and queued jobs need a dispatcher; resume with `{resume}`"
     interrupts = InterruptHandler(stop, message, board.clear)
     started = time.monotonic()
 
-    fleet.jobs.on_warning = board.note
+    printer = LivePrinter(sys.stderr)
+
+    def note(text: str) -> None:
+        printer.end_line()
+        board.note(text)
+
+    async def report() -> None:
+        try:
+            if is_live:
+                await follow_job(fleet.jobs, ids[0], (printer, printer), note)
+                return
+        except (SshError, EngineError) as error:
+            note(f"cannot show the output: {output.format_error(error)}")
+            return
+        await report_retries(fleet.jobs, ids, note)
+
+    fleet.jobs.on_warning = note
     task = asyncio.create_task(fleet.jobs.wait(ids, board.on_progress, stop))
-    drawing = asyncio.create_task(board.tick())
+    drawing, reporting = asyncio.create_task(board.tick()), asyncio.create_task(report())
 
     def on_stop() -> None:
         if stop.count > 1:
@@ -67,6 +85,8 @@ async def wait(fleet: Fleet, ids: Sequence[JobId], *, as_json: bool = False) -> 
     stop.listen(on_stop)
     try:
         jobs = await task
+        if is_live and not stop.count:
+            await reporting
         leftovers = fleet.jobs.leftovers([job.id for job in jobs])
     except asyncio.CancelledError:
         if not stop.count:
@@ -74,20 +94,23 @@ async def wait(fleet: Fleet, ids: Sequence[JobId], *, as_json: bool = False) -> 
         return interrupts.status
     finally:
         drawing.cancel()
+        reporting.cancel()
+        await asyncio.gather(reporting, return_exceptions=True)
+        printer.end_line()
         board.clear()
         await fleet.close()
     if as_json:
         unfetched = [describe_remaining_files(one) for one in leftovers if one.kept]
         document = {"schema": 1, "jobs": [formats.job_document(job) for job in jobs], "kept": unfetched}
         output.document(document, ascii_only=True)
-    _print_summary(jobs, time.monotonic() - started)
-    _print_leftovers(jobs, leftovers)
+    print_summary(jobs, time.monotonic() - started)
+    print_leftovers(jobs, leftovers)
     if stop.count and any(job.state not in ENDED for job in jobs):
         return interrupts.status
     return exits.OK if all(job.state is JobState.SUCCEEDED for job in jobs) else exits.FAILED
 
 
-def _print_summary(jobs: Sequence[Job], seconds: float) -> None:
+def print_summary(jobs: Sequence[Job], seconds: float) -> None:
     """Print the totals and the grouped failures to standard error."""
     counts = Counter(job.state for job in jobs)
     total = f"{len(jobs):,} job{'' if len(jobs) == 1 else 's'}"
@@ -107,7 +130,7 @@ def _print_summary(jobs: Sequence[Job], seconds: float) -> None:
         output.note(f"show the output: gridtui job logs {first.id}")
 
 
-def _print_leftovers(jobs: Sequence[Job], leftovers: Sequence[Attempt]) -> None:
+def print_leftovers(jobs: Sequence[Job], leftovers: Sequence[Attempt]) -> None:
     """Report output problems of successful jobs, and files that were not fetched."""
     succeeded = {(job.id, job.attempt) for job in jobs if job.state is JobState.SUCCEEDED}
     notes = [one for one in leftovers if one.why and (one.key.id, one.key.attempt) in succeeded]

@@ -250,7 +250,7 @@ types:
     name, sha256: string
     size: bytes
   spec:
-    command, name, where, into, snapshot, log, arguments, engine: string
+    command, name, where, into, snapshot, log, arguments, engine, project: string
     labels, env, engine_options: string{}
     needs:
       cpus: number
@@ -259,14 +259,14 @@ types:
       wall: seconds?
     sandbox:
       least, most: sandbox
-      network: boolean
+      network, weakest: boolean
       image: string
       mounts:
         - path, inside: string
           writable: boolean
     inputs:
       - path, name: string
-    outputs, grid: string[]
+    outputs, grid, checkpoints: string[]
     retries, priority, at_once: integer
     idle: idle?
     pack, late_inputs, notify: boolean

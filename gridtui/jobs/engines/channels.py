@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
+import secrets
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import cached_property
+from pathlib import Path
 
 from ... import store
 from ..._cancellation import time_limit
@@ -34,6 +37,21 @@ async def connect(pool: Pool, node: Node) -> Connection:
             return await pool.connect(node)
     except TimeoutError:
         raise ConnectError(f"{node.name}: not connected") from None
+
+
+async def sees_directory(pool: Pool, node: Node, directory: str) -> bool:
+    """Whether the node can write to a local directory under the same path. Only a new file proves that it is no copy. Raises SshError."""
+    token = Path(directory, f".gridtui-{secrets.token_hex(8)}")
+    try:
+        await asyncio.to_thread(token.touch)
+    except OSError:
+        return False
+    try:
+        command = portable('[ -e "$1" ] && [ -w "${1%/*}" ]', str(token))
+        return (await (await connect(pool, node)).run(command, timeout=REPLY_TIMEOUT)).exit_status == 0
+    finally:
+        with contextlib.suppress(OSError):
+            os.unlink(token)
 
 
 class RunnerChannel:

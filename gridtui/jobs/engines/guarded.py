@@ -145,6 +145,11 @@ class GuardedEngine:
         with self._translate_errors("fetch", node):
             return await self._engine.fetch(node, key, patterns, into, log, limit)
 
+    async def fetch_checkpoint(self, node: str, key: AttemptKey) -> None:
+        if (fetch := getattr(self._engine, "fetch_checkpoint", None)) is not None:
+            with self._translate_errors("fetch_checkpoint", node):
+                await fetch(node, key)
+
     async def files(self, node: str, key: AttemptKey) -> KeptFiles:
         if (files := getattr(self._engine, "files", None)) is None:
             return KeptFiles()

@@ -86,12 +86,15 @@ class OwnerPolicy:
     wall: float = 0.0
     """Per job."""
     hours: str = "always"
+    sandbox: bool = False
+    """Jobs may not run at the level `plain`."""
 
     def __str__(self) -> str:
         limits = (
             self.cpus and f"{self.cpus:g} cpus",
             self.memory and size(self.memory),
             self.wall and f"{duration(self.wall)} per job",
+            self.sandbox and "only in a sandbox",
         )
         return ", ".join([*(text for text in limits if isinstance(text, str)), f"hours {self.hours}"])
 

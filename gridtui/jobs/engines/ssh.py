@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import shutil
+from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
@@ -15,13 +17,27 @@ from typing import ClassVar
 
 from ...errors import ConnectError, EngineError, GridtuiError, InputError, OutputError, SshError, StagingError
 from ...model import Node, clean, login_key
-from ...ssh import Pool
+from ...ssh import Pool, quote
 from .. import sandbox
-from ..model import AttemptKey, AttemptReport, Cause, KeptFiles, Order, Phase, Spec
+from ..checkpoints import CheckpointStore, format_globs
+from ..logs import JobLogStore
+from ..model import (
+    PROJECT_INPUT,
+    PROJECT_OUTPUTS,
+    AttemptKey,
+    AttemptReport,
+    Cause,
+    Input,
+    KeptFiles,
+    Order,
+    Phase,
+    SandboxLevel,
+    Spec,
+)
 from ..placement.offers import configured_slots
 from ..runner import RunnerClient
 from ..staging import Stage
-from .channels import JobLogins, RunnerChannel
+from .channels import JobLogins, RunnerChannel, sees_directory
 from .protocol import NodeCapabilities, NodeSource, Reservation
 
 CHUNK_SIZE = 256 << 10
@@ -54,10 +70,15 @@ class SshEngine:
         self._pool_lock = asyncio.Lock()
         self._pool: Pool | None = None
         self._stage: Stage | None = None
+        self._shared: dict[str, tuple[int, bool]] = {}
+        """By node: the last submission with a project, and whether the node sees its directory."""
+        self._shared_locks: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self.progress: dict[AttemptKey, str] = {}
         """Progress messages of input transfers."""
 
     async def inputs(self, spec: Spec) -> Mapping[str, int]:
+        if spec.project and spec.late_inputs:
+            return {}  # it probably runs in place, and may be huge
         try:
             return (await self._current_stage().manifest(spec.inputs, spec.snapshot)).digests
         except GridtuiError:
@@ -71,20 +92,11 @@ class SshEngine:
         self._logins.started[order.key] = node.user
         self._last_logins[order.key] = node
         try:
-            text = ""
-            if order.spec.inputs:
-                # Staging logs in separately, so its errors must not close the channel.
-                stage, on_progress = self._current_stage(), partial(self.progress.__setitem__, order.key)
-                try:
-                    text = (
-                        await stage.send_inputs(node, order.spec.inputs, order.spec.snapshot, on_progress=on_progress)
-                    ).text
-                finally:
-                    self.progress.pop(order.key, None)
+            text, launcher = await self._stage_files(node, order), sandbox.build_launcher(order, order.level)
+            if order.spec.checkpoints:
+                launcher += f"checkpoints={quote(format_globs(order.spec.checkpoints))}\n"
             async with self._channel(node).runner() as runner:
-                report = await runner.start(
-                    order, sandbox.build_launcher(order, order.level), text, configured_slots(node)
-                )
+                report = await runner.start(order, launcher, text, configured_slots(node))
         except SshError:
             return None
         except InputError as error:
@@ -93,6 +105,60 @@ class SshEngine:
         except StagingError as error:
             return AttemptReport(order.key, Phase.ENDED, node.name, cause=Cause.REFUSED, why=clean(str(error)))
         return report
+
+    async def _stage_files(self, node: Node, order: Order) -> str:
+        """Send inputs and checkpoint, and return the script that puts them in place. Staging logs in separately from the channel."""
+        spec, text = order.spec, ""
+        if await self._runs_in_place(node, order):
+            return f"printf %s {quote(spec.project)} >folder"
+
+        async def send(inputs: Sequence[Input], snapshot: str = "") -> str:
+            on_progress = partial(self.progress.__setitem__, order.key)
+            try:
+                return (await self._current_stage().send_inputs(node, inputs, snapshot, on_progress=on_progress)).text
+            finally:
+                self.progress.pop(order.key, None)
+
+        if spec.inputs:
+            text = await send(spec.inputs, spec.snapshot)
+        if spec.project or spec.checkpoints:
+            text = f"({text or ':'}\n) || exit\n" + "list_work >sent\n" * bool(spec.project)
+        if spec.checkpoints:
+            try:
+                files, dating = await asyncio.to_thread(_open_checkpoints(order.key).prepare_restore)
+            except OSError as error:
+                raise InputError(f"cannot read the checkpoint: {error}") from None
+            if files:
+                text += f"({await send(files)}\n) || exit\n{dating}"
+        return text and f"{text}:\n"
+
+    async def _runs_in_place(self, node: Node, order: Order) -> bool:
+        """Whether the job needs nothing but its project, and the node can write to that very directory."""
+        spec = order.spec
+        has_other_files = spec.into or spec.checkpoints or any(one.name != PROJECT_INPUT for one in spec.inputs)
+        if not spec.project or order.level is not SandboxLevel.PLAIN or has_other_files:
+            return False
+        async with self._shared_locks[node.name]:
+            if self._shared.get(node.name, (0, False))[0] != order.key.id.number:
+                found = await sees_directory(await self._open_pool(), node, spec.project)
+                self._shared[node.name] = order.key.id.number, found
+            return self._shared[node.name][1]
+
+    async def fetch_checkpoint(self, node: str, key: AttemptKey) -> None:
+        """Store the attempt's newest checkpoint for the next attempt. Raises like `fetch`."""
+        login, store = await self._find_login(self._node(node), key), _open_checkpoints(key)
+        async with self._channel(login).runner() as runner:
+            generation = await runner.find_checkpoint(key)
+            directory = f"{runner.folder(key)}/checkpoint.{generation}"
+        try:
+            if generation and not await asyncio.to_thread(store.has, key, generation):
+                await asyncio.to_thread(shutil.rmtree, store.incoming, ignore_errors=True)
+                fetched = await self._current_stage().fetch(login, directory, PROJECT_OUTPUTS, store.incoming)
+                if fetched.troubles or not fetched.names:
+                    raise EngineError(f"cannot fetch the checkpoint: {'; '.join(fetched.troubles[:3])}")
+                await asyncio.to_thread(store.commit, key, generation)
+        except OSError as error:
+            raise OutputError(f"cannot store the checkpoint: {error}") from error
 
     async def poll(self, node: str, keys: Sequence[AttemptKey]) -> Sequence[AttemptReport]:
         if not keys and node not in self._nodes.nodes:
@@ -123,7 +189,7 @@ class SshEngine:
             return None
         greeting = channel.greeting
         return NodeCapabilities(
-            channel.offered.levels,
+            channel.offered.levels - ({SandboxLevel.PLAIN} if greeting.policy and greeting.policy.sandbox else set()),
             greeting.free,
             greeting.closed,
             greeting.idle_closed,
@@ -277,3 +343,7 @@ class SshEngine:
         if self._stage is None:
             self._stage = Stage(self._nodes.settings.ssh)
         return self._stage
+
+
+def _open_checkpoints(key: AttemptKey) -> CheckpointStore:
+    return CheckpointStore(JobLogStore(key.queue).checkpoints(key))

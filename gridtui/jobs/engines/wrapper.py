@@ -24,7 +24,7 @@ _NODE_VARIABLES = ("GRIDTUI_NODE", "SLURM_JOB_NODELIST", "SLURM_NODELIST")
 def build_wrapper(orders: Sequence[Order], *, under_slurm: bool = False) -> bytes:
     """Return one script for orders with the same specification. `under_slurm` keeps Slurm's variables, except the array index."""
     spec = orders[0].spec
-    scripts = build_scripts(orders[0], variables=False)
+    scripts = build_scripts(replace(orders[0], engine="slurm") if under_slurm else orders[0], variables=False)
     command, script = (quote(text.decode("utf-8", "surrogateescape")) for text in (scripts.command, scripts.script))
     dated = '"$dated"' if spec.inputs else "''"
     lines = [

@@ -60,11 +60,13 @@ if [ -e inputs.tar ]; then
     gt_error=$(tar -xopmf inputs.tar -C work 2>&1) || gt_finish broken "cannot unpack the inputs: $gt_error"
 fi
 
+# The path of a Unix socket has at most 107 bytes.
+gt_tmp=$(mktemp -d "${TMPDIR:-/tmp}/gridtui-job.XXXXXX" 2>/dev/null)
 gt_copy <pipe &
 trap 'gt_cause=cancelled; [ -z "$gt_pid" ] || gt_signal TERM' TERM
 (
     gt_export "$1" "$2" && cd work || exit 125
-    export TMPDIR="$gt_dir/tmp"
+    export TMPDIR="${gt_tmp:-$gt_dir/tmp}"
     ! command -v setsid >/dev/null || exec setsid /bin/sh "$gt_dir/cmd"
     exec /bin/sh "$gt_dir/cmd"
 ) >pipe 2>&1 </dev/null &
@@ -87,6 +89,7 @@ fi
 gt_code=$gt_status
 [ -z "$gt_timer" ] || kill "$gt_timer" 2>/dev/null
 gt_signal KILL
+[ -z "$gt_tmp" ] || rm -rf "$gt_tmp" 2>/dev/null
 [ ! -e wall ] || gt_cause=wall
 
 # A detached process can hold the pipe open forever.

@@ -46,6 +46,7 @@ def hold_lease(directory: Path) -> Iterator[None]:
             "since": time.time(),
             "born": _start_time(os.getpid()),
             "engines": True,
+            "projects": True,
         }
         files.write_json(directory / f"{NAME}.json", document)
         try:
@@ -53,6 +54,7 @@ def hold_lease(directory: Path) -> Iterator[None]:
         finally:
             with contextlib.suppress(OSError):
                 (directory / f"{NAME}.json").unlink()
+                os.utime(directory / f"{NAME}.lock")
 
 
 def store_session_bound(directory: Path, reasons: Mapping[str, str]) -> None:
@@ -85,12 +87,20 @@ def read_holder(directory: Path) -> DispatcherInfo | None:
     return found if time.time() - heartbeat < _HEARTBEAT_TIMEOUT else None
 
 
-def require_engine_support(directory: Path) -> None:
-    """Raise UsageError if the lease holder is of a version that ignores `Spec.engine`."""
+def read_last_heartbeat(directory: Path) -> float | None:
+    """Return when a dispatcher last ran. A killed one leaves its file behind; the others touch the lock."""
+    for suffix in ("json", "lock"):
+        with contextlib.suppress(OSError):
+            return (directory / f"{NAME}.{suffix}").stat().st_mtime
+    return None
+
+
+def require_support(directory: Path, feature: str, action: str) -> None:
+    """Raise UsageError if the lease holder is of a version that lacks `engines` or `projects`."""
     holder = read_holder(directory)
-    if holder and (document := files.read_json(directory / f"{NAME}.json")) and "engines" not in document:
+    if holder and (document := files.read_json(directory / f"{NAME}.json")) and feature not in document:
         raise UsageError(
-            f"cannot choose an engine: the dispatcher (pid {holder.pid} on {holder.host}) is an older gridtui",
+            f"cannot {action}: the dispatcher (pid {holder.pid} on {holder.host}) is an older gridtui",
             hint="restart it; running jobs continue",
         )
 

@@ -1,12 +1,11 @@
 """Drained nodes, and the quarantine of nodes on which jobs keep failing.
 
-The job itself may be at fault. So a failure counts against the node only if it is the submission's first in the node's current series, or
-if the submission has succeeded somewhere. One bad array cannot quarantine every node, but a bad node is still found quickly.
+The job itself may be at fault. So a failure counts against the node only if the submission's recent jobs have all failed there, and have all
+succeeded on another node.
 """
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
@@ -16,6 +15,7 @@ from ..model import Cause
 from .model import NodeRestriction
 from .transaction import QueueTransaction
 
+RECENT_ATTEMPTS = 500
 MAX_FAILURES = 5
 MAX_SANDBOX_FAILURES = 3
 FIRST_QUARANTINE = 300.0
@@ -34,25 +34,22 @@ WRONG_RESULTS = "SELECT node, wrong, last_wrong, unchecked FROM reliability WHER
 def record_failure(tx: QueueTransaction, node: str, number: int, cause: Cause | None, reason: str) -> None:
     if not node or cause not in NODE_FAULTS:
         return
-    row = tx.cursor.execute("SELECT suspects FROM node WHERE name = ?", (node,)).fetchone()
-    suspects = json.loads(row[0]) if row else []
-    if number in suspects:
-        # Include the successes of this transaction.
-        tx.flush()
-        done = tx.cursor.execute("SELECT succeeded FROM submission WHERE number = ?", (number,)).fetchone()
-        if not (done and done[0]):
-            return
-    else:
-        suspects.append(number)
-    _count_failure(tx, node, "failures", MAX_FAILURES, reason, json.dumps(suspects[-2 * MAX_FAILURES :]))
+    results = tx.cursor.execute(
+        "SELECT node, min(ok), max(ok) FROM (SELECT node, exit = 0 AS ok FROM attempt"
+        " WHERE number = ? AND exit IS NOT NULL AND coalesce(cause, 'exit') = 'exit' ORDER BY element DESC LIMIT ?) GROUP BY node",
+        (number, RECENT_ATTEMPTS),
+    ).fetchall()
+    works_elsewhere = any(name != node and always for name, always, _ in results)
+    if cause is Cause.DISK or (works_elsewhere and not any(name == node and ever for name, _, ever in results)):
+        _count_failure(tx, node, "failures", MAX_FAILURES, reason)
 
 
 def record_sandbox_failure(tx: QueueTransaction, node: str, reason: str) -> None:
     if node:
-        _count_failure(tx, node, "broken", MAX_SANDBOX_FAILURES, reason, None)
+        _count_failure(tx, node, "broken", MAX_SANDBOX_FAILURES, reason)
 
 
-def _count_failure(tx: QueueTransaction, node: str, column: str, limit: int, reason: str, suspects: str | None) -> None:
+def _count_failure(tx: QueueTransaction, node: str, column: str, limit: int, reason: str) -> None:
     tx.cursor.execute("INSERT OR IGNORE INTO node (name) VALUES (?)", (node,))
     count, until, quarantines = tx.cursor.execute(
         f"SELECT {column}, quarantined, quarantines FROM node WHERE name = ?", (node,)
@@ -63,15 +60,15 @@ def _count_failure(tx: QueueTransaction, node: str, column: str, limit: int, rea
         quarantines += 1
     # After a quarantine, a single failure starts the next one.
     tx.cursor.execute(
-        f"UPDATE node SET {column} = ?, why = ?, quarantined = ?, quarantines = ?, suspects = coalesce(?, suspects) WHERE name = ?",
-        (min(count, limit - 1) if until > tx.now else count, clean(reason, 200), until, quarantines, suspects, node),
+        f"UPDATE node SET {column} = ?, why = ?, quarantined = ?, quarantines = ? WHERE name = ?",
+        (min(count, limit - 1) if until > tx.now else count, clean(reason, 200), until, quarantines, node),
     )
 
 
 def record_success(tx: QueueTransaction, node: str) -> None:
     """Reset the node's failure counts and quarantine."""
     tx.cursor.execute(
-        "UPDATE node SET failures = 0, broken = 0, quarantines = 0, quarantined = 0, suspects = '[]', why = ''"
+        "UPDATE node SET failures = 0, broken = 0, quarantines = 0, quarantined = 0, why = ''"
         " WHERE name = ? AND (failures > 0 OR broken > 0 OR quarantines > 0)",
         (node,),
     )

@@ -120,7 +120,9 @@ class Queue:
     def submit_all(self, batch: Sequence[Submission], *, user: str = "", now: float | None = None) -> list[int]:
         """Submit all or nothing, and return the numbers. `follows` may name earlier entries."""
         if any(one.spec.engine not in ("", "ssh") for one in batch):
-            lease.require_engine_support(self._directory)
+            lease.require_support(self._directory, "engines", "choose an engine")
+        if any(one.spec.project or one.spec.checkpoints for one in batch):
+            lease.require_support(self._directory, "projects", "submit a project or checkpoints")
         user = user or _login()
         numbers: dict[str, int] = {}
         found = []
@@ -471,6 +473,10 @@ class Queue:
     def dispatcher_info(self) -> DispatcherInfo | None:
         """Return the running dispatcher, if any."""
         return lease.read_holder(self._directory)
+
+    def read_last_heartbeat(self) -> float | None:
+        """Return when a dispatcher last ran."""
+        return lease.read_last_heartbeat(self._directory)
 
 
 def _login() -> str:

@@ -14,6 +14,7 @@ from ...model import clean
 from ..model import AttemptKey, AttemptReport, Cause, JobState, Phase
 from . import nodes
 from .model import ReportActions
+from .schema import decode_spec
 from .transaction import ACTIVE, PendingState, QueueTransaction, StoredState, element_of
 from .transitions import (
     REASONS,
@@ -31,6 +32,7 @@ OCCUPIED = 75
 """Exit status (EX_TEMPFAIL of sysexits(3)) of a node whose resources other queues have reserved."""
 
 MAX_EARLIER_NODES = 20
+MIN_SANDBOX_MEMORY = 16 << 20
 
 _ALIVE: dict[Phase, StoredState] = {
     Phase.WAITING: PendingState.QUEUED,
@@ -207,9 +209,10 @@ def _record_start(tx: QueueTransaction, row: JobRow, report: AttemptReport) -> f
 def _record_end(tx: QueueTransaction, row: JobRow, report: AttemptReport, actions: ReportActions) -> None:
     key = tx.key(row.number, row.element, row.attempt)
     reason = clean(report.why, 500) or (REASONS.get(report.cause, "") if report.cause else "")
-    if report.cause in REJECTED or report.cause is Cause.INVALID:
+    has_run = report.cause is Cause.EVICTED and not row.self_placed  # it is queued again once its files have arrived
+    if (report.cause in REJECTED and not has_run) or report.cause is Cause.INVALID:
         actions.forget.append(key)
-        if report.cause is Cause.BROKEN:
+        if report.cause is Cause.BROKEN and not _shapes_sandbox(tx, row.number):
             nodes.record_sandbox_failure(tx, row.node, reason)
         occupied = report.cause is Cause.REFUSED and report.exit == OCCUPIED
         record_rejection(tx, row, report.cause, reason, occupied=occupied)
@@ -234,3 +237,9 @@ def _record_end(tx: QueueTransaction, row: JobRow, report: AttemptReport, action
     )
     _update_active_job(tx, row, JobState.RUNNING, started)
     actions.fetch.append(key)
+
+
+def _shapes_sandbox(tx: QueueTransaction, number: int) -> bool:
+    """Whether the job's own options could keep a sandbox from starting."""
+    spec = decode_spec(tx.cursor.execute("SELECT body FROM spec WHERE number = ?", (number,)).fetchone()[0])
+    return bool(spec.sandbox.mounts or spec.sandbox.image) or 0 < spec.needs.memory < MIN_SANDBOX_MEMORY

@@ -238,6 +238,8 @@ def encode_spec(spec: Spec) -> str:
         "idle": _encode_idle(spec.idle) if spec.idle else None,
         **({"verify": _shallow_dict(spec.verify)} if spec.verify else {}),
     }
+    if not spec.sandbox.weakest:  # a running process of an earlier version rejects the key
+        del document["sandbox"]["weakest"]
     return json.dumps(document, separators=(",", ":"))
 
 
@@ -254,7 +256,7 @@ def decode_spec(text: str) -> Spec:
     """Decode a specification. Fields from newer versions are ignored, and missing ones get their defaults."""
     document = json.loads(text)
     values = {name: document[name] for name in _PLAIN if name in document}
-    values |= {name: tuple(values.get(name, ())) for name in ("outputs", "grid")}
+    values |= {name: tuple(values.get(name, ())) for name in ("outputs", "grid", "checkpoints")}
     values |= {name: MappingProxyType(document.get(name, {})) for name in _MAPPINGS}
     sandbox = dict(document["sandbox"])
     for name in ("least", "most"):

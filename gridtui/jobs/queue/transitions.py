@@ -153,22 +153,19 @@ def is_success(exit: int | None, cause: Cause | None) -> bool:
     return exit == 0 and cause in (None, Cause.EXIT)
 
 
-def record_rejection(tx: QueueTransaction, row: JobRow, cause: Cause, reason: str, *, occupied: bool) -> None:
+def record_rejection(tx: QueueTransaction, row: JobRow, cause: Cause, reason: str, *, occupied: bool) -> JobState:
     """Handle a refusal, eviction or sandbox failure. If the node was merely `occupied`, the job does not avoid it."""
     close_attempt(tx, row, cause, reason, bad=cause is not Cause.EVICTED and not occupied)
     losses = row.losses + (cause is Cause.BROKEN)
     if row.request == "cancel":
-        finish_job(tx, row, JobState.CANCELLED, "cancelled")
-    elif cause is Cause.INVALID:
-        finish_job(tx, row, JobState.FAILED, reason)
-    elif losses >= MAX_LOSSES:
-        finish_job(tx, row, JobState.FAILED, f"given up after {losses} attempts: {reason}")
-    else:
-        quick = tx.now - row.placed < QUICK_REJECTION
-        wait = (
-            retry_delay(1 if occupied else _count_rejections(tx, row)) if quick or cause is not Cause.EVICTED else 0.0
-        )
-        _requeue(tx, row, wait, reason, losses=losses)
+        return finish_job(tx, row, JobState.CANCELLED, "cancelled")
+    if cause is Cause.INVALID:
+        return finish_job(tx, row, JobState.FAILED, reason)
+    if losses >= MAX_LOSSES:
+        return finish_job(tx, row, JobState.FAILED, f"given up after {losses} attempts: {reason}")
+    quick = tx.now - row.placed < QUICK_REJECTION
+    wait = retry_delay(1 if occupied else _count_rejections(tx, row)) if quick or cause is not Cause.EVICTED else 0.0
+    return _requeue(tx, row, wait, reason, losses=losses)
 
 
 def _count_rejections(tx: QueueTransaction, row: JobRow) -> int:
@@ -241,6 +238,9 @@ def publish(
                 row.attempt,
             ),
         )
+        if row.cause is Cause.EVICTED:
+            states[key] = record_rejection(tx, row._replace(exit=None), row.cause, reason, occupied=False)
+            continue
         if (ballot := ballots.get(key)) and not failed:
             states[key] = _apply_ballot(tx, row, key, ballot)
             continue

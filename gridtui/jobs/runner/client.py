@@ -143,6 +143,7 @@ class RunnerClient:
             values.setdefault(name, []).append(value)
         first = {name: found[0] for name, found in values.items()}
         free, known = first.get("free", ""), self.greeting
+        policy = wire.parse_policy(first.get("policy", ""))
         return Greeting(
             boot=clean(first.get("boot", known.boot), 100),
             home=first.get("home", known.home),
@@ -152,7 +153,7 @@ class RunnerClient:
             idle_closed=clean(first.get("idle_closed", ""), 300),
             session_bound=clean(first.get("fleeting", known.session_bound), 300),
             reserved=_parse_reservations(reply),
-            policy=wire.parse_policy(first.get("policy", "")),
+            policy=policy and replace(policy, sandbox="sandbox" in first),
         )
 
     @property
@@ -242,6 +243,11 @@ class RunnerClient:
         places = [place for place in ("spool", "kept") if [b"at", place.encode()] in reply]
         folder = f"{self.greeting.home}/{places[0]}/{key}/work" if places else ""
         return folder, wire.parse_files([rest for word, rest in reply if word == b"left"])
+
+    async def find_checkpoint(self, key: AttemptKey) -> int:
+        """Return the generation of the attempt's newest checkpoint; 0 if it has none. Raises SshError."""
+        reply = b"".join(await self._ask(f"checkpoint {key}"))
+        return int(reply) if re.fullmatch(rb"[0-9]{1,9}", reply) else 0
 
     async def read(self, key: AttemptKey, offset: int, limit: int) -> bytes:
         """Read up to 256 KiB of the log. A negative `offset` counts from the end. Raises SshError."""

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import cache, lru_cache
+from pathlib import Path
 
 from ...ssh import quote
-from ..model import Order
+from ..model import Order, SandboxLevel
 from ..spec import arrays, headers
 
 MAX_EXTRA_BYTES = 2000
@@ -14,6 +16,10 @@ MAX_EXTRA_BYTES = 2000
 
 _find_schedulers = lru_cache(maxsize=64)(headers.find_schedulers)
 _count_tasks = lru_cache(maxsize=64)(headers.count_tasks)
+_read_memory_per_cpu = lru_cache(maxsize=64)(headers.read_memory_per_cpu)
+_INSTALL_SRUN = """gt_bin={directory}/tmp; [ -w "$gt_bin" ] || gt_bin=${{TMPDIR:-/tmp}}; gt_bin=$gt_bin/.gridtui-bin
+mkdir -p "$gt_bin" && printf %s {script} >"$gt_bin/srun" && chmod 755 "$gt_bin/srun" && PATH=$gt_bin:$PATH
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,19 +38,38 @@ def build_scripts(order: Order, *, variables: bool = True) -> JobScripts:
     Without `variables`, the caller exports those of `build_variables`.
     """
     spec = order.spec
-    exports = "".join(f"export {quote(f'{name}={value}')}\n" for name, value in spec.env.items())
+    schedulers = _find_schedulers(spec.command)
+    env = {"PYTHONUNBUFFERED": "1", "OMP_NUM_THREADS": str(math.ceil(spec.needs.cpus) or 1)} if spec.project else {}
+    exports = "".join(f"export {quote(f'{name}={value}')}\n" for name, value in {**env, **spec.env}.items())
+    directory = "$GRIDTUI_DIR" if spec.project else "${0%/*}"
     for mark, folder in (("#SBATCH", "SLURM_SUBMIT_DIR"), ("#PBS", "PBS_O_WORKDIR")):
-        if mark in _find_schedulers(spec.command):  # such scripts usually cd there to find their files
+        if mark in schedulers:  # such scripts usually cd there to find their files
             exports += f'export {folder}="$PWD"\n'
-    per_element = f"export {quote(*build_variables(order))}" if variables else ""
-    if "\n" in per_element or len(_encode(per_element)) > MAX_EXTRA_BYTES:
-        exports, per_element = f"{per_element}\n{exports}", ""
+    if "#SBATCH" in schedulers and order.engine != "slurm":
+        exports += _INSTALL_SRUN.format(directory=directory, script=quote(_read_script("srun")))
+    if spec.project or spec.checkpoints:
+        exports += "trap 'exit 143' TERM\n"  # the shell then waits for its program, and the sandbox for the shell
     script = ""
     command = spec.command
     if command.startswith("#!"):
         script = command if command.endswith("\n") else f"{command}\n"
-        command = f"exec {_parse_shebang(command)}{spec.arguments and f' {spec.arguments}'}"
+        command = f'exec {_parse_shebang(command)} "{directory}/script"{spec.arguments and " "}{spec.arguments}'
+    if spec.project:
+        has_login = order.level is SandboxLevel.PLAIN and order.engine != "kubernetes"
+        shell = "${SHELL:-/bin/sh}" if has_login else ""
+        exports, command = (
+            f"gt_setup={quote(exports)} gt_command={quote(command)} gt_shell={shell}\n",
+            _read_script("project"),
+        )
+    per_element = f"export {quote(*build_variables(order))}" if variables else ""
+    if "\n" in per_element or len(_encode(per_element)) > MAX_EXTRA_BYTES:
+        exports, per_element = f"{per_element}\n{exports}", ""
     return JobScripts(_encode(f"{exports}{command}\n"), _encode(script), _encode(per_element))
+
+
+@cache
+def _read_script(name: str) -> str:
+    return Path(__file__).with_name(f"{name}.sh").read_text("utf-8")
 
 
 def build_variables(order: Order) -> list[str]:
@@ -93,6 +118,8 @@ def _build_scheduler_variables(order: Order) -> dict[str, object]:
             found["SLURM_NTASKS"] = tasks
         if memory := order.spec.needs.memory:
             found["SLURM_MEM_PER_NODE"] = memory >> 20
+            if _read_memory_per_cpu(order.spec.command):
+                found["SLURM_MEM_PER_CPU"] = memory // cpus >> 20
         if index is not None:
             found |= {"SLURM_ARRAY_JOB_ID": number, "SLURM_ARRAY_TASK_ID": index}
     if "#PBS" in marks:
@@ -113,7 +140,7 @@ def _parse_shebang(command: str) -> str:
     line = command[2:].split("\n", 1)[0].strip(" \t\r")
     program, _, argument = line.partition(" ") if " " in line else line.partition("\t")
     argv = [program or "/bin/sh", *([argument.strip(" \t")] if argument.strip(" \t") else [])]
-    return f'{quote(*argv)} "${{0%/*}}/script"'
+    return quote(*argv)
 
 
 def _encode(text: str) -> bytes:

@@ -6,7 +6,7 @@
 nl='
 '
 root=''
-own_lc=${LC_ALL-} had_lc=${LC_ALL+1} own_mask=$(umask)
+own_lc=${LC_ALL-} had_lc=${LC_ALL+1} own_mask=$(umask) own_path=${PATH-}
 umask 077
 LC_ALL=C IFS=" $(printf '\t')$nl"
 PATH=${PATH:-/bin}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
@@ -55,3 +55,8 @@ why_unwritable() { # prints a colon and the system's reason if it can find one. 
     rm -f "$home/.test.$$"
     printf %s "${said:+: ${said##*: }}"
 } 2>/dev/null
+
+restore_login() { # undoes the runner's locale and umask
+    umask "$own_mask"
+    if [ "$had_lc" ]; then LC_ALL=$own_lc; else unset LC_ALL; fi
+}

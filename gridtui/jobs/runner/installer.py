@@ -17,7 +17,7 @@ from ..model import AttemptKey
 HOME = "${XDG_STATE_HOME:-$HOME/.local/state}/gridtui/jobs"
 """The runner's directory on a node, as a shell expression."""
 SHELL = "/bin/sh"
-PARTS = ("common", "owner", "policy", "claims", "files", "keeper", "pulse", "listen", "serve")
+PARTS = ("common", "owner", "policy", "claims", "files", "changes", "checkpoints", "keeper", "pulse", "listen", "serve")
 
 
 @cache

@@ -30,6 +30,8 @@ finish() { # cause, reason: writes the report. Allocates no data blocks, so it w
         cd / && rm_tree "$job"
         return
     fi
+    save_at_end "$1"
+    remove_unchanged
     found='files=0 bytes=0 disk=0'
     for each in work/* work/.[!.]* work/..?*; do
         [ "$begun" ] || break
@@ -125,8 +127,7 @@ attend() { # starts the job, waits for it, and reports the result
         trap - PIPE TERM INT HUP
         exec 8>&-
         printf 500 >/proc/self/oom_score_adj
-        umask "$own_mask"
-        if [ "$had_lc" ]; then LC_ALL=$own_lc; else unset LC_ALL; fi
+        restore_login
         # `bury` also creates this file exclusively, so a job that was reported as lost cannot start.
         process self
         set -C
@@ -156,6 +157,8 @@ keep() {
     cd "$job" || exit
     code='' cpu='' memory='' wrote='' pid='' cause=exit why='' forgotten='' ending='' oomed='' begun='' left=''
     held='' frozen='' back='' yielded='' told='' copier='' copied=0 idle=''
+    checkpoints='' saved='' generation=0 save_at=0 torn=''
+    [ "$level" != container ] || environment=''
     write_order || { (prune "$limit") && write_order; } || full
     trap 'told=1 && put "$job/ctl" "end 5 evicted terminated by a shutdown or logout"' TERM
     reserve
@@ -194,6 +197,7 @@ keep() {
             began) begun=1 ;;
             exit)
                 code=$rest copied=0
+                linger
                 uptime
                 left=$((now + 500))
                 eager
@@ -215,7 +219,7 @@ keep() {
     done
     [ "$wrote" ] || [ ! -e out ] || wrote=$(($(wc -c <out)))
     if [ -z "$ending" ] && goes_down; then
-        ending=evicted why='the node went down'
+        ending=evicted why='the node went down' torn=1
     fi
     trap '' TERM
     if [ -z "$code" ]; then
@@ -242,7 +246,7 @@ note() { logger -t gridtui-job -- "$login: job $key of $person $1"; } # for the 
 write_order() { # creates the attempt's files
     printf '%s %s %s %s %s\n' "$proc_id" "$proc_born" "$since" "$boot" "$level" >keeper &&
         printf '%4000s\n' '' >report && printf '%s' "$launcher" >launcher &&
-        printf '%s%s\n%s' "${inputs:+$dated}" "$extra" "$command" >cmd && { [ -z "$scripted" ] || printf '%s' "$scripted" >script; }
+        printf '%s%s\n%s' "${inputs:+$dated}$environment" "$extra" "$command" >cmd && { [ -z "$scripted" ] || printf '%s' "$scripted" >script; }
 } 2>/dev/null
 
 # Whether the job ended because the node is shutting down. Jobs may get SIGTERM seconds before the keeper, and their exit status
@@ -265,7 +269,17 @@ full() { # not even the attempt's files can be written
     exit 0
 }
 
+linger() { # SIGTERM ends a script at once, but its programs get their grace period too
+    [ "$ending" ] && [ "$level" = plain ] || return 0
+    while [ "$(box_reset && box_members)" ]; do
+        uptime
+        [ "$now" -lt "$kill_at" ] || { torn=1 && return; }
+        pause
+    done
+}
+
 stop() { # grace period in seconds, "cause reason"
+    [ "$forgotten" ] || save_before_signal
     uptime
     deadline=$((now + $1 * 100))
     eager
@@ -276,6 +290,7 @@ stop() { # grace period in seconds, "cause reason"
     fi
     [ -z "$code" ] || return
     if [ "$1" = 0 ]; then
+        torn=1
         signal KILL
         [ -z "$frozen" ] || thaw
     else
@@ -308,7 +323,7 @@ tick() { # periodic checks; fails if there is nothing left to wait for
     if [ "$code" ]; then
         [ "$now" -lt "$left" ] || stop_copying || printf 'gone\n' >&8
     elif [ "$ending" ]; then
-        [ "$now" -lt "$kill_at" ] || signal KILL
+        [ "$now" -lt "$kill_at" ] || { torn=1 && signal KILL; }
         [ "$now" -lt $((kill_at + 6000)) ] || { why="$why; cannot terminate the job" && return 1; }
     elif [ "$wall" != - ] && [ $((now - since)) -ge "$wall" ]; then
         stop "$grace" "wall time limit exceeded"
@@ -321,6 +336,7 @@ tick() { # periodic checks; fails if there is nothing left to wait for
         # If they exited normally, their messages precede this one in the FIFO.
         process "$printer" || process "${pid:-0}" || printf 'gone\n' >&8
         [ -e "$mine" ] || claim # logind may have removed it with the login's session (RemoveIPC)
+        save_periodically
         admit
         if [ "$closed" ]; then
             stop "$grace" "evicted $closed"

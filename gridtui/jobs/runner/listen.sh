@@ -105,6 +105,7 @@ start() { # key, texts: launcher, command, script, inputs; wall, grace, output l
         look "$number" "$key"
     else
         admit
+        [ "$closed" ] || [ "$policy_sandbox$level" != 1plain ] || closed='its owner requires a sandbox'
         [ "$closed" ] || [ "$yields" = - ] || disturbed
         if [ -z "$closed" ] && [ "$policy_wall" != 0 ]; then
             [ "$wall" != - ] || wall=$((policy_wall * 100))
@@ -156,6 +157,7 @@ ground() { # reports free space, opt-outs and claims
     say "$number free $value"
     admit
     [ "$policy_role" != guest ] || say "$number policy $policy_cpus $policy_memory $policy_wall $policy_hours"
+    [ "$policy_sandbox" != 1 ] || say "$number sandbox required"
     if [ "$closed" ]; then
         say "$number closed $closed"
     else
@@ -288,10 +290,19 @@ free() { # bytes
     case ${4-} in '' | *[!0-9]*) echo - ;; *) echo $(($4 * 1024)) ;; esac
 }
 
+describe_login() { # PATH: sets the commands that give a job the environment of an SSH command, which systemd does not pass on
+    environment="umask $own_mask; "
+    for each in PATH LC_ALL LANG LANGUAGE LC_CTYPE LC_COLLATE LC_NUMERIC LC_TIME LC_MESSAGES LC_MONETARY TZ; do
+        case $each in PATH) value=$1 ;; LC_ALL) value=$own_lc ;; *) eval "value=\${$each-}" ;; esac
+        case $value in '' | *"'"* | *"$nl"*) ;; *) environment="${environment}export $each='$value'; " ;; esac
+    done
+}
+
 listen() { # reads requests and keeper events from one FIFO, in its own session
     me=$2 fleeting=$3 made=0 ready=0 beaten=0 pruned=0 prune_after=0 needs='0 0 -' nonce='' text_0='' extra='' ahead='' ahead_since=''
     uid=$(id -u) login=$(id -un) about=''
     capacity
+    describe_login "$4"
     process self && printf '%s %s\n' "$proc_id" "$proc_born" >"$run/ears/$me/main"
     while IFS= read -r line <&3; do
         case $line in
@@ -361,6 +372,7 @@ listen() { # reads requests and keeper events from one FIFO, in its own session
                 ;;
             forget) shift 2 && forget "$@" ;;
             keep) shift 2 && keep_files "$@" ;;
+            checkpoint) ! IFS= read -r line 2>/dev/null <"$spool/$3/checkpoint" || say "$number $line" ;;
             files) files "$number" "$3" ;;
             read)
                 send "$number" "$3" "$4" "$5"

@@ -3,7 +3,7 @@
 
 policy_file=${GRIDTUI_POLICY:-/etc/gridtui/policy}
 
-# Prints ROLE|MILLICORES|BYTES|SECONDS|GUESTS|HOURS|WHY CLOSED. Only what mawk and busybox support.
+# Prints ROLE|MILLICORES|BYTES|SECONDS|SANDBOX|GUESTS|HOURS|WHY CLOSED. Only what mawk and busybox support.
 policy_program='
 function fail(text) { if (!problem) problem = "line " NR ": " text }
 function trim(text) { gsub(/^[ \t]+|[ \t\r]+$/, "", text); return text }
@@ -72,6 +72,7 @@ $0 == "" { next }
         if (name == "cpus") result = amount(value, "x? 1000", "4 or 0.5")
         else if (name == "memory") result = amount(value, "m|mb|mib 1048576 g|gb|gib 1073741824 t|tb|tib 1099511627776", "8G")
         else if (name == "wall") result = amount(value, "s 1 m|min 60 h 3600 d 86400", "6h")
+        else if (name == "sandbox") { result = tolower(value) ~ /^(yes|true|on|required)$/; if (!result && tolower(value) !~ /^(no|false|off|none)$/) fail("invalid sandbox " shown(value) "; try yes or no") }
         else fail("unknown setting " shown(name))
         if (mine) limit[name] = result
     }
@@ -82,16 +83,16 @@ END {
     if (problem) closed = "invalid " file ", " problem
     else if (role == "banned" || role == "other") closed = "its owner allows no jobs of the login " login
     else if (role == "guest" && !limit["open"]) closed = "its owner allows no jobs at this time"
-    if (role != "guest") printf "%s|0|0|0|%s||%s\n", role, guests, closed
-    else printf "%s|%.0f|%.0f|%.0f|%s|%s|%s\n", role, limit["cpus"], limit["memory"], limit["wall"], guests, limit["hours"], closed
+    if (role != "guest") printf "%s|0|0|0|0|%s||%s\n", role, guests, closed
+    else printf "%s|%.0f|%.0f|%.0f|%d|%s|%s|%s\n", role, limit["cpus"], limit["memory"], limit["wall"], limit["sandbox"], guests, limit["hours"], closed
 }'
 
 read_policy() { # login: sets policy_role (owner, guest, banned, other, invalid; empty without a file), its limits (0 for none) and policy_closed
-    policy_role='' policy_cpus=0 policy_memory=0 policy_wall=0 policy_guests='' policy_hours='' policy_closed=''
+    policy_role='' policy_cpus=0 policy_memory=0 policy_wall=0 policy_sandbox=0 policy_guests='' policy_hours='' policy_closed=''
     [ -e "$policy_file" ] || [ -L "$policy_file" ] || return 0
     policy_text=$({ LC_ALL=C awk -v login="$1" -v file="$policy_file" -v now="$(date '+%u %H %M')" "$policy_program" <"$policy_file"; } 2>/dev/null) ||
-        policy_text="invalid|0|0|0|||cannot read $policy_file"
-    for policy_field in role cpus memory wall guests hours; do
+        policy_text="invalid|0|0|0|0|||cannot read $policy_file"
+    for policy_field in role cpus memory wall sandbox guests hours; do
         eval "policy_$policy_field=\${policy_text%%|*}"
         policy_text=${policy_text#*|}
     done

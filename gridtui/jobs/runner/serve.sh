@@ -110,7 +110,7 @@ serve() { # queue, shell: forwards requests into the FIFO, because a shell canno
     ) &
     copier=$!
     exec 5>&- 6<&-
-    "$@" "$0" listen "$queue" "$me" "$fleeting" </dev/null 2>/dev/null &
+    (restore_login && exec "$@" "$0" listen "$queue" "$me" "$fleeting" "$own_path") </dev/null 2>/dev/null &
     exec 3<&-
     wait $!
     kill "$copier" 2>/dev/null
@@ -123,7 +123,7 @@ unfit() {
 
 case ${1-} in
     serve) shift && serve "$@" ;;
-    listen) listen "$2" "$3" "$4" ;;
+    listen) listen "$2" "$3" "$4" "$5" ;;
     probe) store_probe ;;
     owner)
         root=${2-} run=${3:-$run}

@@ -31,7 +31,7 @@ box_reset
 box_visible
 box_limits=joined
 box_enter
-export TMPDIR="$job/tmp"
+if box_find tmp "$job/box.tmp"; then export TMPDIR="$box_rest"; fi
 trap : INT QUIT # these signals are meant for the child
 exec 9>"$job/door"
 if [ "$1" ]; then "${SHELL:-/bin/sh}" -c "$1" 9>&-; else "${SHELL:-/bin/sh}" -l 9>&-; fi

@@ -20,7 +20,7 @@ launch() {
     fi
     set -- "$@" --dev /dev --proc /proc
     [ "$box_network" = 1 ] || set -- "$@" --unshare-net
-    for box_path in /run /home /root "$box_home" "${job%/*/*}"; do
+    for box_path in /run /home /root "$box_home"; do
         if [ -d "$box_path" ] && [ ! -L "$box_path" ]; then set -- "$@" --tmpfs "$box_path"; fi
     done
     for box_path in /tmp /var/tmp; do [ ! -d "$box_path" ] || set -- "$@" --bind "$job/tmp" "$box_path"; done
@@ -30,13 +30,16 @@ launch() {
         box_path=$(readlink -f /etc/resolv.conf)
         case $box_path in /run/*) set -- "$@" --ro-bind-try "$box_path" "$box_path" ;; esac
     fi
-    # Create the parents explicitly, or the job's user could not traverse them.
-    set -- "$@" --dir "${job%/*}" --dir "$job" --ro-bind "$job/cmd" "$job/cmd" --ro-bind-try "$job/script" "$job/script" --bind "$work" "$work"
     : mounts
+    ! box_mounted "$box_home" || HOME=$box_home
+    # After the mounts, which may contain the directory of all jobs.
+    set -- "$@" --tmpfs "${job%/*/*}"
+    # Create the parents explicitly, or the job's user could not traverse them.
+    set -- "$@" --dir "${job%/*}" --dir "$job" --ro-bind "$job/cmd" "$job/cmd" --ro-bind-try "$job/script" "$job/script" --bind "$work" "$work" --remount-ro "${job%/*/*}"
     [ $box_new = 0 ] || set -- "$@" --remount-ro /
     for box_path in $(box_devices); do set -- "$@" --dev-bind "$box_path" "$box_path"; done
-    for box_path in /run /home /root "$box_home" "${job%/*/*}"; do
-        if [ -d "$box_path" ] && [ ! -L "$box_path" ]; then set -- "$@" --remount-ro "$box_path"; fi
+    for box_path in /run /home /root "$box_home"; do
+        if [ -d "$box_path" ] && [ ! -L "$box_path" ] && ! box_mounted "$box_path"; then set -- "$@" --remount-ro "$box_path"; fi
     done
     if [ "$box_root" = 1 ]; then
         box_own
@@ -58,6 +61,11 @@ launch() {
     exec setsid bwrap "$@" /bin/sh -c "$box_inner" "$job/cmd" "$work" 0<>"$job/began" 3>"$job/times"
 }
 box_nested=1
+# box_mounted PATH: whether one of the job's mounts contains it.
+box_mounted() {
+    : targets
+    return 1
+}
 # box_place PATH: whether PATH can be a mount point. None can be created inside system directories.
 box_place() {
     [ ! -e "$1" ] || return 0

@@ -68,4 +68,4 @@ def choose_level(sandbox: Sandbox, levels: Collection[SandboxLevel]) -> SandboxL
         for level in levels
         if lowest <= level <= sandbox.most and (sandbox.image or level < SandboxLevel.CONTAINER)
     ]
-    return max(allowed, default=None)
+    return (min if sandbox.weakest else max)(allowed, default=None)

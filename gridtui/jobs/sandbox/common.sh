@@ -38,6 +38,12 @@ box_own() {
     chown -R -h "$box_uid:$box_uid" "$work" "$job/tmp" || box_fail "cannot change the owner of $work"
 }
 
+# box_check PATH: refuse a mount above the job's directory that its user could not enter, such as /root.
+box_check() {
+    case $box_root$job in "1${1%/}"/*) ;; *) return 0 ;; esac
+    [ "$(find "$1" -maxdepth 0 -perm -001)" ] || box_refuse "cannot mount $1: root's jobs run as another user; fix: --sandbox plain, or mount a subdirectory"
+}
+
 # GPUs: box_gpus has the indices of nvidia-smi, or the positions in /dev/dri for other vendors.
 box_devices() {
     [ -n "$box_gpus" ] || return 0

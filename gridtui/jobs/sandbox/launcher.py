@@ -55,7 +55,12 @@ def _build_parts(order: Order, level: SandboxLevel) -> tuple[str, str]:
     body = read_fragment(f"{level.word}.sh")
     if level is SandboxLevel.BWRAP:
         places = "".join(map(_check_mount_point, sandbox.mounts))
-        body = _fill_slots(body, {"places": places, "mounts": "".join(map(_format_bwrap_mount, sandbox.mounts))})
+        targets = "".join(
+            f"case $1/ in {quote((one.inside or one.path).rstrip('/') + '/')}*) return ;; esac\n"
+            for one in sandbox.mounts
+        )
+        mounts = "".join(map(_format_bwrap_mount, sandbox.mounts))
+        body = _fill_slots(body, {"places": places, "mounts": mounts, "targets": targets})
     elif level is SandboxLevel.SYSTEMD:
         service = read_fragment("service.sh")
         variables["box_stop"] = read_fragment("counts.sh") + read_fragment("stop.sh")
@@ -103,7 +108,8 @@ def _fill_slots(text: str, slots: Mapping[str, str]) -> str:
 
 
 def _check_source(mount: Mount) -> str:
-    return f"[ -e {quote(mount.path)} ] || box_refuse {quote(f'cannot mount {mount.path}: not found')}\n"
+    exists = f"[ -e {quote(mount.path)} ] || box_refuse {quote(f'cannot mount {mount.path}: not found')}\n"
+    return exists + f"box_check {quote(mount.path)}\n" * (mount.inside in ("", mount.path))
 
 
 def _check_mount_point(mount: Mount) -> str:

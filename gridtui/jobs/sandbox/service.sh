@@ -11,5 +11,5 @@ box_unit() {
         -p SystemCallFilter=@system-service -p SystemCallErrorNumber=EPERM -p SystemCallArchitectures=native \
         -p RestrictRealtime=yes -p LockPersonality=yes -p 'RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK' \
         -p ProtectKernelTunables=yes -p ProtectKernelModules=yes -p ProtectControlGroups=yes \
-        -p Nice=1 -p UMask=0077 -p LimitCORE=0 "$@"
+        -p IgnoreSIGPIPE=no -p Nice=1 -p UMask=0077 -p LimitCORE=0 "$@"
 }

@@ -125,6 +125,21 @@ _ALL = (
         parsers.parse_destination,
     ),
     JobField(
+        "project",
+        ONE,
+        "Run in a copy of this directory and fetch its changes, like `gridtui run`.",
+        "DIR",
+        lambda text, folder: str(parsers.make_absolute(text, folder)),
+    ),
+    JobField(
+        "checkpoints",
+        MANY,
+        "Save matching files while the job runs; the next attempt starts with them.",
+        "GLOB",
+        _ignore_directory(parsers.parse_pattern),
+        "checkpoint",
+    ),
+    JobField(
         "sandbox",
         ONE,
         "Choose the sandbox: plain, bwrap, systemd or container; `bwrap+` means bwrap or stronger.",
@@ -161,7 +176,7 @@ _ALL = (
     JobField(
         "output-limit",
         ONE,
-        "Limit the size of the job's log.  [default: 16M]",
+        "Limit the size of the job's log.  [default: 16M; 1G for a project]",
         "SIZE",
         _ignore_directory(amounts.parse_size),
     ),

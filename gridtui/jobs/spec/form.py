@@ -34,7 +34,7 @@ def parse_form(texts: Mapping[str, str], folder: Path, warning: Callable[[str], 
             raise UsageError(f"{key}: {error.message}", hint=error.hint) from None
     if not command:
         raise UsageError("a job needs a command or a job file")
-    values.setdefault("name", parsers.suggest_name(command.split()[0]))
+    values.setdefault("name", parsers.suggest_command_name(command))
     found = build_submission(command, values, folder)
     for mistake in find_mistakes(found.spec, folder):
         warning(mistake)

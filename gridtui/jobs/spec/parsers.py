@@ -81,12 +81,33 @@ def parse_name(text: str) -> str:
     return text
 
 
+_SHELL_PREFIX = re.compile(r"!|do|then|else|if|elif|while|until|time|exec|env|nice|nohup")
+_SHELL_SETUP = re.compile(r"[.:[]+|case|cd|conda|done|esac|export|fi|for|module|set|source|test|trap|true|ulimit|umask")
+
+
 def suggest_name(text: str) -> str:
     """Derive a job name from a script or command; empty if that name would be invalid."""
     try:
         return parse_name(PurePosixPath(text).name)
     except UsageError:
         return ""
+
+
+def suggest_command_name(command: str) -> str:
+    """Name shell text after its first real program: `train.py` for `cd src; N=4 python3 train.py`."""
+    text = re.sub(
+        r"""(?<![\w-])\w+=(?:"[^"]*"|'[^']*'|\$\(+[^)]*\)+|[^\s;&|])*|\d*[<>]+&?\s*[^\s;&|]*""", " ", command[:1000]
+    )
+    first = ""
+    for part in re.split(r"[;&|(){}`\n]", text):
+        words = [word.strip("\"'") for word in part.split() if not _SHELL_PREFIX.fullmatch(word)]
+        first = first or "".join(words[:1])
+        if words and not _SHELL_SETUP.fullmatch(words[0]):
+            is_script = re.fullmatch(
+                r"(\S*/)?(python[0-9.]*|bash|sh|Rscript|julia|node|perl) \S+\.\w+", " ".join(words[:2])
+            )
+            return suggest_name(words[1] if is_script else words[0])
+    return suggest_name(first)
 
 
 def parse_label(text: str) -> tuple[str, str]:

@@ -12,7 +12,19 @@ from typing import TYPE_CHECKING, Any
 
 from ...errors import SpecError, UsageError
 from ...model import clean
-from ..model import After, AfterCondition, Idle, Input, JobId, Needs, Sandbox, SandboxLevel, Spec, Verification
+from ..model import (
+    PROJECT_OUTPUT_LIMIT,
+    After,
+    AfterCondition,
+    Idle,
+    Input,
+    JobId,
+    Needs,
+    Sandbox,
+    SandboxLevel,
+    Spec,
+    Verification,
+)
 from . import arrays, parsers, script
 from .fields import FIELDS, FieldShape, JobField
 
@@ -83,6 +95,8 @@ def _combine_options(options: Sequence[SbatchOption], needs: Needs) -> dict[str,
     found = {one.name: one.value for one in options if one.name not in ("", "gres")}
     if needs.memory:
         found.pop("mem", "")
+    if found.get("mem-per-cpu") != f"{needs.memory / max(needs.cpus, 1) / 2**20:.10g}M":
+        found.pop("mem-per-cpu", "")
     resources = {one.value.partition(":")[0]: one.value for one in options if one.name == "gres"}
     if (gpu := resources.pop("gpu", "")) and needs.gpus:
         resources["gpu"] = f"{gpu}:{needs.gpus}"
@@ -101,7 +115,9 @@ def build_submission(command: str, values: Mapping[str, Any], folder: Path) -> S
     known = {key: value for key, value in values.items() if value is not None}
     outputs = tuple(known.get("outputs", ()))
     into = known.get("into", "")
-    if outputs and not into:
+    if project := known.get("project", ""):
+        known.setdefault("output_limit", PROJECT_OUTPUT_LIMIT)
+    elif outputs and not into:
         into = str(folder / "job-{number}" / "{index}")
     array, each, grid = known.get("array", ()), known.get("each"), known.get("grid", {})
     if bool(array) + (each is not None) + bool(grid) > 1:
@@ -113,7 +129,7 @@ def build_submission(command: str, values: Mapping[str, Any], folder: Path) -> S
     inputs = _check_input_names(tuple(known.get("inputs", ())))
     if not known.get("after") and not known.get("follows"):  # a dependency may create the inputs later
         _check_inputs_exist(inputs)
-    if into and not outputs:
+    if into and not outputs and not project:
         raise UsageError("`into` needs `outputs`", hint="add a pattern such as `*.png`")
     env = known.get("env", {})
     if duplicates := env.keys() & grid.keys():
@@ -148,6 +164,8 @@ def build_submission(command: str, values: Mapping[str, Any], folder: Path) -> S
         engine=known.get("engine") or read_default_engine(),
         engine_options=known.get("engine_options", {}),
         verify=_build_verification(known, folder),
+        project=project,
+        checkpoints=tuple(known.get("checkpoints", ())),
         **({"output_limit": known["output_limit"]} if "output_limit" in known else {}),
     )
     return Submission(
@@ -196,7 +214,7 @@ def find_mistakes(spec: Spec, folder: Path) -> Iterator[str]:
     word = spec.command.split(maxsplit=1)[0]
     name = word.removeprefix("./")
     sent = any(name == one.name or name.startswith(f"{one.name}/") for one in spec.inputs)
-    if word.startswith("./") and os.path.isfile(folder / name) and not sent:
+    if word.startswith("./") and os.path.isfile(folder / name) and not sent and not spec.project:
         yield f"{word} is not sent to the node; add --input {name}"
     for pattern in spec.outputs:
         if re.search(r"%[0-9]*[jAx]", pattern):  # placeholders of sbatch

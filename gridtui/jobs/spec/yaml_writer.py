@@ -7,7 +7,17 @@ from typing import Any
 
 from ... import amounts
 from ...model import clean
-from ..model import After, Idle, Needs, Sandbox, SandboxLevel, Spec
+from ..model import (
+    PROJECT_INPUT,
+    PROJECT_OUTPUT_LIMIT,
+    PROJECT_OUTPUTS,
+    After,
+    Idle,
+    Needs,
+    Sandbox,
+    SandboxLevel,
+    Spec,
+)
 from . import arrays, parsers
 
 
@@ -62,8 +72,10 @@ def _format_fields(spec: Spec, array: Sequence[int], each: Sequence[str], after:
         "labels": dict(spec.labels),
         "env": dict(spec.env),
         "licences": dict(spec.licences),
-        "inputs": [f"{one.path}:{one.name}" for one in spec.inputs],
-        "outputs": list(spec.outputs),
+        "inputs": [f"{one.path}:{one.name}" for one in spec.inputs if one.name != PROJECT_INPUT],
+        "outputs": [] if spec.project and spec.outputs == PROJECT_OUTPUTS else list(spec.outputs),
+        "project": spec.project,
+        "checkpoints": list(spec.checkpoints),
         "into": spec.into,
         "late-inputs": spec.late_inputs or "",
         "log": spec.log,
@@ -75,7 +87,7 @@ def _format_fields(spec: Spec, array: Sequence[int], each: Sequence[str], after:
         "pack": spec.pack or "",
         "notify": spec.notify or "",
         "output-limit": amounts.format_exact_size(spec.output_limit)
-        if spec.output_limit != default.output_limit
+        if spec.output_limit != (PROJECT_OUTPUT_LIMIT if spec.project else default.output_limit)
         else "",
     }
     return {key: value for key, value in found.items() if value not in ("", [], {})}

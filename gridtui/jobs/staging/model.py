@@ -35,7 +35,7 @@ class InputDirectory:
 
 @dataclass(frozen=True, slots=True)
 class InputSymlink:
-    """A symbolic link that stays inside its input."""
+    """A symbolic link that stays inside its input, except in a project."""
 
     name: str
     target: str

@@ -22,7 +22,9 @@ used=$1
 while read -r name _; do
   [ -r "in/o/$name" ] || no 66 "an input is missing in the node's cache"
   count=$((count + 1))
-  [ "$count" -gt 100 ] || used="$used $name"
+  # A shell reads one byte at a time, and sha256sum also finds missing objects.
+  [ "$count" -le 100 ] || break
+  used="$used $name"
 done <in/need
 # Verify again, because the cache may have been damaged since the transfer.
 if [ "$count" -gt 0 ] && ! (cd in/o && exec sha256sum -c -) <in/need >in/sums 2>/dev/null; then

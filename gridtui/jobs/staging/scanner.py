@@ -22,7 +22,7 @@ from typing import TypeVar
 from ...errors import InputError, StateError
 from ...model import clean
 from ...store.database import Database
-from ..model import Input
+from ..model import PROJECT_INPUT, Input
 from .model import InputDirectory, InputEntry, InputFile, InputSymlink, link_stays_inside
 
 MAX_DEPTH = 200
@@ -61,6 +61,8 @@ def scan_inputs(inputs: Sequence[Input], digest: DigestFunction) -> tuple[tuple[
     for one in inputs:
         for entry, source in _scan_input(one, digest):
             before = seen.get(entry.name)
+            if before is not None and one.name == PROJECT_INPUT:
+                continue  # it comes last, and the other inputs win
             if before is not None and not (isinstance(before, InputDirectory) and isinstance(entry, InputDirectory)):
                 raise InputError(f"duplicate input name {clean(entry.name, 300)}")
             if before is None:
@@ -85,7 +87,9 @@ def _scan_input(one: Input, digest: DigestFunction) -> Iterator[tuple[InputEntry
         yield InputDirectory("/".join(parts[:length]), 0o755), ""
     try:
         found = os.stat(one.path)  # follow a link that is given as the input
-        if stat.S_ISDIR(found.st_mode):
+        if one.name == PROJECT_INPUT:
+            yield from _scan_project(os.path.realpath(one.path), digest)
+        elif stat.S_ISDIR(found.st_mode):
             yield from _scan_directory(os.path.realpath(one.path), one.name, found, digest)
         else:
             yield _scan_file(one.path, one.name, digest)
@@ -113,6 +117,28 @@ def _scan_directory(
                 stack.append((child.path, inside, child.stat(follow_symlinks=False).st_mode))
             else:
                 yield _scan_file(child.path, inside, digest)
+
+
+def _scan_project(root: str, digest: DigestFunction) -> Iterator[tuple[InputEntry, str]]:
+    """A link to an outside directory stays a link: it usually leads to data that the node has at the same path."""
+    from .ignore import walk_project
+
+    for name, entry in walk_project(root):
+        if entry.is_symlink():
+            target = os.readlink(entry.path)
+            if target.startswith(f"{root}/"):
+                target = os.path.relpath(target, os.path.dirname(entry.path))
+            if link_stays_inside(name, target):
+                yield InputSymlink(name, target), entry.path
+                continue
+            if not entry.is_file():
+                yield InputSymlink(name, os.path.join(os.path.dirname(entry.path), target)), entry.path
+                continue
+        if entry.is_dir():
+            yield InputDirectory(name, stat.S_IMODE(entry.stat().st_mode) & 0o777 | 0o700), entry.path
+        else:
+            with contextlib.suppress(FileNotFoundError):  # an editor's temporary file
+                yield _scan_file(entry.path, name, digest)
 
 
 def _scan_link(path: str, name: str, root: str, digest: DigestFunction) -> tuple[InputEntry, str]:

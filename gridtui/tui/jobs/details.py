@@ -145,9 +145,8 @@ def format_requirements(spec: Spec, cells: int, engine: str = "") -> list[Styled
     if spec.where:
         lines += _labelled_lines("where", spec.where, cells, "accent")
     levels = box.least.word if box.least == box.most else f"{box.least.word} to {box.most.word}"
-    sandbox = [
-        levels if (box.least, box.most) != (SandboxLevel.PLAIN, SandboxLevel.CONTAINER) else "strongest available"
-    ]
+    chosen = "only if the owner requires one" if box.weakest else "strongest available"
+    sandbox = [levels if (box.least, box.most) != (SandboxLevel.PLAIN, SandboxLevel.CONTAINER) else chosen]
     sandbox += ["with network" if box.network else "no network"]
     if engine := notable_engine(engine or spec.engine):
         sandbox = [f"decided by {engine}"]
@@ -161,6 +160,8 @@ def format_requirements(spec: Spec, cells: int, engine: str = "") -> list[Styled
         lines += _labelled_lines("placement", "fills one node before the next", cells)
     if spec.retries:
         lines += _labelled_lines("retries", str(spec.retries), cells)
+    if spec.checkpoints:
+        lines += _labelled_lines("checkpoint", " ".join(spec.checkpoints), cells)
     if spec.verify:
         lines += _labelled_lines("verify", describe_verification(spec.verify), cells)
     if spec.labels:
@@ -219,7 +220,7 @@ def format_outputs(shown: JobDetails, chosen: Attempt | None, cells: int) -> lis
     lines: list[StyledText] = []
     if spec.outputs:
         lines += _labelled_lines("patterns", " ".join(spec.outputs), cells)
-        lines += _labelled_lines("into", spec.into, cells)
+        lines += _labelled_lines("into", spec.into or spec.project, cells)
     if chosen is not None and chosen.fetched:
         lines += _labelled_lines("fetched", chosen.fetched, cells, "strong")
     elif spec.outputs and shown.job.state in ENDED:

@@ -87,6 +87,7 @@ class SubmitForm:
             FormField("array", hint="one job; or indices for $GRIDTUI_INDEX such as 1-100"),
             FormField("inputs", hint="local files and directories to send", complete=_complete_inputs),
             FormField("outputs", hint="files to fetch at the end, such as *.png"),
+            FormField("project", hint="none; or . to run in this folder, like `gridtui run`", complete=complete_path),
             *([engine_field] if cluster else []),
             FormField("options", hint=f"others, such as --retries 2 {examples}", complete=_complete_options),
             FormField("file", file, "a YAML job file instead of a command", complete=complete_path),

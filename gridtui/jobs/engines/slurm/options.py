@@ -38,6 +38,8 @@ def build_options(spec: Spec, settings: SlurmSettings) -> dict[str, str]:
     if needs.memory:
         options = {name: value for name, value in options.items() if not name.startswith("mem-per-")}
         options["mem"] = f"{math.ceil(needs.memory / 2**20)}M"
+    if "mem-per-cpu" in own:
+        options.pop("mem", "")
     if needs.disk:
         options["tmp"] = f"{math.ceil(needs.disk / 2**20)}M"
     if needs.wall is not None:

@@ -34,9 +34,9 @@ def parse_headers(text: str, file: str) -> TranslatedOptions:
     ]
     if slurm:  # if a script has both kinds of header, they are equivalent
         SlurmTranslator(file, result).read(slurm)
-        if run := re.search(r"^[ \t]*srun\b", text, re.MULTILINE):
+        if result.tasks > 1 and (run := re.search(r"^[ \t]*srun\b", text, re.MULTILINE)):
             line = text.count("\n", 0, run.start()) + 1
-            warning = f"{file}:{line}: srun exists only on Slurm nodes; write the command without it"
+            warning = f"{file}:{line}: without Slurm, srun can start only one task; write `srun -n 1`"
             result.sbatch.append(SbatchOption("", "", line, warning))
     else:
         PbsTranslator(file, result).read(
@@ -60,6 +60,14 @@ def count_tasks(text: str) -> int:
     """Return the number of tasks that a Slurm script requests; 0 if unspecified or invalid."""
     try:
         return parse_headers(text, "").tasks
+    except SpecError:
+        return 0
+
+
+def read_memory_per_cpu(text: str) -> int:
+    """Return the bytes of a Slurm script's `--mem-per-cpu`; 0 if unspecified or invalid."""
+    try:
+        return parse_headers(text, "").memory_per_cpu
     except SpecError:
         return 0
 

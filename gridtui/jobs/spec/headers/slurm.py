@@ -61,6 +61,9 @@ class SlurmTranslator(OptionTranslator):
                 self.translate(option, name, value)
         if self.tasks:
             self.pass_on("ntasks", str(self.tasks))
+        if self.memory_per_cpu and not self.memory:
+            self.result.memory_per_cpu = self.memory_per_cpu
+            self.pass_on("mem-per-cpu", f"{self.memory_per_cpu >> 20}M")
         self.finish()
 
     def pass_on(self, name: str, value: str, otherwise: str | SpecError = "") -> None:

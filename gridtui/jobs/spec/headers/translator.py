@@ -50,6 +50,7 @@ class TranslatedOptions:
     tasks: int = 0
     """Number of tasks requested; 0 if unspecified."""
     sbatch: list[SbatchOption] = field(default_factory=list)
+    memory_per_cpu: int = 0
 
 
 class OptionTranslator:

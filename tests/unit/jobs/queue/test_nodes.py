@@ -8,9 +8,12 @@ from gridtui.jobs.model import (
     AttemptReport,
     Cause,
     JobId,
+    Mount,
     Phase,
     Placement,
+    Sandbox,
     SandboxLevel,
+    Spec,
 )
 from gridtui.jobs.queue import Queue
 from tests.unit.jobs.queue.steps import NOW, TRUE, finish, run, start, states
@@ -29,15 +32,20 @@ def test_a_node_that_is_drained(queue: Queue, other: Queue) -> None:
 
 
 def test_a_node_that_fails_jobs_is_put_into_quarantine_for_longer_each_time(queue: Queue) -> None:
+    def fail_only_on_n1():
+        number = queue.submit(TRUE, array=range(2))
+        run(queue, JobId(number, 0), node="n2", now=now)
+        run(queue, JobId(number, 1), exit=1, now=now)
+
     now, lengths = NOW, []
     for round in range(4):
         for _ in range(5 if round == 0 else 1):
             assert not (one := queue.node_restrictions().get("n1")) or not one.closed(now)
-            run(queue, JobId(queue.submit(TRUE)), exit=1, now=now)
+            fail_only_on_n1()
         standing = queue.node_restrictions()["n1"]
         assert standing.closed(now) == "in quarantine: exit status 1" and standing.quarantines == round + 1
         # Failures of its remaining jobs do not extend the quarantine.
-        run(queue, JobId(queue.submit(TRUE)), exit=1, now=now)
+        fail_only_on_n1()
         assert queue.node_restrictions()["n1"].quarantined == standing.quarantined
         lengths.append(standing.quarantined - now)
         now = standing.quarantined
@@ -46,17 +54,17 @@ def test_a_node_that_fails_jobs_is_put_into_quarantine_for_longer_each_time(queu
     assert queue.node_restrictions() == {}
 
 
-@pytest.mark.slow
-def test_one_bad_array_does_not_quarantine_nodes(queue: Queue) -> None:
-    number = queue.submit(TRUE, array=range(50))
-    for index in range(40):
-        run(queue, JobId(number, index), exit=1)
-    assert queue.node_restrictions()["n1"].failures == 1 and not queue.node_restrictions()["n1"].closed(NOW)
-    # The array succeeds elsewhere, so the node is at fault.
-    run(queue, JobId(number, 40), node="n2")
-    for index in range(41, 45):
-        run(queue, JobId(number, index), exit=1)
-    assert queue.node_restrictions()["n1"].closed(NOW) and list(queue.node_restrictions()) == ["n1"]
+def test_mistakes_in_jobs_do_not_count_against_nodes(queue: Queue) -> None:
+    for _ in range(6):
+        run(queue, JobId(queue.submit(TRUE)), exit=127)
+    number = queue.submit(TRUE, array=range(20))
+    run(queue, JobId(number, 0), node="n2")  # only the first parameter is valid
+    for index in range(1, 20):
+        run(queue, JobId(number, index), node=f"n{index % 2 + 1}", exit=1)
+    id = JobId(queue.submit(Spec("true", sandbox=Sandbox(mounts=(Mount("/dev/null", "/usr"),)))))
+    for now in range(4):
+        finish(queue, *start(queue, id, now=NOW + 400 * now), cause=Cause.BROKEN, now=NOW + 400 * now)
+    assert queue.node_restrictions() == {}
 
 
 def test_sandboxes_that_break_count_against_the_node_alone(queue: Queue) -> None:

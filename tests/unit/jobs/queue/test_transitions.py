@@ -143,7 +143,8 @@ def test_evictions_are_unlimited(queue: Queue) -> None:
         (order,) = start(queue, JobId(number), now=now)
         now += 100
         taken = queue.apply_reports([AttemptReport(order.key, Phase.ENDED, cause=Cause.EVICTED, exit=143)], now)
-        assert taken.forget == [order.key] and taken.fetch == []
+        assert taken.forget == [] and taken.fetch == [order.key]
+        queue.publish([(order.key, "/out", True, "")], now)
     assert states(queue, number) == ["queued"] and ready(queue, now) == {number: [None]}
 
 
@@ -152,7 +153,7 @@ def test_quick_rejections_back_off(queue: Queue, cause: Cause) -> None:
     number, now, pauses = queue.submit(TRUE), NOW, []
     for _ in range(12):
         (order,) = start(queue, JobId(number), now=now)
-        queue.apply_reports([AttemptReport(order.key, Phase.ENDED, cause=cause)], now)
+        finish(queue, order, exit=143, cause=cause, now=now)
         pauses.append(next(s for s in (0, 1, 2, 4, 8, 16, 32, 64, 128, 256, 300) if ready(queue, now + s)))
         now += pauses[-1]
     assert pauses == [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300, 300]

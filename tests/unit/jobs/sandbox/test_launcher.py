@@ -111,7 +111,9 @@ def test_a_plain_job_from_start_to_end(shell: str, tmp_path: Path) -> None:
         shell=shell,
     )
     job = tmp_path / "where" / "spool" / "job"
-    assert result.out.splitlines()[:4] == [f"{job}/work", f"{job}/tmp", "|-1", "0"]
+    work, temporary, *rest = result.out.splitlines()[:4]
+    assert (work, rest) == (f"{job}/work", ["|-1", "0"])
+    assert Path(temporary).name.startswith("gridtui-job.") and not Path(temporary).exists()
 
 
 @shells

@@ -98,7 +98,6 @@ def test_ignored_options_warn_with_their_line() -> None:
         "x:2: --mail-type is ignored; --notify sends a notification when the job ends",
         "x:2: -p is ignored; --where @GROUP chooses nodes",
         "x:5: the GPU type is ignored; use --where 'gpu.name~a100'",
-        "x:8: srun exists only on Slurm nodes; write the command without it",
         "x:6: `#BSUB` lines are ignored; write `#GRIDTUI` lines",
     ]
     assert headers.find_schedulers(text) == {"#SBATCH"} and headers.find_schedulers("echo\n#PBS -N x\n") == frozenset()

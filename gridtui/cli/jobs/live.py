@@ -1,0 +1,97 @@
+"""Print a job's output as it arrives, with its progress bars, and report the attempts that fail."""
+
+from __future__ import annotations
+
+import asyncio
+import codecs
+import contextlib
+import re
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, TextIO
+
+from ...jobs.model import ENDED, Attempt, Job, JobId, JobState
+from ...model import clean
+from .. import output
+from ..progress import ProgressBoard
+
+if TYPE_CHECKING:
+    from ...jobs.jobs import Jobs
+
+_STYLING = re.compile(r"\x1b\[[0-9;]{0,30}[mAK]")
+"""Colours, and the cursor movements of progress bars (ECMA-48). They are dropped."""
+_UNFINISHED = re.compile(r"\x1b(?:\[[0-9;]{0,30})?\Z")
+_LINE = re.compile(r"[^\t\n\r]+")
+_MAX_NOTES = 10
+
+
+class LivePrinter:
+    """Writes one stream of a job. Unless `is_raw`, the only control characters that pass are tab, newline and carriage return."""
+
+    def __init__(self, stream: TextIO, is_raw: bool = False) -> None:
+        self._stream, self._is_raw, self._pending = stream, is_raw, ""
+        self._decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
+        self.is_mid_line = self.has_replaced = False
+
+    def write(self, chunk: bytes) -> None:
+        """An empty chunk ends the stream."""
+        self.is_mid_line = not chunk.endswith(b"\n") if chunk else self.is_mid_line
+        if not self._is_raw:
+            text = self._pending + self._decoder.decode(chunk, final=not chunk)
+            end = found.start() if chunk and (found := _UNFINISHED.search(text, max(0, len(text) - 40))) else len(text)
+            text, self._pending = _STYLING.sub("", text[:end]), text[end:]
+            safe = _LINE.sub(lambda line: clean(line[0], len(line[0])), text)
+            self.has_replaced |= safe != text
+            chunk = safe.encode(self._stream.encoding, "replace")
+        output.raw(chunk, self._stream)
+
+    def end_line(self) -> None:
+        if self.is_mid_line:
+            self.write(b"\n")
+
+
+async def follow_job(
+    jobs: Jobs,
+    id: JobId,
+    streams: Sequence[LivePrinter],
+    note: Callable[[str], None],
+    on_start: Callable[[Job, Attempt], Awaitable[None]] | None = None,
+) -> None:
+    """Print the current and all later attempts to `streams` (output, errors). A board is shown only while the job waits."""
+    number = max(1, jobs.show(id).job.attempt)
+    while True:
+        details = jobs.show(id)
+        job, attempt = details.job, next((one for one in details.attempts if one.key.attempt == number), None)
+        if attempt is None or (attempt.started is None and attempt.ended is None):
+            if job.state in ENDED:
+                return
+            await asyncio.sleep(0.03 if job.state is JobState.STARTING else 0.1)
+            continue
+        if attempt.started is not None:
+            with ProgressBoard.paused():
+                if on_start:
+                    await on_start(job, attempt)
+                async with contextlib.aclosing(jobs.read_streams(id, number, True, note)) as chunks:
+                    async for is_stderr, chunk in chunks:
+                        streams[is_stderr].write(chunk)
+            for stream in streams:
+                stream.write(b"")
+        details = jobs.show(id)
+        if details.job.state not in ENDED or details.job.attempt > number:
+            why = next(one.why for one in details.attempts if one.key.attempt == number)
+            note(_describe_retry(id, number, attempt.node or attempt.engine, why))
+        number += 1
+
+
+async def report_retries(jobs: Jobs, ids: Sequence[JobId], note: Callable[[str], None]) -> None:
+    """Report the first few reasons for which jobs are queued again."""
+    numbers, reported = sorted({id.number for id in ids})[:100], set[tuple[str, str]]()
+    while len(reported) < _MAX_NOTES:
+        for job in jobs.list(numbers=numbers, states=[JobState.QUEUED], limit=_MAX_NOTES):
+            if job.attempt and job.why and (job.node, job.why) not in reported:
+                reported.add((job.node, job.why))
+                note(_describe_retry(job.id, job.attempt, job.node or job.engine, job.why))
+        await asyncio.sleep(0.4)  # the shortest delay of a retry is a second
+
+
+def _describe_retry(id: JobId, attempt: int, node: str, why: str) -> str:
+    return clean(f"job {id} is queued again after attempt {attempt} on {node}: {why}")
