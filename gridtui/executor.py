@@ -15,15 +15,18 @@ import threading
 import time
 import weakref
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any, ParamSpec, TypeVar
 
 from .fleet import Fleet
 from .jobs.functions import JobFuture, payload
+from .jobs.functions.on_node import call_initialised
 from .jobs.model import JobId, JobState
+from .jobs.spec.parsers import suggest_name
 from .settings import Settings
 
 P = ParamSpec("P")
@@ -72,11 +75,30 @@ class Executor(concurrent.futures.Executor):
     """Run calls as jobs on the nodes of an inventory. Like `ProcessPoolExecutor`, but running calls can be cancelled."""
 
     def __init__(
-        self, inventory: str | Path | Sequence[str | Path] = (), *, settings: Settings | None = None, **options: Any
+        self,
+        inventory: str | Path | Sequence[str | Path] | int | None = (),
+        *,
+        settings: Settings | None = None,
+        max_workers: int | None = None,
+        initializer: Callable[..., object] | None = None,
+        initargs: Sequence[Any] = (),
+        mp_context: object = None,
+        max_tasks_per_child: int | None = None,
+        **options: Any,
     ) -> None:
-        """Open `inventory`, or the default one. `options` are those of `Fleet.map`. Raises InventoryError."""
-        self._fleet = Fleet.open(inventory, settings)
-        self._options = {"trust": False} | options
+        """Open `inventory`, or the default one. `options` are those of `Fleet.map`. Raises InventoryError.
+
+        The other arguments are those of `ProcessPoolExecutor`; so is a number in place of the inventory. `max_workers` limits the jobs of
+        each `map`, and of calls that are submitted together. Each job is a new process, so the last two have no effect.
+        """
+        if isinstance(inventory, int):
+            max_workers = inventory
+            inventory = ()
+        if max_workers is not None and max_workers <= 0:
+            raise ValueError("max_workers must be greater than 0")
+        self._fleet = Fleet.open(inventory or (), settings)
+        self._options = {"trust": False} | ({"at_once": max_workers} if max_workers else {}) | options
+        self._initializer = partial(initializer, *initargs) if initializer else None
         self._lock = threading.Lock()
         self._batch: list[tuple[payload.PackedCalls, GridFuture[Any]]] = []
         """Calls waiting to be submitted as one array."""
@@ -100,28 +122,44 @@ class Executor(concurrent.futures.Executor):
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> GridFuture[T]:
         """Schedule a call. Raises UsageError if it cannot be pickled."""
         with payload.send_own_code():
-            work = payload.pack_calls([((fn, *args), kwargs)])
+            work = payload.pack_calls([((self._wrap(fn), *args), kwargs)])
         with self._lock:
             (future,) = self._create_futures(1)
             self._batch.append((work, future))
             if len(self._batch) == 1:
-                name = getattr(fn, "__name__", "function").strip("<>")
-                self._loop.call_soon_threadsafe(self._tasks.create_task, self._send_batch(name))
+                self._loop.call_soon_threadsafe(self._tasks.create_task, self._send_batch(_name(fn)))
         return future
 
     def map(
-        self, fn: Callable[..., T], *iterables: Iterable[Any], timeout: float | None = None, chunksize: int = 1
+        self,
+        fn: Callable[..., T],
+        *iterables: Iterable[Any],
+        timeout: float | None = None,
+        chunksize: int | None = None,
     ) -> Iterator[T]:
-        """Schedule one call per item, with `chunksize` calls per job."""
+        """Schedule one call per item, with `chunksize` calls per job. By default, the time of the first calls decides."""
         deadline = None if timeout is None else time.monotonic() + timeout
         calls = [(arguments, dict[str, Any]()) for arguments in zip(*iterables, strict=False)]
+        options: dict[str, Any] = {"name": suggest_name(_name(fn)) or None} | self._options
+
+        async def submit() -> AsyncIterator[list[JobFuture[Any]]]:
+            if chunksize is not None:
+                yield await self._fleet.calls.submit(self._wrap(fn), calls, bundle=chunksize, **options)
+                return
+            async for jobs in self._fleet.calls.submit_bundled(self._wrap(fn), calls, **options):
+                yield jobs
+
         with self._lock:
             futures = self._create_futures(len(calls))
-            sending = self._send(
-                futures, lambda: self._fleet.calls.submit(fn, calls, bundle=chunksize, **self._options)
-            )
-            self._loop.call_soon_threadsafe(self._tasks.create_task, sending)
+            self._loop.call_soon_threadsafe(self._tasks.create_task, self._send(futures, submit()))
         return _iter_results(deque(futures), deadline)
+
+    def _wrap(self, function: Callable[..., T]) -> Callable[..., T]:
+        """One pickle has both, so that they share their global variables."""
+        return partial(call_initialised, self._initializer, function) if self._initializer else function
+
+    def _count_slots(self) -> int:
+        return asyncio.run_coroutine_threadsafe(self._fleet.calls.count_slots(self._options), self._loop).result()
 
     def _create_futures(self, count: int) -> list[GridFuture[Any]]:
         if self._closed:
@@ -138,22 +176,22 @@ class Executor(concurrent.futures.Executor):
             batch, self._batch = self._batch, []
         options: dict[str, Any] = {"name": name} | self._options
         works = [work for work, _ in batch]
-        await self._send(
-            [future for _, future in batch], lambda: self._fleet.calls.submit_calls(None, lambda: works, **options)
-        )
 
-    async def _send(
-        self, futures: Sequence[GridFuture[Any]], submit: Callable[[], Awaitable[list[JobFuture[Any]]]]
-    ) -> None:
+        async def submit() -> AsyncIterator[list[JobFuture[Any]]]:
+            yield await self._fleet.calls.submit_calls(None, lambda: works, **options)
+
+        await self._send([future for _, future in batch], submit())
+
+    async def _send(self, futures: Sequence[GridFuture[Any]], parts: AsyncIterator[list[JobFuture[Any]]]) -> None:
+        unsent = deque(futures)
         try:
-            jobs = await submit()  # raises TypeError for reserved options such as `bundle`
+            async for jobs in parts:  # raises TypeError for reserved options such as `bundle`
+                for job in jobs:
+                    unsent.popleft().follow(job)
         except Exception as error:
-            for future in futures:
+            for future in unsent:
                 if future.set_running_or_notify_cancel():
                     future.set_exception(error)
-        else:
-            for future, job in zip(futures, jobs, strict=True):
-                future.follow(job)
 
     def _on_done(self, future: Future[Any]) -> None:
         self._pending.discard(future)
@@ -192,6 +230,10 @@ class Executor(concurrent.futures.Executor):
             for future in self._pending.copy():
                 future.cancel()
         self.shutdown()
+
+
+def _name(function: object) -> str:
+    return str(getattr(function, "__name__", "function")).strip("<>")
 
 
 def _shut_down(reference: weakref.ref[Executor]) -> None:

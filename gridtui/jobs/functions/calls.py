@@ -30,7 +30,7 @@ from ..spec import Submission, parse_yaml
 from ..spec.parsers import suggest_name
 from . import environments, payload, results
 from .environments import Environment, RunOnNodes
-from .on_node import PAYLOAD_DIR, RESULTS
+from .on_node import PAYLOAD_DIR, RESULTS, TIMED
 from .results import CallFailure, JobError
 
 if TYPE_CHECKING:
@@ -47,6 +47,8 @@ PRUNE_INTERVAL = 10.0
 """Minimum seconds between scans for old payloads; each separately submitted call has a directory."""
 BATCH = 500
 """Submissions per query."""
+TIMED_CALLS, BUNDLE_SECONDS = 4, 2.0
+"""How many calls are measured, and how long a bundle should run. Starting a job takes about a tenth of that."""
 _ITEMS, _BUNDLE = "GRIDTUI_ITEMS", "GRIDTUI_BUNDLE"
 """Job variables that store the total number of calls and the calls per job, for `find`."""
 
@@ -118,6 +120,47 @@ class FunctionCalls:
                 yield payload.pack_calls(wanted[at : at + bundle], at + 1)
 
         return await self.submit_calls(function, jobs, trust=trust, **options)
+
+    async def submit_bundled(
+        self, function: Any, wanted: Sequence[payload.Call], **options: Any
+    ) -> AsyncIterator[list[JobFuture[Any]]]:
+        """Like `submit`, in bundles that suit the time that the first calls take. Yields the futures in order."""
+        if len(wanted) <= 2 * TIMED_CALLS or not {"wall", "outputs", "log"}.isdisjoint(options):  # these mean one call
+            yield await self.submit(function, wanted, bundle=1, **options)
+            return
+        at_once = int(options.get("at_once") or 0)
+        timed: dict[str, Any] = options | {"env": {**(options.get("env") or {}), TIMED: "1"}}
+        first = await self.submit(function, wanted[: min(TIMED_CALLS, at_once or TIMED_CALLS)], bundle=1, **timed)
+        yield first
+        if at_once:  # it holds for each submission by itself
+            await asyncio.wait(first)
+        seconds, rest = await self._measure(first), wanted[len(first) :]
+        bundle = int(BUNDLE_SECONDS / max(seconds, 1e-6))
+        if bundle > 1:
+            slots = at_once or await self.count_slots(options)
+            bundle = min(bundle, math.ceil(len(rest) / slots / 2))
+        yield await self.submit(function, rest, bundle=max(1, bundle), **options)
+
+    async def _measure(self, futures: Sequence[JobFuture[Any]]) -> float:
+        """Return the seconds per call, as soon as one has ended or has run too long for bundles."""
+        while not any(future.done() for future in futures):
+            running = self._jobs.list(numbers=[futures[0].id.number], states=[JobState.RUNNING])
+            if any(time.time() - (job.started or math.inf) > 2 * BUNDLE_SECONDS for job in running):
+                return math.inf
+            await asyncio.wait(futures, timeout=POLL_INTERVAL, return_when=asyncio.FIRST_COMPLETED)
+        logs, ended = JobLogStore(self._jobs.queue_id), self._jobs.list(numbers=[futures[0].id.number], states=ENDED)
+        found = [results.read_seconds(logs.log(AttemptKey(self._jobs.queue_id, job.id, job.attempt))) for job in ended]
+        return max((seconds for seconds in found if seconds is not None), default=math.inf)
+
+    async def count_slots(self, options: Mapping[str, Any]) -> int:
+        """Return how many jobs with these options the nodes could run at once."""
+        options = {key: value for key, value in options.items() if key not in ("trust", "requirements")}
+        spec = _parse_options(options, "", self._jobs, self._probed).spec
+        if (engine := self._jobs.engine_for(spec)) in SCHEDULERS:
+            cpus = [node.cpus or 0 for node in await self._jobs.engine_nodes(engine)]
+        else:
+            cpus = [offer.cpus for offer in await self._jobs.offers(contact=False)]
+        return max(1, sum(int(count / max(spec.needs.cpus, 0.125)) for count in cpus))
 
     async def submit_calls(
         self,

@@ -12,6 +12,7 @@ import os
 import pickle
 import struct
 import sys
+import time
 import traceback
 from enum import Enum
 from importlib.util import spec_from_loader
@@ -21,6 +22,8 @@ from typing import Any, BinaryIO, Dict, List, Tuple  # noqa: UP035 # for Python 
 PAYLOAD_DIR = ".gridtui"
 RESULTS = ".gridtui-results"
 MARK = b"gridtui-result:"
+SECONDS_MARK, TIMED = b"gridtui-seconds:", "_GRIDTUI_TIMED"
+"""With this variable, the log says how long the calls took. Results must not, because verification compares them."""
 MAX_INLINE_BYTES = 3000
 """Bytes. In base64 and with the marker, this fits in one atomic pipe write (4096)."""
 EXIT_RAISED = 65
@@ -37,6 +40,7 @@ modules: Dict[str, Tuple[str, bool]] = {}  # noqa: UP006
 """The caller's modules: (file, is a package) by name."""
 sources: Dict[str, str] = {"": ""}  # noqa: UP006
 """The caller's source code by file."""
+initialised: List[bool] = []  # noqa: UP006
 
 
 class SentModuleFinder:
@@ -132,6 +136,19 @@ def restore_instance(module: str, name: str, by_new: bool, arguments: Any) -> An
     """Placeholder, like `restore_array`."""
 
 
+def call_all(calls: Any) -> List[Any]:  # noqa: UP006
+    """Run a batch of joblib."""
+    return [function(*arguments, **keywords) for function, arguments, keywords in calls]
+
+
+def call_initialised(initialiser: Any, function: Any, /, *arguments: Any, **keywords: Any) -> Any:
+    """Call `initialiser` before the first call of this process."""
+    if not initialised:
+        initialiser()
+        initialised.append(True)
+    return function(*arguments, **keywords)
+
+
 def write_record(stream: BinaryIO, outcome: Any) -> None:
     """Append a whole record, or append nothing and raise."""
     begin = stream.tell()
@@ -187,7 +204,7 @@ def run(stream: BinaryIO) -> int:
             )
         write_failure(stream, error, all_calls=True)
         return 1
-    status = 0
+    status, began = 0, time.monotonic()
     for arguments, keywords in calls:
         try:
             if function is None:
@@ -198,9 +215,11 @@ def run(stream: BinaryIO) -> int:
             write_record(stream, ("result", result))
         except BaseException as error:
             write_failure(stream, error)
-            missing = isinstance(error, (ImportError, OSError))  # may be specific to this node
-            status = 1 if missing else status or EXIT_RAISED
+            status = EXIT_RAISED
         stream.flush()  # preserve finished results if the job is killed
+    if TIMED in os.environ:
+        sys.stdout.flush()
+        os.write(1, b"\n%s%.6f\n" % (SECONDS_MARK, time.monotonic() - began))
     return status
 
 

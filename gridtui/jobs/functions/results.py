@@ -24,7 +24,7 @@ from typing import Any, BinaryIO
 from ...errors import EngineError
 from ...model import clean
 from ..model import AttemptKey
-from .on_node import MARK, MAX_INLINE_BYTES, RESULTS
+from .on_node import MARK, MAX_INLINE_BYTES, RESULTS, SECONDS_MARK
 from .payload import is_own
 
 MAX_RESULT_BYTES = 4 << 30
@@ -143,6 +143,12 @@ def _read_tail(log: Path, size: int) -> bytes:
 def read_last_line(log: Path) -> str:
     """Return the last line of a log, sanitised."""
     return clean(next((line for line in reversed(_read_tail(log, 4096).splitlines()) if line.strip()), b""), 500)
+
+
+def read_seconds(log: Path) -> float | None:
+    """Return how long the calls of a timed job took."""
+    found = re.findall(rb"\n%s([0-9]{1,9}\.[0-9]{6})\n" % SECONDS_MARK, _read_tail(log, _TAIL_BYTES))
+    return float(found[-1]) if found else None
 
 
 def result_file(key: AttemptKey) -> str:

@@ -56,6 +56,46 @@ def test_calls_and_their_futures(inventory: Path, monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("seconds", "calls", "jobs"), [(0, 2000, range(5, 13)), (1.1, 10, [10])])
+def test_short_calls_are_bundled_and_long_ones_are_not(inventory, seconds, calls, jobs):
+    inventory.write_text(inventory.read_text().replace("64", "4"))
+    with Executor(inventory) as pool:
+        found = list(pool.map(lambda item: (time.sleep(seconds), item, os.environ["GRIDTUI_JOB"])[1:], range(calls)))
+    assert [item for item, _ in found] == list(range(calls))
+    assert len({job for _, job in found}) in jobs
+
+
+def set_base(value):
+    global base
+    base = value
+
+
+def add_base(value):
+    return base + value
+
+
+@pytest.mark.slow
+def test_the_arguments_of_a_process_pool(inventory, monkeypatch):
+    monkeypatch.setenv("GRIDTUI_INVENTORY", str(inventory))
+    with Executor(2, initializer=set_base, initargs=(100,)) as pool:
+        assert list(pool.map(add_base, range(20))) == list(range(100, 120))
+        assert pool.submit(add_base, value=1).result() == 101
+
+
+@pytest.mark.slow
+def test_joblib_runs_its_calls_as_jobs(inventory):
+    import joblib
+
+    import gridtui.joblib  # noqa: F401
+
+    with joblib.parallel_config("gridtui", inventory=inventory):
+        assert joblib.effective_n_jobs(-1) == 64
+        assert joblib.Parallel()(joblib.delayed(os.getenv)("GRIDTUI_NODE") for _ in range(3)) == ["here"] * 3
+        with pytest.raises(ZeroDivisionError):
+            joblib.Parallel(2)(joblib.delayed(divmod)(1, item) for item in range(3))
+
+
+@pytest.mark.slow
 def test_a_closed_executor_is_collected(inventory: Path) -> None:
     with Executor(inventory) as pool:
         assert pool.submit(power, 3).result() == 9
