@@ -9,6 +9,7 @@ import select
 import signal
 import stat
 import sys
+import time
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
@@ -155,12 +156,12 @@ async def _start(fleet: Fleet, number: int) -> None:
     """Dispatch until the jobs that can start now have started."""
     from ...fanout import Stop
 
-    stop, fits_until = Stop(), asyncio.get_running_loop().time() + 5
+    stop, deadline = Stop(), time.monotonic() + 5
     waiting = asyncio.create_task(fleet.jobs.wait([JobId(number)], stop=stop))
     while not waiting.done():
         (progress,) = fleet.jobs.progress(numbers=[number])
-        is_settled = progress.counts.get(JobState.RUNNING) or asyncio.get_running_loop().time() > fits_until
-        if is_settled and not progress.counts.get(JobState.STARTING):
+        signs = progress.started, not progress.counts.get(JobState.STARTING), time.monotonic() > deadline
+        if sum(map(bool, signs)) >= 2:  # neither a first transfer is cut off, nor a long array awaited
             stop.ask()
         await asyncio.wait([waiting], timeout=0.1)
     if any(job.state not in ENDED for job in waiting.result()):

@@ -24,7 +24,7 @@ from ...errors import GridtuiError, LockedError, SpecError, UsageError
 from ...fanout import Stop
 from ...store import ensure_state_dir
 from ..logs import JobLogStore
-from ..model import ENDED, AttemptKey, Input, Job, JobId, JobState, Spec, SubmissionStage
+from ..model import ENDED, PLACED, AttemptKey, Input, Job, JobId, JobState, Spec, SubmissionStage
 from ..routing import SCHEDULERS
 from ..spec import Submission, parse_yaml
 from ..spec.parsers import suggest_name
@@ -86,8 +86,6 @@ class _PendingCalls:
     """Only for jobs that have not ended."""
     ended: int = 0
     """Number of ended jobs at the last poll."""
-    why: str = ""
-    """The last logged reason for waiting."""
 
 
 class FunctionCalls:
@@ -103,6 +101,8 @@ class FunctionCalls:
         """(time of the last check, environment) by requirements and selection."""
         self._pruned_at = -math.inf
         self._held = 0
+        self._why = ""
+        """The last logged reason for waiting."""
         self._wake = asyncio.Event()
         self._following: asyncio.Task[None] | None = None
 
@@ -307,10 +307,10 @@ class FunctionCalls:
                     if ended != one.ended:
                         one.ended = ended
                         changed.append(one)
-                    if progress.why != one.why and progress.group is SubmissionStage.WAITING and not ended:
-                        one.why = progress.why
-                        if one.why:
-                            _log.warning("job %s is waiting: %s", progress.number, one.why)
+                if progress.why not in ("", self._why) and progress.group is SubmissionStage.WAITING and not ended:
+                    if not self._jobs.list(numbers=numbers[:BATCH], states=PLACED, limit=1):
+                        self._why = progress.why
+                        _log.warning("job %s is waiting: %s", progress.number, progress.why)
             if changed:
                 await self._collect_results(changed)
 
