@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+import shutil
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -313,3 +314,13 @@ def test_a_long_job_can_be_observed(program: Program, fleet: Path) -> None:
     run(program, fleet, "cancel", "1")
     run(program, fleet, "wait")
     assert following.wait().stdout.endswith("\n9999\n")
+
+
+@pytest.mark.parametrize(
+    "shell", [pytest.param(name, marks=pytest.mark.needs(name)) for name in ("zsh", "fish", "tcsh")]
+)
+def test_run_works_with_other_login_shells(program: Program, fleet: Path, shell: str) -> None:
+    (project := program.folder / "project").mkdir()
+    words = "-i", fleet, "run", "-w", "here", "--", "echo $OMP_NUM_THREADS; echo note >&2; exit 5"
+    done = program.run(*words, cwd=project, env={"SHELL": shutil.which(shell)}, timeout=LONG)
+    assert (done.status, done.stdout, done.stderr) == (5, "1\n", "note\n")

@@ -234,6 +234,8 @@ async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+        if sys.stderr.isatty():
+            streams[1].end_line()
         board.clear()
         await fleet.close()
     if streams[0].has_replaced and not sys.stdout.isatty():

@@ -307,10 +307,10 @@ class FunctionCalls:
                     if ended != one.ended:
                         one.ended = ended
                         changed.append(one)
-                if progress.why not in ("", self._why) and progress.group is SubmissionStage.WAITING and not ended:
-                    if not self._jobs.list(numbers=numbers[:BATCH], states=PLACED, limit=1):
-                        self._why = progress.why
-                        _log.warning("job %s is waiting: %s", progress.number, progress.why)
+                is_new = progress.why not in ("", self._why) and progress.group is SubmissionStage.WAITING and not ended
+                if is_new and not self._jobs.list(numbers=numbers[:BATCH], states=PLACED, limit=1):
+                    self._why = progress.why
+                    _log.warning("job %s is waiting: %s", progress.number, progress.why)
             if changed:
                 await self._collect_results(changed)
 

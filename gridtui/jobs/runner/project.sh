@@ -38,7 +38,8 @@ case ${gt_shell##*/} in
         gt_try "$gt_shell" -lc "($gt_run)"
         ;;
     *)
-        printf '%s\n' "$gt_run" >"$GRIDTUI_RUN/run"
+        exec 8>&1 # tcsh closes the descriptors that it inherits
+        printf '%s\n' "exec 7>>/proc/$$/fd/8; $gt_run" >"$GRIDTUI_RUN/run"
         gt_try "$gt_shell" -l -c 'exec /bin/sh "$GRIDTUI_RUN/run"'
         gt_try "$gt_shell" -c 'exec /bin/sh "$GRIDTUI_RUN/run"'
         ;;
