@@ -242,7 +242,7 @@ class NodeIndex:
             needs.wall if self._wall_limits else None,
             spec.where,
             spec.pack,
-            sandbox.least + 8 * sandbox.most,
+            sandbox.least + 8 * sandbox.most + 64 * sandbox.weakest,
             sandbox.image != "",
             spec.idle,
         )

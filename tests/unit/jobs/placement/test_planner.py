@@ -209,3 +209,9 @@ def test_licences_are_reserved_with_the_node() -> None:
         placed = planner.plan([large, small], nodes, nothing, {"bob": 9}, NOW, licences=units)
         assert [(one.id.number, one.node) for one in placed] == [(2, "b")], "the third unit is free for others"
         assert planner.kept == {1: "a"}
+
+
+def test_jobs_that_differ_only_in_the_preferred_sandbox_get_different_levels() -> None:
+    weak = asking(lot(2), sandbox=replace(lot().spec.sandbox, weakest=True))
+    placed = plan([lot(1), weak], [node("a", 4)], nothing, {}, NOW)
+    assert placed[0].level > placed[1].level
