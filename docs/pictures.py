@@ -78,6 +78,8 @@ async def _screens(app: Dashboard, pilot: Pilot[int]) -> None:
     await _press(pilot, "escape", "J")
     await pilot.pause(QUEUED)
     _save(app, "jobs")
+    await _press(pilot, "escape", "ctrl+g")
+    _save(app, "gpus")
     await _press(pilot, "escape")
 
 

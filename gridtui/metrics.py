@@ -89,6 +89,7 @@ _ALL = (
     Metric("gpu.mem.free", "B", "most memory free on one GPU"),
     Metric("gpu.mem.used", "%", "memory in use, fullest GPU"),
     Metric("gpu.temp", "°C", "hottest GPU"),
+    Metric("gpu.state", "", "worst GPU: 0 fine, 1 slowed by heat or unusable, 2 broken or gone"),
     Metric("gpu.power", "W", "power of all GPUs"),
     Metric("rtt", "s", "last round trip"),
     Metric("rtt.min", "s", "shortest recent round trip"),

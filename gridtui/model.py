@@ -459,6 +459,17 @@ def duration(seconds: float) -> str:
     raise AssertionError(left)
 
 
+FIRST_SECONDARY_GPU, FIRST_MIG_GPU = 500, 1000
+"""Jobs know a GPU by one number: its index, 500 + index for AMD beside NVIDIA, or 1000 + 100 * index + MIG device."""
+
+
+def name_gpu(number: int) -> str:
+    """Return `2`, `amd0`, or `1:3` for a MIG instance."""
+    if number >= FIRST_MIG_GPU:
+        return "{}:{}".format(*divmod(number - FIRST_MIG_GPU, 100))
+    return f"amd{number - FIRST_SECONDARY_GPU}" if number >= FIRST_SECONDARY_GPU else str(number)
+
+
 def size(count: float) -> str:
     """Format bytes with three digits: `512 B`, `1.5 kB`, `12.3 GB` (1 kB = 1024 B, as in `df -h`)."""
     value = float(count)

@@ -36,6 +36,7 @@ COMMANDS = {
     "export": "Serve the metrics of all nodes to Prometheus.",
     "facts": "Show hardware, system and capabilities of nodes.",
     "generate": "Print shell completion, the man page or monitoring definitions.",
+    "gpus": "Show who uses which GPU, and which is free or broken.",
     "history": "Show or export recorded states and metrics.",
     "inventory": "List, validate and import inventories.",
     "job": "Submit and manage jobs.",

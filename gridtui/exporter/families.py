@@ -9,6 +9,7 @@ import math
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 
+from ..gpus import list_cards
 from ..health import CheckReport, NodeReport
 from ..metrics import CHECK, METRICS, Metric
 from ..model import MuteKind, State
@@ -114,6 +115,7 @@ def build_families(report: CheckReport, *, live: bool = False) -> Iterator[Metri
     yield family
     yield from _build_problems(report)
     yield from _build_custom_checks(report)
+    yield from _build_cards(report)
     for metric in METRICS.values():
         _, divisor = _UNITS[metric.unit]
         family = MetricFamily(metric_name(metric), f"{metric.text[0].upper()}{metric.text[1:]}.")
@@ -150,3 +152,31 @@ def _build_custom_checks(report: CheckReport) -> tuple[MetricFamily, ...]:
                 case "check", check, label:
                     value.add(number, _build_labels(node=node.name, check=check, label=label))
     return state, value
+
+
+def _build_cards(report: CheckReport) -> tuple[MetricFamily, ...]:
+    families = state, idle, load, total, used, heat, held = tuple(
+        MetricFamily(f"gridtui_card_{name}", text)
+        for name, text in (
+            ("state", "1 for the GPU's state: free, busy, idle, broken or integrated."),
+            ("idle_seconds", "How long the GPU has been held without load."),
+            ("load_ratio", "Share of time in which the GPU was in use."),
+            ("memory_bytes", "Memory of the GPU."),
+            ("memory_used_bytes", "Memory in use on the GPU."),
+            ("temperature_celsius", "Temperature of the GPU."),
+            ("user_memory_bytes", "Memory that a user's processes hold on the GPU."),
+        )
+    )
+    for card in (card for node in report.nodes for card in list_cards(node.name, node.parts)):
+        gpu = card.gpu
+        labels = _build_labels(node=card.node, gpu=gpu.bus if gpu.index < 0 else card.label, model=gpu.name)
+        state.add(1, labels + _build_labels(state=card.state))
+        idle.add(card.idle, labels)
+        load.add(None if gpu.share is None else gpu.share / 100, labels)
+        total.add(gpu.memory, labels)
+        used.add(gpu.memory_used, labels)
+        heat.add(gpu.celsius, labels)
+        for user in sorted({one.user for one in gpu.processes}):
+            amounts = [one.memory for one in gpu.processes if one.user == user and one.memory is not None]
+            held.add(sum(amounts) if amounts else None, labels + _build_labels(user=user))
+    return families

@@ -119,4 +119,4 @@ def _report_node(status: Status) -> NodeReport:
     if not status.reach.up:
         return NodeReport(status.verdict, status.reach)
     metrics = (copy_metrics(status.sample) if status.sample else {}) | trip_metrics(status.trips)
-    return NodeReport(status.verdict, status.reach, metrics)
+    return NodeReport(status.verdict, status.reach, metrics, parts=status.sample.parts if status.sample else {})

@@ -14,6 +14,7 @@ from ..model import NOTHING, Layer, Mute, MuteKind, clean, duration, size
 _MAX_NAMES = 3
 """Further names are only counted."""
 NOT_MEASURED = "not measured now"
+REMOVED = "is gone; fix: reseat it, or accept its removal with `gridtui ack`"
 TOP_RESOURCES: Mapping[str, str] = {
     **dict.fromkeys(("mem", "mem.free", "mem.used", "swap", "psi.mem", "psi.mem.full"), "mem"),
     **dict.fromkeys(("load", "load5", "load15", "load.cpu", "cpu", "psi.cpu"), "cpu"),

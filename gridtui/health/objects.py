@@ -18,7 +18,7 @@ _GAUGES: Mapping[str, tuple[str, str, str]] = {
     "temp": ("temperatures", "sensor", "celsius"),
     "gpu.temp": ("gpus", "name", "celsius"),
 }
-_LISTS = frozenset({"units.failed", "units.restarts", "mounts.state", "containers.failed", CHECK})
+_LISTS = frozenset({"units.failed", "units.restarts", "mounts.state", "containers.failed", "gpu.state", CHECK})
 """Rules whose source lists every object that has a problem."""
 OBJECT_RULES = frozenset({*_GAUGES, *_LISTS, "fs.readonly", "fs.errors", "raid.state", "smart.state"})
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 from ..errors import SshError
 from ..model import NOTHING, Layer, PingMethod, Reach, Reason, State, Verdict, worst
@@ -27,6 +28,8 @@ class NodeReport:
     """Whether the verdict changed since the previous run."""
     setup_error: SshError | None = None
     """An error that the user must fix: a host key, a rejected login or an unknown name."""
+    parts: Mapping[str, Any] = field(default_factory=lambda: NOTHING, repr=False, compare=False)
+    """`Sample.parts`, for the metrics of single GPUs."""
 
     @property
     def name(self) -> str:

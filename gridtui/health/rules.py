@@ -234,7 +234,10 @@ DEFAULT_RULES: Mapping[str, Rule] = MappingProxyType(
             _default("units.restarts", "2", clear=0.0),
             _default("fs.readonly", crit="0"),
             *(_default(name, "0") for name in ("fs.errors", "containers.failed", "oom.kills", "power.undervoltage")),
-            *(_default(name, "0", "1", 0.0) for name in ("raid.state", "smart.state", "mounts.state", CHECK)),
+            *(
+                _default(name, "0", "1", 0.0)
+                for name in ("raid.state", "smart.state", "mounts.state", "gpu.state", CHECK)
+            ),
             # The `ids` playbook admits only nodes and controllers, so any ban comes from inside. Bans expire.
             _default("ids.bans", "0"),
             # One failure every three minutes for an hour is more than typing mistakes.

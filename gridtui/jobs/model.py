@@ -122,6 +122,21 @@ class Needs:
     """Bytes that must be free for the job's directory."""
     wall: float | None = None
     """Time limit in seconds."""
+    gpu_share: float = 0.0
+    """The part of one card's memory, which other such jobs share; 0 for whole cards. `gpus=0.25` sets it too."""
+    gpu_id: str = ""
+    """Take only these cards, as `gridtui gpus` names them: `0,2`."""
+
+    def __post_init__(self) -> None:
+        if 0 < self.gpus < 1:
+            object.__setattr__(self, "gpu_share", self.gpus)
+            object.__setattr__(self, "gpus", 1)
+        elif not self.gpus and (self.gpu_share or self.gpu_id):
+            object.__setattr__(self, "gpus", 1 if self.gpu_share else self.gpu_id.count(",") + 1)
+
+    @property
+    def gpu_amount(self) -> float:
+        return self.gpu_share or self.gpus
 
 
 @dataclass(frozen=True, slots=True)
@@ -486,6 +501,8 @@ class Attempt:
     """Only for successful attempts of verified jobs."""
     limits: JobLimits | None = None
     """None if unknown, as with a scheduler or Docker."""
+    gpus: tuple[str, ...] = ()
+    """The assigned cards, as `gridtui gpus` names them. Schedulers do not report them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -513,6 +530,8 @@ class Job:
     engine: str = ""
     """The engine of the current or last attempt."""
     engine_id: str = ""
+    gpus: tuple[str, ...] = ()
+    """The cards of the current or last attempt."""
 
 
 @dataclass(frozen=True, slots=True)

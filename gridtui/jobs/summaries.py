@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from .model import Attempt, EngineNode, Job, Spec, Verification
+from .model import Attempt, EngineNode, Job, Needs, Spec, Verification
 
 if TYPE_CHECKING:
     from .placement import NodeOffer
@@ -35,6 +35,8 @@ def format_requeues(attempt: Attempt) -> str:
 
 def summarise_offer(offer: NodeOffer) -> EngineNode:
     """Describe a node on which gridtui itself places jobs like a scheduler's node."""
+    from .placement.rules import find_candidates, gpu_fits
+
     known = bool(offer.cpus)
     return EngineNode(
         offer.engine,
@@ -45,8 +47,8 @@ def summarise_offer(offer: NodeOffer) -> EngineNode:
         max(0.0, offer.cpus_free) if known else None,
         None if offer.memory_free is None else offer.memory,
         None if offer.memory_free is None else max(0, offer.memory_free),
-        len(offer.gpus) if known else None,
-        sum(not gpu.taken and not gpu.busy for gpu in offer.gpus) if known else None,
+        len(find_candidates(Needs(), offer.gpus)) if known else None,
+        sum(gpu_fits(Needs(), gpu) for gpu in offer.gpus) if known else None,
     )
 
 
@@ -80,3 +82,8 @@ def describe_verification(rule: Verification | None) -> str:
     text = f"{rule.quorum} equal results in at most {rule.limit} runs"
     text += f", compared by {rule.compare}" if rule.compare else ""
     return text + (f", {rule.sample:.0%} of those from reliable nodes" if rule.sample < 1 else "")
+
+
+def format_place(job: Job) -> str:
+    """Return the node, and the job's cards after it: `gpu1:gpu0,2`."""
+    return f"{job.node}:gpu{','.join(job.gpus)}" if job.node and job.gpus else job.node

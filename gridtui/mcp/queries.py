@@ -14,6 +14,7 @@ from pydantic import Field
 from .. import amounts
 from ..errors import UsageError
 from ..events import MessageLogged, NodeRebooted, VerdictChanged
+from ..gpus import drop_arguments, format_holder, read_board
 from ..health import CheckReport, NodeReport
 from ..logs import LogNotice, LogQuery
 from ..metrics import METRICS
@@ -173,6 +174,45 @@ async def facts(access: AgentAccess, arguments: Selected) -> Findings[NodeFacts]
         )
     summary = count_statuses({name: "failed" if entry.error else "ok" for name, entry in entries.items()})
     return Findings(summary or "no node matches", fold_entries(entries.items()))
+
+
+class GpuArguments(Selected):
+    free: bool = Field(default=False, description="List only free cards.")
+
+
+class GpuEntry(NodeEntry):
+    gpu: str = ""
+    model: str = ""
+    state: str = Field(
+        default="", description="free, busy, idle (held without load, and for how long), broken or integrated."
+    )
+    load: str = ""
+    memory: str = ""
+    temperature: str = ""
+    processes: tuple[str, ...] = Field(default=(), description="User, PID, memory, age, gridtui job and command.")
+    problem: str = ""
+
+
+async def gpus(access: AgentAccess, arguments: GpuArguments) -> Findings[GpuEntry]:
+    """List each GPU with its load, memory and processes: who uses which card, and which is free or broken."""
+    access.validate(arguments.where)
+    board = await read_board(access.fleet, arguments.where, access.hidden, MAX_RUNTIME)
+    entries = [(name, GpuEntry(problem=f"not reached: {reason}")) for name, reason in board.unreachable.items()]
+    for card in map(drop_arguments, board.cards):
+        if card.state == "free" or not arguments.free:
+            load, memory, temperature = card.format_values()
+            entry = GpuEntry(
+                gpu=card.label,
+                model=card.gpu.name,
+                state=card.format_state(),
+                load=load,
+                memory=memory,
+                temperature=temperature,
+                processes=tuple(", ".join(cell or "-" for cell in format_holder(one)) for one in card.holders),
+                problem=card.describe(),
+            )
+            entries.append((card.node, entry))
+    return Findings(board.summarise(), fold_entries(entries))
 
 
 class PostureArguments(Selected):
@@ -354,6 +394,7 @@ TOOLS = (
     Tool(check),
     Tool(explain),
     Tool(facts),
+    Tool(gpus),
     Tool(posture),
     Tool(logs),
     Tool(history),

@@ -19,6 +19,7 @@ from ..health.policies import Policy, evaluate_policies, parse_policy
 from ..model import Layer, PingMethod, Reach, State, Verdict
 from ..settings import Settings
 from . import posture_schedule, shortage
+from .commands import NodeCommands
 from .mutes import FleetAlerts, MuteStore
 from .oneshot import Examination
 from .posture_schedule import PostureDigest, PostureSchedule
@@ -246,6 +247,13 @@ async def _adopt_history(fleet: CheckedFleet, stored: CheckState, is_partial: bo
             )
 
 
+async def read_history(fleet: CheckedFleet) -> dict[str, Any]:
+    """Return `NodeCommands.to_json` by node, from the monitor or else from the check of all nodes."""
+    with CheckState.open(identify_check(fleet, "", ""), keep=False) as stored:
+        await _adopt_history(fleet, stored, False)
+        return {name: found for name, one in stored.counters.items() if isinstance(found := one.get("commands"), dict)}
+
+
 def identify_check(fleet: CheckedFleet, where: str, leave: str) -> list[str]:
     sources = [str(source.resolve()) for source in fleet.inventory.sources]
     return [*sources, where, leave, *(fleet.prometheus.identity if fleet.prometheus else ())]
@@ -403,6 +411,10 @@ def build_report(
         before[name], times[name] = (previous.verdict, previous.time) if previous else (None, 0.0)
         if previous and mutes and (dismissed := mutes.find_dismissed(previous.verdict)):
             previous = drop_unmeasured(previous, dismissed)
+            if exam and exam.counters and "commands" in exam.counters:
+                commands = NodeCommands(exam.counters["commands"])
+                commands.forget_gpus(dismissed)
+                exam = replace(exam, counters={**exam.counters, "commands": commands.to_json()})
         summary = stored.posture.summaries.get(name)
         metrics[name] = _collect_metrics(exam, summary)
         observation = _build_observation(exam, started, summary, metrics[name])
@@ -446,6 +458,7 @@ def build_report(
             rules[name],
             health.has_changed(before[name], blamed[name]),
             exam.setup_error if exam else None,
+            exam.sample.parts if exam and exam.sample else {},
         )
         for name, exam in exams.items()
     )

@@ -8,7 +8,7 @@ import math
 import re
 import time
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from typing import TYPE_CHECKING, Any
@@ -17,13 +17,14 @@ from ..errors import ProbeError, ShellError, SshError
 from ..health import Rules
 from ..health.messages import TOP_RESOURCES
 from ..metrics import CHECK
-from ..model import CustomCheck, Reading, Sample, clean, duration, size
+from ..model import CustomCheck, Reading, Sample, Unsupported, clean, duration, join_key, size
 from ..probes import commands
 from ..probes.faults import NETWORK_TYPES
 from ..probes.oom import OomKills
 from ..probes.probe import find_maxima
 from ..probes.sampler import SampleMetrics, SampleParts
 from ..probes.top import MAX_PROCESSES, Process
+from .gpus import IdleCards, compare_cards, get_gpus, restore_idle, track_idle
 from .queries import list_processes
 
 if TYPE_CHECKING:
@@ -77,6 +78,9 @@ class _Memory:
     writable: list[str] = field(default_factory=list)
     oom: tuple[int, int] | None = None
     kills: list[tuple[float, int]] = field(default_factory=list)
+    idle: IdleCards = field(default_factory=dict)
+    gpus: dict[str, str] = field(default_factory=dict)
+    """The title of each card by its key, also from earlier boots."""
 
     @classmethod
     def from_json(cls, data: Any) -> _Memory:
@@ -98,6 +102,8 @@ class _Memory:
                 list(map(str, data["writable"])),
                 (int(data["oom"][0]), int(data["oom"][1])) if data["oom"] else None,
                 [(float(when), int(count)) for when, count in data["kills"]],
+                restore_idle(data.get("idle")),
+                {clean(key): clean(title) for key, title in data.get("gpus", {}).items()},
             )
         except (LookupError, TypeError, ValueError, AttributeError, OverflowError):
             return cls()
@@ -126,10 +132,16 @@ class NodeCommands:
     def to_json(self) -> dict[str, Any]:
         return self._memory.to_json()
 
+    def forget_gpus(self, problems: Container[str]) -> None:
+        """Accept that the cards with these problem keys were removed."""
+        known = self._memory.gpus
+        self._memory.gpus = {key: title for key, title in known.items() if join_key("gpu.state", key) not in problems}
+        self._basis = None, None
+
     # ---- samples ----
 
     def extend(self, sample: Sample, rules: Rules) -> None:
-        """Add the latest results to a new sample, as metrics and as the parts `readings`, `top`, `pending` and `unwatched`."""
+        """Add the latest results to a new sample, as metrics and as the parts `readings`, `top`, `idle`, `pending` and `unwatched`."""
         parts, metrics = sample.parts, sample.metrics
         if type(parts) is SampleParts and type(metrics) is SampleMetrics and metrics.eager:
             stale = self._metrics
@@ -144,7 +156,7 @@ class NodeCommands:
 
     def _rebuild(self, sample: Sample, slow: Mapping[str, Any], rules: Rules) -> None:
         if self._memory.boot_id != sample.boot_id:
-            self._memory = _Memory(sample.boot_id)
+            self._memory = _Memory(sample.boot_id, gpus=self._memory.gpus)
         results, needed = self._memory.results, slow.get("queries")
         self._commands = [
             _Command(name, rule, interval)
@@ -163,6 +175,10 @@ class NodeCommands:
                 readings["mounts.state"] = {}
         if isinstance(kills := slow.get("oom"), OomKills):
             readings["oom.kills"] = {"": self._count_kills(kills, sample.time)}
+        memory, gpus = self._memory, get_gpus(slow)
+        if gpus or (memory.gpus and slow.get("gpus") not in (None, Unsupported("skipped"))):
+            readings["gpu.state"] = compare_cards(memory.gpus, gpus)
+            memory.idle = track_idle(memory.idle, gpus, slow["taken"]["gpus"])
         values: dict[str, float] = {}
         for command in self._commands:
             result = results.get(command.id)
@@ -177,6 +193,7 @@ class NodeCommands:
         self._parts = {
             **slow,
             "readings": readings,
+            "idle": memory.idle,
             "top": {name: one.text for name, one in (top.readings or {}).items()} if top else {},
             "pending": any(command.id not in results for command in self._commands),
             "unwatched": tuple(one.problem for one in results.values() if one.problem),

@@ -17,7 +17,7 @@ from pathlib import Path
 from .. import store
 from ..errors import LockedError, NewerFormatError, StateError, UsageError
 from ..health import mutes as rules
-from ..health.messages import NOT_MEASURED
+from ..health.messages import NOT_MEASURED, REMOVED
 from ..model import NOTHING, Mute, MuteKind, Node, Status, Verdict, find_nodes, list_names
 from ..settings import state_folder
 
@@ -192,8 +192,12 @@ class MuteStore:
         return {key for mute in self.get(verdict.node) for key in rules.find_resolved(mute, verdict)}
 
     def find_dismissed(self, verdict: Verdict) -> set[str]:
-        """Return the problems that were acknowledged and are no longer measured. Nothing else would end them."""
-        gone = {reason.key for reason in verdict.reasons if reason.text.startswith(NOT_MEASURED)}
+        """Return the problems that were acknowledged and are no longer measured, or whose card is gone. Nothing else would end them."""
+        gone = {
+            reason.key
+            for reason in verdict.reasons
+            if reason.text.startswith(NOT_MEASURED) or reason.text.endswith(REMOVED)
+        }
         return gone and gone & rules.find_acknowledged(verdict, self.get(verdict.node)).keys()
 
     def poll_resolved(self, verdicts: Iterable[Verdict], now: float) -> dict[tuple[str, str], float]:

@@ -166,6 +166,10 @@ class NodeWatcher(MonitoredNode):
     def describe_commands(self) -> object:
         return self._commands.to_json()
 
+    def drop_unmeasured(self, keys: Container[str]) -> None:
+        super().drop_unmeasured(keys)
+        self._commands.forget_gpus(keys)
+
     def retry(self) -> None:
         self._pool.forget(self.node)
         self._end_waiting()

@@ -274,10 +274,7 @@ def _gpus(parts: Mapping[str, bytes]) -> tuple[str, ...]:
         clean(line.strip(), 64)
         for line in lines(parts.get("nvidia", b""), _GPUS)
         # nvidia-smi prints errors on standard output too.
-        if line.strip()
-        and b"NVIDIA-SMI" not in line
-        and b"No devices" not in line
-        and not line.rstrip().endswith((b".", b":"))
+        if line.strip() and not re.search(rb"NVIDIA-SMI|No devices|NVML|^\[|:|\.\s*$", line)
     ]
     cards: dict[bytes, dict[bytes, bytes]] = {}
     for line in lines(parts.get("pci", b""), _GPUS):

@@ -40,7 +40,7 @@ class SimRunner:
         self._remaining = 0
         self._name = ""
         self._pieces: list[bytes] = []
-        self._variables = ""
+        self._variables = self._gpus = ""
         self._out: list[str] = []
         machine.spool.listeners.add(self._on_change)
 
@@ -78,6 +78,9 @@ class SimRunner:
             return
         if line.startswith(b"x "):
             self._variables = line[2:].decode("utf-8", "surrogateescape")
+            return
+        if line.startswith(b"n "):
+            self._gpus = "+".join(word.decode() for word in line.split()[4:] if word.isdigit())
             return
         if line == b"bye":
             self._exit(0)
@@ -153,7 +156,7 @@ class SimRunner:
             text = (self._texts.get(script) or self._texts.get(command) or b"").decode("utf-8", "replace")
             names = dict(_PAIR.findall(variables))
             limit = int(wall) / 100 if _COUNT.fullmatch(wall) else None
-            spool.start(SimAttempt(key, predict_outcome(key, text, names), _cpus(names), level, now, limit))
+            spool.start(SimAttempt(key, predict_outcome(key, text, names), _cpus(names), level, now, limit, self._gpus))
         self._send_state(number, key)
         spool.settle(now)  # report instant jobs right away
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import random
+import re
 import uuid
 from dataclasses import dataclass
 
@@ -18,6 +19,8 @@ from .spool import Spool
 HERTZ = 100
 """Ticks a second in /proc/stat (USER_HZ, proc(5))."""
 _TAU = 2 * math.pi
+
+NOTEBOOK = "jupyter-lab"
 
 
 class ActivityCurve:
@@ -253,4 +256,12 @@ class Machine:
             rss = int(hardware.memory * self.memory * 0.5 / (rank + 1) ** 2)
             rows.append(SimProcess(pid, user, command, share * part, rss, seconds * part))
             part *= 0.38
-        return rows
+        return rows + [process for index in range(len(hardware.gpus)) if (process := self.gpu_process(index))]
+
+    def gpu_process(self, index: int) -> SimProcess | None:
+        """Return the process on a card. Of the second cards, some are free and some are held by a forgotten notebook."""
+        turn = (int(re.sub(r"\D", "", self.profile.name) or 1) - 1) % 3
+        user, command = (
+            (("", ""), ("student", NOTEBOOK), ("render", "blender"))[turn] if index else ("research", "train")
+        )
+        return SimProcess(48211 + index, user, command, 0.0, 1 << 28, 0.0) if user else None

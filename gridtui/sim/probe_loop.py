@@ -14,9 +14,9 @@ from collections.abc import Callable
 
 from .. import probes
 from . import proc
-from .machine import Machine
+from .machine import NOTEBOOK, Machine
 from .population import Hardware, SimFault
-from .services import get_units
+from .services import command_line, get_units
 
 _BLOCK = 4096
 _INODE = 16384  # bytes per inode, the default of mke2fs(8)
@@ -57,21 +57,42 @@ def figures(machine: Machine) -> str:
 
 def nvidia(machine: Machine) -> str:
     """`nvidia-smi --query-gpu=index,uuid,name,utilization.gpu,memory.total,memory.used,memory.free,temperature.gpu,power.draw`, and its status."""
-    gpus = machine.profile.hardware.gpus
-    if not gpus:
-        return ""
     rows = []
-    for index, gpu in enumerate(gpus):
-        share = min(1.0, machine.gpu * (1 if index == 0 else 0.82))
-        reserved = gpu.memory // 90
-        used = int((gpu.memory - reserved) * min(0.96, 0.15 + 0.7 * machine.gpu_heat))
-        name = uuid.uuid5(uuid.NAMESPACE_OID, f"{machine.profile.name} {index}")
-        watts = gpu.watts * (0.1 + 0.88 * share)
+    for index, gpu in enumerate(machine.profile.hardware.gpus):
+        name, used, works = _use_gpu(machine, index)
+        share = min(1.0, machine.gpu * (1 if index == 0 else 0.82)) * works
+        reserved, watts = gpu.memory // 90, gpu.watts * (0.1 + 0.88 * share)
+        celsius = machine.gpu_temperature(index) if share else 34 + index
         rows.append(
-            f"{index}, GPU-{name}, {gpu.name}, {share * 100:.0f}, {gpu.memory}, {used}, {gpu.memory - reserved - used},"
-            f" {machine.gpu_temperature(index):.0f}, {watts:.2f}\n"
+            f"{index}, {name}, {gpu.name}, {share * 100:.0f}, {gpu.memory}, {used}, {gpu.memory - reserved - used},"
+            f" {celsius:.0f}, {watts:.2f}\n"
         )
-    return "".join(rows) + "status 0\n"
+    return "".join(rows) + "status 0\n" * bool(rows)
+
+
+def _use_gpu(machine: Machine, index: int) -> tuple[str, int, bool]:
+    """Return a card's UUID, the MiB in use, and whether it works."""
+    process, memory = machine.gpu_process(index), machine.profile.hardware.gpus[index].memory
+    works = process is not None and process.command != NOTEBOOK
+    used = int(memory * min(0.95, 0.15 + 0.7 * machine.gpu_heat)) if works else memory // 3 if process else 0
+    return f"GPU-{uuid.uuid5(uuid.NAMESPACE_OID, f'{machine.profile.name} {index}')}", used, works
+
+
+def gpu_apps(machine: Machine) -> str:
+    """`nvidia-smi --query-compute-apps=gpu_uuid,pid,used_memory,process_name`."""
+    cards = [(_use_gpu(machine, at), machine.gpu_process(at)) for at in range(len(machine.profile.hardware.gpus))]
+    return "".join(f"{name}, {one.pid}, {used}, {one.command}\n" for (name, used, _), one in cards if one)
+
+
+def gpu_owners(machine: Machine) -> str:
+    """`ps -o pid=,user=,etimes=,args=`, and the claims of jobs."""
+    jobs = machine.spool.attempts.values() if machine.profile.hardware.gpus else ()
+    claims = "".join(f"claim 0,{one.key},demo,1,1,0,0,{one.gpus}\n" for one in jobs if one.gpus and not one.ended)
+    return claims + "".join(
+        f"{one.pid} {one.user} {machine.uptime % (20_000 * 7**at):.0f} {command_line(one.command)}\n"
+        for at, one in enumerate(map(machine.gpu_process, range(len(machine.profile.hardware.gpus))))
+        if one
+    )
 
 
 def reboot(machine: Machine) -> str:
@@ -144,6 +165,8 @@ SECTIONS: dict[str, Callable[[Machine], str]] = {
     "filesystems": filesystems,
     "filesystems.figures": figures,
     "gpus.nvidia": nvidia,
+    "gpus.apps": gpu_apps,
+    "gpus.owners": gpu_owners,
     "ids": ids,
     "reboot": reboot,
     "temperatures": temperatures,

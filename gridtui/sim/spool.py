@@ -40,6 +40,8 @@ class SimAttempt:
     level: str
     began: float
     wall: float | None = None
+    gpus: str = ""
+    """As in a claim: `0+2`."""
     state: str = "running"
     """running, frozen, ended or lost."""
     cause: str = ""

@@ -43,6 +43,7 @@ Scope = Literal[
     "replay",
     "logs",
     "forwards",
+    "gpus",
     "files",
     "file_versions",
     "download",
@@ -165,6 +166,7 @@ REGISTRY: tuple[Action, ...] = (
             "views",
             "compare",
             "forwards",
+            "gpus",
             "file",
             "file_review",
             "file_diff",
@@ -351,6 +353,7 @@ REGISTRY: tuple[Action, ...] = (
             "processes",
             "node",
             "forwards",
+            "gpus",
             "files",
             "file_versions",
             "download",
@@ -380,11 +383,16 @@ REGISTRY: tuple[Action, ...] = (
         "o",
         "node",
         "Open the selected node",
-        ("exec", "unit", "push", "playbook", "jobs", "job", "activity", "logs"),
+        ("exec", "unit", "push", "playbook", "jobs", "job", "activity", "logs", "gpus"),
         footer=True,
     ),
     Action("drain", "D", "drain", "Drain or undrain the node", ("jobs", "job", "node", "nodes"), changes=True),
     Action("nodes", "N", "cluster", "List the nodes of all job engines", ("fleet", "jobs"), footer=True),
+    Action("gpus", "ctrl+g", "GPUs", "Show who uses which GPU", ("fleet", "jobs")),
+    Action("show_holder", "enter", "process", "Open the card's largest process", ("gpus",), footer=True),
+    Action(
+        "submit_here", "n", "submit", "Submit a job for this card", ("gpus",), footer=True, changes=True, prompt=True
+    ),
     Action("refresh_nodes", "R", "refresh", "Query the engines again now", ("nodes",), footer=True),
     Action("command", "x", "command", "Enter another command", ("exec",), footer=True, changes=True, prompt=True),
     Action(
@@ -634,7 +642,7 @@ RENAMED: Mapping[str, str] = {
 # Adding an action or a screen must not invalidate a user's keys or `:` abbreviations. List additions here, and they yield instead.
 ADDED_SCOPES = frozenset(
     {
-        *("custom", "services", "unit", "processes", "logs", "forwards", "form", "menu", "nodes"),
+        *("custom", "services", "unit", "processes", "logs", "forwards", "form", "menu", "nodes", "gpus"),
         *("files", "file_versions", "download", "file", "file_review", "file_diff"),
     }
 )
@@ -642,7 +650,7 @@ ADDED_ACTIONS = frozenset(
     {
         *("logs", "services", "files", "forwards", "panes", "custom", "process_tree", "submit", "download_job"),
         *("add_node", "edit_node", "delete_node", "undo_inventory", "edit_inventory", "reload"),
-        *("save_command", "preview_push", "menu", "copy_row", "copy", "redraw", "nodes"),
+        *("save_command", "preview_push", "menu", "copy_row", "copy", "redraw", "nodes", "gpus"),
         *(action.name for action in REGISTRY if ADDED_SCOPES.issuperset(action.scopes)),
     }
 )
@@ -676,6 +684,7 @@ TITLES: Mapping[Scope, str] = {
     "jobs": "Jobs",
     "job": "Job",
     "nodes": "Nodes of job engines",
+    "gpus": "GPUs",
     "activity": "Activity",
     "alerts": "Alerts",
     "forwards": "Port forwards",
@@ -727,6 +736,7 @@ LIVE_ONLY = frozenset(
         "jobs",
         "nodes",
         "refresh_nodes",
+        "gpus",
         "posture",
         "playbooks",
         "runs",

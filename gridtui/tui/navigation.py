@@ -48,6 +48,7 @@ LAZY_SCREENS = (
     ),
     "jobs.forms",
     "jobs.nodes_screen",
+    "gpus",
 )
 
 
@@ -246,6 +247,11 @@ class Navigator:
         from .jobs.nodes_screen import EngineNodesScreen
 
         self._show_once(EngineNodesScreen)
+
+    def action_gpus(self) -> None:
+        from .gpus import GpusScreen
+
+        self._show_once(GpusScreen)
 
     # ---- exec, push and playbooks ----
 

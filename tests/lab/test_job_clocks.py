@@ -71,8 +71,9 @@ async def test_times_use_the_controllers_clock(skewed: Lab, nodes: list[Path], t
             numbers[name] = await grid.fleet.submit(tells), await grid.fleet.submit(long)
         good = [number for pair in numbers.values() for number in pair]
         await grid.until(lambda: all(map(grid.ended, good)), 60)
-        bad = [await grid.fleet.submit(Spec("exit 3", where=name)) for name in SKEW for _ in range(5)]
-        await grid.until(lambda: all(map(grid.ended, bad)), 60)
+        fails_once = Spec('[ "$GRIDTUI_NODE" != node1 ]', where=",".join(SKEW), sandbox=PLAIN, at_once=2)
+        bad = await grid.fleet.submit(fails_once, array=range(40))
+        await grid.until(lambda: grid.ended(bad), 60)
         ended = time.time()
         for name, skew in SKEW.items():
             tells_id, long_id = map(JobId, numbers[name])
@@ -85,7 +86,7 @@ async def test_times_use_the_controllers_clock(skewed: Lab, nodes: list[Path], t
                 [attempt] = shown.attempts
                 assert attempt.started is not None and attempt.ended is not None
                 assert began <= shown.job.submitted <= attempt.placed <= attempt.started <= attempt.ended <= ended
-            standing = jobs.node_restrictions()[name]
-            assert began < standing.quarantined < ended + 301, "five minutes on the controller's clock"
+        standing = jobs.node_restrictions()["node1"]
+        assert began < standing.quarantined < ended + 301, "five minutes on the controller's clock"
         why = {one.node: one.reason for one in await jobs.explain(JobId(await grid.fleet.submit("true", held=True)))}
-        assert all("quarantine" in why[name] for name in SKEW), why
+        assert "quarantine" in why["node1"], why

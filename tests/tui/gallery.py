@@ -6,6 +6,7 @@ A scene opens its screen and waits until it is stable.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -15,8 +16,9 @@ from textual.widgets import Input
 
 from gridtui.forwards import PortForward
 from gridtui.jobs.placement import NodeOffer
-from gridtui.model import MuteKind
+from gridtui.model import MuteKind, State
 from gridtui.playbooks.artefacts import StoredRun
+from gridtui.probes.gpus import Gpu, GpuProcess
 from gridtui.settings import GuardSettings, Settings
 from gridtui.store import files
 from gridtui.tui.actions import BY_NAME
@@ -29,6 +31,7 @@ from gridtui.tui.fleet.compare import CompareScreen
 from gridtui.tui.fleet.dialogs import ColumnsScreen, ViewsScreen
 from gridtui.tui.fleet.screen import FleetScreen
 from gridtui.tui.forwards.screen import ForwardsScreen
+from gridtui.tui.gpus import GpusScreen
 from gridtui.tui.help_screen import HelpScreen
 from gridtui.tui.history.controls import Playhead
 from gridtui.tui.inventory.dialogs import PatchScreen
@@ -484,6 +487,23 @@ async def _engine_nodes(app: Dashboard, pilot: Pilot[int]) -> None:
     await until(pilot, lambda: isinstance(app.screen, EngineNodesScreen) and len(app.screen.rows) == 7)
 
 
+async def _gpus(app: Dashboard, pilot: Pilot[int]) -> None:
+    fleet = app.context.fleet
+    assert isinstance(fleet, FakeFleet)
+    card = Gpu("NVIDIA RTX A5000", "", 0.0, 24 << 30, 0, 24 << 30, 35.0)
+    train = GpuProcess(4711, 11 << 30, "ada", 7200, "0abcdef0.12.3.1", "python train.py [bold]--token=secret12")
+    cards = (
+        replace(card, share=97.0, memory_used=11 << 30, processes=(train, GpuProcess(9, 1 << 28))),
+        replace(card, index=1, processes=(GpuProcess(31, 8 << 30, "bo", 200_000, command="jupyter-lab"),)),
+        replace(card, index=2),
+        Gpu("NVIDIA GPU", index=-1, bus="0000:0b:00.0", state=State.CRITICAL, problem="does not respond; fix: reboot"),
+    )
+    fake = fleet.fakes["gpu03"]
+    fake.sample = replace(fake.sample, parts={"gpus": cards, "idle": {"1": (0, 10800, "31")}})
+    await act(pilot, "gpus")
+    await until(pilot, lambda: isinstance(app.screen, GpusScreen) and bool(app.screen.rows))
+
+
 async def _cancel(app: Dashboard, pilot: Pilot[int]) -> None:
     await _jobs(app, pilot)
     await act(pilot, "cancel")
@@ -583,6 +603,7 @@ SCENES: dict[str, Scene] = {
     "inventory-form": form_scene,
     "inventory-diff": patch_scene,
     "engine-nodes": _engine_nodes,
+    "gpus": _gpus,
 }
 """Scenes by name. Add new ones at the end: the position chooses the theme of a snapshot."""
 
@@ -634,6 +655,7 @@ SCREEN_CLASSES: dict[str, type[Screen[Any]]] = {
     "inventory-diff": PatchScreen,
     **FILE_SCREENS,
     "forwards": ForwardsScreen,
+    "gpus": GpusScreen,
     "logs": LogsScreen,
     "menu": MenuScreen,
     "form": FormScreen,

@@ -26,6 +26,7 @@ from gridtui.tui.fleet.heat_map import HeatMap
 from gridtui.tui.fleet.node_view import NodeView
 from gridtui.tui.fleet.screen import FleetScreen
 from gridtui.tui.forwards.screen import ForwardsScreen
+from gridtui.tui.gpus import GpusScreen
 from gridtui.tui.help_screen import HelpScreen
 from gridtui.tui.history.controls import ReplayControls
 from gridtui.tui.inventory.controls import InventoryControls
@@ -94,6 +95,7 @@ OWNERS = {
     "replay": Dashboard,
     **{name.replace("-", "_"): kind for name, kind in FILE_SCREENS.items()},
     "forwards": ForwardsScreen,
+    "gpus": GpusScreen,
     "logs": LogsScreen,
     "form": FormScreen,
     "menu": MenuScreen,

@@ -11,7 +11,14 @@ import click
 
 from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SandboxLevel, Spec
 from ...jobs.results import find_leftovers, format_files
-from ...jobs.summaries import describe_verification, format_engine, format_options, format_requeues, notable_engine
+from ...jobs.summaries import (
+    describe_verification,
+    format_engine,
+    format_options,
+    format_place,
+    format_requeues,
+    notable_engine,
+)
 from ...model import clean, duration, size
 from .. import exits, output
 from ..base import CliContext, as_json, run, verb
@@ -111,7 +118,7 @@ def _print_summary(
         ("why", clean(one.why) if spec.engine and not job else ""),
         ("engine", clean((format_engine(job) if job else "") or spec.engine)),
         ("options", clean(format_options(spec.engine_options))),
-        ("node", clean(job.node) if job else ""),
+        ("node", clean(format_place(job)) if job else ""),
         ("item", clean(job.item) if job else ""),
         ("submitted", f"{_format_time(one.submitted)} by {clean(one.user)}"),
         ("waited", formats.format_wait_time(job, attempts[0] if attempts else None) if job else ""),
@@ -135,12 +142,13 @@ def _print_summary(
 
 
 def _spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
+    from ...jobs.placement.rules import format_gpus
     from ...jobs.spec.parsers import format_hours, format_mount, format_sandbox
 
     needs, sandbox, idle = spec.needs, spec.sandbox, spec.idle
     requested = [f"{needs.cpus:g} CPU{'' if needs.cpus == 1 else 's'}"]
     requested += [f"{size(needs.memory)} of memory"] if needs.memory else []
-    requested += [f"{needs.gpus} GPU{'' if needs.gpus == 1 else 's'}"] if needs.gpus else []
+    requested += [format_gpus(needs)] if needs.gpus else []
     requested += [f"{size(needs.gpu_memory)} free on each"] if needs.gpu_memory else []
     requested += [f"{size(needs.disk)} of disk"] if needs.disk else []
     requested += [f"{duration(needs.wall)} at most"] if needs.wall else []

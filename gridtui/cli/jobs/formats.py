@@ -148,6 +148,7 @@ def job_document(job: Job, usage: JobUsage | None = None) -> dict[str, Any]:
         "priority": job.priority,
         "labels": dict(job.labels),
         "cpus": job.cpus,
+        "gpus": list(job.gpus),
         "submitted": job.submitted,
         "started": job.started,
         "ended": job.ended,
@@ -201,6 +202,7 @@ def attempt_document(one: Attempt) -> dict[str, Any]:
         "engine_id": one.engine_id or None,
         "earlier_nodes": list(one.earlier_nodes),
         "verdict": one.verdict,
+        "gpus": list(one.gpus),
         **limit_fields(one.limits),
     }
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -15,7 +16,7 @@ from ...errors import InventoryError, SelectionError, UsageError
 from ...jobs.model import EngineNode, JobState, Needs
 from ...jobs.queue.model import MAX_WRONG_RESULTS
 from ...jobs.summaries import describe_refusals, format_free, summarise_offer
-from ...model import Node, clean, duration, size
+from ...model import Node, clean, duration, name_gpu, size
 from .. import exits, output
 from ..base import CliContext, Duration, as_json, run, verb
 from . import formats, open_queue
@@ -160,6 +161,7 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
                 "degraded": (offer.degraded if offer else "") or None,
                 **formats.limit_fields(offer.limits if offer else None),
                 **_node_fields(node),
+                "cards": _list_cards(jobs, offer),
                 "held": _usage_by_user(jobs, offer),
             }
         )
@@ -171,6 +173,9 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
         _print_table(rows, now, with_resources=bool(offers or listed))
     else:
         output.note("no node has jobs, and none is drained or in quarantine")
+    for row in rows:
+        if row["cards"]:
+            output.data(clean(f"GPUs of {row['node']}: " + ", ".join(map(" ".join, row["cards"].items())), 2000))
     unlimited: dict[str, list[str]] = {}
     for offer in offers.values():
         if offer.limits and not offer.limits.is_complete:
@@ -223,6 +228,20 @@ def _node_fields(node: EngineNode) -> dict[str, Any]:
         "gpus_total": node.gpus,
         "gpus_free": node.free_gpus,
     }
+
+
+def _list_cards(jobs: Sequence[tuple[PlacedAttempt, Needs]], offer: NodeOffer | None) -> dict[str, str]:
+    """Return what holds each GPU: jobs of this queue, or users."""
+    from ...jobs.placement.rules import gpu_fits
+
+    cards = {}
+    for gpu in offer.gpus if offer else ():
+        name = name_gpu(gpu.index) if gpu.index >= 0 else "?"
+        holders = [f"job {one.attempt.key.id}" for one, _ in jobs if name in one.attempt.gpus]
+        holders += [one.user for one in offer.reserved if gpu.index in one.gpus] if offer else ()
+        state = "integrated" if gpu.integrated else "free" if gpu_fits(Needs(), gpu) else "busy"
+        cards[name] = "broken" if gpu.problem else "+".join(dict.fromkeys([*holders, *gpu.users])) or state
+    return cards
 
 
 def _usage_by_user(jobs: Sequence[tuple[PlacedAttempt, Needs]], offer: NodeOffer | None) -> list[dict[str, Any]]:
@@ -279,15 +298,27 @@ def _format_state(row: dict[str, Any], now: float) -> str:
 @click.option("--step", type=Duration(), metavar="TIME", help="Set the time per row.  [default: 24 rows]")
 @as_json
 def usage_command(context: CliContext, since: float, step: float | None, as_json: bool) -> int:
-    """Show the average number of CPUs reserved by jobs over time."""
+    """Show the average number of CPUs reserved by jobs over time, and the GPU hours of each user and owner of nodes."""
     back, width = since, step or since / 24
     if back / width > _MAX_STEPS:
         raise UsageError(f"cannot show {duration(back)} in steps of {width:g} s: more than {_MAX_STEPS:,} steps")
     until = time.time()
     with open_queue(context) as queue:
         found = queue.usage(until - back, until, width)
+        hours = queue.gpu_hours(until - back, until)
+    by_user, by_owner = _sum_gpu_hours(context, hours)
     if as_json:
-        output.document({"schema": 1, "since": until - back, "until": until, "step": width, "cpus": found})
+        output.document(
+            {
+                "schema": 1,
+                "since": until - back,
+                "until": until,
+                "step": width,
+                "cpus": found,
+                "gpu_hours_by_user": by_user,
+                "gpu_hours_by_owner": by_owner,
+            }
+        )
         return exits.OK
     peak = max(found, default=0.0)
     clock = "%H:%M:%S" if width < 60 else "%H:%M" if back <= 86400 else "%m-%d %H:%M"
@@ -296,4 +327,27 @@ def usage_command(context: CliContext, since: float, step: float | None, as_json
         begin = time.strftime(clock, time.localtime(until - back + at * width))
         rows.append((begin, f"{cpus:.2f}", "█" * round(_BAR_WIDTH * cpus / peak) if peak else ""))
     output.table(("FROM", "CPUS", ""), rows, (1,))
+    for title, totals in (("USER", by_user), ("OWNER", by_owner)):
+        if any(totals):
+            output.data("")
+            output.table(
+                (title, "GPU HOURS"), [(name or "(none)", f"{total:.2f}") for name, total in totals.items()], (1,)
+            )
     return exits.OK
+
+
+def _sum_gpu_hours(
+    context: CliContext, hours: Sequence[tuple[str, str, float]]
+) -> tuple[dict[str, float], dict[str, float]]:
+    """Sum by user and by the owner of the node, the largest first."""
+    users, owners = defaultdict[str, float](float), defaultdict[str, float](float)
+    nodes: Mapping[str, Node] = {}
+    try:
+        nodes = context.fleet().nodes if hours else {}
+    except InventoryError as problem:
+        output.warning(output.format_error(problem))
+    for user, node, amount in hours:
+        users[user] += amount
+        owners[nodes[node].owner if node in nodes else ""] += amount
+    by_user, by_owner = (dict(sorted(totals.items(), key=lambda item: -item[1])) for totals in (users, owners))
+    return by_user, by_owner

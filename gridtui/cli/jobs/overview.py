@@ -13,7 +13,7 @@ from ...jobs.model import ENDED, Job, JobState, SubmissionStage
 from ...jobs.queue import JobUsage, Queue, SubmissionProgress
 from ...jobs.queue.model import unknown_job_error
 from ...jobs.spec.arrays import parse_ids as read_ids
-from ...jobs.summaries import format_engine
+from ...jobs.summaries import format_engine, format_place
 from .. import exits, output
 from ..base import CliContext, as_json, verb
 from . import formats, open_queue
@@ -140,7 +140,7 @@ def _job_row(job: Job, default_reason: str) -> tuple[str, ...]:
         job.user,
         job.state,
         "",
-        job.node,
+        format_place(job),
         format_engine(job) or job.engine,
         formats.format_run_time(job.started, job.ended, time.time(), over=ended),
         ": ".join(part for part in (job.item, reason) if part),

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from ...jobs.queue import SubmissionProgress
     from ...ssh import Pool
 
-_OPTIONS = ("name", "where", "cpus", "memory", "gpus", "gpu-memory", "disk", "wall", "priority", "engine")
+_OPTIONS = ("name", "where", "cpus", "memory", "gpus", "gpu-id", "gpu-memory", "disk", "wall", "priority", "engine")
 _OWN_SHELLS = {
     "slurm": "`srun --pty bash` on a login node",
     "htcondor": "`condor_submit -interactive` on a submit node",

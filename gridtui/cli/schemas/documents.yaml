@@ -202,6 +202,7 @@ types:
     priority: integer
     labels: string{}
     cpus: number
+    gpus: string[]; The assigned cards.
     submitted: time
     started, ended: time?
   submission:
@@ -255,6 +256,8 @@ types:
     needs:
       cpus: number
       gpus: integer
+      gpu_share: number; The part of one card; 0 for whole cards.
+      gpu_id: string
       memory, gpu_memory, disk: bytes
       wall: seconds?
     sandbox:
@@ -368,6 +371,28 @@ commands:
         memory?: bytes
         gpus?, capabilities?: string[]
         extra?: string{}
+  gpus:
+    schema: version
+    time: time
+    gpus:
+      - node, model: string
+        gpu: string; As for --gpu-id; ? if the driver does not list the card.
+        uuid, bus, problem: string?
+        state: (free busy idle broken integrated)
+        idle: seconds?; How long the card has been seen held without load.
+        load, celsius, watts: number?
+        memory_total, memory_used: bytes?
+        processes:
+          - pid: integer?; Null for a job that has reserved the card, but has no process on it.
+            user, command, job, queue: string?
+            memory: bytes?
+            age: seconds?
+    users:
+      - user: string
+        cards, idle: integer
+        memory: bytes
+    users_hidden: string[]; Nodes that do not say whose a process is.
+    unreachable: string{}; The reason by node.
   history about:
     <<: *period
     file: string
@@ -456,6 +481,7 @@ commands:
         cpus_total, cpus_free: number?
         memory_total, memory_free: bytes?
         gpus_total, gpus_free: integer?
+        cards: string{}; For each GPU, the jobs and users that hold it, or free, busy, broken or integrated.
         held:
           - user: string
             cpus: number
@@ -485,6 +511,7 @@ commands:
         outputs: string?; The local directory of the outputs.
         earlier_nodes: string[]
         verdict: result_verdict?
+        gpus: string[]
         limits: string[]?; Those of cpu, memory and tasks that the node enforces for a whole job.
         limits_why: string?; Why the others are missing, and the fix.
     kept: kept_files[]; Files that remain on nodes.
@@ -493,6 +520,7 @@ commands:
     <<: *period
     step: seconds
     cpus: number[]; The mean of the reserved CPUs in each step.
+    gpu_hours_by_user, gpu_hours_by_owner: number{}
   job wait: awaited_jobs
   logs: log_lines | followed_log_line; With --follow, each line is one document of the second form.
   notify:

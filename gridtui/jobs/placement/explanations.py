@@ -15,7 +15,9 @@ from .offers import NOT_CONTACTED, PENDING_REASONS, NodeOffer
 from .rules import (
     EPSILON,
     after_reserving,
+    count_gpus,
     exceeded_limits,
+    find_candidates,
     find_obstacles,
     format_cpus,
     format_users,
@@ -169,7 +171,11 @@ def _too_large(needs: Needs, offers: Sequence[NodeOffer], matching: str) -> str:
         return f"{none} {format_cpus(needs.cpus)} cpus; the largest has {format_cpus(cpus)}{hint}"
     if (memory := insufficient(needs.memory, (offer.memory for offer in offers))) is not None:
         return f"{none} {size(needs.memory)} of memory; the largest has {size(memory)}"
-    gpus = insufficient(needs.gpus, (len(offer.gpus) or (None if offer.closed else 0) for offer in offers))
+    gpus = insufficient(needs.gpus, (count_gpus(needs, offer) or (None if offer.closed else 0) for offer in offers))
+    if gpus is not None and needs.gpu_id:
+        return f"{none} the GPU {needs.gpu_id}"
+    if gpus == 0 and any(offer.gpus for offer in offers):
+        return f"{none} a GPU other than an integrated one, which needs --gpu-id"
     if gpus is not None:
         return f"{none} {needs.gpus} GPUs; the largest has {gpus:.0f}" if gpus else f"{none} a GPU"
     return ""
@@ -262,7 +268,8 @@ def _describe_fit(lot: ReadyJobs, offer: NodeOffer, inputs: InputSizes) -> str:
     if lot.spec.needs.memory and offer.memory_free is not None:
         parts.append(f"{size(offer.memory_free)} of memory free")
     if lot.spec.needs.gpus:
-        parts.append(f"{sum(not (gpu.taken or gpu.busy) for gpu in offer.gpus)} of {len(offer.gpus)} GPUs free")
+        cards = find_candidates(lot.spec.needs, offer.gpus)
+        parts.append(f"{sum(not (gpu.taken or gpu.busy) for gpu in cards)} of {len(cards)} GPUs free")
     if inputs:
         cached = sum(bytes_ for digest, bytes_ in inputs.items() if digest in offer.holds)
         parts.append(f"holds {size(cached)} of {size(sum(inputs.values()))} of its inputs")

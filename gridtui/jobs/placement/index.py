@@ -14,7 +14,7 @@ from types import MappingProxyType
 from ..model import Idle, Needs, ReadyJobs, Sandbox, SandboxLevel, Spec
 from ..sandbox import choose_level
 from .offers import NodeOffer, OfferedGpu
-from .rules import EPSILON, choose_gpus, idle_obstacle, job_weight
+from .rules import EPSILON, choose_gpus, find_candidates, gpu_fits, idle_obstacle, job_weight, take_gpus
 
 InputSizes = Mapping[str, int]
 """Bytes by input digest."""
@@ -106,7 +106,7 @@ class GpuIndex:
     """The GPUs of all nodes, with a node set for each requested combination of count and memory."""
 
     def __init__(self, requests: Iterable[Needs], offers: Sequence[NodeOffer]) -> None:
-        kinds = {(needs.gpus, needs.gpu_memory): needs for needs in requests if needs.gpus}
+        kinds = {_gpu_kind(needs): needs for needs in requests if needs.gpus}
         self._at = {kind: at for at, kind in enumerate(kinds)}
         self._requests = list(kinds.values())
         self._left = [one.gpus for one in offers]
@@ -116,9 +116,10 @@ class GpuIndex:
             sum(1 << at for at, gpus in with_gpus if choose_gpus(needs, gpus) is not None) for needs in self._requests
         ]
         self._owners = [sum(1 << at for at, gpus in with_gpus if _has_gpus(needs, gpus)) for needs in self._requests]
+        self._shared = {at for at, gpus in with_gpus if any(gpu.shared for gpu in gpus)}
 
     def index(self, needs: Needs) -> int:
-        return self._at[needs.gpus, needs.gpu_memory] if needs.gpus else -1
+        return self._at[_gpu_kind(needs)] if needs.gpus else -1
 
     def having(self, index: int) -> int:
         return self._all if index < 0 else self._sets[index]
@@ -127,28 +128,42 @@ class GpuIndex:
         """Return the nodes that have such GPUs, including those that this queue uses."""
         return self._all if index < 0 else self._owners[index]
 
+    def sharing(self, needs: Needs) -> int:
+        """Return the nodes on which the job's part fits on a card that is already shared."""
+        return sum(1 << at for at in self._shared if any(gpu.shared and gpu_fits(needs, gpu) for gpu in self._left[at]))
+
     def lacking(self, at: int, needs: Needs) -> int:
-        return max(0, needs.gpus - sum(not gpu.taken for gpu in self._left[at]))
+        return max(0, needs.gpus - sum(not gpu.taken for gpu in find_candidates(needs, self._left[at])))
 
     def take(self, at: int, needs: Needs) -> tuple[int, ...]:
         chosen = choose_gpus(needs, self._left[at])
         assert chosen is not None
-        self._mark(at, chosen)
+        self._mark(at, chosen, needs.gpu_share)
+        if needs.gpu_share:
+            self._shared.add(at)
         return chosen
 
     def reserve(self, at: int, needs: Needs) -> None:
-        """Reserve as many of the requested GPUs as are free."""
-        self._mark(at, [gpu.index for gpu in self._left[at] if not gpu.taken][: needs.gpus])
+        """Reserve as many of the requested GPUs as are free. Shared cards come next, so that new parts cannot keep the job out."""
+        cards = [
+            gpu for gpu in find_candidates(needs, self._left[at]) if not gpu.busy and (gpu.shared or not gpu.taken)
+        ]
+        self._mark(at, [gpu.index for gpu in sorted(cards, key=lambda gpu: gpu.shared)][: needs.gpus], 0.0)
 
-    def _mark(self, at: int, chosen: Collection[int]) -> None:
-        self._left[at] = tuple(replace(gpu, taken=True) if gpu.index in chosen else gpu for gpu in self._left[at])
+    def _mark(self, at: int, chosen: Collection[int], share: float) -> None:
+        self._left[at] = take_gpus(self._left[at], chosen, share)
         bit = 1 << at
         for index, needs in enumerate(self._requests):
             if self._sets[index] & bit and choose_gpus(needs, self._left[at]) is None:
                 self._sets[index] ^= bit
 
 
+def _gpu_kind(needs: Needs) -> tuple[int, int, float, str]:
+    return needs.gpus, needs.gpu_memory, needs.gpu_share, needs.gpu_id
+
+
 def _has_gpus(needs: Needs, gpus: Iterable[OfferedGpu]) -> bool:
+    gpus = find_candidates(needs, gpus)
     return sum(not gpu.busy and (gpu.memory is None or gpu.memory >= needs.gpu_memory) for gpu in gpus) >= needs.gpus
 
 
@@ -236,8 +251,7 @@ class NodeIndex:
         key = (
             needs.cpus,
             needs.memory,
-            needs.gpus,
-            needs.gpu_memory,
+            needs.gpus and _gpu_kind(needs),
             needs.disk,
             needs.wall if self._wall_limits else None,
             spec.where,
@@ -302,6 +316,8 @@ class NodeIndex:
         nodes = among
         if self._reliable:
             nodes = nodes & self._reliable or nodes
+        if profile.needs.gpu_share:
+            nodes = nodes & self._gpus.sharing(profile.needs) or nodes
         for preferred in profile.preferred:
             if nodes & preferred:
                 nodes &= preferred

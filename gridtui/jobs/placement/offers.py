@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
 from ...model import Node, Sample, Status, duration
-from ...probes.gpus import Gpu
+from ...probes.gpus import BUSY_PERCENT, Gpu
 from ..engines.protocol import NodeCapabilities, OwnerPolicy, Reservation
 from ..model import JobLimits, Needs, SandboxLevel
 
@@ -82,8 +82,6 @@ PENDING_REASONS = ("not checked yet", "CPU count not known yet", NOT_CONTACTED)
 """Reasons why a node accepts no jobs during its first check."""
 MAX_JOBS_PER_CPU = 8
 """Each job has a supervising shell. A node accepts at least 16 jobs."""
-GPU_BUSY_PERCENT = 20.0
-"""Utilisation in per cent above which a GPU counts as used by another program."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,6 +108,14 @@ class OfferedGpu:
     """Used by another program, or reserved by another queue."""
     taken: bool = False
     """Assigned to a job of this queue."""
+    shared: float = 0.0
+    """The sum of the parts that jobs of this queue hold; 0 unless the card is shared."""
+    integrated: bool = False
+    """Only for jobs that name it."""
+    problem: str = ""
+    """Why the card is broken. It is then also `busy`."""
+    users: tuple[str, ...] = ()
+    """Of the processes that are not jobs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -332,21 +338,23 @@ def _offered_gpus(
     found = sample.parts.get("gpus") if sample is not None else None
     if not isinstance(found, tuple):
         return ()
-    taken = {index for share in shares for index in share.gpus}
-    gpus = [gpu for gpu in found if isinstance(gpu, Gpu)]
-    # Indices must be unique, so a node with GPUs of both vendors offers only NVIDIA's.
-    offered = [gpu for gpu in gpus if gpu.uuid] or gpus
-    return tuple(
-        OfferedGpu(
-            gpu.index,
-            gpu.memory,
-            gpu.memory_free,
-            busy=gpu.index in others
-            or (gpu.share is not None and gpu.share > GPU_BUSY_PERCENT and gpu.index not in taken),
-            taken=gpu.index in taken,
+    held: dict[int, float] = {}
+    for share in shares:
+        for index in share.gpus:
+            held[index] = held.get(index, 0.0) + share.needs.gpu_share
+
+    def offer(gpu: Gpu) -> OfferedGpu:
+        # Reservations account for jobs. The sample may still show one that has ended.
+        users = tuple(dict.fromkeys(one.user or "a hidden user" for one in gpu.processes if not one.job))
+        number, taken = gpu.number, gpu.number in held
+        is_used = bool(users and held.get(number, 1.0)) or (not taken and (gpu.share or 0) > BUSY_PERCENT)
+        busy = number in others or is_used or bool(gpu.problem)
+        problem = f"{gpu.title} {gpu.problem}" if gpu.key and gpu.problem else gpu.problem
+        return OfferedGpu(
+            number, gpu.memory, gpu.memory_free, busy, taken, held.get(number, 0.0), gpu.integrated, problem, users
         )
-        for gpu in offered
-    )
+
+    return tuple(offer(gpu) for gpu in found if isinstance(gpu, Gpu))
 
 
 def _owner_activity(sample: Sample | None, capabilities: NodeCapabilities | None) -> OwnerActivity:

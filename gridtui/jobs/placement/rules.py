@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterable, Mapping
+from collections import Counter
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import replace
 from typing import NamedTuple
 
-from ...model import NOTHING, duration, size
+from ...model import NOTHING, duration, name_gpu, size
+from ...probes.gpus import is_filled
 from ..engines.protocol import Reservation
 from ..model import Idle, Needs, ReadyJobs, Sandbox, Spec
 from ..sandbox import choose_level
@@ -53,21 +55,52 @@ EPSILON = 1e-9
 """Tolerance for sums of fractional CPUs."""
 
 
+SHARE_TOLERANCE = 0.05
+"""The driver and a desktop use this part of a card, which must not keep out the last quarter."""
+
+
+def find_candidates(needs: Needs, gpus: Iterable[OfferedGpu]) -> list[OfferedGpu]:
+    """Return the cards that the job asks for, free or not."""
+    return [gpu for gpu in gpus if _is_candidate(needs, gpu)]
+
+
+def _is_candidate(needs: Needs, gpu: OfferedGpu) -> bool:
+    return name_gpu(gpu.index) in needs.gpu_id.split(",") if needs.gpu_id else not gpu.integrated
+
+
 def gpu_fits(needs: Needs, gpu: OfferedGpu) -> bool:
-    """Whether the job can use the GPU. Without a memory request, a GPU that is more than half full counts as in use."""
-    if gpu.taken or gpu.busy:
+    """Whether the job can use the GPU. Without a memory request, a card with more than a desktop's memory in use is taken."""
+    if gpu.busy or not _is_candidate(needs, gpu) or (needs.gpu_memory and (gpu.free or 0) < needs.gpu_memory):
         return False
-    if needs.gpu_memory:
-        return gpu.free is not None and gpu.free >= needs.gpu_memory
-    return gpu.free is None or gpu.memory is None or 2 * gpu.free >= gpu.memory
+    if gpu.free is not None and gpu.free < (needs.gpu_share - SHARE_TOLERANCE) * (gpu.memory or 0):
+        return False
+    if gpu.taken:
+        return bool(needs.gpu_share and gpu.shared) and gpu.shared + needs.gpu_share <= 1 + EPSILON
+    return bool(needs.gpu_memory) or not is_filled(gpu.memory, gpu.free)
 
 
 def choose_gpus(needs: Needs, gpus: Iterable[OfferedGpu]) -> tuple[int, ...] | None:
-    """Return the indices of the suitable GPUs with the least free memory, or None if there are too few."""
+    """Return the numbers of suitable GPUs, or None if there are too few.
+
+    Parts fill shared cards first. Then come empty cards, and of these the smallest, which leaves large ones to large jobs.
+    """
     if not needs.gpus:
         return ()
-    fitting = sorted((gpu.free or 0, gpu.index) for gpu in gpus if gpu_fits(needs, gpu))
-    return tuple(sorted(index for _, index in fitting[: needs.gpus])) if len(fitting) >= needs.gpus else None
+
+    def rank(gpu: OfferedGpu) -> tuple[float, int, int, int]:
+        # In gigabytes, because the driver's own use depends on the model.
+        used = 0 if gpu.memory is None or gpu.free is None else (gpu.memory - gpu.free) >> 30
+        return -gpu.shared, used, gpu.memory or 0, gpu.index
+
+    fitting = sorted(rank(gpu) for gpu in gpus if gpu_fits(needs, gpu))
+    return tuple(sorted(one[-1] for one in fitting[: needs.gpus])) if len(fitting) >= needs.gpus else None
+
+
+def take_gpus(gpus: Iterable[OfferedGpu], chosen: Container[int], share: float) -> tuple[OfferedGpu, ...]:
+    """Return the cards after a job has taken a `share` of the chosen ones, or with 0 all of each."""
+    return tuple(
+        replace(gpu, taken=True, shared=share and gpu.shared + share) if gpu.index in chosen else gpu for gpu in gpus
+    )
 
 
 def find_obstacles(spec: Spec, offer: NodeOffer, matches: bool, now: float) -> list[str]:
@@ -92,7 +125,12 @@ def find_obstacles(spec: Spec, offer: NodeOffer, matches: bool, now: float) -> l
 def is_too_small(needs: Needs, offer: NodeOffer) -> bool:
     """Whether the job exceeds the node's total resources, as far as they are known. GPUs must be known."""
     lacks_cpus = (offer.cpus > 0 or offer.slots) and needs.cpus > offer.cpus + EPSILON
-    return lacks_cpus or needs.memory > (offer.memory or math.inf) or needs.gpus > len(offer.gpus)
+    return lacks_cpus or needs.memory > (offer.memory or math.inf) or needs.gpus > count_gpus(needs, offer)
+
+
+def count_gpus(needs: Needs, offer: NodeOffer) -> float:
+    """Count the cards that the job asks for. A broken driver hides how many there are."""
+    return math.inf if any(gpu.index < 0 for gpu in offer.gpus) else len(find_candidates(needs, offer.gpus))
 
 
 def exceeded_limits(needs: Needs, offer: NodeOffer) -> list[str]:
@@ -119,7 +157,7 @@ def without_own_jobs(offer: NodeOffer) -> NodeOffer:
         cpus_placed=0.0,
         memory_placed=0,
         memory_free=None if offer.memory_free is None else offer.memory_free + offer.memory_placed,
-        gpus=tuple(replace(gpu, taken=False) for gpu in offer.gpus),
+        gpus=tuple(replace(gpu, taken=False, shared=0.0) for gpu in offer.gpus),
         jobs=0,
         room=offer.room + offer.jobs,
     )
@@ -134,7 +172,7 @@ def after_reserving(offer: NodeOffer, needs: Needs) -> NodeOffer:
         cpus_placed=offer.cpus_placed + needs.cpus,
         memory_free=None if offer.memory_free is None else offer.memory_free - needs.memory,
         disk_free=None if offer.disk_free is None else offer.disk_free - needs.disk,
-        gpus=tuple(replace(gpu, taken=gpu.taken or gpu.index in kept) for gpu in offer.gpus),
+        gpus=take_gpus(offer.gpus, kept, needs.gpu_share),
     )
 
 
@@ -187,22 +225,39 @@ def _describe_memory(requested: int, offer: NodeOffer) -> str:
     return f"needs {size(requested)} of memory, {size(max(0, free))} free: {', '.join(parts)}"
 
 
+def format_gpus(needs: Needs) -> str:
+    """Return `2 GPUs`, `0.25 of a GPU` or `1 GPU (card 3)`."""
+    wanted = f"{needs.gpu_share:g} of a GPU" if needs.gpu_share else f"{needs.gpus} GPU{'s' if needs.gpus > 1 else ''}"
+    return f"{wanted} (card {needs.gpu_id})" if needs.gpu_id else wanted
+
+
 def _describe_gpus(needs: Needs, offer: NodeOffer) -> str:
-    wanted = f"{needs.gpus} GPU{'s' if needs.gpus > 1 else ''}"
-    if needs.gpu_memory:
-        wanted += f" with {size(needs.gpu_memory)} free"
-    if not offer.gpus:
-        return f"needs {wanted}, has none"
-    taken = sum(gpu.taken for gpu in offer.gpus)
-    busy = sum(gpu.busy and not gpu.taken for gpu in offer.gpus)
-    fitting = sum(gpu_fits(needs, gpu) for gpu in offer.gpus)
-    small = len(offer.gpus) - taken - busy - fitting
+    wanted = format_gpus(needs) + (f" with {size(needs.gpu_memory)} free" if needs.gpu_memory else "")
+    cards, problems = find_candidates(needs, offer.gpus), [gpu.problem for gpu in offer.gpus if gpu.problem]
+    if not cards and not problems:
+        if offer.gpus and not needs.gpu_id:
+            return (
+                f"needs {wanted}, has only an integrated one: ask for it with --gpu-id {name_gpu(offer.gpus[0].index)}"
+            )
+        return f"needs {wanted}, has {'no such card' if offer.gpus else 'none'}"
+    states = Counter(
+        "free"
+        if gpu_fits(needs, gpu)
+        else "broken"
+        if gpu.problem
+        else "placed"
+        if gpu.taken
+        else "busy"
+        if gpu.busy
+        else "with too little memory"
+        for gpu in cards
+    )
     parts = [
-        f"{count} {what}"
-        for count, what in ((taken, "placed"), (busy, "busy"), (small, "with too little memory"))
-        if count
+        f"{states[what]} {what}" for what in ("placed", "busy", "with too little memory", "broken") if states[what]
     ]
-    return f"needs {wanted}, {fitting} free: {', '.join([f'{len(offer.gpus)} total', *parts])}"
+    text = f"needs {wanted}, {states['free']} free: {', '.join([f'{len(cards)} total', *parts])}"
+    users = ", ".join(dict.fromkeys(user for gpu in cards if gpu.busy for user in gpu.users))
+    return "; ".join([text, *[f"in use by {users}"] * bool(users), *problems[:1]])
 
 
 def _describe_sandbox(sandbox: Sandbox, offer: NodeOffer) -> str:
@@ -225,7 +280,7 @@ GPU_WEIGHT = 4.0
 
 def job_weight(needs: Needs) -> float:
     """Return how much a job adds to its user's usage, in CPUs."""
-    return max(MIN_WEIGHT, needs.cpus) + GPU_WEIGHT * needs.gpus
+    return max(MIN_WEIGHT, needs.cpus) + GPU_WEIGHT * needs.gpu_amount
 
 
 class LicenceUnits(NamedTuple):

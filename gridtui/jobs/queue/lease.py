@@ -47,6 +47,7 @@ def hold_lease(directory: Path) -> Iterator[None]:
             "born": _start_time(os.getpid()),
             "engines": True,
             "projects": True,
+            "cards": True,
         }
         files.write_json(directory / f"{NAME}.json", document)
         try:
@@ -96,7 +97,7 @@ def read_last_heartbeat(directory: Path) -> float | None:
 
 
 def require_support(directory: Path, feature: str, action: str) -> None:
-    """Raise UsageError if the lease holder is of a version that lacks `engines` or `projects`."""
+    """Raise UsageError if the lease holder is of a version that lacks `engines`, `projects` or `cards`."""
     holder = read_holder(directory)
     if holder and (document := files.read_json(directory / f"{NAME}.json")) and feature not in document:
         raise UsageError(

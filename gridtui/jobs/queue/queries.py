@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
 from ...errors import UsageError
-from ...model import NOTHING
+from ...model import NOTHING, name_gpu
 from ..model import (
     PLACED,
     After,
@@ -46,9 +46,9 @@ if TYPE_CHECKING:
     import sqlite3
 
 _JOB = "number, element, state, item, attempt, node, exit, why, started, ended, not_before, "
-_JOB += ", ".join(map(attempt_column, ("engine", "engine_id")))
+_JOB += ", ".join(map(attempt_column, ("engine", "engine_id", "gpus")))
 _ATTEMPT = "a.number, a.element, a.attempt, a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.level, a.cpu, a.memory, a.fetched, a.kept"
-_ATTEMPT += ", a.engine, a.engine_id, a.earlier_nodes, a.verdict, a.limits"
+_ATTEMPT += ", a.engine, a.engine_id, a.earlier_nodes, a.verdict, a.limits, a.gpus"
 _PROGRESS = "number, name, user, priority, submitted, stage, is_array, cpus, awaited, started, ended, waits, "
 _PROGRESS += ", ".join(STATES)
 _LABELLED = "(labels <> '{}' AND EXISTS (SELECT 1 FROM json_each(labels) one WHERE instr(lower(one.key || '=' || one.value), ?)))"
@@ -152,9 +152,8 @@ def select_job(cursor: sqlite3.Cursor, id: JobId) -> Job:
 
 
 def _build_job(row: tuple[Any, ...], submissions: _SubmissionFields) -> Job:
-    number, element, state, item, attempt, node, exit_status, reason, started, ended, not_before, engine, engine_id = (
-        row
-    )
+    number, element, state, item, attempt, node, exit_status, reason, started, ended, not_before, *rest = row
+    engine, engine_id, gpus = rest
     name, user, submitted, priority, cpus, wait_reason, labels, waits = submissions[number]
     if waits and state in ("queued", "held"):
         reason = waits
@@ -182,6 +181,7 @@ def _build_job(row: tuple[Any, ...], submissions: _SubmissionFields) -> Job:
         labels=labels,
         engine=engine or "",
         engine_id=engine_id or "",
+        gpus=_name_gpus(gpus),
     )
 
 
@@ -228,7 +228,7 @@ def select_leftovers(cursor: sqlite3.Cursor, queue: str, number: int) -> list[At
 
 def _build_attempt(queue: str, row: tuple[Any, ...]) -> Attempt:
     number, element, attempt, node, placed_at, started, ended, status, cause, reason, level, cpu, memory, *rest = row
-    path, kept, engine, engine_id, earlier_nodes, verdict, limits = rest
+    path, kept, engine, engine_id, earlier_nodes, verdict, limits, gpus = rest
     enforced, unlimited = json.loads(limits) if limits else ((), "")
     key = AttemptKey(queue, job_id(number, element), attempt)
     cause = Cause(cause) if cause else None
@@ -251,7 +251,12 @@ def _build_attempt(queue: str, row: tuple[Any, ...]) -> Attempt:
         tuple(json.loads(earlier_nodes)),
         ResultVerdict(verdict) if verdict else None,
         JobLimits(tuple(enforced), unlimited) if limits else None,
+        _name_gpus(gpus),
     )
+
+
+def _name_gpus(stored: str | None) -> tuple[str, ...]:
+    return tuple(name_gpu(int(number)) for number in stored.split()) if stored else ()
 
 
 def select_unaudited(cursor: sqlite3.Cursor, queue: str, limit: int) -> list[tuple[AttemptKey, str, str]]:
@@ -432,6 +437,28 @@ def select_usage(cursor: sqlite3.Cursor, since: float, until: float, step: float
         whole += edges[index]
         means.append(max(0.0, whole + held[index]))
     return means
+
+
+def select_gpu_hours(cursor: sqlite3.Cursor, since: float, until: float) -> list[tuple[str, str, float]]:
+    """Return the reserved GPU hours by user and node. Only the specification has the GPUs of a scheduler's job."""
+    seconds = "min(coalesce(a.ended, ?2), ?2) - max(a.started, ?1) AS seconds"
+    wanted = "a.started < ?2 AND (a.gpus <> '' OR a.self_placed)"
+    rows = cursor.execute(
+        "SELECT number, node, sum(seconds) FROM ("
+        f"SELECT a.number, a.node, {seconds} FROM attempt a INDEXED BY attempt_ended WHERE a.ended > ?1 AND {wanted} UNION ALL"
+        f" SELECT a.number, a.node, {seconds} FROM {_ACTIVE_JOBS} CROSS JOIN attempt a USING (number, element, attempt)"
+        f" WHERE {_IS_ACTIVE} AND a.ended IS NULL AND {wanted}) GROUP BY number, node",
+        (since, until),
+    ).fetchall()
+    found = []
+    for number, node, total in rows:
+        user, amount = cursor.execute(
+            "SELECT user, coalesce(nullif(json_extract(body, '$.needs.gpu_share'), 0), json_extract(body, '$.needs.gpus'))"
+            " FROM submission JOIN spec USING (number) WHERE number = ?",
+            (number,),
+        ).fetchone()
+        found += [(user, node, amount * total / 3600)] if amount else []
+    return found
 
 
 def _spanning_attempts(

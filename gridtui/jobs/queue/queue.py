@@ -123,6 +123,8 @@ class Queue:
             lease.require_support(self._directory, "engines", "choose an engine")
         if any(one.spec.project or one.spec.checkpoints for one in batch):
             lease.require_support(self._directory, "projects", "submit a project or checkpoints")
+        if any(one.spec.needs.gpu_share or one.spec.needs.gpu_id for one in batch):
+            lease.require_support(self._directory, "cards", "share or choose a GPU")
         user = user or _login()
         numbers: dict[str, int] = {}
         found = []
@@ -464,6 +466,11 @@ class Queue:
         """Return the mean reserved CPUs per `step` seconds. Raises UsageError for an invalid range."""
         with self._database.read() as cursor:
             return queries.select_usage(cursor, since, until, step)
+
+    def gpu_hours(self, since: float, until: float) -> list[tuple[str, str, float]]:
+        """Return entries of user, node and reserved GPU hours."""
+        with self._database.read() as cursor:
+            return queries.select_gpu_hours(cursor, since, until)
 
     def node_restrictions(self) -> dict[str, NodeRestriction]:
         """Return the nodes that are drained, failing or in quarantine."""

@@ -240,6 +240,8 @@ def encode_spec(spec: Spec) -> str:
     }
     if not spec.sandbox.weakest:  # a running process of an earlier version rejects the key
         del document["sandbox"]["weakest"]
+    if not (spec.needs.gpu_share or spec.needs.gpu_id):
+        del document["needs"]["gpu_share"], document["needs"]["gpu_id"]
     return json.dumps(document, separators=(",", ":"))
 
 

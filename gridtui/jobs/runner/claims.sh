@@ -121,6 +121,7 @@ count_claim() {
     [ "$claim_uid,$claim_ahead" != "$uid,0" ] || own_cpus=$((own_cpus + claim_cpus)) own_memory=$((own_memory + claim_memory))
     case ", $cpus_by," in *", $claim_user,"*) ;; *) [ "$claim_cpus" = 0 ] || cpus_by=$cpus_by${cpus_by:+, }$claim_user ;; esac
     case ", $memory_by," in *", $claim_user,"*) ;; *) [ "$claim_memory" = 0 ] || memory_by=$memory_by${memory_by:+, }$claim_user ;; esac
+    [ "$claim_queue" != "${shares_with-}" ] || return 0 # a queue accounts for the parts of a card itself
     for gpu in $gpu_list; do case +$claim_gpus+ in *"+$gpu+"*) gpu_held=$gpu gpu_by=$claim_user ;; esac done
 }
 

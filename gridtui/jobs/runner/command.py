@@ -83,6 +83,13 @@ def build_variables(order: Order) -> list[str]:
         "GRIDTUI_CPUS": f"{needs.cpus:g}",
         "GRIDTUI_MEMORY": needs.memory,
     }
+    if needs.gpu_share:  # JAX and TensorFlow would take most of the card at their start
+        share = f"{needs.gpu_share:g}"
+        pairs |= {
+            "GRIDTUI_GPU_SHARE": share,
+            "XLA_PYTHON_CLIENT_MEM_FRACTION": share,
+            "TF_FORCE_GPU_ALLOW_GROWTH": "true",
+        }
     if key.id.index is not None:
         pairs["GRIDTUI_INDEX"] = key.id.index
         pairs["GRIDTUI_ITEM"] = order.item

@@ -96,6 +96,11 @@ start() { # key, texts: launcher, command, script, inputs; wall, grace, output l
     need_cpus=$1 need_memory=$2 slots=$3
     [ "$slots" != - ] || slots=$node_cpus
     shift 3
+    shares_with=''
+    if [ "${1-}" = shared ]; then
+        shares_with=${key%%.*}
+        shift
+    fi
     gpu_list=$* usual=$IFS
     IFS=+
     need_gpus=$*

@@ -185,11 +185,11 @@ def _round_finite(value: float) -> int:
 
 
 def encode_needs(order: Order, slots: float | None) -> str:
-    """Encode millicores, bytes, the node's millicores (`-` for all) and GPU indices."""
+    """Encode millicores, bytes, the node's millicores (`-` for all), `shared` for a part of a GPU, and GPU numbers."""
     requested = order.spec.needs
     # Round down and up, so that rounding never rejects jobs that exactly fill a node.
     cpus, limit = int(requested.cpus * 1000 + 1e-6), "-" if slots is None else str(math.ceil(slots * 1000))
-    return " ".join(map(str, (cpus, requested.memory, limit, *order.gpus)))
+    return " ".join(map(str, (cpus, requested.memory, limit, *["shared"] * bool(requested.gpu_share), *order.gpus)))
 
 
 def encode_reservation(resources: Reservation) -> str:
@@ -206,7 +206,7 @@ def parse_reservation(text: str) -> Reservation | None:
     )
     if not match:
         return None
-    gpus = () if match[5] == "-" else tuple(map(int, match[5].split("+")))
+    gpus = () if match[5] == "-" else tuple(dict.fromkeys(map(int, match[5].split("+"))))
     return Reservation(match[1], clean(match[2], 32), int(match[3]) / 1000, int(match[4]), gpus, bool(match[6]))
 
 

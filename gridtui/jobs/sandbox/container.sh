@@ -46,8 +46,13 @@ launch() {
     fi
     box_cdi=''
     for box_path in /etc/cdi/nvidia* /var/run/cdi/nvidia*; do [ ! -e "$box_path" ] || box_cdi=1; done
-    if [ -n "$box_cdi" ]; then
-        for box_index in $box_gpus; do set -- "$@" --device "nvidia.com/gpu=$box_index"; done
+    # SELinux denies containers the GPU's devices.
+    [ -z "$box_gpus" ] || set -- "$@" --security-opt label=disable
+    if [ -n "${box_names-}" ] && [ "$box_engine" = docker ] && command -v nvidia-container-runtime-hook >/dev/null; then
+        # Docker before 28.2 has CDI off. The value is CSV, so a list needs quotes.
+        set -- "$@" --gpus "\"device=$(echo "${box_names# }" | tr ' ' ,)\""
+    elif [ -n "${box_names-}" ] && [ -n "$box_cdi" ]; then
+        for box_name in $box_names; do set -- "$@" --device "nvidia.com/gpu=$box_name"; done
     else
         for box_path in $(box_devices); do set -- "$@" --device "$box_path"; done
     fi

@@ -78,6 +78,8 @@ def _build_parts(order: Order, level: SandboxLevel) -> tuple[str, str]:
         if mounts:  # SELinux must not relabel the node's own directories
             mounts += 'set -- "$@" --security-opt label=disable\n'
         body = _fill_slots(body, {"mounts": mounts})
+    if order.gpus:
+        body = read_fragment("gpus.sh") + body
     return "".join(f"{name}={quote(str(value))}\n" for name, value in variables.items()), body
 
 

@@ -87,7 +87,20 @@ _ALL = (
         "cpus", ONE, "Reserve CPUs; fractions are allowed.  [default: 1]", "N", _ignore_directory(parsers.parse_cpus)
     ),
     JobField("memory", ONE, "Reserve and limit memory: `8G`.", "SIZE", _ignore_directory(amounts.parse_size)),
-    JobField("gpus", ONE, "Reserve GPUs.", "N", _integer_parser(0, 1024)),
+    JobField(
+        "gpus",
+        ONE,
+        "Reserve GPUs, or with 0.25 a part of one (not enforced).",
+        "N",
+        _ignore_directory(parsers.parse_gpus),
+    ),
+    JobField(
+        "gpu-id",
+        ONE,
+        "Take these cards, as `gridtui gpus` names them: `0,2`.",
+        "IDS",
+        _ignore_directory(parsers.parse_gpu_ids),
+    ),
     JobField("gpu-memory", ONE, "Require free memory on each GPU.", "SIZE", _ignore_directory(amounts.parse_size)),
     JobField("disk", ONE, "Require free disk space.", "SIZE", _ignore_directory(amounts.parse_size)),
     JobField("wall", ONE, "Terminate the job after this time: `90s`, `2h30m`.", "TIME", _parse_wall),

@@ -36,6 +36,25 @@ def parse_cpus(text: str) -> float:
     return float(match[0])
 
 
+def parse_gpus(text: str) -> float:
+    if "." not in text:
+        return parse_integer(text, 0, 1024)
+    if not re.fullmatch(r"0?\.(0[1-9]|[1-9][0-9]?)[0-9]?", text.strip()):
+        raise UsageError(
+            f"invalid number of GPUs {quote_input(text)}", hint="try `2`, or a part of one from `0.01` to `0.99`"
+        )
+    return float(text)
+
+
+def parse_gpu_ids(text: str) -> str:
+    ids = [part.strip() for part in text.split(",")]
+    if not all(re.fullmatch(r"(amd|[1-9]?[0-9]:)?[1-9]?[0-9]", one) for one in ids):
+        raise UsageError(
+            f"invalid GPU {quote_input(text)}", hint="use the column GPU of `gridtui gpus`: `0,2`, `amd0` or `1:3`"
+        )
+    return ",".join(dict.fromkeys(ids))
+
+
 def parse_verification(text: str) -> Verification:
     """Parse `2` or `2/3`."""
     match = re.fullmatch(r"([0-9]{1,3})(?:\s*/\s*([1-9][0-9]{0,2}))?", text.strip(), re.ASCII)

@@ -223,10 +223,16 @@ def find_mistakes(spec: Spec, folder: Path) -> Iterator[str]:
 
 def _build_needs(known: Mapping[str, Any]) -> Needs:
     needs = Needs(
-        **{name: known[name] for name in ("cpus", "memory", "gpus", "gpu_memory", "disk", "wall") if name in known}
+        **{
+            name: known[name]
+            for name in ("cpus", "memory", "gpus", "gpu_id", "gpu_memory", "disk", "wall")
+            if name in known
+        }
     )
     if needs.gpu_memory and not needs.gpus:
         raise UsageError("`gpu-memory` needs `gpus`", hint="set the number of GPUs")
+    if needs.gpu_id and needs.gpus > needs.gpu_id.count(",") + 1:
+        raise UsageError(f"`gpu-id` names fewer than {needs.gpus} GPUs", hint="name more cards, or omit `gpus`")
     return needs
 
 

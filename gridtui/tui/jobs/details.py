@@ -6,8 +6,16 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from ...jobs.model import ENDED, AfterCondition, Attempt, Idle, Job, ResultVerdict, SandboxLevel, Spec
+from ...jobs.placement.rules import format_gpus
 from ...jobs.results import format_files
-from ...jobs.summaries import describe_verification, format_engine, format_options, format_requeues, notable_engine
+from ...jobs.summaries import (
+    describe_verification,
+    format_engine,
+    format_options,
+    format_place,
+    format_requeues,
+    notable_engine,
+)
 from ...model import size as in_bytes
 from ..kit import text
 from ..kit.text import Span, StyledText, format_elapsed
@@ -49,7 +57,7 @@ def format_state(job: Job, now: float) -> list[StyledText]:
     content = f"{job_text.GLYPHS[job.state]} {job.state}"
     chunks: list[StyledText] = [((content, job_text.ROLES[job.state]),)]
     if job.node:
-        chunks.append((("on ", "dim"), (text.plain(job.node), "strong")))
+        chunks.append((("on ", "dim"), (text.plain(format_place(job)), "strong")))
     if job.attempt > 1:
         chunks.append((("attempt ", "dim"), (str(job.attempt), "text")))
     if (seconds := job_text.run_time(job, now)) is not None:
@@ -137,7 +145,7 @@ def format_requirements(spec: Spec, cells: int, engine: str = "") -> list[Styled
     resources += [f"{in_bytes(needs.memory)} of memory"] if needs.memory else []
     if needs.gpus:
         each = f" with {in_bytes(needs.gpu_memory)} free" if needs.gpu_memory else ""
-        resources.append(f"{needs.gpus} GPU{'' if needs.gpus == 1 else 's'}{each}")
+        resources.append(format_gpus(needs) + each)
     resources += [f"{in_bytes(needs.disk)} of disk"] if needs.disk else []
     lines = _labelled_lines("resources", ", ".join(resources), cells)
     if needs.wall is not None:

@@ -56,8 +56,8 @@ class SubmitForm:
         self._submitted: list[tuple[int, Submission]] = []
         self._previewed: tuple[Spec | None, float, list[Span]] = (None, 0.0, [])
 
-    def open(self, arguments: str = "") -> None:
-        """`arguments` is a command, or `-f FILE`."""
+    def open(self, arguments: str = "", node: str = "", gpu: str = "") -> None:
+        """`arguments` is a command, or `-f FILE`. `node` and `gpu` preselect a card."""
         context = self._context
         index = context.selection_index
         command, file = ("", arguments[3:].strip()) if arguments.startswith("-f ") else (arguments, "")
@@ -75,21 +75,26 @@ class SubmitForm:
             FormField("command", command, "shell command"),
             FormField(
                 "where",
-                context.fleet.fold(context.marks.names) or default,
+                node or context.fleet.fold(context.marks.names) or default,
                 "any node; or a selection such as @render & cpus>=8",
                 complete=lambda typed: completion.complete(typed, index),
             ),
             FormField("name", hint="the command's name"),
             FormField("cpus", hint="1"),
             FormField("memory", hint="no limit; or a size such as 8G"),
-            FormField("gpus", hint="0"),
+            FormField("gpus", "1" if gpu else "", "0"),
             FormField("wall", hint="no time limit; or a duration such as 2h30m"),
             FormField("array", hint="one job; or indices for $GRIDTUI_INDEX such as 1-100"),
             FormField("inputs", hint="local files and directories to send", complete=_complete_inputs),
             FormField("outputs", hint="files to fetch at the end, such as *.png"),
             FormField("project", hint="none; or . to run in this folder, like `gridtui run`", complete=complete_path),
             *([engine_field] if cluster else []),
-            FormField("options", hint=f"others, such as --retries 2 {examples}", complete=_complete_options),
+            FormField(
+                "options",
+                gpu and f"--gpu-id {gpu}",
+                hint=f"others, such as --retries 2 {examples}",
+                complete=_complete_options,
+            ),
             FormField("file", file, "a YAML job file instead of a command", complete=complete_path),
         )
         context.app.push_screen(FormScreen("Submit a job", fields, self._submit, self._preview), self._closed)

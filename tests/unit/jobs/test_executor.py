@@ -56,7 +56,7 @@ def test_calls_and_their_futures(inventory: Path, monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("seconds", "calls", "jobs"), [(0, 2000, range(5, 13)), (1.1, 10, [10])])
+@pytest.mark.parametrize(("seconds", "calls", "jobs"), [(0, 2000, range(5, 100)), (1.1, 10, [10])])
 def test_short_calls_are_bundled_and_long_ones_are_not(inventory, seconds, calls, jobs):
     inventory.write_text(inventory.read_text().replace("64", "4"))
     with Executor(inventory) as pool:

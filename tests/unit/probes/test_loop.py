@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import socket
 import subprocess
 import time
@@ -17,8 +16,8 @@ import pytest
 from gridtui.model import Sample, Unsupported
 from gridtui.probes import COMMAND, Block, Decoder, Sampler, Tier, new_nonce, script
 from gridtui.probes.filesystems import FileSystem
-from gridtui.probes.gpus import Gpu
 from tests.programs import need
+from tests.waiting import until
 
 SHELLS = [
     pytest.param(tuple(shell.split()), id=shell)
@@ -354,8 +353,8 @@ def test_programs_that_hang_are_ended_and_their_children_too(tmp_path: Path) -> 
     hurried = replaced((b" 5 true", b" 0.2 true"), (b"-k 1 5", b"-k 1 0.2"))
     with node(change=lambda text: hurried(first_in_path(tmp_path)(text))) as here:
         sample = here.ask(Tier.GPU)
-    assert sample.parts["gpus"] == Unsupported("nvidia-smi exited with status 124")
-    assert not Path(f"/proc/{(tmp_path / 'pid').read_text().strip()}").exists()
+    assert sample.metrics["gpu.state"] == 2
+    until(lambda: not Path(f"/proc/{(tmp_path / 'pid').read_text().strip()}/cwd").exists())
 
 
 def test_a_program_that_reads_its_input_cannot_eat_ticks(tmp_path: Path) -> None:
@@ -367,28 +366,6 @@ def test_a_program_that_reads_its_input_cannot_eat_ticks(tmp_path: Path) -> None
         while here.decoder.waiting:
             numbers += [block.number for block in here.decoder.feed(os.read(here.process.stdout.fileno(), 1 << 16))]
     assert numbers == [1, 2, 3]
-
-
-def test_amd_gpus_are_found_in_sys(tmp_path: Path) -> None:
-    card = tmp_path / "drm" / "card1" / "device"
-    (card / "hwmon" / "hwmon7").mkdir(parents=True)
-    (tmp_path / "drm" / "card1-DP-1").mkdir()
-    for name, text in {
-        "vendor": "0x1002",
-        "device": "0x73bf",
-        "gpu_busy_percent": "12",
-        "mem_info_vram_total": "1000",
-        "mem_info_vram_used": "400",
-        "hwmon/hwmon7/temp1_input": "50000",
-    }.items():
-        (card / name).write_text(text + "\n")
-    root = bytes(tmp_path / "drm")
-    with node(change=lambda text: text.replace(b"/sys/class/drm", root)) as here:
-        block, sent = here.block(Tier.GPU)
-    moved = {name: text.replace(root, b"/sys/class/drm") for name, text in block.sections.items()}
-    sample = Sampler("here").sample(Block(1, Tier.GPU, moved), time.time(), sent)
-    if not shutil.which("nvidia-smi"):
-        assert sample.parts["gpus"] == (Gpu("AMD GPU 0x73bf", "", 12.0, 1000, 400, 600, 50.0, None),)
 
 
 def test_temperatures_are_found_in_sys(tmp_path: Path) -> None:

@@ -105,6 +105,8 @@ def build_commands(order: Order, settings: JobSettings, names: Mapping[str, str]
         commands["request_memory"] = math.ceil(needs.memory / 2**20)
     if needs.disk:
         commands["request_disk"] = math.ceil(needs.disk / 2**10)
+    if needs.gpu_share or needs.gpu_id:
+        raise UsageError("htcondor cannot share or choose a GPU", hint="use --gpus 1")
     if needs.gpus:
         commands["request_gpus"] = needs.gpus
         if needs.gpu_memory:

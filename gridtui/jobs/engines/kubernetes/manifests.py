@@ -63,6 +63,8 @@ def _parse_options(texts: Mapping[str, str]) -> Options:
 def _reject_unsupported(spec: Spec) -> None:
     for wanted, option, hint in (
         (spec.idle, "--idle", "use --engine-option priority-class=NAME"),
+        (spec.needs.gpu_share, "a part of a GPU", "use --gpus 1"),
+        (spec.needs.gpu_id, "--gpu-id", "use --gpus"),
         (spec.needs.gpu_memory, "--gpu-memory", "use --engine-option node-selector=LABEL=VALUE"),
         (spec.sandbox.most < SandboxLevel.CONTAINER, f"--sandbox {spec.sandbox.most.word}", "jobs run in containers"),
     ):

@@ -64,6 +64,8 @@ def _reject_unsupported(spec: Spec) -> None:
             "Slurm's jobs see all directories of their node",
         ),
         (spec.idle, "--idle", "use a preemptible partition, or --engine ssh"),
+        (spec.needs.gpu_share, "a part of a GPU", "use --gpus 1"),
+        (spec.needs.gpu_id, "--gpu-id", "use --gpus"),
         (spec.needs.gpu_memory, "--gpu-memory", "use --engine-option gres=gpu:TYPE:1, or --where"),
     ):
         if used:

@@ -150,7 +150,7 @@ def test_gpu_indices_and_ownership() -> None:
         Gpu("A", "GPU-a", 3.0, 24 * GB, 0, 24 * GB, index=0),
         Gpu("B", "GPU-b", 90.0, 24 * GB, 9 * GB, 15 * GB, index=2),
         Gpu("C", "GPU-c", 90.0, 24 * GB, 9 * GB, 15 * GB, index=3),
-        Gpu("Radeon", "", 0.0, 8 * GB, 0, 8 * GB, index=0),
+        Gpu("Radeon", "", 0.0, 8 * GB, 0, 8 * GB, index=0, secondary=True),
     )
     share = Allocation(Needs(gpus=1), (2,), NOW - 99)
     found = made(status(parts={"gpus": gpus}), share).gpus
@@ -158,8 +158,8 @@ def test_gpu_indices_and_ownership() -> None:
         (0, False, False),
         (2, False, True),
         (3, True, False),
+        (500, False, False),
     ]
-    assert [gpu.index for gpu in made(status(parts={"gpus": gpus[3:]})).gpus] == [0], "AMD's where there are no others"
 
 
 def test_reservations_of_other_queues_are_subtracted_once() -> None:

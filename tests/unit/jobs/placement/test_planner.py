@@ -111,9 +111,9 @@ def test_gpus_are_given_by_index_and_once() -> None:
     )
     needs = Needs(gpus=1, gpu_memory=10 * GB)
     placed = plan([lot(1, 9, needs=needs)], [node("a", 32, gpus=gpus), node("b")], nothing, {}, NOW)
-    assert [one.gpus for one in placed] == [(4,), (1,)]
+    assert [one.gpus for one in placed] == [(1,), (4,)]
     placed = plan([lot(1, 9, needs=Needs(gpus=2))], [node("a", 32, gpus=gpus)], nothing, {}, NOW)
-    assert [one.gpus for one in placed] == [(0, 4)]
+    assert [one.gpus for one in placed] == [(0, 1)]
 
 
 def test_a_node_is_reserved_for_a_waiting_large_job() -> None:

@@ -183,9 +183,13 @@ class ReferenceQueue:
         return ""
 
     def over(self, job: ReferenceJob, report: AttemptReport, now: float) -> str:
-        if report.cause not in (Cause.REFUSED, Cause.BROKEN, Cause.EVICTED, Cause.INVALID):
+        if report.cause not in (Cause.REFUSED, Cause.BROKEN, Cause.INVALID):
             job.state, job.over = JobState.RUNNING, report
             return "fetch"
+        self.reject(job, report, now)
+        return "forget"
+
+    def reject(self, job: ReferenceJob, report: AttemptReport, now: float) -> None:
         job.losses += report.cause is Cause.BROKEN
         soon = now - job.placed[job.attempt] < 60
         if soon and report.cause is not Cause.INVALID:
@@ -198,7 +202,6 @@ class ReferenceQueue:
             at_once = report.cause is Cause.EVICTED and not soon
             self.requeue(job, now + (0.0 if at_once else min(300.0, 2.0 ** (max(job.turns, 1) - 1))))
         self.settle()
-        return "forget"
 
     def lose(self, key: AttemptKey, now: float) -> bool:
         job = self.current(key)
@@ -220,7 +223,9 @@ class ReferenceQueue:
         if job is None or job.over is None:
             return None
         report = job.over
-        if self.succeeded(report) and ok:
+        if report.cause is Cause.EVICTED:
+            self.reject(job, report, now)
+        elif self.succeeded(report) and ok:
             job.successes += 1
             self.end(job, JobState.SUCCEEDED)
         elif report.cause is Cause.CANCELLED or job.request == "cancel":

@@ -32,7 +32,7 @@ def test_every_shell_parses_the_launcher(shell: str) -> None:
     mounts = (Mount("/it's; a $(touch /tmp/x) `mount`", '/"in"\\side', writable=True),)
     for level in SandboxLevel:
         text = sandbox.build_launcher(order(Needs(memory=1 << 30), Sandbox(image="a'b", mounts=mounts), (0, 3)), level)
-        assert len(text) < 20_000
+        assert len(text) < 25_000
         assert "\n#" not in text, "comments stay here"
         subprocess.run([*shell.split(), "-n"], input=text.encode(), check=True)
     held = sandbox.build_launcher(order(Needs(memory=1 << 30)), SandboxLevel.SYSTEMD)
@@ -271,7 +271,7 @@ def test_gpus_are_named_by_uuid(tmp_path: Path) -> None:
         )
     text = f"box_nvidia='{tmp_path}/gpus'\n" + sandbox.build_launcher(order(gpus=(1,)), SandboxLevel.PLAIN)
     command = 'echo "$CUDA_VISIBLE_DEVICES $CUDA_DEVICE_ORDER $ROCR_VISIBLE_DEVICES"'
-    assert keep(tmp_path / "one", text, command).out == "GPU-b PCI_BUS_ID 1\n"
+    assert keep(tmp_path / "one", text, command).out == "GPU-b PCI_BUS_ID -1\n"
     # Fall back to indices without the kernel module.
     assert (
         keep(
@@ -279,7 +279,7 @@ def test_gpus_are_named_by_uuid(tmp_path: Path) -> None:
             "box_nvidia=/none\n" + sandbox.build_launcher(order(gpus=(0, 1)), SandboxLevel.PLAIN),
             command,
         ).out
-        == "0,1 PCI_BUS_ID 0,1\n"
+        == "0,1 PCI_BUS_ID -1\n"
     )
 
 

@@ -1,0 +1,169 @@
+"""The GPU board. It shows the monitor's samples, so it sends no query of its own."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import ClassVar
+
+from textual import on
+from textual.app import ComposeResult
+from textual.binding import BindingType
+
+from ..gpus import HIDDEN, HIDDEN_NOTE, Board, Card, format_holder, list_cards
+from .actions import bindings
+from .kit import text
+from .kit.bars import TextLine
+from .kit.lines import Lines
+from .kit.table import TableColumn
+from .kit.text import Span, StyledText
+from .page import TablePage
+
+MAX_PROCESS_LINES = 4
+_STATES = {
+    "free": ("○", "ok"),
+    "busy": ("●", "text"),
+    "idle": ("◐", "warning"),
+    "broken": ("✖", "critical"),
+    "integrated": ("·", "dim"),
+}
+
+
+def _format_state(card: Card) -> Span:
+    glyph, role = _STATES[card.state]
+    return f"{glyph} {card.format_state()}", role
+
+
+def _format_commands(card: Card) -> Span:
+    if note := card.describe():
+        return note, {0: "dim", 1: "warning"}.get(card.gpu.state, "critical")
+    return "; ".join(
+        f"job {cells[4]}: " * bool(cells[4]) + cells[5] for cells in map(format_holder, card.holders)
+    ), "dim"
+
+
+def _format_users(card: Card) -> Span:
+    users = [one.user or HIDDEN for one in card.gpu.processes] + [user for _, user in card.gpu.claims]
+    return ", ".join(dict.fromkeys(users)), "accent"
+
+
+COLUMNS: Sequence[TableColumn[Card]] = (
+    TableColumn("NODE", lambda card: (card.node, "text"), min_width=12),
+    TableColumn("GPU", lambda card: (card.label, "text"), right=True),
+    TableColumn("STATE", _format_state),
+    TableColumn("USER", _format_users, min_width=8),
+    TableColumn("LOAD", lambda card: (card.format_values()[0], "text"), right=True, optional=True),
+    TableColumn("MEMORY", lambda card: (card.format_values()[1], "text"), right=True, optional=True),
+    TableColumn("MODEL", lambda card: (card.gpu.name.removeprefix("NVIDIA "), "dim"), min_width=8, optional=True),
+    TableColumn("TEMP", lambda card: (card.format_values()[2], "text"), right=True, optional=True),
+    TableColumn("COMMAND", _format_commands, min_width=12, optional=True),
+)
+
+
+class GpusScreen(TablePage[Card]):
+    """One row per card, and below them the processes of the selected one."""
+
+    BINDINGS: ClassVar[list[BindingType]] = [*bindings("gpus")]
+    DEFAULT_CSS = "GpusScreen { #users { height: 1; } #holders { height: 0; } &.-tiny #users, &.-tiny #holders { display: none; } }"
+    breadcrumb = "gpus"
+
+    def __init__(self) -> None:
+        super().__init__(COLUMNS, lambda card: (card.node, card.label, card.gpu.key))
+        self._board = Board(0.0, ())
+        self._users = TextLine("raised", cut=True, id="users")
+        self._holders = TextLine("raised", cut=True, id="holders")
+
+    def compose(self) -> ComposeResult:
+        summary, table, *rest = super().compose()
+        yield from (summary, self._users, table, self._holders, *rest)
+
+    def on_mount(self) -> None:
+        self.update_view(True)
+
+    def update_view(self, changed: bool) -> None:
+        fleet, cards, down = self.context.fleet, [], {}
+        for name in fleet.nodes:
+            status = fleet.status(name)
+            if status.sample and (found := list_cards(name, status.sample.parts)):
+                if status.reach.up:
+                    cards += found
+                else:  # the last sample says nothing about now
+                    down[name] = status.reach.error
+        if (board := Board(0.0, cards, down)) != self._board or not self.rows:
+            self._board = board
+            self.set_rows(cards, "no node has reported a GPU")
+
+    def summary(self) -> list[StyledText]:
+        board, fold = self._board, self.context.fleet.fold
+        chunks: list[StyledText] = [(("gpus ", "title"), (board.summarise(), "text"))]
+        return chunks + [((text.plain(f"down: {fold(board.unreachable)}"), "warning"),)] * bool(board.unreachable)
+
+    def show(self) -> None:
+        users: list[StyledText] = [
+            (
+                (text.plain(one.user), "accent"),
+                (f" {one.cards}", "text"),
+                (f" ({one.idle} idle)" * bool(one.idle), "warning"),
+            )
+            for one in self._board.total_users()
+        ]
+        self._users.show((users or [(("no card is in use", "dim"),)], ()))
+        self._show_holders()
+        super().show()
+
+    @on(Lines.Moved)
+    def _show_holders(self) -> None:
+        holders = card.holders if (card := self.table.selected) else []
+        lines: list[StyledText] = []
+        for user, pid, memory, age, job, command in map(format_holder, holders[:MAX_PROCESS_LINES]):
+            values = f" {pid:>7} {memory:>8} {age:>11}  " + f"job {job}  " * bool(job)
+            lines.append(((text.fit(text.plain(user), 10), "accent"), (values, "text"), (text.plain(command), "dim")))
+        # A constant height, so that the table does not move with the cursor.
+        height = min(MAX_PROCESS_LINES, max((len(one.gpu.processes or one.gpu.claims) for one in self.rows), default=0))
+        self._holders.styles.height = height
+        self._holders.show(*(([line], ()) for line in [*lines, *[()] * height][:height]))
+
+    def search_text(self, row: Card) -> str:
+        return f"{super().search_text(row)} {row.gpu.name}"
+
+    def default_detail(self) -> list[StyledText]:
+        if (card := self.table.selected) is None:
+            return []
+        hidden = any(not one.user for one in card.gpu.processes)
+        note = card.describe() or HIDDEN_NOTE.format(card.node) * hidden
+        more = len(card.holders) - MAX_PROCESS_LINES
+        spans = (
+            (f"{card.node} GPU {card.label}", "strong"),
+            (note, "warning"),
+            (f"{more} more processes" * (more > 0), "text"),
+            (card.gpu.name, "dim"),
+        )
+        return [((text.plain(content), role),) for content, role in spans if content]
+
+    @property
+    def selected_nodes(self) -> Sequence[str]:
+        return [card.node] if (card := self.table.selected) else []
+
+    def applies(self, action: str) -> bool:
+        card = self.table.selected
+        if action == "show_holder":
+            return card is not None and bool(card.gpu.processes)
+        return card is not None or action not in ("submit_here", "show_node")
+
+    @on(Lines.Chosen)
+    def action_show_holder(self) -> None:
+        if (card := self.table.selected) and card.gpu.processes and not self.context.refuses("processes"):
+            largest = max(card.gpu.processes, key=lambda one: one.memory or 0)
+            self.context.navigator.open_processes([card.node], str(largest.pid))
+
+    def action_show_node(self) -> None:
+        if card := self.table.selected:
+            self.context.navigator.open_node(card.node)
+
+    def action_submit_here(self) -> None:
+        from .jobs.forms import SubmitForm
+
+        if card := self.table.selected:
+            if card.gpu.problem:
+                self.show_message(f"GPU {card.label} gets no jobs: {card.gpu.problem}", "warning")
+            else:
+                SubmitForm(self.context).open("", card.node, card.label)
