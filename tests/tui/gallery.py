@@ -498,7 +498,7 @@ async def _gpus(app: Dashboard, pilot: Pilot[int]) -> None:
         replace(card, index=2),
         Gpu("NVIDIA GPU", index=-1, bus="0000:0b:00.0", state=State.CRITICAL, problem="does not respond; fix: reboot"),
     )
-    fake = fleet.fakes["db02"]
+    fake = next(one for one in fleet.fakes.values() if one.sample and not one.failed)
     fake.sample = replace(fake.sample, parts={"gpus": cards, "idle": {"1": (0, 10800, "31")}})
     await act(pilot, "gpus")
     await until(pilot, lambda: isinstance(app.screen, GpusScreen) and bool(app.screen.rows))
