@@ -10,6 +10,7 @@ from pathlib import Path
 
 from textual.pilot import Pilot
 
+from gridtui.cli.demo_fleet import DemoFleet
 from gridtui.fleet import Fleet
 from gridtui.jobs import Needs, Spec
 from gridtui.model import MuteKind
@@ -18,10 +19,10 @@ from gridtui.sim import start_process
 from gridtui.tui import Dashboard
 
 FOLDER = Path(__file__).parent / "pictures"
-SIZE = (132, 34)
+SIZE = (132, 42)
 NODES = 24
-SECONDS = 90
-"""Seconds until the plots have data."""
+SECONDS = 45
+"""Seconds until the faults of the simulated nodes are confirmed."""
 QUEUED = 40
 """Seconds until jobs have reached every state."""
 TIMEOUT = 200
@@ -34,7 +35,8 @@ async def main() -> None:
         os.environ["XDG_STATE_HOME"] = str(Path(folder, "state"))  # a separate job queue
         os.environ["LOGNAME"] = "ada"
         async with start_process(NODES, Path(folder), seed=1) as simulated:
-            fleet = Fleet.open([simulated.inventory], Settings())
+            fleet = DemoFleet.open([simulated.inventory], Settings())
+            fleet.seed = 1
             await _queue(fleet)
             app = Dashboard(fleet, f"DEMO: {NODES} simulated nodes")
             try:

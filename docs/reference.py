@@ -14,6 +14,7 @@ from pathlib import Path
 import click
 from textual.keys import key_to_character
 
+from gridtui.cli.base import SPELLINGS
 from gridtui.cli.main import COMMANDS, cli
 from gridtui.posture import CHECKS
 from gridtui.settings import Settings
@@ -33,7 +34,7 @@ def command_rows(group: click.Group, prefix: str = "") -> Rows:
             continue
         usage = " ".join([prefix + name, *command.collect_usage_pieces(context)[1:]])
         options = [
-            "/".join(option.opts + option.secondary_opts)
+            "/".join(flag for flag in option.opts + option.secondary_opts if flag not in SPELLINGS.values())
             for option in command.params
             if isinstance(option, click.Option) and option.expose_value and not option.hidden
         ]

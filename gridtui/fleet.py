@@ -191,6 +191,14 @@ class Fleet:
         loaded = discovered or await asyncio.to_thread(reload.load_again, self.inventory, paths)
         return await self._lifecycle.run(self._replace_inventory(loaded, paths))
 
+    def _set_thresholds(self, thresholds: dict[str, Any]) -> bool:
+        """Replace the thresholds of the settings, unless the background monitor applies its own. Raises SettingsError."""
+        if self._monitor is None or self.attached:
+            return False
+        self._monitor.set_thresholds(thresholds)
+        self.settings = replace(self.settings, thresholds=thresholds)
+        return True
+
     async def _replace_inventory(self, loaded: Inventory, paths: Sequence[Path]) -> str:
         from .inventory import reload
 

@@ -129,8 +129,49 @@ def common_options(function: Body) -> Body:
     return function
 
 
+SPELLINGS = {"--dry-run": "--check", "--install": "--install-unit", "--remove": "--remove-unit"}
+"""The name of an option in every command's help, and the other name that every command accepts."""
+
+
+class Verb(click.Command):
+    """A command with the conventions that all share: a selection as its arguments if it has no others, spellings and grouped help."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.added_flags: set[str] = set()
+        for option in self.params:
+            for pair in SPELLINGS.items():
+                if len(missing := set(pair).difference(option.opts)) == 1:
+                    option.opts += missing
+                    self.added_flags |= missing
+        selects = any(isinstance(one.type, _SelectionText) for one in self.params)
+        if selects and not any(isinstance(one, click.Argument) for one in self.params):
+            self.params.append(click.Argument(["selected"], nargs=-1, metavar="[SEL]..."))
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        rest = super().parse_args(ctx, args)
+        if (selected := ctx.params.pop("selected", ())) and not ctx.resilient_parsing:
+            if ctx.get_parameter_source("where") is click.core.ParameterSource.COMMANDLINE:
+                raise UsageError("cannot combine SEL and -w", hint="use one of them")
+            if not all(map(str.strip, selected)):
+                raise UsageError("the selection is empty", hint="`@*` selects all nodes")
+            ctx.params["where"] = ",".join(selected)
+        return rest
+
+    def format_help_text(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        from .help import write_examples
+
+        write_examples(ctx, formatter)
+        super().format_help_text(ctx, formatter)
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        from .help import write_options
+
+        write_options(ctx, formatter, frozenset(SPELLINGS.values()))
+
+
 def verb(
-    name: str, short_help: str | None = None, kind: type[click.Command] = click.Command
+    name: str, short_help: str | None = None, kind: type[click.Command] = Verb
 ) -> Callable[[Callable[..., int]], click.Command]:
     """Turn a function into a command that receives the `CliContext` and returns the exit status.
 
@@ -147,7 +188,8 @@ def name_variables(command: click.Command, prefix: str) -> None:
     """Assign each option its environment variable, such as `GRIDTUI_CHECK_FORMAT` for `check --format`."""
     for option in command.params:
         if isinstance(option, click.Option) and option.allow_from_autoenv and not option.is_eager:
-            option.envvar = f"{prefix}_{max(option.opts, key=len).lstrip('-').replace('-', '_').upper()}"
+            declared = [flag for flag in option.opts if flag not in getattr(command, "added_flags", ())]
+            option.envvar = f"{prefix}_{max(declared, key=len).lstrip('-').replace('-', '_').upper()}"
     if isinstance(command, click.Group):
         for name, part in command.commands.items():
             name_variables(part, f"{prefix}_{name.upper()}")

@@ -55,9 +55,20 @@ COMMANDS = {
     "schema": "Print the JSON Schema of a command's --json output.",
     "serve": "Show the dashboard in a browser.",
     "silence": "Silence alerts for a limited time.",
+    "ssh": "Open a shell on a node.",
     "watch": "Monitor in the background, for `check` and the dashboard.",
 }
 """The summary of each module in `commands/`, so that `--help` imports none of them."""
+_TASKS = {
+    "Monitor": "check alerts ack silence maintenance gpus logs ping facts history events replay",
+    "Act": "exec ssh push pull playbook",
+    "Compute": "run job",
+    "Secure": "posture audit attest",
+    "Set up": "demo inventory provision doctor cron watch clean",
+    "Integrate": "notify export serve mcp generate schema",
+}
+_GUESSES = {"status": "check", "ls": "inventory list", "list": "inventory list", "jobs": "job list", "shell": "ssh"}
+"""What people type without having read the help."""
 
 
 class PipeClosed(Exception):
@@ -87,7 +98,12 @@ class LazyGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        name = args[0]
+        if args[0] == "help":
+            if not args[1:]:
+                output.data(ctx.get_help())
+                ctx.exit()
+            args = [*args[1:], "--help"]
+        name, *_ = args = [*_GUESSES.get(args[0], args[0]).split(" "), *args[1:]]
         if name not in COMMANDS:
             near = difflib.get_close_matches(name, COMMANDS, 1)
             hint = f"did you mean `{near[0]}`?" if near else "see `gridtui --help`"
@@ -95,15 +111,21 @@ class LazyGroup(click.Group):
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        with formatter.section("Commands"):
-            formatter.write_dl(sorted(COMMANDS.items()))
+        width = max(map(len, COMMANDS))
+        for task, names in _TASKS.items():
+            with formatter.section(task):
+                formatter.write_dl([(name.ljust(width), COMMANDS[name]) for name in names.split()])
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        self.format_commands(ctx, formatter)
+        click.Command.format_options(self, ctx, formatter)
 
 
 @click.group(
     cls=LazyGroup,
     invoke_without_command=True,
     context_settings={"help_option_names": ["-h", "--help"]},
-    epilog="Without a command, the dashboard opens.",
+    epilog="Without a command, the dashboard opens. New here? Try `gridtui demo`. `gridtui help COMMAND` explains a command.",
 )
 @common_options
 @click.option("-c", "--config", type=click.Path(path_type=Path), help="Use this settings file (TOML).")
@@ -188,7 +210,7 @@ def _is_check(args: Sequence[str]) -> bool:
         elif arg in takes_value:
             skip = True
         elif not arg.startswith("-"):
-            return arg in ("check", "alerts")
+            return arg in ("check", "status", "alerts")
     return False
 
 

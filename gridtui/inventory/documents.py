@@ -13,6 +13,7 @@ import shlex
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
+from itertools import islice
 from pathlib import Path
 from typing import Any, cast
 
@@ -26,6 +27,8 @@ QUOTES = "“”„‟‘’‚‛«»"
 """Typographic quotes, as pasted from word processors and web pages."""
 
 _UNICODE_SPACE = re.compile("[\u00a0\u1680\u2000-\u200b\u202f\u205f\u3000]")
+_SPACE_AT_KEY = re.compile(rf"^[ -]*+(?:[\w.-]++ *+(?:: *+)?)?{_UNICODE_SPACE.pattern}", re.M)
+"""Before or after a key, where YAML takes it for part of the key or the value."""
 _BOMS = ((codecs.BOM_UTF32_LE, "UTF-32"), (codecs.BOM_UTF16_LE, "UTF-16"), (codecs.BOM_UTF16_BE, "UTF-16"))
 
 
@@ -82,6 +85,10 @@ def _decode_line(data: bytes, number: int, file: Path) -> str:
 def _iconv_hint(encoding: str, file: Path) -> str:
     old, new = shlex.quote(str(file)), shlex.quote(f"{file}.new")
     return f"fix: iconv -f {encoding} -t UTF-8 {old} > {new} && mv {new} {old}"
+
+
+def has_unicode_space(text: str) -> bool:
+    return not text.isascii() and bool(_UNICODE_SPACE.search(text))
 
 
 def character_hint(text: str, file: Path) -> str:
@@ -157,6 +164,8 @@ def parse_yaml(text: str, file: Path, warn: Callable[[str], None]) -> Any:
         raise InventoryError(f"invalid value: {clean(str(error), 200)}", file=str(file)) from None
     finally:
         loader.dispose()
+    for match in () if text.isascii() else islice(_SPACE_AT_KEY.finditer(text), 3):
+        warn(f"{file}:{text.count(chr(10), 0, match.start()) + 1}: {character_hint(match[0], file)}")
     for key, line, column in loader.duplicates:
         warn(f"{file}:{line}:{column}: key `{clean(str(key), 80)}` is given twice; the last one is used")
     return data

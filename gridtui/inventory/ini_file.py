@@ -70,6 +70,12 @@ def read(text: str, file: Path, tree: InventoryTree) -> None:
                 tree.fail(f"`{clean(shown, 80)}` is not `name=value`", place, "")
             elif (read_value := _parse_value(value.strip(), place, tree)) is not _BAD:
                 tree.set_variable(group, name.strip(), read_value, place)
+                if read_value == value.strip() and re.search(r"\s[#;]", value) and "{" not in value:
+                    shown = clean(name.strip(), 80)
+                    tree.warn(
+                        f"the comment is part of the value of {shown}, as in Ansible; fix: move it to its own line",
+                        place,
+                    )
         elif child := _GROUP.fullmatch(line):
             used.append((child[1], "children", number))
             links.append((group, child[1], number))
@@ -134,6 +140,8 @@ def _parse_host(line: str, raw: str, group: str, place: SourceLocation, tree: In
         if read_value is _BAD:
             return
         variables[name] = read_value
+    if documents.has_unicode_space(_QUOTED.sub("", line).partition(" #")[0]):
+        tree.warn(documents.character_hint(line, place.file), place)
     tree.add(pattern, group, variables, place)
 
 

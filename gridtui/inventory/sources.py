@@ -199,7 +199,7 @@ def _parse_file(source: Path, text: str, tree: InventoryTree) -> bool:
     """Add one file to the tree. Returns True if it is a plugin configuration instead."""
     tree.locator.store_text(source, text)
     # In Ansible any other suffix, or none, may be INI; without one, YAML is tried first.
-    if source.suffix in _YAML_SUFFIXES or (not source.suffix and _is_yaml(source, text)):
+    if source.suffix.lower() in _YAML_SUFFIXES or (not source.suffix and _is_yaml(source, text)):
         try:
             data = documents.parse_yaml(text, source, tree.warn)
         except InventoryError:

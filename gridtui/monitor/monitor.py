@@ -8,6 +8,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
+from typing import Any
 
 from .. import health
 from ..errors import StateError
@@ -169,6 +170,14 @@ class Monitor:
             if (watch := self._watchers[name]).node is not node and watch.node != node:
                 watch.update(node, rules[name])
         self._update_blame({*children, *self._parents} & nodes.keys())
+
+    def set_thresholds(self, thresholds: dict[str, Any]) -> None:
+        """Raises SettingsError before anything changes."""
+        settings = replace(self._settings, thresholds=thresholds)
+        rules = health.rules_by_node(self.nodes.values(), settings, live=self._source.method is not PingMethod.NONE)
+        self._settings = settings
+        for name, watch in self._watchers.items():
+            watch.update(watch.node, rules[name])
 
     def use_ssh(self) -> None:
         """Replace a source that has ended by connections of this process. Alerts and plots continue."""

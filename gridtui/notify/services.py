@@ -74,10 +74,9 @@ def _parse_line(line: str, path: Path, number: int) -> Service:
 
 def require_apprise() -> None:
     if find_spec("apprise") is None:
-        raise SettingsError(
-            "cannot send notifications without the package apprise",
-            hint="in gridtui's clone, run `pipx install --force '.[notify]'`",
-        )
+        from ..extras import describe_missing
+
+        raise SettingsError(describe_missing("notify"))
 
 
 @lru_cache(256)

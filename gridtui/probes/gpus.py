@@ -362,7 +362,7 @@ def metrics(value: tuple[Gpu, ...]) -> Mapping[str, float]:
         ],
     )
     put("gpu.temp", [gpu.celsius for gpu in value if gpu.celsius is not None])
-    put("gpu.state", [float(gpu.state) for gpu in value])
+    put("gpu.state", [float(gpu.state) for gpu in value if gpu.bus or gpu.problem])  # DCGM's cards have neither
     watts = [gpu.watts for gpu in value if gpu.watts is not None]
     if watts:
         out["gpu.power"] = sum(watts)

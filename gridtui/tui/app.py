@@ -46,6 +46,7 @@ from .navigation import Navigator, preload_screens
 from .page import Page
 
 if TYPE_CHECKING:
+    from ..settings import Settings
     from .history.source import Replay
 
 TICK_INTERVAL = 1.0
@@ -84,6 +85,8 @@ class Dashboard(BaseApp):
         self.failure: BaseException | None = None
         self.initial_replay: Replay | None = None
         """Set by `gridtui replay`, which shows a recording without a live fleet."""
+        self.load_settings: Callable[[], Settings] | None = None
+        """Set it to follow changes of the settings file."""
         self._is_started = False
         self.gc = GcScheduler()
         self.context = context = DashboardContext(self, fleet, banner, clock)
@@ -150,6 +153,10 @@ class Dashboard(BaseApp):
             self.history.begin_replay(self.initial_replay)
         else:
             self.run_worker(self.inventory.follow(), group="inventory")
+            if self.load_settings:
+                from .settings_watch import follow_settings
+
+                self.run_worker(follow_settings(self.context, self.fleet_screen, self.load_settings), group="settings")
         if not self.context.dispatch_disabled:
             self.context.dispatcher.start()
 

@@ -137,7 +137,7 @@ def parse(line: str, commands: Mapping[str, CommandSpec] = COMMANDS) -> CommandC
     words = line.strip().split(None, 1)
     if not words:
         raise CommandError("missing command", text=line, position=start, hint=_TAB_HINT)
-    command = find_command(words[0], commands)
+    command = find_command(words[0], commands) or _guess_command(words[0], commands)
     if command is None:
         raise _lookup_error(words[0], commands, line, start)
     rest = words[1] if len(words) > 1 else ""
@@ -170,6 +170,17 @@ def find_command(word: str, commands: Mapping[str, CommandSpec]) -> CommandSpec 
         or ([] if name in COMMANDS else matches)  # `undo` belongs to another screen; it is not `undo_inventory`
     )
     return commands[matches[0]] if len(matches) == 1 else None
+
+
+def _guess_command(word: str, commands: Mapping[str, CommandSpec]) -> CommandSpec | None:
+    """Take the first completion of an abbreviation such as `svc`, unless it can change something or ends the dashboard."""
+    if word in COMMANDS or any(name.startswith(word.replace("-", "_")) for name in commands):
+        return None
+    first = next(
+        (commands[name] for name, _ in best_matches(word, ((name, "") for name in commands if name[0] == word[0]))),
+        None,
+    )
+    return first if first and not first.changes and first.name != "quit" else None
 
 
 def _lookup_error(word: str, commands: Mapping[str, CommandSpec], line: str, position: int) -> CommandError:

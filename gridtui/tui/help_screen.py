@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import zip_longest
+from itertools import chain, zip_longest
 from typing import Any, ClassVar
 
 from textual import events, on
@@ -35,6 +35,14 @@ _STATE_HELP = {
     StateKind.PENDING: "no reply yet",
     StateKind.EXPLAINED: "behind a gateway that is down; no separate alert",
     StateKind.MAINTENANCE: "monitored, but raises no alerts",
+}
+_TASKS = {
+    "look into": "processes containers services logs files posture check_posture alerts events jobs nodes gpus compare",
+    "act": "exec push playbooks shell panes custom forwards signal drain retry",
+    "mark": "mark mark_range mark_all invert_marks clear_marks",
+    "arrange": "column_left column_right reverse problems group fold fold_all show_table show_map show_board next_layout "
+    "next_metric columns views process_tree shift_left shift_right",
+    "edit the inventory": "add_node edit_node delete_node undo_inventory edit_inventory reload",
 }
 _SELECTIONS = (
     ("web0 timeout", "filter only: words in the name, address, groups, labels or reason"),
@@ -69,7 +77,7 @@ def build_sections(
 ) -> list[HelpSection]:
     """All sections, those of the current scopes first."""
     order = [*current, *(scope for scope in TITLES if scope not in current)]
-    pressed = [HelpSection(TITLES[scope], tuple(_key_rows(scope, keys))) for scope in order if scope in TITLES]
+    pressed = [_key_sections(scope, keys) for scope in order if scope in TITLES]
     typed = tuple(HelpRow(f":{commands.usage(command)}", "", command.help) for command in known)
     selections = tuple(HelpRow(example, "", text) for example, text in _SELECTIONS)
     signs = tuple(
@@ -78,12 +86,20 @@ def build_sections(
     signs += (HelpRow("·", "", "unknown value", "faint"), HelpRow("×", "", "lost ping", "critical"))
     first = len([scope for scope in current if scope in TITLES])
     return [
-        *pressed[:first],
+        *chain(*pressed[:first]),
         HelpSection("Commands", typed),
         HelpSection("Selections in filters and commands", selections),
-        *pressed[first:],
+        *chain(*pressed[first:]),
         HelpSection("Symbols", signs),
     ]
+
+
+def _key_sections(scope: Scope, keys: Mapping[str, str]) -> list[HelpSection]:
+    """One section, or one per task for a screen with many keys."""
+    rows = list(_key_rows(scope, keys))
+    tasks = {name: f": {task}" for task, names in _TASKS.items() for name in names.split()} if len(rows) > 25 else {}
+    groups = {task: tuple(row for row in rows if tasks.get(row.name, "") == task) for task in ("", *tasks.values())}
+    return [HelpSection(TITLES[scope] + task, group) for task, group in groups.items() if group]
 
 
 def _key_rows(scope: Scope, keys: Mapping[str, str]) -> Iterable[HelpRow]:

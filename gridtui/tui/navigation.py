@@ -97,9 +97,8 @@ class Navigator:
 
         self.forward.push(ForwardStep(page.breadcrumb, reopen, discard))
 
-    def breadcrumbs(self) -> tuple[list[str], list[str]]:
-        """The path to the current page, and the forward history with the nearest entry first."""
-        return [label for label, _ in self._path()], [step.label for step in reversed(self.forward.ahead)]
+    def breadcrumbs(self) -> list[str]:
+        return [label for label, _ in self._path()]
 
     def _path(self) -> list[tuple[str, int]]:
         """Each breadcrumb with its stack depth. The depth is negative if going there also leaves the page's subview."""
@@ -141,8 +140,6 @@ class Navigator:
             self.go_to(abs(depth))
             if depth < 0 and (page := self.page) is not None:
                 page.close_subview()
-        for _ in range(index - len(path) + 1):
-            self.action_navigate_forward()
 
     def show(self, screen: Screen[None]) -> None:
         """Go back to a screen if it is on the stack, otherwise open it."""

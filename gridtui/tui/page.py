@@ -203,7 +203,7 @@ class Page(Screen[None]):
 
     def show_breadcrumbs(self) -> None:
         for crumbs in self.query("#crumbs").results(Breadcrumbs):  # absent while the page opens or closes
-            crumbs.show(*self.context.navigator.breadcrumbs())
+            crumbs.show(self.context.navigator.breadcrumbs())
         self.show_keys()
 
     def status_chunks(self) -> list[StyledText]:

@@ -83,19 +83,13 @@ def test_from_a_command_to_its_outputs(program: Program, fleet: Path) -> None:
     assert shown["attempts"][0]["outputs"] == str(program.folder / "out" / "2")
 
 
-def test_the_quick_start_of_the_readme(program: Program, fleet: Path) -> None:
-    readme = Path(__file__).parents[2].joinpath("README.md").read_text()
-    block = readme.partition("## Jobs\n\n```sh\n")[2].partition("```")[0]
-    printed = {}
-    for line in block.splitlines():
-        gridtui, job, *words = shlex.split(line, comments=True)
-        assert (gridtui, job) == ("gridtui", "job")
-        done = run(program, fleet, *words)
-        assert done.status == 0, done
-        printed[words[0]] = done.stdout
-    assert printed["submit"] == "2\n" and printed["logs"] == "9\n"
-    assert printed["list"].count("succeeded") == 2 and "8/8" in printed["list"]
-    assert "chosen" in printed["explain"]
+def test_the_first_example_of_the_guide(program: Program, fleet: Path) -> None:
+    guide = Path(__file__).parents[2].joinpath("docs/JOBS.md").read_text()
+    submit, wait, logs = guide.partition("```console\n$ gridtui job ")[2].partition("```")[0].split("$ gridtui job ")
+    for line, _, shown in (step.partition("\n") for step in (submit, wait, logs)):
+        done = run(program, fleet, *shlex.split(line))
+        assert done.status == 0 and done.stdout.startswith(shown), done
+    assert "8/8" in run(program, fleet, "list").stdout and "chosen" in run(program, fleet, "explain", "1").stdout
 
 
 def test_a_failed_job_is_reported_retried_and_its_outputs_fetched(program: Program, fleet: Path) -> None:

@@ -12,8 +12,12 @@ import pytest
 from gridtui.cli.main import cli
 
 README = Path(__file__).parents[2].joinpath("README.md").read_text()
-SHELL = "\n".join(re.findall(r"```sh\n(.*?)```", README, re.S))
+SHELL = "\n".join([*re.findall(r"```sh\n(.*?)```", README, re.S), *re.findall(r"(?m)^\$ (.*)", README)])
 COMMANDS = [line for line in SHELL.splitlines() if line.startswith("gridtui ")]
+
+
+def test_it_is_short():
+    assert len(README.split()) <= 1000
 
 
 def test_a_shell_reads_every_block():

@@ -228,4 +228,4 @@ def test_invalid_starts_fail_with_one_line(program: Program) -> None:
 def test_without_textual_serve(program: Program) -> None:
     (program.folder / "textual_serve.py").write_text("raise ImportError")
     done = program.run("serve", "--port", "0", env={"PYTHONPATH": str(program.folder)}, fresh=True)
-    assert done.status == 1 and done.stderr.endswith("`pipx install --force '.[serve]'`\n"), done
+    assert done.status == 1 and "the extra `serve` is not installed; fix: " in done.stderr, done

@@ -73,7 +73,7 @@ async def test_times_use_the_controllers_clock(skewed: Lab, nodes: list[Path], t
         await grid.until(lambda: all(map(grid.ended, good)), 60)
         fails_once = Spec('[ "$GRIDTUI_NODE" != node1 ]', where=",".join(SKEW), sandbox=PLAIN, at_once=2)
         bad = await grid.fleet.submit(fails_once, array=range(40))
-        await grid.until(lambda: grid.ended(bad), 60)
+        await jobs.wait([JobId(bad)])
         ended = time.time()
         for name, skew in SKEW.items():
             tells_id, long_id = map(JobId, numbers[name])

@@ -61,29 +61,27 @@ def test_the_forward_history_is_bounded() -> None:
 
 
 @pytest.mark.parametrize(
-    ("parts", "ahead", "cells", "shown"),
+    ("parts", "cells", "shown"),
     [
-        (["fleet"], [], 40, "fleet"),
-        (["fleet", "@web", "web01"], ["jobs"], 40, "fleet › @web › web01 › jobs"),
-        (["fleet", "@web", "web01"], ["jobs"], 22, "fleet › @web › web01"),
-        (["fleet", "@web", "web01"], [], 19, "fleet › … › web01"),
-        (["fleet", "a", "b", "c", "web01"], [], 24, "fleet › … › c › web01"),
-        (["fleet", "@web", "web01"], [], 8, "web01"),
-        (["fleet", "@web", "web01"], [], 4, "web…"),
-        (["fleet", "\x1b[31m"], [], 40, "fleet › ·[31m"),
+        (["fleet"], 40, "fleet"),
+        (["fleet", "@web", "web01"], 22, "fleet › @web › web01"),
+        (["fleet", "@web", "web01"], 19, "fleet › … › web01"),
+        (["fleet", "a", "b", "c", "web01"], 24, "fleet › … › c › web01"),
+        (["fleet", "@web", "web01"], 8, "web01"),
+        (["fleet", "@web", "web01"], 4, "web…"),
+        (["fleet", "\x1b[31m"], 40, "fleet › ·[31m"),
     ],
 )
-def test_crumbs(parts: list[str], ahead: list[str], cells: int, shown: str) -> None:
-    assert SEPARATOR.join(part for _, part in fit_path(parts, ahead, cells)) == shown
+def test_crumbs(parts: list[str], cells: int, shown: str) -> None:
+    assert SEPARATOR.join(part for _, part in fit_path(parts, cells)) == shown
 
 
 @given(
     st.lists(st.text(max_size=50), min_size=1, max_size=8),
-    st.lists(st.text(max_size=50), max_size=3),
     st.integers(1, 120),
 )
-def test_crumbs_fit_and_the_last_one_is_there(parts: list[str], ahead: list[str], cells: int) -> None:
-    found = fit_path(parts, ahead, cells)
+def test_crumbs_fit_and_the_last_one_is_there(parts: list[str], cells: int) -> None:
+    found = fit_path(parts, cells)
     assert sum(width(part) for _, part in found) + width(SEPARATOR) * (len(found) - 1) <= cells
     assert any(at == len(parts) - 1 for at, _ in found)
     places = [at for at, _ in found if at >= 0]

@@ -132,12 +132,10 @@ def test_horizontal_moves_wrap_and_vertical_moves_keep_the_column() -> None:
 @pytest.mark.parametrize(
     ("seen", "value", "metric", "shown", "role"),
     [
-        (UP, 0.0, "cpu", "▁", "heat0"),
-        (UP, 50.0, "cpu", "▄", "heat3"),
-        (UP, 100.0, "cpu", "▇", "heat6"),
-        (UP, 100.0, "posture", "▇", "heat0"),  # high is good there
-        (UP, 0.0, "posture", "▁", "heat6"),
-        (UP, 100.0, "net.rx", "▇", "flow6"),  # and here it is neither
+        (UP, 0.0, "cpu", "▁", "flow0"),
+        (UP, 50.0, "cpu", "▄", "flow3"),
+        (UP, 100.0, "cpu", "▇", "flow6"),
+        (DisplayState(StateKind.CRITICAL, "critical"), 0.0, "cpu", "▁", "critical"),
         (UP, None, "cpu", "·", "faint"),
         (
             DisplayState(StateKind.DOWN, "down: tcp", no_data=True),
@@ -158,8 +156,7 @@ def test_a_tile_has_shape_and_shade(
 
 def test_each_step_has_a_glyph_and_a_role_of_its_own() -> None:
     assert len(BARS) == STEPS == len(set(BARS))
-    for metric in METRICS:
-        assert len({shade(metric, step) for step in range(STEPS)}) == STEPS
+    assert len({shade(step) for step in range(STEPS)}) == STEPS
 
 
 @given(
@@ -199,10 +196,9 @@ def test_steps_are_distinct_in_every_theme(theme: object) -> None:
         app.register_theme(one)
     app.theme = theme.name  # type: ignore[attr-defined]
     colours = themes.palette(app)
-    for ramp in ("heat", "flow"):
-        styles = [colours.style(f"{ramp}{step}", f"{ramp}{step}") for step in range(STEPS)]
-        assert len({style.color for style in styles}) == STEPS
-        assert all(style.color != style.bgcolor for style in styles)
+    styles = [colours.style(shade(step), shade(step)) for step in range(STEPS)]
+    assert len({style.color for style in styles}) == STEPS
+    assert all(style.color != style.bgcolor for style in styles)
 
 
 # ---- the widget ----

@@ -435,7 +435,7 @@ def test_panels_never_overlap(panels: list[tuple[int, bool]], count: int) -> Non
     assert [column for column, _ in again] == columns_before
 
 
-@pytest.mark.parametrize(("cells", "count"), [(1, 1), (38, 1), (76, 1), (77, 2), (80, 2), (120, 3), (200, 5)])
+@pytest.mark.parametrize(("cells", "count"), [(1, 1), (38, 1), (76, 1), (77, 2), (80, 2), (120, 3), (200, 4)])
 def test_columns(cells: int, count: int) -> None:
     assert count_columns(cells) == count
 

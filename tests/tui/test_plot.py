@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from functools import partial
 
 import pytest
@@ -57,8 +58,16 @@ async def test_lost_echoes_are_marked_on_the_axis() -> None:
         app.plot("rtt").show([Curve("", [0.003, LOST, NAN, 0.003])], 1.0)
         app.plot("cpu").show([Curve("", [50.0, NAN, 50.0, 50.0])], 1.0)
         await pilot.pause()
-        assert app.lines("rtt")[-2].count("×") == 1
+        assert re.fullmatch("[^×]+×+[^×]+", app.lines("rtt")[-2])
         assert "×" not in "".join(app.lines("cpu"))  # there it is only not known
+
+
+async def test_a_minute_of_values_fills_the_width() -> None:
+    app = Plots()
+    async with app.run_test(size=(80, 24)) as pilot:
+        app.plot("cpu").show([Curve("", [NAN] * 99 + [50.0] * 30)], 2.0)
+        await pilot.pause()
+        assert set(app.lines("cpu")[-2].partition("┤")[2].rstrip()) == {"⣿"} and "−30s" in app.lines("cpu")[-1]
 
 
 async def test_curves_have_letters() -> None:
@@ -102,7 +111,7 @@ async def test_a_node_that_never_answered_is_no_empty_plot() -> None:
     async with app.run_test(size=(80, 24)) as pilot:
         app.plot("rtt").show([Curve("", [NAN, LOST, LOST])], 1.0)
         await pilot.pause()
-        assert "lost" in app.lines("rtt")[0] and app.lines("rtt")[-2].count("×") == 1
+        assert "lost" in app.lines("rtt")[0] and "×" in app.lines("rtt")[-2]
 
 
 async def test_an_empty_plot_shows_its_note() -> None:

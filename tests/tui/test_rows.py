@@ -109,10 +109,10 @@ def test_a_long_error_takes_the_place_of_the_values(only: tuple[str, ...]) -> No
     assert dict(rows.node_cells(unknown))["why"] == error
 
 
-def test_trips_and_labels_yield_to_why() -> None:
+def test_labels_yield_to_why() -> None:
     for cells in range(79, 300):
         widths = {column.name: each for column, each in arrange_columns(cells, 12).columns}
-        assert widths["why"] >= (46 if {"trips", "labels"} & set(widths) else 26)
+        assert widths["why"] >= (46 if "labels" in widths else 26)
 
 
 def test_the_sort_column_is_shown() -> None:
@@ -125,8 +125,8 @@ def test_a_steady_node_shows_no_noise() -> None:
     assert [rounding.traffic(value) for value in (12, 5600, 1.3e6, 4e7, None)] == ["<1k", "6k", "1.2M", "38M", "·"]
 
 
-@pytest.mark.parametrize(("cpu", "role"), [(30.0, "heat1"), (75.0, "heat4"), (95.0, "heat6")])
-def test_bars_are_coloured_by_value(cpu: float, role: str) -> None:
+@pytest.mark.parametrize(("cpu", "role"), [(30.0, "flow2"), (95.0, "flow5")])
+def test_a_busy_node_is_not_red(cpu: float, role: str) -> None:
     busy = status(sample=Sample("web01", NOW, metrics={"cpu": cpu}))
     assert [role for part, role in rows.node_row(busy, arrange_columns(119, 12), [], NOW, 2.0) if "━" in part] == [role]
 
@@ -151,7 +151,7 @@ def test_stale_values_are_faint() -> None:
 def test_a_rule_colours_its_value() -> None:
     reasons = (Reason("disk", State.WARNING, "/ is 90 % full", NOW), Reason("load", State.CRITICAL, "", NOW, soft=True))
     ill = status(verdict=Verdict("web01", State.WARNING, NOW, reasons=reasons))
-    parts = rows.node_row(ill, arrange_columns(100, 8), [], NOW, 2.0)
+    parts = rows.node_row(ill, arrange_columns(100, 8, only=("disk", "load")), [], NOW, 2.0)
     assert next(role for part, role in parts if "60%" in part) == "warning"
     assert next(role for part, role in parts if "0.5" in part) == "text"  # soft: seen, not counted
 
@@ -232,7 +232,7 @@ def test_a_sparkline_in_a_cell(column: str, history: dict[str, list[float]], cel
 
 
 def test_sparklines_appear_in_wide_terminals() -> None:
-    for cells, names in [(160, set()), (200, {"cpu~"}), (240, {"cpu~", "net~"})]:
+    for cells, names in [(130, set()), (160, {"cpu~"}), (240, {"cpu~", "net~"})]:
         shown = {column.name for column, _ in arrange_columns(cells, 12, frozenset({"gpu", "posture"})).columns}
         assert names <= shown and (names or not any(name.endswith("~") for name in shown))
 

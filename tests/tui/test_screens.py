@@ -359,7 +359,7 @@ async def test_node_page() -> None:
         page = screen_text(app)
         for words in (
             "/var is 97 % full",
-            "round trip",
+            "Round trip",
             "File systems",
             "nvme0n1",
             "eno1",

@@ -113,6 +113,18 @@ def _print_table(fleet: Fleet, grouped: AlertGroups, mutes: list[Mute], now: flo
     output.note(f"{len(grouped.active)} alert{'' if len(grouped.active) == 1 else 's'}{muted}")
 
 
+class _MuteDuration(Duration):
+    """A bare number is seconds, as everywhere. But nobody who types `--for 2` wants two seconds."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        seconds, text = super().convert(value, param, ctx), str(value).strip()
+        if text.replace(".", "").isdigit():
+            if seconds < 60:
+                self.fail(f"`{text}` needs a unit: {text}m, {text}h or {text}d", param, ctx)
+            output.note(f"--for {text} means {duration(seconds)}")
+        return seconds
+
+
 def _mute_options(function: Callable[..., int]) -> Callable[..., int]:
     function = click.option("--end", is_flag=True, help="Unmute the nodes instead.")(as_json(function))
     function = click.option("--why", default="", metavar="TEXT", help="Add a comment.")(function)
@@ -133,7 +145,7 @@ def ack(context: CliContext, **options: Any) -> int:
 @click.option(
     "--for",
     "seconds",
-    type=Duration(),
+    type=_MuteDuration(),
     default="1h",
     show_default=True,
     metavar="TIME",
@@ -149,7 +161,7 @@ def silence(context: CliContext, **options: Any) -> int:
 
 
 @verb("maintenance")
-@click.option("--for", "seconds", type=Duration(), metavar="TIME", help="End after TIME.  [default: until --end]")
+@click.option("--for", "seconds", type=_MuteDuration(), metavar="TIME", help="End after TIME.  [default: until --end]")
 @_mute_options
 def maintenance(context: CliContext, **options: Any) -> int:
     """Put nodes in maintenance: they are monitored, but raise no alerts and get no jobs.

@@ -29,14 +29,15 @@ def dashboard(context: CliContext) -> int:
         banner, notice = "no inventory", f"{notice}\nor type :add_node"
     elif not fleet.nodes:
         banner, notice = "no machines", "\n".join(fleet.inventory.warnings)
-    return run(show(fleet, banner, notice))
+    return run(show(fleet, banner, notice, context))
 
 
-async def show(fleet: Fleet, banner: str = "", notice: str = "") -> int:
+async def show(fleet: Fleet, banner: str = "", notice: str = "", context: CliContext | None = None) -> int:
     """Run the dashboard, close the fleet and return the exit status. `notice` is shown at startup."""
     gc.disable()  # the dashboard enables it again after the first paint
     tui = importlib.import_module("gridtui.tui")  # by name: the two front ends must not import each other
     app = tui.Dashboard(fleet, banner)
+    app.load_settings = context and context.settings
     if notice:
         app.notify(notice, markup=False, timeout=20 if banner else 5)
     status: int = await tui.serve(app)

@@ -25,15 +25,15 @@ if TYPE_CHECKING:
 def command(context: CliContext, nodes: int, seed: int) -> int:
     """Open the dashboard with simulated nodes and this machine.
 
-    The simulated nodes are SSH servers on loopback. The node `this-machine` is real.
+    The simulated nodes are SSH servers on loopback. The node `this-machine` is real; the round trips and earlier history of the others are invented.
     """
     require_terminal()
     return run(_run_demo(context, nodes, seed))
 
 
 async def _run_demo(context: CliContext, nodes: int, seed: int) -> int:
-    from ...fleet import Fleet
     from ...sim import start_process
+    from ..demo_fleet import DemoFleet
 
     output.progress(f"starting {nodes} simulated nodes")
     with tempfile.TemporaryDirectory(prefix="gridtui-demo-", ignore_cleanup_errors=True) as folder:
@@ -42,7 +42,8 @@ async def _run_demo(context: CliContext, nodes: int, seed: int) -> int:
             os.environ["XDG_STATE_HOME"] = str(Path(folder, "state"))
             settings = replace(context, monitor_source="ssh").settings()
             settings = replace(settings, dashboard=replace(settings.dashboard, dispatch=True))
-            fleet = Fleet.open([running.inventory], settings)
+            fleet = DemoFleet.open([running.inventory], settings)
+            fleet.seed = seed
             if not settings.guard.read_only:
                 await _submit_sample_jobs(fleet)
             output.progress("")

@@ -100,9 +100,9 @@ async def _serve(fleet: Fleet, where: str, leave: str, host: str, port: int) -> 
     except ModuleNotFoundError as error:
         if not (error.name or "").startswith("prometheus_client"):
             raise
-        raise GridtuiError(
-            "export needs prometheus_client", hint="in gridtui's clone, run `pipx install --force '.[export]'`"
-        ) from None
+        from ...extras import describe_missing
+
+        raise GridtuiError(describe_missing("export")) from None
     selection = combine_selections(where, leave, fleet.inventory)
     if not fleet.candidates(selection):
         output.warning("nothing is selected")

@@ -47,7 +47,8 @@ def command(context: CliContext, **options: Any) -> int:
     try:
         from ...mcp.server import AgentServer
     except ImportError as error:
-        fix = "in gridtui's clone, run `pipx install --force '.[mcp]'`"
-        raise UsageError("`gridtui mcp` needs the package mcp 2.4 or later", hint=fix) from error
+        from ...extras import describe_missing
+
+        raise UsageError(describe_missing("mcp")) from error
     run(AgentServer(access, Redactor(find_secrets(fleet.inventory, output.warning))).serve())
     return exits.OK

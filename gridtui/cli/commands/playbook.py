@@ -114,7 +114,7 @@ class _PlaybookDisplay:
 
 @verb("run", short_help="Run playbooks on many nodes.")
 @selection_options
-@click.option("-C", "--check", is_flag=True, help="Report what would change, without changing it (dry run).")
+@click.option("-C", "--check", is_flag=True, help="Report what would change, without changing it.")
 @click.option("-D", "--diff", is_flag=True, help="Show changed lines, grouping nodes with identical diffs.")
 @click.option("--undo", is_flag=True, help="Undo the playbook's changes.")
 @click.option(

@@ -45,9 +45,9 @@ async def _serve(argv: list[str], port: int, mode: str) -> None:
     try:
         from ...browser.server import BrowserServer
     except ImportError:
-        raise GridtuiError(
-            "`gridtui serve` needs textual-serve", hint="in gridtui's clone, run `pipx install --force '.[serve]'`"
-        ) from None
+        from ...extras import describe_missing
+
+        raise GridtuiError(describe_missing("serve")) from None
     async with BrowserServer(argv, output.warning).listen(port) as url:
         output.note(f"serving the dashboard ({mode}) until Ctrl-C; keep this URL secret:")
         output.data(url)

@@ -152,7 +152,7 @@ def dispatch_command(
     The dashboard and `gridtui job wait` also dispatch while they run. Ctrl-C stops the dispatcher, not the jobs.
     """
     if install_unit + remove_unit + print_unit + (until_done or standby) > 1:
-        raise UsageError("cannot combine --install-unit, --remove-unit or --print-unit with other options")
+        raise UsageError("cannot combine --install, --remove or --print-unit with other options")
     if print_unit:
         output.data(_build_unit(context))
         return exits.OK

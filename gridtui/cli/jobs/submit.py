@@ -20,7 +20,7 @@ from ...jobs.spec import arrays, document, headers, parsers, script
 from ...jobs.spec.fields import FIELDS, IDLE, FieldShape, JobField
 from ...jobs.spec.submission import Submission, build_idle, build_submission, decode_items, find_mistakes
 from .. import exits, output
-from ..base import CliContext, as_json, run, verb
+from ..base import CliContext, Verb, as_json, run, verb
 
 if TYPE_CHECKING:
     from ...fleet import Fleet
@@ -36,7 +36,7 @@ _SIGNAL_INTERVAL = 0.1
 """Seconds between checks for Ctrl-C while inputs are read."""
 
 
-class SubmitCommand(click.Command):
+class SubmitCommand(Verb):
     """Distinguish `-- COMMAND...` from `SCRIPT`, and apply the options in a script's header."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:

@@ -311,8 +311,8 @@ def decode_items(content: bytes, source: str) -> tuple[str, ...]:
 
 
 def _split_items(text: str) -> tuple[str, ...]:
-    """Return the non-empty lines."""
-    return tuple(line for line in (part.removesuffix("\r") for part in text.split("\n")) if line.strip())
+    """Return the non-empty lines, with any of the three line ends."""
+    return tuple(line for line in text.replace("\r", "\n").split("\n") if line.strip())
 
 
 def check_licences(requested: Iterable[str], known: Collection[str]) -> None:

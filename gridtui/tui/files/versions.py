@@ -57,7 +57,7 @@ class FileVersionsScreen(TablePage[VersionRow]):
     DEFAULT_CSS = """
     FileVersionsScreen {
         #list { max-height: 45%; }
-        #preview { height: 1fr; border-top: solid $primary 50%; border-title-color: $text-muted; }
+        #preview { height: 1fr; border-top: solid $primary 50%; border-title-color: $primary; border-title-style: bold; }
     }
     """
 

@@ -39,7 +39,9 @@ _WORD = re.compile(r"[a-z]+")
 GUTTER = 2
 """Cells left of the first column, for the cursor and the marker."""
 INDENT = "  "
-OPTIONAL = frozenset({"gpu", "temp", "posture", "loss", "trips", "labels"})
+FAR = "far"
+"""Not a column: while it is hidden, every round trip is below 1 ms, and RTT gives way to other columns."""
+OPTIONAL = frozenset({"gpu", "temp", "posture", "loss", "trips", "labels", FAR})
 """Hidden until a node has something to show in them."""
 RARE = frozenset({"gpu", "posture"})
 """Hidden without data even if the user chose them."""
@@ -264,11 +266,12 @@ COLUMNS: tuple[FleetColumn, ...] = (
     FleetColumn("state", "STATE", 1, 1, _state, _state_key, descending=False, about="health"),
     FleetColumn("age", "AGE", 4, 3, _age, _age_key, right=True, descending=False, about="age of the problem"),
     metric_column("cpu", "CPU", 4, 4, "cpu", text.percent, about="CPU in use"),
-    _history_column("cpu~", 16, 180, "cpu"),
+    _history_column("cpu~", 12, 140, "cpu"),
     metric_column("mem", "MEM", 4, 4, "mem", text.percent, about="memory in use"),
     _history_column("mem~", 18, sys.maxsize, "mem"),  # flat on most fleets
     metric_column("disk", "DISK", 5, 6, "disk", text.percent, about="fullest file system"),
-    metric_column("load", "LOAD", 5, 8, "load", rounding.load, about="load average"),
+    metric_column("load.cpu", "LD/CPU", 6, 8, "load.cpu", rounding.load, about="load average per CPU"),
+    replace(metric_column("load", "LOAD", 5, 8, "load", rounding.load, about="load average"), default_from=sys.maxsize),
     metric_column("gpu", "GPU", 4, 12, "gpu", text.percent, about="GPU in use"),
     metric_column("temp", "TEMP", 5, 11, "temp", text.degrees, about="hottest sensor"),
     metric_column("rx", "RX/s", 5, 14, "net.rx", rounding.traffic, total="sum", about="bytes received"),
@@ -276,7 +279,7 @@ COLUMNS: tuple[FleetColumn, ...] = (
     _history_column("net~", 17, 200, "net.rx", "net.tx", least=10_240.0),
     metric_column("uptime", "UP", 5, 15, "uptime", rounding.age, total="", about="time since boot"),
     FleetColumn("rtt", "RTT", 6, 5, _rtt, _rtt_key, right=True, live=True, total=_RTT_MEAN, about="round trip"),
-    FleetColumn("trips", "TRIPS", 8, 20, _spark, lambda status: status.trips.jitter, live=True, about="history of rtt"),
+    FleetColumn("trips", "TRIPS", 8, 9, _spark, lambda status: status.trips.jitter, live=True, about="history of rtt"),
     FleetColumn("loss", "LOSS", 5, 13, _loss, _loss_key, right=True, live=True, total=_LOSS_MEAN, about="lost pings"),
     FleetColumn(
         "posture", "POSTURE", 8, 7, _posture, _posture_key, right=True, descending=False, about="security score"
@@ -299,7 +302,7 @@ _GROWTH: Mapping[float, Mapping[str, int]] = {
     24: {"disk": 16},
     25: {"why": 60},
 }
-"""Wider columns, by priority. They compete with further columns, so TRIPS and LABELS appear only after WHY has grown."""
+"""Wider columns, by priority. They compete with further columns, so LABELS appears only after WHY has grown."""
 
 BY_NAME = {column.name: column for column in COLUMNS}
 
@@ -344,6 +347,8 @@ def arrange_columns(
     gap = 2 if width >= 200 else 1
     candidates = [BY_NAME[name] for name in only] or [column for column in COLUMNS if width >= column.default_from]
     candidates = [column for column in candidates if column.name not in (without & RARE if only else without)]
+    if FAR in without:
+        candidates = [replace(column, priority=9) if column.name == "rtt" else column for column in candidates]
     widths = _share_width(candidates, width, gap, longest_name, bool(only))
     if sort not in widths and sort in BY_NAME:
         promoted = [replace(column, priority=3) if column.name == sort else column for column in candidates]

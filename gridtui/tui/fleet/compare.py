@@ -267,7 +267,7 @@ class CompareBody(VerticalScroll, inherit_bindings=False):
         self.scroll_end(animate=False)
 
 
-def _plot(metric: DisplayMetric) -> Plot:
+def build_plot(metric: DisplayMetric) -> Plot:
     return Plot(
         metric.title,
         metric.form,
@@ -314,7 +314,7 @@ class CompareScreen(Page):
             yield Panel("Facts that differ", id="facts")
             with Container(id="plots"):
                 for metric in WITH_HISTORY:
-                    yield _plot(metric)
+                    yield build_plot(metric)
         yield KeyBar(key_bar_actions("compare"), self.context.keys, id="keys")
 
     def on_mount(self) -> None:

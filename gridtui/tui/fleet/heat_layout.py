@@ -138,15 +138,17 @@ def format_tile(
         glyph, role, surface, label = text.UNKNOWN, "faint", "group", text.UNKNOWN
     else:
         step = scale.step(value)
-        glyph, role = BARS[step], shade(metric, step)
+        glyph, role = BARS[step], shade(step)
         surface, label = role, metric.form(value)
+    is_value = role == surface
+    if ailing := state.kind in (StateKind.CRITICAL, StateKind.WARNING):
+        role, surface = state.role, _STATE_SURFACES[state.role]
     parts = [(glyph * size.bars, role, surface)]
-    ailing = state.kind in (StateKind.CRITICAL, StateKind.WARNING)
     if size.name:
         name_role = state.role if ailing else "dim" if state.no_data else "text"
         parts.append((" " + text.fit(name, size.name), name_role, surface))
     if size.value:
-        if role == surface:  # the shades are too faint for digits
+        if is_value:  # the shades are too faint for digits
             role = state.role if ailing and not size.name else "text"
             if ailing and text.width(label) + 2 <= size.value:
                 label = f"{state.glyph} {label}"
@@ -163,7 +165,7 @@ def format_card(
     if grid.lines == 1:
         return [first]
     (_, role, surface), cells = first[0], grid.tile.cells - 1
-    share = None if value is None or role != surface else 100 * scale.share(value)
+    share = None if value is None or metric.name == "state" or state.no_data else 100 * scale.share(value)
     filled, rest = text.bar(share, cells)
     bar = ((filled, role, surface), (rest, "track", surface))
     cause = fit_causes(list_causes(status, state), cells)
@@ -171,11 +173,9 @@ def format_card(
     return [first, bar, why] if grid.lines > 3 else [first, why if cause else bar]
 
 
-def shade(metric: DisplayMetric, step: int) -> str:
-    """The role of a step: warmer towards the metric's bad end, or only brighter if the scale is relative or has no bad end."""
-    if not metric.bad or metric.high is None:
-        return f"flow{step}"
-    return f"heat{step if metric.bad == 'high' else STEPS - 1 - step}"
+def shade(step: int) -> str:
+    """The role of a step. Only states are warm."""
+    return f"flow{step}"
 
 
 def format_label(row: TileRow, metric: DisplayMetric, cells: int) -> StyledText:
@@ -209,11 +209,11 @@ def format_legend(metric: DisplayMetric, scale: Scale, cells: int, kinds: Sequen
         steps = [((f"  {GLYPHS[kind]}", ROLES[kind]), (f" {STATE_LABELS[kind]}", "dim")) for kind in kinds]
         return _append_while_fits(parts, [part for pair in steps for part in pair], cells)
     ends = (f"  {metric.form(scale.low)} ", f" {metric.form(scale.high)}")
-    bars = [(BARS[step], shade(metric, step)) for step in range(STEPS)]
+    bars = [(BARS[step], shade(step)) for step in range(STEPS)]
     compact = [(ends[0], "dim"), *bars, (ends[1], "dim")]
     full: list[Span] = []
     for step in range(STEPS):
-        full += [("  " + BARS[step] * 2, shade(metric, step)), (f" {metric.form(scale.edge(step))}", "dim")]
+        full += [("  " + BARS[step] * 2, shade(step)), (f" {metric.form(scale.edge(step))}", "dim")]
     full.append((f" to{ends[1]}", "dim"))
     signs: list[Span] = [(f"   {text.UNKNOWN} unknown", "faint")]
     for kind in kinds:

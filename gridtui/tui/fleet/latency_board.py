@@ -167,7 +167,7 @@ def format_row(
     parts.append(("  ", "text"))
     lost = "faint" if state.no_data else "critical"
     run, role = "", ""
-    steps = [(BARS[step], shade(metric, step)) for step in range(STEPS)]
+    steps = [(BARS[step], shade(step)) for step in range(STEPS)]
     edges = [scale.edge(step) for step in range(1, STEPS)]
     for value in line:
         if value is None:

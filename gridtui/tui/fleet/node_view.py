@@ -18,7 +18,7 @@ from ..kit.slices import SlicedWork, Work
 from ..kit.states import StateKind
 from ..page import Page
 from . import summary
-from .columns import BY_NAME, OPTIONAL, SORTS
+from .columns import BY_NAME, FAR, OPTIONAL, SORTS
 from .metrics import DisplayMetric, cycle_metric, find_metric, history_interval
 from .order import (
     GroupHeader,
@@ -151,10 +151,14 @@ class NodeView:
             "temp": "temp" in total.means,
             "loss": lossy,
             "trips": lossy or total.unsteady,
+            FAR: FAR in self.table.hidden_columns and any(map(self._is_far, self.context.fleet.nodes)),
             "labels": self._groups[-1].startswith("label:"),
         }
         hidden = {name for name in self.table.hidden_columns - {"rtt"} if not filled.get(name)}
         self.table.hide_columns(hidden | {"rtt"} if self.context.fleet.ping_method is PingMethod.NONE else hidden)
+
+    def _is_far(self, name: str) -> bool:
+        return (self.context.feed.status(name).trips.avg or 0.0) >= 0.001
 
     # ---- filter ----
 

@@ -17,10 +17,11 @@ from ..context import DashboardContext
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.lines import Lines
 from ..kit.slices import SlicedWork
-from ..kit.text import StyledText
+from ..kit.text import StyledText, fit, plain
 from ..page import NodeActions, Page, format_error
 from . import summary
 from .controls import FilterControls, MarkControls, ViewControls
+from .graphs import FleetGraphs
 from .node_view import NodeView
 from .order import GroupHeader, total_nodes
 from .table import FleetTable, TableHeader
@@ -29,7 +30,8 @@ REORDER_INTERVAL = 2.0
 """Minimum seconds between reorderings while only numbers change, so that rows stay readable."""
 BACKOFF_FACTOR = 60
 """Work that took t seconds waits at least this many times t before it repeats, and so uses under 2 % of a core."""
-_TITLE: StyledText = (("gridtui", "title"),)
+OTHER_LINES, MIN_TABLE_LINES = 7, 4
+"""The lines around the table, including an empty one below it, and the least that the plots leave to it."""
 
 
 class FleetScreen(Page):
@@ -43,6 +45,7 @@ class FleetScreen(Page):
         self.filter = FilterControls(self, self.nodes)
         self.marks = MarkControls(self, self.nodes)
         self.views = ViewControls(self, self.nodes)
+        self._graphs = FleetGraphs()
         self._total = GroupHeader("", {})
         self._pending_totals: SlicedWork[GroupHeader] | None = None
         self._totals_at = self._totals_seconds = 0.0
@@ -111,6 +114,7 @@ class FleetScreen(Page):
             self.nodes.history,
             id="table",
         )
+        yield self._graphs
         yield TextLine("raised", cut=True, id="detail")
         yield self.filter.filter_box()
         yield KeyBar(key_bar_actions("fleet"), context.keys, id="keys")
@@ -190,7 +194,10 @@ class FleetScreen(Page):
         )
         wide = self.size.width >= 100
         chosen = summary.format_filter(self.nodes.selection, len(self.nodes.shown), nodes)
-        first = [*([_TITLE] if wide else ()), *summary.format_counts(self.nodes.counts, nodes)]
+        first = [
+            *([((self._name_inventory(), "title"),)] if wide else ()),
+            *summary.format_counts(self.nodes.counts, nodes),
+        ]
         if not self.has_class("-tall"):
             first = [*chosen, *first]  # the second line is not shown
         second = [
@@ -205,6 +212,17 @@ class FleetScreen(Page):
         ]
         order = summary.format_order(self.nodes.sort, self.nodes.descending, self.nodes.grouping)
         self.query_one("#summary", TextLine).show((first, self.status_chunks()), (second, order))
+        free = self.size.height - OTHER_LINES - max(nodes, len(self.nodes.lines), MIN_TABLE_LINES)
+        self._graphs.show(context.fleet, self.nodes.node, self.size.width, 0 if self.nodes.layout == "board" else free)
+
+    def _name_inventory(self) -> str:
+        """Return the file's name, with its directory if all inventories are called like that. A banner says more."""
+        sources = () if self.context.banner else self.context.feed.fleet.inventory.sources
+        if not sources:
+            return "gridtui"
+        first = sources[0].absolute()
+        name = f"{first.parent.name}/{first.name}" if first.stem in ("inventory", "hosts") else first.name
+        return fit(plain(name), 32).rstrip() + f" +{len(sources) - 1}" * (len(sources) > 1)
 
     def _running_operations(self) -> list[StyledText]:
         if not (running := self.context.navigator.running()):

@@ -21,8 +21,8 @@ MAX_FORWARD_STEPS = 8
 """Limited because a page in the forward history keeps its widgets."""
 
 
-def fit_path(parts: Sequence[str], ahead: Sequence[str], cells: int) -> list[tuple[int, str]]:
-    """The (index, label) pairs that fit, followed by forward entries if space remains.
+def fit_path(parts: Sequence[str], cells: int) -> list[tuple[int, str]]:
+    """The (index, label) pairs that fit.
 
     The last label always stays, and the first as long as possible. Index -1 is the ellipsis.
     """
@@ -35,11 +35,6 @@ def fit_path(parts: Sequence[str], ahead: Sequence[str], cells: int) -> list[tup
     if _path_width(shown, gap) > cells:
         at, last = shown[-1]
         shown = [(at, fit(last, max(1, cells)).rstrip())]
-    for at, part in enumerate(ahead, len(parts)):
-        more = [*shown, (at, _truncate(part))]
-        if _path_width(more, gap) > cells:
-            break
-        shown = more
     return shown
 
 
@@ -53,21 +48,18 @@ def _path_width(parts: Sequence[tuple[int, str]], gap: int) -> int:
 
 
 class Breadcrumbs(Widget):
-    """`fleet › @web › render01`, followed by the dimmed forward history."""
+    """`fleet › @web › render01`."""
 
     ALLOW_SELECT = False
 
     def __init__(self, *, id: str | None = None) -> None:
         super().__init__(id=id)
         self._parts: tuple[str, ...] = ()
-        self._ahead: tuple[str, ...] = ()
         self._status: tuple[StyledText, ...] = ()
 
-    def show(self, parts: Sequence[str], ahead: Sequence[str]) -> None:
-        """Set the path and the forward history, nearest entry first."""
-        fresh = (tuple(parts), tuple(ahead))
-        if fresh != (self._parts, self._ahead):
-            self._parts, self._ahead = fresh
+    def show(self, parts: Sequence[str]) -> None:
+        if tuple(parts) != self._parts:
+            self._parts = tuple(parts)
             self.refresh()
 
     def set_status(self, status: Sequence[StyledText]) -> None:
@@ -84,11 +76,11 @@ class Breadcrumbs(Widget):
         wanted = _path_width([(0, _truncate(part)) for part in self._parts], width(SEPARATOR))
         end = fit_right(self._status, cells - 2, wanted) if y == 0 else []
         space = cells - 2 - total_width(end)
-        found = fit_path(self._parts, self._ahead, max(1, space)) if y == 0 and self._parts else []
+        found = fit_path(self._parts, max(1, space)) if y == 0 and self._parts else []
         for number, (at, part) in enumerate(found):
             if number:
                 segments.append(Segment(SEPARATOR, colours.style("faint", "raised")))
-            role = "strong" if at == here else "faint" if at > here or at < 0 else "accent"
+            role = "strong" if at == here else "faint" if at < 0 else "accent"
             click = Style.from_meta({"@click": f"app.go_to({at})"}) if at >= 0 and at != here else Style.null()
             segments.append(Segment(part, colours.style(role, "raised") + click))
         line = Strip(segments).adjust_cell_length(1 + max(0, space), colours.style("dim", "raised"))

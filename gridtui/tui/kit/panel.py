@@ -15,6 +15,7 @@ from .text import StyledText
 from .themes import palette, strip
 
 MIN_COLUMN_WIDTH = 38
+MAX_COLUMNS = 4
 GAP = 1
 """Cells between columns, and lines between panels."""
 
@@ -62,7 +63,7 @@ class Panel(Widget):
 
 
 def count_columns(cells: int) -> int:
-    return max(1, (cells + GAP) // (MIN_COLUMN_WIDTH + GAP))
+    return max(1, min(MAX_COLUMNS, (cells + GAP) // (MIN_COLUMN_WIDTH + GAP)))
 
 
 def place_panels(

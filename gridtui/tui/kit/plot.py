@@ -16,6 +16,8 @@ from .text import Span, fit, total_width, width
 from .themes import palette, strip
 
 LABEL_WIDTH = 8
+MIN_SPAN = 20.0
+"""Seconds that a plot shows at least."""
 
 LETTER_SPACING = 26
 """Cells between repetitions of a curve's letter."""
@@ -37,7 +39,7 @@ class Curve:
 
 
 class Plot(Widget):
-    """Curves on shared axes."""
+    """Curves on shared axes. The first is filled, unless they have letters."""
 
     ALLOW_SELECT = False
 
@@ -89,11 +91,16 @@ class Plot(Widget):
 
     def _draw(self, cells: int, height: int) -> list[Strip]:
         colours = palette(self.app)
-        lines = [[(f" {self._title}", "title"), *self._legend(cells - 1 - width(self._title))]]
+        title = [
+            (f" {self._title[:1].upper()}{self._title[1:]}", "title"),
+            *self._legend(cells - 1 - width(self._title)),
+        ]
+        lines = [[*title, (" " + "─" * (cells - total_width(title) - 2), "track")]]
         rows, columns = height - 2, cells - LABEL_WIDTH - 2
         if rows > 0 and columns > 0:
-            lines += self._body(columns, rows)
-            times = braille.time_axis(columns, 2 * self._interval, minimum=12, corner="┘")
+            window, step = _fit_window([curve.values for curve in self._curves], 2 * columns, self._interval)
+            lines += self._body(window, columns, rows)
+            times = braille.time_axis(columns, 2 * step, minimum=12, corner="┘")
             lines.append([(" " * (LABEL_WIDTH + 1), "faint"), (times, "faint")])
         return [strip(parts, colours, cells) for parts in lines[:height]]
 
@@ -109,8 +116,7 @@ class Plot(Widget):
         fits = total_width(parts) <= cells
         return parts if fits or len(self._curves) < 2 else parts[::2]
 
-    def _body(self, columns: int, rows: int) -> list[list[Span]]:
-        window = [curve.values[-columns * 2 :] for curve in self._curves]
+    def _body(self, window: Sequence[Sequence[float]], columns: int, rows: int) -> list[list[Span]]:
         lost = [_lost_cells(recent, columns) for recent in window]
         window = [[value if value != math.inf else math.nan for value in recent] for recent in window]
         known = [value for recent in window for value in recent if value == value]
@@ -126,7 +132,13 @@ class Plot(Widget):
             measured, high = self._scale(known), 1.0
             window = [[measured.share(value) if value == value else value for value in recent] for recent in window]
             labels = _log_labels(measured, rows, self._format, 32.0 if self._binary else 10.0)
-        grids = [braille.draw_curve(recent, columns, rows, 0.0, high) for recent in window]
+        is_filled = not any(curve.mark for curve in self._curves)
+        grids = [
+            braille.draw_curve(recent, columns, rows, 0.0, high, is_filled and not at)
+            for at, recent in enumerate(window)
+        ]
+        for area, line in zip(*grids, strict=True) if is_filled and len(grids) == 2 else ():
+            area[:] = [0 if dots else bits for bits, dots in zip(area, line, strict=True)]  # a cell has only one colour
         marks = self._marks(window, columns, rows, high)
         # Lost pings are drawn over the bottom row.
         for curve, cells in zip(self._curves, lost, strict=True):
@@ -159,7 +171,7 @@ class Plot(Widget):
                 continue
             start = columns * 2 - len(recent)
             shift = number * max(2, LETTER_SPACING // count)
-            if 2 * (columns - shift) <= start:
+            if not any(value == value for value in recent[: max(0, 2 * (columns - shift) - start)]):
                 shift = 0  # the curve is shorter than its offset
             for x in range(columns - 1 - shift, -1, -LETTER_SPACING):
                 at = 2 * x + 1 - start
@@ -169,6 +181,17 @@ class Plot(Widget):
                     row = braille.row_of(recent[at], rows, 0.0, high)
                     found.setdefault(row, {})[x] = (curve.mark, curve.role)
         return found
+
+
+def _fit_window(series: Sequence[Sequence[float]], dots: int, interval: float) -> tuple[list[Sequence[float]], float]:
+    """Return the latest values for `dots` columns, and the seconds per column. A short history is stretched to use the width."""
+    recent = [values[-dots:] for values in series]
+    known = (len(values) - next((at for at, one in enumerate(values) if one == one), len(values)) for values in recent)
+    count = min(dots, max([math.ceil(MIN_SPAN / interval), *known]))
+    if count == dots:
+        return recent, interval
+    padded = [([math.nan] * count + list(values))[-count:] for values in recent]
+    return [[values[x * count // dots] for x in range(dots)] for values in padded], interval * count / dots
 
 
 def _log_labels(scale: Scale, rows: int, form: Callable[[float | None], str], base: float) -> list[str]:

@@ -14,9 +14,8 @@ STATE_ROLES = {State.OK: "ok", State.WARNING: "warning", State.CRITICAL: "critic
 
 
 def usage_role(percent: float | None) -> str:
-    """The colour of a bar: yellow from 70 % and red from 90 %."""
-    value = percent or 0.0
-    return "heat6" if value >= 89.5 else "heat4" if value >= 69.5 else "heat1"
+    """The colour of a bar. Busy is not a problem, so it only gets brighter."""
+    return "flow5" if (percent or 0.0) >= 69.5 else "flow2"
 
 
 class StateKind(IntEnum):

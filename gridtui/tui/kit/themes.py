@@ -115,20 +115,17 @@ _ROLES: Mapping[str, tuple[str, float, bool]] = {
     "header-sort": ("accent", 0.0, True),
     "bar": ("primary", 0.0, False),
     "spark": ("accent", 0.15, False),
-    "second": ("warning", 0.10, False),
+    "second": ("accent", 0.0, False),
     "key": ("accent", 0.0, True),
     "banner": ("warning", 0.0, True),
     "match": ("accent", 0.0, False),
 }
 # Roles of scale steps and curves: (theme variable, second variable, share of the second, share of the background).
-# Worse values are warmer and also brighter, so that they are distinct in greyscale.
+# `heat` is for states and `flow` for amounts. Both get brighter, so that their steps are distinct in greyscale.
 _RAMPS: Mapping[str, tuple[str, str, float, float]] = {
     "heat0": ("success", "success", 0.0, 0.48),
-    "heat1": ("success", "success", 0.0, 0.34),
-    "heat2": ("success", "success", 0.0, 0.15),
     "heat3": ("success", "warning", 0.55, 0.08),
     "heat4": ("warning", "warning", 0.0, 0.0),
-    "heat5": ("warning", "error", 0.5, 0.0),
     "heat6": ("error", "error", 0.0, 0.0),
     "flow0": ("primary", "primary", 0.0, 0.48),
     "flow1": ("primary", "primary", 0.0, 0.40),
@@ -141,7 +138,7 @@ _RAMPS: Mapping[str, tuple[str, str, float, float]] = {
     # Compared curves, each of which also has a letter.
     "curve0": ("primary", "primary", 0.0, 0.0),
     "curve1": ("warning", "warning", 0.0, 0.0),
-    "curve2": ("error", "error", 0.0, 0.0),
+    "curve2": ("primary", "error", 0.45, 0.0),
     "curve3": ("accent", "accent", 0.0, 0.0),
     "curve4": ("foreground", "foreground", 0.0, 0.0),
     "curve5": ("success", "foreground", 0.35, 0.0),

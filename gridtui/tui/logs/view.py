@@ -17,7 +17,7 @@ from ..kit.output import SHIFT_CELLS
 from ..kit.text import Span, StyledText, fit, plain, width
 from .buffer import LogFilter, LogRow
 
-NODE_ROLES = ("primary", "ok", "violet", "heat5", "accent", "heat3", "curve1")
+NODE_ROLES = ("primary", "ok", "violet", "curve4", "accent", "heat3", "curve1")
 _PRIORITY_ROLES = {0: "critical", 1: "critical", 2: "critical", 3: "critical", 4: "warning", 7: "dim"}
 _WIDE = 100
 """Cells from which times have milliseconds."""

@@ -171,7 +171,7 @@ def format_pair(name: str, value: str, role: str = "text", label: int = 10) -> S
 
 
 def format_gauge(
-    name: str, value: float | None, cells: int, more: str = "", label: int = 10, reserve: int = 12
+    name: str, value: float | None, cells: int, more: str = "", label: int = 10, reserve: int = 12, role: str = ""
 ) -> StyledText:
     """A name, a bar and a percentage, followed by `more`, which gets `reserve` cells so that all bars have one length."""
     space = max(4, min(24, cells - label - 6 - reserve))
@@ -179,7 +179,7 @@ def format_gauge(
     number = text.fit(text.percent(value), 5, right=True)
     return (
         (text.fit(name, label - 1) + " ", "dim"),
-        (filled, usage_role(value)),
+        (filled, role or usage_role(value)),
         (rest, "track"),
         (number, "text" if value is not None else "faint"),
         (f" {more}" if more else "", "dim"),

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ..jobs.text import format_node_jobs
+from ..kit import text
 from . import processes, resource_panels, system_panels
 from .panel_text import PanelData, PanelRow, PanelSpec, sample_key, status_rows
 from .resource_panels import (
@@ -34,6 +35,15 @@ def _cores_rows(data: PanelData, cells: int) -> list[PanelRow]:
     return (
         resource_panels.cpu_rows(data, cells) if data.status.sample is None or is_measured(data.status, "cpu") else []
     )
+
+
+def _connection_rows(data: PanelData, cells: int) -> list[PanelRow]:
+    """The overview has one line, because the page is about the node."""
+    trips = data.status.trips
+    if data.expanded or trips.avg is None:
+        return [PanelRow(line) for line in format_connection(data.status, cells)]
+    loss = (f", {text.percent(trips.loss)} lost" if trips.loss else "", "warning")
+    return [PanelRow(((f"{text.seconds(trips.avg)} ± {text.seconds(trips.jitter)}", "text"), loss))]
 
 
 def _jobs_rows(data: PanelData, cells: int) -> list[PanelRow]:
@@ -90,9 +100,7 @@ PANELS: tuple[PanelSpec, ...] = (
         max_lines=6,
     ),
     PanelSpec("users", "Logged in", _if_measured("users", status_rows(format_users)), sample_key, max_lines=8),
-    PanelSpec(
-        "reach", "Connection", status_rows(format_connection), lambda view: (view.status.sample, view.status.trips)
-    ),
+    PanelSpec("reach", "Connection", _connection_rows, lambda view: (view.status.sample, view.status.trips)),
     PanelSpec("facts", "Facts", status_rows(format_facts), lambda view: view.status.facts, max_lines=16),
     PanelSpec("inventory", "Inventory", status_rows(format_inventory), lambda view: view.status.node),
     PanelSpec("absent", "Not on this node", status_rows(format_unsupported), sample_key),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from textual import on
@@ -36,7 +37,7 @@ CELLS: Mapping[str, Callable[[Process], Span]] = {
     "PID": lambda one: (str(one.pid), "dim"),
     "USER": lambda one: (one.user, "dim"),
     "S": lambda one: (one.state, "ok" if one.state == "R" else "warning" if one.state in "DTZ" else "dim"),
-    "CPU": lambda one: (text.percent(one.cpu), "faint" if one.cpu < 0.5 else "text" if one.cpu < 90 else "warning"),
+    "CPU": lambda one: (text.percent(one.cpu), "faint" if one.cpu < 0.5 else "text" if one.cpu < 90 else "strong"),
     "MEM": lambda one: (text.amount(one.memory), "text" if one.memory else "faint"),
     "TIME": lambda one: (text.age(one.seconds), "dim"),
     "THR": lambda one: (str(one.threads), "dim"),
@@ -120,7 +121,7 @@ def process_rows(data: PanelData, cells: int) -> Sequence[PanelRow]:
     found = sort_processes(result.value or (), *data.order)
     return LazyRows(
         build_tree(found) if data.tree and data.expanded else [(process, "") for process in found],
-        lambda row: _line(row[0], row[1], cells, data.shift),
+        lambda row: _line(row[0] if data.expanded else replace(row[0], command=row[0].name), row[1], cells, data.shift),
         lambda row: search_text(row[0]),
         lambda row: process_key(row[0]),
     )

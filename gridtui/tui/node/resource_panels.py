@@ -9,7 +9,7 @@ from ...model import PingMethod, Status
 from ...model import size as in_bytes
 from ..fleet.summary import METHODS
 from ..kit import text
-from ..kit.states import usage_role
+from ..kit.states import STATE_ROLES, usage_role
 from ..kit.text import Span, StyledText
 from .panel_text import MAX_LINES, PanelData, PanelRow, format_gauge, format_missing, format_pair, probe_value
 
@@ -213,7 +213,8 @@ def filesystem_rows(data: PanelData, cells: int) -> list[PanelRow]:
     fullest = sorted(value, key=lambda filesystem: -filesystem.percent)
     longest = max((text.width(filesystem.mount) for filesystem in fullest[:MAX_LINES]), default=8)
     label = max(8, min(20 if cells < 80 else 40, longest + 1, cells // 3))
-    found = []
+    found, reasons = [], data.status.verdict.reasons
+    roles = {one.object: STATE_ROLES[one.state] for one in reasons if one.rule == "disk" and not one.soft}
     for filesystem in fullest:
         more = f"{in_bytes(filesystem.free)} free"
         if cells >= 80:
@@ -224,7 +225,15 @@ def filesystem_rows(data: PanelData, cells: int) -> list[PanelRow]:
             more = f"inodes {text.percent(filesystem.inodes_percent)}, {more}"
         found.append(
             PanelRow(
-                format_gauge(filesystem.mount, filesystem.percent, cells, more, label, max(12, cells // 3)),
+                format_gauge(
+                    filesystem.mount,
+                    filesystem.percent,
+                    cells,
+                    more,
+                    label,
+                    max(12, cells // 3),
+                    roles.get(filesystem.mount, ""),
+                ),
                 filesystem.mount,
             )
         )

@@ -16,7 +16,7 @@ from textual.widgets import Input
 
 from ...errors import UsageError
 from ...events import Event
-from ...model import Status
+from ...model import PingMethod, Status
 from ...probes.top import MAX_PROCESSES, Process
 from ..actions import bindings
 from ..alerts import event_text
@@ -36,6 +36,8 @@ from .widgets import ExpandedPanel, NodeOverview, NodePanel
 
 PROCESS_INTERVAL = 3.0
 """Seconds between refreshes of the process list."""
+OVERVIEW_PAUSE = 6.0
+"""More seconds between refreshes while only the top processes are visible."""
 SHIFT_STEP = 24
 _BY_NAME = {spec.name: spec for spec in (*panels.PANELS, panels.JOURNAL)}
 
@@ -108,6 +110,7 @@ class NodeScreen(Page):
     def on_mount(self) -> None:
         self.set_focus(self.query_one("#body"))
         self.set_interval(PROCESS_INTERVAL, self._refresh_processes)
+        self.call_after_refresh(self._refresh_processes)
 
     def on_screen_resume(self) -> None:
         self.update_view(True)
@@ -180,14 +183,10 @@ class NodeScreen(Page):
         second: list[StyledText] = [((f"{style.label} {since}".rstrip(), style.role),)]
         if self.node not in self.context.fleet.nodes:
             second = [(("removed from the inventory", "warning"),)]
-        elif status.reach.failed is not None and status.reach.error:
+        elif status.reach.failed is not None and status.reach.error and not verdict.reasons:
             second.append(((text.plain(status.reach.error), "text"),))
-        error = status.reach.error if status.reach.failed is not None else ""
-        for reason in verdict.reasons:
-            if error and reason.rule == "reach":
-                continue  # the connection error is already shown
-            soft = " (pending)" if reason.soft else ""
-            second.append(((text.plain(reason.text), STATE_ROLES[reason.state]), (soft, "dim")))
+        for reason in verdict.reasons if self._expanded else ():  # otherwise the panel `why` shows them
+            second.append(((text.plain(reason.text), STATE_ROLES[reason.state]), (" (pending)" * reason.soft, "dim")))
         if not verdict.reasons and status.reach.up:
             second.append((("no problems", "dim"),))
         self.query_one("#summary", TextLine).show((first, self.status_chunks()), (second, ()))
@@ -289,14 +288,26 @@ class NodeScreen(Page):
     def action_processes(self) -> None:
         if self._expanded and self._expanded[-1] == "processes":
             self._leave()
-            self._processes.reset()
         else:
             self._expanded.clear()
             self._query_processes()
             self._expand("processes")
 
     def _refresh_processes(self) -> None:
-        if self._processes.active and self.is_current and time.monotonic() >= self._processes.rested_at:
+        if not self.is_current:
+            return
+        feed, pause = self.context.feed, 0.0 if "processes" in self._expanded else OVERVIEW_PAUSE
+        if self._processes.active:
+            is_due = time.monotonic() >= self._processes.rested_at + pause
+        else:  # with Prometheus, nobody has asked for a login
+            status = feed.status(self.node)
+            is_due = (
+                feed.replay is None
+                and status.reach.up
+                and status.sample is not None
+                and feed.fleet.ping_method is not PingMethod.NONE
+            )
+        if is_due:
             self._query_processes()
 
     def _query_processes(self) -> None:

@@ -33,15 +33,15 @@ BOXES: tuple[tuple[tuple[str, ...], tuple[str, ...]], ...] = (
     ((), ("why",)),
     ((), ("jobs",)),
     (("cpu",), ("cpu",)),
-    (("mem",), ("memory", "pressure")),
+    ((), ("processes",)),
+    (("mem",), ("memory",)),
     ((), ("units",)),
+    (("gpu",), ("gpus",)),
+    (("rtt",), ("reach",)),
     ((), ("filesystems",)),
     (("net",), ("network",)),
     (("disk",), ("disks",)),
-    (("gpu",), ("gpus",)),
-    ((), ("processes",)),
-    (("rtt",), ("reach",)),
-    (("load",), ()),
+    (("load",), ("pressure",)),
     ((), ("temperatures",)),
     ((), ("containers",)),
     ((), ("users",)),
@@ -126,7 +126,7 @@ def _plot(name: str) -> Plot:
             return Plot("load", text.number, id=id)
         case "net" | "disk":
             return Plot("network" if name == "net" else name, _rate, least=1024.0, binary=True, id=id)
-    return Plot({"cpu": "CPU", "mem": "memory"}.get(name, name), text.percent, high=100.0, id=id)
+    return Plot({"cpu": "CPU", "mem": "memory", "gpu": "GPU"}[name], text.percent, high=100.0, id=id)
 
 
 class NodeOverview(VerticalScroll, inherit_bindings=False):
@@ -156,11 +156,13 @@ class NodeOverview(VerticalScroll, inherit_bindings=False):
         self, history: Callable[[str], Sequence[float]], ping_interval: float, sample_interval: float
     ) -> None:
         """`history` returns a metric's values. The intervals are in seconds."""
-        self._draw("rtt", ping_interval, (("", "echoes", "bar"),), history)
+        self._draw("rtt", ping_interval, (("", "echoes", "flow3"),), history)
         for name in ("cpu", "mem", "load", "gpu"):
-            self._draw(name, sample_interval, (("", name, "bar"),), history)
-        self._draw("net", sample_interval, (("rx", "net.rx", "bar"), ("tx", "net.tx", "second")), history)
-        self._draw("disk", sample_interval, (("read", "disk.read", "bar"), ("write", "disk.write", "second")), history)
+            self._draw(name, sample_interval, (("", name, "flow3"),), history)
+        self._draw("net", sample_interval, (("rx", "net.rx", "flow3"), ("tx", "net.tx", "second")), history)
+        self._draw(
+            "disk", sample_interval, (("read", "disk.read", "flow3"), ("write", "disk.write", "second")), history
+        )
 
     def _draw(
         self,

@@ -99,10 +99,9 @@ def open_session(kubeconfig: str, context: str, namespace: str) -> ApiSession:
         from lightkube.config import client_adapter, models
         from lightkube.config.kubeconfig import SingleConfig
     except ImportError:
-        raise KubeconfigError(
-            "the engine kubernetes needs lightkube",
-            hint="in gridtui's clone, run `pipx install --force '.[kubernetes]'`",
-        ) from None
+        from ....extras import describe_missing
+
+        raise KubeconfigError(describe_missing("kubernetes")) from None
     source = kubeconfig or os.environ.get("KUBECONFIG") or "~/.kube/config"
     paths = [Path(name).absolute() for name in map(os.path.expanduser, source.split(":")) if os.path.exists(name)]
     if not paths:

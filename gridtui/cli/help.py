@@ -1,0 +1,82 @@
+"""The examples and option groups in `--help`."""
+
+from __future__ import annotations
+
+import click
+
+_EXAMPLES = {
+    "check": ("check", "check @web --warn disk=80", "check --changed"),
+    "exec": ("exec -b -- uname -r", "exec -w @web --batch 1,100% --sudo -- systemctl restart app"),
+    "gpus": ("gpus --free", "gpus --format html > gpus.html"),
+    "job submit": (
+        "job submit --wait -- hostname",
+        "job submit --array 1-250 --input scene.blend --output '*.png' ./frame.sh",
+        "job submit -f jobs.yaml",
+    ),
+    "logs": ("logs @web -u nginx -f", "logs web1 --file /var/log/app.log --since 1h"),
+    "playbook run": (
+        "playbook run firewall --dry-run --diff",
+        "playbook run site.yml -w @web",
+        "playbook run firewall --undo",
+    ),
+    "provision": ("provision 'new[01-20]' --user root --ask-password",),
+    "pull": ("pull -w @web /var/log/app.log logs/",),
+    "push": ("push -w @web site/ /srv/www/", "push --dry-run --delete site/ /srv/www/"),
+    "run": (
+        "run --gpus 1 -- python train.py",
+        "run --port 8888 -- jupyter lab",
+        "run --idle --checkpoint model.pt ./train.sh",
+    ),
+    "silence": ("silence @db --for 2h --why 'new disks'",),
+    "ssh": ("ssh web1",),
+}
+
+_JOB_GROUPS = {
+    "Nodes and resources": "where cpus memory gpus gpu-id gpu-memory disk wall licence pack",
+    "Files": "input late-inputs output into project checkpoint log output-limit",
+    "Environment": "env requirements sandbox network image mount",
+    "Many jobs": "array each grid at-once after hold priority retries",
+    "Idle machines": "idle idle-after idle-load idle-hours idle-battery idle-freeze idle-evict idle-grace",
+    "Verification": "verify verify-with verify-sample",
+    "Slurm, HTCondor and Kubernetes": "engine engine-option",
+}
+_GROUPS = {
+    "Nodes": "where except limit",
+    "Sources": "unit file container priority since lines",
+    "Files": "filter include exclude delete yes-delete allow-lockout chmod chown sparse hard-links checksum",
+    "Tasks and variables": "extra tags skip-tags start-at-task skip-matching strategy",
+    "Login and sudo": "user key ask-password password-fd host-keys fingerprints sudo become become-method ask-become-pass "
+    "become-password-fd vault-id vault-password-file ask-vault-pass",
+    "Speed and limits": "fanout forks batch max-failures timeout timeout-all wait bwlimit bwlimit-all compress whole-file via sftp",
+    "Rollback": "confirm-within no-confirm",
+}
+_LONG = 18
+"""Options from which a command's are grouped."""
+
+
+def write_examples(ctx: click.Context, formatter: click.HelpFormatter) -> None:
+    if examples := _EXAMPLES.get(ctx.command_path.partition(" ")[2]):
+        with formatter.section("Examples"):
+            for example in examples:
+                formatter.write(f"  gridtui {example}\n")
+
+
+def write_options(ctx: click.Context, formatter: click.HelpFormatter, hidden: frozenset[str]) -> None:
+    """List the options, without the `hidden` spellings."""
+    options = [one for one in ctx.command.get_params(ctx) if isinstance(one, click.Option)]
+    flags = {flag for one in options for flag in one.opts}
+    groups = {} if len(options) < _LONG else _JOB_GROUPS if "--cpus" in flags else _GROUPS
+    titles = {f"--{name}": title for title, names in groups.items() for name in names.split()}
+    if "--grep" in flags:
+        del titles["--exclude"]  # of lines, not of files
+    sections: dict[str, list[tuple[str, str]]] = {title: [] for title in ("Options", *groups)}
+    for option in options:
+        if record := option.get_help_record(ctx):
+            names = ", ".join(name for name in record[0].split(", ") if name not in hidden)
+            sections[next((titles[flag] for flag in option.opts if flag in titles), "Options")].append(
+                (names, record[1])
+            )
+    for title, rows in sections.items():
+        if rows:
+            with formatter.section(title):
+                formatter.write_dl(rows)

@@ -1,0 +1,78 @@
+"""Apply a changed settings file to the running dashboard."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Container
+from dataclasses import fields, replace
+from typing import TYPE_CHECKING, Any, cast
+
+from ..errors import GridtuiError
+from ..settings import Settings
+from .context import DashboardContext
+from .fleet.columns import validate_columns
+from .fleet.screen import FleetScreen
+from .fleet.views import ViewStore
+from .kit.completion import suggest
+from .kit.text import plain
+
+if TYPE_CHECKING:
+    from ..fleet import Fleet
+
+INTERVAL = 2.0
+_LIVE = ("theme", "columns", "views", "shell")
+"""The settings of `[dashboard]` that apply at once."""
+
+
+async def follow_settings(context: DashboardContext, home: FleetScreen, load: Callable[[], Settings]) -> None:
+    """Poll, because editors replace the file. It is small, and parsing it tells what has changed."""
+    seen: Settings | str = await asyncio.to_thread(_try, load)
+    applied = seen if isinstance(seen, Settings) else context.feed.fleet.settings
+    while True:
+        await asyncio.sleep(INTERVAL)
+        if (found := await asyncio.to_thread(_try, load)) == seen:
+            continue
+        seen = found
+        try:
+            if isinstance(found, str):
+                raise GridtuiError(found)
+            waiting, applied = _apply(context, home, applied, found), found
+        except GridtuiError as error:
+            context.app.notify(plain(str(error)), title="Settings not reloaded", severity="error", timeout=10)
+        else:
+            context.app.notify(
+                f"restart to apply {', '.join(waiting)}" if waiting else "applied", title="Settings reloaded"
+            )
+
+
+def _try(load: Callable[[], Settings]) -> Settings | str:
+    try:
+        return load()
+    except GridtuiError as error:
+        return str(error)
+
+
+def _apply(context: DashboardContext, home: FleetScreen, old: Settings, new: Settings) -> list[str]:
+    """Return the changed settings that need a restart. Raises GridtuiError before anything changes."""
+    app, fleet, wanted = context.app, cast("Fleet", context.feed.fleet), new.dashboard
+    validate_columns(wanted.columns)
+    if wanted.theme not in app.available_themes:
+        raise GridtuiError(
+            f"dashboard.theme: unknown theme `{wanted.theme}`", hint=suggest(wanted.theme, app.available_themes)
+        )
+    views, live = ViewStore(wanted.views, context.storage), ["dashboard"]
+    if new.thresholds != old.thresholds and fleet._set_thresholds(new.thresholds):
+        live.append("thresholds")
+    own = replace(fleet.settings.dashboard, **{name: getattr(wanted, name) for name in _LIVE})
+    fleet.settings, context.views = replace(fleet.settings, dashboard=own), views
+    if wanted.theme != old.dashboard.theme:
+        app.theme = wanted.theme
+    if wanted.columns != old.dashboard.columns:
+        home.views.show_columns(wanted.columns)
+    return _list_changes(old, new, live) + [f"dashboard.{name}" for name in _list_changes(old.dashboard, wanted, _LIVE)]
+
+
+def _list_changes(old: Any, new: Any, ignored: Container[str]) -> list[str]:
+    return [
+        one.name for one in fields(old) if one.name not in ignored and getattr(old, one.name) != getattr(new, one.name)
+    ]
