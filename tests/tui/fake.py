@@ -112,6 +112,7 @@ class FakeNode:
         metrics = {
             "cpu": 100 * self.load,
             "load": self.cpus * self.load * 1.1,
+            "load.cpu": self.load * 1.1,
             "load5": self.cpus * self.load,
             "load15": self.cpus * self.load * 0.9,
             "mem": mem,
