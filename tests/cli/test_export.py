@@ -216,7 +216,7 @@ def test_invalid_input_is_one_line(program: Program, words: str, status: int, me
 def test_only_serving_needs_prometheus_client(program: Program, tmp_path: Path) -> None:
     (tmp_path / "prometheus_client.py").write_text("raise ModuleNotFoundError(name='prometheus_client')")
     options: Any = {"env": {"PYTHONPATH": f"{tmp_path}{os.pathsep}{Path(__file__).parents[2]}"}, "fresh": True}
-    assert "'.[export]'" in refused(program.run("export", "--listen", "127.0.0.1:0", **options), 1)
+    assert "the extra `export`" in refused(program.run("export", "--listen", "127.0.0.1:0", **options), 1)
     assert parse(program.run("check", "--format", "prometheus", **options).stdout)["gridtui_up", "localhost"] == 1
     assert program.run("export", "--file-sd", "-", **options).json[0]["targets"] == ["localhost:9100"]
 

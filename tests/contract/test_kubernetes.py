@@ -157,5 +157,5 @@ class TestFakeCluster(KubernetesContract):
         fake.kubeconfig.unlink()
         assert "cannot find kubeconfig" in await get_trouble()
         monkeypatch.setitem(sys.modules, "lightkube", None)
-        assert ".[kubernetes]" in await get_trouble()
+        assert "the extra `kubernetes`" in await get_trouble()
         assert not fake.requests

@@ -199,7 +199,7 @@ def test_a_missing_sdk_is_one_line(tmp_path):
     (tmp_path / "mcp.py").write_text("raise ImportError")  # `python -m` searches the current directory first
     with Program(tmp_path) as program:
         done = program.run("mcp", fresh=True)
-    assert (done.status, done.stdout, done.stderr.count("\n")) == (2, "", 1) and "'.[mcp]'" in done.stderr
+    assert (done.status, done.stdout, done.stderr.count("\n")) == (2, "", 1) and "the extra `mcp`" in done.stderr
 
 
 async def test_a_preview_id_confirms_one_change_once(grid, tmp_path):

@@ -105,6 +105,7 @@ def test_latency_and_load_of_all_nodes_are_shown(lab: Lab, dashboard: Dashboard)
         found = [re.search(r"(\d+) ms", rest) for _, rest in dashboard.rows().values()]
         return [float(trip[1]) for trip in found if trip]
 
+    dashboard.terminal.type(":columns name,state,rtt")
     dashboard.terminal.until(
         lambda: len(trips()) == 3 and all(0 < trip < 500 for trip in trips()), 10, "no round trips"
     )

@@ -65,19 +65,19 @@ async def back_and_forward(app: Dashboard, pilot: Pilot[int], fleet: FakeFleet) 
         await pilot.press("escape")
         await until(pilot, lambda: not isinstance(app.focused, Input))
     read_only(fleet)
-    way = [app.navigator.breadcrumbs()[0]]
+    way = [app.navigator.breadcrumbs()]
     while len(way[-1]) > 1:
         await pilot.press("alt+left")
         await pilot.pause()
-        way.append(app.navigator.breadcrumbs()[0])
+        way.append(app.navigator.breadcrumbs())
         assert way[-1] != way[-2]
     await pilot.press("alt+left")  # there is no further back
-    assert app.navigator.breadcrumbs()[0] == way.pop() and app.screen is app.fleet_screen
+    assert app.navigator.breadcrumbs() == way.pop() and app.screen is app.fleet_screen
     while way:
         await pilot.press("alt+right")
         await pilot.pause()
-        assert app.navigator.breadcrumbs()[0] == way.pop()
-    assert app.navigator.breadcrumbs()[1] == []
+        assert app.navigator.breadcrumbs() == way.pop()
+    assert app.navigator.forward.ahead == []
 
 
 async def over_a_question(app: Dashboard, pilot: Pilot[int]) -> None:

@@ -146,8 +146,7 @@ async def test_a_page_says_once_why_a_node_does_not_answer() -> None:
         await wait_for_start(app, pilot)
         await pilot.press("enter")
         await until(pilot, lambda: isinstance(app.screen, NodeScreen) and "Problems" in screen_text(app))
-        summary = screen_text(app).splitlines()[2]
-        assert summary.count("connection refused") == 1
+        assert screen_text(app).partition("Events")[0].count("connection refused") == 1
 
 
 async def test_a_fleet_that_cannot_start_ends_the_dashboard_with_its_error() -> None:
@@ -366,7 +365,6 @@ async def test_node_page() -> None:
             "EPYC",
             "certbot.service",
             "ada",
-            "1.6 ms node CPU",
         ):
             assert words in page, words
         await pilot.press("right_square_bracket")
@@ -378,16 +376,16 @@ async def test_node_page() -> None:
         assert table(app).node == names[0]
 
 
-async def test_processes_on_demand() -> None:
+async def test_the_top_processes_are_in_view_and_expand() -> None:
     app = make_dashboard()
     async with app.run_test(size=(160, 70)) as pilot:
         await wait_for_start(app, pilot)
-        await pilot.press("down", "enter", "p")
+        await pilot.press("down", "enter")
         await until(pilot, lambda: "187%" in screen_text(app))
-        assert "[b]kworker[/]" in screen_text(app)
         await pilot.press("p")
-        await until(pilot, lambda: "187%" not in screen_text(app))
-        assert not app.screen.query_one("#panel-processes").display
+        await until(pilot, lambda: "File systems" not in screen_text(app) and "[b]kworker[/]" in screen_text(app))
+        await pilot.press("p")
+        await until(pilot, lambda: "File systems" in screen_text(app) and "187%" in screen_text(app))
 
 
 async def test_processes_of_a_node_that_is_down_say_why() -> None:

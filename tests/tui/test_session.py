@@ -63,7 +63,7 @@ def test_typical_session(terminal: Terminal, tmp_path: Path) -> None:
     terminal.keys("/", *worst, "Enter")
     terminal.wait_for(f"filter {worst}", "1 of 13")
     terminal.keys("Enter")
-    page = terminal.wait_for(f"› {worst}", "Problems", "rule ", "cpu", "memory")
+    page = terminal.wait_for(f"› {worst}", "Problems", "rule ", "CPU", "Memory")
     assert re.search(r"rule \S+, critical, healthy up to .* for \d+", page)
     terminal.keys("Escape")
     terminal.wait_for(f"filter {worst}", gone="Problems")
@@ -82,7 +82,7 @@ def test_typical_session(terminal: Terminal, tmp_path: Path) -> None:
     terminal.keys("/", *"this-machine", "Enter")
     terminal.wait_for("filter this-machine", "1 of 13")
     terminal.keys("Enter")
-    terminal.wait_for("› this-machine", "cpu", "memory", gone="42of")
+    terminal.wait_for("› this-machine", "CPU", "Memory", gone="42of")
     terminal.keys("s")
     terminal.wait_until(lambda: terminal.flag("window_name") == "this-machine")
     terminal.keys("echo $((6*7))of $(id -un)", "Enter")
@@ -90,7 +90,7 @@ def test_typical_session(terminal: Terminal, tmp_path: Path) -> None:
     terminal.keys("exit", "Enter")
 
     # Back, and all is as it was left.
-    terminal.wait_for("› this-machine", "cpu", "memory", gone="42of")
+    terminal.wait_for("› this-machine", "CPU", "Memory", gone="42of")
     terminal.keys("Escape")
     terminal.wait_for("filter this-machine", "* 3 marked")
     terminal.keys("Escape")

@@ -12,6 +12,7 @@ from textual.containers import Horizontal
 
 from ..feed import FleetSource
 from ..kit.plot import Curve, Plot
+from ..kit.text import fit, plain
 from .compare import build_plot
 from .metrics import BY_NAME, history_interval
 
@@ -58,7 +59,7 @@ class FleetGraphs(Horizontal):
     def _draw(self, plot: Plot, fleet: FleetSource, node: str | None, name: str) -> None:
         curves = [Curve("mean", self._means[name], "flow1")]
         if node and node in fleet.nodes and len(fleet.nodes) > 1:
-            curves.append(Curve(node, fleet.history(node, BY_NAME[name].series), "second"))
+            curves.append(Curve(fit(plain(node), 16).rstrip(), fleet.history(node, BY_NAME[name].series), "second"))
         plot.show(curves, history_interval(next(iter(fleet.nodes.values())), fleet.settings, name))
 
 
