@@ -190,7 +190,7 @@ async def test_the_marked_nodes_are_compared() -> None:
         shown = screen_text(app)
         for number, name in enumerate(screen.names):
             assert f"{LETTERS[number]} " in shown and name in shown
-        assert "CPU  A " in shown and "round trip  A " in shown
+        assert "CPU  A " in shown and "Round trip  A " in shown
         assert "compare" in shown.splitlines()[0]
         plots = [plot for plot in screen.query(Plot) if plot.display]
         assert len(plots) >= 7

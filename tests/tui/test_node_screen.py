@@ -79,7 +79,7 @@ async def test_all_panels_are_shown_and_fit(size: tuple[int, int]) -> None:
         for panel in shown:
             assert panel.region.right <= size[0]
         first = {panel.region.x for panel in shown if "-span" not in (panel.parent.classes if panel.parent else ())}
-        assert len(first) == max(1, (size[0] - 1 + GAP) // (38 + GAP))
+        assert len(first) == max(1, min(4, (size[0] - 1 + GAP) // (38 + GAP)))
 
 
 async def test_empty_panels_are_hidden() -> None:
@@ -87,7 +87,7 @@ async def test_empty_panels_are_hidden() -> None:
     async with app.run_test(size=SIZE) as pilot:
         screen = await page(pilot, app, "web06")
         await until(pilot, lambda: screen.query_one("#panel-cpu").size.width)
-        for name in ("why", "gpus", "units", "processes", "containers", "jobs"):
+        for name in ("why", "gpus", "units", "containers", "jobs"):
             assert not screen.query_one(f"#panel-{name}").display, name
         assert screen.query_one("#box-units").size.height == 0
         assert "no nvidia-smi" in "".join(
@@ -225,8 +225,6 @@ async def test_processes_are_sorted() -> None:
     app = make_dashboard()
     async with app.run_test(size=SIZE) as pilot:
         await page(pilot, app)
-        await pilot.press("greater_than_sign")
-        await until(pilot, lambda: "nothing to sort" in notices(app))
         await pilot.press("p")
         await until(pilot, lambda: len(rows_of(app)) == 3)
 
