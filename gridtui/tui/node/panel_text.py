@@ -128,6 +128,8 @@ class PanelSpec:
     """Whether the expanded panel shows its number of rows."""
     header: Callable[[PanelData, int], StyledText] | None = None
     """Returns the column titles, if any."""
+    height: int = 0
+    """The least lines in the overview, so that a late result does not move the other panels."""
 
     def overview_lines(self, data: PanelData, cells: int) -> list[StyledText]:
         """The first `max_lines` rows, and a count of the rest."""
@@ -139,7 +141,7 @@ class PanelSpec:
             lines.insert(0, head)
         if len(rows) > self.max_lines:
             lines.append(((f"and {len(rows) - self.max_lines} more", "faint"),))
-        return lines
+        return lines + [()] * (self.height - len(lines))
 
 
 def sample_key(data: PanelData) -> Sample | None:

@@ -80,9 +80,10 @@ PANELS: tuple[PanelSpec, ...] = (
         "Processes",
         processes.process_rows,
         lambda view: (view.processes, view.order, view.tree, view.shift),
-        max_lines=10,
+        max_lines=8,
         show_count=True,
         header=processes.process_titles,
+        height=10,
     ),
     PanelSpec(
         "containers",

@@ -31,7 +31,7 @@ from ..page import NodeActions, Page
 from . import panels, processes
 from .panel_text import PanelData, probe_value
 from .processes import ask_signal
-from .query import NodeQuery
+from .query import LOADING, NodeQuery
 from .widgets import ExpandedPanel, NodeOverview, NodePanel
 
 PROCESS_INTERVAL = 3.0
@@ -110,9 +110,9 @@ class NodeScreen(Page):
     def on_mount(self) -> None:
         self.set_focus(self.query_one("#body"))
         self.set_interval(PROCESS_INTERVAL, self._refresh_processes)
-        self.call_after_refresh(self._refresh_processes)
 
     def on_screen_resume(self) -> None:
+        self._refresh_processes()
         self.update_view(True)
 
     # ---- display ----
@@ -312,6 +312,7 @@ class NodeScreen(Page):
 
     def _query_processes(self) -> None:
         node = self.node
+        self._processes.result = self._processes.result or LOADING  # in time for the first paint
         self._start_query(self._processes, lambda: self.context.fleet.top(node, MAX_PROCESSES), "no processes reported")
 
     def action_containers(self) -> None:
@@ -452,4 +453,4 @@ class NodeScreen(Page):
                 self._expanded.clear()
                 self._show_expanded()
                 self.set_focus(self.query_one("#body"))
-            self.update_view(True)
+            self.on_screen_resume()
