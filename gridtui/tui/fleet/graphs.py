@@ -10,6 +10,7 @@ from itertools import zip_longest
 from textual.app import ComposeResult
 from textual.containers import Horizontal
 
+from ...model import PingMethod
 from ..feed import FleetSource
 from ..kit.plot import Curve, Plot
 from ..kit.text import fit, plain
@@ -44,12 +45,12 @@ class FleetGraphs(Horizontal):
         if not count or (shown == self._shown and now < self._due):
             return
         if shown[:3] != self._shown[:3] or now >= self._due:
+            names = _METRICS[fleet.ping_method in (PingMethod.LOCAL, PingMethod.NONE) :][:count]
             self._means = {
-                name: _average([fleet.history(one, BY_NAME[name].series) for one in fleet.nodes])
-                for name in _METRICS[:count]
+                name: _average([fleet.history(one, BY_NAME[name].series) for one in fleet.nodes]) for name in names
             }
             # At the start, each sample is news.
-            self._due = now + (INTERVAL if sum(value == value for value in self._means["rtt"]) > 10 else 0)
+            self._due = now + (INTERVAL if sum(value == value for value in self._means[names[0]]) > 10 else 0)
         self._shown, self.styles.height = shown, min(lines, MAX_HEIGHT)
         for name, plot in self._plots.items():
             plot.display = name in self._means
