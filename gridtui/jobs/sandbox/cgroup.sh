@@ -64,6 +64,18 @@ box_made() {
         [ ! -e "$box_path/memory.max" ] && [ ! -e "$box_path/memory.limit_in_bytes" ] || box_held="$box_held memory"
         [ ! -e "$box_path/pids.max" ] || box_held="$box_held tasks"
         [ ! -e "$box_path/cpu.max" ] && [ ! -e "$box_path/cpu.cfs_quota_us" ] || box_held="$box_held cpu"
+    done
+    # The controller reports the limits that the probe found, so a job must not start with fewer.
+    if box_find limits "$levels"; then
+        for box_word in $box_rest; do
+            case " $box_limits$box_held " in *" $box_word "*) continue ;; esac
+            # shellcheck disable=SC2086
+            rmdir $box_v2 $box_v1 2>/dev/null
+            echo "it cannot limit $box_word" >"$job/box.error"
+            return 1
+        done
+    fi
+    for box_path in $box_v2 $box_v1; do
         [ "$box_tasks" = 0 ] || box_put "$box_path/pids.max" "$box_tasks" || return
         if [ "$box_memory" != 0 ]; then
             box_put "$box_path/memory.max" "$box_memory" || return
@@ -126,7 +138,7 @@ box_scope() {
         while [ $box_wait -lt 100 ]; do
             box_wait=$((box_wait + 1))
             while IFS=: read -r box_word box_names box_path; do
-                case $box_names:$box_path in :*/"$box_name" | name=systemd:*/"$box_name") box_base=$box_path && box_settle && return ;; esac
+                case $box_names:$box_path in :*/"$box_name" | name=systemd:*/"$box_name") box_base=$box_path && box_settle && box_vacate && return ;; esac
             done </proc/self/cgroup
             box_nap
         done
@@ -162,6 +174,17 @@ box_settle() {
         [ -e "$box_path" ] || [ "$box_names" = name=systemd ] || continue
         for box_pid in $box_pids; do echo "$box_pid" >"$box_path"; done
     done </proc/self/cgroup
+    return 0
+} 2>/dev/null
+
+# box_vacate: also move what the keepers forked between systemd's move and ours. One process left in the scope's own cgroup
+# prevents its controllers from being enabled (cgroups(7), "no internal processes").
+box_vacate() {
+    box_deep=0
+    while box_pids=$(box_listed "$box_unified$box_base") && [ -n "$box_pids" ] && [ $box_deep -lt 20 ]; do
+        box_deep=$((box_deep + 1))
+        for box_pid in $box_pids; do echo "$box_pid" >"$box_unified$box_base/keepers/cgroup.procs"; done
+    done
     return 0
 } 2>/dev/null
 

@@ -323,6 +323,19 @@ def test_limits_are_written_where_a_cgroup_of_version_2_has_them(tmp_path: Path)
 
 
 @pytest.mark.slow
+def test_a_job_does_not_start_without_a_limit_that_the_probe_found(tmp_path: Path) -> None:
+    if not any(line.startswith("0::") for line in Path("/proc/self/cgroup").read_text().splitlines()):
+        pytest.skip("this kernel has no cgroups of version 2")
+    group = tmp_path / "cgroup" / "gridtui" / f"gridtui-{tmp_path.name}"
+    group.mkdir(parents=True)
+    for file in (tmp_path / "cgroup" / "cgroup.procs", group / "cgroup.procs", group / "pids.max"):
+        file.touch()
+    text = f"box_mount='{tmp_path}/cgroup'\n" + sandbox.build_launcher(order(), SandboxLevel.PLAIN)
+    result = keep(tmp_path, text, "echo ran", levels="limits tree memory tasks\n", driver="sweep() { :; }\n")
+    assert (result.exit, result.out) == (70, "gridtui: cannot create a cgroup: it cannot limit memory\n")
+
+
+@pytest.mark.slow
 def test_a_scope_that_another_keeper_just_asked_for_is_waited_for(tmp_path: Path) -> None:
     """systemd knows its name before its cgroup is there, and makes no second one of that name."""
     if not any(line.startswith("0::") for line in Path("/proc/self/cgroup").read_text().splitlines()):
