@@ -19,8 +19,9 @@ def main() -> None:
 
             if (status := ask_check(sys.argv[1:])) is not None:
                 sys.exit(status)
-        from . import library_warnings
+        from . import gc_policy, library_warnings
 
+        gc_policy.apply()
         library_warnings.hide()
         from .cli.main import main as run
     except KeyboardInterrupt:  # Ctrl-C during startup must not print a traceback

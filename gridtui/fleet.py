@@ -26,13 +26,13 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-from . import background_import
 from . import inventory as inventories
 from ._cancellation import ShieldedSteps
 from .discovery import refresh_members
 from .errors import GridtuiError, SelectionError, ShellError, SshError, StateError, UsageError
 from .events import Event, MessageLogged
 from .inventory.sources import serf_seeds
+from .lazy import import_in_steps
 from .metrics import CHECK, FROM_COMMANDS
 from .model import (
     NOTHING,
@@ -257,9 +257,7 @@ class Fleet:
                 await self._lifecycle.run(leave())
 
     async def _start_monitoring(self, attach: bool) -> None:
-        # Importing asyncssh takes half a second; a thread keeps the dashboard responsive.
-        await background_import.load(f"{__package__}.ssh.pool")
-        await background_import.load(f"{__package__}.monitor.monitor")
+        await import_in_steps("asyncssh", "gridtui.ssh.pool", "gridtui.probes.catalogue", "gridtui.monitor.monitor")
         from .monitor import Monitor
 
         source = None
@@ -306,7 +304,6 @@ class Fleet:
         return source
 
     async def _follow_alerts(self, monitor: Monitor) -> None:
-        await background_import.load(f"{__package__}.notify.live")
         from .notify.live import LiveNotifier
 
         await LiveNotifier(self.settings, lambda: self.inventory, monitor).run()

@@ -35,3 +35,10 @@ def require_terminal() -> None:
         f"cannot draw the dashboard: TERM is `{name}`, a terminal that cannot move its cursor",
         hint=f"fix: {fix}, or use `gridtui check`",
     )
+
+
+def is_like_xterm() -> bool:
+    """Whether TERM names a terminal with xterm's extensions, such as erasing with the current background."""
+    kind = os.environ.get("TERM", "")
+    known = ("xterm", "tmux", "alacritty", "foot", "wezterm", "rxvt", "ghostty", "konsole", "vte", "contour")
+    return kind.startswith(known) or (kind.startswith("screen") and "TMUX" in os.environ)

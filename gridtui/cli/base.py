@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import math
 import signal
 import time
@@ -24,8 +23,6 @@ if TYPE_CHECKING:
 
 Body = TypeVar("Body", bound=Callable[..., Any])
 Result = TypeVar("Result")
-SHORT_RUN = 15.0
-"""Seconds after which a command collects garbage more often: it may run for months, and each failed login leaves reference cycles."""
 
 
 @dataclass(slots=True)
@@ -255,12 +252,8 @@ def run(work: Coroutine[Any, Any, Result]) -> Result:
 
         # Cancel, as asyncio does on SIGINT: raising at an arbitrary point would leave tasks that never finish.
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, end)
-        asyncio.get_running_loop().call_later(SHORT_RUN, gc.set_threshold, 20_000, 10)
         results.append(await work)
 
-    # Most objects live until exit, and garbage collection would take 5 % of a check.
-    thresholds = gc.get_threshold()
-    gc.set_threshold(100_000, 50)
     try:
         asyncio.run(main())
         return results[0]
@@ -277,7 +270,6 @@ def run(work: Coroutine[Any, Any, Result]) -> Result:
             error = error.exceptions[0]
         raise error from None
     finally:
-        gc.set_threshold(*thresholds)
         signal.signal(signal.SIGTERM, exit_on_signal)
 
 

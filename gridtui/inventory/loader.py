@@ -6,11 +6,9 @@ the host's own vars, host_vars. As in Ansible's default, mappings are replaced, 
 
 from __future__ import annotations
 
-import gc
 import os
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import MappingProxyType
@@ -152,8 +150,7 @@ def parse(
 ) -> ParsedInventory:
     """Load sources as if the files in `drafts` had those contents. Raises InventoryError."""
     locator = Locator(drafts)
-    with _pause_gc():
-        return _load(paths, locator.raise_error, locator, vault or Vault())
+    return _load(paths, locator.raise_error, locator, vault or Vault())
 
 
 def load(paths: Sequence[Path]) -> Inventory:
@@ -164,18 +161,6 @@ def load(paths: Sequence[Path]) -> Inventory:
         rest = f"{more} more warnings: see `gridtui inventory validate`"
         loaded = replace(loaded, warnings=(*loaded.warnings[:_MAX_WARNINGS], rest))
     return loaded
-
-
-@contextmanager
-def _pause_gc() -> Iterator[None]:
-    """Loading creates no garbage, yet with 50,000 hosts the collector takes half of the time."""
-    enabled = gc.isenabled()
-    gc.disable()
-    try:
-        yield
-    finally:
-        if enabled:
-            gc.enable()
 
 
 def validate(paths: Sequence[Path], most: int = 100) -> tuple[list[InventoryError], Inventory | None]:
@@ -191,8 +176,7 @@ def validate(paths: Sequence[Path], most: int = 100) -> tuple[list[InventoryErro
 
     inventory = None
     try:
-        with _pause_gc():
-            inventory = _load(paths, collect, locator, Vault()).inventory
+        inventory = _load(paths, collect, locator, Vault()).inventory
     except InventoryError as error:
         found.setdefault(str(error), error)
     except _ErrorLimitError:

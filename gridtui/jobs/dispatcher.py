@@ -10,8 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import gc
-import math
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -46,8 +44,6 @@ TICK = 1.0
 """Seconds between checks of unresponsive nodes and of jobs that found no node."""
 PRUNE_BATCH = 500
 """Submissions deleted per transaction."""
-GC_FREEZE_AFTER = 15.0
-"""Seconds until `gc.freeze()`. 1,000 connections hold 400,000 long-lived objects, and scanning them stalls the loop for 0.5 s."""
 TIME_SLICE, MAX_YIELD = 0.03, 0.25
 """Seconds of work after which a round yields, and the longest time for which it yields."""
 REMOVAL_TIMEOUT = 4.0
@@ -76,7 +72,6 @@ class Dispatcher:
         self._notifier = JobNotifier(queue, fleet.settings.notify, on_warning)
         self._licences: Counter[str] = Counter()
         self._restored = self._drains_forwarded = False
-        self._gc_frozen = False
         self._queue_failed_at: float | None = None
         self._queue_warned = False
 
@@ -119,8 +114,6 @@ class Dispatcher:
                     if removals := [task for driver in self._drivers.values() for task in driver.removals]:
                         await asyncio.wait(removals, timeout=REMOVAL_TIMEOUT)
                 finally:
-                    if self._gc_frozen:
-                        gc.unfreeze()
                     for task in self._background.tasks:
                         task.cancel()
                     with contextlib.suppress(StateError), self._queue.nonblocking():
@@ -279,13 +272,7 @@ class Dispatcher:
 
     async def _tick(self) -> None:
         pruned = -PRUNE_INTERVAL
-        freeze_at = self._loop.time() + GC_FREEZE_AFTER
         while True:
-            if self._loop.time() >= freeze_at:
-                freeze_at = math.inf  # only once: counting frozen objects takes 10 ms in the dashboard
-                if not gc.get_freeze_count():
-                    self._gc_frozen = True
-                    gc.freeze()
             if self._loop.time() - pruned >= PRUNE_INTERVAL and not await self._prune():
                 pruned = self._loop.time()
             asleep = self._loop.time()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import time
 from collections.abc import Callable, Container
 from typing import TYPE_CHECKING, Protocol
@@ -81,16 +80,9 @@ class ProbeBatch:
 
     def flush(self) -> None:
         channels, self._replied = self._replied, []
-        # Old and new samples exist together for a moment. The collections that this would start find nothing.
-        collecting = gc.isenabled()
-        gc.disable()
-        try:
-            for step in (ProbeChannel.parse_reply, ProbeChannel.deliver_sample):
-                for channel in channels:
-                    run_callback(self._loop, step, channel)
-        finally:
-            if collecting:
-                gc.enable()
+        for step in (ProbeChannel.parse_reply, ProbeChannel.deliver_sample):
+            for channel in channels:
+                run_callback(self._loop, step, channel)
 
     def close(self) -> None:
         while self._slots:

@@ -215,14 +215,12 @@ class IcmpTransport:
     """The socket for one address family. Each `launch` calls its callback exactly once, never synchronously."""
 
     def __init__(self, family: int, method: PingMethod, loop: asyncio.AbstractEventLoop, wheel: TimerWheel) -> None:
-        from icmplib.utils import unique_identifier  # takes 5 ms to import
-
         self._owner = open_socket(family, method)
         self._sock: socket.socket = self._owner.sock
         self._raw = method is PingMethod.RAW
         self._loop = loop
         self._wheel = wheel
-        ident = unique_identifier() if self._raw else self._sock.getsockname()[1]
+        ident = int.from_bytes(os.urandom(2)) if self._raw else self._sock.getsockname()[1]
         self._codec = EchoCodec(family, self._raw, ident, os.urandom(8))
         if self._raw:
             filter_raw(self._sock, family, ident)

@@ -1,6 +1,6 @@
 """Encode echo requests, and decode replies and ICMP errors (RFC 792, RFC 4443).
 
-icmplib builds one template per socket. After that only the sequence and checksum change (RFC 1624), which is twenty times faster than
+Between the requests of a socket only the sequence and checksum change (RFC 1624), which is twenty times faster than
 summing the packet. The sequence has 32 bits, the high half at the start of the payload, so a late reply is not mistaken for a new one after
 the 16-bit header field wraps. The payload also has a random token, because the ids of two processes may collide.
 """
@@ -81,10 +81,8 @@ class EchoCodec:
         self.raw = raw
         self.ident = ident
         filler = bytes(range(PAYLOAD))
-        payload = b"\0\0" + token + filler[2 + len(token) :]
-        packet = _template(family, ident, payload)
         self._request = _ECHO[family][0]
-        self._tail = packet[_HEAD.size :]
+        self._tail = token + filler[2 + len(token) :]
         # The sum of all words that never change, without type, code, checksum and sequence.
         self._sum = ident + sum(struct.unpack(f"!{len(self._tail) // 2}H", self._tail))
         self._start = 20 if raw and family == socket.AF_INET else 0
@@ -167,14 +165,3 @@ def describe_icmp_error(family: int, kind: int, code: int, ident: int = 0, low: 
         text = str(error)
         return text[0].lower() + text[1:]
     return ""
-
-
-def _template(family: int, ident: int, payload: bytes) -> bytes:
-    from icmplib import ICMPRequest, ICMPv4Socket, ICMPv6Socket
-
-    kind = ICMPv4Socket if family == socket.AF_INET else ICMPv6Socket
-    request = ICMPRequest("", ident, 0, payload)
-    blank = kind.__new__(kind)  # icmplib builds packets in a socket method that needs no open socket
-    blank._sock = None
-    packet: bytes = blank._create_packet(request.id, request.sequence, request.payload)
-    return packet

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import gc
 import select
 import signal
 import sys
@@ -15,6 +14,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from .. import gc_policy
 from .process import READY
 from .server import CYCLE, serve
 
@@ -101,5 +101,5 @@ def _parser() -> argparse.ArgumentParser:
 
 
 if __name__ == "__main__":
-    gc.set_threshold(50_000)  # with thousands of nodes, full collections would delay all replies for seconds
+    gc_policy.apply()
     sys.exit(main())

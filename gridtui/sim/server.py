@@ -16,14 +16,12 @@ import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Any
 
 import asyncssh
-from asyncssh.constants import MSG_IGNORE
 
 from .. import descriptors
 from ..ssh import preamble
-from ..ssh.tuning import disable_packet_log
+from ..ssh.patches import disable_ignore_packets, disable_packet_log
 from . import files as files
 from .commands import CommandHandler, create_handler
 from .machine import Machine
@@ -141,7 +139,9 @@ class SimConnection(asyncssh.SSHServer):
     def connection_made(self, conn: asyncssh.SSHServerConnection) -> None:
         self._connection = conn
         self._host.connections.add(conn)
-        _drop_ignore_packets(conn)
+
+    def auth_completed(self) -> None:
+        disable_ignore_packets(self._connection)  # as OpenSSH; or a benchmark would measure the simulator
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._connection:
@@ -275,21 +275,6 @@ async def serve(
         for host in hosts:
             host.down()
         await asyncio.gather(*tasks, return_exceptions=True)
-
-
-def _drop_ignore_packets(connection: asyncssh.SSHServerConnection) -> None:
-    """Send no SSH_MSG_IGNORE.
-
-    asyncssh puts one before every packet, against an attack on CBC ciphers (RFC 4251, 9.3.1), which are not offered here. OpenSSH's server
-    sends none, and each would cost the controller as much as half a sample, so that a benchmark would measure the simulator.
-    """
-    send = connection.send_packet
-
-    def send_packet(kind: int, *parts: bytes, handler: Any = None) -> None:
-        if kind != MSG_IGNORE:
-            send(kind, *parts, handler=handler)
-
-    connection.send_packet = send_packet  # type: ignore[method-assign, assignment]
 
 
 def _listen_all(addresses: Sequence[str]) -> list[socket.socket]:

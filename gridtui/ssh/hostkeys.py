@@ -32,6 +32,7 @@ from asyncssh.public_key import (
 
 from ..errors import HostKeyChanged, HostKeyError, HostKeyUnknown
 from ..model import clean
+from . import patches
 
 PORT = 22
 
@@ -257,6 +258,8 @@ class HostKeyVerifier:
             others = [name.decode() for name in get_default_public_key_algs() if name != b"ssh-rsa"]
             allowed = [*DEFAULT, *others, _with_certificate("ssh-rsa"), "ssh-rsa"]
         usable = [name for name in dict.fromkeys(allowed) if name in supported]
+        if not patches.APPLY and not self._authorities:  # asyncssh would reject every certificate
+            usable = [name for name in usable if _plain(name) == name]
         if not usable:
             raise HostKeyError(
                 f"{self.name}: HostKeyAlgorithms has no algorithm that gridtui supports: {clean(', '.join(allowed), 200)}",
@@ -267,6 +270,12 @@ class HostKeyVerifier:
         first = [name for name in usable if _plain(name) in known or (self._authorities and _plain(name) != name)]
         self.proposed = [*first, *(name for name in usable if name not in first)]
         return self.proposed
+
+    def list_certificate_keys(self) -> tuple[list[asyncssh.SSHKey], list[asyncssh.SSHKey]]:
+        """Return the authorities and the revoked keys, for when asyncssh checks certificates itself."""
+        return [entry.key for entry in self._authorities if entry.key], [
+            entry.key for entry in self.revoked if entry.key
+        ]
 
     def unwrap_certificate(self, sent: bytes) -> bytes:
         """Check a host certificate and return its plain key. As in ssh, known_hosts may still accept the key of an invalid one."""

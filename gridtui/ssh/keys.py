@@ -26,6 +26,7 @@ from asyncssh.sk import sk_available
 
 from .._cancellation import time_limit
 from ..model import clean
+from . import patches
 
 _SIGN_REQUEST, _EXTENSION = 13, 27
 _HUMAN_DELAY = 0.4
@@ -48,6 +49,8 @@ class SharedAgent(asyncssh.SSHAgentClient):
         """The public keys that have signed without asking the user."""
 
     async def _make_request(self, msgtype: int, *args: bytes) -> tuple[int, SSHPacket]:
+        if not patches.APPLY:
+            return await super()._make_request(msgtype, *args)
         async with self._request_lock:
             while True:
                 fresh = self._writer is None
@@ -82,7 +85,7 @@ class SharedAgent(asyncssh.SSHAgentClient):
         """Return the keys that are restricted to certain hosts. Concurrent logins share the result."""
         async with self._check_lock:
             checked_at, keys, found = self._known
-            if keys != agent_keys or time.monotonic() > checked_at + RESTRICTION_TTL:
+            if patches.APPLY and (keys != agent_keys or time.monotonic() > checked_at + RESTRICTION_TTL):
                 found = await _find_restricted(self._path, agent_keys)
                 self._known = time.monotonic(), agent_keys, found
             return found

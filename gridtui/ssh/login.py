@@ -15,19 +15,17 @@ import asyncssh
 from asyncssh.encryption import get_encryption_algs
 from asyncssh.kex import get_kex_algs
 from asyncssh.mac import get_mac_algs
-from asyncssh.public_key import get_signature_alg
 
 from .._cancellation import time_limit
 from ..errors import LoginError, ResolveError, SshError
 from ..model import clean
-from . import failures, refusals
+from . import failures, patches, refusals
 from .failures import LoginStage
 from .hostkeys import HostKeyVerifier
 from .keys import AgentBinding, KeyOffer, Keyring, bind_agent, negotiate_signature
 from .route import Route
 from .throttle import LoginThrottle
 from .transport import Dialer, ProxyProcess
-from .tuning import defer_keepalive_timer, disable_ignore_packets, release_login_data
 
 CIPHERS = "^aes128-gcm@openssh.com"
 """Preferred because it needs less CPU per packet than asyncssh's default, ChaCha20."""
@@ -76,29 +74,16 @@ class LoginClient(asyncssh.SSHClient):
 
     def connection_made(self, conn: asyncssh.SSHClientConnection) -> None:
         self.connection = conn
-        defer_keepalive_timer(conn)
-        check = conn.validate_server_host_key
+        patches.defer_keepalive_timer(conn)
+        patches.intercept_host_key(conn, self.trust.unwrap_certificate, self._on_host_signature)
 
-        def validate(key_data: bytes, sig: bytes) -> asyncssh.SSHKey:
-            # asyncssh would reject an invalid host certificate without checking its plain key.
-            if (plain := self.trust.unwrap_certificate(key_data)) != key_data:
-                conn.set_server_host_key_alg(get_signature_alg(conn._server_host_key_alg))
-            key = check(plain, sig)
-            verify = key.verify
-
-            def remember(data: bytes, sig: bytes) -> bool:
-                self._session = self._session or AgentBinding(key_data, data, sig)
-                return verify(data, sig)
-
-            key.verify = remember  # type: ignore[method-assign]
-            return key
-
-        conn.validate_server_host_key = validate  # type: ignore[method-assign]
+    def _on_host_signature(self, host_key: bytes, identifier: bytes, signature: bytes) -> None:
+        self._session = self._session or AgentBinding(host_key, identifier, signature)
 
     def auth_completed(self) -> None:
         self._close_agent()
         if self.connection:
-            disable_ignore_packets(self.connection)
+            patches.disable_ignore_packets(self.connection)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._close_agent()
@@ -118,9 +103,7 @@ class LoginClient(asyncssh.SSHClient):
         """Return the next key to offer. After the last one, record the server's other authentication methods."""
         if self.connection is None:
             return None
-        theirs = {
-            name.decode() for name in self.connection._server_sig_algs if name
-        }  # asyncssh has no public API for this
+        theirs = patches.list_signature_algorithms(self.connection)
         version = str(self.connection.get_extra_info("server_version"))
         for pair in self._pairs:
             if negotiate_signature(pair, self._algorithms, theirs, version) and await self._may_use(pair):
@@ -221,7 +204,7 @@ async def _login(
         if not isinstance(error, Exception):
             raise
         raise _build_error(error, client, route, offer.names, offer.skipped, login_timeout, detail) from error
-    release_login_data(connection)
+    patches.release_login_data(connection)
     return LoginResult(connection, client, time.monotonic() - begun, proxy)
 
 
@@ -301,7 +284,7 @@ def _build_options(route: Route, client: LoginClient) -> dict[str, Any]:
         "rekey_seconds": route.rekey[1] or (),
         "server_host_key_algs": client.trust.algorithms(route.algorithms.get("hostkeyalgorithms")),
         # `HostKeyVerifier` checks the key, and gives better errors.
-        "known_hosts": ([], [], [], [], [], [], []),
+        "known_hosts": ([], *(([], []) if patches.APPLY else client.trust.list_certificate_keys()), [], [], [], []),
         "host_key_alias": route.known_as,
         # `LoginClient` supplies the keys one by one; otherwise CASignatureAlgorithms would decide how they sign.
         "client_keys": None,
@@ -345,16 +328,6 @@ def _filter_algorithms(route: Route, keyword: str, possible: list[bytes]) -> tup
     return found
 
 
-def _host_keys_of(client: LoginClient) -> list[str]:
-    """Read the server's host key algorithms from the second list of SSH_MSG_KEXINIT (RFC 4253, 7.1); asyncssh has no API for it."""
-    message = getattr(client.connection, "_server_kexinit", b"")[17:]  # skip the message number and cookie
-    names = b""
-    for _ in range(2):
-        end = 4 + int.from_bytes(message[:4], "big")
-        names, message = message[4:end], message[end:]
-    return names.decode("ascii", "replace").split(",") if names else []
-
-
 def _build_error(
     error: Exception,
     client: LoginClient,
@@ -366,7 +339,7 @@ def _build_error(
 ) -> SshError:
     if isinstance(error, asyncssh.HostKeyNotVerifiable):
         return client.trust.rejection_error(error.reason)
-    theirs = _host_keys_of(client)
+    theirs = patches.list_host_key_algorithms(client.connection)
     if theirs and client.trust.proposed and not set(theirs) & set(client.trust.proposed):
         # asyncssh continues in this case, and the server disconnects.
         return LoginError(

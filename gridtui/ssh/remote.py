@@ -21,7 +21,7 @@ from ..model import clean
 from . import failures, preamble, refusals
 from .connection import BaseChannel, Completed, OutputCollector, Receiver
 from .login import LoginResult
-from .tuning import disable_packet_log
+from .patches import disable_packet_log
 
 _FULL = (
     asyncssh.OPEN_ADMINISTRATIVELY_PROHIBITED,

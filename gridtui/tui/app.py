@@ -17,7 +17,6 @@ from textual.await_complete import AwaitComplete
 from textual.binding import BindingType
 from textual.command import Provider
 from textual.dom import DOMNode
-from textual.events import Event, Key
 from textual.screen import Screen
 from textual.types import CSSPathType
 from textual.widgets import Input
@@ -38,9 +37,7 @@ from .jobs.state import free_cpus
 from .kit import themes
 from .kit.base_app import BaseApp
 from .kit.dialogs import confirm
-from .kit.driver import TerminalDriver
 from .kit.exit_guard import ExitGuard
-from .kit.gc_scheduler import CHECK_INTERVAL, GcScheduler
 from .menus import RowMenus
 from .navigation import Navigator, preload_screens
 from .page import Page
@@ -88,7 +85,6 @@ class Dashboard(BaseApp):
         self.load_settings: Callable[[], Settings] | None = None
         """Set it to follow changes of the settings file."""
         self._is_started = False
-        self.gc = GcScheduler()
         self.context = context = DashboardContext(self, fleet, banner, clock)
         # The last choice holds until the user changes the setting or NO_COLOR.
         self._default_theme = themes.initial_theme(settings.theme, no_colour=self.no_color)
@@ -137,8 +133,6 @@ class Dashboard(BaseApp):
         self.run_worker(self.context.posture.load_stored(), group="posture")
         self.run_worker(preload_screens(), group="preload")
         self.run_worker(asyncio.to_thread(self.context.selection_index.warm), group="preload")
-        self.gc.start()
-        self.set_interval(CHECK_INTERVAL, self.gc.collect_if_due)
         self.set_interval(TICK_INTERVAL, lambda: self.post_message(DataChanged()))
 
     async def _run_feed(self) -> None:
@@ -178,14 +172,8 @@ class Dashboard(BaseApp):
 
     async def on_unmount(self) -> None:
         await self.context.close()
-        self.gc.stop()
 
     # ---- routing to the controllers ----
-
-    async def on_event(self, event: Event) -> None:
-        if isinstance(event, Key):
-            self.gc.note_key()
-        await super().on_event(event)
 
     @on(Playhead.Clicked)
     def _seek(self, event: Playhead.Clicked) -> None:
@@ -325,18 +313,17 @@ async def serve(app: Dashboard) -> int:
         return (app.return_value or 0) if app.exiting else None
 
     def hung_up() -> None:
-        if isinstance(app._driver, TerminalDriver):
-            app._driver.hung_up()
+        if app.terminal_driver:
+            app.terminal_driver.hung_up()
         note_signal(signal.SIGHUP)
         shut_down(signal.SIGHUP)
 
     def abandon(message: str) -> None:
         app.context.shells.hang_up()
-        if isinstance(app._driver, TerminalDriver):
-            app._driver.abandon(message)
+        if app.terminal_driver:
+            app.terminal_driver.abandon(message)
 
     signals = (signal.SIGTERM, signal.SIGHUP, signal.SIGINT)
-    app.gc.disable()
     with ExitGuard(status, hung_up, abandon) as guard:
         app.guard = guard
         for number in signals:
@@ -347,7 +334,6 @@ async def serve(app: Dashboard) -> int:
         try:
             result = await app.run_async()
         finally:
-            app.gc.stop()
             try:
                 await app.history.close_sources()
             finally:

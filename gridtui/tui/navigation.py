@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, cast
 
 from textual.screen import Screen
 
-from .. import background_import
 from ..errors import GridtuiError, UsageError
+from ..lazy import import_in_steps
 from .context import DashboardContext, ScreenT
 from .fleet.screen import FleetScreen
 from .kit.breadcrumbs import ForwardHistory, ForwardStep
@@ -53,9 +53,8 @@ LAZY_SCREENS = (
 
 
 async def preload_screens() -> None:
-    """Import the remaining screens in a thread, so that the key that opens one does not wait."""
-    for name in LAZY_SCREENS:
-        await background_import.load(f"{__package__}.{name}")
+    """Import the remaining screens, so that the key that opens one does not wait."""
+    await import_in_steps(*(f"{__package__}.{name}" for name in LAZY_SCREENS))
 
 
 class Navigator:

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import os
 import signal
-import weakref
 
 import pytest
 
@@ -191,27 +189,5 @@ def test_a_signal_lets_all_tasks_clean_up() -> None:
         assert ended.value.code == 143
         assert sorted(cleaned) == ["hit", "other"]
         assert signal.getsignal(signal.SIGTERM) is exit_on_signal
-    finally:
-        signal.signal(signal.SIGTERM, before)
-
-
-@pytest.mark.parametrize(("short_run", "freed"), [(0, True), (600, False)])
-def test_only_a_long_run_pays_for_frequent_garbage_collection(monkeypatch, short_run, freed):
-    class Cycle:
-        def __init__(self):
-            self.itself = self
-
-    async def work():
-        await asyncio.sleep(0.01)
-        gc.collect(0)
-        first = weakref.ref(Cycle())
-        for _ in range(25_000):
-            Cycle()
-        return first() is None
-
-    monkeypatch.setattr("gridtui.cli.base.SHORT_RUN", short_run)
-    before = signal.getsignal(signal.SIGTERM)
-    try:
-        assert run(work()) is freed
     finally:
         signal.signal(signal.SIGTERM, before)

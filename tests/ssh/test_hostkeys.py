@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from gridtui.errors import HostKeyChanged, HostKeyError, HostKeyUnknown, LoginError
 from gridtui.settings import SshSettings
-from gridtui.ssh import Pool, hostkeys
+from gridtui.ssh import Pool, hostkeys, patches
 from gridtui.ssh.hostkeys import HostKeyVerifier, known_hosts_name, parse, pin
 
 from .conftest import MakeSshd
@@ -391,9 +391,9 @@ FUTURE = ["-n", "127.0.0.1", "-V", "20990101:20990102"]
     ],
     ids=count(),
 )
-async def test_host_certificates(
-    make_sshd: MakeSshd, tmp_path: Path, options: list[str], known: str, says: str
-) -> None:
+@pytest.mark.parametrize("patched", [True, False])
+async def test_host_certificates(make_sshd, tmp_path, options, known, says, patched, monkeypatch):
+    monkeypatch.setattr(patches, "APPLY", patched)
     authority = keygen(tmp_path / "authority")
     sshd = make_sshd(start=False)
     certificate = certify(authority, sshd.host_keys[0], "-h", *options)
@@ -410,8 +410,13 @@ async def test_host_certificates(
     }
     sshd.known_hosts.write_text("".join(f"{lines[name]}\n" for name in known.split()))
     assert (asks_ssh(sshd).returncode == 0) is (not says)
-    if says:
-        with pytest.raises(HostKeyError, match=says):
+    if not patched and (known == "key revoked-authority" or "127.*" in options):
+        await login(sshd)  # the plain key is known and not revoked; asyncssh reads principals as patterns
+    elif not patched and (known.endswith("authority key") or not options):  # stricter than ssh
+        with pytest.raises(HostKeyError):
+            await login(sshd)
+    elif says:
+        with pytest.raises(HostKeyError, match=says if patched else None):
             await login(sshd)
     else:
         await login(sshd)

@@ -1,4 +1,4 @@
-"""The savings of `ssh.tuning` apply to the installed asyncssh."""
+"""The savings of `ssh.patches` apply to the installed asyncssh."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from asyncssh.connection import SSHConnection
 from asyncssh.constants import MSG_CHANNEL_DATA, MSG_CHANNEL_REQUEST, MSG_IGNORE
 from asyncssh.packet import SSHPacketLogger
 
-from gridtui.ssh import Pool, tuning
+from gridtui.ssh import Pool, patches
 
 from .conftest import MakeSshd
 
@@ -52,8 +52,7 @@ async def test_packets_keep_the_keepalive_timer(
     supported: bool, make_sshd: MakeSshd, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Fails if asyncssh changes the internals that `defer_keepalive_timer` uses."""
-    if not supported:
-        monkeypatch.setattr(tuning, "_KEEPALIVE_INTERNALS", ("_renamed",))
+    monkeypatch.setattr(patches, "APPLY", supported)
     sshd = make_sshd()
     async with Pool(sshd.settings(keepalive=1000)) as pool:
         connection: Any = await pool.connect(sshd.node())

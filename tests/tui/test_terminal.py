@@ -148,3 +148,12 @@ def test_the_title_counts_alerts_and_is_given_back(terminal: Terminal, end: str)
     terminal.wait_for("status=")
     terminal.wait_for_title("mine")
     assert terminal.is_restored()
+
+
+def test_an_untested_textual_gets_its_own_driver(terminal: Terminal) -> None:
+    terminal.run(module="tests.tui.untested")
+    terminal.wait_for("12 nodes", "● 11 up")
+    terminal.keys("j", "Enter")
+    terminal.wait_for("CPU", "Memory", "p processes")
+    terminal.keys("C-c")
+    terminal.wait_for("status=0")

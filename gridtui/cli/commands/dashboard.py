@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import gc
-import importlib
 from typing import TYPE_CHECKING
 
 from ... import inventory
@@ -34,11 +32,10 @@ def dashboard(context: CliContext) -> int:
 
 async def show(fleet: Fleet, banner: str = "", notice: str = "", context: CliContext | None = None) -> int:
     """Run the dashboard, close the fleet and return the exit status. `notice` is shown at startup."""
-    gc.disable()  # the dashboard enables it again after the first paint
-    tui = importlib.import_module("gridtui.tui")  # by name: the two front ends must not import each other
+    from ... import tui
+
     app = tui.Dashboard(fleet, banner)
-    app.load_settings = context and context.settings
+    app.load_settings = context.settings if context else None
     if notice:
         app.notify(notice, markup=False, timeout=20 if banner else 5)
-    status: int = await tui.serve(app)
-    return status
+    return await tui.serve(app)

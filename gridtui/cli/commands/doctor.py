@@ -13,6 +13,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from ... import libraries
 from ...errors import GridtuiError, SshError
 from ...model import clean
 from .. import exits, output
@@ -76,6 +77,7 @@ def command(context: CliContext, as_json: bool) -> int:
 
 def _check_setup(context: CliContext) -> Iterator[SetupFinding]:
     yield _check_python()
+    yield from _check_libraries()
     settings, nodes, route, fleet = None, 0, None, None
     try:
         settings = context.settings()
@@ -118,6 +120,17 @@ def _check_setup(context: CliContext) -> Iterator[SetupFinding]:
     if fleet is not None:
         yield from _check_engines(fleet)
         yield from run(_check_job_limits(fleet))
+
+
+def _check_libraries() -> Iterator[SetupFinding]:
+    losses = {
+        "asyncssh": "logins need more CPU, and cannot use agent keys that are restricted to hosts",
+        "textual": "the dashboard is slower over SSH, and can misplace keys that are typed very fast",
+    }
+    for name, loss in losses.items():
+        if not libraries.is_tested(name):
+            fix = f"update gridtui, or install {name}~={libraries.TESTED[name][-1]}.0"
+            yield SetupFinding(name, False, f"this version is not tested: {loss}", fix, needed=False)
 
 
 async def _check_job_limits(fleet: Fleet) -> list[SetupFinding]:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import importlib
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -26,16 +24,16 @@ def command(context: CliContext, path: Path | None, at: str | None) -> int:
     """
     require_terminal()
     path = recordings.find_recording(context) if path is None else path
-    # Imported by name because `cli` must not depend on `tui`.
-    tui, replays = (importlib.import_module(name) for name in ("gridtui.tui", "gridtui.tui.history.source"))
-    replay = replays.Replay(path, context.settings())
+    from ... import tui
+    from ...tui.history.source import Replay
+
+    replay = Replay(path, context.settings())
     replay.open()
-    return run(_show(tui, replay, amounts.parse_time(at or "10min", replay.until)))
 
+    async def show(start: float) -> int:
+        await replay.seek(start)
+        app = tui.Dashboard(replay, "RECORDING")
+        app.initial_replay = replay
+        return await tui.serve(app)
 
-async def _show(tui: Any, replay: Any, at: float) -> int:
-    await replay.seek(at)
-    app = tui.Dashboard(replay, "RECORDING")
-    app.initial_replay = replay
-    status: int = await tui.serve(app)
-    return status
+    return run(show(amounts.parse_time(at or "10min", replay.until)))

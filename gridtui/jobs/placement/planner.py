@@ -6,10 +6,8 @@ lacks the least is reserved for it. The reservation uses the job's turn and coun
 
 from __future__ import annotations
 
-import gc
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from heapq import heapify, heappop, heappush, heapreplace
 from types import MappingProxyType
@@ -164,12 +162,11 @@ class Planner:
         if not lots:
             self._kept = {}
             return []
-        with _gc_disabled():
-            node_index = NodeIndex(offers, lots, match, now, inputs)
-            current = _PlacementRound(
-                node_index, now, self._patience, self._kept, self._served, inputs, LicencePool(licences)
-            )
-            placements = current.run(lots, usage)
+        node_index = NodeIndex(offers, lots, match, now, inputs)
+        current = _PlacementRound(
+            node_index, now, self._patience, self._kept, self._served, inputs, LicencePool(licences)
+        )
+        placements = current.run(lots, usage)
         self._kept = current.kept
         return placements
 
@@ -325,16 +322,3 @@ class _PlacementRound:
         self._licences.take(turn.lot.spec.licences)  # otherwise a small job's licence cancels the reservation
         self._reserving_users.add(turn.lot.user)
         self.kept[turn.lot.number] = self._nodes.offers[node].node
-
-
-@contextmanager
-def _gc_disabled() -> Iterator[None]:
-    """Disable garbage collection, which would spend a third of the round scanning 100,000 live objects."""
-    if not gc.isenabled():
-        yield
-        return
-    gc.disable()
-    try:
-        yield
-    finally:
-        gc.enable()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import itertools
 import signal
 import socket
@@ -14,7 +13,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from ... import health
+from ... import gc_policy, health
 from ...errors import LoginError, SshError
 from ...events import Event, MessageLogged
 from ...model import Node, clean
@@ -181,8 +180,7 @@ def main(descriptor: int) -> None:
         import ctypes
 
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
-    gc.freeze()
-    gc.set_threshold(20_000)  # logins create many objects that stay
+    gc_policy.apply()
     end = socket.socket(fileno=descriptor)
     end.set_inheritable(False)
     asyncio.run(_serve(end))

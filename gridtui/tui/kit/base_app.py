@@ -1,7 +1,7 @@
-"""Textual's app (8.2), adapted to fast typists and slow terminals.
+"""Textual's app, adapted to fast typists and slow terminals.
 
 Textual rewrites whole lines and blocks when the terminal is behind, which also blocks keys, timers and connections. This app passes its
-frames to `TerminalPainter` instead.
+frames to `TerminalPainter` instead. That needs private parts, so versions that were not tested get Textual's own driver.
 """
 
 from __future__ import annotations
@@ -14,11 +14,9 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from rich.console import RenderableType
-from textual._compositor import ChopsUpdate, LayoutUpdate
-from textual._context import active_message_pump
 from textual.actions import ActionParseResult
 from textual.app import App, ScreenStackError
 from textual.css.query import NoMatches
@@ -33,13 +31,16 @@ from textual.worker import Worker, WorkerFailed
 from textual.worker_manager import WorkerManager
 
 from ..._cancellation import time_limit
-from ...terminals import in_browser
+from ...libraries import is_tested
+from ...terminals import in_browser, is_like_xterm
 from ..actions import BY_NAME, actions_for
 from . import themes
-from .driver import TerminalDriver
 from .exit_guard import ExitGuard
 from .keys import build_keymap, format_key
-from .painter import TerminalPainter, is_like_xterm
+
+if TYPE_CHECKING:
+    from .driver import TerminalDriver
+    from .painter import TerminalPainter
 
 TYPING_PAUSE = 1.0
 """Seconds without a key after which input is assumed to be meant for the current screen."""
@@ -72,8 +73,11 @@ class BaseApp(App[int]):
         }
         """Keys that only move a cursor."""
         self.in_browser = in_browser()
-        super().__init__(driver_class=None if self.in_browser else TerminalDriver)
-        self._workers = _Workers(self)
+        self._is_tested = is_tested("textual")
+        self._has_own_driver = self._is_tested and not self.in_browser
+        super().__init__(driver_class=_load_driver() if self._has_own_driver else None)
+        if self._is_tested:
+            self._workers = _Workers(self)
         for theme in themes.THEMES:
             self.register_theme(theme)
         self._queued: deque[Event] = deque()
@@ -127,9 +131,14 @@ class BaseApp(App[int]):
     # ---- terminal ----
 
     @property
+    def terminal_driver(self) -> TerminalDriver | None:
+        """Our driver, unless Textual's own is in use."""
+        return cast("TerminalDriver | None", self._driver) if self._has_own_driver and not self.is_headless else None
+
+    @property
     def suspended(self) -> bool:
         """Whether another program has the terminal."""
-        return isinstance(self._driver, TerminalDriver) and self._driver.suspended
+        return bool(self.terminal_driver and self.terminal_driver.suspended)
 
     @property
     def can_suspend(self) -> bool:
@@ -140,15 +149,15 @@ class BaseApp(App[int]):
         return self._exit
 
     def set_title(self, title: str) -> None:
-        if isinstance(self._driver, TerminalDriver) and supports_title_stack():
-            self._driver.set_title(title)
+        if self.terminal_driver and supports_title_stack():
+            self.terminal_driver.set_title(title)
 
     @property
     def _painter(self) -> TerminalPainter | None:
-        return self._driver.painter if isinstance(self._driver, TerminalDriver) else None
+        return self.terminal_driver.painter if self.terminal_driver else None
 
     def _display(self, screen: Screen[object], renderable: RenderableType | None) -> None:
-        if self._painter is None or not isinstance(renderable, LayoutUpdate | ChopsUpdate):
+        if self._painter is None or not self._painter.is_frame(renderable):
             super()._display(screen, renderable)
         elif self.is_running and not self._batch_count:
             self._painter.show(renderable, screen.outer_size.clamp_offset(self.cursor_position), self._sync_available)
@@ -158,7 +167,7 @@ class BaseApp(App[int]):
             self._painter.redraw()
 
     def _register_child(self, parent: DOMNode, child: Widget, before: int | None, after: int | None) -> None:
-        if isinstance(child, Screen):
+        if isinstance(child, Screen) and self._is_tested:
             # A layout makes a screen post its own size. With two sizes pending, as when a window is dragged, it would alternate between
             # them forever and block the event loop.
             lay_out = partial(type(child)._screen_resized, child)
@@ -175,7 +184,7 @@ class BaseApp(App[int]):
             screen.post_message(Resize(self.size, self.size))
 
     def bell(self) -> None:
-        if not (isinstance(self._driver, TerminalDriver) and self._driver.behind):
+        if not (self.terminal_driver and self.terminal_driver.behind):
             super().bell()
 
     # ---- input ----
@@ -215,7 +224,8 @@ class BaseApp(App[int]):
             await self._deliver(event)
 
     async def _wait_for_mount(self) -> None:
-        await cast("Any", self.screen)._mounted_event.wait()
+        if self._is_tested:
+            await cast("Any", self.screen)._mounted_event.wait()
 
     async def _deliver(self, event: Event) -> None:
         await self._wait_for_mount()
@@ -227,6 +237,8 @@ class BaseApp(App[int]):
             if isinstance(event, Paste):
                 event.text = self.take_line(event.text)
         await super().on_event(event)
+        if not self._is_tested:
+            return
         if isinstance(event, Key):
             moves = event.key in self.cursor_keys and not isinstance(target, Input)
             if event.is_forwarded and (moves or target.check_consume_key(event.key, event.character)):
@@ -271,10 +283,16 @@ class BaseApp(App[int]):
         ending = self._exit or not self.is_running
         cause = error.error if isinstance(error, WorkerFailed) else error
         if isinstance(cause, (NoMatches, IndexError, ScreenStackError)) and (
-            ending or _is_closing(active_message_pump.get(None)) or any(map(_is_closing, _traceback_owners(cause)))
+            ending or (self._is_tested and any(map(_is_closing, _find_owners(cause))))
         ):
             return
         super()._handle_exception(error)
+
+
+def _load_driver() -> type[TerminalDriver]:
+    from .driver import TerminalDriver
+
+    return TerminalDriver
 
 
 def _is_text(event: Event) -> bool:
@@ -298,8 +316,11 @@ async def _drain(pump: MessagePump) -> None:
         waiting.cancel()
 
 
-def _traceback_owners(error: BaseException) -> Iterator[object]:
-    """The `self` of each frame. Needed because after-refresh callbacks are run by the top screen, which may not be their owner."""
+def _find_owners(error: BaseException) -> Iterator[object]:
+    """The active widget and the `self` of each frame: after-refresh callbacks are run by the top screen, which may not be their owner."""
+    from textual._context import active_message_pump
+
+    yield active_message_pump.get(None)
     trace = error.__traceback__
     while trace is not None:
         yield trace.tb_frame.f_locals.get("self")

@@ -12,10 +12,12 @@ import time
 from collections import deque
 from collections.abc import Callable
 from itertools import chain
+from typing import TypeGuard
 
 from rich.color import ColorSystem
 from textual._compositor import ChopsUpdate, LayoutUpdate
 
+from ...terminals import is_like_xterm
 from .cells import TerminalFeatures, move_to, to_cells
 from .frame_buffer import FrameBuffer
 from .pacer import NUMBERS, SILENT_RATE, FramePacer
@@ -40,13 +42,6 @@ _COLUMNS = 16
 """Frame numbers use this many columns, from the second line on: a reply from the first line looks like F3 with a modifier."""
 _PROBE = f"\x1b[m{move_to(0, 1)}─\x1b[2b\v{_QUERY}\x1b[2J"
 """The cursor ends in the fourth column if REP works, and in the third line if VT does."""
-
-
-def is_like_xterm() -> bool:
-    """Whether TERM names a terminal with xterm's extensions, such as erasing with the current background."""
-    kind = os.environ.get("TERM", "")
-    known = ("xterm", "tmux", "alacritty", "foot", "wezterm", "rxvt", "ghostty", "konsole", "vte", "contour")
-    return kind.startswith(known) or (kind.startswith("screen") and "TMUX" in os.environ)
 
 
 class TerminalPainter:
@@ -109,6 +104,10 @@ class TerminalPainter:
         else:
             self._pacer.note_reply(number, now)
         self._paint()
+
+    @staticmethod
+    def is_frame(renderable: object) -> TypeGuard[LayoutUpdate | ChopsUpdate]:
+        return isinstance(renderable, LayoutUpdate | ChopsUpdate)
 
     def show(self, update: LayoutUpdate | ChopsUpdate, cursor: tuple[int, int], synchronise: bool) -> None:
         """`cursor` is invisible, but input methods open their window there."""

@@ -15,7 +15,6 @@ from textual.app import ComposeResult
 from textual.binding import BindingType
 from textual.widgets import Input
 
-from ... import background_import
 from ...errors import GridtuiError, UsageError
 from ...logs.model import PRIORITIES, LogLine, LogNotice, LogQuery, count_backlog, format_time
 from ..actions import bindings
@@ -125,7 +124,6 @@ class LogsScreen(DetailPage):
         fleet, query = self.context.fleet, replace(self.log_query, follow=True, merge_backlog=False)
         if query.lines is None and query.since is None:
             query = replace(query, lines=min(BACKLOG_LINES, MAX_ROWS // len(self.names)))
-        await background_import.load("gridtui.logs.stream")
         try:
             if query.files and (reason := self.context.browser_refusal("follow_file")):
                 raise UsageError(reason)

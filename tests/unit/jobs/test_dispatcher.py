@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import random
 import shutil
 import sqlite3
@@ -955,15 +954,6 @@ async def test_an_unreachable_node_does_not_block_other_fetches(
         tried = 0
         await async_until(lambda: ended(queue))
     assert queue.counts() == {JobState.SUCCEEDED: 12}
-
-
-async def test_long_lived_objects_are_frozen_for_the_garbage_collector(
-    queue: Queue, world: World, grid: FakeFleet, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(dispatcher, "GC_FREEZE_AFTER", 0.0)
-    async with dispatching(queue, world, grid):
-        await async_until(gc.get_freeze_count)
-    assert not gc.get_freeze_count()
 
 
 @pytest.mark.slow

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 from dataclasses import replace
 from pathlib import Path
 
@@ -22,7 +21,6 @@ pytestmark = pytest.mark.needs("ssh")
 async def test_batched_nodes_are_refreshed_and_rescheduled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watcher, "MIN_BATCH_NODES", 1)
     monkeypatch.setattr(channel, "BATCH_SLOT", 0.01)
-    collector = gc.isenabled(), gc.get_threshold()
     async with sim.serve(3, tmp_path, calm=True):
         fleet = Fleet.open([tmp_path / "inventory.yaml"], Settings(intervals=Intervals(fast=3600)))
         idle, refreshed, faster = fleet.nodes
@@ -36,4 +34,4 @@ async def test_batched_nodes_are_refreshed_and_rescheduled(tmp_path: Path, monke
             assert len(fleet.history(idle, "mem")) == 1
             slots = monitor._source._batch._slots
             assert sum(len(callbacks) for _, callbacks in slots.values()) == 3, "one timer per node"
-    assert not slots and (gc.isenabled(), gc.get_threshold()) == collector
+    assert not slots

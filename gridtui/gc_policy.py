@@ -1,0 +1,10 @@
+"""The garbage collector's settings in gridtui's own processes. A program that imports gridtui keeps its own."""
+
+from __future__ import annotations
+
+import gc
+
+
+def apply() -> None:
+    """Collect rarely. Most objects live until the exit, and by default scanning them takes 5 % of a check and stalls large fleets."""
+    gc.set_threshold(50_000)
