@@ -10,8 +10,10 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from gridtui import amounts, inventory, posture
+from gridtui import inventory
 from gridtui.errors import GridtuiError
+from gridtui.model import amounts
+from gridtui.monitor import posture
 from gridtui.playbooks.events import AnsibleEventReader
 from gridtui.playbooks.model import TaskResult, TaskStarted, TaskState
 from gridtui.provision.root import SuHandshake

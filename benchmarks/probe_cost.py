@@ -16,7 +16,7 @@ from collections.abc import Callable
 from contextlib import closing
 
 from benchmarks import measure
-from gridtui import probes
+from gridtui.monitor import probes
 
 SAMPLES = 400
 SLOW_SAMPLES = 40

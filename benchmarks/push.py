@@ -18,7 +18,7 @@ from pathlib import Path
 
 from benchmarks import measure
 from benchmarks.openssh import Farm, farm
-from tests.unit.push.trees import fill
+from tests.push.trees import fill
 
 NODES = 4
 PLACE = "/mnt/gridtui-bench"

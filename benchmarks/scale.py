@@ -69,7 +69,7 @@ class SampleMeter:
 
 async def run_gridtui(options: argparse.Namespace) -> None:
     from gridtui.events import StatusUpdated
-    from gridtui.fleet import Fleet
+    from gridtui.fleet.core import Fleet
 
     meter, connected = SampleMeter(options.seconds), asyncio.Event()
 
@@ -98,8 +98,10 @@ async def run_gridtui(options: argparse.Namespace) -> None:
 async def run_streams(options: argparse.Namespace) -> None:
     import asyncssh
 
-    from gridtui import descriptors, inventory, probes
+    from gridtui import inventory
+    from gridtui._base import descriptors
     from gridtui.model import Node
+    from gridtui.monitor import probes
 
     meter, loop = SampleMeter(options.seconds), asyncio.get_running_loop()
     descriptors.raise_limit()

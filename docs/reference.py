@@ -16,7 +16,7 @@ from textual.keys import key_to_character
 
 from gridtui.cli.base import SPELLINGS
 from gridtui.cli.main import COMMANDS, cli
-from gridtui.posture import CHECKS
+from gridtui.monitor.posture import CHECKS
 from gridtui.settings import Settings
 from gridtui.tui.actions import REGISTRY
 

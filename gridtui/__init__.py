@@ -13,30 +13,19 @@ The public API is loaded lazily, because `gridtui check` runs from cron every mi
 
 from __future__ import annotations
 
+from ._base.compat import install_module_aliases
+from ._base.lazy import export_lazily
+
 TYPE_CHECKING = False  # importing `typing` takes a sixth of a check that the background monitor answers
 if TYPE_CHECKING:
-    from typing import Any
-
-    from .executor import Executor as Executor
-    from .fleet import Fleet as Fleet
-    from .sync import SyncFleet as SyncFleet
+    from .fleet.core import Fleet as Fleet
+    from .fleet.executor import Executor as Executor
+    from .fleet.sync import SyncFleet as SyncFleet
 
 __version__ = "0.3.0.dev0"
 
 __all__ = ["Executor", "Fleet", "SyncFleet", "__version__"]
 
 
-def __getattr__(name: str) -> Any:
-    if name == "Fleet":
-        from .fleet import Fleet
-
-        return Fleet
-    if name == "Executor":
-        from .executor import Executor
-
-        return Executor
-    if name == "SyncFleet":
-        from .sync import SyncFleet
-
-        return SyncFleet
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+export_lazily(__name__, **{"fleet.core": "Fleet", "fleet.executor": "Executor", "fleet.sync": "SyncFleet"})
+install_module_aliases(__path__)

@@ -15,11 +15,11 @@ def main() -> None:
         return
     try:
         if "check" in sys.argv[1:]:
-            from .watch_socket import ask_check
+            from ._base.watch_socket import ask_check
 
             if (status := ask_check(sys.argv[1:])) is not None:
                 sys.exit(status)
-        from . import gc_policy, library_warnings
+        from ._base import gc_policy, library_warnings
 
         gc_policy.apply()
         library_warnings.hide()

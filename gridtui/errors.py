@@ -40,6 +40,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import ClassVar, Literal
 
+from ._base.compat import install_aliases
+
 LayerName = Literal["icmp", "tcp", "banner", "login", "shell"]
 
 
@@ -242,5 +244,4 @@ class ConnectionLost(SshError):
     layer = "tcp"
 
 
-# Released names.
-NewerError = NewerFormatError
+install_aliases(__name__)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from ._base.compat import install_aliases
 from .model import Facts, Status, Verdict
 
 
@@ -60,9 +61,4 @@ class MessageLogged:
 Event = StatusUpdated | VerdictChanged | FactsReceived | NodeRebooted | MessageLogged
 
 
-# Released names.
-Seen = StatusUpdated
-Changed = VerdictChanged
-Learned = FactsReceived
-Rebooted = NodeRebooted
-Noted = MessageLogged
+install_aliases(__name__)

@@ -16,8 +16,9 @@ from dataclasses import dataclass, field, fields, is_dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, get_type_hints
 
-from . import amounts
+from ._base.compat import install_aliases
 from .errors import SettingsError, UsageError
+from .model import amounts
 
 if TYPE_CHECKING:
     from .model import Node
@@ -357,7 +358,7 @@ def load(path: Path | None = None, warning: WarningCallback = lambda text: None)
         raise SettingsError(f"cannot read {source}: {error.strerror}") from None
     settings: Settings = _build(Settings, _parse_toml(data, str(source)), str(source), "", warning)
     if settings.thresholds:
-        from .metrics import CHECK, METRICS
+        from .model.metrics import CHECK, METRICS
 
         known = {*METRICS, CHECK, "reach", "flapping"}
         known |= {name for name in settings.thresholds if name in METRICS or name.partition(":")[0] in known}
@@ -517,17 +518,6 @@ def _xdg(variable: str, fallback: str) -> Path:
     return (Path(base) if base.startswith("/") else Path.home() / fallback) / "gridtui"
 
 
-# Released names.
-spaced = scale_intervals
-Ssh = SshSettings
-Guard = GuardSettings
-Posture = PostureSettings
-Dashboard = DashboardSettings
-Playbooks = PlaybookSettings
-Jobs = JobSettings
-History = HistorySettings
-
-
 def configured_engines(settings: JobSettings, nodes: Mapping[str, Node]) -> list[str]:
     """Return the default engine, then those of the inventory, of `$GRIDTUI_ENGINE`, and those that have settings."""
     default = JobSettings()
@@ -538,3 +528,6 @@ def configured_engines(settings: JobSettings, nodes: Mapping[str, Node]) -> list
         *settings.engines,
     }
     return [settings.engine, *sorted(found - {"", settings.engine})]
+
+
+install_aliases(__name__)

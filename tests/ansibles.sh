@@ -1,5 +1,5 @@
 #!/bin/sh
-# ansibles.sh FOLDER: install each supported version of ansible-core into FOLDER/VERSION, for tests/ssh/test_warm.py.
+# ansibles.sh FOLDER: install each supported version of ansible-core into FOLDER/VERSION, for tests/playbooks/test_warm.py.
 # Uses the newest Python here. Versions that need a newer one are left out, and their tests are skipped.
 set -eu
 folder=$1 minor=0

@@ -11,7 +11,7 @@ from hypothesis import HealthCheck, settings
 from tests.json_schemas import validate_json_output  # noqa: F401
 
 pytest.register_assert_rewrite("tests.smoke")
-pytest_plugins = ["tests.tiers"]
+pytest_plugins = ["tests.tiers", "tests.ssh.fixtures"]
 
 settings.register_profile("gridtui", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("gridtui")

@@ -14,7 +14,7 @@ from gridtui.cli.commands.job import ALIASES
 from gridtui.cli.main import COMMANDS
 from gridtui.cli.schemas import build_schema, list_commands
 
-from .e2e.program import Done
+from .program import Done
 
 DEFAULTS = {"audit": "list", "history": "show"}
 

@@ -27,32 +27,32 @@ TOPICS = {
     r"playbooks/(roles/)?ssh\b": "lab/test_sshd logins",
     r"playbooks/roles/guard/": "late sshd.py firewall",
     r"playbooks/": "test_role guarded_roles catalogue rack odd_nodes",
-    r"gridtui/(\w+\.py|\w+/__init__|cli/)": "compat/",
-    r"gridtui/attestation/": "quote lab/test_owners",
-    r"gridtui/(audit|discovery)/": "lab/test_owners",
-    r"gridtui/browser/": "serve.py",
-    r"gridtui/exporter/": "export",
-    r"gridtui/jobs/": "contract/ verify policy examples lab/test_runner lab/test_staging sandboxes",
+    r"gridtui/(\w+\.py|\w+/__init__|cli/|fleet/|_base/compat)": "compat/",
+    r"gridtui/monitor/attestation/": "quote lab/test_owners",
+    r"gridtui/(ops/audit|inventory/discovery)/": "lab/test_owners",
+    r"gridtui/servers/browser/": "serve.py",
+    r"gridtui/servers/exporter/": "export",
+    r"gridtui/jobs/": "engines/ verify policy examples lab/test_runner lab/test_staging sandboxes",
     r"gridtui/jobs/engines/": "slurm htcondor kubernetes",
-    r"gridtui/(monitor|health|ping|probes)/": "test_check faults/ watch hosts distributions",
-    r"gridtui/notify/": "watch",
+    r"gridtui/(monitor|ping)/": "test_check faults/ watch hosts distributions",
+    r"gridtui/monitor/notify/": "watch",
     r"gridtui/playbooks/": "warm lab/test_guard late rack differential setups",
     r"gridtui/provision/": "contact logins python_example",
     r"gridtui/push/": "broadcast",
-    r"gridtui/recorder/": "history replay",
+    r"gridtui/monitor/recorder/": "history replay",
     r"gridtui/sim/": "demo",
     r"gridtui/ssh/": "refused_logins every_command faults/",
     r"gridtui/tui/": "every_screen hostile dashboard demo test_day",
-    r"gridtui/watch": "watch test_units",
+    r"gridtui/(servers|_base)/watch": "watch test_units",
     r"gridtui/cli/": "every_command",
     r"docs/examples/": "sync python_example",
     r"(docs/|[^/]*\.md)": "manual reference readme",
-    r"(pyproject.toml|requirements.lock|gridtui/(py.typed|__))": "wheel imports bounds",
+    r"(pyproject.toml|requirements.lock|gridtui/(py.typed|__))": "wheel imports libraries",
     r"(Makefile|\.ci/|tests/\w+\.(sh|json))": "tiers needs",
 }
 """Where names do not tell: the start of a changed path, and parts of the paths of its test modules."""
 
-_NAMELESS = {"gridtui", "test", "unit", "py", "sh", "yml", "md", "init", "main"}
+_NAMELESS = {"gridtui", "test", "py", "sh", "yml", "md", "init", "main"}
 _SHELL_CODE = re.compile(r"\A#!/bin/sh|>/dev/null|\$\(|printf |; (then|do)\b|\besac\b")
 
 

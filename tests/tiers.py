@@ -17,7 +17,7 @@ TESTS = Path(__file__).parent
 QUICK = "not slow"
 SLOTS = min(len(os.sched_getaffinity(0)) + 1, 8)
 """Test processes at a time. Tests wait now and then, so one more than there are processors keeps these busy."""
-SLOW_FOLDERS = {TESTS / name for name in ("contract", "e2e", "faults", "lab", "ssh")}
+LAB = TESTS / "lab"
 _SLOW_MODULE = re.compile(r"^pytestmark = (\[[^\]]*|)pytest\.mark\.slow\b", re.MULTILINE)
 USUAL_SHELLS = {"sh", "dash", "mawk"}
 OTHER_SHELLS = {"bash", "busybox", "csh", "fish", "gawk", "ksh", "mksh", "tcsh", "yash", "zsh"}
@@ -56,7 +56,7 @@ def pytest_ignore_collect(collection_path, config):
     if config.option.markexpr != QUICK:
         return None
     is_slow_module = collection_path.match("test_*.py") and _SLOW_MODULE.search(collection_path.read_text("utf-8"))
-    return True if is_slow_module or collection_path in SLOW_FOLDERS else None
+    return True if is_slow_module or collection_path == LAB else None
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects
@@ -74,7 +74,7 @@ def pytest_collection_modifyitems(items):
 
 
 def _is_slow(item):
-    if SLOW_FOLDERS.intersection(item.path.parents) or any(map(item.get_closest_marker, ("repeat", "other_shell"))):
+    if LAB in item.path.parents or any(map(item.get_closest_marker, ("repeat", "other_shell"))):
         return True
     starts_dashboard = item.path.parent.name == "tui" and inspect.iscoroutinefunction(item.function)
     return (starts_dashboard or "program" in item.fixturenames) and not item.get_closest_marker("quick")

@@ -60,7 +60,7 @@ def build_plan_fields(values: Mapping[str, Any]) -> dict[str, Any]:
 def apply_vault_options(values: Mapping[str, Any]) -> None:
     """Put the passwords' places into the environment, where both the inventory's loader and Ansible find them. Raises UsageError."""
     from ..inventory import ansible_cfg
-    from ..ssh_config.query import open_unnamed_file
+    from ..ssh.config.query import open_unnamed_file
 
     given = [text.partition("@")[::2] if "@" in text else ("default", text) for text in values["vault_id"]]
     given += [("default", path) for path in values["vault_password_file"]]

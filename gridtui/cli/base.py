@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from .. import amounts, library_warnings
+from .._base import library_warnings
 from ..errors import GridtuiError, UsageError
-from ..model import clean
+from ..model import amounts, clean
 from . import exits, output
 
 if TYPE_CHECKING:
-    from ..fleet import Fleet
+    from ..fleet.core import Fleet
     from ..settings import Settings
 
 Body = TypeVar("Body", bound=Callable[..., Any])
@@ -54,7 +54,7 @@ class CliContext:
 
     def fleet(self, *, warn: bool = True, need_nodes: bool = True, **options: Any) -> Fleet:
         """Open the fleet and, with `warn`, print its warnings. With `need_nodes`, raise if Prometheus cannot list them."""
-        from ..fleet import Fleet
+        from ..fleet.core import Fleet
 
         fleet = Fleet.open(self.sources, self.settings(), **options)
         fleet.note = lambda node, text: output.note(clean(f"{node}: {text}" if node else text))
@@ -71,8 +71,8 @@ class CliContext:
 
     def warn_of_network_state(self) -> None:
         """Warn if the databases are on a network file system. For the commands that write to them most."""
+        from .._base.store import filesystem
         from ..settings import state_folder
-        from ..store import filesystem
 
         if warning := filesystem.network_warning(state_folder()):
             output.warning(f"{warning}; fix: {filesystem.NETWORK_FIX}")

@@ -8,8 +8,8 @@ import zlib
 from collections.abc import Callable, Mapping, Sequence
 
 from .. import exec as execs
+from .._base.fanout import Fold
 from ..exec import ExecResult, OutputGroup, Stream
-from ..fanout import Fold
 from . import output
 from .progress import print_diff, print_totals
 

@@ -6,7 +6,7 @@ import asyncio
 import signal
 from collections.abc import Callable, Sequence
 
-from ..fanout import Stop
+from .._base.fanout import Stop
 from . import exits, output
 
 

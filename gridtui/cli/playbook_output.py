@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import asdict
 
 from .. import playbooks as books
-from ..fanout import Fold
+from .._base.fanout import Fold
 from ..model import clean
 from ..playbooks import TaskState, summary
 from . import output

@@ -11,8 +11,8 @@ import os
 import sys
 import termios
 
-from ..fanout import Stop
-from ..fleet import SecretPrompt
+from .._base.fanout import Stop
+from ..fleet.core import SecretPrompt
 
 _TERMINAL = "/dev/tty"
 _MAX_BYTES = 1024

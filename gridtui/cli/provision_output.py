@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
-from ..fanout import Fold
+from .._base.fanout import Fold
 from ..model import Node, clean
 from ..provision import summary as summed
 from ..provision.model import ProvisionOutcome, ProvisionStep, StepState

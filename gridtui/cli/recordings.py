@@ -9,14 +9,13 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from .. import amounts
 from ..errors import StateError
-from ..model import State, Verdict
+from ..model import State, Verdict, amounts
 from . import output
 from .base import CliContext
 
 if TYPE_CHECKING:
-    from ..recorder import Recording
+    from ..monitor.recorder import Recording
 
 _NO_RECORDING = "no recording for this inventory yet"
 _HINT = "the dashboard records while it runs, unless history.on is false in the settings"
@@ -57,14 +56,14 @@ def find_recording(context: CliContext) -> Path:
 
 def open_recording(context: CliContext, source: Path | None) -> Recording:
     """Open `source`, or the inventory's recording. Raises StateError."""
-    from ..recorder import Recording
+    from ..monitor.recorder import Recording
 
     return Recording.open(find_recording(context) if source is None else source)
 
 
 def open_or_empty(context: CliContext, source: Path | None) -> Recording:
     """Like `open_recording`, but print a note and return an empty recording if the inventory has none."""
-    from ..recorder import Recording
+    from ..monitor.recorder import Recording
 
     if source is None and (fleet := context.fleet(need_nodes=False)).recording is None:
         output.note(f"{_NO_RECORDING}; {_HINT}")
@@ -84,7 +83,7 @@ def parse_period(recording: Recording, since: str, until: str, exported: bool) -
 def select_nodes(recording: Recording, where: str, leave: str, when: float) -> list[str]:
     """Resolve a selection against the values recorded at `when`. Raises SelectionError."""
     from .. import inventory as inventories
-    from ..recorder import STEP
+    from ..monitor.recorder import STEP
 
     inventory = inventories.from_nodes(recording.nodes.values())
     wanted = inventories.combine_selections(where, leave, inventory)

@@ -14,8 +14,8 @@ from . import output, prompts
 from .base import CliContext
 
 if TYPE_CHECKING:
-    from ..fanout import Stop
-    from ..fleet import Fleet
+    from .._base.fanout import Stop
+    from ..fleet.core import Fleet
     from ..playbooks import PlaybookLoss
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 from .. import push as pushes
-from ..fanout import Fold
+from .._base.fanout import Fold
 from ..model import clean, size
 from . import output
 from .progress import ProgressBoard, ProgressRow, format_bar, print_totals

@@ -22,7 +22,7 @@ from ..model import clean
 from . import exits, invocation, output
 
 if TYPE_CHECKING:
-    from ..fleet import Fleet
+    from ..fleet.core import Fleet
     from .base import CliContext
 
 FOLDER = Path("/etc/systemd/system")
@@ -169,7 +169,7 @@ def _print(units: dict[str, str]) -> int:
 
 def _install(context: CliContext, fleet: Fleet, units: dict[str, str]) -> int:
     """Write the units, then enable and start the last one."""
-    from ..store import ensure_state_dir
+    from .._base.store import ensure_state_dir
 
     if not _is_booted():
         raise GridtuiError("cannot install a unit: systemd is not running", hint="use cron: gridtui cron --install")

@@ -8,7 +8,8 @@ Importing this package does not load asyncssh.
 
 from __future__ import annotations
 
-from ..fanout import Stop
+from .._base.compat import install_aliases
+from .._base.fanout import Stop
 from . import log, summary
 from .execution import OnLines, Stream
 from .lines import sanitise_line, sanitise_lines, sanitise_output
@@ -30,30 +31,19 @@ from .summary import OutputGroup, compare, gather
 __all__ = [
     "FANOUT",
     "LIMIT",
-    "Amount",
-    "Ending",
     "ExecPlan",
     "ExecResult",
     "ExecRun",
     "ExecStatus",
-    "Group",
     "NodeCount",
     "OnLines",
-    "Outcome",
     "OutputGroup",
-    "Plan",
-    "Run",
     "Stop",
     "Stream",
     "Task",
-    "amount",
-    "batches",
-    "block",
     "compare",
     "gather",
-    "harmless",
     "join_command",
-    "joined",
     "log",
     "parse_batches",
     "parse_node_count",
@@ -61,20 +51,7 @@ __all__ = [
     "sanitise_lines",
     "sanitise_output",
     "summary",
-    "text",
 ]
 
 
-# Released names.
-Ending = ExecStatus
-Outcome = ExecResult
-Plan = ExecPlan
-Amount = NodeCount
-amount = parse_node_count
-batches = parse_batches
-joined = join_command
-Run = ExecRun
-Group = OutputGroup
-harmless = sanitise_line
-block = sanitise_lines
-text = sanitise_output
+install_aliases(__name__)

@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Callable, Sequence
 from typing import Literal
 
-from .._cancellation import time_limit
+from .._base.cancellation import time_limit
 from ..errors import ShellError, SshError
 from ..model import clean, size
 from ..ssh import Channel, Connection, portable, preamble

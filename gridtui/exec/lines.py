@@ -5,19 +5,15 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
+from .._base.compat import install_aliases
 from ..model import clean
 
 __all__ = [
     "ChunkPassthrough",
     "LineSplitter",
-    "Lines",
-    "Pieces",
-    "block",
-    "harmless",
     "sanitise_line",
     "sanitise_lines",
     "sanitise_output",
-    "text",
 ]
 
 LINE = 1 << 16
@@ -98,9 +94,4 @@ def sanitise_output(output: bytes) -> str:
     return sanitise_lines(output.split(b"\n"))
 
 
-# Released names.
-Pieces = ChunkPassthrough
-Lines = LineSplitter
-harmless = sanitise_line
-block = sanitise_lines
-text = sanitise_output
+install_aliases(__name__)

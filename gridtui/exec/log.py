@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, get_args
 
-from .. import store
+from .._base import store
 from ..errors import LayerName, StateError
 from ..model import clean
 from .model import ExecResult, ExecStatus, Task

@@ -7,8 +7,9 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
 
-from ..amounts import invalid, parse_share
+from .._base.compat import install_aliases
 from ..errors import LayerName, UsageError
+from ..model.amounts import invalid, parse_share
 
 LIMIT = 1 << 20
 """Default number of bytes stored per stream and node."""
@@ -147,8 +148,6 @@ class ExecPlan:
             return self.max_failures.of(total)
         return 0 if self.batches else total
 
-    tolerated = allowed_failures  # released name
-
 
 def parse_node_count(text: str) -> NodeCount:
     """Parse `5` or `10%`. Raises UsageError."""
@@ -161,3 +160,6 @@ def parse_batches(text: str) -> tuple[NodeCount, ...]:
     if any(size.value == 0 for size in sizes):
         raise invalid("share", text, "a batch needs a node")
     return sizes
+
+
+install_aliases(__name__)

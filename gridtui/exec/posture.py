@@ -6,9 +6,9 @@ import asyncio
 import time
 from dataclasses import replace
 
-from .. import posture
 from ..errors import SshError
 from ..model import Node, clean
+from ..monitor import posture
 from ..ssh import Pool, portable, quote
 from .execution import Execution, OutputBudget
 from .model import ExecResult, ExecStatus, Task

@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from .._base.fanout import FanOut, Stop
 from ..errors import SshError
-from ..fanout import FanOut, Stop
 from ..model import Node
 from .execution import GRACE, GRACE_ROOT, Execution, OnLines, OutputBudget
 from .model import ExecPlan, ExecResult, ExecStatus, Task

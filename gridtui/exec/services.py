@@ -9,8 +9,8 @@ from typing import Protocol
 
 from ..errors import ProbeError, UsageError
 from ..model import Node, clean
-from ..probes import services
-from ..probes.services import VERBS, Service, unit_name
+from ..monitor.probes import services
+from ..monitor.probes.services import VERBS, Service, unit_name
 from ..ssh import Connection, portable
 from .model import ExecResult, ExecStatus, Task, TaskSummary
 from .sudo import Ask

@@ -6,7 +6,7 @@ import difflib
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from .. import fanout
+from .._base import fanout
 from .lines import sanitise_output
 from .model import ExecResult, ExecStatus
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..aliases import install_aliases
+from .._base.compat import install_aliases
 from .conditions import RequiredData
 from .contents import Inventory, from_nodes, localhost
 from .loader import load, validate

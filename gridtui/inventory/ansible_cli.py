@@ -15,8 +15,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from .._base.library_warnings import python_options
 from ..errors import Evidence, InventoryError, UsageError
-from ..library_warnings import python_options
 from ..model import clean
 from . import ansible_cfg, documents
 

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from .. import store
+from .._base import store
 from ..errors import StateError
 from ..model import clean
 from . import ansible_cfg, ansible_cli, templates

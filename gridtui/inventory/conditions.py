@@ -14,10 +14,9 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
-from .. import amounts
 from ..errors import SelectionError, UsageError
-from ..metrics import MEASURED_BY_MONITOR, METRICS, Unit
-from ..model import Facts, Layer, Node, PingMethod, State, Status, clean
+from ..model import Facts, Layer, Node, PingMethod, State, Status, amounts, clean
+from ..model.metrics import MEASURED_BY_MONITOR, METRICS, Unit
 from .gridtui_vars import ATTESTED, FACTS
 
 

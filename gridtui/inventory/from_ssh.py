@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
-from .. import ssh_config
 from ..errors import InventoryError, ResolveError
 from ..model import clean
+from ..ssh import config as ssh_config
 from .names import PatternError, check_name
 
 _COPIED_OPTIONS = ("proxyjump", "proxycommand", "hostkeyalias", "identitiesonly", "certificatefile", "identityagent", "addressfamily", "bindaddress", "userknownhostsfile", "stricthostkeychecking", "compression", "forwardagent", "ciphers", "kexalgorithms", "macs", "hostkeyalgorithms", "pubkeyacceptedalgorithms")  # fmt: skip

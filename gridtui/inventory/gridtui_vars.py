@@ -8,10 +8,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
-from .. import amounts
 from ..errors import UsageError
-from ..metrics import METRICS
-from ..model import CustomCheck, clean
+from ..model import CustomCheck, amounts, clean
+from ..model.metrics import METRICS
 from ..settings import MAX_INTERVAL, MIN_INTERVAL
 from .documents import VaultValue
 

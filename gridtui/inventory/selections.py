@@ -15,10 +15,9 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from .. import amounts
 from ..errors import SelectionError
-from ..metrics import METRICS
-from ..model import Status, clean
+from ..model import Status, amounts, clean
+from ..model.metrics import METRICS
 from . import conditions, names
 from .conditions import Condition, NodePredicate, RequiredData
 from .contents import Inventory

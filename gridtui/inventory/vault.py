@@ -254,7 +254,7 @@ def _digest(text: str) -> str:
 
 def _read_names() -> dict[str, frozenset[str]]:
     """Load the cache that maps file digests to hashed variable names."""
-    from .. import store
+    from .._base import store
 
     try:
         document = store.read_json(store.ensure_state_dir() / _NAMES)
@@ -265,7 +265,7 @@ def _read_names() -> dict[str, frozenset[str]]:
 
 
 def _store_names(known: Mapping[str, frozenset[str]]) -> None:
-    from .. import store
+    from .._base import store
 
     files = {digest: sorted(hashes) for digest, hashes in [*known.items()][-_MAX_CACHED:]}
     with contextlib.suppress(StateError):  # the next run decrypts the file again

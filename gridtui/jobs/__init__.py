@@ -1,17 +1,11 @@
-"""Batch jobs: queued on the controller, placed by capability and load, and run on nodes. See docs/JOBS.md.
-
-from gridtui import Fleet
-from gridtui.jobs import JobId, Needs, Spec
-
-async with Fleet.open(["inventory.yaml"]) as fleet:
-    number = await fleet.submit(Spec("./render.sh $GRIDTUI_INDEX", needs=Needs(cpus=2)), array=range(1, 101))
-    jobs = await fleet.jobs.wait([JobId(number)])
-"""
+"""Batch jobs: queued on the controller, placed by capability and load, and run on nodes. See docs/JOBS.md."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from .._base.compat import install_aliases, install_module_aliases
+from .._base.lazy import export_lazily
 from .model import (
     After,
     AfterCondition,
@@ -39,8 +33,6 @@ __all__ = [
     "AfterCondition",
     "Attempt",
     "Cause",
-    "End",
-    "Group",
     "Hours",
     "Idle",
     "Input",
@@ -48,7 +40,6 @@ __all__ = [
     "JobId",
     "JobState",
     "Jobs",
-    "Level",
     "Mount",
     "Needs",
     "Sandbox",
@@ -58,16 +49,8 @@ __all__ = [
 ]
 
 
-def __getattr__(name: str) -> Any:
-    # Lazy, so that importing the model does not load the queue.
-    if name == "Jobs":
-        from .jobs import Jobs
-
-        return Jobs
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+export_lazily(__name__, jobs="Jobs")
+install_module_aliases(__path__)
 
 
-# Released names.
-Group = SubmissionStage
-Level = SandboxLevel
-End = AfterCondition
+install_aliases(__name__)

@@ -19,11 +19,14 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
+from .._base.compat import install_aliases
+from .._base.fanout import Stop
+from .._base.store import database
 from ..errors import LockedError, StateError, UsageError
-from ..fanout import Stop
 from ..model import list_names
 from ..settings import state_folder
-from ..store import database
+from .dispatch.routing import EngineRouter, engines_in_use
+from .dispatch.validation import validate_submissions
 from .model import (
     ENDED,
     After,
@@ -37,18 +40,17 @@ from .model import (
 )
 from .queue import DispatcherInfo, JobDependency, NodeRestriction, Queue, SubmissionProgress
 from .queue.queue import NAME
-from .routing import EngineRouter, engines_in_use
+from .queue.waiting import JobWaiter, ProgressCallback
 from .spec.submission import Submission
-from .validation import validate_submissions
-from .waiter import JobWaiter, ProgressCallback
 
 if TYPE_CHECKING:
     # Imported lazily: `gridtui job submit` must not wait for asyncssh.
-    from . import collector, placement
-    from .context import MonitoredFleet
-    from .dispatcher import Dispatcher
-    from .engine_set import EngineSet
-    from .survey import NodeSurvey
+    from . import placement
+    from .dispatch.context import MonitoredFleet
+    from .dispatch.dispatcher import Dispatcher
+    from .dispatch.engine_set import EngineSet
+    from .dispatch.survey import NodeSurvey
+    from .files import leftovers as collector
 
     class JobsFleet(MonitoredFleet, Protocol):
         """The part of `Fleet` that `Jobs` uses."""
@@ -115,23 +117,12 @@ class Jobs:
         """Eight hexadecimal digits that prefix the keys of this queue's attempts."""
         return self._queue.id
 
-    @property
-    def hear(self) -> Callable[[str], None]:
-        """The released name of `on_warning`."""
-        return self.on_warning
-
-    @hear.setter
-    def hear(self, callback: Callable[[str], None]) -> None:
-        self.on_warning = callback
-
     async def stop_dispatcher(self) -> None:
         """Stop this object's dispatcher, if it is running. Jobs keep running."""
         if self._stop is not None:
             self._stop.ask()
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._stopped.wait(), STOP_TIMEOUT)
-
-    leave = stop_dispatcher  # released name
 
     def close(self) -> None:
         """Close the queue."""
@@ -204,13 +195,9 @@ class Jobs:
         """Return the nodes that are drained, failing or in quarantine."""
         return self._queue.node_restrictions()
 
-    standing = node_restrictions  # released name
-
     def dispatcher_info(self) -> DispatcherInfo | None:
         """Return the running dispatcher, if any."""
         return self._queue.dispatcher_info()
-
-    holder = dispatcher_info  # released name
 
     def engine_for(self, spec: Spec) -> str:
         """Return the name of the engine that would run a job. Raises UsageError if its nodes do not determine one."""
@@ -326,7 +313,7 @@ class Jobs:
         await self._dispatch(stop, self._is_idle if until_done else None)
 
     async def _dispatch(self, stop: Stop | None, until: Callable[[], bool] | None) -> None:
-        from .dispatcher import Dispatcher
+        from .dispatch.dispatcher import Dispatcher
 
         self._fleet.require_writable()
         stop = stop or Stop()
@@ -360,8 +347,6 @@ class Jobs:
     def has_active_jobs(self) -> bool:
         """Whether any job has not ended."""
         return any(count for state, count in self._queue.counts().items() if state not in ENDED)
-
-    live = has_active_jobs  # released name
 
     @asynccontextmanager
     async def drained(self, names: Sequence[str], say: Callable[[str], None], stop: Stop) -> AsyncIterator[None]:
@@ -436,7 +421,7 @@ class Jobs:
 
         With `engine`, ask only that one, and raise EngineError or UsageError.
         """
-        from .survey import list_all_nodes, list_nodes
+        from .dispatch.survey import list_all_nodes, list_nodes
 
         async with self._open_engines() as engines:
             if engine:
@@ -461,7 +446,7 @@ class Jobs:
         self._fleet.require_writable()
         if self.engine_names() == ["ssh"]:
             return {}  # without loading an engine
-        from .cluster.drains import forward_drain
+        from .dispatch.cluster.drains import forward_drain
 
         async with self._open_engines() as engines:
             return await forward_drain(self._fleet, self._queue, engines, list_names(names), drained, why)
@@ -482,8 +467,8 @@ class Jobs:
         self, id: JobId, attempt: int | None, follow: bool, on_note: Callable[[str], None] | None
     ) -> AsyncGenerator[tuple[bool, bytes]]:
         """Like `logs`, with whether each chunk is standard error. That is known only for projects."""
-        from .logs import JobLogStore, read_log
-        from .streams import StreamSplitter
+        from .files.logs import JobLogStore, read_log
+        from .files.streams import StreamSplitter
 
         splitter = StreamSplitter() if self._queue.spec(id.number).project else None
         async with self._open_engines() as engines:
@@ -497,7 +482,7 @@ class Jobs:
 
     def leftovers(self, ids: Sequence[JobId]) -> Sequence[Attempt]:
         """Return ended attempts that have files on nodes (`Attempt.kept`) or a note on their outputs (`Attempt.why`)."""
-        from .results import find_leftovers
+        from .files.results import find_leftovers
 
         return find_leftovers(self._queue, ids)
 
@@ -522,14 +507,14 @@ class Jobs:
 
     @asynccontextmanager
     async def _open_collector(self) -> AsyncIterator[collector.FileCollector]:
-        from .collector import FileCollector
+        from .files.leftovers import FileCollector
 
         async with self._open_engines() as engines:
             yield FileCollector(self._queue, engines, self._fleet.settings.jobs.fetches)
 
     @asynccontextmanager
     async def _open_survey(self) -> AsyncIterator[NodeSurvey]:
-        from .survey import NodeSurvey
+        from .dispatch.survey import NodeSurvey
 
         async with self._open_engines() as engines:
             yield NodeSurvey(
@@ -538,10 +523,13 @@ class Jobs:
 
     def _open_engines(self, queue: str = "") -> EngineSet:
         """Return a set that uses the dispatcher's engines where it can."""
-        from .engine_set import EngineSet
+        from .dispatch.engine_set import EngineSet
         from .engines import create_engine
 
         fleet, borrowed = self._fleet, self._dispatcher.engines.loaded if self._dispatcher else {}
         return EngineSet(
             lambda name: create_engine(name, fleet, queue), fleet.settings.jobs.engine, self._warn, borrowed
         )
+
+
+install_aliases(__name__)

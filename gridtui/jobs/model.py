@@ -15,9 +15,10 @@ from dataclasses import dataclass, field, replace
 from enum import IntEnum, StrEnum
 from types import MappingProxyType
 
-from ..amounts import is_within_hours
+from .._base.compat import install_aliases
 from ..errors import UsageError
 from ..model import NOTHING, clean
+from ..model.amounts import is_within_hours
 
 NO_FAILURES: Mapping[int | None, frozenset[str]] = MappingProxyType({})
 LIMITS = ("cpu", "memory", "tasks")
@@ -611,10 +612,4 @@ def _absolute_path(path: str, what: str) -> str:
         ) from None
 
 
-# Released names.
-End = AfterCondition
-Group = SubmissionStage
-Key = AttemptKey
-Level = SandboxLevel
-Lot = ReadyJobs
-Report = AttemptReport
+install_aliases(__name__)

@@ -15,8 +15,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from .. import health, watch_socket
+from .._base import watch_socket
 from ..model import Node, PingMethod, login_key
+from . import health
 from .state import PING_WINDOW, MonitoredNode, NodeHost
 from .workers.link import Message, WorkerLink
 from .workers.reports import MirroredNode, NodeReporter

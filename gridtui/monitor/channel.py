@@ -7,10 +7,10 @@ import time
 from collections.abc import Callable, Container
 from typing import TYPE_CHECKING, Protocol
 
-from .. import probes
 from ..errors import ProbeError, ShellError, SshError
 from ..model import Node, PingMethod, Sample, duration
 from ..ping.icmp import run_callback
+from . import probes
 
 if TYPE_CHECKING:
     from ..settings import Intervals

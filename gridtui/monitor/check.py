@@ -11,15 +11,15 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
-from .. import health, store, watch_socket
 from .. import inventory as inventories
+from .._base import store, watch_socket
 from ..errors import LockedError, NewerFormatError, SelectionError, SettingsError, StateError
-from ..health.evaluation import drop_unmeasured
-from ..health.policies import Policy, evaluate_policies, parse_policy
 from ..model import Layer, PingMethod, Reach, State, Verdict
 from ..settings import Settings
-from . import posture_schedule, shortage
+from . import health, posture_schedule, shortage
 from .commands import NodeCommands
+from .health.evaluation import drop_unmeasured
+from .health.policies import Policy, evaluate_policies, parse_policy
 from .mutes import FleetAlerts, MuteStore
 from .oneshot import Examination
 from .posture_schedule import PostureDigest, PostureSchedule
@@ -29,7 +29,7 @@ from .state import copy_metrics, trip_metrics
 if TYPE_CHECKING:
     from ..inventory import Inventory
     from ..inventory.selections import Selection
-    from .posture import PostureRound
+    from .posture_scans import PostureRound
     from .prometheus.reader import PrometheusReader
 
 SCHEMA = 1
@@ -359,7 +359,7 @@ def plan_posture(
     due_names = stored.posture.list_due(names, time.time(), settings.every)
     if not due_names:
         return None
-    from .posture import PostureRound, open_store
+    from .posture_scans import PostureRound, open_store
 
     until = None if max_runtime is None else started + max_runtime - _POSTURE_MARGIN
     return PostureRound(open_store(inventory.nodes, inventory.sources, on_error), due_names, settings.sudo, until)

@@ -14,17 +14,17 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from ..errors import ProbeError, ShellError, SshError
-from ..health import Rules
-from ..health.messages import TOP_RESOURCES
-from ..metrics import CHECK
 from ..model import CustomCheck, Reading, Sample, Unsupported, clean, duration, join_key, size
-from ..probes import commands
-from ..probes.faults import NETWORK_TYPES
-from ..probes.oom import OomKills
-from ..probes.probe import find_maxima
-from ..probes.sampler import SampleMetrics, SampleParts
-from ..probes.top import MAX_PROCESSES, Process
+from ..model.metrics import CHECK
 from .gpus import IdleCards, compare_cards, get_gpus, restore_idle, track_idle
+from .health import Rules
+from .health.messages import TOP_RESOURCES
+from .probes import commands
+from .probes.faults import NETWORK_TYPES
+from .probes.oom import OomKills
+from .probes.probe import find_maxima
+from .probes.sampler import SampleMetrics, SampleParts
+from .probes.top import MAX_PROCESSES, Process
 from .queries import list_processes
 
 if TYPE_CHECKING:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from ..health.messages import REMOVED
 from ..model import Reading, State, clean
-from ..probes.gpus import IDLE_PERCENT, Gpu, read_faults
+from .health.messages import REMOVED
+from .probes.gpus import IDLE_PERCENT, Gpu, read_faults
 
 MAX_GAP = 930.0
 """Seconds between two samples beyond which nobody knows whether the card worked in between. Fits cron every 15 minutes."""

@@ -10,13 +10,12 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from .. import health
 from ..errors import StateError
 from ..events import Event, MessageLogged, VerdictChanged
 from ..model import NOTHING, Node, PingMethod, State, Status, Verdict, duration, login_key
 from ..settings import Settings
 from ..ssh import Pool
-from . import shortage
+from . import health, shortage
 from .bus import EventBus
 from .history import BUFFER_LENGTH, PLOTTED_METRICS
 from .mutes import MuteStore

@@ -14,12 +14,12 @@ import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
 from pathlib import Path
 
-from .. import store
+from .._base import store
 from ..errors import LockedError, NewerFormatError, StateError, UsageError
-from ..health import mutes as rules
-from ..health.messages import NOT_MEASURED, REMOVED
 from ..model import NOTHING, Mute, MuteKind, Node, Status, Verdict, find_nodes, list_names
 from ..settings import state_folder
+from .health import mutes as rules
+from .health.messages import NOT_MEASURED, REMOVED
 
 NAME = "alerts"
 LOCK_TIMEOUT = 2.0

@@ -11,10 +11,12 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-from .. import health, ping, probes
-from .._cancellation import time_limit
+from .. import ping
+from .._base.cancellation import time_limit
+from .._base.compat import install_aliases
 from ..errors import NameServerError, PingError, ProbeError, ShellError, SshError
 from ..model import NOTHING, Facts, Layer, Node, PingMethod, Reach, RoundTrips, Sample
+from . import health, probes
 from .channel import NO_SHELL, SHELL_HINT, find_hung_probes
 from .commands import NodeCommands
 from .watcher import NO_ICMP, NO_PING_REPLY, as_setup_error, find_failed_layer, read_facts
@@ -63,8 +65,6 @@ class Examination:
         if isinstance(self.setup_error, NameServerError):
             return health.NO_DNS
         return ping.find_source_address(self.address) if self.address else None
-
-    way = route  # released name
 
 
 async def examine_nodes(
@@ -346,3 +346,6 @@ class _SampleReceiver:
         if not self._answer.done():
             self._answer.set_exception(error)
             self._answer.exception()  # mark it as retrieved; there may be no waiter
+
+
+install_aliases(__name__)

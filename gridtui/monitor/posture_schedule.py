@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from .. import store
+from .._base import store
 
 SPREAD = 0.25
 """Fraction of the interval used as jitter, so that nodes are not all queried in one run."""

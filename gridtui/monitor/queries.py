@@ -13,8 +13,8 @@ from ..settings import Settings
 from ..ssh.route import RouteCache
 
 if TYPE_CHECKING:
-    from ..probes import Containers, Journal, Process
     from ..ssh import Connection
+    from .probes import Containers, Journal, Process
 
 TOP_TIMEOUT = 30.0
 QUERY_TIMEOUT = 25.0
@@ -45,7 +45,7 @@ async def ping_nodes(
 
 
 async def list_processes(connection: Connection, count: int) -> tuple[Process, ...]:
-    from .. import probes
+    from . import probes
 
     result = await connection.run(probes.top_command(), timeout=TOP_TIMEOUT, limit=probes.TOP_LIMIT)
     # Parsing thousands of processes would block the event loop.
@@ -53,7 +53,7 @@ async def list_processes(connection: Connection, count: int) -> tuple[Process, .
 
 
 async def read_journal(connection: Connection, unit: str, lines: int, allow_sudo: bool) -> Journal:
-    from .. import probes
+    from . import probes
 
     async def read(sudo: bool) -> Journal:
         command = probes.journal_command(unit, lines, sudo=sudo)
@@ -67,7 +67,7 @@ async def read_journal(connection: Connection, unit: str, lines: int, allow_sudo
 
 
 async def list_containers(connection: Connection, allow_sudo: bool) -> Containers:
-    from .. import probes
+    from . import probes
 
     nonce = probes.new_nonce()[:16]
     command = probes.containers_command(nonce, sudo=allow_sudo)

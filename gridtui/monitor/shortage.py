@@ -6,8 +6,8 @@ import os
 import re
 from pathlib import Path
 
-from .. import health
 from ..settings import state_folder
+from . import health
 
 _PRESSURE = Path("/proc/pressure/memory")
 _STALL_THRESHOLD = 20.0

@@ -7,14 +7,15 @@ from collections.abc import Container, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Protocol
 
-from .. import health, ping
+from .. import ping
 from ..events import Event, FactsReceived, NodeRebooted
-from ..health.evaluation import drop_unmeasured
-from ..health.rules import PROBE
-from ..metrics import MEASURED_BY_MONITOR
 from ..model import Facts, Layer, Node, PingMethod, Reach, Reason, RoundTrips, Sample, State, Status, Verdict
-from ..probes.sampler import SampleMetrics
+from ..model.metrics import MEASURED_BY_MONITOR
+from . import health
+from .health.evaluation import drop_unmeasured
+from .health.rules import PROBE
 from .history import MetricBuffer, PingBuffer
+from .probes.sampler import SampleMetrics
 
 if TYPE_CHECKING:
     from ..errors import SshError

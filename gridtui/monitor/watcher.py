@@ -15,11 +15,12 @@ from functools import cached_property
 from types import MappingProxyType
 from typing import TYPE_CHECKING
 
-from .. import health, ping, probes
+from .. import ping
 from ..errors import NameServerError, PingError, ProbeError, ResolveError, ShellError, SshError
 from ..events import MessageLogged
 from ..inventory.gridtui_vars import ATTESTED
 from ..model import Facts, Layer, Node, PingMethod, Reach, Sample
+from . import health, probes
 from .channel import SHELL_HINT, ProbeBatch, ProbeChannel
 from .commands import NodeCommands
 from .state import NETWORK_LAYERS, MonitoredNode, NodeHost
@@ -470,7 +471,7 @@ async def read_facts(node: Node, connection: Connection, timeout: float) -> Fact
 
 async def _attest(facts: Facts, connection: Connection) -> Facts:
     """Attest an enrolled node. The result belongs to this connection, which a reboot would end."""
-    from .. import attestation
+    from . import attestation
 
     if not attestation.is_enrolled(facts.node):
         return _with_attestation(facts, "")

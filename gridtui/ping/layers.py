@@ -9,8 +9,8 @@ import os
 import socket
 from collections.abc import Callable
 
-from .. import lookup
-from .._cancellation import time_limit
+from .._base import lookup
+from .._base.cancellation import time_limit
 from ..errors import BannerError, ConnectError, NameServerError, ResolveError, SshError
 from ..model import Layer, PingMethod, clean
 from .handshake import set_half_open

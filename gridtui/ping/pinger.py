@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
+from .._base.compat import install_aliases
 from ..errors import PingError
 from ..model import PingMethod
 from . import icmp
@@ -51,10 +52,10 @@ class Pinger:
 
     def __init__(self, choice: icmp.MethodChoice) -> None:
         self.method = choice.method
-        self.fallback_reason = self.why = choice.reason
-        """Why a fallback method is used, including the fix; empty for the best method. `why` is its released name."""
-        self.fix = self.mend = choice.fix
-        """The command that enables the best method. `mend` is its released name."""
+        self.fallback_reason = choice.reason
+        """Why a fallback method is used, including the fix; empty for the best method."""
+        self.fix = choice.fix
+        """The command that enables the best method."""
         self.on_sleep: Callable[[float], None] | None = None
         """Called with the duration in seconds after the controller was suspended. Echoes from that time are not counted."""
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -207,11 +208,6 @@ class Pinger:
         """The number of send queue and receive buffer overflows so far."""
         return sum(transport.queue_overflows + transport.dropped for transport in self._transports())
 
-    # Released names.
-    ask = echo_with_reason
-    hurry = read_promptly
-    strained = overflows
-
     def _transports(self) -> list[IcmpTransport | TcpTransport]:
         transports: list[IcmpTransport | TcpTransport] = [
             port for port in self._ports.values() if isinstance(port, IcmpTransport)
@@ -259,3 +255,6 @@ class Pinger:
         if watch.live and reason is not SUSPENDED:
             watch.reason = reason
             watch.on_echo(watch.key, rtt)
+
+
+install_aliases(__name__)

@@ -5,10 +5,11 @@ Ansible runs as a program and is never imported. The runner loads on first use, 
 
 from __future__ import annotations
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from ..fanout import Stop
+from .._base.compat import install_aliases
+from .._base.fanout import Stop
+from .._base.lazy import export_lazily
 from . import artefacts, batches
 from .catalogue import Catalogue, read
 from .model import (
@@ -34,18 +35,12 @@ if TYPE_CHECKING:
     from . import guard
     from .run import PlaybookRun
 
-    Run = PlaybookRun
-
 __all__ = [
     "BATCHES",
     "WINDOW",
-    "Around",
     "BatchStarted",
     "BatchWrapper",
     "Catalogue",
-    "Ending",
-    "Outcome",
-    "Plan",
     "Playbook",
     "PlaybookCallback",
     "PlaybookEvent",
@@ -56,15 +51,10 @@ __all__ = [
     "PlaybookResult",
     "PlaybookRun",
     "PlaybookStatus",
-    "Progress",
-    "Result",
-    "Run",
-    "Said",
     "Stop",
     "TaskResult",
     "TaskStarted",
     "TaskState",
-    "Told",
     "artefacts",
     "batches",
     "guard",
@@ -72,20 +62,7 @@ __all__ = [
 ]
 
 
-def __getattr__(name: str) -> Any:
-    if name in ("PlaybookRun", "Run"):
-        return import_module(".run", __name__).PlaybookRun
-    if name == "guard":
-        return import_module(".guard", __name__)
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+export_lazily(__name__, run="PlaybookRun", guard="guard")
 
 
-# Released names.
-Plan = PlaybookPlan
-Ending = PlaybookStatus
-Outcome = PlaybookOutcome
-Result = PlaybookResult
-Said = PlaybookNotice
-Told = PlaybookCallback
-Progress = PlaybookEvent
-Around = BatchWrapper
+install_aliases(__name__)

@@ -25,9 +25,9 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Self
 
+from .._base.store import files
 from ..errors import StateError, UsageError
 from ..model import clean
-from ..store import files
 from .model import (
     BatchStarted,
     GuardChanged,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ..amounts import invalid, parse_share
+from ..model.amounts import invalid, parse_share
 from .model import BATCHES
 
 

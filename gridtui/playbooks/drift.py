@@ -21,8 +21,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from .. import store
-from .._cancellation import time_limit
+from .._base import store
+from .._base.cancellation import time_limit
 from ..errors import SshError, StateError
 from ..inventory import ansible_cfg
 from ..model import Node

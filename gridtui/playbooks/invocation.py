@@ -17,9 +17,9 @@ from ..inventory import ansible_cfg
 from ..inventory.ansible_cli import command, find
 from ..settings import SshSettings
 from ..ssh import preamble
+from ..ssh.config import quote_path
+from ..ssh.config.files import SYSTEM
 from ..ssh.quote import quote
-from ..ssh_config import quote_path
-from ..ssh_config.files import SYSTEM
 from . import pauses
 from .model import PlaybookPlan
 

@@ -17,8 +17,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from .._base.fanout import Fold
 from ..errors import UsageError
-from ..fanout import Fold
 from ..model import Node, clean
 from ..ssh import quote
 from .catalogue import shipped

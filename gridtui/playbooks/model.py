@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
 
-from ..fanout import Stop
+from .._base.fanout import Stop
 from ..model import NOTHING
 
 WINDOW = 60.0

@@ -16,13 +16,13 @@ from itertools import dropwhile, takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from .._base.fanout import FanOut, Stop
+from .._base.store import lock
 from ..errors import LockedError, SshError, UsageError
-from ..fanout import FanOut, Stop
 from ..inventory import fold
 from ..model import Node, clean
 from ..settings import Settings, state_folder
 from ..ssh.keys import PassphrasePrompt
-from ..store import lock
 from . import analysis, batches, drift, guard, invocation, losses, pauses, remote, summary
 from .artefacts import RunWriter, new_id
 from .events import AnsibleEventReader, find_startup_error

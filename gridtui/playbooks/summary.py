@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 
-from ..fanout import Fold, format_failures, format_headline
+from .._base.fanout import Fold, format_failures, format_headline
 from ..model import Node, clean
 from ..ssh.masters import translate_ssh_error
 from .events import TaskCounts

@@ -5,10 +5,11 @@ Names that need paramiko load on first use, because it takes 0.4 s to import.
 
 from __future__ import annotations
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from ..fanout import Stop
+from .._base.compat import install_aliases
+from .._base.fanout import Stop
+from .._base.lazy import export_lazily
 from .model import (
     FANOUT,
     ConfirmHostKeys,
@@ -28,68 +29,36 @@ if TYPE_CHECKING:
     from .login import JumpHosts
     from .run import ProvisionRun
 
-    Contact = LoginConnection
-    Jumps = JumpHosts
-    Run = ProvisionRun
-    known, pin, show = is_host_known, pin_host_key, fetch_host_key
-
-_RELEASED_NAMES = {
-    "Contact": "LoginConnection",
-    "Jumps": "JumpHosts",
-    "Run": "ProvisionRun",
-    "known": "is_host_known",
-    "pin": "pin_host_key",
-    "show": "fetch_host_key",
-}
-
 __all__ = [
     "FANOUT",
     "ConfirmHostKeys",
-    "Contact",
-    "Ending",
     "JumpHosts",
-    "Jumps",
     "LoginConnection",
-    "Outcome",
     "Password",
-    "Plan",
     "PresentedHostKey",
     "ProvisionOutcome",
     "ProvisionPlan",
     "ProvisionRun",
     "ProvisionStatus",
     "ProvisionStep",
-    "Run",
-    "Shown",
-    "Step",
     "StepCallback",
     "StepState",
     "Stop",
-    "Told",
-    "Vouch",
     "authorize",
     "connect",
     "fetch_host_key",
     "is_host_known",
-    "known",
-    "pin",
     "pin_host_key",
-    "show",
 ]
 
 
-def __getattr__(name: str) -> Any:
-    if name not in __all__:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    name = _RELEASED_NAMES.get(name, name)
-    return getattr(import_module(".run" if name == "ProvisionRun" else ".contact", __name__), name)
+export_lazily(
+    __name__,
+    connection="LoginConnection",
+    login="JumpHosts",
+    run="ProvisionRun",
+    contact="authorize connect fetch_host_key is_host_known pin_host_key",
+)
 
 
-# Released names.
-Ending = ProvisionStatus
-Plan = ProvisionPlan
-Outcome = ProvisionOutcome
-Step = ProvisionStep
-Shown = PresentedHostKey
-Told = StepCallback
-Vouch = ConfirmHostKeys
+install_aliases(__name__)

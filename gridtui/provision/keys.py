@@ -17,6 +17,7 @@ from typing import Any
 import paramiko
 from paramiko.agent import AgentSSH
 
+from .._base.compat import install_aliases
 from ..errors import UsageError
 from ..model import clean
 from ..ssh.keys import DEFAULTS
@@ -63,10 +64,6 @@ class ControllerKey:
     def can_sign(self) -> bool:
         with self.signer() as found:
             return found is not None
-
-    # Released names.
-    words = without_comment
-    opens = can_sign
 
     def _load_private_key(self) -> paramiko.PKey | None:
         if self.file:
@@ -174,3 +171,6 @@ class _AgentClient(AgentSSH):
         except BaseException:
             conn.close()
             raise
+
+
+install_aliases(__name__)

@@ -9,6 +9,8 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 
+from .._base.compat import install_aliases
+
 MAX_REFUSALS = 2
 """faillock(8) locks an account at the third failure by default."""
 
@@ -90,8 +92,6 @@ class Password:
         with self._turn:
             self._release(node)
 
-    unclear = abandon  # released name
-
     def _ask(self) -> None:
         if not self._asked:
             self._asked = True
@@ -101,3 +101,6 @@ class Password:
         if self._holder == node:
             self._holder = ""
         self._turn.notify_all()
+
+
+install_aliases(__name__)

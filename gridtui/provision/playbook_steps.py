@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from .. import playbooks
+from .._base.fanout import Stop
 from ..errors import GridtuiError
-from ..fanout import Stop
 from ..playbooks import losses, pauses
 from ..playbooks.drift import RECORDS
 from ..settings import Settings

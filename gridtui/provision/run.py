@@ -14,8 +14,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from .. import playbooks
+from .._base.fanout import STOPPED, Stop
+from .._base.store import lock
 from ..errors import GridtuiError, SshError, UsageError
-from ..fanout import STOPPED, Stop
 from ..inventory import override_login
 from ..model import Node, clean
 from ..playbooks.model import DECLINED, ConfirmLosses
@@ -23,7 +24,6 @@ from ..settings import Settings
 from ..ssh import Pool
 from ..ssh.keys import PassphrasePrompt
 from ..ssh.route import RouteCache
-from ..store import lock
 from . import fingerprints, keys, scripts, state
 from .fingerprints import verify_host_keys
 from .login import JumpHosts

@@ -17,11 +17,11 @@ from itertools import dropwhile
 from pathlib import Path
 from typing import Any
 
+from .._base.fanout import STOPPED
+from .._base.store import ensure_state_dir, read_json, write_json
 from ..errors import GridtuiError, NewerFormatError, SshError, StateError
-from ..fanout import STOPPED
 from ..model import Node, clean
 from ..playbooks import PlaybookLoss
-from ..store import ensure_state_dir, read_json, write_json
 from . import keys
 from .model import ProvisionOutcome, ProvisionStatus, ProvisionStep, StepCallback, StepState
 from .profile import ProvisionProfile

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from ..fanout import Fold, format_failures, format_headline
+from .._base.fanout import Fold, format_failures, format_headline
 from ..model import Node
 from .model import ProvisionOutcome, ProvisionStatus
 

@@ -8,7 +8,8 @@ Only broadcasts and the SFTP fallback load asyncssh.
 
 from __future__ import annotations
 
-from ..fanout import Stop
+from .._base.compat import install_aliases
+from .._base.fanout import Stop
 from . import guard, summary
 from .model import (
     FANOUT,
@@ -30,18 +31,9 @@ __all__ = [
     "TIMEOUT",
     "WAIT",
     "Direction",
-    "Ending",
     "OnTransferProgress",
-    "Options",
-    "Plan",
-    "Progress",
-    "Run",
-    "Sftp",
     "SftpMode",
-    "Stage",
     "Stop",
-    "Told",
-    "Transfer",
     "TransferOptions",
     "TransferPlan",
     "TransferProgress",
@@ -54,13 +46,4 @@ __all__ = [
 ]
 
 
-# Released names.
-Ending = TransferStatus
-Stage = TransferStage
-Options = TransferOptions
-Plan = TransferPlan
-Progress = TransferProgress
-Transfer = TransferResult
-Run = TransferRun
-Sftp = SftpMode
-Told = OnTransferProgress
+install_aliases(__name__)

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 
-from .._cancellation import time_limit
+from .._base.cancellation import time_limit
 from ..errors import LayerName, ShellError
 from ..ssh import children
 from ..ssh.masters import MasterConnection

@@ -13,8 +13,8 @@ from dataclasses import replace
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
+from .._base.fanout import FanOut, HaltedError, Stop
 from ..errors import InputError, SshError
-from ..fanout import FanOut, HaltedError, Stop
 from ..model import Node, clean
 from ..settings import SshSettings
 from ..ssh.masters import ControlMasters, MasterConnection

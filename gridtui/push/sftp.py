@@ -19,7 +19,7 @@ from typing import Any
 
 import asyncssh
 
-from .._cancellation import time_limit
+from .._base.cancellation import time_limit
 from ..errors import ShellError, SshError
 from ..model import Node, clean
 from ..ssh import Pool, portable, preamble

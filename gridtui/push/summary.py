@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from .. import fanout
+from .._base import fanout
 from ..model import size
 from .model import TransferProgress, TransferResult, TransferStage, TransferStatus
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from ..aliases import install_aliases
+from .._base.compat import install_aliases
 from .process import SimProcessInfo, start_process
 
 if TYPE_CHECKING:

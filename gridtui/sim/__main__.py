@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from .. import gc_policy
+from .._base import gc_policy
 from .process import READY
 from .server import CYCLE, serve
 

@@ -12,7 +12,7 @@ import zlib
 from collections.abc import Callable
 from typing import Protocol
 
-from .. import probes
+from ..monitor import probes
 from . import jobs, proc
 from .custom import fill_placeholders
 from .file_tree import SimFileRequest, parse_request

@@ -1,4 +1,4 @@
-"""A small file system for each simulated node, which answers the scripts of `gridtui.files`. Edits last until the simulation ends."""
+"""A small file system for each simulated node, which answers the scripts of `gridtui.ops.files`. Edits last until the simulation ends."""
 
 from __future__ import annotations
 

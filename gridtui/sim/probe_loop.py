@@ -12,7 +12,7 @@ import time
 import uuid
 from collections.abc import Callable
 
-from .. import probes
+from ..monitor import probes
 from . import proc
 from .machine import NOTEBOOK, Machine
 from .population import Hardware, SimFault

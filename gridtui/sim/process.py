@@ -14,8 +14,8 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from .._base.library_warnings import python_options
 from ..errors import Evidence, GridtuiError
-from ..library_warnings import python_options
 from ..model import clean
 
 READY = b"ready\n"

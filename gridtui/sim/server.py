@@ -19,7 +19,8 @@ from pathlib import Path
 
 import asyncssh
 
-from .. import descriptors
+from .._base import descriptors
+from .._base.compat import install_aliases
 from ..ssh import preamble
 from ..ssh.patches import disable_ignore_packets, disable_packet_log
 from . import files as files
@@ -197,8 +198,6 @@ class Simulation:
     def profiles(self) -> tuple[NodeProfile, ...]:
         return tuple(host.endpoint.profile for host in self.hosts)
 
-    people = profiles  # the released name
-
     async def cycle(self, hosts: Sequence[SimHost], alive: float, dead: float) -> None:
         """Repeatedly take `hosts` down together and reboot them."""
         while True:
@@ -308,3 +307,6 @@ def _bind(address: str, port: int) -> socket.socket:
         sock.close()
         raise
     return sock
+
+
+install_aliases(__name__)

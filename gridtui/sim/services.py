@@ -8,7 +8,7 @@ import zlib
 from dataclasses import dataclass
 from weakref import WeakKeyDictionary
 
-from ..probes.services import SCRIPT
+from ..monitor.probes.services import SCRIPT
 from ..ssh import portable
 from .machine import Machine
 from .population import SimFault

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from .. import library_warnings as library_warnings  # before asyncssh
+from .._base import library_warnings as library_warnings  # before asyncssh
+from .._base.lazy import export_lazily
 from .quote import portable, quote  # not lazily: the submodule's name would hide the function
 
 if TYPE_CHECKING:
@@ -15,20 +15,4 @@ if TYPE_CHECKING:
 
 __all__ = ["Channel", "Completed", "Connection", "Endpoint", "Pool", "Receiver", "portable", "quote", "resolve"]
 
-_HOMES = {
-    "Channel": ".connection",
-    "Completed": ".connection",
-    "Connection": ".connection",
-    "Endpoint": ".route",
-    "Pool": ".pool",
-    "Receiver": ".connection",
-    "resolve": ".route",
-}
-
-
-def __getattr__(name: str) -> Any:
-    if name not in _HOMES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = getattr(import_module(_HOMES[name], __name__), name)
-    globals()[name] = value
-    return value
+export_lazily(__name__, connection="Channel Completed Connection Receiver", pool="Pool", route="Endpoint resolve")

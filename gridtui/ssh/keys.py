@@ -24,7 +24,7 @@ import asyncssh
 from asyncssh.packet import Boolean, SSHPacket, String
 from asyncssh.sk import sk_available
 
-from .._cancellation import time_limit
+from .._base.cancellation import time_limit
 from ..model import clean
 from . import patches
 

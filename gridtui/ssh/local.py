@@ -9,7 +9,7 @@ import signal as signals
 from collections.abc import Callable
 from typing import cast
 
-from .._cancellation import time_limit
+from .._base.cancellation import time_limit
 from ..errors import ConnectionLost, Evidence, ShellError, SshError
 from ..model import clean
 from .connection import BaseChannel, Completed, OutputCollector, Receiver

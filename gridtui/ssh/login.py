@@ -16,7 +16,7 @@ from asyncssh.encryption import get_encryption_algs
 from asyncssh.kex import get_kex_algs
 from asyncssh.mac import get_mac_algs
 
-from .._cancellation import time_limit
+from .._base.cancellation import time_limit
 from ..errors import LoginError, ResolveError, SshError
 from ..model import clean
 from . import failures, patches, refusals

@@ -17,8 +17,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
 
-from .. import ssh_config
-from .._cancellation import time_limit
+from .._base.cancellation import time_limit
 from ..errors import (
     BannerError,
     ConnectError,
@@ -35,6 +34,7 @@ from ..errors import (
 from ..model import Node, clean, login_key
 from ..settings import SshSettings, state_folder
 from . import children, preamble, refusals, system
+from . import config as ssh_config
 from .throttle import LoginThrottle
 
 _MAX_PATH = 83

@@ -17,7 +17,7 @@ import asyncssh
 from asyncssh.constants import MSG_IGNORE
 from asyncssh.public_key import get_signature_alg
 
-from ..libraries import is_tested
+from .._base.libraries import is_tested
 
 APPLY = is_tested("asyncssh")
 AEAD = frozenset({"aes128-gcm@openssh.com", "aes256-gcm@openssh.com", "chacha20-poly1305@openssh.com"})

@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Self
 
-from .. import descriptors
-from .._cancellation import time_limit
+from .._base import descriptors
+from .._base.cancellation import time_limit
 from ..errors import BannerError, ConnectError, HostKeyChanged, LoginError, ResolveError, SshError
 from ..model import Node, login_key
 from ..settings import SshSettings

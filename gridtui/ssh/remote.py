@@ -15,7 +15,7 @@ from typing import Any
 
 import asyncssh
 
-from .._cancellation import time_limit
+from .._base.cancellation import time_limit
 from ..errors import ConnectionLost, Evidence, ShellError, SshError
 from ..model import clean
 from . import failures, preamble, refusals

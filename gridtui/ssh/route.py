@@ -13,11 +13,11 @@ from dataclasses import dataclass, field, replace
 from functools import cache, lru_cache
 from pathlib import Path
 
-from .. import ssh_config
 from ..errors import ResolveError
 from ..model import Node, clean
 from ..settings import SshSettings
-from ..ssh_config import PORT, Options, home, local_user
+from . import config as ssh_config
+from .config import PORT, Options, home, local_user
 
 _GLOBAL_KNOWN_HOSTS = ("/etc/ssh/ssh_known_hosts", "/etc/ssh/ssh_known_hosts2")
 _USER_KNOWN_HOSTS = ("~/.ssh/known_hosts", "~/.ssh/known_hosts2")

@@ -11,11 +11,11 @@ import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
-from .. import ssh_config
 from ..errors import ResolveError, UsageError
 from ..model import Node
 from ..settings import SshSettings
-from ..ssh_config import Options, quote_path
+from . import config as ssh_config
+from .config import Options, quote_path
 from .route import RouteCache, build_jump_node
 
 ALIVE = 5

@@ -13,7 +13,7 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 
-from .._cancellation import time_limit
+from .._base.cancellation import time_limit
 
 INITIAL_LOGIN_SECONDS = 0.1
 """Initial estimate of a login's duration in seconds."""

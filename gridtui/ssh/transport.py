@@ -16,8 +16,8 @@ from typing import Any
 
 import asyncssh
 
-from .. import lookup
-from .._cancellation import time_limit
+from .._base import lookup
+from .._base.cancellation import time_limit
 from ..model import clean
 from .route import Route
 

@@ -21,8 +21,8 @@ from textual.screen import Screen
 from textual.types import CSSPathType
 from textual.widgets import Input
 
+from .._base.terminals import require_terminal
 from ..errors import GridtuiError, SettingsError
-from ..terminals import require_terminal
 from .actions import BY_NAME, REGISTRY, Handlers, bindings
 from .alerts.controls import MuteControls
 from .command_runner import CommandRunner

@@ -26,7 +26,7 @@ from .shells import NEEDS_TERMINAL, Shells
 
 if TYPE_CHECKING:
     from ..jobs.model import JobId
-    from ..logs import LogQuery
+    from ..ops.logs import LogQuery
     from ..playbooks.artefacts import StoredRun
     from ..playbooks.model import PlaybookPlan
     from .commands import CommandCall, CommandSpec

@@ -22,26 +22,26 @@ from ..settings import Settings
 if TYPE_CHECKING:
     from .. import exec as execs
     from .. import push as pushes
+    from .._base.fanout import Stop
     from ..exec.services import Services
     from ..exec.signals import SignalResult
-    from ..fanout import Stop
-    from ..files.access import NodeFiles
-    from ..forwards import Forwards
-    from ..health import ReasonDetail
     from ..inventory import Inventory
-    from ..jobs.collector import CollectionResult
+    from ..jobs.files.leftovers import CollectionResult
     from ..jobs.jobs import JobDetails
     from ..jobs.model import Attempt, EngineNode, Job, JobId, JobState, Spec, SubmissionStage
     from ..jobs.placement import NodeExplanation, NodeOffer
     from ..jobs.queue import DispatcherInfo, NodeRestriction, SubmissionProgress
     from ..jobs.spec import Submission
-    from ..logs import LogLine, LogNotice, LogQuery
+    from ..monitor.health import ReasonDetail
+    from ..monitor.posture.model import PostureReport
+    from ..monitor.probes import Containers, Journal, Process
+    from ..ops.files.access import NodeFiles
+    from ..ops.forwards import Forwards
+    from ..ops.logs import LogLine, LogNotice, LogQuery
     from ..playbooks.artefacts import StoredRun
     from ..playbooks.catalogue import Catalogue
     from ..playbooks.guard import GuardResult
     from ..playbooks.model import ConfirmLosses, PlaybookCallback, PlaybookOutcome, PlaybookPlan, PlaybookResult
-    from ..posture.model import PostureReport
-    from ..probes import Containers, Journal, Process
 
 READ_INTERVAL = 0.5
 """Seconds between reads of the event queue, and so the minimum time between repaints of values."""

@@ -9,7 +9,7 @@ from textual import on
 from textual.app import ComposeResult
 from textual.binding import BindingType
 
-from ..gpus import HIDDEN, HIDDEN_NOTE, Board, Card, format_holder, list_cards
+from ..ops.gpus import HIDDEN, HIDDEN_NOTE, Board, Card, format_holder, list_cards
 from .actions import bindings
 from .kit import text
 from .kit.bars import TextLine

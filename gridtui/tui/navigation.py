@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, cast
 
 from textual.screen import Screen
 
+from .._base.lazy import import_in_steps
 from ..errors import GridtuiError, UsageError
-from ..lazy import import_in_steps
 from .context import DashboardContext, ScreenT
 from .fleet.screen import FleetScreen
 from .kit.breadcrumbs import ForwardHistory, ForwardStep
@@ -16,7 +16,7 @@ from .page import Page
 
 if TYPE_CHECKING:
     from ..jobs.model import JobId
-    from ..logs import LogQuery
+    from ..ops.logs import LogQuery
     from ..playbooks.artefacts import StoredRun
     from ..playbooks.model import PlaybookPlan
     from .runs.catalog_screen import PlaybooksScreen
@@ -210,7 +210,7 @@ class Navigator:
         self._app.push_screen(ForwardsScreen(nodes, spec))
 
     def open_logs(self, nodes: Sequence[str], unit: str = "", file: str = "", container: str = "") -> None:
-        from ..logs import LogQuery
+        from ..ops.logs import LogQuery
 
         try:
             self.open_log_query(nodes, LogQuery(unit or (), file or (), container or ()))

@@ -17,7 +17,7 @@ from .kit.completion import suggest
 from .kit.text import plain
 
 if TYPE_CHECKING:
-    from ..fleet import Fleet
+    from ..fleet.core import Fleet
 
 INTERVAL = 2.0
 _LIVE = ("theme", "columns", "views", "shell")

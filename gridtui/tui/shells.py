@@ -12,7 +12,7 @@ from functools import partial
 
 from textual.notifications import SeverityLevel
 
-from .._cancellation import time_limit
+from .._base.cancellation import time_limit
 from ..errors import GridtuiError, UsageError
 from ..model import Layer, Node
 from .feed import StatusFeed

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ..e2e.program import Program
+from ..program import Program
 from ..thresholds import CALM, disable_rules
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from ..e2e.program import Done, Program
+from ..program import Done, Program
 
 INVENTORY = """
 all:

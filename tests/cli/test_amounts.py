@@ -1,4 +1,4 @@
-"""Every option, setting, variable and field that takes a duration or a size takes what `gridtui.amounts` reads."""
+"""Every option, setting, variable and field that takes a duration or a size takes what `gridtui.model.amounts` reads."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from typing import get_type_hints
 import click
 import pytest
 
-from gridtui import amounts, inventory, settings
+from gridtui import inventory, settings
 from gridtui.cli.base import Duration, Rate
 from gridtui.cli.main import cli
 from gridtui.errors import UsageError
-from gridtui.health import rules
 from gridtui.inventory import gridtui_vars
 from gridtui.jobs.spec import FIELDS, IDLE, headers
-from gridtui.metrics import METRICS
-from gridtui.model import MuteKind, Node
+from gridtui.model import MuteKind, Node, amounts
+from gridtui.model.metrics import METRICS
+from gridtui.monitor.health import rules
 from gridtui.tui.alerts import text as alerts_text
 
 DURATIONS = {"1h30m": 5400.0, "2 days": 172800.0, "0.5 H": 1800.0, "90": 90.0}

@@ -12,7 +12,7 @@ import pytest
 
 from gridtui.sim import start_process
 
-from ..e2e.program import Program
+from ..program import Program
 
 
 @pytest.mark.invariant

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ..e2e.program import Program
+from ..program import Program
 
 LOCAL = "all:\n  hosts:\n    here: {ansible_connection: local}\n"
 OTHERS = b"# m h dom mon dow\nMAILTO=me\n\n0 4 * * * backup  \n#* * * * * old # gridtui cron\n\xff\r\n"

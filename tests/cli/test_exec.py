@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from ..e2e.program import Program
-from ..e2e.terminal import Terminal
+from ..program import Program
 from ..ssh.openssh import Sshd
+from .terminal import Terminal
 
 needs_tmux = pytest.mark.needs("tmux")
 

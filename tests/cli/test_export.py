@@ -21,15 +21,15 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from benchmarks.prometheus_server import run_prometheus
 from gridtui import Fleet
-from gridtui.exporter.file_sd import list_targets
-from gridtui.exporter.server import FleetExporter
 from gridtui.inventory import from_nodes, select
 from gridtui.model import Node
+from gridtui.servers.exporter.file_sd import list_targets
+from gridtui.servers.exporter.server import FleetExporter
 from gridtui.settings import Settings
 from gridtui.sim import start_process
 from tests.waiting import until
 
-from ..e2e.program import Program, Running
+from ..program import Program, Running
 from .test_usage import refused
 
 pytestmark = pytest.mark.timeout(180)

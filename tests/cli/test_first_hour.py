@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import click
 import pytest
 
-from gridtui import extras
+from gridtui._base import extras
 from gridtui.cli.main import COMMANDS, cli
 from gridtui.inventory import load
 from gridtui.jobs.spec.submission import decode_items

@@ -23,7 +23,7 @@ from gridtui.cli.main import cli
 from tests.programs import need
 from tests.waiting import until
 
-from ..e2e.program import Program
+from ..program import Program
 
 INVENTORY = """\
 all:

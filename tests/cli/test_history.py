@@ -13,10 +13,10 @@ import pytest
 
 from gridtui.cli.commands.history import StateChange, _merge_intervals
 
-from ..e2e.program import Program
-from ..unit.recorder.recording import START, FakeSource
-from ..unit.recorder.recording import recorded as recording
-from ..unit.recorder.test_export import recording_of
+from ..monitor.recorder.recording import START, FakeSource
+from ..monitor.recorder.recording import recorded as recording
+from ..monitor.recorder.test_export import recording_of
+from ..program import Program
 
 
 @pytest.fixture
@@ -157,7 +157,7 @@ def test_wrong_usage(program: Program, recorded: Path, args: list[str], status: 
 def test_a_started_fleet_leaves_a_recording(program: Program, tmp_path: Path) -> None:
     script = """
 import asyncio
-from gridtui.fleet import Fleet
+from gridtui.fleet.core import Fleet
 async def main():
     async with Fleet.open() as fleet:
         while not fleet.history("localhost", "mem"):

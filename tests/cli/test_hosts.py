@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from ..e2e.program import Done, Program
+from ..program import Done, Program
 from ..ssh.openssh import Sshd, keygen, public
 from .conftest import calm
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from ..e2e.program import Done, Program
-from ..e2e.terminal import Terminal
+from ..program import Done, Program
+from .terminal import Terminal
 
 ONE = "web:\n  hosts:\n    web1: {ansible_connection: local}\n"
 TWO = "db:\n  hosts:\n    db1: {ansible_connection: local}\n"

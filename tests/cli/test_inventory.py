@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from ..e2e.program import Program
+from ..program import Program
 
 INVENTORY = """\
 all:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ..e2e.program import Program
+from ..program import Program
 
 GOOD = "web:\n  hosts:\n    web[01:02]:\n  children:\n    eu:\n      hosts:\n        web03:\n"
 BAD = "web:\n  hosts:\n    web01:\n      gridtui_intervall: 3\n"

@@ -21,7 +21,7 @@ from gridtui.jobs.queue.transaction import QueueTransaction
 from gridtui.jobs.staging import snapshots
 from gridtui.jobs.staging.scanner import DigestCache
 
-from ..e2e.program import Done, Program
+from ..program import Done, Program
 
 
 class Inside:

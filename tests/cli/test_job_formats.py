@@ -24,7 +24,7 @@ from gridtui.jobs.model import (
 )
 from gridtui.jobs.queue import Queue
 
-from ..e2e.program import Program
+from ..program import Program
 
 GB = 1 << 30
 

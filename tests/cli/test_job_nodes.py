@@ -9,7 +9,7 @@ import pytest
 from tests.waiting import until
 
 from .. import leftovers
-from ..e2e.program import Program
+from ..program import Program
 
 pytestmark = pytest.mark.timeout(120)
 

@@ -13,7 +13,7 @@ from gridtui.jobs.functions.environments import Environment
 from gridtui.jobs.model import Mount, Spec
 
 from .. import leftovers
-from ..e2e.program import Program
+from ..program import Program
 
 pytestmark = pytest.mark.timeout(120)
 

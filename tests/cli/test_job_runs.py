@@ -14,9 +14,9 @@ import pytest
 from tests.waiting import until
 
 from .. import leftovers
-from ..e2e.program import Done, Program
-from ..e2e.terminal import Terminal
+from ..program import Done, Program
 from ..ssh.openssh import Sshd
+from .terminal import Terminal
 
 needs_tmux = pytest.mark.needs("tmux")
 pytestmark = pytest.mark.timeout(180)

@@ -18,9 +18,9 @@ from gridtui.jobs.runner import installer
 from tests.waiting import until
 
 from .. import leftovers
-from ..e2e.program import Program
-from ..e2e.terminal import Terminal
+from ..program import Program
 from ..ssh.openssh import Sshd
+from .terminal import Terminal
 
 pytestmark = [
     pytest.mark.timeout(180),

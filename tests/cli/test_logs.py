@@ -11,7 +11,7 @@ import time
 
 import pytest
 
-from ..e2e.program import Program
+from ..program import Program
 
 LOCAL = "a ansible_connection=local\nb ansible_connection=local\n"
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ..e2e.program import Program
+from ..program import Program
 
 LOCAL = "web:\n  hosts:\n    web[1:3]:\n  vars:\n    ansible_connection: local\n    secret_password: hunter2\n"
 

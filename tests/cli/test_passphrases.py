@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from ..e2e.program import Program
-from ..e2e.terminal import Terminal
+from ..program import Program
 from ..ssh.openssh import Sshd, keygen
 from .conftest import calm
+from .terminal import Terminal
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs("sshd")]
 

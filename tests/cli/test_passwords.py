@@ -10,7 +10,7 @@ import pytest
 from gridtui.cli.passwords import read_sudo_password
 from gridtui.errors import UsageError
 
-from ..e2e.program import Program
+from ..program import Program
 
 COMMANDS = ["playbook run --check base", "playbook confirm", "playbook rollback", "posture", "provision", "exec --sudo"]
 

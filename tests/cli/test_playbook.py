@@ -11,8 +11,8 @@ import pytest
 from gridtui.cli.playbook_output import PlaybookBoard
 from gridtui.playbooks import TaskResult, TaskState
 
-from ..e2e.program import Program
-from ..e2e.terminal import Terminal
+from ..program import Program
+from .terminal import Terminal
 
 pytestmark = pytest.mark.timeout(120)
 

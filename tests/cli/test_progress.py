@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ..e2e.terminal import Terminal
+from .terminal import Terminal
 
 pytestmark = pytest.mark.slow
 

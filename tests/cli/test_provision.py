@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from ..e2e.program import Done, Program
-from ..e2e.terminal import Terminal
+from ..program import Done, Program
 from ..ssh.openssh import Sshd, keygen
+from .terminal import Terminal
 
 
 @pytest.fixture(scope="module")

@@ -11,9 +11,9 @@ import pytest
 
 from tests.waiting import until
 
-from ..e2e.program import Program
+from ..program import Program
+from ..push.trees import fill
 from ..ssh.openssh import Sshd
-from ..unit.push.trees import fill
 
 pytestmark = [
     pytest.mark.needs("sshd", "rsync"),

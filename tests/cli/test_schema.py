@@ -12,19 +12,19 @@ import pytest
 from jsonschema import Draft202012Validator, ValidationError
 
 from gridtui import model
-from gridtui.attestation import AttestationStatus
 from gridtui.cli.main import cli
 from gridtui.cli.schemas import build_schema, list_commands
 from gridtui.exec.model import ExecStatus
 from gridtui.jobs import model as jobs
+from gridtui.monitor.attestation import AttestationStatus
+from gridtui.monitor.posture.model import Grade
 from gridtui.playbooks.guard import GuardVerdict
 from gridtui.playbooks.model import PlaybookStatus, TaskState
-from gridtui.posture.model import Grade
 from gridtui.provision.model import ProvisionStatus, StepState
 from gridtui.push.model import TransferStatus
 
-from ..e2e.program import Program
 from ..json_schemas import validate
+from ..program import Program
 from ..ssh.openssh import Sshd
 from .test_usage import refused
 

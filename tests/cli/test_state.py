@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from ..e2e.program import Done, Program
+from ..program import Done, Program
 
 ROOT = os.geteuid() == 0
 needs_root = pytest.mark.skipif(not ROOT, reason="mounting needs root")

@@ -13,7 +13,7 @@ from gridtui.cli import units
 from gridtui.cli.base import CliContext
 from gridtui.cli.commands.cron import CALENDARS, SCHEDULES
 
-from ..e2e.program import Program
+from ..program import Program
 
 pytestmark = pytest.mark.needs("systemd-analyze")
 

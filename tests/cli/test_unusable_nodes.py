@@ -6,14 +6,14 @@ import pytest
 
 from gridtui import inventory
 from gridtui.errors import UsageError
-from gridtui.fleet import Fleet
-from gridtui.health.mutes import get_location
+from gridtui.fleet.core import Fleet
 from gridtui.model import Node
-from gridtui.recorder.serialiser import encode_node
+from gridtui.monitor.health.mutes import get_location
+from gridtui.monitor.recorder.serialiser import encode_node
 from gridtui.settings import SshSettings
 from gridtui.ssh import Pool
 
-from ..e2e.program import Program
+from ..program import Program
 
 HOSTS = """\
 all:

@@ -11,7 +11,7 @@ import pytest
 from gridtui.cli.base import exit_on_signal, run
 from gridtui.errors import StateError
 
-from ..e2e.program import Done, Program
+from ..program import Done, Program
 
 INVENTORY = "web:\n  hosts:\n    web[1:3]:\n      ansible_host: 127.0.0.1\n"
 

@@ -16,7 +16,7 @@ import pytest
 
 from gridtui.exec import log
 
-from ..e2e.program import Program
+from ..program import Program
 
 HERE = Path(__file__).parent
 ANSWERS = {path.parent.name: json.loads(path.read_text()) for path in sorted(HERE.glob("*/answers.json"))}

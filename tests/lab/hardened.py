@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from ..e2e.program import Program
+from ..program import Program
 from .lab import Lab
 
 # An image of the node's own busybox, in the grid user's podman. Nothing is pulled: there is no registry in the lab.

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from ..e2e.program import Program
+from ..program import Program
 from . import image
 from .docker import LabError, call, docker
 from .lab import LOGIN, Lab, Node

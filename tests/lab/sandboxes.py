@@ -1,4 +1,4 @@
-"""Run sandbox launchers on lab nodes with a minimal keeper, which uses only the interface in `gridtui.jobs.sandbox.launcher`."""
+"""Run sandbox launchers on lab nodes with a minimal keeper, which uses only the interface in `gridtui.jobs.sandbox.script`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ NEEDS, BOX = Needs(), Sandbox(image=IMAGE)
 ATTACKS = (Path(__file__).with_name("attacks.py")).read_bytes()
 SPOOL = ".local/state/gridtui/jobs/spool"
 
-KEEPER = (Path(__file__).parents[1] / "unit" / "jobs" / "sandbox" / "keeper.sh").read_text()
+KEEPER = (Path(__file__).parents[1] / "jobs" / "sandbox" / "keeper.sh").read_text()
 
 # An image with the node's Python, shell and libraries, and a volume, which podman retains by default.
 MAKE_IMAGE = r"""

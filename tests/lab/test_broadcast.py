@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from gridtui import inventory
-from gridtui.fanout import Stop
+from gridtui._base.fanout import Stop
 from gridtui.model import Node
 from gridtui.push import TransferOptions, TransferPlan, TransferProgress, TransferResult, TransferStatus
 from gridtui.push.peers import broadcast

@@ -15,8 +15,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from tests.waiting import until
 
-from ..e2e import nagios
-from ..e2e.program import Done, Program, Running
+from ..cli import nagios
+from ..program import Done, Program, Running
 from ..thresholds import disable_rules
 from .lab import Lab
 

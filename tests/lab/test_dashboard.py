@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from ..e2e.program import Program
-from ..e2e.terminal import Modes, Terminal
+from ..cli.terminal import Modes, Terminal
+from ..program import Program
 from ..thresholds import disable_rules
 from .lab import Lab, now
 

@@ -12,8 +12,8 @@ import pytest
 
 from gridtui.tui.kit.base_app import TYPING_PAUSE
 
-from ..e2e.program import Program
-from ..e2e.terminal import Terminal
+from ..cli.terminal import Terminal
+from ..program import Program
 from ..thresholds import disable_rules
 
 LOGIN = "root"  # an administrator edits and publishes system files

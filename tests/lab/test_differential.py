@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from ..e2e.program import Program
+from ..program import Program
 
 DEBIAN = (13,)
 FOLDER = Path(__file__).with_name("differential")

@@ -8,13 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from gridtui import Fleet, posture
+from gridtui import Fleet
 from gridtui.jobs import Spec
 from gridtui.jobs.model import Sandbox, SandboxLevel
-from gridtui.probes import COMMAND, Tier
+from gridtui.monitor import posture
+from gridtui.monitor.probes import COMMAND, Tier
 
-from ..e2e.program import Program
-from ..unit.probes.test_loop import node
+from ..monitor.probes.test_loop import node
+from ..program import Program
 from .image import INSTALL
 from .lab import Lab
 from .test_posture import TABLE

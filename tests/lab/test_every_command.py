@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from gridtui.fleet import Fleet
+from gridtui.fleet.core import Fleet
 from gridtui.settings import Settings
 
-from ..e2e.program import Program
-from ..e2e.terminal import Terminal
+from ..cli.terminal import Terminal
+from ..program import Program
 from ..thresholds import disable_rules
 from .docker import docker
 from .lab import Lab

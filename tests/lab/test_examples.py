@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from ..e2e.program import Program
+from ..program import Program
 from .docker import docker
 from .lab import Lab
 from .workshop import Workshop, workshop

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from gridtui.files.access import SudoSession
-from gridtui.files.download import DownloadRun
-from gridtui.files.model import FileError
+from gridtui.ops.files.access import SudoSession
+from gridtui.ops.files.download import DownloadRun
+from gridtui.ops.files.model import FileError
 from gridtui.settings import Settings
 
 from .test_node_page import NAME, over

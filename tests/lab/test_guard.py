@@ -20,7 +20,7 @@ from gridtui.settings import SshSettings
 from gridtui.ssh import Pool
 from tests.waiting import until
 
-from ..e2e.program import Program
+from ..program import Program
 from . import guards
 from .docker import docker
 from .guards import GUARD, RuleSet

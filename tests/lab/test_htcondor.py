@@ -19,7 +19,7 @@ from gridtui.errors import UsageError
 from gridtui.jobs.engines.htcondor import HtcondorEngine
 from gridtui.jobs.model import Cause, Hours, Idle, Input, Needs, Phase, Sandbox
 from gridtui.settings import JobSettings, Settings
-from tests.contract.engines import LONG, QUEUE, Bench, ClusterContract, watched
+from tests.jobs.engines.contract import LONG, QUEUE, Bench, ClusterContract, watched
 from tests.waiting import async_until, until
 
 from . import image

@@ -11,7 +11,7 @@ import pytest
 
 from tests.waiting import until
 
-from ..e2e.program import Program
+from ..program import Program
 from ..thresholds import disable_rules
 from .lab import Lab
 from .plays import Played, play

@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 from gridtui import Fleet, playbooks
-from gridtui.fanout import Stop
+from gridtui._base.fanout import Stop
 from gridtui.jobs import JobId, Jobs, JobState, Sandbox, SandboxLevel, Spec
 from gridtui.jobs.model import ENDED, Input
 from gridtui.settings import Settings

@@ -19,8 +19,8 @@ from gridtui.jobs.engines.kubernetes.batches import PERMISSIONS
 from gridtui.jobs.engines.wrapper import build_wrapper
 from gridtui.jobs.model import AttemptKey, Input, JobId, JobState, Mount, Needs, Order, Sandbox, Spec
 from gridtui.settings import JobSettings, KubernetesSettings, Settings
-from tests.contract.engines import HOSTILE, QUEUE
-from tests.contract.kubernetes import RealKubernetesContract, await_reason, temporary_namespace
+from tests.jobs.engines.contract import HOSTILE, QUEUE
+from tests.jobs.engines.kubernetes import RealKubernetesContract, await_reason, temporary_namespace
 from tests.programs import need
 from tests.waiting import async_until
 

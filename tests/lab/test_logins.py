@@ -10,10 +10,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from gridtui.fleet import Fleet
+from gridtui.fleet.core import Fleet
 from gridtui.settings import Settings
 
-from ..e2e.program import Done, Program
+from ..program import Done, Program
 from ..ssh.openssh import keygen
 from .lab import Lab
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
-from ..e2e.program import Program
+from ..program import Program
 from . import image
 from .lab import NUMBER, SUBNET, Lab
 

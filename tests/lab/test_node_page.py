@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
+from gridtui._base.store.files import ensure_state_dir
 from gridtui.errors import UsageError
 from gridtui.events import MessageLogged
 from gridtui.exec.services import ServiceChange
 from gridtui.exec.signals import SignalStatus
-from gridtui.fleet import Fleet
-from gridtui.probes import Process
+from gridtui.fleet.core import Fleet
+from gridtui.monitor.probes import Process
 from gridtui.settings import GuardSettings, PostureSettings, Settings
-from gridtui.store.files import ensure_state_dir
 from tests.waiting import async_until
 
 from .lab import Lab

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ..e2e.program import Program
+from ..program import Program
 from .lab import Lab
 from .test_roles import STATE, sh
 

@@ -12,8 +12,8 @@ import pytest
 from tests.waiting import until
 
 from .. import tpm
-from ..e2e.program import Program
-from ..unit.audit.forgery import rewrite_log
+from ..ops.audit.forgery import rewrite_log
+from ..program import Program
 
 OWNERS = {"node1": "ann", "node2": "ann", "node3": "bob", "node4": "cy"}
 EVENT_LOG = "/sys/kernel/security/tpm0/binary_bios_measurements"

@@ -13,7 +13,7 @@ import pytest
 from gridtui.playbooks import supervisor
 from tests.waiting import until
 
-from ..e2e.program import Program, Running
+from ..program import Program, Running
 from .lab import Lab
 
 pytestmark = pytest.mark.timeout(240)

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from ..e2e.program import Done, Program
+from ..program import Done, Program
 from ..thresholds import disable_rules
 from .lab import Lab
 

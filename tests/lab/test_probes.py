@@ -14,14 +14,14 @@ from typing import Any
 import pytest
 
 from gridtui.events import StatusUpdated
-from gridtui.fleet import Fleet
+from gridtui.fleet.core import Fleet
 from gridtui.model import Cost
 from gridtui.monitor import Examination
-from gridtui.probes.units import Unit
+from gridtui.monitor.probes.units import Unit
 from gridtui.settings import Intervals, Settings
 from tests.waiting import until
 
-from ..e2e.program import Program
+from ..program import Program
 from .lab import Lab
 
 pytestmark = pytest.mark.timeout(90)

@@ -18,7 +18,7 @@ import pytest
 
 from tests.waiting import until
 
-from ..e2e.program import Done, Program, Running
+from ..program import Done, Program, Running
 from ..ssh.openssh import keygen
 from .bare import Bare, bare_nodes
 from .image import ADMIN_PASSWORD, ROOT_PASSWORD

@@ -12,8 +12,8 @@ import pytest
 
 from tests.waiting import until
 
-from ..e2e.program import Program, Running
-from ..unit.push.trees import fill
+from ..program import Program, Running
+from ..push.trees import fill
 from .lab import SUBNET, Lab
 
 NAMES = ["node1", "node2", "node3"]

@@ -1,4 +1,4 @@
-"""docs/examples/provision.py turns a bare machine into a node. The other examples need no lab: tests/ssh/test_sync.py."""
+"""docs/examples/provision.py turns a bare machine into a node. The other examples need no lab: tests/fleet/test_sync.py."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ..e2e.program import Program
+from ..program import Program
 from ..ssh.openssh import keygen
 from .bare import bare_nodes
 from .image import ROOT_PASSWORD

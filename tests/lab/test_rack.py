@@ -5,8 +5,8 @@ import signal
 
 import pytest
 
-from ..e2e.program import Program
-from ..ssh.test_warm import PROBE, probe
+from ..playbooks.test_warm import PROBE, probe
+from ..program import Program
 from .plays import SEVEN
 from .test_playbooks import begun
 

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from gridtui.fleet import Fleet
+from gridtui.fleet.core import Fleet
 from gridtui.jobs.model import Input, JobState, Needs, Spec
 from gridtui.model import State
 from gridtui.settings import Intervals, Settings
 
+from ..monitor.fleets import watching
 from ..thresholds import CALM
-from ..unit.monitor.fleets import watching
 from .lab import Lab
 
 pytestmark = pytest.mark.timeout(180)

@@ -9,7 +9,7 @@ from contextlib import suppress
 import pytest
 import yaml
 
-from ..e2e.program import Program
+from ..program import Program
 from ..waiting import until
 from . import image
 

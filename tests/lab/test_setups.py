@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from ..e2e.program import Program
+from ..program import Program
 from . import image
 
 DEBIAN = (13,)

@@ -28,7 +28,7 @@ from gridtui.errors import SshError, UsageError
 from gridtui.jobs.engines.slurm import SlurmEngine, files
 from gridtui.jobs.model import Cause, Input, Needs, Order, Phase
 from gridtui.settings import JobSettings, Settings, SlurmSettings
-from tests.contract.engines import LONG, QUEUE, Bench, ClusterContract, watched
+from tests.jobs.engines.contract import LONG, QUEUE, Bench, ClusterContract, watched
 from tests.waiting import until
 
 from . import lab as lab_module

@@ -14,7 +14,7 @@ import pytest
 
 from tests.waiting import until
 
-from ..e2e.program import Program
+from ..program import Program
 from . import slurm
 from .lab import Lab
 from .plays import play

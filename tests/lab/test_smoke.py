@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from .. import smoke
-from ..e2e.program import Program
+from ..program import Program
 from ..thresholds import disable_rules
 
 NAMES = ["node1", "node2", "node3"]

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ..e2e.program import Program
+from ..program import Program
 from .lab import Lab
 
 DEBIAN = (12, 13)

@@ -17,8 +17,8 @@ from gridtui.jobs.staging import EXIT_UNWRITABLE, Manifest, Stage
 from gridtui.model import Node
 from gridtui.settings import SshSettings
 
-from ..unit.jobs.staging.cache import hostile, tree
-from ..unit.push.trees import fill
+from ..jobs.staging.cache import hostile, tree
+from ..push.trees import fill
 from .lab import Lab
 
 pytestmark = pytest.mark.timeout(180)

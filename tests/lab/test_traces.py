@@ -6,7 +6,7 @@ import pytest
 
 from tests.waiting import until
 
-from ..e2e.program import Program
+from ..program import Program
 from .test_dashboard import NAMES, opened
 
 LOGIN = "root"  # only its jobs start units

@@ -8,7 +8,7 @@ import pytest
 import yaml
 from ptyprocess import PtyProcessUnicode
 
-from ..e2e.program import Program
+from ..program import Program
 from ..ssh.openssh import keygen
 from ..thresholds import disable_rules
 from .bare import bare_nodes

@@ -8,8 +8,8 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
-from gridtui.fleet import Fleet
-from gridtui.logs import LogNotice, LogQuery
+from gridtui.fleet.core import Fleet
+from gridtui.ops.logs import LogNotice, LogQuery
 from tests.waiting import async_until
 
 

@@ -18,6 +18,8 @@ from gridtui.ssh.connection import FLOOD
 
 from .openssh import Sshd
 
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user")]
+
 
 class RecordingReceiver:
     """A receiver that records its calls."""

@@ -35,6 +35,8 @@ from tests.waiting import TIMEOUT
 
 from .test_contract import RecordingReceiver
 
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user")]
+
 HOST = "127.0.0.1"
 Talk = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 

@@ -17,10 +17,10 @@ from gridtui.settings import SshSettings
 from gridtui.ssh import Pool, hostkeys, patches
 from gridtui.ssh.hostkeys import HostKeyVerifier, known_hosts_name, parse, pin
 
-from .conftest import MakeSshd
+from .fixtures import MakeSshd
 from .openssh import Sshd, certify, keygen, public
 
-pytestmark = pytest.mark.invariant
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user"), pytest.mark.invariant]
 
 KEYS = {
     kind: asyncssh.generate_private_key(kind).convert_to_public() for kind in ("ssh-ed25519", "ecdsa-sha2-nistp256")

@@ -20,8 +20,10 @@ from gridtui.model import Node
 from gridtui.settings import SshSettings
 from gridtui.ssh import Pool, keys
 
-from .conftest import MakeSshd
+from .fixtures import MakeSshd
 from .openssh import Agent, Sshd, certify, keygen, public
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user")]
 
 KINDS = {"a": "ed25519", "b": "ed25519", "c": "ed25519", "d": "ecdsa", "r": "rsa", "s": "rsa"}
 _TEST = re.compile(r"publickey test pkalg (\S+) pkblob \S+ (\S+)")

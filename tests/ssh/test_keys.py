@@ -17,8 +17,10 @@ from gridtui.model import Node
 from gridtui.settings import SshSettings
 from gridtui.ssh import Pool, keys
 
-from .conftest import MakeSshd
+from .fixtures import MakeSshd
 from .openssh import Agent, Sshd, certify, keygen, public
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user")]
 
 RSA = asyncssh.generate_private_key("ssh-rsa", key_size=2048)
 

@@ -13,7 +13,9 @@ from asyncssh.packet import SSHPacketLogger
 
 from gridtui.ssh import Pool, patches
 
-from .conftest import MakeSshd
+from .fixtures import MakeSshd
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user")]
 
 
 @pytest.mark.parametrize(

@@ -13,9 +13,9 @@ from gridtui.jobs.staging import Stage
 from gridtui.push import Direction, SftpMode, TransferOptions, TransferPlan, TransferRun
 from gridtui.ssh import Pool, portable, preamble
 
-from .conftest import MakeSshd
+from .fixtures import MakeSshd
 
-pytestmark = pytest.mark.needs("sshd", "rsync")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user"), pytest.mark.needs("sshd", "rsync")]
 
 SHELLS = ["sh", "bash", "zsh", "fish", "tcsh", "busybox sh"]
 NOISE = "echo Welcome; printf 'load: '; echo careful >&2; "

@@ -9,6 +9,8 @@ import pytest
 
 from gridtui.ssh import masters
 
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user")]
+
 
 def test_only_our_stale_directories_are_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Other programs share $XDG_RUNTIME_DIR."""

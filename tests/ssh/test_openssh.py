@@ -16,7 +16,7 @@ from tests.waiting import until
 
 from .openssh import Sshd
 
-pytestmark = pytest.mark.needs("sshd")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user"), pytest.mark.needs("sshd")]
 
 
 class Ending(Sshd):

@@ -18,9 +18,11 @@ from gridtui.model import Node
 from gridtui.settings import SshSettings
 from gridtui.ssh import Pool, remote
 
-from .conftest import MakeSshd
+from .fixtures import MakeSshd
 from .openssh import Sshd, keygen
 from .test_contract import RecordingReceiver
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user")]
 
 
 async def test_callers_share_one_login(make_sshd: MakeSshd) -> None:

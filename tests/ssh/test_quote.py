@@ -10,6 +10,8 @@ from hypothesis import strategies as st
 
 from gridtui.ssh import quote
 
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user")]
+
 WORDS = st.lists(
     st.text(st.characters(exclude_characters="\0", exclude_categories=["Cs"]), max_size=20), min_size=1, max_size=4
 )

@@ -17,8 +17,10 @@ from gridtui.push import TransferOptions, TransferPlan, TransferRun
 from gridtui.ssh import Pool, refusals
 from gridtui.ssh.masters import ControlMasters, MasterConnection, translate_ssh_error
 
-from .conftest import MakeSshd
+from .fixtures import MakeSshd
 from .openssh import Sshd
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user")]
 
 BANNER = "Authorised use only.\nAll activity is logged.\n"
 EXPIRED = "Your account has expired; please contact your system administrator.\n"

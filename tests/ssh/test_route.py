@@ -14,16 +14,18 @@ from typing import Any
 
 import pytest
 
-from gridtui import ssh_config
 from gridtui.errors import ResolveError
 from gridtui.model import Node
 from gridtui.settings import SshSettings
 from gridtui.ssh import Endpoint, Pool, resolve, system
+from gridtui.ssh import config as ssh_config
+from gridtui.ssh.config import ConfigFiles, query
 from gridtui.ssh.route import Route, RouteCache, build_jump_node
-from gridtui.ssh_config import ConfigFiles, query
 
-from .conftest import MakeSshd
+from .fixtures import MakeSshd
 from .openssh import keygen
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user")]
 
 ME = getpass.getuser()
 

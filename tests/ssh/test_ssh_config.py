@@ -11,10 +11,12 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from gridtui import ssh_config
 from gridtui.errors import ResolveError
 from gridtui.model import Node
 from gridtui.settings import SshSettings
+from gridtui.ssh import config as ssh_config
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user")]
 
 HOSTS = ["a", "b", "ab", "A", "a.x", "c2", "10.0.0.1"]
 PATTERNS = st.lists(

@@ -10,6 +10,8 @@ import pytest
 
 from gridtui.ssh.throttle import Backoff, LoginThrottle, SlotLimiter
 
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user")]
+
 
 async def hold(turns: SlotLimiter, gauge: list[int]) -> None:
     async with turns.acquire():

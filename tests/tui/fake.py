@@ -21,7 +21,6 @@ from gridtui.events import Event, MessageLogged, StatusUpdated, VerdictChanged
 from gridtui.exec import ExecResult, ExecStatus, OnLines, Stop, Task
 from gridtui.exec.signals import SignalResult
 from gridtui.exec.signals import SignalStatus as SignalFate
-from gridtui.health import DEFAULT_RULES, ReasonDetail, mutes
 from gridtui.inventory.reload import describe_changes, load_again
 from gridtui.model import (
     Cost,
@@ -40,26 +39,27 @@ from gridtui.model import (
     Unsupported,
     Verdict,
 )
+from gridtui.monitor.health import DEFAULT_RULES, ReasonDetail, mutes
+from gridtui.monitor.posture.model import PostureReport
+from gridtui.monitor.probes import Container, Containers, Journal, Process
+from gridtui.monitor.probes.cpu import Core, Cpu
+from gridtui.monitor.probes.disks import Disk
+from gridtui.monitor.probes.filesystems import FileSystem
+from gridtui.monitor.probes.memory import MemoryUsage
+from gridtui.monitor.probes.network import Interface
+from gridtui.monitor.probes.pressure import Pressure
+from gridtui.monitor.probes.reboot import Reboot
+from gridtui.monitor.probes.temperatures import Temperature
+from gridtui.monitor.probes.units import Unit
+from gridtui.monitor.probes.users import LoginSession
 from gridtui.playbooks import model as books
 from gridtui.playbooks.artefacts import StoredRun
 from gridtui.playbooks.catalogue import Catalogue
 from gridtui.playbooks.guard import GuardResult, GuardVerdict
 from gridtui.playbooks.model import PlaybookCallback, PlaybookPlan
-from gridtui.posture.model import PostureReport
-from gridtui.probes import Container, Containers, Journal, Process
-from gridtui.probes.cpu import Core, Cpu
-from gridtui.probes.disks import Disk
-from gridtui.probes.filesystems import FileSystem
-from gridtui.probes.memory import MemoryUsage
-from gridtui.probes.network import Interface
-from gridtui.probes.pressure import Pressure
-from gridtui.probes.reboot import Reboot
-from gridtui.probes.temperatures import Temperature
-from gridtui.probes.units import Unit
-from gridtui.probes.users import LoginSession
 from gridtui.settings import Settings
 
-from ..unit.audit.offline import OfflineTrail
+from ..ops.audit.offline import OfflineTrail
 from .fake_files import FakeFiles
 from .fake_jobs import FakeJobs
 from .fake_logs import FakeLogs

@@ -7,8 +7,8 @@ from typing import Any
 
 from gridtui.exec import ExecResult, ExecStatus, Task
 from gridtui.exec.sudo import NoPasswordError, SudoPassword
-from gridtui.files.access import NodeFiles
 from gridtui.model import Node
+from gridtui.ops.files.access import NodeFiles
 from gridtui.sim.file_tree import HOME, answer_request, parse_request
 
 CONFIG = f"{HOME}/app.conf"

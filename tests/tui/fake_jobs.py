@@ -11,9 +11,10 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Unpack
 
+from gridtui._base.fanout import Stop
 from gridtui.errors import GridtuiError, LockedError
-from gridtui.fanout import Stop
-from gridtui.jobs.collector import CollectionResult
+from gridtui.jobs.files.leftovers import CollectionResult
+from gridtui.jobs.files.results import find_leftovers
 from gridtui.jobs.jobs import JobDetails
 from gridtui.jobs.model import (
     After,
@@ -36,7 +37,6 @@ from gridtui.jobs.model import (
 )
 from gridtui.jobs.placement import NodeExplanation, NodeOffer
 from gridtui.jobs.queue import DispatcherInfo, NodeRestriction, Queue, SubmissionProgress, SubmissionQuery
-from gridtui.jobs.results import find_leftovers
 from gridtui.jobs.spec import Submission
 
 

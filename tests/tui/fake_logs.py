@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 
-from gridtui.logs import LogLine, LogNotice, LogQuery
 from gridtui.model import Status, clean
+from gridtui.ops.logs import LogLine, LogNotice, LogQuery
 
 MESSAGES = (
     ("nginx", 6, '203.0.113.7 "GET /api/orders/4711 HTTP/2.0" 200'),

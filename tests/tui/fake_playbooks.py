@@ -5,6 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from gridtui.monitor.posture.model import (
+    Finding,
+    Grade,
+    ListeningPort,
+    Posture,
+    PostureDrift,
+    PostureReport,
+    SettingChange,
+    Severity,
+    UnknownCheck,
+)
 from gridtui.playbooks.model import (
     BatchStarted,
     GuardChanged,
@@ -18,17 +29,6 @@ from gridtui.playbooks.model import (
     TaskResult,
     TaskStarted,
     TaskState,
-)
-from gridtui.posture.model import (
-    Finding,
-    Grade,
-    ListeningPort,
-    Posture,
-    PostureDrift,
-    PostureReport,
-    SettingChange,
-    Severity,
-    UnknownCheck,
 )
 
 SHIPPED = Path("/usr/lib/gridtui/playbooks")

@@ -14,13 +14,13 @@ from textual.pilot import Pilot
 from textual.screen import Screen
 from textual.widgets import Input
 
-from gridtui.forwards import PortForward
+from gridtui._base.store import files
 from gridtui.jobs.placement import NodeOffer
 from gridtui.model import MuteKind, State
+from gridtui.monitor.probes.gpus import Gpu, GpuProcess
+from gridtui.ops.forwards import PortForward
 from gridtui.playbooks.artefacts import StoredRun
-from gridtui.probes.gpus import Gpu, GpuProcess
 from gridtui.settings import GuardSettings, Settings
-from gridtui.store import files
 from gridtui.tui.actions import BY_NAME
 from gridtui.tui.alerts.events_screen import EventsScreen
 from gridtui.tui.alerts.mute_dialog import MuteScreen

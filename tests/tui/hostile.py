@@ -8,12 +8,12 @@ from dataclasses import replace
 
 from gridtui.exec import ExecResult, ExecStatus, Task
 from gridtui.model import Layer, Node, Sample, State
-from gridtui.probes.disks import Disk
-from gridtui.probes.filesystems import FileSystem
-from gridtui.probes.network import Interface
-from gridtui.probes.temperatures import Temperature
-from gridtui.probes.units import Unit
-from gridtui.probes.users import LoginSession
+from gridtui.monitor.probes.disks import Disk
+from gridtui.monitor.probes.filesystems import FileSystem
+from gridtui.monitor.probes.network import Interface
+from gridtui.monitor.probes.temperatures import Temperature
+from gridtui.monitor.probes.units import Unit
+from gridtui.monitor.probes.users import LoginSession
 from gridtui.settings import GuardSettings, Settings
 
 from .fake import GIB, FakeFleet

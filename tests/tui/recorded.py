@@ -7,8 +7,8 @@ from pathlib import Path
 
 from gridtui.events import Event, VerdictChanged
 from gridtui.model import Layer, Node, Reach, Reason, State, Verdict
-from gridtui.recorder import codec
-from gridtui.recorder.writer import RecordingWriter, WriteBatch
+from gridtui.monitor.recorder import codec
+from gridtui.monitor.recorder.writer import RecordingWriter, WriteBatch
 from gridtui.settings import HistorySettings
 
 from .fake import START

@@ -8,9 +8,9 @@ from typing import Any
 from textual.pilot import Pilot
 from textual.screen import Screen
 
-from gridtui.files.access import SavedEdit
-from gridtui.files.download import DownloadRun
-from gridtui.files.model import short_hash
+from gridtui.ops.files.access import SavedEdit
+from gridtui.ops.files.download import DownloadRun
+from gridtui.ops.files.model import short_hash
 from gridtui.tui.app import Dashboard
 from gridtui.tui.files.browser import FilesScreen
 from gridtui.tui.files.downloads import DownloadScreen

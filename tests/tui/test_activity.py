@@ -11,10 +11,10 @@ import pytest
 from textual.pilot import Pilot
 
 from gridtui import exec as execs
-from gridtui.audit import AuditRecord
-from gridtui.audit import log as audit_log
 from gridtui.errors import UsageError
 from gridtui.exec import ExecResult, ExecStatus, Task, log
+from gridtui.ops.audit import AuditRecord
+from gridtui.ops.audit import log as audit_log
 from gridtui.playbooks.artefacts import StoredRun
 from gridtui.settings import GuardSettings, Settings
 from gridtui.tui.app import Dashboard

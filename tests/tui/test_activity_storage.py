@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from gridtui._base.store import files, lock
 from gridtui.errors import StateError
-from gridtui.store import files, lock
 from gridtui.tui.app import Dashboard
 from gridtui.tui.kit.tmux import TmuxWindow
 from gridtui.tui.node.screen import NodeScreen

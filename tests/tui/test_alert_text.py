@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 
 from gridtui.errors import UsageError
 from gridtui.events import Event, MessageLogged, VerdictChanged
-from gridtui.health import mutes
-from gridtui.health.report import Alert, group_alerts
 from gridtui.model import Layer, MuteKind, Node, PingMethod, Reach, Reason, RoundTrips, State, Status, Verdict, clean
+from gridtui.monitor.health import mutes
+from gridtui.monitor.health.report import Alert, group_alerts
 from gridtui.tui.alerts import event_text
 from gridtui.tui.alerts import text as alert_text
 from gridtui.tui.fleet import summary

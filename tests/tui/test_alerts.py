@@ -8,8 +8,8 @@ import pytest
 from textual.widgets import Input
 
 from gridtui.errors import StateError
-from gridtui.health import CONTROLLER
 from gridtui.model import Layer, MuteKind, Node, Reason, State, Verdict
+from gridtui.monitor.health import CONTROLLER
 from gridtui.settings import DashboardSettings, GuardSettings, Settings
 from gridtui.tui.alerts.events_screen import EventsScreen
 from gridtui.tui.alerts.mute_dialog import MuteScreen

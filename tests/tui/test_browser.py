@@ -1,4 +1,4 @@
-"""What the dashboard refuses in a browser, beyond read-only mode. tests/e2e/test_serve.py uses a real browser."""
+"""What the dashboard refuses in a browser, beyond read-only mode. tests/servers/test_serve.py uses a real browser."""
 
 from __future__ import annotations
 

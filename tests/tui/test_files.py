@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from gridtui.files import model
 from gridtui.model import Layer
+from gridtui.ops.files import model
 from gridtui.tui.files.browser import FilesScreen
 from gridtui.tui.files.editing import FileReviewScreen
 from gridtui.tui.files.versions import FileVersionsScreen

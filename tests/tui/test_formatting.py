@@ -100,7 +100,7 @@ def test_panels_sanitise_node_text(formatter: Formatter, cells: int) -> None:
 
 
 def test_very_many_cores_take_one_character_each() -> None:
-    from gridtui.probes.cpu import Core, Cpu
+    from gridtui.monitor.probes.cpu import Core, Cpu
 
     cores = tuple(Core(number, number / 2) for number in range(192))
     lines = resource_panels.format_cpu(status(cpu=Cpu(192, 50.0, 40.0, 10.0, 0.0, 0.0, cores)), 60)

@@ -8,8 +8,8 @@ from dataclasses import replace
 
 import pytest
 
-from gridtui.health import CONTROLLER, assign_blame
 from gridtui.model import Layer, Node
+from gridtui.monitor.health import CONTROLLER, assign_blame
 from gridtui.tui.fleet.columns import SORTS
 from gridtui.tui.fleet.order import arrange_nodes, bundle_dependents, find_parents, listed_nodes
 from gridtui.tui.kit.slices import run_now

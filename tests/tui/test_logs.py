@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from textual.pilot import Pilot
 
-from gridtui.logs import LogLine, LogNotice, LogQuery
+from gridtui.ops.logs import LogLine, LogNotice, LogQuery
 from gridtui.tui.kit.forms import FieldInput
 from gridtui.tui.logs import buffer, sources
 from gridtui.tui.logs.buffer import LogBuffer, LogFilter, LogRow

@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 from textual.pilot import Pilot
 
 from gridtui.errors import ShellError
-from gridtui.health import Range, ReasonDetail
 from gridtui.model import Node, Reach, Reason, RoundTrips, State, Status, Unsupported, Verdict
 from gridtui.model import PingMethod as Method
-from gridtui.probes import Containers, Journal, Process
-from gridtui.probes.cpu import Core
+from gridtui.monitor.health import Range, ReasonDetail
+from gridtui.monitor.probes import Containers, Journal, Process
+from gridtui.monitor.probes.cpu import Core
 from gridtui.settings import GuardSettings, Settings
 from gridtui.tui.app import Dashboard
 from gridtui.tui.fleet.screen import FleetScreen

@@ -14,7 +14,7 @@ import pytest
 
 from gridtui.events import MessageLogged
 from gridtui.exec.signals import SignalStatus
-from gridtui.fleet import Fleet
+from gridtui.fleet.core import Fleet
 from gridtui.settings import GuardSettings, Settings
 from gridtui.tui.app import Dashboard
 from gridtui.tui.kit.dialogs import ConfirmScreen

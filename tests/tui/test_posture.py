@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from gridtui.posture.model import Posture, PostureDrift, PostureReport, UnknownCheck
+from gridtui.monitor.posture.model import Posture, PostureDrift, PostureReport, UnknownCheck
 from gridtui.settings import GuardSettings, Settings
 from gridtui.tui.posture import text
 from gridtui.tui.posture.screen import PostureScreen

@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from gridtui.probes import Process
-from gridtui.store import files
+from gridtui._base.store import files
+from gridtui.monitor.probes import Process
 from gridtui.tui.node import process_search
 from gridtui.tui.node.processes import MAX_INDENT, build_tree
 

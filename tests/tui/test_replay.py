@@ -11,7 +11,7 @@ from textual.pilot import Pilot
 from gridtui.errors import GridtuiError, SelectionError, StateError, UsageError
 from gridtui.events import VerdictChanged
 from gridtui.model import Mute, MuteKind, Reach, State, Verdict
-from gridtui.recorder.writer import RecordingWriter, WriteBatch
+from gridtui.monitor.recorder.writer import RecordingWriter, WriteBatch
 from gridtui.settings import HistorySettings
 from gridtui.tui.app import Dashboard
 from gridtui.tui.fleet.latency_board import LatencyBoard

@@ -11,7 +11,7 @@ from textual.pilot import Pilot
 from gridtui.exec import ExecResult, ExecStatus
 from gridtui.exec.services import _parse_result
 from gridtui.model import Layer
-from gridtui.probes.services import Service
+from gridtui.monitor.probes.services import Service
 from gridtui.tui.kit.dialogs import SecretScreen
 from gridtui.tui.services import unit_screen
 from gridtui.tui.services.changes import preview_change

@@ -3,7 +3,7 @@
 import runpy
 import sys
 
-from gridtui import libraries
+from gridtui._base import libraries
 
 libraries.TESTED["textual"] = ()
 sys.modules["gridtui.tui.kit.driver"] = sys.modules["gridtui.tui.kit.painter"] = None

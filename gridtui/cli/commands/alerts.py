@@ -14,8 +14,8 @@ from .. import exits, output
 from ..base import CliContext, Duration, as_json, run, selection_options, verb
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
-    from ...health.report import Alert, AlertGroups
+    from ...fleet.core import Fleet
+    from ...monitor.health.report import Alert, AlertGroups
 
 
 @verb("alerts")
@@ -29,7 +29,7 @@ def command(context: CliContext, where: str, leave: str, as_json: bool, max_runt
 
     The exit status is that of `gridtui check`. The output of the next `check --changed` is not affected.
     """
-    from ...health.report import group_alerts
+    from ...monitor.health.report import group_alerts
     from ..formats.document import encode_policies
     from ..prompts import passphrase_prompt
 
@@ -87,7 +87,7 @@ def _encode_mutes(mutes: Sequence[Mute]) -> dict[str, Any]:
 
 
 def _print_table(fleet: Fleet, grouped: AlertGroups, mutes: list[Mute], now: float) -> None:
-    from ...health import describe_mute
+    from ...monitor.health import describe_mute
 
     rows = []
     for alert in (*grouped.active, *grouped.muted):
@@ -182,7 +182,7 @@ def _change_mutes(
     as_json: bool,
     seconds: float | None = None,
 ) -> int:
-    from ...health import describe_mute
+    from ...monitor.health import describe_mute
 
     if selection and where:
         raise UsageError("cannot combine SEL and -w", hint="use one of them")

@@ -30,7 +30,7 @@ def command(context: CliContext, where: str, leave: str, enrol: bool, forget: bo
 
     Exit status: 0 all attested, 1 any is not, 2 usage error, 3 no nodes selected, 4 unreachable node.
     """
-    from ...attestation import AttestationStatus, forget_baseline
+    from ...monitor.attestation import AttestationStatus, forget_baseline
     from ..prompts import passphrase_prompt
 
     if forget and (enrol or not where):

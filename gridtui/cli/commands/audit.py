@@ -14,8 +14,8 @@ from .. import exits, output
 from ..base import CliContext, Duration, as_json, format_timestamp, run, selection_options, verb
 
 if TYPE_CHECKING:
-    from ...audit import AuditRecord
-    from ...audit.verification import AuditReport, LogReport
+    from ...ops.audit import AuditRecord
+    from ...ops.audit.verification import AuditReport, LogReport
 
 KINDS = ("exec", "push", "playbook", "provision", "job", "signal", "service", "file", "shell")
 
@@ -54,8 +54,8 @@ def list_changes(context: CliContext, where: str, leave: str, as_json: bool, **f
 
     A change with the result `started` is still running, or its process was killed.
     """
-    from ...audit import read_records
     from ...inventory import fold
+    from ...ops.audit import read_records
 
     names = set(run(context.fleet().choose(where, leave))) if where or leave else None
     since = time.time() - filters["since"] if filters["since"] else 0.0

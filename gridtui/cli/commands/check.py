@@ -18,9 +18,9 @@ from .. import output
 from ..base import CliContext, Duration, run, selection_options, verb
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
-    from ...health import CheckReport
-    from ...notify import Outbox
+    from ...fleet.core import Fleet
+    from ...monitor.health import CheckReport
+    from ...monitor.notify import Outbox
 
 FORMATS = ("text", "json", "nagios", "prometheus")
 MAX_RUNTIME = 50.0
@@ -100,7 +100,7 @@ def command(context: CliContext, **values: Any) -> int:
         named = fleet.inventory.sources if context.sources or os.environ.get("GRIDTUI_INVENTORY") else ()
         text = render_report(report, options, context, fleet, named, output.coloured())
         if options.file:
-            from ... import store
+            from ..._base import store
 
             store.write(options.file, text.encode(), mode=0o644)
         elif text:
@@ -116,7 +116,7 @@ def command(context: CliContext, **values: Any) -> int:
 
 
 def _check(context: CliContext, options: CheckOptions) -> tuple[Fleet, CheckReport]:
-    from ... import health
+    from ...monitor import health
     from ..prompts import passphrase_prompt
 
     started = time.process_time()
@@ -175,7 +175,7 @@ def open_outbox(context: CliContext, options: CheckOptions) -> Outbox | None:
     settings = context.settings().notify
     if not (options.notify or settings.file or settings.path.exists()):
         return None
-    from ...notify import Outbox
+    from ...monitor.notify import Outbox
 
     try:
         outbox = Outbox(settings)
@@ -198,7 +198,7 @@ def notify_report(
     outbox: Outbox, fleet: Fleet, report: CheckReport, options: CheckOptions, on_warning: Callable[[str], None]
 ) -> None:
     """Send what is due, then the heartbeat: `failure` if the check is UNKNOWN or its messages do not arrive."""
-    from ...notify.live import add_report
+    from ...monitor.notify.live import add_report
 
     errors, failed = [], False
     try:

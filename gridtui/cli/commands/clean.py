@@ -17,7 +17,7 @@ from ..targets import confirm_nodes
 
 if TYPE_CHECKING:
     from ...exec import Task
-    from ...fleet import Fleet
+    from ...fleet.core import Fleet
 
 
 @verb("clean")

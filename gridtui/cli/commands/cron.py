@@ -12,9 +12,8 @@ from typing import Any
 
 import click
 
-from ... import amounts
 from ...errors import GridtuiError, UsageError
-from ...model import clean
+from ...model import amounts, clean
 from .. import exits, invocation, output
 from ..base import CliContext, verb
 

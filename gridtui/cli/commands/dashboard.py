@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from ... import inventory
-from ...terminals import require_terminal
+from ..._base.terminals import require_terminal
 from ..base import run
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import Fleet
     from ..base import CliContext
 
 

@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ...terminals import require_terminal
+from ..._base.terminals import require_terminal
 from .. import output
 from ..base import CliContext, run, verb
 from .dashboard import show
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import Fleet
 
 
 @verb("demo")

@@ -13,14 +13,14 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ... import libraries
+from ..._base import libraries
 from ...errors import GridtuiError, SshError
 from ...model import clean
 from .. import exits, output
 from ..base import CliContext, as_json, run, verb
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import Fleet
     from ...model import Node
     from ...monitor.prometheus.reader import PrometheusReader
     from ...settings import Settings
@@ -88,7 +88,7 @@ def _check_setup(context: CliContext) -> Iterator[SetupFinding]:
     except GridtuiError as error:
         yield SetupFinding("settings", False, str(error), "edit the file, or pass another with -c")
     try:
-        from ...fleet import Fleet
+        from ...fleet.core import Fleet
         from ...settings import Settings
 
         fleet = Fleet.open(context.sources, settings or Settings())
@@ -137,9 +137,10 @@ async def _check_job_limits(fleet: Fleet) -> list[SetupFinding]:
     """Ask each node which limits its job login can get. Nothing is installed."""
     import asyncio
 
+    from ...jobs.dispatch.routing import accepts_engine
     from ...jobs.model import LIMITS, JobLimits
-    from ...jobs.routing import accepts_engine
-    from ...jobs.sandbox import launcher, parse_capabilities
+    from ...jobs.sandbox import parse_capabilities
+    from ...jobs.sandbox import script as launcher
     from ...ssh import portable
 
     async def ask(node: Node) -> str:
@@ -294,8 +295,8 @@ def _check_descriptors(nodes: int) -> SetupFinding:
 
 
 def _check_state() -> SetupFinding:
+    from ..._base.store import ensure_state_dir, filesystem
     from ...errors import StateError
-    from ...store import ensure_state_dir, filesystem
 
     try:
         path = ensure_state_dir()
@@ -338,7 +339,7 @@ def _check_cron() -> Iterator[SetupFinding]:
 
 def _check_integrations(settings: Settings | None) -> Iterator[SetupFinding]:
     """Check the units, the definitions of monitoring systems and the notifications, where there are any."""
-    from ... import notify
+    from ...monitor import notify
     from .. import definitions, units
 
     for ok, text, fix in units.diagnose_units():

@@ -15,7 +15,7 @@ from .. import exits, output, recordings
 from ..base import CliContext, as_json, format_timestamp, selection_options, verb
 
 if TYPE_CHECKING:
-    from ...recorder import Recording
+    from ...monitor.recorder import Recording
 
 POLL_INTERVAL = 1.0
 """Seconds."""

@@ -21,7 +21,7 @@ from ..targets import confirm_nodes, reject_misplaced
 
 if TYPE_CHECKING:
     from ...exec import ExecPlan, ExecResult, Task
-    from ...fleet import Fleet
+    from ...fleet.core import Fleet
 
 _MAX_INPUT = 256 << 20
 """Bytes. Standard input is held in memory."""

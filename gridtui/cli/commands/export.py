@@ -14,7 +14,7 @@ from .. import exits, output
 from ..base import CliContext, run, selection_options, verb
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import Fleet
 
 
 def _parse_address(_: click.Context, __: click.Parameter, value: str) -> tuple[str, int]:
@@ -67,7 +67,7 @@ def command(
     if grafana and (file_sd is not None or where or leave):
         raise UsageError("--grafana cannot be combined with --file-sd, -w or -x")
     if grafana:
-        from ...exporter.grafana import build_dashboard
+        from ...servers.exporter.grafana import build_dashboard
 
         output.document(build_dashboard())
         return exits.OK
@@ -78,8 +78,8 @@ def command(
 
 
 def _write_targets(fleet: Fleet, where: str, leave: str, file: str, port: int) -> int:
-    from ... import store
-    from ...exporter.file_sd import list_targets
+    from ..._base import store
+    from ...servers.exporter.file_sd import list_targets
 
     nodes = [fleet.nodes[name] for name in run(fleet.choose(where, leave))]
     if not (targets := list(list_targets(nodes, port, fleet.settings.ssh, output.warning))):
@@ -96,11 +96,11 @@ async def _serve(fleet: Fleet, where: str, leave: str, host: str, port: int) -> 
     from ...inventory import combine_selections
 
     try:
-        from ...exporter.server import FleetExporter
+        from ...servers.exporter.server import FleetExporter
     except ModuleNotFoundError as error:
         if not (error.name or "").startswith("prometheus_client"):
             raise
-        from ...extras import describe_missing
+        from ..._base.extras import describe_missing
 
         raise GridtuiError(describe_missing("export")) from None
     selection = combine_selections(where, leave, fleet.inventory)

@@ -29,7 +29,7 @@ def command(context: CliContext, where: str, leave: str, free: bool, form: str, 
 
     Exits with 0, 3 when no card is listed, 4 when a node could not be reached.
     """
-    from ... import gpus
+    from ...ops import gpus
     from ..prompts import passphrase_prompt
 
     fleet = context.fleet(ask=passphrase_prompt())

@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...metrics import METRICS
 from ...model import duration, size
+from ...model.metrics import METRICS
 from .. import exits, output, recordings
 from ..base import CliContext, Duration, format_timestamp, selection_options, verb
 
 if TYPE_CHECKING:
-    from ...recorder import Recording, Series
-    from ...recorder.serialiser import StateSnapshot
+    from ...monitor.recorder import Recording, Series
+    from ...monitor.recorder.serialiser import StateSnapshot
 
 DEFAULT_ROWS = 60
 """Maximum rows per node without --step."""
@@ -30,7 +30,7 @@ MAX_VALUES = 2_000_000
 
 
 def _parse_metrics(_: click.Context, __: click.Parameter, value: str | None) -> tuple[str, ...]:
-    from ...recorder import RECORDED
+    from ...monitor.recorder import RECORDED
 
     names = tuple(filter(None, (part.strip() for part in (value or "").split(","))))
     for name in names:
@@ -304,7 +304,7 @@ def export(
     Names, addresses, labels and texts are replaced by consistent placeholders; numbers and times are unchanged. Exit status: 0, 1 if FILE
     cannot be written, 3 if nothing is selected.
     """
-    from ...recorder import export_recording as write
+    from ...monitor.recorder import export_recording as write
 
     with recordings.open_recording(context, source) as recording:
         begin, end = recordings.parse_period(recording, since, until, source is not None)

@@ -7,8 +7,8 @@ from pathlib import Path
 import click
 
 from ... import inventory
-from ...discovery import refresh_members
 from ...errors import UsageError
+from ...inventory.discovery import refresh_members
 from ...model import clean
 from .. import exits, output
 from ..base import CliContext, Duration, as_json, run, selection_options, verb
@@ -136,7 +136,7 @@ def discover(context: CliContext, timeout: float, interfaces: tuple[str, ...], y
     import ipaddress
     from dataclasses import asdict
 
-    from ...discovery.mdns import browse_hosts
+    from ...inventory.discovery.mdns import browse_hosts
     from ...inventory.edit import NodeFields, plan_node
     from .. import prompts
 
@@ -257,7 +257,7 @@ def _selected(loaded: inventory.Inventory, where: str, leave: str) -> list[str]:
             "this selection needs live data, but this command only reads the inventory",
             hint="select by name, @group or label",
         )
-    from ...fleet import Fleet
+    from ...fleet.core import Fleet
     from ...settings import Settings
 
     return Fleet(loaded, Settings()).candidates(chosen)

@@ -14,16 +14,15 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ... import amounts
 from ...errors import UsageError
-from ...logs.model import MAX_LINES, LogLine, LogNotice, LogQuery, format_time
-from ...model import clean
+from ...model import amounts, clean
+from ...ops.logs.model import MAX_LINES, LogLine, LogNotice, LogQuery, format_time
 from .. import exits, output
 from ..base import CliContext, as_json, run, selection_options, verb
 from ..prompts import passphrase_prompt
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import Fleet
 
 _NODE_COLOURS = (36, 32, 35, 33, 34, 96, 92, 95, 93, 94)
 """SGR codes. Red is for errors."""

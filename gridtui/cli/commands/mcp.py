@@ -39,15 +39,15 @@ def command(context: CliContext, **options: Any) -> int:
     The agent sees only the nodes that -w and -x select, and changes nothing without --allow. Each change is shown first, confirmed, and
     recorded in the audit log.
     """
-    from ...mcp.access import AccessOptions, AgentAccess
-    from ...mcp.redaction import Redactor, find_secrets
+    from ...servers.mcp.access import AccessOptions, AgentAccess
+    from ...servers.mcp.redaction import Redactor, find_secrets
 
     fleet = context.fleet()
     access = AgentAccess(fleet, AccessOptions(**options), output.warning)
     try:
-        from ...mcp.server import AgentServer
+        from ...servers.mcp.server import AgentServer
     except ImportError as error:
-        from ...extras import describe_missing
+        from ..._base.extras import describe_missing
 
         raise UsageError(describe_missing("mcp")) from error
     run(AgentServer(access, Redactor(find_secrets(fleet.inventory, output.warning))).serve())

@@ -12,7 +12,7 @@ from .. import exits, output
 from ..base import CliContext, as_json, format_timestamp, run, verb
 
 if TYPE_CHECKING:
-    from ...notify import Outbox
+    from ...monitor.notify import Outbox
 
 
 @verb("notify")
@@ -25,7 +25,7 @@ def command(context: CliContext, test: bool, dry_run: bool, retry: bool, as_json
 
     Services are Apprise URLs in `notify.conf`, in the configuration directory. The exit status is 1 if a message is undelivered.
     """
-    from ...notify import Outbox
+    from ...monitor.notify import Outbox
 
     if test + dry_run + (retry or as_json) > 1:
         raise UsageError("cannot combine --test or --dry-run with other options")
@@ -43,7 +43,7 @@ def command(context: CliContext, test: bool, dry_run: bool, retry: bool, as_json
 def _send_tests(outbox: Outbox) -> int:
     import socket
 
-    from ...notify.services import send
+    from ...monitor.notify.services import send
 
     status, body = exits.OK, f"This is a test from gridtui on {socket.gethostname()}."
     for service in outbox.services:
@@ -54,7 +54,7 @@ def _send_tests(outbox: Outbox) -> int:
 
 
 def _preview(context: CliContext, outbox: Outbox) -> int:
-    from ...notify.live import add_report
+    from ...monitor.notify.live import add_report
     from ..prompts import passphrase_prompt
 
     fleet = context.fleet(ask=passphrase_prompt())
@@ -68,8 +68,8 @@ def _preview(context: CliContext, outbox: Outbox) -> int:
 
 
 def _list_pending(outbox: Outbox, as_json: bool) -> int:
-    from ...notify.alerts import list_news
-    from ...notify.outbox import ServiceFailure
+    from ...monitor.notify.alerts import list_news
+    from ...monitor.notify.outbox import ServiceFailure
 
     state = outbox.read()
     pending = [

@@ -11,7 +11,7 @@ from .. import exits, output
 from ..base import CliContext, Duration, as_json, run, selection_options, verb
 
 if TYPE_CHECKING:
-    from ...fleet import NodePing
+    from ...fleet.core import NodePing
 
 
 @verb("ping", short_help="Measure packet loss and round-trip times.")

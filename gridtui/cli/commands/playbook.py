@@ -22,7 +22,7 @@ from ..prompts import passphrase_prompt as passphrases
 from ..targets import announce_nodes, confirm_losses, confirm_nodes
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import Fleet
     from ...playbooks import PlaybookPlan
     from ...playbooks.guard import GuardResult
 

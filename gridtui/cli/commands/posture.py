@@ -16,7 +16,7 @@ from .. import exits, output, passwords
 from ..base import CliContext, Duration, as_json, run, selection_options, verb
 
 if TYPE_CHECKING:
-    from ...posture import Finding, Posture, PostureDrift, PostureReport
+    from ...monitor.posture import Finding, Posture, PostureDrift, PostureReport
 
 Fold = Callable[[Iterable[str]], str]
 
@@ -111,8 +111,8 @@ def command(
 
 def _check_accepted(nodes: Mapping[str, Node], reports: Mapping[str, PostureReport]) -> None:
     """Warn about unknown ids in `gridtui_posture_accept`: a typo would silently accept nothing."""
-    from ... import posture
-    from ...monitor.posture import get_accepted
+    from ...monitor import posture
+    from ...monitor.posture_scans import get_accepted
 
     known = {check.id for check in posture.CHECKS}
     unknown = {word for name in reports for word in get_accepted(nodes[name]) - known}

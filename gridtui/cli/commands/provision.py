@@ -18,7 +18,7 @@ from ..targets import confirm_losses, confirm_nodes
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from ...fleet import Fleet
+    from ...fleet.core import Fleet
     from ...provision import PresentedHostKey, ProvisionPlan
 
 

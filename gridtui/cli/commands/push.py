@@ -21,7 +21,7 @@ from ..prompts import passphrase_prompt as passphrases
 from ..targets import confirm_nodes
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import Fleet
     from ...push import TransferOptions, TransferPlan
 
 Body = TypeVar("Body", bound=Callable[..., Any])

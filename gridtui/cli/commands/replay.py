@@ -6,8 +6,8 @@ from pathlib import Path
 
 import click
 
-from ... import amounts
-from ...terminals import require_terminal
+from ..._base.terminals import require_terminal
+from ...model import amounts
 from .. import recordings
 from ..base import CliContext, run, verb
 

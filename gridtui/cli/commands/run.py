@@ -28,7 +28,7 @@ from ..jobs import submit, wait
 from ..jobs.live import LivePrinter, follow_job
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import Fleet
 
 _LARGE_BYTES, _LARGE_FILES = 100 << 20, 10_000
 """Above either, the folder's size is stated."""
@@ -69,7 +69,7 @@ def command(
         raise UsageError("cannot use --raw on a terminal: output could control it", hint="redirect to a file or pipe")
     submission = _build_submission(args, values) if attach is None else None
     if ports:
-        from ...forwards import parse_forward
+        from ...ops.forwards import parse_forward
 
         for port in ports:
             parse_forward(port)
@@ -125,10 +125,10 @@ def _build_submission(args: Sequence[str], values: dict[str, Any]) -> Submission
 
 def _describe_folder(spec: Spec) -> None:
     """Say what goes along, if that may surprise."""
-    from ...jobs.projects import is_sent
+    from ..._base.store.filesystem import network_type
+    from ...jobs.files.projects import is_sent
     from ...jobs.staging.ignore import walk_project
     from ...jobs.staging.scanner import MAX_ENTRIES
-    from ...store.filesystem import network_type
 
     with contextlib.suppress(OSError, ValueError):
         given = os.fstat(0)
@@ -154,7 +154,7 @@ def _describe_folder(spec: Spec) -> None:
 
 async def _start(fleet: Fleet, number: int) -> None:
     """Dispatch until the jobs that can start now have started."""
-    from ...fanout import Stop
+    from ..._base.fanout import Stop
 
     stop, deadline = Stop(), time.monotonic() + 5
     waiting = asyncio.create_task(fleet.jobs.wait([JobId(number)], stop=stop))

@@ -43,9 +43,9 @@ async def _serve(argv: list[str], port: int, mode: str) -> None:
     import asyncio
 
     try:
-        from ...browser.server import BrowserServer
+        from ...servers.browser.server import BrowserServer
     except ImportError:
-        from ...extras import describe_missing
+        from ..._base.extras import describe_missing
 
         raise GridtuiError(describe_missing("serve")) from None
     async with BrowserServer(argv, output.warning).listen(port) as url:

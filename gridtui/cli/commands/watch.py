@@ -20,8 +20,8 @@ from ..base import CliContext, run, verb
 if TYPE_CHECKING:
     import asyncio
 
-    from ...fleet import Fleet, SecretPrompt
-    from ...watch.server import Reply, WatchServer
+    from ...fleet.core import Fleet, SecretPrompt
+    from ...servers.watch.server import Reply, WatchServer
 
 SETTINGS_INTERVAL = 2.0
 """Seconds between reads of the settings."""
@@ -71,7 +71,7 @@ def _log(text: str) -> None:
 async def _watch(context: CliContext, fleet: Fleet, root: click.Group) -> None:
     import asyncio
 
-    from ...watch.server import WatchServer
+    from ...servers.watch.server import WatchServer
 
     hangup = asyncio.Event()
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup
@@ -90,7 +90,7 @@ async def _watch(context: CliContext, fleet: Fleet, root: click.Group) -> None:
 
 def _open_fleet(context: CliContext, ask: SecretPrompt | None) -> Fleet:
     """Raises GridtuiError for everything that would prevent monitoring."""
-    from ... import health
+    from ...monitor import health
     from ...monitor.check import bind_policies
 
     fleet = context.fleet(ask=ask)
@@ -127,9 +127,11 @@ async def _await_successor(context: CliContext, fleet: Fleet, hangup: asyncio.Ev
 async def _answer_check(root: click.Group, server: WatchServer, request: Any, reply: Reply) -> None:
     import asyncio
 
-    from ... import health, inventory, watch_socket
+    from ... import inventory
+    from ..._base import watch_socket
+    from ...monitor import health
+    from ...servers.watch.checks import CheckDeclined
     from ...settings import describe_monitoring
-    from ...watch.checks import CheckDeclined
     from . import check
 
     args, directory, environ, terminal = request
@@ -178,7 +180,7 @@ def _describe_environment(environ: Mapping[str, str], cwd: Path) -> object:
 
 
 def _parse_check(root: click.Group, args: list[str]) -> tuple[CliContext, Any]:
-    from ...watch.checks import CheckDeclined
+    from ...servers.watch.checks import CheckDeclined
     from .check import CheckOptions
 
     if not {"-h", "--help", "--version"}.isdisjoint(args):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from ...health import CheckReport
+from ...monitor.health import CheckReport
 from . import document, nagios, prometheus, text
 
 FORMATS = ("text", "json", "nagios", "prometheus")

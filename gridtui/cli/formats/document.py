@@ -9,8 +9,8 @@ import json
 import math
 from typing import Any
 
-from ...health import CheckReport, NodeReport
 from ...model import Mute, Reason
+from ...monitor.health import CheckReport, NodeReport
 from .text import distinct_reasons
 
 SCHEMA = 1

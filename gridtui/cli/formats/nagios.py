@@ -10,10 +10,10 @@ import math
 import re
 from collections.abc import Callable, Iterable, Iterator
 
-from ...amounts import format_number
-from ...health import CheckReport, NodeReport, Range
-from ...metrics import CHECK, METRICS
 from ...model import clean
+from ...model.amounts import format_number
+from ...model.metrics import CHECK, METRICS
+from ...monitor.health import CheckReport, NodeReport, Range
 from .text import describe_problem, group_by_problem, join_names, list_fixes, severity_key, summarise
 
 _MAX_BYTES = 8000

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from functools import cache
 
-from ...exporter.families import Labels, build_families, metric_name
-from ...health import CheckReport
+from ...monitor.health import CheckReport
+from ...servers.exporter.families import Labels, build_families, metric_name
 
 __all__ = ["metric_name", "render"]
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from ...errors import HostKeyUnknown
-from ...health import CONTROLLER, CheckReport, NodeReport, describe_mute
-from ...health.causes import generalise_error
 from ...model import Reason, State, Verdict, clean, duration
+from ...monitor.health import CONTROLLER, CheckReport, NodeReport, describe_mute
+from ...monitor.health.causes import generalise_error
 from ..output import display_width
 
 

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ...jobs.files.results import find_leftovers, format_files
 from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SandboxLevel, Spec
-from ...jobs.results import find_leftovers, format_files
 from ...jobs.summaries import (
     describe_verification,
     format_engine,

@@ -14,17 +14,17 @@ from typing import TYPE_CHECKING
 
 import click
 
+from ..._base.store import files
 from ...errors import LockedError, UsageError
 from ...model import clean
-from ...store import files
 from .. import exits, output
 from ..base import CliContext, run, verb
 from ..interrupts import InterruptHandler
 from . import formats
 
 if TYPE_CHECKING:
-    from ...fanout import Stop
-    from ...fleet import Fleet
+    from ..._base.fanout import Stop
+    from ...fleet.core import Fleet
 
 UNIT_NAME = "gridtui-jobs.service"
 _TEMPLATE = Path(__file__).with_name(UNIT_NAME)
@@ -169,7 +169,7 @@ def dispatch_command(
 
 
 async def _dispatch(fleet: Fleet, until_done: bool, standby: bool) -> int:
-    from ...fanout import Stop
+    from ..._base.fanout import Stop
 
     stop = Stop()
     signals = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)

@@ -17,8 +17,8 @@ from .. import exits, output
 from ..base import CliContext, as_json, run, verb
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
-    from ...jobs.collector import CollectionResult
+    from ...fleet.core import Fleet
+    from ...jobs.files.leftovers import CollectionResult
 
 _MAX_LISTED_JOBS = 3
 """Above this number of jobs, a suggested command names whole submissions."""

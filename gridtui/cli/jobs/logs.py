@@ -19,7 +19,7 @@ from . import open_queue
 from .live import LivePrinter
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import Fleet
 
 
 @verb("logs")

@@ -22,7 +22,7 @@ from ..base import CliContext, Duration, as_json, run, verb
 from . import formats, open_queue
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import Fleet
     from ...jobs.placement import NodeOffer
     from ...jobs.queue.model import PlacedAttempt
 

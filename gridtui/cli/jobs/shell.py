@@ -30,7 +30,7 @@ from .submit import SubmitCommand, add_field_options, resolve_sbatch_options
 from .wait import JobWaitBoard
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import Fleet
     from ...jobs.queue import SubmissionProgress
     from ...ssh import Pool
 
@@ -137,7 +137,7 @@ async def _enter_job(fleet: Fleet, id: JobId, command: str, waiting: asyncio.Tas
     key = AttemptKey(fleet.jobs.queue_id, id, job.attempt)
     argv = await asyncio.to_thread(fleet.shell, job.node, installer.build_enter_command(key, command), job_login=True)
     output.note(clean(f"job {id} on {job.node}: resources are reserved until the shell exits"))
-    fleet.jobs.hear, fleet.note = messages.append, None  # postpone messages while the shell uses the screen
+    fleet.jobs.on_warning, fleet.note = messages.append, None  # postpone messages while the shell uses the screen
     async with fleet.hold_connections() as pool:
         with contextlib.suppress(SshError):
             await pool.connect(fleet.nodes[job.node].for_jobs())  # ask for a passphrase before the shell starts

@@ -23,7 +23,7 @@ from .. import exits, output
 from ..base import CliContext, Verb, as_json, run, verb
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import Fleet
 
 Body = TypeVar("Body", bound=Callable[..., Any])
 
@@ -115,7 +115,7 @@ class SubmitCommand(Verb):
 
 def resolve_sbatch_options(fleet: Fleet, submissions: Sequence[Submission]) -> list[Submission]:
     """Add the options that `SubmitCommand` could not translate, and apply them for each job's engine. Raises UsageError."""
-    from ...jobs.routing import EngineRouter
+    from ...jobs.dispatch.routing import EngineRouter
 
     given, router = click.get_current_context().meta.get(_SBATCH, ()), EngineRouter(fleet)
     return [
@@ -335,7 +335,7 @@ async def _submit(
     """Submit, and append the numbers to `numbers` once they are printed."""
     import asyncio
 
-    from ...jobs.routing import EngineRouter
+    from ...jobs.dispatch.routing import EngineRouter
 
     jobs, router = fleet.jobs, EngineRouter(fleet)
     jobs.on_warning = output.warning

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 import click
 
+from ..._base.fanout import Stop
 from ...errors import EngineError, SshError
-from ...fanout import Stop
 from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SubmissionStage
 from ...jobs.spec.arrays import parse_ids as read_ids
 from ...model import clean, duration
@@ -25,7 +25,7 @@ from .fetch import describe_remaining_files, format_fetch_hint, format_job_ids
 from .live import LivePrinter, follow_job, report_retries
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import Fleet
     from ...jobs.queue import SubmissionProgress
 
 _BLOCKED_DELAY = 5.0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from importlib.metadata import EntryPoint, entry_points
 
-from ...aliases import install_aliases
+from ..._base.compat import install_aliases
 from ...errors import UsageError
 from ...settings import ENTRY_POINT_GROUP
 from .protocol import Engine, NodeCapabilities, NodeSource
@@ -12,7 +12,7 @@ from .protocol import Engine, NodeCapabilities, NodeSource
 BUILT_IN = ("ssh", "slurm", "htcondor", "kubernetes")
 """These also work in a checkout that is not installed."""
 
-__all__ = ["ENTRY_POINT_GROUP", "Engine", "Ground", "NodeCapabilities", "NodeSource", "Nodes", "create_engine"]
+__all__ = ["ENTRY_POINT_GROUP", "Engine", "NodeCapabilities", "NodeSource", "create_engine"]
 
 
 def find_plugins() -> dict[str, EntryPoint]:
@@ -42,11 +42,6 @@ def create_engine(name: str, nodes: NodeSource, queue: str = "") -> Engine:
     except Exception as error:  # third-party code may raise anything
         raise UsageError(f"cannot load engine {name!r} ({found[name].value}): {error}") from error
     return engine
-
-
-# Released names.
-Nodes = NodeSource
-Ground = NodeCapabilities
 
 
 install_aliases(__name__)

@@ -13,8 +13,8 @@ from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
 
-from ... import store
-from ..._cancellation import time_limit
+from ..._base import store
+from ..._base.cancellation import time_limit
 from ...errors import ConnectError, HostKeyError, LoginError, ShellError, SshError, StateError
 from ...model import Node
 from ...ssh import Connection, Pool, portable

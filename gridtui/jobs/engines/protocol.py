@@ -6,7 +6,7 @@ that takes a `NodeSource` and a queue id (empty for read-only use) and returns a
     [project.entry-points."gridtui.engines"]
     pbs = "my_package:PbsEngine"
 
-The value types are in `gridtui.jobs.model`. Every engine must pass `tests/contract/engines.py`. The rules:
+The value types are in `gridtui.jobs.model`. Every engine must pass `tests/jobs/engines/contract.py`. The rules:
 
 - Start a key only once. Any call may be repeated, concurrently or after a crash of either side. With an external scheduler, put the key
   in the job's name and look it up before submitting.
@@ -43,6 +43,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
+from ..._base.compat import install_aliases
 from ...model import Node, duration, size
 from ...settings import Settings
 from ...ssh import Pool
@@ -226,8 +227,4 @@ class FileStoringEngine(Protocol):
         """Stop reporting these attempts. Their files stay available to `files` and `fetch` until `forget`, or until space runs out."""
 
 
-# Released names.
-Nodes = NodeSource
-Sharing = ReservingEngine
-Keeping = FileStoringEngine
-Ground = NodeCapabilities
+install_aliases(__name__)

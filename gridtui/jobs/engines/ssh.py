@@ -19,8 +19,8 @@ from ...errors import ConnectError, EngineError, GridtuiError, InputError, Outpu
 from ...model import Node, clean, login_key
 from ...ssh import Pool, quote
 from .. import sandbox
-from ..checkpoints import CheckpointStore, format_globs
-from ..logs import JobLogStore
+from ..files.checkpoints import CheckpointStore, format_globs
+from ..files.logs import JobLogStore
 from ..model import (
     PROJECT_INPUT,
     PROJECT_OUTPUTS,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ...aliases import install_aliases
+from ..._base.compat import install_aliases
 from .calls import FunctionCalls, JobFuture
 from .environments import Environment
 from .results import JobError, RemoteTraceback

@@ -20,12 +20,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from ..._base.fanout import Stop
+from ..._base.store import ensure_state_dir
 from ...errors import GridtuiError, LockedError, SpecError, UsageError
-from ...fanout import Stop
-from ...store import ensure_state_dir
-from ..logs import JobLogStore
+from ..dispatch.routing import SCHEDULERS
+from ..files.logs import JobLogStore
 from ..model import ENDED, PLACED, AttemptKey, Input, Job, JobId, JobState, Spec, SubmissionStage
-from ..routing import SCHEDULERS
 from ..spec import Submission, parse_yaml
 from ..spec.parsers import suggest_name
 from . import environments, payload, results

@@ -4,7 +4,7 @@ offers = [build_offer(fleet.status(name), ground=engine.ground(name), now=now) f
 placements = planner.plan(lots, offers, match, usage, now)  # reuse one Planner: it remembers reservations
 """
 
-from ...aliases import install_aliases
+from ..._base.compat import install_aliases
 from .explanations import NodeExplanation, NodeReservation, explain, explain_wait
 from .fairness import reserve_ahead
 from .index import InputSizes, NodeMatcher
@@ -33,29 +33,18 @@ __all__ = [
     "NodeMatcher",
     "NodeOffer",
     "NodeReservation",
-    "Offer",
     "OfferedGpu",
     "OwnerActivity",
     "Planner",
-    "Share",
-    "Why",
     "build_offer",
     "explain",
     "explain_wait",
     "idle_obstacle",
     "job_weight",
     "limit_obstacle",
-    "offer",
     "plan",
     "reserve_ahead",
 ]
-
-
-# Released names.
-offer = build_offer
-Offer = NodeOffer
-Share = Allocation
-Why = NodeExplanation
 
 
 install_aliases(__name__)

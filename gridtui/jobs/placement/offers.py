@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
 from ...model import Node, Sample, Status, duration
-from ...probes.gpus import BUSY_PERCENT, Gpu
+from ...monitor.probes.gpus import BUSY_PERCENT, Gpu
 from ..engines.protocol import NodeCapabilities, OwnerPolicy, Reservation
 from ..model import JobLimits, Needs, SandboxLevel
 

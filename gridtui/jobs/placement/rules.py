@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from ...model import NOTHING, duration, name_gpu, size
-from ...probes.gpus import is_filled
+from ...monitor.probes.gpus import is_filled
 from ..engines.protocol import Reservation
 from ..model import Idle, Needs, ReadyJobs, Sandbox, Spec
 from ..sandbox import choose_level

@@ -12,7 +12,7 @@ nodes may still run its jobs. Submission numbers are never reused, so attempt ke
 
 from __future__ import annotations
 
-from ...aliases import install_aliases
+from ..._base.compat import install_aliases
 from .lease import DispatcherInfo, WakeSocket
 from .model import (
     JobDependency,

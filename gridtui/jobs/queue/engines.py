@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from ..._base.store.database import Database
 from ...model import clean
-from ...store.database import Database
 from ..model import AttemptKey
 from .queries import select_engines
 from .transaction import ACTIVE, element_of

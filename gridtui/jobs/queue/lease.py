@@ -15,8 +15,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
 
+from ..._base.store import files, lock
 from ...errors import StateError, UsageError
-from ...store import files, lock
 
 NAME = "dispatcher"
 _HEARTBEAT_TIMEOUT = 60.0
@@ -165,7 +165,7 @@ class WakeSocket:
         """Wait for wake-ups and consume them. Returns False on timeout."""
         import asyncio
 
-        from ..._cancellation import time_limit
+        from ..._base.cancellation import time_limit
 
         if self.drain():
             return True

@@ -14,9 +14,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Self, Unpack
 
+from ..._base.store import files
+from ..._base.store.database import Database
 from ...model import clean
-from ...store import files
-from ...store.database import Database
 from ..model import (
     After,
     Attempt,

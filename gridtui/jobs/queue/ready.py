@@ -22,7 +22,7 @@ from .verification import select_voters
 if TYPE_CHECKING:
     import sqlite3
 
-    from ...store.database import Database
+    from ..._base.store.database import Database
 
 _SINGLE: Sequence[int | None] = (None,)
 _REBUILD_THRESHOLD = 200

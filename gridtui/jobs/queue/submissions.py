@@ -12,8 +12,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from ..._base.store.database import Database
 from ...errors import UsageError
-from ...store.database import Database
 from ..model import ENDED, After, AfterCondition, JobId, JobState, Spec
 from ..spec.script import normalise_text
 from . import schema

@@ -24,7 +24,7 @@ is allocated at the start and `ended` is created after it, so reports are comple
 
 from __future__ import annotations
 
-from ...aliases import install_aliases
+from ..._base.compat import install_aliases
 from .client import RunnerClient
 from .installer import VERSION, build_script
 from .wire import Greeting

@@ -18,10 +18,10 @@ from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import replace
 
-from ..._cancellation import time_limit
-from ...audit.masking import mask_secrets
+from ..._base.cancellation import time_limit
 from ...errors import Evidence, ShellError, SshError
 from ...model import clean
+from ...ops.audit.masking import mask_secrets
 from ...ssh import Channel, Connection
 from ..engines.protocol import Reservation
 from ..model import AttemptKey, AttemptReport, Cause, KeptFiles, Order, Phase

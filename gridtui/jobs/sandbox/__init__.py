@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ...aliases import install_aliases
+from ..._base.compat import install_aliases
 from .capabilities import SandboxCapabilities, choose_level, parse_capabilities
-from .launcher import PROBE, build_launcher
+from .script import PROBE, build_launcher
 
 __all__ = ["PROBE", "SandboxCapabilities", "build_launcher", "choose_level", "parse_capabilities"]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ...aliases import install_aliases
+from ..._base.compat import install_aliases
 from .fields import FIELDS, IDLE, FieldShape, JobField
 from .submission import Submission, build_idle, build_submission
 from .yaml_writer import format_yaml

@@ -9,7 +9,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
-from ... import amounts
+from ...model import amounts
 from . import arrays, parsers
 
 

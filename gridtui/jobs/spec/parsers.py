@@ -1,6 +1,6 @@
 """Parse and format single field values: numbers, names, labels, variables, paths, mounts, sandbox levels.
 
-Invalid input raises UsageError. Local paths are made absolute. Durations and sizes are in `gridtui.amounts`.
+Invalid input raises UsageError. Local paths are made absolute. Durations and sizes are in `gridtui.model.amounts`.
 """
 
 from __future__ import annotations
@@ -12,9 +12,8 @@ import shlex
 from collections.abc import Collection, Mapping
 from pathlib import Path, PurePosixPath
 
-from ... import amounts
 from ...errors import UsageError
-from ...model import clean
+from ...model import amounts, clean
 from ..model import VARIABLE_NAME, Hours, Input, Mount, SandboxLevel, Verification
 
 _NAME = re.compile(r"[^\s/.~-][^/]{0,99}")

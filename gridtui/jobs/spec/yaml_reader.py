@@ -11,9 +11,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NoReturn
 
-from ... import amounts
 from ...errors import SpecError, UsageError
-from ...model import clean
+from ...model import amounts, clean
 
 _MAX_MERGE_DEPTH = 16
 """Maximum nesting of merge keys (`<<`)."""

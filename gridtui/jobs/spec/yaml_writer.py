@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ... import amounts
-from ...model import clean
+from ...model import amounts, clean
 from ..model import (
     PROJECT_INPUT,
     PROJECT_OUTPUT_LIMIT,

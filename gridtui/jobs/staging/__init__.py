@@ -5,10 +5,10 @@
 
 from __future__ import annotations
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from ...aliases import install_aliases
+from ..._base.compat import install_aliases
+from ..._base.lazy import export_lazily
 from .model import EXIT_MISSING, EXIT_UNWRITABLE, FetchedOutputs, Manifest
 from .outputs import check_placeholders, expand_placeholders
 from .patterns import parse_patterns
@@ -29,15 +29,5 @@ __all__ = [
     "parse_patterns",
 ]
 
-_HOMES = {"OutputLimits": ".download", "Stage": ".stage"}
-
-
-def __getattr__(name: str) -> Any:
-    if name not in _HOMES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = getattr(import_module(_HOMES[name], __name__), name)
-    globals()[name] = value
-    return value
-
-
+export_lazily(__name__, download="OutputLimits", stage="Stage")
 install_aliases(__name__)

@@ -19,9 +19,9 @@ from io import FileIO
 from pathlib import Path
 from typing import TypeVar
 
+from ..._base.store.database import Database
 from ...errors import InputError, StateError
 from ...model import clean
-from ...store.database import Database
 from ..model import PROJECT_INPUT, Input
 from .model import InputDirectory, InputEntry, InputFile, InputSymlink, link_stays_inside
 

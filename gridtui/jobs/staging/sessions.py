@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass, field
 
-from ..._cancellation import time_limit
+from ..._base.cancellation import time_limit
 from ...errors import ConnectionLost, Evidence, ShellError, StagingError
 from ...model import Node, clean, login_key
 from ...settings import SshSettings

@@ -25,8 +25,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
+from ..._base.store import files
 from ...errors import GridtuiError, InputError, StateError
-from ...store import files
 from ..model import Input
 from .model import InputDirectory, InputEntry, InputFile, InputSymlink
 from .scanner import (

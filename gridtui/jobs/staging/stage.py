@@ -19,6 +19,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from ..._base.compat import install_aliases
 from ...errors import InputError, StagingError
 from ...model import Node, clean, login_key
 from ...settings import SshSettings
@@ -149,8 +150,6 @@ class Stage:
                 return found
         raise InputError(f"{changed.message}, {_SEND_ATTEMPTS} times")
 
-    bring = send_inputs  # released name
-
     async def _send_snapshot(self, node: Node, found: Manifest, on_progress: ProgressCallback | None) -> None:
         """Send a snapshot. It has no copy of large files, so a changed one is available only if the node has cached it."""
         cached = self._get_cache(node).digests
@@ -219,3 +218,6 @@ def _consume_exception(scan: asyncio.Task[Manifest]) -> None:
     """Avoid asyncio's warning if all callers were cancelled before the scan failed."""
     if not scan.cancelled():
         scan.exception()
+
+
+install_aliases(__name__)

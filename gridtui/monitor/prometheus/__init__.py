@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ...errors import GridtuiError, SelectionError
-from ...metrics import FROM_COMMANDS, MEASURED_BY_MONITOR, METRICS
+from ...model.metrics import FROM_COMMANDS, MEASURED_BY_MONITOR, METRICS
 
 _UNAVAILABLE = {
     "has",

@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import replace
 
-from ... import health
-from ..._cancellation import time_limit
+from ..._base.cancellation import time_limit
 from ...model import Node, PingMethod
+from .. import health
 from ..monitor import Monitor
 from ..oneshot import Examination
 from ..state import MonitoredNode, NodeHost

@@ -11,8 +11,8 @@ from collections.abc import Iterable, Mapping
 
 from ...errors import SettingsError
 from ...model import clean
-from ...probes import devices, filesystems
 from ...settings import PrometheusSettings
+from ..probes import devices, filesystems
 
 FIELD = "gridtui_field"
 MAX_WINDOW = 300

@@ -14,15 +14,15 @@ from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import TypeVar
 
-from ..._cancellation import time_limit
+from ..._base.cancellation import time_limit
 from ...errors import SettingsError
 from ...inventory import Inventory, from_nodes
 from ...inventory.reload import ReloadedNodes
 from ...model import Layer, Node, PingMethod, Reach, RoundTrips, Sample, clean, duration
-from ...probes.clock import ClockOffset
 from ...settings import MAX_INTERVAL, MIN_INTERVAL, Settings
 from ..history import BUFFER_LENGTH
 from ..oneshot import Examination
+from ..probes.clock import ClockOffset
 from . import PrometheusError
 from .client import Labels, PrometheusClient
 from .promql import FIELD, MAX_WINDOW, QueryBuilder

@@ -7,22 +7,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ...model import Facts, Unsupported, clean
-from ...probes import (
-    clock,
-    cpu,
-    disks,
-    filesystems,
-    gpus,
-    memory,
-    network,
-    power,
-    pressure,
-    reboot,
-    temperatures,
-    units,
-)
-from ...probes.devices import MAX_DEVICES
-from ...probes.facts import drop_placeholder
+from ..probes import clock, cpu, disks, filesystems, gpus, memory, network, power, pressure, reboot, temperatures, units
+from ..probes.devices import MAX_DEVICES
+from ..probes.facts import drop_placeholder
 from .client import Labels
 from .promql import FIELD, PRESSURES
 

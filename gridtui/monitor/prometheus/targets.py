@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 
 from ...inventory.gridtui_vars import FACTS
 from ...inventory.names import PatternError, check_name
-from ...metrics import METRICS
 from ...model import Node, clean, login_key
+from ...model.metrics import METRICS
 from .client import Labels
 
 LOOPBACK = ("localhost", "127.0.0.1", "::1")

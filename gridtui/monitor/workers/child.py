@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from ... import gc_policy, health
+from ..._base import gc_policy
 from ...errors import LoginError, SshError
 from ...events import Event, MessageLogged
 from ...model import Node, clean
@@ -22,6 +22,7 @@ from ...ssh import Pool
 from ...ssh.keys import Keyring
 from ...ssh.registry import LoginRegistry
 from ...ssh.throttle import LoginThrottle
+from .. import health
 from ..bus import LOG_SIZE
 from ..history import MetricBuffer
 from ..state import MonitoredNode

@@ -7,11 +7,11 @@ from collections.abc import Callable, Container
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from ... import health
 from ...model import NOTHING, Cost, Node, PingMethod, Reach, Sample
-from ...probes.devices import Devices
-from ...probes.sampler import Counters, SampleMetrics, SampleParts
+from .. import health
 from ..history import PingBuffer
+from ..probes.devices import Devices
+from ..probes.sampler import Counters, SampleMetrics, SampleParts
 from ..state import MonitoredNode, NodeHost
 from .link import WorkerLink
 

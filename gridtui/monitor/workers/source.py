@@ -12,13 +12,13 @@ from dataclasses import replace
 from functools import cached_property
 from typing import Any
 
-from ... import health
 from ...errors import SshError
 from ...model import Node, PingMethod, clean
 from ...ping.icmp import choose_method
 from ...settings import SshSettings
 from ...ssh import Pool
 from ...ssh.throttle import Backoff
+from .. import health
 from ..state import MonitoredNode, NodeHost
 from .link import HEARTBEAT, Message, WorkerLink
 from .reports import MirroredNode

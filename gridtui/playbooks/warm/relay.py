@@ -13,13 +13,13 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ... import ssh_config
-from ..._cancellation import time_limit
+from ..._base.cancellation import time_limit
 from ...errors import ConnectionLost, SshError
 from ...inventory import nodes
 from ...model import Node
 from ...settings import SshSettings
 from ...ssh import Pool
+from ...ssh import config as ssh_config
 from ...ssh.connection import Channel, Connection
 from ...ssh.keys import PassphrasePrompt
 from ...ssh.quote import portable, quote

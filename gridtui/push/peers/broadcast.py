@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from ...fanout import FanOut, HaltedError, Stop
+from ..._base.fanout import FanOut, HaltedError, Stop
 from ...model import Node
 from ...settings import SshSettings
 from ...ssh import Pool

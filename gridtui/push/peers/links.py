@@ -12,7 +12,7 @@ import ipaddress
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from pathlib import Path
 
-from ..._cancellation import time_limit
+from ..._base.cancellation import time_limit
 from ...errors import SshError
 from ...model import clean
 from ...ssh import children, preamble, system

@@ -17,7 +17,7 @@ from importlib import resources
 
 import asyncssh
 
-from ..._cancellation import time_limit
+from ..._base.cancellation import time_limit
 from ...errors import SshError
 from ...model import Node, clean
 from ...ssh import Connection, portable, preamble, quote

@@ -10,9 +10,9 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 
-from ..._cancellation import time_limit
+from ..._base.cancellation import time_limit
+from ..._base.fanout import FanOut
 from ...errors import SshError
-from ...fanout import FanOut
 from ...model import Node, clean
 from ...settings import SshSettings
 from ...ssh import Pool

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Sequence
 
 from ...errors import GridtuiError, UsageError
-from ...health import describe_mute
 from ...model import Mute, MuteKind, clean
+from ...monitor.health import describe_mute
 from ..context import DashboardContext
 from ..page import Page
 

@@ -65,7 +65,7 @@ def _mute_change(event: VerdictChanged, now: float) -> str:
     """Describe how the node's mute changed; empty if it did not."""
     mute, before = event.after.mute, event.before.mute
     if mute is not None:
-        from ...health import describe_mute  # not needed for the first paint
+        from ...monitor.health import describe_mute  # not needed for the first paint
 
         return describe_mute(mute, now) if mute != before else ""
     return "unmuted" if before is not None and event.after.alert and event.before.state is event.after.state else ""

@@ -8,8 +8,8 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable
 
-from ...health import CONTROLLER
 from ...model import State, Status, Verdict
+from ...monitor.health import CONTROLLER
 from ..kit.text import plural
 
 BELL_INTERVAL = 5.0

@@ -9,10 +9,10 @@ from textual import on
 from textual.app import ComposeResult
 from textual.binding import BindingType
 
-from ...health import CONTROLLER
-from ...health.report import Alert, AlertGroups
-from ...health.report import group_alerts as grouped
 from ...model import Mute
+from ...monitor.health import CONTROLLER
+from ...monitor.health.report import Alert, AlertGroups
+from ...monitor.health.report import group_alerts as grouped
 from ..actions import bindings
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.lines import MARK, Lines

@@ -7,13 +7,12 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
 
-from ... import amounts
 from ...errors import UsageError
 from ...events import Event, VerdictChanged
-from ...health import describe_mute
-from ...health.mutes import MAX_MUTE_DURATION
-from ...health.report import Alert, AlertGroups
-from ...model import Mute, MuteKind, State, Verdict
+from ...model import Mute, MuteKind, State, Verdict, amounts
+from ...monitor.health import describe_mute
+from ...monitor.health.mutes import MAX_MUTE_DURATION
+from ...monitor.health.report import Alert, AlertGroups
 from ..fleet.reasons import fit_causes, format_cause
 from ..kit import text
 from ..kit.states import GLYPHS, MUTE_GLYPHS, ROLES, STATE_LABELS, StateKind

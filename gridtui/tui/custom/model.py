@@ -9,9 +9,9 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from ...amounts import parse_positive_duration
+from ..._base.store import files
 from ...errors import GridtuiError, SettingsError, StateError, UsageError
-from ...store import files
+from ...model.amounts import parse_positive_duration
 from ..actions import Scope
 from ..kit.completion import suggest
 from ..kit.keys import format_key, parse_free_key

@@ -14,7 +14,7 @@ from textual import on
 from textual.binding import BindingType
 
 from ...errors import GridtuiError
-from ...files.model import DirectoryListing, FileContent, FileEntry
+from ...ops.files.model import DirectoryListing, FileContent, FileEntry
 from ..actions import bindings
 from ..kit import text
 from ..kit.completion import Completion

@@ -11,7 +11,7 @@ from typing import ClassVar
 from textual.binding import BindingType
 
 from ...errors import UsageError
-from ...files.download import DownloadRun, NodeDownload
+from ...ops.files.download import DownloadRun, NodeDownload
 from ..actions import bindings
 from ..context import DashboardContext
 from ..kit import text

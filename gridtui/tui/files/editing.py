@@ -10,10 +10,10 @@ from typing import ClassVar
 from textual.binding import BindingType
 
 from ...errors import GridtuiError, UsageError
-from ...files.access import SavedEdit
-from ...files.content import diff_contents
-from ...files.drafts import Draft, open_draft
-from ...files.model import FileContent, FileError, short_hash
+from ...ops.files.access import SavedEdit
+from ...ops.files.content import diff_contents
+from ...ops.files.drafts import Draft, open_draft
+from ...ops.files.model import FileContent, FileError, short_hash
 from ..actions import bindings
 from ..context import DashboardContext
 from ..editor import editor_may_detach, open_editor

@@ -10,9 +10,9 @@ from textual.app import ComposeResult
 from textual.binding import BindingType
 
 from ...errors import GridtuiError
-from ...files.access import SudoSession
-from ...files.content import escape_text
-from ...files.model import FileError
+from ...ops.files.access import SudoSession
+from ...ops.files.content import escape_text
+from ...ops.files.model import FileError
 from ..actions import bindings
 from ..context import DashboardContext
 from ..kit import text

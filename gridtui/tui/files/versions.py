@@ -11,9 +11,9 @@ from textual.app import ComposeResult
 from textual.binding import BindingType
 
 from ...errors import GridtuiError
-from ...files.content import decode_lines, detect_encoding, diff_contents
-from ...files.model import PART_SIZE, FileContent, FileError, FileVersion, group_versions, hash_content
 from ...model import size
+from ...ops.files.content import decode_lines, detect_encoding, diff_contents
+from ...ops.files.model import PART_SIZE, FileContent, FileError, FileVersion, group_versions, hash_content
 from ..actions import bindings
 from ..kit import text
 from ..kit.lines import Lines

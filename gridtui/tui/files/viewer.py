@@ -9,10 +9,10 @@ from typing import ClassVar
 
 from textual.binding import BindingType
 
-from ...files import model
-from ...files.content import ENCODINGS, HEX, decode_lines, detect_encoding
-from ...files.model import FileContent
 from ...model import size
+from ...ops.files import model
+from ...ops.files.content import ENCODINGS, HEX, decode_lines, detect_encoding
+from ...ops.files.model import FileContent
 from ..actions import bindings
 from ..kit.text import StyledText, plain
 from ..page import DetailPage

@@ -32,7 +32,7 @@ from . import rounding
 from .reasons import fit_causes, list_causes
 
 if TYPE_CHECKING:
-    from ...posture.model import Posture
+    from ...monitor.posture.model import Posture
 MIN_RTT_RANGE = 0.005
 """The minimum range of a round-trip sparkline, in seconds. Differences of about 1 ms are scheduler noise and stay flat."""
 _WORD = re.compile(r"[a-z]+")

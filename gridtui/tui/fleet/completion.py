@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Literal
 
-from ...metrics import METRICS, Unit
 from ...model import Facts, Layer, Node, State, Status, clean
+from ...model.metrics import METRICS, Unit
 from ..kit.completion import MAX_COMPLETIONS, Completion, Word, best_matches
 from ..kit.text import plural
 

@@ -25,7 +25,7 @@ from .order import GroupHeader, Line
 from .rows import group_cells, node_cells
 
 if TYPE_CHECKING:
-    from ...posture.model import Posture
+    from ...monitor.posture.model import Posture
 
 TILES_PER_FRAME = 400
 """The size of a background repaint: about 3 ms."""

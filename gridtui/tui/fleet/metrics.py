@@ -16,7 +16,7 @@ from ..kit.completion import suggest
 from ..kit.states import STATE_LABELS, StateKind, display_state
 
 if TYPE_CHECKING:
-    from ...posture.model import Posture
+    from ...monitor.posture.model import Posture
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,8 +6,8 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 
-from ...health import CONTROLLER
 from ...model import Node, State, Status
+from ...monitor.health import CONTROLLER
 from ..kit.slices import Work, batches
 from ..kit.states import STATE_LABELS, StateKind, display_state
 from ..kit.text import plural

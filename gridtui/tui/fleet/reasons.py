@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 
-from ...health.messages import describe_outage
 from ...model import Status
+from ...monitor.health.messages import describe_outage
 from ..kit import text
 from ..kit.states import DisplayState, StateKind
 

@@ -16,7 +16,7 @@ from .order import GroupHeader
 from .reasons import list_causes
 
 if TYPE_CHECKING:
-    from ...posture.model import Posture
+    from ...monitor.posture.model import Posture
 
 STALE_AFTER = 3.0
 """Fast intervals without a sample after which values are dimmed."""

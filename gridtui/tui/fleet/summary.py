@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping, Sequence
 
-from ...health import CONTROLLER
 from ...model import PingMethod, State, Status, Verdict
+from ...monitor.health import CONTROLLER
 from ..kit import text
 from ..kit.states import GLYPHS, ROLES, STATE_LABELS, STATE_ROLES, StateKind, display_state
 from ..kit.text import StyledText, plural
@@ -132,7 +132,7 @@ def describe_node(status: Status, now: float) -> list[StyledText]:
     elif causes := list_causes(status, state):
         chunks.append(((drop_key_details("; ".join(causes)), "text"),))
     if verdict.mute is not None:
-        from ...health import describe_mute  # not needed for the first paint
+        from ...monitor.health import describe_mute  # not needed for the first paint
 
         chunks.append(((text.plain(describe_mute(verdict.mute, now)), "accent"),))
     if verdict.known and verdict.state is not State.OK and verdict.since:

@@ -21,7 +21,7 @@ from .order import GroupHeader, Line, find_parents
 from .rows import group_cells, group_row, header_row, node_cells, node_row
 
 if TYPE_CHECKING:
-    from ...posture.model import Posture
+    from ...monitor.posture.model import Posture
     from .metrics import DisplayMetric
 
 PARTIAL_MARK = "+"

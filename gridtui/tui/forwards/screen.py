@@ -8,7 +8,7 @@ from typing import ClassVar
 from textual.binding import BindingType
 
 from ...errors import GridtuiError, UsageError
-from ...forwards import PortForward
+from ...ops.forwards import PortForward
 from ..actions import bindings
 from ..kit import text
 from ..kit.dialogs import confirm

@@ -11,8 +11,8 @@ from textual.message import Message
 from textual.strip import Strip
 from textual.widget import Widget
 
-from ...amounts import parse_time
 from ...errors import GridtuiError
+from ...model.amounts import parse_time
 from ..actions import actions_for
 from ..context import DashboardContext
 from ..feed import DataChanged

@@ -14,13 +14,13 @@ from ... import inventory as inventories
 from ...errors import StateError, UsageError
 from ...events import Event
 from ...model import Mute, Node, PingMethod, Reach, RoundTrips, State, Status, Verdict
-from ...recorder import Recording, RecordingSlice
-from ...recorder.schema import FINE, StorageTier
+from ...monitor.recorder import Recording, RecordingSlice
+from ...monitor.recorder.schema import FINE, StorageTier
 from ...settings import Settings
 
 if TYPE_CHECKING:
-    from ...health import ReasonDetail
-    from ...posture.model import PostureReport
+    from ...monitor.health import ReasonDetail
+    from ...monitor.posture.model import PostureReport
 
 PAST_VALUES = 300
 """The number of past values loaded for plots."""

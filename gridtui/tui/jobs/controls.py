@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 
 from ...errors import GridtuiError
+from ...jobs.dispatch.routing import accepts_engine
 from ...jobs.model import ENDED, PLACED, Job, JobId, JobState
-from ...jobs.routing import accepts_engine
 from ...jobs.summaries import describe_refusals
 from ..context import DashboardContext
 from ..kit import text

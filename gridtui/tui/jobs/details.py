@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from ...jobs.files.results import format_files
 from ...jobs.model import ENDED, AfterCondition, Attempt, Idle, Job, ResultVerdict, SandboxLevel, Spec
 from ...jobs.placement.rules import format_gpus
-from ...jobs.results import format_files
 from ...jobs.summaries import (
     describe_verification,
     format_engine,

@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from ...errors import EngineError, GridtuiError, UsageError
-from ...jobs.download import JobDownload, download
+from ...jobs.files.download import JobDownload, download
 from ...jobs.model import ENDED, JobId, Spec
 from ...jobs.spec import FIELDS, Submission
 from ...jobs.spec.form import parse_form

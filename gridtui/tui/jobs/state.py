@@ -15,8 +15,8 @@ from contextlib import contextmanager
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
+from ..._base.fanout import Stop
 from ...errors import GridtuiError, LockedError
-from ...fanout import Stop
 from ...model import Status
 from ...settings import configured_engines
 

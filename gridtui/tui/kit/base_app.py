@@ -30,9 +30,9 @@ from textual.widgets import Input
 from textual.worker import Worker, WorkerFailed
 from textual.worker_manager import WorkerManager
 
-from ..._cancellation import time_limit
-from ...libraries import is_tested
-from ...terminals import in_browser, is_like_xterm
+from ..._base.cancellation import time_limit
+from ..._base.libraries import is_tested
+from ..._base.terminals import in_browser, is_like_xterm
 from ..actions import BY_NAME, actions_for
 from . import themes
 from .exit_guard import ExitGuard

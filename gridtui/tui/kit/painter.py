@@ -17,7 +17,7 @@ from typing import TypeGuard
 from rich.color import ColorSystem
 from textual._compositor import ChopsUpdate, LayoutUpdate
 
-from ...terminals import is_like_xterm
+from ..._base.terminals import is_like_xterm
 from .cells import TerminalFeatures, move_to, to_cells
 from .frame_buffer import FrameBuffer
 from .pacer import NUMBERS, SILENT_RATE, FramePacer

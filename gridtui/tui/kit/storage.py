@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
+from ..._base.store import files
 from ...errors import GridtuiError, StateError
-from ...store import files
 
 MAX_FILE_BYTES = 1 << 20
 _NAME = re.compile(r"[a-z]+(-[a-z]+)*")

@@ -14,7 +14,7 @@ import secrets
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from ..._cancellation import time_limit
+from ..._base.cancellation import time_limit
 from ...errors import UsageError
 from ...ssh.quote import quote
 from .terminal import SSH_FAILED

@@ -9,8 +9,8 @@ from collections.abc import Iterable, Sequence
 from operator import attrgetter
 
 from ...errors import UsageError
-from ...logs.model import LogLine, format_time
 from ...model import clean
+from ...ops.logs.model import LogLine, format_time
 from ..kit.text import width
 
 MAX_ROWS = 20_000

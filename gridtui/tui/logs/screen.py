@@ -16,7 +16,7 @@ from textual.binding import BindingType
 from textual.widgets import Input
 
 from ...errors import GridtuiError, UsageError
-from ...logs.model import PRIORITIES, LogLine, LogNotice, LogQuery, count_backlog, format_time
+from ...ops.logs.model import PRIORITIES, LogLine, LogNotice, LogQuery, count_backlog, format_time
 from ..actions import bindings
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.completion import complete_path

@@ -6,9 +6,9 @@ import re
 import shlex
 from collections.abc import Sequence
 
-from ... import amounts
 from ...errors import UsageError
-from ...logs.model import PRIORITIES, LogQuery, format_time
+from ...model import amounts
+from ...ops.logs.model import PRIORITIES, LogQuery, format_time
 from ..kit.forms import FormField, FormValues
 from .buffer import MAX_ROWS
 

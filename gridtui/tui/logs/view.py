@@ -11,7 +11,7 @@ from itertools import cycle
 from textual import events, on
 from textual.scrollbar import ScrollTo, ScrollUp
 
-from ...logs.model import format_time
+from ...ops.logs.model import format_time
 from ..kit.lines import Lines
 from ..kit.output import SHIFT_CELLS
 from ..kit.text import Span, StyledText, fit, plain, width

@@ -14,9 +14,9 @@ from ..kit.text import StyledText
 
 if TYPE_CHECKING:
     from ...events import Event
-    from ...health import ReasonDetail
     from ...jobs.model import Job
     from ...jobs.queue import NodeRestriction
+    from ...monitor.health import ReasonDetail
     from .query import QueryResult
 
 

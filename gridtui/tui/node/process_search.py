@@ -8,7 +8,7 @@ from typing import ClassVar, NamedTuple
 
 from textual.binding import BindingType
 
-from ...probes.top import MAX_PROCESSES, Process
+from ...monitor.probes.top import MAX_PROCESSES, Process
 from ..actions import bindings
 from ..kit import text
 from ..kit.completion import has_words, search_words

@@ -23,7 +23,7 @@ from ..kit.text import Span, StyledText
 from .panel_text import LazyRows, PanelData, PanelRow
 
 if TYPE_CHECKING:
-    from ...probes import Process
+    from ...monitor.probes import Process
 
 SORT_ORDERS: Mapping[str, tuple[Callable[[Process], Any], bool]] = {
     "cpu": (lambda one: (one.cpu, one.memory), True),

@@ -17,7 +17,7 @@ from textual.widgets import Input
 from ...errors import UsageError
 from ...events import Event
 from ...model import PingMethod, Status
-from ...probes.top import MAX_PROCESSES, Process
+from ...monitor.probes.top import MAX_PROCESSES, Process
 from ..actions import bindings
 from ..alerts import event_text
 from ..jobs.controls import toggle_drain

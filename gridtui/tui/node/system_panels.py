@@ -6,10 +6,10 @@ import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from ...health import Range, describe_mute, format_metric
-from ...metrics import METRICS
 from ...model import Reason, State, Status, Unsupported
 from ...model import size as in_bytes
+from ...model.metrics import METRICS
+from ...monitor.health import Range, describe_mute, format_metric
 from ..alerts import event_text
 from ..kit import text
 from ..kit.states import MUTE_GLYPHS, STATE_ROLES
@@ -18,7 +18,7 @@ from .panel_text import LazyRows, PanelData, PanelRow, format_missing, format_pa
 
 if TYPE_CHECKING:
     from ...events import Event
-    from ...probes import Journal
+    from ...monitor.probes import Journal
 
 _PROBE_TITLES = {
     "cpu": "CPU",

@@ -14,7 +14,7 @@ from textual.message import Message
 from textual.strip import Strip
 from textual.widgets import Input
 
-from ...probes import Process
+from ...monitor.probes import Process
 from ..actions import bindings
 from ..kit import text
 from ..kit.bars import TextLine

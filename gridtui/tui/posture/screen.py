@@ -11,8 +11,8 @@ from textual.binding import BindingType
 from textual.containers import Vertical, VerticalScroll
 
 from ...errors import GridtuiError
+from ...monitor.posture.model import PostureReport
 from ...playbooks.model import PlaybookPlan
-from ...posture.model import PostureReport
 from ..actions import bindings
 from ..kit import text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions

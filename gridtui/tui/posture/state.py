@@ -12,7 +12,7 @@ from ..kit.base_app import BaseApp
 from ..kit.text import plural
 
 if TYPE_CHECKING:
-    from ...posture.model import Posture, PostureReport
+    from ...monitor.posture.model import Posture, PostureReport
 
 
 class PostureCache:

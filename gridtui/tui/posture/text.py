@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from ...posture.model import Finding, ListeningPort, Posture, PostureDrift, PostureReport, Severity
+from ...monitor.posture.model import Finding, ListeningPort, Posture, PostureDrift, PostureReport, Severity
 from ..kit import text
 from ..kit.states import GRADE_ROLES
 from ..kit.table import TableColumn

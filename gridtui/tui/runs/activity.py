@@ -16,9 +16,9 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
+from ..._base.store import files, lock
 from ...errors import NewerFormatError, StateError
 from ...model import clean
-from ...store import files, lock
 from ..jobs import text as job_text
 from ..kit import text
 from ..kit.text import Span, StyledText

@@ -14,12 +14,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
-from ...audit import AuditRecord
-from ...audit import log as audit_log
 from ...errors import GridtuiError
 from ...exec import Task
 from ...exec import log as joblog
 from ...jobs.model import ENDED, PLACED, SubmissionStage
+from ...ops.audit import AuditRecord
+from ...ops.audit import log as audit_log
 from ...playbooks.model import Playbook, PlaybookPlan, PlaybookResult
 from ..feed import StatusFeed
 from ..jobs import text

@@ -11,8 +11,8 @@ from textual import events, on
 from textual.app import ComposeResult
 from textual.binding import BindingType
 
+from ..._base.fanout import Stop
 from ...errors import GridtuiError
-from ...fanout import Stop
 from ...playbooks import PlaybookLoss, PlaybookNotice
 from ...playbooks.losses import format_losses
 from ...playbooks.model import PlaybookOutcome, PlaybookPlan

@@ -18,8 +18,8 @@ from textual.widgets import Input, Static
 
 from ... import push as pushes
 from ...errors import UsageError
-from ...files.model import DirectoryListing
 from ...model import size
+from ...ops.files.model import DirectoryListing
 from ..actions import bindings
 from ..kit import text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions

@@ -8,8 +8,8 @@ from typing import Any, ClassVar
 
 from textual.widgets import Input, Static
 
+from ..._base.fanout import Stop
 from ...errors import GridtuiError
-from ...fanout import Stop
 from ..context import GUEST_REFUSAL
 from ..kit import text
 from ..kit.bars import GAP, TextLine

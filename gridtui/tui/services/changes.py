@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 
 from ...errors import GridtuiError
 from ...exec.services import ServiceResult
-from ...probes.services import MISSING, Service
+from ...monitor.probes.services import MISSING, Service
 from ..context import DashboardContext
 from ..kit.text import Span, plural
 from ..node.survey import group_nodes

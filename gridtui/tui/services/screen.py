@@ -10,7 +10,7 @@ from typing import ClassVar
 from textual.binding import BindingType
 
 from ...errors import UsageError
-from ...probes.services import Service
+from ...monitor.probes.services import Service
 from ..actions import bindings
 from ..kit import text
 from ..kit.table import TableColumn

@@ -9,7 +9,7 @@ from typing import ClassVar, NamedTuple
 from textual.binding import BindingType
 
 from ...exec.services import INVERSE, ServiceChange, ServiceResult
-from ...probes.services import MISSING, Service, unit_name
+from ...monitor.probes.services import MISSING, Service, unit_name
 from ..actions import bindings
 from ..kit import text
 from ..kit.dialogs import confirm

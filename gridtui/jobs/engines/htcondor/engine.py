@@ -16,11 +16,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import ClassVar
 
-from ...._cancellation import time_limit
+from ...._base.cancellation import time_limit
+from ...._base.store import write
 from ....errors import EngineError, InputError, OutputError, SshError, UsageError
 from ....model import clean
 from ....settings import state_folder
-from ....store import write
 from ...model import AttemptKey, AttemptReport, Cause, EngineNode, KeptFiles, Order, Phase, Spec
 from .. import archives
 from ..login import LoginHost, NodeNames

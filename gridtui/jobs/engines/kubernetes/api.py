@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 from urllib.parse import quote
 
-from ...._cancellation import time_limit
+from ...._base.cancellation import time_limit
 from ....errors import ConnectError, EngineError, OutputError
 from ....model import clean
 from ....settings import KubernetesSettings
@@ -99,7 +99,7 @@ def open_session(kubeconfig: str, context: str, namespace: str) -> ApiSession:
         from lightkube.config import client_adapter, models
         from lightkube.config.kubeconfig import SingleConfig
     except ImportError:
-        from ....extras import describe_missing
+        from ...._base.extras import describe_missing
 
         raise KubeconfigError(describe_missing("kubernetes")) from None
     source = kubeconfig or os.environ.get("KUBECONFIG") or "~/.kube/config"

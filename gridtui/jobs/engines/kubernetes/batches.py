@@ -12,9 +12,9 @@ import secrets
 from collections import defaultdict
 from collections.abc import Collection, Sequence
 
+from ...._base.store import write
 from ....errors import ConnectError, EngineError, UsageError
 from ....settings import JobSettings
-from ....store import write
 from ...model import AttemptKey, Order
 from ..wrapper import build_wrapper
 from . import manifests

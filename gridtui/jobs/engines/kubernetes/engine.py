@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping, Sequenc
 from dataclasses import replace
 from pathlib import Path
 
-from ...._cancellation import time_limit
+from ...._base.cancellation import time_limit
 from ....errors import ConnectError, EngineError, InputError, OutputError, UsageError
 from ....model import clean
 from ...model import AttemptKey, AttemptReport, Cause, EngineNode, KeptFiles, Order, Phase, SandboxLevel, Spec

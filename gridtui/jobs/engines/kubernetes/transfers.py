@@ -17,8 +17,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import IO
 
+from ...._base.store import ensure_state_dir
 from ....errors import ConnectError, EngineError, OutputError
-from ....store import ensure_state_dir
 from ...model import AttemptKey, KeptFiles, Spec
 from ..archives import build_pack_script, pack_inputs, unpack_outputs
 from ..wrapper import parse_files

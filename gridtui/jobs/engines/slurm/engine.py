@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import ClassVar, Literal
 
-from ...._cancellation import time_limit
+from ...._base.cancellation import time_limit
 from ....errors import EngineError, SshError
 from ....model import clean
 from ...model import AttemptKey, AttemptReport, EngineNode, KeptFiles, Order, Phase, Spec

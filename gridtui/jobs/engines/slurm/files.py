@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from ...._cancellation import time_limit
+from ...._base.cancellation import time_limit
 from ....errors import ConnectError, EngineError, OutputError, SshError
 from ....model import Node
 from ...model import AttemptKey, KeptFiles

@@ -16,9 +16,9 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import IO
 
+from ...._base.store import ensure_state_dir
 from ....errors import EngineError, SshError, StagingError
 from ....ssh import quote
-from ....store import ensure_state_dir
 from ...model import Order
 from .. import archives
 from ..login import LoginHost

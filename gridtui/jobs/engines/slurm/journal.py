@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import astuple, dataclass
 from typing import Any, Literal, TypeVar
 
-from ....store.database import Database
+from ...._base.store.database import Database
 from ...model import AttemptKey
 
 _MIGRATIONS = (

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from ....aliases import install_aliases
+from ...._base.compat import install_aliases
 from ....errors import SpecError
 from .. import script
 from .pbs import PbsTranslator

@@ -7,9 +7,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import NoReturn
 
-from .... import amounts
 from ....errors import SpecError, UsageError
-from ....model import clean
+from ....model import amounts, clean
 
 _HINTS = {
     "partition": "--where @GROUP chooses nodes",

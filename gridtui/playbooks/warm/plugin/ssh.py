@@ -22,7 +22,7 @@ from ansible.plugins import connection
 from ansible.release import __version__
 
 OLDEST, NEWEST = (2, 17), (2, 22)
-"""Versions of ansible-core that tests/ssh/test_warm.py passes with. The format of modules is private to Ansible."""
+"""Versions of ansible-core that tests/playbooks/test_warm.py passes with. The format of modules is private to Ansible."""
 MAX_FILE_BYTES = 4 << 20
 """Bytes of a file above which sftp is faster."""
 

@@ -1,0 +1,1 @@
+"""Private helpers that several packages share. Importing this package loads nothing."""

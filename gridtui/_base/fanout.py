@@ -1,0 +1,246 @@
+"""Run something on many nodes, stop it, and summarise the results.
+
+A failing node is a value in the result and does not end the other nodes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from enum import StrEnum
+from typing import Generic, Literal, NamedTuple, Protocol, TypeVar
+
+from ..model import Node, duration
+from .cancellation import time_limit
+
+STOPPED = "the run was stopped before this node started"
+
+Fold = Callable[[Iterable[str]], str]
+"""Folds node names into a node set: `web[01-20]`."""
+
+_FAILURES = ("unreachable", "timeout", "failed", "locked-out")
+_SEVERITY = ("skipped", "cancelled", "rolled-back", *_FAILURES)
+"""Status values, the worst last. Others sort first."""
+
+S_co = TypeVar("S_co", bound=StrEnum, covariant=True)
+
+
+class NodeResult(Protocol[S_co]):
+    """The common part of the results of commands, transfers, playbooks and provisioning."""
+
+    @property
+    def node(self) -> str: ...
+    @property
+    def status(self) -> S_co: ...
+    @property
+    def error(self) -> str: ...
+
+
+R = TypeVar("R", bound=NodeResult[StrEnum])
+
+
+class Stop:
+    """A handle that stops a run from outside: gracefully at the first request, immediately at the second."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._callbacks: list[Callable[[], object]] = []
+
+    def ask(self) -> None:
+        """Request a stop."""
+        self.count += 1
+        for callback in tuple(self._callbacks):
+            callback()
+
+    def listen(self, hear: Callable[[], object]) -> None:
+        """Register a callback for every request."""
+        self._callbacks.append(hear)
+
+
+class Halt(NamedTuple):
+    """The cause of a run's early end, and the status value for the nodes that it affects."""
+
+    status: Literal["cancelled", "timeout", "skipped"]
+    reason: str
+
+
+_CANCELLED = Halt("cancelled", "stopped")
+
+
+class HaltedError(Exception):
+    """Ends the work on a node after a halt."""
+
+    def __init__(self, halt: Halt) -> None:
+        super().__init__(halt.reason)
+        self.status, self.reason = halt
+
+
+class Interruptible(Protocol):
+    """Work on one node that must be terminated, not just cancelled, and then reports its own result."""
+
+    def interrupt(self, status: str, reason: str) -> None:
+        """Terminate gracefully."""
+
+    def abandon(self) -> None:
+        """Terminate without waiting."""
+
+
+class FanOut(Generic[R]):
+    """Runs work on nodes and collects one result for each.
+
+    No node starts after a stop request, the deadline, or more than `max_failures` failures. The first two also interrupt running nodes.
+    `skipped(name, reason)` builds the result of a node that has none.
+
+    The work takes its own concurrency slot after logging in, so that unreachable nodes never hold one.
+    """
+
+    def __init__(
+        self,
+        nodes: Sequence[Node],
+        skipped: Callable[[str, str], R],
+        *,
+        max_failures: int | None = None,
+        on_result: Callable[[R], None] | None = None,
+        stop: Stop | None = None,
+    ) -> None:
+        self.nodes = nodes
+        self.results: dict[str, R] = {}
+        self.halted: Halt | None = None
+        self.stop = stop or Stop()
+        self._skipped, self._on_result = skipped, on_result
+        self._failures, self._max_failures = 0, max_failures
+        self._running: set[Interruptible] = set()
+        self._waiting: set[asyncio.Timeout] = set()
+        self.stop.listen(self._on_stop)
+        if self.stop.count:
+            self._on_stop()
+
+    async def run(self, nodes: Iterable[Node], work: Callable[[Node], Awaitable[R]], *, serial: bool = False) -> None:
+        """Run `work` on one batch of nodes and record the results. With `serial`, one node at a time, in order.
+
+        Cancelling this call acts like a stop request, because merely closing a channel leaves its command running.
+        """
+
+        async def run_node(node: Node) -> None:
+            try:
+                self.raise_if_halted()
+                self.record(await work(node))
+            except HaltedError:
+                self._skip(node)
+
+        async def run_all() -> None:
+            async with asyncio.TaskGroup() as group:
+                for node in nodes:
+                    task = group.create_task(run_node(node))
+                    if serial:
+                        await task
+
+        batch = asyncio.create_task(run_all())
+        try:
+            await asyncio.shield(batch)
+        except asyncio.CancelledError:
+            self._halt(_CANCELLED)
+            await batch  # a second cancellation reaches it
+            raise
+
+    def record(self, result: R) -> None:
+        """Store and report a node's result, and halt if too many nodes have failed."""
+        self.results[result.node] = result
+        self._failures += result.status in _FAILURES
+        if self._max_failures is not None and self._failures > self._max_failures and not self.halted:
+            failures = f"{self._failures} failure{'' if self._failures == 1 else 's'}"
+            self.halted = Halt("skipped", f"stopped: {failures}, {self._max_failures} allowed")
+        if self._on_result:
+            self._on_result(result)
+
+    def finish(self) -> dict[str, R]:
+        """Skip the nodes without a result, and return all results in node order."""
+        for node in self.nodes:
+            if node.name not in self.results:
+                self._skip(node)
+        return {node.name: self.results[node.name] for node in self.nodes}
+
+    def raise_if_halted(self) -> None:
+        """Raise HaltedError if no more work may start."""
+        if self.halted:
+            raise HaltedError(self.halted)
+
+    @contextlib.contextmanager
+    def deadline(self, seconds: float | None) -> Iterator[None]:
+        """Halt the run if the block takes longer than `seconds`."""
+        with contextlib.ExitStack() as stack:
+            if seconds is not None:
+                halt = Halt("timeout", f"the run timed out after {seconds:g} s")
+                stack.callback(asyncio.get_running_loop().call_later(seconds, self._halt, halt).cancel)
+            yield
+
+    @contextlib.asynccontextmanager
+    async def interruptible(self) -> AsyncIterator[None]:
+        """Cancel the block on a stop request or at the deadline, and raise HaltedError."""
+        self.raise_if_halted()
+        try:
+            async with time_limit(None) as scope:
+                self._waiting.add(scope)
+                try:
+                    yield
+                finally:
+                    self._waiting.discard(scope)
+        except TimeoutError:
+            if scope.expired():
+                self.raise_if_halted()
+            raise
+
+    @contextlib.contextmanager
+    def running(self, operation: Interruptible) -> Iterator[None]:
+        """Forward stop requests and the deadline to `operation` during the block. Raises HaltedError if it may not start."""
+        self.raise_if_halted()
+        self._running.add(operation)
+        try:
+            yield
+        finally:
+            self._running.discard(operation)
+
+    def _skip(self, node: Node) -> None:
+        reason = self.halted.reason if self.halted and self.halted.status != "cancelled" else STOPPED
+        self.record(self._skipped(node.name, reason))
+
+    def _on_stop(self) -> None:
+        self._halt(_CANCELLED)
+        if self.stop.count > 1:
+            for operation in tuple(self._running):
+                operation.abandon()
+
+    def _halt(self, halt: Halt) -> None:
+        self.halted = self.halted or halt
+        while self._waiting:
+            self._waiting.pop().reschedule(0)
+        for operation in tuple(self._running):
+            operation.interrupt(*halt)
+
+
+def format_headline(
+    results: Iterable[NodeResult[S_co]], seconds: float, labels: Mapping[S_co, str] | None = None
+) -> str:
+    """Return `50 nodes in 1.2 s: 47 ok, 2 failed, 1 unreachable`, in the order of the status enum. `labels` replace status values."""
+    counts = Counter(result.status for result in results)
+    statuses = sorted(counts, key=lambda status: list(type(status).__members__).index(status.name))
+    parts = ", ".join(f"{counts[status]} {(labels or {}).get(status, status)}" for status in statuses)
+    elapsed = f"{seconds:.1f} s" if seconds < 60 else duration(seconds)
+    return f"{counts.total()} node{'' if counts.total() == 1 else 's'} in {elapsed}: {parts or 'nothing to do'}"
+
+
+def format_failures(
+    results: Iterable[NodeResult[S_co]], fold: Fold, ok: Sequence[str] = ("ok",)
+) -> list[tuple[S_co, str]]:
+    """Return one line for each distinct status and error, `failed: web[01-02]: exit 1`, except for the statuses in `ok`.
+
+    The worst comes last, where it stays visible on a terminal.
+    """
+    groups: dict[tuple[S_co, str], list[str]] = {}
+    for result in results:
+        if result.status not in ok:
+            groups.setdefault((result.status, result.error), []).append(result.node)
+    keys = sorted(groups, key=lambda key: _SEVERITY.index(key[0]) if key[0] in _SEVERITY else -1)
+    return [(status, ": ".join(filter(None, (status, fold(groups[status, error]), error)))) for status, error in keys]

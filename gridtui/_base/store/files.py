@@ -1,0 +1,222 @@
+"""The state directory, atomic writes, versioned JSON files, and locks between processes."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import glob
+import json
+import os
+import re
+import stat
+import time
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+from ...errors import LockedError, NewerFormatError, StateError
+from ...settings import state_folder
+
+_STALE_AGE = 3600.0
+"""Seconds after which a temporary file counts as abandoned."""
+
+_VERSION = re.compile(rb'\s*\{\s*"schema"\s*:\s*([0-9]{1,9})\b')
+
+_HINTS = {
+    errno.ENOSPC: "free some space there",
+    errno.EDQUOT: "free some space there: the quota is used up",
+    errno.EFBIG: "the limit on file sizes (ulimit -f) is too low",
+    errno.EROFS: "it is on a read-only file system; set XDG_STATE_HOME to another directory",
+    errno.EACCES: "check its owner (ls -ld), or set XDG_STATE_HOME to another directory",
+    errno.EPERM: "check its owner (ls -ld), or set XDG_STATE_HOME to another directory",
+}
+
+
+def ensure_state_dir() -> Path:
+    """Return the state directory, creating it with mode 0700 if needed. Raises StateError.
+
+    A directory of another user is rejected, because its content cannot be trusted. Loose permissions are fixed silently; they are no reason
+    to fail a check.
+    """
+    path = state_folder()
+    with translate_errors(path, "be created"):
+        # The XDG base directory specification asks for 0700 on missing parents too.
+        for above in reversed(path.parents):
+            if not above.exists():
+                above.mkdir(mode=0o700, exist_ok=True)
+        path.mkdir(mode=0o700, exist_ok=True)
+    with translate_errors(path, "be used"):
+        info = path.stat()
+        if not stat.S_ISDIR(info.st_mode):
+            raise StateError(f"the state path {path} is not a directory", hint="move it out of the way")
+        if info.st_uid != os.geteuid():
+            raise StateError(
+                f"the state directory {path} belongs to another user (uid {info.st_uid})",
+                hint="take it over with chown, or set XDG_STATE_HOME",
+            )
+        if stat.S_IMODE(info.st_mode) & 0o077:
+            path.chmod(0o700)
+    return path
+
+
+def write(path: Path, data: bytes | str, mode: int = 0o600) -> None:
+    """Replace `path` atomically: write a temporary file, fsync and rename it. Raises StateError.
+
+    On failure the old content remains. `mode` ignores the umask. Symbolic links are followed.
+    """
+    content = data.encode() if isinstance(data, str) else data
+    with translate_errors(path, "be written"):
+        target = Path(os.path.realpath(path))
+        if target.exists() and not target.is_file():
+            # A rename would replace /dev/null with a regular file.
+            raise StateError(f"{path} is not a regular file", hint="name a file, or use standard output")
+        # Hidden and with another suffix, so that a collector reading *.prom ignores it.
+        temporary = target.with_name(f".{target.name[:200]}.{os.urandom(6).hex()}.tmp")
+        handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+        try:
+            try:
+                left = memoryview(content)
+                while left:
+                    left = left[os.write(handle, left) :]
+                os.fchmod(handle, mode)
+                os.fsync(handle)
+            finally:
+                os.close(handle)
+            os.replace(temporary, target)
+        except BaseException:
+            with contextlib.suppress(OSError):
+                temporary.unlink()
+            raise
+        _sync_directory(target.parent)
+        _remove_stale(target)
+
+
+def _remove_stale(target: Path) -> None:
+    """Remove old temporary files left by killed writers of `target`."""
+    with contextlib.suppress(OSError):
+        for found in target.parent.glob(f".{glob.escape(target.name[:200])}.*.tmp"):
+            if time.time() - found.stat().st_mtime > _STALE_AGE:
+                found.unlink()
+
+
+def write_json(path: Path, document: Any, mode: int = 0o600) -> None:
+    """Write JSON atomically. Raises ValueError for NaN and infinities.
+
+    The first field, `schema`, is the version (default 1). Raises NewerError instead of replacing a newer version.
+    """
+    with contextlib.suppress(OSError), path.open("rb") as file:
+        if (found := _VERSION.match(file.read(100))) and int(found[1]) > _version(document):
+            raise _newer_error(path)
+    write(path, json.dumps(document, ensure_ascii=False, allow_nan=False, separators=(",", ":")) + "\n", mode)
+
+
+def _version(document: Any) -> int:
+    schema = document.get("schema") if isinstance(document, dict) else None
+    return schema if type(schema) is int else 1
+
+
+def _newer_error(path: Path) -> NewerFormatError:
+    return NewerFormatError(f"{path} was written by a newer gridtui", hint="upgrade gridtui, or move the file away")
+
+
+def read_json(path: Path, migrations: Sequence[Callable[[dict[str, Any]], dict[str, Any]]] = ()) -> Any:
+    """Read a JSON file, or return None if it does not exist. Raises StateError, or NewerError for a newer version.
+
+    `migrations` upgrade each version to the next, starting at 1. A damaged file is renamed to `*.damaged` before the error is raised, so
+    the next run starts with a new one.
+    """
+    with translate_errors(path, "be read"):
+        try:
+            content = path.read_bytes()
+        except FileNotFoundError:
+            return None
+    try:
+        document = json.loads(content)
+    # RecursionError: deeply nested brackets.
+    except (ValueError, RecursionError) as error:
+        aside = path.with_name(path.name + ".damaged")
+        with translate_errors(path, "be moved aside"):
+            os.replace(path, aside)
+        why = "it is empty" if not content.strip() else str(error).splitlines()[0]
+        raise StateError(
+            f"{path} is damaged: {why}", hint=f"it was moved to {aside.name}, and its data is no longer used"
+        ) from None
+    if _version(document) > len(migrations) + 1:
+        raise _newer_error(path)
+    for migrate in migrations[_version(document) - 1 :]:
+        document = migrate(document)
+    return document
+
+
+def _sync_directory(path: Path) -> None:
+    # Makes the rename survive a power failure. Some file systems cannot fsync a directory.
+    with contextlib.suppress(OSError):
+        handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            os.fsync(handle)
+        finally:
+            os.close(handle)
+
+
+@contextlib.contextmanager
+def translate_errors(path: Path, verb: str, hint: str = "") -> Iterator[None]:
+    """Translate OSError to StateError: `PATH cannot VERB: reason`."""
+    try:
+        yield
+    except OSError as error:
+        hint = _HINTS.get(error.errno or 0, hint)
+        raise StateError(f"{path} cannot {verb}: {error.strerror or error}", hint=hint) from error
+
+
+_LOCK_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,99}", re.ASCII)
+_LOCK_POLL_INTERVAL = 0.02
+
+
+@contextlib.contextmanager
+def lock(name: str, at: Path | None = None, timeout: float = 0.0) -> Iterator[Path]:
+    """Hold the flock(2) `name` in the state directory or `at`, and yield its path. The kernel releases it if the process dies.
+
+    Blocks up to `timeout` seconds, then raises LockedError with the holder's pid, even within one process. Raises StateError if the file is
+    unusable. The file is never removed, because that would race.
+    """
+    if not _LOCK_NAME.fullmatch(name):
+        raise ValueError(f"invalid lock name {name!r}")
+    path = (at or ensure_state_dir()) / f"{name}.lock"
+    with translate_errors(path, "be opened", hint="remove it"):
+        handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+    try:
+        until = time.monotonic() + timeout
+        try:
+            while not _try_lock(handle):
+                if time.monotonic() >= until:
+                    raise LockedError(
+                        f"another run holds the lock {name}{_describe_holder(handle)}",
+                        hint="wait for it, or terminate it",
+                    )
+                time.sleep(_LOCK_POLL_INTERVAL)
+        except OSError as error:
+            raise StateError(
+                f"{path} cannot be locked: {error.strerror}", hint="set XDG_STATE_HOME to a directory on a local disk"
+            ) from error
+        # The pid is only informational; a full disk must not stop a check.
+        with contextlib.suppress(OSError):
+            os.ftruncate(handle, 0)
+            os.pwrite(handle, f"{os.getpid()}\n".encode(), 0)
+        yield path
+    finally:
+        os.close(handle)
+
+
+def _try_lock(handle: int) -> bool:
+    try:
+        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+def _describe_holder(handle: int) -> str:
+    with contextlib.suppress(OSError, ValueError):
+        return f" (process {int(os.pread(handle, 32, 0))})"
+    return ""

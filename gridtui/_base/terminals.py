@@ -1,0 +1,44 @@
+"""The dashboard's terminal requirements, checked by both front ends."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+from ..errors import UsageError
+
+
+def in_browser() -> bool:
+    """Whether this process draws in a browser, for `gridtui serve`."""
+    return os.environ.get("TEXTUAL_DRIVER", "").endswith(":WebDriver")
+
+
+def require_terminal() -> None:
+    """Raise UsageError unless there is a browser, or a terminal that can move its cursor.
+
+    Names unknown to terminfo are accepted: the dashboard does not use terminfo, and almost all terminals emulate xterm.
+    """
+    if in_browser():
+        return
+    keys, screen = sys.__stdin__, sys.__stderr__  # Textual reads and draws there
+    if not (keys and keys.isatty() and screen and screen.isatty()):
+        raise UsageError("the dashboard needs a terminal", hint="`gridtui check` works without one")
+    name = os.environ.get("TERM", "")
+    # The terminfo(5) names of line-only terminals. Rich assumes 80×25 for them, regardless of their size.
+    if name.lower() not in ("dumb", "unknown"):
+        return
+    if "comint" in os.environ.get("INSIDE_EMACS", ""):
+        fix = "open a terminal outside this Emacs shell"
+    else:
+        fix = "`export TERM=xterm-256color`"
+    raise UsageError(
+        f"cannot draw the dashboard: TERM is `{name}`, a terminal that cannot move its cursor",
+        hint=f"fix: {fix}, or use `gridtui check`",
+    )
+
+
+def is_like_xterm() -> bool:
+    """Whether TERM names a terminal with xterm's extensions, such as erasing with the current background."""
+    kind = os.environ.get("TERM", "")
+    known = ("xterm", "tmux", "alacritty", "foot", "wezterm", "rxvt", "ghostty", "konsole", "vte", "contour")
+    return kind.startswith(known) or (kind.startswith("screen") and "TMUX" in os.environ)

@@ -1,0 +1,253 @@
+"""A `concurrent.futures.Executor` that runs calls as jobs, for programs without an event loop.
+
+    with gridtui.Executor("inventory.yaml", cpus=2) as pool:
+        results = list(pool.map(function, items))
+
+The fleet runs in a background thread. Calls submitted at about the same time form one job array.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures.thread  # at once: it cannot be loaded while a program ends, and its threads have to outlast ours
+import contextlib
+import threading
+import time
+import weakref
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Future
+from functools import partial
+from pathlib import Path
+from types import TracebackType
+from typing import Any, ParamSpec, TypeVar
+
+from ..jobs.functions import JobFuture, payload
+from ..jobs.functions.on_node import call_initialised
+from ..jobs.model import JobId, JobState
+from ..jobs.spec.parsers import suggest_name
+from ..settings import Settings
+from .core import Fleet
+
+P = ParamSpec("P")
+T = TypeVar("T")
+BATCH_WINDOW = 0.01
+"""Seconds during which further calls join the same job array."""
+
+
+class GridFuture(Future[T]):
+    """The result of one call. It can be cancelled even while running, which terminates the job."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.job: JobFuture[Any] | None = None
+        """Belongs to the executor's event loop. None until the job is submitted."""
+
+    @property
+    def id(self) -> JobId | None:
+        """The job id, once submitted; use it with `gridtui job logs ID`."""
+        return self.job.id if self.job else None
+
+    def cancel(self) -> bool:
+        done = super().cancel()
+        if done and self.job and not self.job.done():
+            self.job.get_loop().call_soon_threadsafe(self.job.cancel)
+        return done
+
+    def follow(self, job: JobFuture[Any]) -> None:
+        """Link this future to a submitted job."""
+        self.job = job
+        job.add_done_callback(self._resolve)
+        if self.cancelled():
+            job.cancel()
+
+    def _resolve(self, job: JobFuture[Any]) -> None:
+        if job.cancelled():
+            super().cancel()
+        if self.set_running_or_notify_cancel():
+            if error := job.exception():
+                self.set_exception(error)
+            else:
+                self.set_result(job.result())
+
+
+class Executor(concurrent.futures.Executor):
+    """Run calls as jobs on the nodes of an inventory. Like `ProcessPoolExecutor`, but running calls can be cancelled."""
+
+    def __init__(
+        self,
+        inventory: str | Path | Sequence[str | Path] | int | None = (),
+        *,
+        settings: Settings | None = None,
+        max_workers: int | None = None,
+        initializer: Callable[..., object] | None = None,
+        initargs: Sequence[Any] = (),
+        mp_context: object = None,
+        max_tasks_per_child: int | None = None,
+        **options: Any,
+    ) -> None:
+        """Open `inventory`, or the default one. `options` are those of `Fleet.map`. Raises InventoryError.
+
+        The other arguments are those of `ProcessPoolExecutor`; so is a number in place of the inventory. `max_workers` limits the jobs of
+        each `map`, and of calls that are submitted together. Each job is a new process, so the last two have no effect.
+        """
+        if isinstance(inventory, int):
+            max_workers = inventory
+            inventory = ()
+        if max_workers is not None and max_workers <= 0:
+            raise ValueError("max_workers must be greater than 0")
+        self._fleet = Fleet.open(inventory or (), settings)
+        self._options = {"trust": False} | ({"at_once": max_workers} if max_workers else {}) | options
+        self._initializer = partial(initializer, *initargs) if initializer else None
+        self._lock = threading.Lock()
+        self._batch: list[tuple[payload.PackedCalls, GridFuture[Any]]] = []
+        """Calls waiting to be submitted as one array."""
+        self._pending: set[Future[Any]] = set()
+        """Futures that are not done."""
+        self._closed = False
+        ready = threading.Event()
+        self._thread = threading.Thread(target=lambda: asyncio.run(self._run(ready)), name="gridtui", daemon=True)
+        self._thread.start()
+        ready.wait()
+        # Like the standard executors, wait for pending calls if the program exits without `shutdown`.
+        threading._register_atexit(_shut_down, weakref.ref(self))  # type: ignore[attr-defined]
+
+    async def _run(self, ready: threading.Event) -> None:
+        self._loop, self._stopped = asyncio.get_running_loop(), asyncio.Event()
+        async with self._fleet.calls.holding(), asyncio.TaskGroup() as self._tasks:
+            ready.set()
+            await self._stopped.wait()
+        await self._fleet.close()
+
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> GridFuture[T]:
+        """Schedule a call. Raises UsageError if it cannot be pickled."""
+        with payload.send_own_code():
+            work = payload.pack_calls([((self._wrap(fn), *args), kwargs)])
+        with self._lock:
+            (future,) = self._create_futures(1)
+            self._batch.append((work, future))
+            if len(self._batch) == 1:
+                self._loop.call_soon_threadsafe(self._tasks.create_task, self._send_batch(_name(fn)))
+        return future
+
+    def map(
+        self,
+        fn: Callable[..., T],
+        *iterables: Iterable[Any],
+        timeout: float | None = None,
+        chunksize: int | None = None,
+    ) -> Iterator[T]:
+        """Schedule one call per item, with `chunksize` calls per job. By default, the time of the first calls decides."""
+        deadline = None if timeout is None else time.monotonic() + timeout
+        calls = [(arguments, dict[str, Any]()) for arguments in zip(*iterables, strict=False)]
+        options: dict[str, Any] = {"name": suggest_name(_name(fn)) or None} | self._options
+
+        async def submit() -> AsyncIterator[list[JobFuture[Any]]]:
+            if chunksize is not None:
+                yield await self._fleet.calls.submit(self._wrap(fn), calls, bundle=chunksize, **options)
+                return
+            async for jobs in self._fleet.calls.submit_bundled(self._wrap(fn), calls, **options):
+                yield jobs
+
+        with self._lock:
+            futures = self._create_futures(len(calls))
+            self._loop.call_soon_threadsafe(self._tasks.create_task, self._send(futures, submit()))
+        return _iter_results(deque(futures), deadline)
+
+    def _wrap(self, function: Callable[..., T]) -> Callable[..., T]:
+        """One pickle has both, so that they share their global variables."""
+        return partial(call_initialised, self._initializer, function) if self._initializer else function
+
+    def _count_slots(self) -> int:
+        return asyncio.run_coroutine_threadsafe(self._fleet.calls.count_slots(self._options), self._loop).result()
+
+    def _create_futures(self, count: int) -> list[GridFuture[Any]]:
+        if self._closed:
+            raise RuntimeError("cannot schedule new futures after shutdown")
+        futures = [GridFuture[Any]() for _ in range(count)]
+        self._pending.update(futures)
+        for future in futures:
+            future.add_done_callback(self._on_done)
+        return futures
+
+    async def _send_batch(self, name: str) -> None:
+        await asyncio.sleep(BATCH_WINDOW)
+        with self._lock:
+            batch, self._batch = self._batch, []
+        options: dict[str, Any] = {"name": name} | self._options
+        works = [work for work, _ in batch]
+
+        async def submit() -> AsyncIterator[list[JobFuture[Any]]]:
+            yield await self._fleet.calls.submit_calls(None, lambda: works, **options)
+
+        await self._send([future for _, future in batch], submit())
+
+    async def _send(self, futures: Sequence[GridFuture[Any]], parts: AsyncIterator[list[JobFuture[Any]]]) -> None:
+        unsent = deque(futures)
+        try:
+            async for jobs in parts:  # raises TypeError for reserved options such as `bundle`
+                for job in jobs:
+                    unsent.popleft().follow(job)
+        except Exception as error:
+            for future in unsent:
+                if future.set_running_or_notify_cancel():
+                    future.set_exception(error)
+
+    def _on_done(self, future: Future[Any]) -> None:
+        self._pending.discard(future)
+        self._stop_if_finished()
+
+    def _stop_if_finished(self) -> None:
+        if self._closed and not self._pending:
+            with contextlib.suppress(RuntimeError):  # the loop is already closed
+                self._loop.call_soon_threadsafe(self._stopped.set)
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """Accept no more calls. `cancel_futures` cancels those that have not started."""
+        with self._lock:
+            self._closed = True
+        if cancel_futures and self._thread.is_alive():
+            self._loop.call_soon_threadsafe(self._cancel_queued)
+        self._stop_if_finished()
+        if wait:
+            self._thread.join()
+
+    def _cancel_queued(self) -> None:
+        futures = [future for future in self._pending.copy() if isinstance(future, GridFuture)]
+        numbers = {future.id.number for future in futures if future.id}
+        queued = (
+            self._fleet.jobs.list(numbers=list(numbers), states=(JobState.QUEUED, JobState.HELD)) if numbers else ()
+        )
+        ids = {None, *(job.id for job in queued)}
+        for future in futures:
+            if future.id in ids:
+                future.cancel()
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if kind and issubclass(kind, KeyboardInterrupt):  # unlike local workers, jobs do not receive the SIGINT
+            for future in self._pending.copy():
+                future.cancel()
+        self.shutdown()
+
+
+def _name(function: object) -> str:
+    return str(getattr(function, "__name__", "function")).strip("<>")
+
+
+def _shut_down(reference: weakref.ref[Executor]) -> None:
+    if pool := reference():  # a running thread keeps its executor alive
+        pool.shutdown()
+
+
+def _iter_results(futures: deque[GridFuture[T]], deadline: float | None) -> Iterator[T]:
+    """Yield results in order. Cancel the remaining calls if iteration stops early."""
+    try:
+        while futures:
+            result = futures[0].result(None if deadline is None else deadline - time.monotonic())
+            futures.popleft()
+            yield result
+    finally:
+        for future in futures:
+            future.cancel()

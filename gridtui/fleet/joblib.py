@@ -1,0 +1,73 @@
+"""A joblib backend. Importing this module registers it, so that scikit-learn's `n_jobs` uses the grid:
+
+    import gridtui.joblib, joblib
+
+    with joblib.parallel_config("gridtui", requirements=["scikit-learn"]):
+        GridSearchCV(model, parameters).fit(X, y)
+
+The further arguments of `parallel_config` are those of `Executor`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Any
+
+from joblib.parallel import AutoBatchingMixin, ParallelBackendBase, register_parallel_backend
+
+from ..jobs.functions.on_node import call_all
+from .executor import Executor
+
+
+class _GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
+    """Each batch is one job."""
+
+    MIN_IDEAL_BATCH_DURATION, MAX_IDEAL_BATCH_DURATION = 4.0, 20.0
+    default_n_jobs = -1
+    supports_retrieve_callback = True
+
+    def __init__(self, nesting_level: int | None = None, **options: Any) -> None:
+        super().__init__(nesting_level=nesting_level)
+        self._options, self._slots = options, 0
+        self._executor: Executor | None = None
+        self._futures: set[Future[Any]] = set()
+
+    def effective_n_jobs(self, n_jobs: int | None) -> int:
+        """Negative numbers count from the grid's CPUs. With 1, joblib would run everything here."""
+        if n_jobs == 0:
+            raise ValueError("n_jobs cannot be 0")
+        if n_jobs is not None and n_jobs > 0:
+            return n_jobs
+        if not self._slots:
+            with Executor(**self._options) as executor:
+                self._slots = executor._count_slots()
+        return max(2, self._slots + 1 + (n_jobs or -1))
+
+    def submit(self, func: Any, callback: Callable[[Future[Any]], None] | None = None) -> Future[Any]:
+        if self._executor is None:
+            self._executor = Executor(**self._options)
+        future = self._executor.submit(call_all, func.items)  # the batch itself would need joblib on the nodes
+        self._futures.add(future)
+        future.add_done_callback(self._futures.discard)
+        if callback:
+            future.add_done_callback(callback)
+        return future
+
+    apply_async = submit  # before joblib 1.5
+
+    def retrieve_result_callback(self, out: Future[Any]) -> Any:
+        return out.result()
+
+    def abort_everything(self, ensure_ready: bool = True) -> None:
+        for future in self._futures.copy():
+            future.cancel()
+
+    def terminate(self) -> None:
+        if executor := self._executor:
+            self._executor = None
+            executor.shutdown()
+        self.reset_batch_stats()
+
+
+register_parallel_backend("gridtui", _GridBackend)

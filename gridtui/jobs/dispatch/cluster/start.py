@@ -1,0 +1,184 @@
+"""Hand jobs to a self-placing engine, each submission as few and large arrays.
+
+Every submission has its own share of the scheduler's queue, so one that cannot start does not keep the others out.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from ....errors import GridtuiError
+from ...model import Placement, ReadyJobs
+from ...placement import limit_obstacle
+from ..context import DispatchContext, TrackedAttempt, loop_time
+from ..place import Scheduler, plan_round_robin
+from ..start import OrderSender
+from .constraints import NodeConstraints, is_live
+from .poll import ClusterPoller
+
+MAX_ARRAY = 1000
+"""Elements per `start`, and waiting attempts per submission. Slurm's default MaxArraySize is 1001."""
+SHARED_CAPACITY = 5000
+"""Waiting attempts that are divided among the submissions. Slurm's default MaxJobCount is 10,000."""
+MAX_SUBMISSIONS = 1000
+"""Submissions with waiting attempts."""
+MAX_STARTS = 8
+"""Concurrent calls of `start`."""
+SAMPLE_TIMEOUT = 10.0
+"""Seconds for which selections with facts or metrics wait for the first samples."""
+NODE_LIST_AGE = 60.0
+"""Seconds for which the scheduler's node names are reused."""
+REFUSAL_DELAY, FULL_DELAY = 3.0, 30.0
+"""Seconds for which a submission pauses after the refusal of an array, and of a single job."""
+
+
+@dataclass(slots=True)
+class _ArrayThrottle:
+    """Sites limit the jobs per user, so a refusal halves the size of the next array. Each array that is sent doubles it."""
+
+    size: int
+    until: float
+    reason: str
+
+
+class ClusterLauncher:
+    """Commits attempts without a node and sends their orders. Methods raise StateError."""
+
+    has_plan = False
+    """A plan never outlasts its round."""
+
+    def __init__(self, context: DispatchContext, scheduler: Scheduler, poller: ClusterPoller) -> None:
+        self._context, self._scheduler, self._poller = context, scheduler, poller
+        self._queue, self._engine, self._tracker = context.queue, context.engine, context.tracker
+        self._orders = OrderSender(context)
+        self._planned: list[Placement] = []
+        self._users: dict[int, str] = {}
+        self._unsent: dict[TrackedAttempt, None] = {}
+        """An ordered set."""
+        self._throttles: dict[int, _ArrayThrottle] = {}
+        self._starts: set[asyncio.Task[None]] = set()
+        self._constraints: NodeConstraints | None = None
+        self._obstacles: dict[str, str] = {}
+        """By selection. Like the constraints, valid for one round."""
+        self._nodes: frozenset[str] | None = None
+        self._listed_at = -math.inf
+        self._created_at = loop_time()
+
+    def plan(self, lots: Sequence[ReadyJobs]) -> None:
+        """Choose the jobs to hand over in this round."""
+        self._planned, self._constraints, self._obstacles = [], None, {}
+        self._poller.jobs_waiting = bool(lots)
+        if not lots or len(self._starts) >= MAX_STARTS:
+            return
+        pending = [one for one in self._tracker if one.engine_queued or not one.started]
+        waiting = Counter(one.order.key.id.number for one in pending)
+        eligible = {one.order.key.id.number for one in pending if not one.frozen}
+        unconfirmed = {one.order.key.id.number for one in pending if not one.started}
+        share = max(1, min(MAX_ARRAY, SHARED_CAPACITY // len(eligible | {lot.number for lot in lots})))
+        licences, chosen, total = self._scheduler.licences(), list[ReadyJobs](), 0
+        for lot in sorted(lots, key=lambda lot: (-lot.priority, lot.number)):
+            room = share - waiting[lot.number]
+            if room < min(share / 2, len(lot.ready)) or (
+                len(eligible) >= MAX_SUBMISSIONS and lot.number not in eligible
+            ):
+                continue
+            if limit_obstacle(lot, licences) or self._find_obstacle(lot.spec.where):
+                continue
+            if throttle := self._throttles.get(lot.number):
+                if loop_time() < throttle.until or lot.number in unconfirmed:
+                    continue
+                room = min(room, throttle.size)
+                throttle.size *= 2
+                if throttle.size > min(MAX_ARRAY, 2 * len(lot.ready)):
+                    del self._throttles[lot.number]
+            chosen.append(replace(lot, ready=lot.ready[:room]))
+            eligible.add(lot.number)
+            total += len(chosen[-1].ready)
+            if total >= MAX_ARRAY or len(chosen) + len(self._starts) >= MAX_STARTS:
+                self._context.inbox.has_work.set()
+                break
+        self._planned, self._users = plan_round_robin(chosen, total, licences), {lot.number: lot.user for lot in chosen}
+
+    def place(self, limit: int) -> None:
+        """Commit the whole plan, because `limit` would split arrays, and send all orders that can be sent."""
+        now = time.time()
+        if self._planned:
+            self._poller.record_handover()
+        for order in self._queue.place(self._planned, now, self._engine.name):
+            self._unsent[self._tracker.add(order, self._users[order.key.id.number], loop_time(), now)] = None
+        arrays: dict[int, list[TrackedAttempt]] = defaultdict(list)
+        for attempt in tuple(self._unsent):
+            if attempt.started or attempt.ended or attempt.cancel_sent_at is not None:
+                del self._unsent[attempt]
+            elif self._planned or not self._context.inbox.reports:  # further reports may add to a resent array
+                arrays[attempt.order.key.id.number].append(attempt)
+        for attempts in arrays.values():
+            if len(self._starts) < MAX_STARTS and not self._find_obstacle(attempts[0].order.spec.where):
+                self._send_array(attempts[:MAX_ARRAY])
+
+    def send(self, attempts: Sequence[TrackedAttempt]) -> None:
+        """Send orders again under the same keys: a submission that timed out may still arrive."""
+        self._queue.set_start_progress(
+            {one.order.key: self._find_obstacle(one.order.spec.where) or one.start_error for one in attempts}
+        )
+        self._unsent |= dict.fromkeys(attempts)
+
+    def slow_down(self, attempt: TrackedAttempt, reason: str) -> None:
+        """Pause the submission of a refused attempt. Otherwise all of its elements would be refused in turn."""
+        size = len(attempt.batch) // 2
+        until = loop_time() + (REFUSAL_DELAY if size else FULL_DELAY)
+        self._throttles[attempt.order.key.id.number] = _ArrayThrottle(max(1, size), until, reason)
+
+    def _send_array(self, attempts: Sequence[TrackedAttempt]) -> None:
+        constraints = self._current_constraints()
+        allowed, excluded = constraints.allowed(attempts[0].order.spec.where), tuple(constraints.excluded)
+        for attempt in attempts:
+            attempt.order = replace(attempt.order, allowed=allowed, excluded=excluded)
+            del self._unsent[attempt]
+        task = self._orders.send(attempts)
+        self._starts.add(task)
+        task.add_done_callback(self._starts.discard)
+
+    def explain(self, lots: Sequence[ReadyJobs]) -> Iterator[tuple[int, str]]:
+        """Yield why each submission is not handed over."""
+        for lot in lots:
+            reason = limit_obstacle(lot, self._scheduler.licences()) or self._find_obstacle(lot.spec.where)
+            if throttle := self._throttles.get(lot.number):
+                reason = reason or throttle.reason
+            yield lot.number, reason or f"earlier jobs are waiting in {self._engine.name}"
+
+    def _current_constraints(self) -> NodeConstraints:
+        self._constraints = self._constraints or NodeConstraints(self._engine.name, self._context.fleet, self._queue)
+        return self._constraints
+
+    def _find_obstacle(self, where: str) -> str:
+        if self._poller.outage or not self._poller.checked:
+            return self._poller.outage or f"the engine {self._engine.name} is being checked"
+        if where not in self._obstacles:
+            self._obstacles[where] = self._check_nodes(where)
+        return self._obstacles[where]
+
+    def _check_nodes(self, where: str) -> str:
+        constraints, live, now = self._current_constraints(), is_live(where), loop_time()
+        if not (live or constraints.excluded):
+            return constraints.find_obstacle(where, ())
+        if now - self._listed_at > NODE_LIST_AGE:
+            self._listed_at = now
+            self._context.spawn(self._list_nodes())
+        if self._nodes is None or (
+            live and now - self._created_at < SAMPLE_TIMEOUT and constraints.awaits_samples(where)
+        ):
+            return "nodes are being checked"
+        return constraints.find_obstacle(where, self._nodes)
+
+    async def _list_nodes(self) -> None:
+        with contextlib.suppress(GridtuiError):  # a login may be permitted to submit jobs, but not to list nodes
+            self._nodes = frozenset(node.name for node in await self._engine.list_nodes() or ())
+        self._nodes = self._nodes or frozenset()
+        self._context.inbox.has_work.set()

@@ -1,0 +1,318 @@
+"""State that the parts of one engine's driver share: tracked attempts, an inbox and background tasks.
+
+All of it can be rebuilt from the queue, which is authoritative.
+Times are event loop times, so a controller that was suspended does not consider its nodes lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple, Protocol, TypeVar
+
+from ... import settings as settings_
+from ...errors import EngineError, SshError, StateError
+from ...events import Event
+from ...inventory import Selection
+from ...model import Status
+from ...ops.audit import AuditTrail
+from ..engines.guarded import GuardedEngine, WarningCallback
+from ..engines.protocol import NodeSource
+from ..model import AttemptKey, AttemptReport, JobState, KeptFiles, Order, Phase
+from ..placement import Allocation, LoadTrace
+from ..queue import PlacedAttempt, Queue
+from ..queue.verification import Ballot
+
+FINAL_PHASES = (Phase.ENDED, Phase.LOST)
+LOCK_RETRY = 0.1
+
+_Result = TypeVar("_Result")
+
+
+class MonitoredFleet(NodeSource, Protocol):
+    """The part of `Fleet` that the dispatcher uses."""
+
+    attached: bool
+
+    @property
+    def audit(self) -> AuditTrail: ...
+    def status(self, name: str) -> Status: ...
+    def select(self, text: str) -> list[str]: ...
+    def candidates(self, chosen: Selection) -> list[str]: ...
+    def monitoring(self) -> contextlib.AbstractAsyncContextManager[None]: ...
+    def events(self) -> AsyncIterator[Event]: ...
+
+
+@dataclass(slots=True, eq=False)
+class TrackedAttempt:
+    """An attempt that is placed and not yet published."""
+
+    order: Order
+    user: str
+    node: str
+    """Empty until a self-placing engine has chosen a node."""
+    started: bool = False
+    """The node has confirmed the attempt."""
+    engine_queued: bool = False
+    """The attempt waits in a self-placing engine's own queue."""
+    start_error: str = ""
+    """The engine's error from the last `start`, if any."""
+    ended: bool = False
+    """The attempt has ended, but its outputs are not fetched yet."""
+    frozen: bool = False
+    """Frozen or held, as last reported."""
+    changed_at: float = 0.0
+    """When the engine last sent an unsolicited report."""
+    hold_requested: bool = False
+    """The last request sent to the node: freeze (True) or resume."""
+    hold_sent_at: float | None = None
+    send_task: asyncio.Task[None] | None = None
+    fetch_task: asyncio.Task[None] | None = None
+    batch: tuple[AttemptKey, ...] = ()
+    """Attempts whose orders are sent in the same message."""
+    cancel_sent_at: float | None = None
+    placed: float = 0.0
+    """As `time.time()`."""
+
+    @property
+    def in_flight(self) -> bool:
+        """Whether the order is being sent. The attempt is not polled meanwhile."""
+        return self.send_task is not None and not self.send_task.done()
+
+
+@dataclass(slots=True, eq=False)
+class TrackedNode:
+    """The attempts and polling state of one node."""
+
+    attempts: dict[AttemptKey, TrackedAttempt] = field(default_factory=dict)
+    last_contact: float = 0.0
+    unresponsive_for: float = 0.0
+    """Seconds without contact during which other nodes responded. Other time does not count: the controller may be offline."""
+    polled_at: float | None = None
+    polling: bool = False
+    idle_since: float | None = None
+    """Since when the engine has been connected to the node without need."""
+    failed_polls: int = 0
+    """Consecutive polls without a response."""
+    version: int = 0
+    """Counts changes of the reserved resources, to invalidate the cached offer."""
+    trace: LoadTrace = field(default_factory=LoadTrace)
+
+
+class AttemptTracker:
+    """Attempts by key and by node."""
+
+    def __init__(self, licences: Counter[str] | None = None) -> None:
+        self.licences = Counter[str]() if licences is None else licences
+        """Units in use, shared with the trackers of other engines."""
+        self._attempts: dict[AttemptKey, TrackedAttempt] = {}
+        self._nodes: dict[str, TrackedNode] = {}
+        self._usage: dict[str, float] = {}
+        self.responded: set[str] = set()
+        """Nodes that responded since the poller's last check."""
+
+    def __len__(self) -> int:
+        return len(self._attempts)
+
+    def __contains__(self, key: AttemptKey) -> bool:
+        return key in self._attempts
+
+    def __iter__(self) -> Iterator[TrackedAttempt]:
+        return iter(tuple(self._attempts.values()))
+
+    def get(self, key: AttemptKey) -> TrackedAttempt | None:
+        return self._attempts.get(key)
+
+    def node(self, node: str, now: float = 0.0) -> TrackedNode:
+        """Return the node's record. A new one has its last contact at `now`."""
+        if node not in self._nodes:
+            self._nodes[node] = TrackedNode(last_contact=now)
+        return self._nodes[node]
+
+    def nodes(self) -> Iterable[tuple[str, TrackedNode]]:
+        return tuple(self._nodes.items())
+
+    def discount_stall(self, seconds: float, now: float) -> None:
+        """Do not count the time for which this process was stalled (Ctrl-Z, no free CPU) against any node."""
+        for record in self._nodes.values():
+            record.last_contact = min(now, record.last_contact + seconds)
+
+    def add(self, order: Order, user: str, now: float, placed: float, node: str = "") -> TrackedAttempt:
+        """Track an attempt. Idempotent."""
+        if found := self._attempts.get(order.key):
+            return found
+        attempt = TrackedAttempt(order, user, node or order.node, placed=placed)
+        self._attempts[order.key] = attempt
+        record = self.node(attempt.node, now)
+        if not record.attempts:  # the timeout starts with the first attempt
+            record.last_contact, record.unresponsive_for = max(record.last_contact, now), 0.0
+        record.attempts[order.key] = attempt
+        self.licences.update(order.spec.licences)
+        self._update_usage(attempt, order.spec.needs.cpus, placed)
+        return attempt
+
+    def restore(self, queue: Queue, attempts: Iterable[PlacedAttempt], now: float) -> None:
+        """Track stored attempts that are not tracked yet: those of an earlier dispatcher, or of a node that has returned."""
+        new = {one.attempt.key: one for one in attempts if one.attempt.key not in self}
+        for order in queue.orders(sorted(new, key=lambda key: new[key].attempt.placed)):
+            placed = new[order.key]
+            attempt = self.add(order, placed.user, now, placed.attempt.placed, placed.attempt.node)
+            attempt.started = placed.state is not JobState.STARTING
+            attempt.frozen = placed.state in (JobState.FROZEN, JobState.HELD)
+            attempt.engine_queued = placed.state in (JobState.QUEUED, JobState.HELD)
+            if placed.attempt.ended is not None:
+                self.mark_ended(attempt)
+
+    def move(self, attempt: TrackedAttempt, node: str, now: float) -> None:
+        """Record the node that a self-placing engine chose."""
+        if node and node != attempt.node:
+            self.node(attempt.node).attempts.pop(attempt.order.key, None)
+            attempt.node = node
+            self.node(node, now).attempts[attempt.order.key] = attempt
+
+    def mark_ended(self, attempt: TrackedAttempt) -> None:
+        """Release the resources of an ended attempt. It stays tracked until its outputs are fetched."""
+        if not attempt.ended:
+            attempt.ended = True
+            self.licences.subtract(attempt.order.spec.licences)
+            self._update_usage(attempt, -attempt.order.spec.needs.cpus, time.time())
+
+    def remove(self, key: AttemptKey) -> TrackedAttempt | None:
+        attempt = self._attempts.pop(key, None)
+        if attempt:
+            self.mark_ended(attempt)
+            self.node(attempt.node).attempts.pop(key, None)
+        return attempt
+
+    def shares(self, node: str) -> list[Allocation]:
+        """Return the resources that attempts hold on the node."""
+        return [
+            Allocation(attempt.order.spec.needs, attempt.order.gpus, attempt.placed, queue=attempt.order.key.queue)
+            for attempt in self.node(node).attempts.values()
+            if not attempt.ended
+        ]
+
+    def _update_usage(self, attempt: TrackedAttempt, cpus: float, when: float) -> None:
+        held = self._usage.get(attempt.user, 0.0) + cpus
+        if held > 1e-9:
+            self._usage[attempt.user] = held
+        else:
+            self._usage.pop(attempt.user, None)
+        if not attempt.order.node:
+            return  # the engine does its own placement
+        record = self.node(attempt.node)
+        reserved = [one.order.spec.needs.cpus for one in record.attempts.values() if not one.ended]
+        record.trace.record(sum(reserved), when)
+        record.version += 1
+
+    def record_contact(self, node: str, now: float) -> None:
+        record = self.node(node, now)
+        record.last_contact, record.unresponsive_for = now, 0.0
+        self.responded.add(node)
+
+    @property
+    def usage(self) -> Mapping[str, float]:
+        """Reserved CPUs per user."""
+        return self._usage
+
+
+class AttemptOutputs(NamedTuple):
+    """The result of fetching an ended attempt's outputs; see `Queue.publish`."""
+
+    key: AttemptKey
+    directory: str = ""
+    ok: bool = True
+    note: str = ""
+    remaining: KeptFiles | None = None
+    final: bool = False
+    ballot: Ballot | None = None
+
+
+class DispatchInbox:
+    """Results of background tasks, waiting for the dispatcher's next round."""
+
+    def __init__(self, has_work: asyncio.Event, by_node: bool) -> None:
+        """`by_node` is false if one scheduler reports for all nodes."""
+        self.has_work, self._by_node = has_work, by_node
+        self.reports: dict[tuple[AttemptKey, str], AttemptReport] = {}
+        """Only the latest report per attempt and node, so that a flood cannot exhaust memory."""
+        self.outputs: list[AttemptOutputs] = []
+
+    def add_reports(self, reports: Iterable[AttemptReport]) -> None:
+        for report in reports:
+            source = report.key, report.node if self._by_node else ""
+            before = self.reports.get(source)
+            if before is None or before.phase not in FINAL_PHASES:  # the end may arrive before the reply to the start
+                self.reports[source] = report
+        self.has_work.set()
+
+    def add_outputs(self, outputs: AttemptOutputs) -> None:
+        self.outputs.append(outputs)
+        self.has_work.set()
+
+
+@dataclass(slots=True)
+class DispatchContext:
+    """The services and state of one engine during a dispatcher run."""
+
+    queue: Queue
+    engine: GuardedEngine
+    fleet: MonitoredFleet
+    settings: settings_.JobSettings
+    on_warning: WarningCallback
+    tracker: AttemptTracker
+    inbox: DispatchInbox
+    spawn: Callable[[Coroutine[Any, Any, object]], asyncio.Task[None]]
+
+    def add_replies(self, reports: Iterable[AttemptReport], asked_at: float) -> None:
+        """Add the result of a call, except outdated phases from a scheduler, which would look like a requeue."""
+        self.inbox.add_reports(
+            report
+            for report in reports
+            if self.engine.places
+            or report.phase in FINAL_PHASES
+            or (attempt := self.tracker.get(report.key)) is None
+            or attempt.changed_at < asked_at
+        )
+
+    async def retry_locked(self, operation: Callable[[], _Result]) -> _Result:
+        """Retry a queue operation until the file is unlocked, without blocking the event loop."""
+        while True:
+            with contextlib.suppress(StateError), self.queue.nonblocking():
+                return operation()
+            await asyncio.sleep(LOCK_RETRY)
+
+    async def show_note(self, keys: Iterable[AttemptKey], note: str) -> None:
+        """Show a note as the reason of these attempts' jobs."""
+        notes = dict.fromkeys(keys, note)
+        await self.retry_locked(lambda: self.queue.engines.set_notes(notes))
+
+
+def loop_time() -> float:
+    return asyncio.get_running_loop().time()
+
+
+class DispatchTasks:
+    """The background tasks of one dispatcher run."""
+
+    def __init__(self) -> None:
+        self.task_group = asyncio.TaskGroup()
+        self.tasks: set[asyncio.Task[None]] = set()
+
+    def spawn(self, work: Coroutine[Any, Any, object]) -> asyncio.Task[None]:
+        """Run a background task that ends with the dispatcher."""
+        task = self.task_group.create_task(_ignore_engine_errors(work))
+        self.tasks.add(task)
+        task.add_done_callback(self.tasks.discard)
+        task.add_done_callback(lambda _: work.close())  # in case the task is cancelled before it starts
+        return task
+
+
+async def _ignore_engine_errors(work: Coroutine[Any, Any, object]) -> None:
+    """Ignore engine and connection errors. The operation is retried later, or is unsupported."""
+    with contextlib.suppress(SshError, EngineError):
+        await work

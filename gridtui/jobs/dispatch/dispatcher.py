@@ -1,0 +1,303 @@
+"""The dispatch loop: apply reports, publish results, place jobs. Only the lease holder changes the state of attempts.
+
+Each engine that has attempts or ready jobs gets an `EngineDriver`. The drivers share only the queue and the licences.
+
+All state outside the queue may be lost: a new dispatcher polls every node for the attempts that the queue lists. Commits precede messages:
+an attempt is stored before its node gets the order, and is removed from the node only after its result and outputs are stored.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+
+from ..._base.fanout import Stop
+from ..._base.store.database import is_damaged
+from ...errors import EngineError, GridtuiError, SshError, StateError, UsageError
+from ..engines.guarded import WarningCallback
+from ..files.logs import JobLogStore
+from ..model import AttemptKey, Phase, ReadyJobs
+from ..queue import Queue, WakeSocket
+from ..queue.queue import DAY
+from ..staging import snapshots
+from . import poll as poller
+from .audit import JobAuditor
+from .cluster.drains import forward_drain
+from .context import (
+    AttemptTracker,
+    DispatchContext,
+    DispatchInbox,
+    DispatchTasks,
+    MonitoredFleet,
+)
+from .engine_loop import EngineDriver
+from .engine_set import EngineSet
+from .notify import JobNotifier
+from .place import WaitReasons
+from .routing import EngineRouter
+
+TICK = 1.0
+"""Seconds between checks of unresponsive nodes and of jobs that found no node."""
+PRUNE_BATCH = 500
+"""Submissions deleted per transaction."""
+TIME_SLICE, MAX_YIELD = 0.03, 0.25
+"""Seconds of work after which a round yields, and the longest time for which it yields."""
+REMOVAL_TIMEOUT = 4.0
+"""Seconds that a finished dispatcher waits for schedulers to remove ended attempts. The next one removes the rest."""
+PRUNE_INTERVAL = 3600.0
+WARN_AFTER = 3.0
+"""Seconds until an unusable queue (full disk, locked file) is reported."""
+FAST_RETRY, SLOW_RETRY = 0.1, 2.0
+"""Seconds between retries, before and after that warning."""
+
+
+class Dispatcher:
+    """Dispatches one queue through all engines that its jobs use. The lease holder calls `run` once."""
+
+    def __init__(
+        self, queue: Queue, waker: WakeSocket, engines: EngineSet, fleet: MonitoredFleet, on_warning: WarningCallback
+    ) -> None:
+        """`waker` comes from the queue's lease. `on_warning` receives non-fatal errors."""
+        self._queue, self._waker, self.engines, self._fleet, self._on_warning = queue, waker, engines, fleet, on_warning
+        self._settings = fleet.settings.jobs
+        self._drivers: dict[str, EngineDriver] = {}
+        self._background, self._has_work = DispatchTasks(), asyncio.Event()
+        self._logs, self._router = JobLogStore(queue.id), EngineRouter(fleet)
+        self._reasons = WaitReasons(queue, fleet, self._explain)
+        self._auditor = JobAuditor(queue, fleet)
+        self._notifier = JobNotifier(queue, fleet.settings.notify, on_warning)
+        self._licences: Counter[str] = Counter()
+        self._restored = self._drains_forwarded = False
+        self._queue_failed_at: float | None = None
+        self._queue_warned = False
+
+    @property
+    def reserved_nodes(self) -> Mapping[int, str]:
+        """The node that is reserved for each large submission."""
+        return {number: node for one in self._drivers.values() for number, node in one.scheduler.reserved_nodes.items()}
+
+    @property
+    def is_current(self) -> bool:
+        """Whether schedulers have been asked about held attempts, and have been sent the stored drains."""
+        forwarded = self._drains_forwarded or not self._queue.engines.drain_requests()
+        return forwarded and all(driver.is_current for driver in self._drivers.values())
+
+    async def run(self, stop: Stop | None = None, until: Callable[[], bool] | None = None) -> None:
+        """Dispatch until `stop` is requested or `until` returns true. Attempts keep running. Raises StateError for a damaged queue."""
+        stop = stop or Stop()
+        stop.listen(self._has_work.set)
+        self._loop = asyncio.get_running_loop()
+        try:
+            async with self._background.task_group:
+                try:
+                    parts = self._watch_wakeups, self._forward_drains, self._tick, self._auditor.run, self._notifier.run
+                    for part in parts:
+                        self._background.spawn(part())
+                    while not stop.count:
+                        self._has_work.clear()
+                        try:
+                            with self._queue.nonblocking():
+                                if not self._restored:
+                                    self._restore()
+                                if until and until():
+                                    break
+                            await self._run_round()
+                        except StateError as queue_error:
+                            await self._handle_queue_error(queue_error)
+                        await self._has_work.wait()
+                    await self._auditor.record()
+                    await self._notifier.announce(last=True)
+                    if removals := [task for driver in self._drivers.values() for task in driver.removals]:
+                        await asyncio.wait(removals, timeout=REMOVAL_TIMEOUT)
+                finally:
+                    for task in self._background.tasks:
+                        task.cancel()
+                    with contextlib.suppress(StateError), self._queue.nonblocking():
+                        self._queue.clear_wait_reasons()  # they are stale without a dispatcher
+        except ExceptionGroup as group:  # in Python 3.11.2, `except*` would wrap the raised error again
+            if group.split(GridtuiError)[1]:
+                raise
+            error: BaseException = group
+            while isinstance(error, BaseExceptionGroup):
+                error = error.exceptions[0]
+            raise error from None
+
+    def _restore(self) -> None:
+        """Take over the stored attempts. Raises UsageError if the only engine in use cannot be loaded."""
+        self._queue.clear_wait_reasons()
+        attempts, default = [one.attempt for one in self._queue.placed()], self.engines.default
+        names = {default, *(one.engine for one in attempts)}
+        if names | self._route(self._queue.ready_jobs(time.time()))[0].keys() == {default}:
+            self.engines.get(default)
+        used = self._queue.engines.used(time.time() - self._settings.keep * DAY)
+        for name in sorted(names.union(used) - {""}):
+            self._driver(name)
+        unassigned: dict[str, set[AttemptKey]] = defaultdict(set)
+        for attempt in attempts:
+            if not attempt.engine:
+                unassigned[attempt.node].add(attempt.key)
+        candidates = self.engines.earlier_engines() if unassigned else []
+        if len(candidates) == 1:
+            self._driver(candidates[0]).adopt(key for keys in unassigned.values() for key in keys)
+        else:
+            for node, keys in unassigned.items():
+                asked = [name for name in candidates if node or name != "ssh"]
+                self._background.spawn(self._find_engine(node, keys, asked))
+        self._restored = True
+
+    def _driver(self, name: str) -> EngineDriver:
+        if name not in self._drivers:
+            engine = self.engines.get_or_unavailable(name)
+            tracker, inbox = AttemptTracker(self._licences), DispatchInbox(self._has_work, engine.places)
+            context = DispatchContext(
+                self._queue,
+                engine,
+                self._fleet,
+                self._settings,
+                self._on_warning,
+                tracker,
+                inbox,
+                self._background.spawn,
+            )
+            self._drivers[name] = EngineDriver(context, self._logs)
+        return self._drivers[name]
+
+    def _route(self, lots: Iterable[ReadyJobs]) -> tuple[dict[str, list[ReadyJobs]], dict[int, str]]:
+        """Return submissions by engine, and why the others have none since the inventory changed."""
+        routed: dict[str, list[ReadyJobs]] = defaultdict(list)
+        reasons, spec, engine = {}, None, ""
+        for lot in lots:
+            try:
+                if lot.spec is not spec:  # thousands of submissions may share one
+                    engine, spec = self._router.engine_for(lot.spec), lot.spec
+                routed[engine].append(lot)
+            except UsageError as error:
+                reasons[lot.number] = str(error)
+        return routed, reasons
+
+    def _explain(self, lots: Sequence[ReadyJobs]) -> dict[int, str]:
+        routed, reasons = self._route(lots)
+        for name, own in routed.items():
+            reasons.update(self._driver(name).launcher.explain(own))
+        return reasons
+
+    def _list_steps(self) -> Iterator[Callable[[], None]]:
+        for driver in tuple(self._drivers.values()):
+            yield from (driver.receive, driver.publish, driver.send_requests)
+        with self._queue.nonblocking():
+            routed = self._route(self._queue.ready_jobs(time.time()))[0]
+            drivers = [self._driver(name) for name in dict.fromkeys([*self._drivers, *routed])]
+        for driver in drivers:
+            lots = routed[driver.engine.name]
+            if any(other is not driver and other.launcher.has_plan for other in drivers):
+                lots = [lot for lot in lots if not lot.spec.licences]  # that plan may count on the free units
+            yield from (partial(driver.plan, lots), driver.place)
+
+    async def _run_round(self) -> None:
+        """Run each step once, leaving half of the time to node messages and other tasks on the event loop."""
+        began = self._loop.time()
+        for step in self._list_steps():
+            with self._queue.nonblocking():  # a step that raises StateError can be repeated
+                step()
+            if (took := self._loop.time() - began) > TIME_SLICE:
+                await asyncio.sleep(min(took, MAX_YIELD))
+                began = self._loop.time()
+        await asyncio.sleep(self._loop.time() - began)
+        self._queue_failed_at = None
+        if self._queue_warned:
+            self._queue_warned = False
+            self._on_warning(None, "the job queue is available again")
+
+    async def _handle_queue_error(self, error: StateError) -> None:
+        """Warn once about an unusable queue and schedule a retry. Re-raises the error if the queue is damaged."""
+        if is_damaged(error):
+            raise error
+        now = self._loop.time()
+        self._queue_failed_at = now if self._queue_failed_at is None else self._queue_failed_at
+        persistent = now - self._queue_failed_at >= WARN_AFTER
+        if persistent and not self._queue_warned:
+            self._queue_warned = True
+            self._on_warning(None, f"{error}; running jobs continue, but dispatching is paused")
+        await asyncio.sleep(SLOW_RETRY if persistent else FAST_RETRY)
+        self._has_work.set()
+
+    # ---- background tasks ----
+
+    async def _find_engine(self, node: str, keys: set[AttemptKey], names: Sequence[str]) -> None:
+        """Ask engines for attempts that were stored without one. Guessing would run a job twice if `jobs.engine` has changed."""
+        deadline, silent = self._loop.time() + self._settings.lost_after, list(names)
+        while keys:
+            with contextlib.suppress(StateError, UsageError):
+                for name in tuple(silent):
+                    with contextlib.suppress(SshError, EngineError, UsageError):
+                        if keys and (reports := await self.engines.get(name).poll(node, list(keys))):
+                            if found := keys & {one.key for one in reports if one.phase is not Phase.UNKNOWN}:
+                                self._driver(name).adopt(found)
+                                keys -= found
+                            silent.remove(name)
+                if keys and (not silent or self._loop.time() > deadline):
+                    engine = self.engines.get((silent or names)[0])  # a misspelt name must not get the attempts
+                    self._driver(engine.name).adopt(keys)
+                    return
+            await asyncio.sleep(poller.POLL_RETRY)
+
+    async def _forward_drains(self) -> None:
+        """Forward the requests of `Jobs.drain` and `Jobs.undrain`, and repeat them while an engine is unavailable."""
+        tried: dict[tuple[bool, str], list[str]] = {}
+        tried_at = 0.0
+        while True:
+            with contextlib.suppress(StateError):
+                requests = self._queue.engines.drain_requests()
+                if requests != tried or self._loop.time() - tried_at >= poller.POLL_INTERVAL:
+                    for (drained, why), names in requests.items():
+                        refusals = await forward_drain(self._fleet, self._queue, self.engines, names, drained, why)
+                        for node in sorted(refusals.keys() - tried.get((drained, why), ())):
+                            self._on_warning(
+                                node, f"cannot forward the {'drain' if drained else 'undrain'}: {refusals[node]}"
+                            )
+                    tried, tried_at = requests, self._loop.time()
+            self._drains_forwarded = True
+            await asyncio.sleep(TICK)
+
+    async def _watch_wakeups(self) -> None:
+        while True:
+            if await self._waker.wait():
+                for driver in self._drivers.values():
+                    driver.requests_pending = True
+                self._has_work.set()
+
+    async def _tick(self) -> None:
+        pruned = -PRUNE_INTERVAL
+        while True:
+            if self._loop.time() - pruned >= PRUNE_INTERVAL and not await self._prune():
+                pruned = self._loop.time()
+            asleep = self._loop.time()
+            await asyncio.sleep(TICK)
+            stalled = self._loop.time() - asleep - TICK
+            self._queue.update_heartbeat()
+            try:
+                with self._queue.nonblocking():
+                    for driver in self._drivers.values():
+                        driver.tick(TICK, stalled)
+                    self._reasons.update(self._loop.time())
+            except StateError as error:
+                await self._handle_queue_error(error)
+            self._has_work.set()
+
+    async def _prune(self) -> bool:
+        """Delete one batch of old submissions, and return whether more may be left."""
+        try:
+            with self._queue.nonblocking():
+                numbers = self._queue.prune(time.time(), days=self._settings.keep, limit=PRUNE_BATCH)
+        except StateError:
+            return True
+        if numbers:
+            # Shielded: the submissions are gone, so nothing would remove their logs later.
+            await asyncio.shield(self._loop.run_in_executor(None, self._logs.remove, numbers))
+        if len(numbers) < PRUNE_BATCH:
+            self._background.spawn(asyncio.to_thread(snapshots.prune, self._queue.snapshots))
+        return len(numbers) == PRUNE_BATCH

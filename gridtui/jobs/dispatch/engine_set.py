@@ -1,0 +1,79 @@
+"""The engines that one dispatcher or one operation uses, each created on first use."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Mapping
+from typing import NoReturn, Self
+
+from ...errors import EngineError, UsageError
+from ...model import NOTHING
+from .. import engines
+from ..engines.guarded import GuardedEngine, WarningCallback
+from ..model import AttemptReport
+
+
+class EngineSet:
+    """Engines by name. Leaving its context closes those that it created."""
+
+    def __init__(
+        self,
+        create: Callable[[str], engines.Engine],
+        default: str,
+        on_warning: WarningCallback,
+        borrowed: Mapping[str, GuardedEngine] = NOTHING,
+    ) -> None:
+        """`borrowed` is `loaded` of a running dispatcher's set, whose connections are reused while it is open."""
+        self._create, self.default, self._on_warning, self._borrowed = create, default, on_warning, borrowed
+        self.loaded: dict[str, GuardedEngine] = {}
+
+    def get(self, name: str) -> GuardedEngine:
+        """Return an engine; for an empty name, the likeliest one of an attempt that was stored without. Raises UsageError."""
+        name = name or self.earlier_engines()[0]
+        if name in self._borrowed:
+            return self._borrowed[name]
+        if name not in self.loaded:
+            self.loaded[name] = GuardedEngine(self._create(name), self._on_warning, name)
+        return self.loaded[name]
+
+    def get_or_unavailable(self, name: str) -> GuardedEngine:
+        """Like `get`, but an engine that cannot be loaded behaves like an unavailable scheduler."""
+        try:
+            return self.get(name)
+        except UsageError as error:
+            reason = "; ".join(filter(None, (str(error), error.hint)))
+            return GuardedEngine(_UnloadableEngine(name, reason), self._on_warning)
+
+    def earlier_engines(self) -> list[str]:
+        """Return the engines that may have an attempt of a queue before version 4, the likeliest first."""
+        plugins = engines.find_plugins()
+        is_plugin = self.default in plugins or self.default not in engines.BUILT_IN
+        return list(dict.fromkeys([self.default if is_plugin else "ssh", "ssh", *plugins]))
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        closing = [engine.close() for engine in self.loaded.values()]
+        self.loaded.clear()
+        await asyncio.gather(*closing)
+
+
+class _UnloadableEngine:
+    """Fails every call with the reason why the real engine cannot be loaded."""
+
+    places = False
+
+    def __init__(self, name: str, reason: str) -> None:
+        self.name, self._reason = name, reason
+
+    def ground(self, node: str) -> None:
+        return None
+
+    def changes(self) -> AsyncIterator[AttemptReport]:
+        raise EngineError(self._reason)
+
+    async def _fail(self, *args: object, **kwargs: object) -> NoReturn:
+        raise EngineError(self._reason)
+
+    inputs = start = poll = end = freeze = read = fetch = forget = close = list_nodes = drain = _fail

@@ -1,0 +1,306 @@
+"""Fetch the log and outputs of ended attempts, with retries.
+
+A result is published only when everything has arrived. If the dispatcher dies before that, the next one fetches again. Files that match no
+output pattern stay on the node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import shutil
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+
+from ...errors import ConnectError, EngineError, GridtuiError, OutputError, SshError, StateError, UsageError
+from ...model import clean
+from ..files import results
+from ..files.checkpoints import CheckpointStore
+from ..files.logs import JobLogStore
+from ..files.projects import merge_changes
+from ..model import (
+    FUNCTION_OUTPUTS,
+    PROJECT_OUTPUTS,
+    AttemptKey,
+    AttemptReport,
+    Cause,
+    JobId,
+    KeptFiles,
+    ResultVerdict,
+    Spec,
+)
+from ..queue import Queue
+from ..queue.transitions import is_success
+from ..sandbox.hints import explain_failure
+from ..staging.outputs import ConflictCheck, is_shared_path
+from ..staging.patterns import find_unmatched
+from .context import AttemptOutputs, DispatchContext, TrackedAttempt
+from .verify import ResultVerifier
+
+MAX_FAILURES = 3
+"""Failed fetches allowed per attempt while its node is reachable."""
+RETRY_DELAY = 2.0
+"""Seconds between retries."""
+MAX_RETRY_DELAY = 60.0
+"""Limit in seconds of the doubling delay after local write errors."""
+
+
+class OutputPublisher:
+    """Fetches outputs in the background and puts the results in the inbox."""
+
+    def __init__(
+        self, context: DispatchContext, logs: JobLogStore, is_available: Callable[[], Awaitable[bool]] | None = None
+    ) -> None:
+        """`is_available` checks a self-placing engine's scheduler. Errors during its outage do not count."""
+        self._is_available = is_available
+        self._context, self._engine, self._inbox, self._logs = context, context.engine, context.inbox, logs
+        self.verifier = ResultVerifier(context, logs)
+        self._slots = asyncio.Semaphore(context.settings.fetches)
+        self._active: set[AttemptKey] = set()
+        self._unwritable: set[AttemptKey] = set()
+        """Attempts whose outputs cannot be written locally. One warning covers all of them."""
+        self._merge_lock = asyncio.Lock()
+        self._checkpoint_tasks: dict[AttemptKey, asyncio.Task[None]] = {}
+        self._new_checkpoints: set[AttemptKey] = set()
+
+    def save_checkpoint(self, attempt: TrackedAttempt) -> None:
+        """Fetch a running attempt's newest checkpoint in the background."""
+        key = attempt.order.key
+        self._new_checkpoints.add(key)
+        if key not in self._checkpoint_tasks:
+            self._checkpoint_tasks[key] = self._context.spawn(self._fetch_checkpoints(attempt.node, key))
+
+    async def _fetch_checkpoints(self, node: str, key: AttemptKey) -> None:
+        try:
+            while key in self._new_checkpoints:
+                self._new_checkpoints.discard(key)
+                try:
+                    await self._engine.fetch_checkpoint(node, key)
+                except SshError:
+                    pass  # the node reports the attempt again when it is back
+                except GridtuiError as error:
+                    self._context.on_warning(node, f"job {key.id} keeps its previous checkpoint: {error}")
+        finally:
+            del self._checkpoint_tasks[key]
+
+    async def _stop_checkpoints(self, key: AttemptKey) -> None:
+        self._new_checkpoints.discard(key)
+        if task := self._checkpoint_tasks.get(key):
+            await asyncio.wait([task])
+
+    def start(self, attempt: TrackedAttempt, report: AttemptReport) -> None:
+        """Start fetching, or finish at once if the report already contains everything."""
+        order, key = attempt.order, attempt.order.key
+        if key in self._active:
+            return
+        if report.cause is Cause.EXIT and report.exit is None and report.elapsed is None:
+            self._inbox.add_outputs(AttemptOutputs(key))  # the attempt never started
+            return
+        # A short function result is part of the log.
+        has_outputs = order.spec.outputs and (order.spec.outputs != FUNCTION_OUTPUTS or report.files is None)
+        if order.spec.project and report.files == 0:
+            has_outputs = False
+        has_log = len(report.tail) == report.output if report.output else report.silent
+        if has_log and not (
+            has_outputs or order.spec.log or report.files or order.spec.verify or order.spec.checkpoints
+        ):
+            with contextlib.suppress(StateError):  # on error, fall back to a fetch, which retries
+                if report.tail:
+                    self._logs.write(key, report.tail)
+                self._inbox.add_outputs(AttemptOutputs(key, note=_explain(order.spec, report, report.tail)))
+                return
+        self._active.add(key)
+        attempt.fetch_task = self._context.spawn(self._fetch_and_clean_up(attempt, report))
+
+    def abandon(self, key: AttemptKey) -> None:
+        """Stop retrying the fetch of an attempt."""
+        self._active.discard(key)
+        self._new_checkpoints.discard(key)
+        if task := self._checkpoint_tasks.get(key):
+            task.cancel()
+        self._unwritable.discard(key)
+
+    async def _fetch_and_clean_up(self, attempt: TrackedAttempt, report: AttemptReport) -> None:
+        """Fetch, then remove partial files of an abandoned attempt from a shared directory."""
+        key, spec = attempt.order.key, attempt.order.spec
+        try:
+            await self._fetch_with_retries(attempt, report)
+        finally:
+            if key not in self._active and (
+                _shares_directory(attempt) or spec.project
+            ):  # otherwise the next dispatcher resumes
+                with contextlib.suppress(UsageError):  # invalid output directory
+                    arrived = results.incoming_directory(self._logs.outputs(key, spec), key)
+                    await asyncio.to_thread(shutil.rmtree, arrived, ignore_errors=True)
+
+    async def _fetch_with_retries(self, attempt: TrackedAttempt, report: AttemptReport) -> None:
+        key, spec = attempt.order.key, attempt.order.spec
+        failures, delay, reason, note, counted = 0, RETRY_DELAY, "", "", 0
+        fetched: Sequence[str] | None = None
+        while key in self._active:
+            try:
+                into = self._logs.unverified(key) if spec.verify else self._logs.outputs(key, spec)
+                log = self._logs.prepare(key)
+                async with self._slots:
+                    if self._engine.places and self._engine.ground(attempt.node) is None:
+                        raise ConnectError(f"{attempt.node} is unreachable")  # do not hold a slot meanwhile
+                    if fetched is None:
+                        fetched, counted, note = await self._fetch(attempt, report, into, log)
+                    missing = (
+                        []
+                        if reason
+                        or not spec.outputs
+                        or (spec.project and (spec.outputs == PROJECT_OUTPUTS or not report.files))
+                        else await asyncio.to_thread(find_unmatched, spec.outputs, fetched)
+                    )
+                    remaining = None
+                    if reason or report.cause is not Cause.EVICTED:  # the next attempt writes them again
+                        remaining = await self._list_remaining(
+                            attempt, report, fetched, counted, bool(missing or reason)
+                        )
+                    if spec.verify and is_success(report.exit, report.cause) and not (missing or reason):
+                        names, fetched = fetched, None  # after an error, some files may have moved
+                        self._finish(await self._verify(attempt, names, remaining))
+                        return
+            except SshError as error:
+                if self._is_available and await self._is_available():  # only the node is unreachable
+                    await self._context.show_note([key], f"cannot fetch the outputs yet: {error}")
+                    if attempt.cancel_sent_at is not None:
+                        self._finish(AttemptOutputs(key, "", False, str(error), KeptFiles(files=report.files or 0)))
+                elif report.cause is Cause.EVICTED and (failures := failures + 1) >= MAX_FAILURES:
+                    # The node is probably shutting down, and the job should continue elsewhere.
+                    self._finish(AttemptOutputs(key, "", False, str(error), KeptFiles(files=report.files or 0)))
+                await asyncio.sleep(RETRY_DELAY)  # until the node responds or is considered lost
+            except (StateError, OutputError) as error:
+                if not self._unwritable:
+                    self._context.on_warning(None, f"cannot write job outputs, leaving them on their nodes: {error}")
+                self._unwritable.add(key)
+                for _ in range(max(1, round(delay / RETRY_DELAY))):
+                    await asyncio.sleep(RETRY_DELAY)
+                    if attempt.cancel_sent_at is not None:  # a cancelled job does not wait for its outputs
+                        self._unwritable.discard(key)
+                        fetched, reason = (), str(error)
+                        break
+                delay = min(2 * delay, MAX_RETRY_DELAY)
+            except GridtuiError as error:
+                if self._is_available and not await self._is_available():
+                    continue
+                failures += 1
+                if failures < MAX_FAILURES:
+                    await asyncio.sleep(RETRY_DELAY)
+                elif failures == MAX_FAILURES:
+                    fetched, reason = (), str(error)  # the files stay on the node
+                else:  # listing them failed too
+                    self._finish(AttemptOutputs(key, "", False, reason, KeptFiles(files=report.files or 0)))
+            else:
+                final = bool(missing) and report.exit == 0 and report.cause in (None, Cause.EXIT)
+                if final:
+                    reason = _describe_missing(missing, remaining, attempt)  # a failed job has a better reason
+                hint = _explain(spec, report, self._logs.read_tail(key) if report.exit else b"")
+                notes = filter(None, (hint, reason or note, await asyncio.to_thread(self._logs.copy, key, spec)))
+                if spec.checkpoints and is_success(report.exit, report.cause) and not reason:
+                    await asyncio.to_thread(CheckpointStore(self._logs.checkpoints(key)).remove)
+                self._finish(
+                    AttemptOutputs(key, str(into) if fetched else "", not reason, "; ".join(notes), remaining, final)
+                )
+
+    async def _fetch(
+        self, attempt: TrackedAttempt, report: AttemptReport, into: Path, log: Path
+    ) -> tuple[Sequence[str], int, str]:
+        """Return the fetched names, how many of them count towards `report.files`, and a note on renamed files.
+
+        Array elements that share a directory never overwrite each other's files.
+        """
+        key, spec = attempt.order.key, attempt.order.spec
+        has_succeeded = is_success(report.exit, report.cause)
+        if spec.checkpoints:
+            await self._stop_checkpoints(key)
+            if not has_succeeded:
+                await self._engine.fetch_checkpoint(attempt.node, key)
+        is_shared = (spec.project and not spec.into) or (_shares_directory(attempt) and not spec.verify)
+        target = results.incoming_directory(into, key) if is_shared else into
+        fetched = await self._engine.fetch(attempt.node, key, spec.outputs, target, log, spec.output_limit)
+        counted = (
+            await asyncio.to_thread(results.count_outputs, fetched, spec, target, report.files or 0) if fetched else 0
+        )
+        if spec.project and not spec.into:
+            checkpoint = None if has_succeeded else CheckpointStore(self._logs.checkpoints(key)).find_newest()
+            if fetched or checkpoint:
+                merge = partial(merge_changes, into, key, fetched, self._logs.delivered(key), checkpoint)
+                async with self._merge_lock:
+                    return fetched, counted, (await asyncio.to_thread(merge)).note
+        if target == into or not fetched:
+            return fetched, counted, ""
+        taken = partial(_claim_names, key.id)
+        return (
+            fetched,
+            counted,
+            (await asyncio.to_thread(results.move_into_place, into, key, fetched, spec.outputs, taken)).note,
+        )
+
+    async def _verify(
+        self, attempt: TrackedAttempt, fetched: Sequence[str], remaining: KeptFiles | None
+    ) -> AttemptOutputs:
+        """Judge a result, and deliver it if it is accepted."""
+        key, spec = attempt.order.key, attempt.order.spec
+        ballot, source = await self.verifier.judge(attempt), self._logs.unverified(key)
+        if ballot.verdict in (ResultVerdict.PENDING, ResultVerdict.UNDECIDED):
+            return AttemptOutputs(key, str(source) if fetched else "", ballot=ballot)
+        into, notes = self._logs.outputs(key, spec), [ballot.note]
+        if fetched:
+            taken: ConflictCheck = partial(_claim_names, key.id) if _shares_directory(attempt) else lambda _: []
+            notes.append(
+                (await asyncio.to_thread(results.deliver, source, into, key, fetched, spec.outputs, taken)).note
+            )
+        notes.append(await asyncio.to_thread(self._logs.copy, key, spec))
+        return AttemptOutputs(
+            key, str(into) if fetched else "", True, "; ".join(filter(None, notes)), remaining, ballot=ballot
+        )
+
+    async def _list_remaining(
+        self, attempt: TrackedAttempt, report: AttemptReport, fetched: Sequence[str], counted: int, wanted: bool
+    ) -> KeptFiles | None:
+        """Return the files that remain on the node. Asks only if some may remain, or if they are `wanted` for a message."""
+        if not (wanted if report.files is None else report.files > counted):
+            return None
+        try:
+            found = await self._engine.files(attempt.node, attempt.order.key)
+        except EngineError:
+            found = KeptFiles(files=report.files or 0)
+        return results.subtract_fetched(found, fetched, counted)
+
+    def _finish(self, outputs: AttemptOutputs) -> None:
+        if outputs.key in self._active:
+            if self._unwritable == {outputs.key}:
+                self._context.on_warning(None, "job outputs can be written again")
+            self.abandon(outputs.key)
+            self._inbox.add_outputs(outputs)
+
+
+def _explain(spec: Spec, report: AttemptReport, tail: bytes) -> str:
+    return explain_failure(spec, report.level, tail) if report.exit and report.cause is Cause.EXIT else ""
+
+
+def _shares_directory(attempt: TrackedAttempt) -> bool:
+    """Whether all elements of the array use the same output directory."""
+    return attempt.order.key.id.index is not None and is_shared_path(attempt.order.spec.into)
+
+
+def _claim_names(id: JobId, places: Mapping[bytes, bytes]) -> list[bytes]:
+    """Claim output names, and return the files whose names other elements hold. Runs in a thread, so it opens the queue itself."""
+    with Queue.open() as queue:
+        others = queue.claim_outputs(id, list(places.values()))
+    return [name for name, place in places.items() if place in others]
+
+
+def _describe_missing(patterns: Sequence[str], remaining: KeptFiles | None, attempt: TrackedAttempt) -> str:
+    """Describe the missing outputs, and the files that the job created instead."""
+    created = remaining.names if remaining else ()
+    if absent := find_unmatched(patterns, created):
+        text = f"no file matches {clean(', '.join(absent), 150)}"
+    else:
+        text = f"{clean(', '.join(patterns), 150)} matches only special files or links outside the job's directory"
+    if remaining is None:
+        return text
+    return f"{text}; the job left {results.format_files(remaining)} on {attempt.node}"

@@ -1,0 +1,253 @@
+"""Apply the rules of `placement` to live node data, and record why jobs are waiting."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import cache
+
+from ...errors import SelectionError
+from ...model import NOTHING
+from ..engines.protocol import Engine, Reservation
+from ..model import JobId, Needs, Placement, ReadyJobs
+from ..placement import (
+    MAX_SAMPLE_AGE,
+    Licences,
+    LicenceUnits,
+    LoadTrace,
+    NodeOffer,
+    Planner,
+    build_offer,
+    reserve_ahead,
+)
+from ..placement.fairness import MAX_RESERVED_NODES
+from ..placement.offers import IN_MAINTENANCE, other_reservations, running_cpus
+from ..placement.rules import LicencePool, array_allowance, is_too_small
+from ..queue import NodeRestriction, Queue
+from .context import AttemptTracker, MonitoredFleet
+from .routing import accepts_engine
+
+_EXHAUSTED = -1
+_LOAD_SETTLED = 600.0
+"""Seconds after which the load average fully reflects a job."""
+
+
+class Scheduler:
+    """Builds offers from live data and plans placements."""
+
+    def __init__(
+        self, engine: Engine, fleet: MonitoredFleet, tracker: AttemptTracker, licences: Mapping[str, int] = NOTHING
+    ) -> None:
+        """`licences` has the configured units of each licence."""
+        self._engine, self._fleet, self._tracker, self._licences = engine, fleet, tracker, licences
+        self._node_error: Callable[[str], str] = getattr(engine, "trouble", lambda _: "")
+        self._planner = Planner()
+        self._cache: dict[str, tuple[tuple[object, ...], NodeOffer]] = {}
+        """Each node's last offer with its inputs. Few of 1,000 nodes change between rounds."""
+        self._other_traces: dict[str, LoadTrace] = {}
+        """The load of other queues' jobs, by node."""
+        self._last_offers: list[NodeOffer] = []
+        """The offers of the last round."""
+        self._last_placed_at = 0.0
+        """When a job was last placed."""
+        self._reservations: Mapping[str, Reservation] = {}
+        """Reservations for waiting jobs, by node."""
+
+    def offers(self, names: Iterable[str], restrictions: Mapping[str, NodeRestriction], now: float) -> list[NodeOffer]:
+        """Return the offers of those nodes that are still in the inventory, and not assigned to another engine."""
+        known, engine = self._fleet.nodes, self._engine.name
+        return [
+            self._offer(name, restrictions.get(name), now)
+            for name in names
+            if name in known and accepts_engine(known[name], engine)
+        ]
+
+    def _offer(self, name: str, restrictions: NodeRestriction | None, now: float) -> NodeOffer:
+        status, capabilities, record = self._fleet.status(name), self._engine.ground(name), self._tracker.node(name)
+        barred = restrictions.closed(now) if restrictions else ""
+        if not barred and capabilities is None and status.reach.up and (error := self._node_error(name)):
+            barred = f"cannot start jobs: {error}"
+        shunned = restrictions is not None and bool(restrictions.quarantines or restrictions.broken)
+        suspect = restrictions is not None and restrictions.wrong_results > 0
+        reach, sample = status.reach, status.sample
+        if sample is None or now - sample.time > MAX_SAMPLE_AGE:
+            cache_key: tuple[object, ...] = ()  # not cached: the message contains the sample's age
+        else:
+            cache_key = (
+                *(status.node, sample, status.facts, status.verdict.maintenance),
+                *(reach.failed, reach.error, reach.pending, capabilities, barred, shunned, suspect, record.version),
+            )
+            if name in self._cache and self._cache[name][0] == cache_key:
+                return self._cache[name][1]
+        shares = self._tracker.shares(name)
+        if capabilities is not None:
+            cpus = running_cpus(other_reservations(capabilities, shares))
+            if name not in self._other_traces:
+                self._other_traces[name] = LoadTrace()
+                self._other_traces[name].record(cpus, now - _LOAD_SETTLED)  # assume long-running jobs
+            self._other_traces[name].record(cpus, now)
+        result = build_offer(
+            status,
+            shares,
+            ground=capabilities,
+            barred=barred,
+            shunned=shunned,
+            suspect=suspect,
+            trace=record.trace,
+            others=self._other_traces.get(name),
+            now=now,
+        )
+        self._cache[name] = cache_key, result
+        return result
+
+    def find_candidates(
+        self, demands: Collection[tuple[str, Needs]], restrictions: Mapping[str, NodeRestriction]
+    ) -> set[str]:
+        """Return the nodes where a job with one of these selections and needs may go, judged without contacting them."""
+        now, match, found = time.time(), cache(self.match()), set[str]()
+        offers = [
+            offer
+            for offer in self.offers(self._fleet.nodes if demands else (), restrictions, now)
+            if offer.closed != IN_MAINTENANCE and not (offer.node in restrictions and restrictions[offer.node].drained)
+        ]
+        for where, needs in demands:
+            found.update(
+                offer.node for offer in offers if offer.node in match(where) and not is_too_small(needs, offer)
+            )
+            offers = [offer for offer in offers if offer.node not in found]
+        return found
+
+    def plan(
+        self,
+        lots: Sequence[ReadyJobs],
+        names: Iterable[str],
+        restrictions: Mapping[str, NodeRestriction],
+        inputs: Mapping[int, Mapping[str, int]],
+        now: float,
+    ) -> Sequence[Placement]:
+        """Plan one round. `inputs` has the known input sizes by submission and digest."""
+        self._last_offers = offers = self.offers(names, restrictions, now)
+        found = self._planner.plan(lots, offers, self.match(), self._tracker.usage, now, inputs, self.licences())
+        self._last_placed_at = now if found else self._last_placed_at
+        return found
+
+    def reserve_ahead(
+        self, lots: Sequence[ReadyJobs], placed: Sequence[Placement], now: float
+    ) -> Mapping[str, Reservation]:
+        """Return the reservation to send to each node for the jobs that the last round could not place.
+
+        An empty reservation cancels an earlier one, and makes a shared node report its free resources.
+        """
+        before, busy = self._reservations, {one.node for one in placed}
+        found = reserve_ahead(
+            lots,
+            self._last_offers,
+            self.match(),
+            now,
+            placed=placed,
+            served=self._last_placed_at,
+            before=before,
+            licences=self.licences(),
+        )
+        # Leave nodes with new placements alone: those jobs need the reservation's place in line until they start.
+        self._reservations = found | {node: one for node, one in before.items() if node in busy}
+        shared = [one.node for one in self._last_offers if one.reserved][:MAX_RESERVED_NODES] if lots else []
+        to_contact = {*before, *found, *shared} - busy
+        return {node: found.get(node, Reservation("", "")) for node in to_contact}
+
+    def licences(self) -> Licences:
+        """Return the total and used units of each licence."""
+        return {name: LicenceUnits(total, self._tracker.licences[name]) for name, total in self._licences.items()}
+
+    @property
+    def reserved_nodes(self) -> Mapping[int, str]:
+        """The node that is reserved for each large submission."""
+        return self._planner.kept
+
+    def match(self) -> Callable[[str], Collection[str]]:
+        """Return a function that resolves a selection with current values."""
+
+        def names(where: str) -> Collection[str]:
+            try:
+                return frozenset(self._fleet.select(where)) if where.strip() else frozenset(self._fleet.nodes)
+            except SelectionError:
+                return ()  # the inventory has changed since submission
+
+        return names
+
+
+def plan_round_robin(lots: Sequence[ReadyJobs], limit: int, licences: Licences = NOTHING) -> list[Placement]:
+    """Choose up to `limit` jobs for a self-placing engine, round robin over the submissions."""
+    found: list[Placement] = []
+    units = LicencePool(licences)
+    left = [(lot, iter(lot.ready if (allowed := array_allowance(lot)) < 0 else lot.ready[:allowed])) for lot in lots]
+    while left and len(found) < limit:
+        for pair in tuple(left):
+            lot, ready = pair
+            if not units.suffice(lot.spec.licences) or (index := next(ready, _EXHAUSTED)) == _EXHAUSTED:
+                left.remove(pair)
+                continue
+            units.take(lot.spec.licences)
+            found.append(Placement(JobId(lot.number, index), "", lot.spec.sandbox.least))
+            if len(found) >= limit:
+                break
+    return found
+
+
+REASON_DELAY = 2.0
+"""Seconds before a ready submission gets a reason. Most have started by then."""
+REASON_MAX_AGE = 10.0
+"""Seconds after which a reason is refreshed."""
+SUBMISSIONS_PER_SECOND = 2000.0
+"""More submissions make updates less frequent."""
+MAX_CHECKS = 10_000
+"""Submission-node pairs per update: about 50 ms."""
+
+
+class WaitReasons:
+    """Stores in the queue why ready jobs have not started, at a limited rate and oldest reason first."""
+
+    def __init__(
+        self, queue: Queue, fleet: MonitoredFleet, explain: Callable[[Sequence[ReadyJobs]], Mapping[int, str]]
+    ) -> None:
+        self._queue, self._fleet, self._explain = queue, fleet, explain
+        self._ready_since: dict[int, float] = {}
+        """When each submission was first seen ready."""
+        self._stored: dict[int, tuple[float, str]] = {}
+        self._next_update = 0.0
+
+    def update(self, clock: float) -> None:
+        """Refresh some reasons. `clock` is monotonic. Raises StateError."""
+        if clock < self._next_update:
+            return
+        now = time.time()
+        lots = self._queue.ready_jobs(now)
+        self._next_update = clock + len(lots) / SUBMISSIONS_PER_SECOND
+        ready = {lot.number: lot for lot in lots}
+        for number in self._ready_since.keys() - ready.keys():
+            del self._ready_since[number]
+        for number in ready:
+            self._ready_since.setdefault(number, clock)
+        changes = {number: "" for number, (_, reason) in self._stored.items() if reason and number not in ready}
+        due = [
+            number
+            for number, since in self._ready_since.items()
+            if clock - since >= REASON_DELAY and self._is_due(number, clock)
+        ]
+        names = self._fleet.nodes
+        due.sort(key=lambda number: self._stored[number][0] if number in self._stored else -1.0)
+        if chosen := due[: max(1, MAX_CHECKS // max(1, len(names)))]:
+            for number, reason in self._explain([ready[number] for number in chosen]).items():
+                if number not in self._stored or self._stored[number][1] != reason:
+                    changes[number] = reason
+                self._stored[number] = clock, reason
+        self._queue.set_wait_reasons(changes)
+        self._stored = {number: entry for number, entry in self._stored.items() if number in ready}
+
+    def _is_due(self, number: int, clock: float) -> bool:
+        if number not in self._stored:
+            return True
+        then, reason = self._stored[number]
+        return clock - then >= (
+            REASON_DELAY if " being " in reason else REASON_MAX_AGE
+        )  # "being checked" or "being read" ends soon

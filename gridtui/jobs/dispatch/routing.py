@@ -1,0 +1,88 @@
+"""Choose a job's engine: `Spec.engine`, else the `gridtui_engine` of the nodes that it selects, else the setting `jobs.engine`.
+
+Facts and metrics play no part, so that a job's engine does not change with the load. This module loads no engine.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
+from ... import inventory
+from ...errors import SelectionError, UsageError
+from ...model import Node, clean
+from ...settings import configured_engines
+from ..model import Spec
+
+if TYPE_CHECKING:
+    from ..queue import Queue
+    from .context import MonitoredFleet
+
+SCHEDULERS = ("slurm", "htcondor", "kubernetes")
+
+
+def assigned_engine(node: Node) -> str:
+    """Return the node's `gridtui_engine`, or "" if it has none."""
+    return str(node.vars.get("gridtui_engine") or "")
+
+
+def accepts_engine(node: Node | None, engine: str) -> bool:
+    """Whether the node is not assigned to another engine. None is a node outside the inventory."""
+    return node is None or (assigned_engine(node) in ("", engine) and not node.ping_only)
+
+
+def find_candidates(fleet: MonitoredFleet, where: str) -> list[str]:
+    """Return the nodes that a selection may match, whatever their facts and metrics. Raises SelectionError."""
+    return fleet.candidates(inventory.select(where)) if where.strip() else list(fleet.nodes)
+
+
+def find_owners(fleet: MonitoredFleet, where: str) -> set[str]:
+    """Return the owners of the nodes on which gridtui may place a job. Raises SelectionError."""
+    nodes = (fleet.nodes[name] for name in find_candidates(fleet, where))
+    return {node.owner for node in nodes if accepts_engine(node, "ssh")}
+
+
+def engines_in_use(fleet: MonitoredFleet, queue: Queue | None) -> list[str]:
+    """Return the configured engines, the default first, then those of active attempts and of forwarded drains."""
+    stored = sorted({*queue.engines.active(), *queue.engines.own_drains()} - {""}) if queue else []
+    return list(dict.fromkeys([*configured_engines(fleet.settings.jobs, fleet.nodes), *stored]))
+
+
+class EngineRouter:
+    """Finds the engines of jobs, resolving each selection once per inventory."""
+
+    def __init__(self, fleet: MonitoredFleet) -> None:
+        self._fleet = fleet
+        self._nodes: Mapping[str, Node] = {}
+        self._any_assigned = False
+        self._assigned: dict[str, set[str]] = {}
+        """The values of `gridtui_engine` by selection."""
+
+    def engine_for(self, spec: Spec) -> str:
+        """Raises UsageError if the selected nodes leave the engine open, or contradict `spec.engine`."""
+        default = self._fleet.settings.jobs.engine
+        if self._nodes is not self._fleet.nodes:
+            self._nodes, self._assigned = self._fleet.nodes, {}
+            self._any_assigned = any(map(assigned_engine, self._nodes.values()))
+        if not self._any_assigned:
+            return spec.engine or default
+        if spec.where not in self._assigned:
+            self._assigned[spec.where] = set()
+            with contextlib.suppress(SelectionError):  # the inventory has changed since submission
+                self._assigned[spec.where] = {
+                    assigned_engine(self._nodes[name]) for name in find_candidates(self._fleet, spec.where)
+                }
+        found, engine = self._assigned[spec.where], spec.engine or default
+        if not found or "" in found or engine in found:
+            return engine
+        if not spec.engine and len(found) == 1:
+            return min(found)
+        if spec.engine not in ("", "ssh") and not spec.where.strip():
+            return engine  # a scheduler may have nodes outside the inventory
+        nodes = f"the nodes of `{clean(spec.where, 100)}`" if spec.where.strip() else "the nodes"
+        problem = f"cannot use the engine {clean(engine, 60)}" if spec.engine else "cannot choose an engine"
+        raise UsageError(
+            f"{problem}: {nodes} have gridtui_engine {' or '.join(sorted(found))}",
+            hint=f"use --engine {min(found)}, or select other nodes",
+        )

@@ -1,0 +1,268 @@
+"""Start attempts on nodes, and send them cancel, hold and release requests.
+
+An attempt is committed to the queue before its order is sent. No order is sent before the submission has a snapshot of its inputs, so that
+all of its jobs get the same files.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from ...errors import EngineError, GridtuiError, InputError, OutputError, SshError
+from ...model import clean
+from ..model import AttemptKey, AttemptReport, Cause, JobLimits, Phase, Placement, ReadyJobs, Spec
+from ..placement import explain_wait, limit_obstacle
+from ..staging import snapshots
+from .context import DispatchContext, TrackedAttempt, loop_time
+from .place import Scheduler
+
+RESERVE_INTERVAL = 2.0
+"""Seconds between renewals of reservations, which expire on the node after 10 s."""
+SNAPSHOT_RETRY = 10.0
+"""Seconds before a failed snapshot is retried. Until then, all elements get the same error."""
+
+
+class AttemptLauncher:
+    """Plans placements, commits them in batches and sends the orders."""
+
+    def __init__(self, context: DispatchContext, scheduler: Scheduler, reachable: Collection[str]) -> None:
+        """`reachable` is kept up to date by the poller."""
+        self._context, self._scheduler, self._reachable = context, scheduler, reachable
+        self._queue, self._engine, self._tracker = context.queue, context.engine, context.tracker
+        self._planned: list[Placement] = []
+        self._users: Mapping[int, str] = {}
+        """By submission number."""
+        self._inputs: dict[int, Mapping[str, int] | None] = {}
+        """Input sizes by submission and digest; None while they are being read."""
+        self._orders = OrderSender(context)
+        self._reserved_at = 0.0
+        self._reported_limits: set[JobLimits] = set()
+
+    @property
+    def has_plan(self) -> bool:
+        """Whether some placements are not committed yet."""
+        return bool(self._planned)
+
+    def explain(self, lots: Sequence[ReadyJobs]) -> Iterator[tuple[int, str]]:
+        """Yield why each submission is waiting. Raises StateError."""
+        now, scheduler = time.time(), self._scheduler
+        offers = scheduler.offers(self._context.fleet.nodes, self._queue.node_restrictions(), now)
+        for lot in lots:
+            reading = self._inputs.get(lot.number, {}) is None
+            reason = "inputs are being read" if reading else limit_obstacle(lot, scheduler.licences())
+            reason = reason or explain_wait(lot, offers, scheduler.match(), now)
+            if node := scheduler.reserved_nodes.get(lot.number):
+                reason = f"resources reserved on {node}; {reason}"
+            yield lot.number, reason
+
+    def plan(self, lots: Sequence[ReadyJobs]) -> None:
+        """Plan new placements once the previous plan is used up. Raises StateError."""
+        if self._planned:
+            return
+        now = time.time()
+        known = self._with_known_inputs(lots)
+        if known:
+            inputs = {number: found for number, found in self._inputs.items() if found}
+            self._planned = list(
+                self._scheduler.plan(known, self._reachable, self._queue.node_restrictions(), inputs, now)
+            )
+        if self._planned:
+            self._users = {lot.number: lot.user for lot in lots}
+        if (clock := loop_time()) - self._reserved_at >= RESERVE_INTERVAL:
+            self._reserved_at = clock
+            for node, ahead in self._scheduler.reserve_ahead(known, self._planned, now).items():
+                self._context.spawn(self._engine.reserve(node, ahead))
+
+    def place(self, limit: int) -> None:
+        """Commit and send up to `limit` placements. Rejected ones are planned again in the next round. Raises StateError."""
+        if not self._planned:
+            return
+        now = time.time()
+        planned, self._planned = self._planned, []
+        restrictions = self._queue.node_restrictions()
+        closed = {node for node, one in restrictions.items() if one.closed(now)}  # may be drained since planning
+        by_node: dict[str, list[TrackedAttempt]] = defaultdict(list)
+        placements = {one.id: one for one in planned[:limit] if one.node not in closed}
+        for order in self._queue.place(list(placements.values()), now, self._engine.name):
+            attempt = self._tracker.add(order, self._users[order.key.id.number], loop_time(), now)
+            by_node[attempt.node].append(attempt)
+            if order.spec.needs.memory:
+                self._warn_if_unlimited(order.node, placements[order.key.id].limits)
+        for attempts in by_node.values():
+            self.send(attempts)
+        if planned[limit:]:
+            self._planned = planned[limit:]
+            self._context.inbox.has_work.set()
+
+    def _warn_if_unlimited(self, node: str, limits: JobLimits | None) -> None:
+        if limits and "memory" not in limits.enforced and limits not in self._reported_limits:
+            self._reported_limits.add(limits)
+            self._context.on_warning(node, f"memory is limited per process, not per job: {limits.why or 'no cgroup'}")
+
+    def _with_known_inputs(self, lots: Sequence[ReadyJobs]) -> Sequence[ReadyJobs]:
+        """Return the submissions whose inputs are known, and start reading the inputs of the others."""
+        for number in self._inputs.keys() - {lot.number for lot in lots}:
+            del self._inputs[number]
+        for lot in lots:
+            if lot.spec.inputs and lot.number not in self._inputs:
+                self._inputs[lot.number] = None
+                self._context.spawn(self._read_inputs(lot))
+        return [lot for lot in lots if not lot.spec.inputs or self._inputs[lot.number] is not None]
+
+    async def _read_inputs(self, lot: ReadyJobs) -> None:
+        found: Mapping[str, int] = {}
+        with contextlib.suppress(GridtuiError):  # reported when a job starts
+            found = await self._engine.inputs(await self._orders.ensure_snapshot(lot.number, lot.spec))
+        if lot.number in self._inputs:
+            self._inputs[lot.number] = found
+            self._context.inbox.has_work.set()
+
+    def send(self, attempts: Sequence[TrackedAttempt]) -> None:
+        """Send orders without inputs as one batch, and the others separately, so that a transfer delays only its own job."""
+        without_inputs = []
+        for attempt in attempts:
+            if attempt.order.spec.inputs or attempt.order.spec.checkpoints:
+                self._orders.send([attempt])
+            else:
+                without_inputs.append(attempt)
+        if without_inputs:
+            self._orders.send(without_inputs)
+
+
+class OrderSender:
+    """Sends orders with their submission's input snapshot, and puts the replies in the inbox."""
+
+    def __init__(self, context: DispatchContext) -> None:
+        self._context, self._queue, self._engine = context, context.queue, context.engine
+        self._snapshot_lock = asyncio.Lock()
+        self._snapshot_errors: dict[int, tuple[float, GridtuiError]] = {}
+        """The time and error of each submission's last failed snapshot."""
+
+    async def ensure_snapshot(self, number: int, spec: Spec) -> Spec:
+        """Return the specification with its input snapshot, taking one if necessary. Raises InputError or StateError."""
+        if not spec.inputs or spec.late_inputs or spec.snapshot:
+            return spec
+        async with self._snapshot_lock:
+            self._snapshot_errors = {
+                key: one for key, one in self._snapshot_errors.items() if loop_time() - one[0] < SNAPSHOT_RETRY
+            }
+            if number in self._snapshot_errors:
+                raise self._snapshot_errors[number][1]
+            spec = await self._context.retry_locked(
+                lambda: self._queue.spec(number)
+            )  # another element may have taken the snapshot
+            if not spec.snapshot:
+                try:
+                    async with snapshots.take_snapshots([spec.inputs]) as found:
+                        snapshot = found[spec.inputs]
+                        spec = await self._context.retry_locked(lambda: self._queue.pin_snapshot(number, snapshot))
+                except GridtuiError as error:
+                    self._snapshot_errors[number] = loop_time(), error
+                    raise
+        return spec
+
+    def send(self, attempts: Sequence[TrackedAttempt]) -> asyncio.Task[None]:
+        """Start attempts with one call. If they have inputs, they must belong to one submission."""
+        task = self._context.spawn(self._send(attempts))
+        keys = tuple(attempt.order.key for attempt in attempts)
+        for attempt in attempts:
+            attempt.send_task, attempt.batch, attempt.start_error = task, keys, ""
+        return task
+
+    async def _send(self, attempts: Sequence[TrackedAttempt]) -> None:
+        orders = [attempt.order for attempt in attempts]
+        try:
+            if orders[0].spec.inputs:
+                spec = await self.ensure_snapshot(orders[0].key.id.number, orders[0].spec)
+                orders = [replace(order, spec=spec) for order in orders]
+        except GridtuiError as error:
+            cause = Cause.EXIT if isinstance(error, InputError) else Cause.REFUSED
+            self._context.inbox.add_reports(
+                AttemptReport(attempt.order.key, Phase.ENDED, attempt.node, cause=cause, why=clean(str(error)))
+                for attempt in attempts
+            )
+            return
+        asked_at = loop_time()
+        try:
+            self._context.add_replies(await self._engine.start(orders), asked_at)
+            problem = "" if self._engine.places else self._engine.trouble("")
+        except SshError as error:
+            problem = "" if self._engine.places else str(error)  # an unreachable node has refused nothing
+        except (EngineError, OutputError) as error:
+            problem = str(error)
+        for attempt in attempts:
+            attempt.start_error = problem
+
+
+RESEND_AFTER = 30.0
+"""Seconds before a request that had no effect is sent again."""
+
+
+class RequestSender:
+    """Sends cancel, hold and release requests to nodes until they take effect."""
+
+    def __init__(self, context: DispatchContext) -> None:
+        self._context, self._queue, self._engine, self._tracker = (
+            context,
+            context.queue,
+            context.engine,
+            context.tracker,
+        )
+
+    def send(self, now: float) -> None:
+        """`now` is event loop time. Raises StateError."""
+        self._send_cancels(now)
+        self._send_holds(now)
+
+    def _send_cancels(self, now: float) -> None:
+        to_terminate: dict[str, list[AttemptKey]] = defaultdict(list)
+        for key in self._queue.cancel_requests():
+            attempt = self._tracker.get(key)
+            if attempt is None or (attempt.cancel_sent_at is not None and now - attempt.cancel_sent_at < RESEND_AFTER):
+                continue
+            attempt.cancel_sent_at = now
+            if attempt.ended:
+                continue
+            if attempt.send_task and len(attempt.batch) == 1 and self._engine.places:
+                attempt.send_task.cancel()  # abort the input transfer
+            to_terminate[self._engine.address(attempt.node)].append(key)
+        for node, keys in to_terminate.items():
+            self._context.spawn(self._terminate(node, keys))
+
+    def _send_holds(self, now: float) -> None:
+        to_freeze: dict[tuple[str, bool], list[AttemptKey]] = defaultdict(list)
+        held = set(self._queue.hold_requests())
+        for attempt in self._tracker:
+            hold = attempt.order.key in held
+            # Also resume attempts that the node froze. Only the node reliably knows whether a hold or its owner is the cause.
+            ignored = attempt.frozen != hold and (
+                attempt.hold_sent_at is None or now - attempt.hold_sent_at >= RESEND_AFTER
+            )
+            if attempt.started and not attempt.ended and (attempt.hold_requested != hold or ignored):
+                attempt.hold_requested, attempt.hold_sent_at = hold, now
+                to_freeze[attempt.node, hold].append(attempt.order.key)
+        for (node, frozen), keys in to_freeze.items():
+            self._context.spawn(self._freeze(node, keys, frozen))
+
+    async def _freeze(self, node: str, keys: Sequence[AttemptKey], frozen: bool) -> None:
+        try:
+            await self._engine.freeze(node, keys, frozen)
+        except EngineError as error:
+            await self._context.show_note(keys, describe_refusal(frozen, error))
+
+    async def _terminate(self, node: str, keys: Sequence[AttemptKey]) -> None:
+        """Wait for orders in flight first: a termination that overtakes its start would be lost."""
+        attempts = [attempt for key in keys if (attempt := self._tracker.get(key))]
+        if sending := {attempt.send_task for attempt in attempts if attempt.send_task and attempt.in_flight}:
+            await asyncio.wait(sending)
+        await self._engine.end(node, keys, grace=self._context.settings.grace)
+
+
+def describe_refusal(hold: bool, error: EngineError) -> str:
+    text = str(error)
+    return text if text.startswith("cannot ") else f"cannot {'hold' if hold else 'release'} the job: {text}"

@@ -1,0 +1,156 @@
+"""Reject at submission what can never run. Jobs for `ssh` are checked without loading an engine."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import cache, partial
+from itertools import pairwise
+from shlex import quote
+from typing import TYPE_CHECKING
+
+from ..._base.cancellation import time_limit
+from ...errors import EngineError, SshError, UsageError
+from ...model import clean
+from ..model import FUNCTION_OUTPUTS, AttemptKey, JobId, Order, Spec, Verification, with_absolute_paths
+from ..spec.headers import find_schedulers
+from ..spec.submission import Submission, check_licences
+from .routing import SCHEDULERS, EngineRouter, accepts_engine, find_candidates, find_owners
+
+if TYPE_CHECKING:
+    from .context import MonitoredFleet
+    from .engine_set import EngineSet
+
+ENGINE_TIMEOUT = 15.0
+"""Seconds that each engine gets for all submissions of one call."""
+
+
+async def validate_submissions(
+    submissions: Sequence[Submission],
+    fleet: MonitoredFleet,
+    open_engines: Callable[[], EngineSet],
+    on_warning: Callable[[str], None],
+) -> list[Submission]:
+    """Return the submissions as they are to be stored. Raises UsageError or SelectionError."""
+    for where in dict.fromkeys(one.spec.where for one in submissions):  # thousands of jobs may share one selection
+        if where.strip():
+            fleet.select(where)
+    if any(one.spec.notify for one in submissions):
+        from ...monitor.notify import Outbox
+
+        Outbox(fleet.settings.notify).require_services()
+    router, valid, owners = EngineRouter(fleet), [], cache(partial(find_owners, fleet))
+    samples: dict[str, dict[object, Submission]] = {}
+    for one in submissions:
+        engine = router.engine_for(one.spec)
+        one = one.for_engine(engine, on_warning)
+        spec = _validate(one, fleet)
+        if spec.engine_options and engine == "ssh":
+            raise UsageError(
+                f"invalid engine option {clean(min(spec.engine_options), 60)}: the engine ssh has no options",
+                hint="remove it, or choose another engine with --engine",
+            )
+        if spec.checkpoints and engine != "ssh":
+            raise UsageError(f"cannot save checkpoints with the engine {engine}", hint="use --engine ssh")
+        if spec.verify:
+            _check_verification(spec, spec.verify, engine, owners(spec.where))
+        if spec.engine_options or spec.verify or engine in SCHEDULERS:
+            spec = replace(spec, engine=engine)  # a dispatcher with other settings must not bypass the scheduler
+        valid.append(replace(one, spec=spec))
+        if engine != "ssh":
+            samples.setdefault(engine, {}).setdefault(_describe_requirements(spec), valid[-1])
+    for engine, distinct in samples.items():
+        async with open_engines() as engines:
+            loaded = engines.get(engine)
+            try:
+                async with time_limit(ENGINE_TIMEOUT):
+                    for one in distinct.values():
+                        if rejection := await loaded.validate(_build_order(one, engine, fleet)):
+                            raise rejection
+            except (SshError, EngineError, TimeoutError) as error:
+                on_warning(f"cannot check the job with {engine}, queuing it anyway: {str(error) or 'timed out'}")
+    return valid
+
+
+def _check_verification(spec: Spec, rule: Verification, engine: str, owners: set[str]) -> None:
+    if engine != "ssh":
+        raise UsageError(
+            f"cannot verify results with the engine {engine}: it chooses the nodes", hint="use --engine ssh"
+        )
+    if spec.project or spec.checkpoints:
+        raise UsageError("cannot verify a project or a job with checkpoints", hint="use `job submit --input --output`")
+    if spec.late_inputs and FUNCTION_OUTPUTS[0] not in spec.outputs:
+        raise UsageError("cannot verify results with late inputs: they may differ between runs")
+    if len(owners) < rule.quorum:
+        raise UsageError(
+            f"cannot verify with {rule.quorum} results: the selected nodes have {len(owners)} owner{'' if len(owners) == 1 else 's'}",
+            hint="select nodes with other values of the label `owner`; a node without it counts as an owner of its own",
+        )
+
+
+def _describe_requirements(spec: Spec) -> object:
+    """Submissions with equal requirements share one check. An engine rejects other faults when it gets the job."""
+    options = frozenset(spec.engine_options.items())
+    return (
+        spec.where,
+        spec.needs,
+        repr(spec.sandbox),
+        spec.idle,
+        spec.pack,
+        bool(spec.inputs),
+        bool(spec.outputs),
+        options,
+    )
+
+
+def _build_order(one: Submission, engine: str, fleet: MonitoredFleet) -> Order:
+    spec, index = one.spec, one.array[0] if one.array else 1 if one.each else None
+    names = find_candidates(fleet, spec.where) if spec.where.strip() else ()
+    allowed = tuple(name for name in names if accepts_engine(fleet.nodes[name], engine))
+    key = AttemptKey("00000000", JobId(1, index), 1)
+    return Order(key, spec, one.each[0] if one.each else "", level=spec.sandbox.least, engine=engine, allowed=allowed)
+
+
+def _validate(one: Submission, fleet: MonitoredFleet) -> Spec:
+    """Validate a submission and return its specification with absolute paths."""
+    if one.requirements:
+        raise UsageError("the job's Python environment is missing", hint="submit the result of `Fleet.equip`")
+    spec = with_absolute_paths(one.spec)
+    check_licences(spec.licences, fleet.settings.jobs.licences)
+    if spec.project:
+        from ..files.projects import prepare_project
+
+        spec = prepare_project(spec, bool(one.array or one.each))
+    if (indices := one.array or range(1, len(one.each) + 1)) and "#SBATCH" in find_schedulers(spec.command):
+        spec = replace(spec, env={**spec.env, **_describe_array(indices)})
+    if spec.outputs or spec.into or spec.log or spec.checkpoints:
+        from .. import staging
+
+        staging.parse_patterns(spec.checkpoints)
+        staging.parse_patterns(spec.outputs)
+        staging.check_placeholders(spec.into)
+        staging.check_placeholders(spec.log)
+        _check_output_conflict(one)
+    return spec
+
+
+def _describe_array(indices: Sequence[int]) -> dict[str, str]:
+    """Return the variables that Slurm gives to all elements (sbatch(1))."""
+    steps = {after - before for before, after in pairwise(indices)}
+    step = steps.pop() if len(steps) == 1 else 1
+    values = {"COUNT": len(indices), "MIN": min(indices), "MAX": max(indices), "STEP": step}
+    return {f"SLURM_ARRAY_TASK_{name}": str(value) for name, value in values.items()}
+
+
+def _check_output_conflict(one: Submission) -> None:
+    """Raise UsageError if all elements of an array would write the same file."""
+    from ..staging.outputs import is_shared_path
+    from ..staging.patterns import is_single_file
+
+    into = one.spec.into
+    if one.count > 1 and is_shared_path(into) and (file := next(filter(is_single_file, one.spec.outputs), "")):
+        raise UsageError(
+            f"all {one.count:,} jobs would write {clean(file, 100)} to {clean(into, 200)}",
+            hint=f"use one directory per job: --into {quote(os.path.join(into, '{index}'))}; or write {clean(file, 100)}/ if it is a directory",
+        )

@@ -1,0 +1,137 @@
+"""Fetch or discard the files that ended jobs left on their nodes. Works while another process dispatches.
+
+The queue records the files of each attempt. A fetch removes them from the node only after all have arrived.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import glob
+import os
+import shutil
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+from ...errors import GridtuiError, SshError, StagingError
+from ...model import clean
+from ..dispatch.engine_set import EngineSet
+from ..model import Attempt, AttemptKey, JobId, KeptFiles, with_absolute_paths
+from ..queue import Queue
+from ..staging import check_placeholders, expand_placeholders, parse_patterns
+from .logs import JobLogStore
+from .results import (
+    MovedFiles,
+    count_outputs,
+    find_leftovers,
+    format_files,
+    incoming_directory,
+    is_same_file,
+    move_into_place,
+    subtract_fetched,
+)
+
+_ALL_FILES = ("**/*", "**/.*")
+_DEFAULT_DIRECTORY = "job-{number}/{index}"
+
+
+@dataclass(frozen=True, slots=True)
+class CollectionResult:
+    """The result of fetching or discarding one attempt's files."""
+
+    key: AttemptKey
+    node: str
+    into: str = ""
+    """The local directory."""
+    brought: MovedFiles | None = None
+    left: KeptFiles | None = None
+    """Files that remain on the node."""
+    error: GridtuiError | None = None
+    """An SshError if the node is unreachable."""
+
+
+class FileCollector:
+    """Implements `Jobs.fetch` and `Jobs.discard`."""
+
+    def __init__(self, queue: Queue, engines: EngineSet, concurrency: int) -> None:
+        self._queue, self._engines, self._logs = queue, engines, JobLogStore(queue.id)
+        self._slots = asyncio.Semaphore(concurrency)
+        self._rename_lock = asyncio.Lock()
+        """Makes checking for a free file name and using it atomic."""
+        self._unreachable: dict[tuple[str, str], SshError] = {}
+        """An unreachable node is tried only once per engine."""
+
+    async def fetch(self, ids: Sequence[JobId], outputs: Sequence[str], into: str) -> list[CollectionResult]:
+        parse_patterns(outputs)
+        check_placeholders(into)
+        return await self._for_each_attempt(ids, lambda attempt, on_node: self._fetch(attempt, on_node, outputs, into))
+
+    async def discard(self, ids: Sequence[JobId]) -> list[CollectionResult]:
+
+        async def discard(attempt: Attempt, on_node: KeptFiles) -> CollectionResult:
+            await self._record_remaining(attempt, None)
+            return CollectionResult(attempt.key, attempt.node)
+
+        return await self._for_each_attempt(ids, discard)
+
+    async def _for_each_attempt(
+        self, ids: Sequence[JobId], work: Callable[[Attempt, KeptFiles], Coroutine[Any, Any, CollectionResult]]
+    ) -> list[CollectionResult]:
+        async def one(attempt: Attempt) -> CollectionResult:
+            async with self._slots:
+                try:
+                    if earlier_error := self._unreachable.get((attempt.engine, attempt.node)):
+                        raise earlier_error
+                    return await work(attempt, await self._engines.get(attempt.engine).files(attempt.node, attempt.key))
+                except GridtuiError as error:
+                    if isinstance(error, SshError):
+                        self._unreachable[attempt.engine, attempt.node] = error
+                    return CollectionResult(attempt.key, attempt.node, left=attempt.kept, error=error)
+
+        return await asyncio.gather(*(one(attempt) for attempt in find_leftovers(self._queue, ids) if attempt.kept))
+
+    async def _record_remaining(self, attempt: Attempt, remaining: KeptFiles | None) -> None:
+        """Record the remaining files, and remove the attempt from its node if there are none."""
+        if remaining is None:
+            await self._engines.get(attempt.engine).forget(attempt.node, [attempt.key])
+        self._queue.set_remaining_files(attempt.key, remaining)
+
+    async def _fetch(self, attempt: Attempt, on_node: KeptFiles, outputs: Sequence[str], into: str) -> CollectionResult:
+        key, node, kept = attempt.key, attempt.node, attempt.kept or on_node
+        if not on_node.files:
+            await self._record_remaining(attempt, None)
+            return CollectionResult(key, node, error=StagingError(f"{node} no longer has the files of job {key.id}"))
+        spec = self._queue.spec(key.id.number)
+        directory = expand_placeholders(
+            with_absolute_paths(replace(spec, into=into or spec.into or _DEFAULT_DIRECTORY)).into, key.id, spec.name
+        )
+        # Fetch by name only if all names are known. Non-ASCII names may have been changed by sanitising.
+        whole = not outputs and (len(kept.names) < kept.files or not all(map(str.isascii, kept.names)))
+        wanted = outputs or (_ALL_FILES if whole else [f"./{glob.escape(name)}" for name in kept.names])
+        arrived = incoming_directory(directory, key)
+        fetched = await self._engines.get(attempt.engine).fetch(
+            node, key, wanted, arrived, self._logs.prepare(key), spec.output_limit
+        )
+        if not fetched:
+            await asyncio.to_thread(shutil.rmtree, arrived, ignore_errors=True)
+            if outputs:
+                raise StagingError(f"no file matches {clean(', '.join(outputs), 150)}; {node} has {format_files(kept)}")
+            raise StagingError(
+                f"cannot fetch {format_files(kept)} from {node}: only special files or links outside the job's directory"
+            )
+
+        def taken(places: Mapping[bytes, bytes]) -> list[bytes]:
+            new, old = os.fsencode(arrived), os.fsencode(directory)
+            return [
+                name
+                for name, place in places.items()
+                if os.path.lexists(os.path.join(old, place))
+                and not is_same_file(os.path.join(new, name), os.path.join(old, place))
+            ]
+
+        counted = await asyncio.to_thread(count_outputs, fetched, spec, arrived, on_node.files) if whole else 0
+        async with self._rename_lock:
+            moved = await asyncio.to_thread(move_into_place, directory, key, fetched, wanted, taken)
+        remaining = subtract_fetched(on_node if whole else kept, fetched, counted)
+        await self._record_remaining(attempt, remaining)
+        return CollectionResult(key, node, str(directory), moved, remaining)

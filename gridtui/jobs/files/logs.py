@@ -1,0 +1,209 @@
+"""Store, read and follow job logs. A log is on its node while the attempt runs, and on the controller afterwards.
+
+<state>/jobs/<queue>/<number>/<index or ->.<attempt>.log       the log
+<state>/jobs/<queue>/<number>/<index or ->.<attempt>/          the outputs, if the job has no `into`
+<state>/jobs/<queue>/<number>/<index or ->.checkpoint/         see checkpoints.py
+<state>/jobs/<queue>/<number>/<index or ->.delivered.json      the files that a project has got back
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shutil
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from ..._base.store import ensure_state_dir
+from ...errors import EngineError, SshError, StateError, UsageError
+from ...model import clean, size
+from ..model import ENDED, PLACED, PROJECT_INPUT, Attempt, AttemptKey, JobId, JobState, Spec
+from ..staging import expand_placeholders
+from ..staging.outputs import is_shared_path
+from .streams import StreamSplitter
+
+if TYPE_CHECKING:
+    from ..dispatch.engine_set import EngineSet
+    from ..queue import Queue
+
+
+class JobLogStore:
+    """The stored logs of one queue."""
+
+    def __init__(self, queue: str) -> None:
+        self._root = ensure_state_dir() / "jobs" / queue
+
+    def log(self, key: AttemptKey) -> Path:
+        """Return the path of a log. The file may be missing if the attempt printed nothing."""
+        return self._path(key, ".log")
+
+    def outputs(self, key: AttemptKey, spec: Spec) -> Path:
+        """Return the directory for an attempt's outputs."""
+        if spec.project and not spec.into:
+            is_sent = any(one.name == PROJECT_INPUT for one in spec.inputs)
+            return Path(spec.project, "" if is_sent else expand_placeholders("job-{number}/{index}", key.id, ""))
+        return expand_placeholders(spec.into, key.id, spec.name) if spec.into else self._path(key, "")
+
+    def checkpoints(self, key: AttemptKey) -> Path:
+        return self.log(key).with_suffix("").with_suffix(".checkpoint")
+
+    def delivered(self, key: AttemptKey) -> Path:
+        return self.checkpoints(key).with_suffix(".delivered.json")
+
+    def read_tail(self, key: AttemptKey) -> bytes:
+        """Return the end of a stored log, if there is one."""
+        with contextlib.suppress(OSError), self.log(key).open("rb") as stream:
+            stream.seek(max(0, stream.seek(0, os.SEEK_END) - 4096))
+            return stream.read()
+        return b""
+
+    def unverified(self, key: AttemptKey) -> Path:
+        """Return where the outputs of a verified job wait until they are accepted."""
+        return self._path(key, ".unverified")
+
+    def write(self, key: AttemptKey, text: bytes) -> None:
+        """Store a log. Raises StateError."""
+        path = self.prepare(key)
+        part = path.with_suffix(".part")
+        try:
+            part.write_bytes(text)
+            os.replace(part, path)
+        except OSError as error:
+            raise StateError(f"cannot write {path}: {error.strerror}") from error
+
+    def prepare(self, key: AttemptKey) -> Path:
+        """Create the log's directory and return the log's path. Raises StateError."""
+        path = self.log(key)
+        try:
+            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        except OSError as error:
+            raise StateError(f"cannot create {path.parent}: {error.strerror}") from error
+        return path
+
+    def copy(self, key: AttemptKey, spec: Spec) -> str:
+        """Copy a stored log to `spec.log`, and return an error message or "". Blocks."""
+        log = self.log(key)
+        if not spec.log or not log.exists():
+            return ""
+        try:
+            path = expand_placeholders(spec.log, key.id, spec.name)
+            if key.id.index is not None and is_shared_path(spec.log):  # one file per array element
+                path = path.with_name(f"{path.stem}-{key.id}{path.suffix}")
+            path.parent.mkdir(parents=True, exist_ok=True)
+            part = path.with_name(f".{path.name}.{key}")
+            try:
+                with log.open("rb") as source, part.open("wb") as target:
+                    join = StreamSplitter().join if spec.project else bytes
+                    while chunk := source.read(CHUNK_SIZE):
+                        target.write(join(chunk))
+                    target.write(join(b""))
+                os.replace(part, path)
+            finally:
+                part.unlink(missing_ok=True)
+        except (OSError, ValueError, UsageError) as error:
+            reason = error.strerror if isinstance(error, OSError) else str(error)
+            return f"cannot copy the log to {clean(spec.log, 200)}: {reason}"
+        return ""
+
+    def remove(self, numbers: Iterable[int]) -> None:
+        """Delete the logs and outputs of pruned submissions, except in directories that the user chose."""
+        for number in numbers:
+            with contextlib.suppress(OSError):
+                shutil.rmtree(self._root / str(number))
+
+    def _path(self, key: AttemptKey, suffix: str) -> Path:
+        index = "-" if key.id.index is None else key.id.index
+        return self._root / str(key.id.number) / f"{index}.{key.attempt}{suffix}"
+
+
+CHUNK_SIZE = 64 << 10
+MIN_INTERVAL, MAX_INTERVAL = 0.1, 1.0
+"""Seconds between reads: right after new output, and after a quiet period."""
+FOLLOW_TIMEOUT = 60.0
+"""Seconds without a response after which following fails."""
+
+
+async def read_log(
+    queue: Queue,
+    logs: JobLogStore,
+    engines: EngineSet,
+    id: JobId,
+    number: int | None,
+    follow: bool,
+    on_unreachable: Callable[[str], None] | None = None,
+) -> AsyncIterator[bytes]:
+    """Implement `Jobs.logs`."""
+    queue.job(id)  # raises UsageError for an unknown job
+    offset, delay, finished = 0, MIN_INTERVAL, 0
+    current, requeues = number, 0
+    limit = queue.spec(id.number).output_limit
+    clock = asyncio.get_running_loop().time
+    since: float | None = None
+    while True:
+        job = queue.job(id)
+        attempt = _find_attempt(queue, id, current or job.attempt)
+        if attempt is None or attempt.key.attempt == finished:
+            if not follow or job.state in ENDED:
+                return
+            await asyncio.sleep(MIN_INTERVAL)  # not placed yet
+            continue
+        current = attempt.key.attempt
+        if requeues != len(attempt.earlier_nodes):  # the scheduler has started the attempt again, with a new log
+            offset, requeues = 0, len(attempt.earlier_nodes)
+        if current != job.attempt or (job.state not in PLACED and attempt.ended is not None):
+            for chunk in _read_stored(logs, attempt, offset):
+                yield chunk
+            if number is not None or not follow:
+                return
+            offset, delay, since, finished, current = 0, MIN_INTERVAL, None, current, None
+            continue
+        if job.state in (JobState.RUNNING, JobState.FROZEN):
+            engine = engines.get(attempt.engine)
+            try:
+                while data := await engine.read(attempt.node, attempt.key, offset, CHUNK_SIZE):
+                    offset += len(data)
+                    delay = MIN_INTERVAL
+                    yield data
+                    if on_unreachable and offset - len(data) < limit - limit // 16 <= offset:
+                        on_unreachable(
+                            f"the log has reached --output-limit {size(limit)}; its end follows after the job"
+                        )
+                since = None
+            except (SshError, EngineError) as error:
+                if queue.job(id).state not in PLACED:
+                    continue  # the dispatcher has stored the log and closed the connection
+                if not follow or on_unreachable is None or (since is not None and clock() - since > FOLLOW_TIMEOUT):
+                    raise
+                if since is None:
+                    since = clock()
+                    on_unreachable(f"{error}; retrying for {FOLLOW_TIMEOUT:g} s")
+        if not follow:
+            return
+        await asyncio.sleep(delay)
+        delay = min(MAX_INTERVAL, delay * 1.5)
+
+
+def _find_attempt(queue: Queue, id: JobId, number: int) -> Attempt | None:
+    """Return an attempt, or None for number 0 (not started yet). Raises UsageError if it does not exist."""
+    if not number:
+        return None
+    attempts = queue.attempts(id)
+    for attempt in attempts:
+        if attempt.key.attempt == number:
+            return attempt
+    raise UsageError(f"unknown attempt {number}: job {id} has {len(attempts)}")
+
+
+def _read_stored(logs: JobLogStore, attempt: Attempt, offset: int) -> Iterator[bytes]:
+    """Yield a stored log from `offset`. An attempt that printed nothing or was lost has none."""
+    path = logs.log(attempt.key)
+    try:
+        with path.open("rb") as stream:
+            stream.seek(offset)
+            yield from iter(lambda: stream.read(CHUNK_SIZE), b"")
+    except FileNotFoundError:
+        return
+    except OSError as error:
+        raise StateError(f"cannot read {path}: {error.strerror}") from error

@@ -1,0 +1,147 @@
+"""Move fetched files to their destination, and account for the files that remain on nodes.
+
+Name conflicts are resolved by renaming. Only the same array element may overwrite its earlier files.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import filecmp
+import os
+import shutil
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from ...errors import InputError, OutputError, StagingError
+from ...model import clean
+from ..model import Attempt, AttemptKey, JobId, KeptFiles, Spec
+from ..queue import Queue
+from ..staging import parse_patterns
+from ..staging.model import InputEntry, InputFile
+from ..staging.outputs import ConflictCheck, place_outputs, resolve_conflicts
+
+_MAX_NAMES = 3
+"""File names per message."""
+
+
+@dataclass(frozen=True, slots=True)
+class MovedFiles:
+    """Files that were moved to their destination."""
+
+    names: tuple[str, ...]
+    """Final names, not sanitised. An empty directory ends with a slash."""
+    renamed: Mapping[str, str]
+    """New names of the files and directories whose names were taken."""
+
+    @property
+    def note(self) -> str:
+        """A one-line description of the renamed files, if any."""
+        texts = [f"{clean(old, 60)} renamed to {clean(new, 80)}" for old, new in self.renamed.items()]
+        more = f" and {len(texts) - _MAX_NAMES:,} more" if len(texts) > _MAX_NAMES else ""
+        return f"{', '.join(texts[:_MAX_NAMES])}{more}: the name was taken" if texts else ""
+
+
+def count_outputs(fetched: Sequence[str], spec: Spec, directory: Path, total: int) -> int:
+    """Count the fetched files that are certainly part of the engine's `total`, which excludes unchanged inputs. Blocks."""
+    files = [name for name in fetched if not name.endswith("/")]
+    sent = [name for name in files if any(name == one.name or name.startswith(f"{one.name}/") for one in spec.inputs)]
+    sent = files if spec.project else sent
+    counted = len(files) - len(sent)
+    if counted < total and sent and spec.snapshot:
+        from ..staging import snapshots
+
+        with contextlib.suppress(InputError):  # without the snapshot, any of them may be an input
+            before = {one.name: one for one in snapshots.load(spec.snapshot)[0]}
+            counted += sum(name not in before or _has_changed(directory / name, before[name]) for name in sent)
+    return counted
+
+
+def _has_changed(path: Path, before: InputEntry) -> bool:
+    """Whether a file certainly differs from the original input."""
+    if not isinstance(before, InputFile):
+        return False
+    from ..staging.scanner import DigestCache
+
+    with contextlib.suppress(OSError, InputError):
+        return path.stat().st_size != before.size or DigestCache()(str(path))[0] != before.digest
+    return False
+
+
+def subtract_fetched(kept: KeptFiles, fetched: Sequence[str], counted: int = 0) -> KeptFiles | None:
+    """Subtract the fetched files, of which `counted` are certainly part of `kept`.
+
+    Errs on the high side, because an attempt without remaining files is deleted from its node.
+    """
+    local = {clean(os.fsencode(name)) for name in fetched}  # sanitised like the engine's names
+    names = tuple(name for name in kept.names if name not in local)
+    files = len(names)
+    if kept.files > len(kept.names):
+        files = kept.files - max(len(kept.names) - len(names), counted)
+    # Sizes of single files are unknown.
+    return KeptFiles(names, files, kept.bytes if files == kept.files else 0) if files > 0 else None
+
+
+def format_files(kept: KeptFiles) -> str:
+    """Format files as `result.json, log.txt and 3 more`."""
+    names = [clean(name, 60) for name in kept.names[:_MAX_NAMES]]
+    more = kept.files - len(names)
+    if not names:
+        return f"{more:,} file{'' if more == 1 else 's'}"
+    return ", ".join(names) + (f" and {more:,} more" if more else "")
+
+
+def find_leftovers(queue: Queue, ids: Iterable[JobId]) -> list[Attempt]:
+    """Return ended attempts with files on nodes or renamed outputs, each job's newest first. Raises UsageError or StateError."""
+    wanted = set(ids)
+    found = []
+    for number in sorted({id.number for id in wanted}):
+        queue.spec(number)
+        whole = JobId(number) in wanted
+        found += [one for one in queue.leftovers(number) if whole or one.key.id in wanted]
+    return found
+
+
+def incoming_directory(into: Path, key: AttemptKey) -> Path:
+    """Return the temporary directory for files whose names may be taken in `into`."""
+    return into / f".gridtui-{key}"
+
+
+def move_into_place(
+    into: Path, key: AttemptKey, fetched: Sequence[str], patterns: Sequence[str], taken: ConflictCheck
+) -> MovedFiles:
+    """Move incoming files to `into`, renaming on conflicts. Blocks. Raises OutputError, StagingError and errors of `taken`."""
+    directory = incoming_directory(into, key)
+    files = [os.fsencode(name) for name in fetched if not name.endswith("/")]
+    try:
+        new_names = resolve_conflicts(files, parse_patterns(patterns), str(key.id), taken)
+        found = place_outputs(directory, into, [os.fsencode(name.rstrip("/")) for name in fetched], new_names)
+    except OSError as error:
+        raise OutputError(f"{clean(str(into), 300)}: {(error.strerror or str(error)).lower()}") from error
+    finally:
+        shutil.rmtree(directory, ignore_errors=True)
+    if found.missing or not found.ok:
+        gone = [f"{clean(name, 300)} did not arrive" for name in found.missing]
+        raise StagingError("; ".join([*found.errors, *gone][:3]))
+    return MovedFiles(found.names, {os.fsdecode(old): os.fsdecode(new) for old, new in new_names.items()})
+
+
+def deliver(
+    source: Path, into: Path, key: AttemptKey, fetched: Sequence[str], patterns: Sequence[str], taken: ConflictCheck
+) -> MovedFiles:
+    """Like `move_into_place`, for files in the directory `source`, which may be on another file system."""
+    incoming = incoming_directory(into, key)
+    try:
+        into.mkdir(parents=True, exist_ok=True)
+        shutil.rmtree(incoming, ignore_errors=True)
+        shutil.move(source, incoming)
+    except OSError as error:
+        raise OutputError(f"{clean(str(into), 300)}: {(error.strerror or str(error)).lower()}") from error
+    return move_into_place(into, key, fetched, patterns, taken)
+
+
+def is_same_file(one: bytes, other: bytes) -> bool:
+    """Whether two files have the same content, or two links the same target."""
+    if os.path.islink(one) or os.path.islink(other):
+        return os.path.islink(one) and os.path.islink(other) and os.readlink(one) == os.readlink(other)
+    return os.path.isfile(one) and os.path.isfile(other) and filecmp.cmp(one, other, shallow=False)

@@ -1,0 +1,484 @@
+"""Immutable values shared by all packages.
+
+The core uses seconds, bytes, bytes per second, degrees Celsius, watts and percent (0 to 100). Times are seconds since the epoch.
+"""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from enum import IntEnum, StrEnum
+from types import MappingProxyType
+from typing import Any
+
+from .._base.compat import install_aliases
+from ..errors import UnknownNodeError
+
+NOTHING: Mapping[str, Any] = MappingProxyType({})
+
+
+def _nothing() -> Mapping[str, Any]:
+    return NOTHING  # a mappingproxy is unhashable before Python 3.12, so it cannot be a plain default
+
+
+class Layer(StrEnum):
+    """The layers between the controller and a node's shell, lowest first."""
+
+    ICMP = "icmp"
+    TCP = "tcp"
+    BANNER = "banner"
+    LOGIN = "login"
+    SHELL = "shell"
+    EXPORTER = "exporter"
+    """With Prometheus as the source: it cannot scrape the node."""
+
+
+class PingMethod(StrEnum):
+    """How a round trip was measured."""
+
+    ICMP = "icmp"
+    """An unprivileged ICMP datagram socket."""
+    RAW = "raw"
+    """A raw ICMP socket (root, or CAP_NET_RAW)."""
+    TCP = "tcp"
+    """The time of a TCP connect to the SSH port."""
+    SSH = "ssh"
+    """A sample request over the open connection, for nodes behind a gateway."""
+    LOCAL = "local"
+    """This machine: nothing to measure."""
+    NONE = "none"
+    """The source of the samples measures no round trips."""
+
+
+class State(IntEnum):
+    """Monitoring-plugins states; the number is the exit status. Use `worst` to combine: UNKNOWN is not the worst."""
+
+    OK = 0
+    WARNING = 1
+    CRITICAL = 2
+    UNKNOWN = 3
+
+
+_SEVERITY = {State.OK: 0, State.UNKNOWN: 1, State.WARNING: 2, State.CRITICAL: 3}
+
+
+def worst(*states: State) -> State:
+    """Return the worst state: CRITICAL, then WARNING, UNKNOWN and OK (the default)."""
+    return max(states, key=_SEVERITY.__getitem__, default=State.OK)
+
+
+@dataclass(frozen=True, slots=True)
+class CustomCheck:
+    """One entry of `gridtui_checks`: a command that follows the monitoring-plugins convention."""
+
+    name: str
+    command: str = field(repr=False)
+    """May contain secrets."""
+    interval: float | None = None
+    """Seconds. None: in every direct check, and once a minute in a monitor."""
+    timeout: float = 30.0
+    sudo: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Node:
+    """One machine of the inventory, with its effective variables."""
+
+    name: str
+    """`inventory_hostname`."""
+    address: str
+    """`ansible_host`, or the name. May be an unresolved ssh_config alias."""
+    port: int | None = None
+    """`ansible_port`; None leaves it to ssh_config."""
+    user: str | None = None
+    """`ansible_user`; None leaves it to ssh_config."""
+    local: bool = False
+    """`ansible_connection: local`."""
+    identity: str | None = None
+    """`ansible_ssh_private_key_file`, `~` expanded."""
+    ssh_options: Mapping[str, str] = field(default_factory=_nothing)
+    """OpenSSH options from `ansible_ssh_common_args` and `ansible_ssh_extra_args`, by lower-case name (`proxyjump`, ...)."""
+    groups: tuple[str, ...] = ()
+    """Sorted, without `all`."""
+    vars: Mapping[str, Any] = field(default_factory=_nothing)
+    """Effective variables, as `ansible-inventory` gives them."""
+    labels: Mapping[str, str] = field(default_factory=_nothing)
+    """`gridtui_labels`."""
+    thresholds: Mapping[str, Any] = field(default_factory=_nothing)
+    """`gridtui_thresholds`: rule name to its settings; read by `health.rules`."""
+    parent: str | None = None
+    """`gridtui_parent`: the node through which this one is reached."""
+    maintenance: bool = False
+    """`gridtui_maintenance`: monitored, but raises no alerts."""
+    interval: float | None = None
+    """`gridtui_interval`: seconds between fast samples; None uses the setting."""
+    slow_interval: float | None = None
+    """`gridtui_slow_interval`: seconds between slow samples."""
+    ping_interval: float | None = None
+    """`gridtui_ping_interval`: seconds between pings."""
+    problem: str = ""
+    """Why the node is unusable (a required variable has no value), with file, line and fix."""
+    encrypted: frozenset[str] = frozenset()
+    """Fields encrypted with ansible-vault. They are never printed, stored or put on a command line; see `public`."""
+    job_user: str | None = None
+    """`gridtui_job_user`: the login for jobs and live metrics; None: `user`."""
+    checks: tuple[CustomCheck, ...] = ()
+    """`gridtui_checks`."""
+    ping_only: bool = False
+    """`gridtui_ping_only`: a switch or printer, which is never logged in to."""
+
+    @property
+    def owner(self) -> str:
+        """The label `owner`. A node without one counts as an owner of its own."""
+        return self.labels.get("owner") or f"({self.name})"
+
+    def for_jobs(self) -> Node:
+        """Return this node with its job login as `user`."""
+        if self.job_user in (None, self.user):
+            return self
+        encrypted = self.encrypted | {"user"} if "job_user" in self.encrypted else self.encrypted - {"user"}
+        return replace(self, user=self.job_user, encrypted=encrypted)
+
+    def public(self, name: str) -> Any:
+        """Return a field for display or storage, or `<vault>` if it is encrypted."""
+        return "<vault>" if name in self.encrypted else getattr(self, name)
+
+    @property
+    def is_login_encrypted(self) -> bool:
+        """Whether `ssh` arguments would reveal an encrypted value to other users of the controller."""
+        return not self.encrypted.isdisjoint(("address", "port", "user", "identity", "ssh_options"))
+
+
+def list_names(names: Iterable[str]) -> list[str]:
+    """Return each name once. A string is one name, not a name per character."""
+    return [names] if isinstance(names, str) else list(dict.fromkeys(names))
+
+
+def find_nodes(nodes: Mapping[str, Node], names: Iterable[str]) -> list[Node]:
+    """Return the node of each name once. Raises UnknownNodeError."""
+    wanted = list_names(names)
+    if unknown := [name for name in wanted if name not in nodes]:
+        raise UnknownNodeError(
+            f"unknown node `{clean(str(unknown[0]))}`", hint="`gridtui inventory list` shows the names"
+        )
+    return [nodes[name] for name in wanted]
+
+
+def login_key(node: Node) -> tuple[object, ...]:
+    """Return what a connection depends on. Versions of a node with the same key share a connection."""
+    return node.name, node.address, node.port, node.user, node.local, node.identity, *sorted(node.ssh_options.items())
+
+
+@dataclass(frozen=True, slots=True)
+class Reach:
+    """A node's reachability at one moment."""
+
+    time: float
+    failed: Layer | None = None
+    """The first layer that failed, if any."""
+    error: str = ""
+    """One sanitised line."""
+    method: PingMethod = PingMethod.ICMP
+    pending: bool = False
+    """The first attempt has not finished yet or, with an `error`, the node cannot be observed."""
+
+    @property
+    def up(self) -> bool:
+        return self.failed is None and not self.pending
+
+
+@dataclass(frozen=True, slots=True)
+class RoundTrips:
+    """Statistics of recent pings. Times are seconds, None before the first reply; loss is in percent."""
+
+    method: PingMethod
+    sent: int = 0
+    received: int = 0
+    last: float | None = None
+    """None if the latest ping was lost."""
+    min: float | None = None
+    avg: float | None = None
+    max: float | None = None
+    jitter: float | None = None
+    """Mean absolute difference of consecutive round trips (as in RFC 3550, without smoothing)."""
+
+    @property
+    def loss(self) -> float:
+        return 100.0 * (self.sent - self.received) / self.sent if self.sent else 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class Unsupported:
+    """The result of a probe that does not apply to a node (no GPU, PSI or sensors). Used instead of an error or a zero."""
+
+    why: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Cost:
+    """The cost of one sample. `node_cpu` is CPU seconds on the node, including children; `seconds` runs from request to last byte."""
+
+    node_cpu: float | None = None
+    bytes: int = 0
+    seconds: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class Sample:
+    """The probe results of one node at one moment.
+
+    `parts` maps each probe's name to its value or `Unsupported`. `metrics` is the flat view for rules, selections and columns (see
+    `metrics.METRICS`); unknown metrics are absent.
+    """
+
+    node: str
+    time: float
+    boot_id: str = ""
+    parts: Mapping[str, Any] = field(default_factory=_nothing)
+    metrics: Mapping[str, float] = field(default_factory=_nothing)
+    cost: Cost = Cost()
+
+
+@dataclass(frozen=True, slots=True)
+class Facts:
+    """Properties of a node that are read once per connection. Text is sanitised; unknown values are '', 0 or None."""
+
+    node: str
+    time: float = 0.0
+    hostname: str = ""
+    os: str = ""
+    """`ID` of os-release(5): debian, fedora, ..."""
+    os_version: str = ""
+    """`VERSION_ID` of os-release(5)."""
+    os_name: str = ""
+    """`PRETTY_NAME` of os-release(5)."""
+    kernel: str = ""
+    arch: str = ""
+    """`uname -m`."""
+    virt: str = ""
+    """From `systemd-detect-virt` or system files; 'none' on bare metal, '' if unknown."""
+    vendor: str = ""
+    product: str = ""
+    cpu_model: str = ""
+    cpus: int = 0
+    """Logical CPUs online, as `nproc --all` counts."""
+    cores: int = 0
+    sockets: int = 0
+    memory: int = 0
+    """Bytes (`MemTotal`)."""
+    gpus: tuple[str, ...] = ()
+    boot_id: str = ""
+    capabilities: frozenset[str] = frozenset()
+    """For example systemd, podman, docker, bwrap, nft, landlock, tpm, python3, rsync."""
+    shell: str = ""
+    extra: Mapping[str, str] = field(default_factory=_nothing)
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """One object's value for one rule. `Sample.parts["readings"]` maps each rule whose source answered to its readings by object."""
+
+    value: float
+    text: str = ""
+    """What is wrong, if the value violates the rule."""
+
+
+@dataclass(frozen=True, slots=True)
+class Reason:
+    """One problem: a violated rule, and the object that violates it."""
+
+    rule: str
+    """The rule's name: `reach`, `disk`, `load`, ..."""
+    state: State
+    text: str
+    """One line, such as `/ is 96 % full`."""
+    since: float
+    value: float | None = None
+    soft: bool = False
+    """Not yet confirmed by enough samples: shown, but without effect on the state."""
+    object: str = ""
+    """The unit, mount point, disk, sensor, GPU, container or check; '' if the rule is about the whole node."""
+
+    @property
+    def key(self) -> str:
+        """The problem's name on its node, such as `mem` or `disk:/boot`."""
+        return join_key(self.rule, self.object)
+
+
+def join_key(rule: str, object: str) -> str:
+    return f"{rule}:{object}" if object else rule
+
+
+def split_key(key: str) -> tuple[str, str]:
+    """Return the rule and the object."""
+    rule, _, object = key.partition(":")
+    return rule, object
+
+
+class MuteKind(StrEnum):
+    """The ways to suppress a node's alerts."""
+
+    ACKNOWLEDGED = "acknowledged"
+    """The current alert, until it is resolved or gets worse."""
+    SILENCED = "silenced"
+    """All alerts, for a limited time."""
+    MAINTENANCE = "maintenance"
+    """Like `gridtui_maintenance`, for a limited time or until ended."""
+
+
+@dataclass(frozen=True, slots=True)
+class Mute:
+    """An acknowledgement, silence or maintenance of one node. `health.mutes` defines its effect."""
+
+    hush: MuteKind
+    node: str
+    since: float
+    until: float | None = None
+    """Expiry time. With None it lasts until it is removed or, for an acknowledgement, until the alert is resolved."""
+    who: str = ""
+    why: str = ""
+    rules: tuple[tuple[str, State], ...] = ()
+    """For an acknowledgement: the covered problems (`Reason.key`) and their states. A bare rule covers all its objects."""
+    ended: float | None = None
+    """For an acknowledgement: when all of `rules` were resolved."""
+    place: str = ""
+    """Address and port, because another inventory may use the same node name."""
+
+    @property
+    def kind(self) -> MuteKind:
+        return self.hush
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """A node's health state and its reasons."""
+
+    node: str
+    state: State
+    since: float
+    """When `state` began."""
+    layer: Layer | None = None
+    """The first layer that failed, when the node is down."""
+    reasons: tuple[Reason, ...] = ()
+    """Worst first."""
+    flapping: bool = False
+    maintenance: bool = False
+    blamed: str | None = None
+    """The parent or controller whose failure makes this node unreachable. A blamed node raises no alert."""
+    mute: Mute | None = None
+    """The mute in effect. A maintenance mute also sets `maintenance`."""
+    acknowledged: frozenset[str] = frozenset()
+    """The keys of the acknowledged reasons, while other reasons keep the node's alert active."""
+
+    @property
+    def problem_since(self) -> float:
+        """When the worst confirmed reason began; without one, `since`."""
+        return next((reason.since for reason in self.reasons if not reason.soft), self.since)
+
+    @property
+    def known(self) -> bool:
+        """Whether the node has been checked."""
+        return self.state is not State.UNKNOWN or bool(self.reasons)
+
+    @property
+    def alert(self) -> bool:
+        """Whether the node is unhealthy and neither muted nor blamed."""
+        return self.state is not State.OK and not self.maintenance and self.blamed is None and self.mute is None
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    """A snapshot of one node, for screens and selections."""
+
+    node: Node
+    reach: Reach
+    trips: RoundTrips
+    verdict: Verdict
+    sample: Sample | None = None
+    facts: Facts | None = None
+
+
+_SUSPECT = re.compile(r"[^\x20-\x7e]+")
+_MARKS = 4
+"""Combining marks per character: enough for every script, too few to draw over adjacent lines."""
+_FILLERS = frozenset("\u115f\u1160\u3164\uffa0")
+"""Blank Hangul letters."""
+_TONES = frozenset(map(chr, range(0x1F3FB, 0x1F400)))
+"""Emoji skin tone modifiers."""
+
+
+def clean(text: str | bytes, limit: int = 4096) -> str:
+    """Sanitise untrusted text into one line of at most `limit` characters. Bytes are decoded as UTF-8 with replacement.
+
+    Control, format, surrogate, private and unassigned characters (Unicode C*) and line separators become `·`, so no terminal sequence,
+    bidirectional override or newline survives. Variation selectors, skin tones and excess combining marks are removed, because terminals
+    disagree on their width. Markup such as `[red]` is unchanged: front ends must print the result as plain text.
+    """
+    if isinstance(text, bytes):
+        text = text[: limit * 4].decode("utf-8", "replace")
+    if len(text) > limit:
+        text = text[: limit - 1] + "…"
+    return _SUSPECT.sub(_neutral, text)
+
+
+def _neutral(match: re.Match[str]) -> str:
+    shown: list[str] = []
+    marks = 0 if match.start() else _MARKS  # a leading mark has no base character
+    for char in match.group():
+        category = unicodedata.category(char)
+        if category[0] == "C" or category in ("Zl", "Zp") or char in _FILLERS:
+            shown.append("·")
+            marks = 0
+        elif category in ("Mn", "Me"):
+            marks += 1
+            if marks <= _MARKS and not ("\ufe00" <= char <= "\ufe0f" or char >= "\U000e0100"):
+                shown.append(char)
+        elif char not in _TONES:
+            shown.append(char)
+            marks = 0
+        elif not shown:
+            shown.append("·")
+    return "".join(shown)
+
+
+def duration(seconds: float) -> str:
+    """Format a duration in one or two units: `4 s`, `3 min`, `2 h 5 min`, `12 d 3 h`."""
+    left = max(0, round(seconds))
+    if left < 60:
+        return f"{left} s"
+    units = (("d", 86400), ("h", 3600), ("min", 60))
+    for index, (name, size) in enumerate(units):
+        if left >= size:
+            count, rest = divmod(left, size)
+            if index + 1 < len(units):
+                below, below_size = units[index + 1]
+                if part := rest // below_size:
+                    return f"{count} {name} {part} {below}"
+            return f"{count} {name}"
+    raise AssertionError(left)
+
+
+FIRST_SECONDARY_GPU, FIRST_MIG_GPU = 500, 1000
+"""Jobs know a GPU by one number: its index, 500 + index for AMD beside NVIDIA, or 1000 + 100 * index + MIG device."""
+
+
+def name_gpu(number: int) -> str:
+    """Return `2`, `amd0`, or `1:3` for a MIG instance."""
+    if number >= FIRST_MIG_GPU:
+        return "{}:{}".format(*divmod(number - FIRST_MIG_GPU, 100))
+    return f"amd{number - FIRST_SECONDARY_GPU}" if number >= FIRST_SECONDARY_GPU else str(number)
+
+
+def size(count: float) -> str:
+    """Format bytes with three digits: `512 B`, `1.5 kB`, `12.3 GB` (1 kB = 1024 B, as in `df -h`)."""
+    value = float(count)
+    for unit in ("B", "kB", "MB", "GB", "TB"):
+        if abs(value) < 1000:
+            return f"{value:.0f} {unit}" if unit == "B" or abs(value) >= 100 else f"{value:.1f} {unit}"
+        value /= 1024
+    return f"{value:.1f} PB"
+
+
+install_aliases(__name__)

@@ -1,0 +1,58 @@
+"""Health rules: observations in, verdicts out. No I/O; callers pass in the time. See docs/MONITORING.md.
+
+`rules_for` builds a node's rules, `evaluate` applies them, and `assign_blame` and `evaluate_controller` find common causes.
+"""
+
+from __future__ import annotations
+
+from ..._base.compat import install_aliases
+from .causes import (
+    CONTROLLER,
+    MIN_NODES,
+    NO_DISK,
+    NO_DNS,
+    NO_MEMORY,
+    assign_blame,
+    estimate_skew,
+    evaluate_controller,
+    find_lost_routes,
+    is_down,
+)
+from .evaluation import Observation, ReasonDetail, evaluate, explain_verdict, has_changed
+from .messages import describe_mute, format_metric
+from .report import CheckReport, NodeReport
+from .rules import DEFAULT_RULES, Range, Rule, Rules, parse_thresholds, rules_by_node, rules_for
+from .state import HealthState
+
+__all__ = [
+    "CONTROLLER",
+    "DEFAULT_RULES",
+    "MIN_NODES",
+    "NO_DISK",
+    "NO_DNS",
+    "NO_MEMORY",
+    "CheckReport",
+    "HealthState",
+    "NodeReport",
+    "Observation",
+    "Range",
+    "ReasonDetail",
+    "Rule",
+    "Rules",
+    "assign_blame",
+    "describe_mute",
+    "estimate_skew",
+    "evaluate",
+    "evaluate_controller",
+    "explain_verdict",
+    "find_lost_routes",
+    "format_metric",
+    "has_changed",
+    "is_down",
+    "parse_thresholds",
+    "rules_by_node",
+    "rules_for",
+]
+
+
+install_aliases(__name__)

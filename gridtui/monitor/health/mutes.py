@@ -1,0 +1,203 @@
+"""How acknowledgements, silences and maintenance affect verdicts, and their JSON form.
+
+A mute suppresses the alert but does not change the state. An acknowledgement covers the problems that existed when it was given, at the
+same or a lower severity. It ends for each problem when that is resolved. It is then stored for another day, because a less frequent check may
+still see the old alert.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+from ...model import Mute, MuteKind, Node, State, Verdict, clean, split_key, worst
+from .causes import is_unobserved
+from .state import read_number
+
+SCHEMA = 1
+RETENTION = 86400.0
+"""Seconds to store a mute after it ends."""
+MAX_ACK_AGE = 365 * 86400.0
+"""Seconds after which an acknowledgement that never ended is dropped; its node is probably gone."""
+MAX_MUTE_DURATION = 366 * 86400.0
+"""Seconds."""
+MAX_TEXT_LENGTH = 200
+"""Characters."""
+_RANK = (MuteKind.MAINTENANCE, MuteKind.SILENCED, MuteKind.ACKNOWLEDGED)
+
+
+def get_location(node: Node) -> str:
+    """Return the address and port, which distinguish nodes of the same name."""
+    return "local" if node.local else f"{node.public('address')}:{node.public('port') or 22}"
+
+
+def get_violations(verdict: Verdict) -> dict[str, State]:
+    """Return the state of each problem. The key is '' for a verdict without confirmed reasons."""
+    if verdict.state is State.OK:
+        return {}
+    return {reason.key: reason.state for reason in verdict.reasons if not reason.soft} or {"": verdict.state}
+
+
+def create_acknowledgement(
+    node: Node, verdict: Verdict, now: float, user: str, comment: str, known: Sequence[Mute] = ()
+) -> Mute | None:
+    """Acknowledge the node's current problems and those that `known` covers. Returns None for a healthy or blamed node."""
+    if verdict.state is State.OK or verdict.blamed is not None:
+        return None
+    rules = get_violations(verdict)
+    for mute in known:
+        if mute.kind is MuteKind.ACKNOWLEDGED and mute.ended is None:
+            for key, state in mute.rules:
+                if not any(other.startswith(f"{key}:") for other in rules):
+                    rules[key] = worst(state, rules.get(key, State.OK))
+    return Mute(
+        MuteKind.ACKNOWLEDGED,
+        node.name,
+        now,
+        who=clean(user, MAX_TEXT_LENGTH),
+        why=clean(comment, MAX_TEXT_LENGTH),
+        rules=tuple(sorted(rules.items())),
+        place=get_location(node),
+    )
+
+
+def create_mute(node: Node, kind: MuteKind, now: float, until: float | None, user: str, comment: str) -> Mute:
+    """Create a silence or a maintenance."""
+    return Mute(
+        kind,
+        node.name,
+        now,
+        until,
+        clean(user, MAX_TEXT_LENGTH),
+        clean(comment, MAX_TEXT_LENGTH),
+        place=get_location(node),
+    )
+
+
+def is_active(mute: Mute, now: float) -> bool:
+    """Whether the mute has not expired. Setting the clock back extends it to at most twice its duration."""
+    if mute.until is None:
+        return True
+    return mute.since - (mute.until - mute.since) <= now < mute.until
+
+
+def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute]) -> dict[str, Mute]:
+    """Return the acknowledgement of each problem that has one."""
+    found, starts = {}, {reason.key: reason.since for reason in verdict.reasons if not reason.soft}
+    for mute in mutes:
+        covered = dict(mute.rules)
+        for key, state in get_violations(verdict).items() if covered else ():
+            limit = covered.get(key, covered.get(split_key(key)[0]))
+            is_same = mute.ended is None or starts.get(key, verdict.since) <= mute.ended
+            if limit is not None and worst(limit, state) is limit and is_same:
+                found[key] = mute
+    return found
+
+
+def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float) -> Verdict:
+    """Attach the strongest mute that covers all problems: maintenance, then silence, then acknowledgement."""
+    active = [mute for mute in mutes if is_active(mute, now)]
+    found = [mute for mute in active if mute.kind is not MuteKind.ACKNOWLEDGED]
+    acknowledged = find_acknowledged(verdict, active)
+    if len(acknowledged) == len(get_violations(verdict)):
+        found += acknowledged.values()
+    if not found:
+        is_current = verdict.mute is None and verdict.acknowledged == acknowledged.keys()
+        return verdict if is_current else replace(verdict, mute=None, acknowledged=frozenset(acknowledged))
+    mute = min(found, key=lambda one: _RANK.index(one.kind))
+    maintenance = verdict.maintenance or mute.kind is MuteKind.MAINTENANCE
+    return replace(verdict, mute=mute, maintenance=maintenance, acknowledged=frozenset())
+
+
+def find_resolved(mute: Mute, verdict: Verdict) -> set[str]:
+    """Return the acknowledged problems that are gone. While a node is down, its metrics are unknown."""
+    if mute.ended is not None or is_unobserved(verdict):
+        return set()
+    present = get_violations(verdict)
+    return {key for key, _ in mute.rules} - present.keys() - {split_key(key)[0] for key in present}
+
+
+def mark_ended(mute: Mute, ended: Mapping[str, float]) -> list[Mute]:
+    """Split an acknowledgement into the problems that continue, and those that have `ended` at these times."""
+    gone = tuple(rule for rule in mute.rules if rule[0] in ended)
+    if mute.ended is not None or not gone:
+        return [mute]
+    rest = replace(mute, rules=tuple(rule for rule in mute.rules if rule not in gone))
+    when = max(mute.since, *(ended[key] for key, _ in gone))
+    return [part for part in (rest, replace(mute, rules=gone, ended=when)) if part.rules]
+
+
+def prune(mutes: Iterable[Mute], now: float) -> list[Mute]:
+    return [mute for mute in mutes if not _is_obsolete(mute, now)]
+
+
+def _is_obsolete(mute: Mute, now: float) -> bool:
+    if mute.kind is MuteKind.ACKNOWLEDGED:
+        return now - mute.since > MAX_ACK_AGE if mute.ended is None else now - mute.ended > RETENTION
+    return mute.until is not None and now - mute.until > RETENTION
+
+
+def to_json(mutes: Iterable[Mute], before: Any = None) -> dict[str, Any]:
+    """Serialise mutes, preserving keys and entries of `before` that this version does not understand."""
+    before = before if isinstance(before, dict) else {}
+    unknown = [item for item in _read_entries(before) if isinstance(item, dict) and _read_mute(item) is None]
+    return {**before, "schema": SCHEMA, "mutes": [*(_write_mute(mute) for mute in mutes), *unknown]}
+
+
+def _read_entries(document: Any) -> list[Any]:
+    items = document.get("mutes") if isinstance(document, dict) and document.get("schema") == SCHEMA else None
+    return items if isinstance(items, list) else []
+
+
+def from_json(document: Any) -> list[Mute]:
+    """Never raises; damaged entries are skipped."""
+    return [mute for item in _read_entries(document) if (mute := _read_mute(item)) is not None]
+
+
+def _write_mute(mute: Mute) -> dict[str, Any]:
+    return {
+        "hush": mute.kind.value,
+        "node": mute.node,
+        "place": mute.place,
+        "since": mute.since,
+        "until": mute.until,
+        "who": mute.who,
+        "why": mute.why,
+        "rules": {rule: state.name for rule, state in mute.rules},
+        "ended": mute.ended,
+    }
+
+
+def _read_mute(item: Any) -> Mute | None:
+    if not isinstance(item, dict):
+        return None
+    kind = next((one for one in MuteKind if one.value == item.get("hush")), None)
+    node, where, since = item.get("node"), item.get("place"), read_number(item.get("since"))
+    if kind is None or not isinstance(node, str) or not isinstance(where, str) or since is None:
+        return None
+    until, ended = read_number(item.get("until")), read_number(item.get("ended"))
+    # An invalid end time must not make a mute permanent.
+    if (item.get("until") is not None and until is None) or (kind is MuteKind.SILENCED and until is None):
+        return None
+    if until is not None and not 0 <= until - since <= MAX_MUTE_DURATION:
+        return None
+    rules = item.get("rules")
+    known = _read_rules(rules if isinstance(rules, dict) else {})
+    if kind is MuteKind.ACKNOWLEDGED and not known:
+        return None
+    return Mute(kind, node, since, until, _read_text(item.get("who")), _read_text(item.get("why")), known, ended, where)
+
+
+def _read_rules(found: Mapping[Any, Any]) -> tuple[tuple[str, State], ...]:
+    return tuple(
+        sorted(
+            (clean(rule), State[name])
+            for rule, name in found.items()
+            if isinstance(rule, str) and isinstance(name, str) and name in State.__members__
+        )
+    )
+
+
+def _read_text(item: Any) -> str:
+    return clean(item, MAX_TEXT_LENGTH) if isinstance(item, str) else ""

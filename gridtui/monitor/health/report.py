@@ -1,0 +1,189 @@
+"""Fleet-wide results: the report of one check, and verdicts grouped into alerts."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from ...errors import SshError
+from ...model import NOTHING, Layer, PingMethod, Reach, Reason, State, Verdict, worst
+from .causes import CONTROLLER, is_down
+from .policies import PolicyResult, find_covered
+from .rules import Rules
+
+
+@dataclass(frozen=True, slots=True)
+class NodeReport:
+    """One node's result in a check."""
+
+    verdict: Verdict
+    reach: Reach | None = None
+    metrics: Mapping[str, float] = field(default_factory=lambda: NOTHING)
+    """Measured in this run, including round trips."""
+    rules: Rules | None = None
+    """The applied rules, for thresholds in performance data."""
+    changed: bool = False
+    """Whether the verdict changed since the previous run."""
+    setup_error: SshError | None = None
+    """An error that the user must fix: a host key, a rejected login or an unknown name."""
+    parts: Mapping[str, Any] = field(default_factory=lambda: NOTHING, repr=False, compare=False)
+    """`Sample.parts`, for the metrics of single GPUs."""
+
+    @property
+    def name(self) -> str:
+        return self.verdict.node
+
+    @property
+    def up(self) -> bool:
+        """Whether the node was checked and is not down."""
+        return not is_down(self.verdict) and not self.unknown
+
+    @property
+    def down(self) -> bool:
+        return is_down(self.verdict)
+
+    @property
+    def unknown(self) -> bool:
+        """Whether the node was not checked in time."""
+        if self.verdict.state is not State.UNKNOWN:
+            return False
+        return not self.verdict.reasons or self.reach is None or self.reach.pending
+
+    @property
+    def layer(self) -> Layer | None:
+        return self.verdict.layer
+
+    @property
+    def method(self) -> PingMethod | None:
+        return self.reach.method if self.reach else None
+
+
+@dataclass(frozen=True, slots=True)
+class CheckReport:
+    """The result of one check."""
+
+    time: float
+    """Start, in seconds since the epoch."""
+    seconds: float
+    nodes: tuple[NodeReport, ...] = ()
+    """In inventory order."""
+    here: NodeReport | None = None
+    """The controller, if it has a problem or had one in the previous run."""
+
+    left_out: tuple[str, ...] = ()
+    """Unreadable inventory files, whose nodes were not checked."""
+    policies: tuple[PolicyResult, ...] = ()
+
+    @property
+    def all(self) -> tuple[NodeReport, ...]:
+        """The controller, if reported, followed by the nodes."""
+        return (self.here, *self.nodes) if self.here else self.nodes
+
+    @property
+    def state(self) -> State:
+        """The worst state of the policies and the active alerts that they do not cover. UNKNOWN if nothing was selected, and instead of OK if the inventory is incomplete."""
+        if not self.nodes:
+            return State.UNKNOWN
+        least = State.UNKNOWN if self.left_out else State.OK
+        states = [least, *(result.state for result in self.policies)]
+        covered = find_covered(self.policies, {node.name: node.verdict for node in self.nodes}) if self.policies else ()
+        for node in self.all:
+            if (verdict := node.verdict).alert:
+                reasons = [reason for reason in verdict.reasons if not reason.soft]
+                own = [
+                    reason.state
+                    for reason in reasons
+                    if (node.name, reason.key) not in covered and reason.key not in verdict.acknowledged
+                ]
+                states += [verdict.state] if len(own) == len(reasons) else own
+        return worst(*states)
+
+    @property
+    def counts(self) -> Mapping[str, int]:
+        """Nodes per category. Only `total` and `up` overlap with others; a healthy node is `ok` even if muted."""
+        found = Counter(_categorise(node) for node in self.nodes)
+        kinds = ("ok", "warning", "critical", "down", "unknown", "blamed", "maintenance", "silenced", "acknowledged")
+        return {
+            "total": len(self.nodes),
+            "up": sum(node.up for node in self.nodes),
+            **{kind: found[kind] for kind in kinds},
+        }
+
+
+def _categorise(node: NodeReport) -> str:
+    verdict = node.verdict
+    if verdict.state is State.OK:
+        return "ok"
+    if verdict.maintenance:
+        return "maintenance"
+    if verdict.blamed is not None:
+        return "blamed"
+    if verdict.mute is not None:
+        return verdict.mute.kind.value
+    return "down" if node.down else verdict.state.name.lower()
+
+
+_ORDER = (State.CRITICAL, State.WARNING, State.UNKNOWN, State.OK)
+
+
+@dataclass(frozen=True, slots=True)
+class Alert:
+    """An unhealthy node."""
+
+    verdict: Verdict
+    behind: tuple[str, ...] = ()
+    """Nodes that are unreachable because this one is down."""
+
+    @property
+    def node(self) -> str:
+        return self.verdict.node
+
+    @property
+    def reasons(self) -> Sequence[Reason]:
+        """Confirmed reasons, worst first."""
+        return [reason for reason in self.verdict.reasons if not reason.soft]
+
+    @property
+    def since(self) -> float:
+        return self.verdict.since
+
+
+@dataclass(frozen=True, slots=True)
+class AlertGroups:
+    """A fleet's alerts, worst and newest first."""
+
+    active: tuple[Alert, ...] = ()
+    muted: tuple[Alert, ...] = ()
+    """Acknowledged, silenced or in maintenance."""
+
+
+def _alert_key(alert: Alert) -> tuple[bool, int, bool, float]:
+    # The controller comes first because it may explain the rest.
+    return (
+        alert.node != CONTROLLER,
+        _ORDER.index(alert.verdict.state),
+        alert.verdict.layer is None,
+        -alert.verdict.problem_since,
+    )
+
+
+def group_alerts(verdicts: Iterable[Verdict]) -> AlertGroups:
+    """Return one alert per unhealthy node, with blamed nodes under their parent. Pending nodes are skipped."""
+    behind: dict[str, list[str]] = {}
+    unhealthy: dict[str, Verdict] = {}
+    for verdict in verdicts:
+        if verdict.state is State.OK or not verdict.known:
+            continue
+        if verdict.blamed is not None:
+            behind.setdefault(verdict.blamed, []).append(verdict.node)
+        else:
+            unhealthy[verdict.node] = verdict
+    # A parent may recover just before its children; they are then in no entry.
+    found = [Alert(verdict, tuple(behind.pop(name, ()))) for name, verdict in unhealthy.items()]
+    found.sort(key=_alert_key)
+    return AlertGroups(
+        tuple(alert for alert in found if alert.verdict.alert),
+        tuple(alert for alert in found if not alert.verdict.alert),
+    )

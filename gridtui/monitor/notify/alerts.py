@@ -1,0 +1,245 @@
+"""Decide what to announce: track problems between observations, and group the changes into messages. No I/O."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from ...inventory import fold
+from ...model import State, Verdict, clean, duration, join_key, split_key, worst
+from ..health import CONTROLLER
+from ..health.causes import generalise_error, is_unobserved
+from ..health.messages import NOT_MEASURED
+from ..health.policies import PolicyResult, find_covered
+from ..health.rules import REACH
+
+MAX_LINES = 40
+_MENTION = re.compile(r"(?<=<)[@!]|@(?=everyone|here|channel|all\b|room)")
+"""Chat services would notify everybody on behalf of a node."""
+
+Key = tuple[str, str]
+"""A subject (a node, a policy or the controller) and a `Reason.key`. Only the names of nodes have no spaces."""
+
+
+@dataclass(slots=True)
+class Problem:
+    subject: str
+    rule: str
+    state: State
+    text: str
+    since: float
+    muted: bool = False
+    behind: int = 0
+    """Nodes that are unreachable as a result."""
+    pending: bool = True
+    """Whether the current state still has to be announced."""
+    announced: float = 0.0
+    """When the current state was announced, or an earlier one if it is pending."""
+    escalated: bool = False
+    resolved: float = 0.0
+    object: str = ""
+    known_critical: bool = False
+    """Whether the last message called it CRITICAL."""
+    earlier: int = 0
+    """How often it ended and returned since the last message."""
+    earlier_seconds: float = 0.0
+    closed: str = ""
+    """Why its end would not be a recovery."""
+
+    @property
+    def key(self) -> Key:
+        return self.subject, join_key(self.rule, self.object)
+
+
+@dataclass(frozen=True, slots=True)
+class Findings:
+    """The problems at one moment."""
+
+    problems: Mapping[Key, Problem]
+    is_fine: Callable[[Key], bool]
+    """Whether a rule was seen to hold. Otherwise, the absence of its problem means nothing."""
+    explained: frozenset[str] = frozenset()
+    """Nodes that are blamed on another one."""
+
+
+@dataclass(slots=True)
+class Message:
+    title: str
+    body: str
+    state: State
+    time: float
+    tag: str = ""
+    """The tag of the services that get it."""
+    id: int = 0
+    delivered: list[str] = field(default_factory=list)
+
+
+def find_problems(
+    verdicts: Mapping[str, Verdict], policies: Sequence[PolicyResult], selection: str, sees: Callable[[str], bool]
+) -> Findings:
+    """`verdicts` include the controller. `sees` tells which rules the observer measures.
+
+    Policies and the controller depend on which nodes are looked at, so each `selection` has its own.
+    """
+    suffix = f" ({clean(selection, 100)})" if selection else ""
+    covered, behind = find_covered(policies, verdicts), dict[str, int]()
+    for verdict in verdicts.values():
+        if verdict.blamed:
+            behind[verdict.blamed] = behind.get(verdict.blamed, 0) + 1
+    problems, fine = [], set[Key]()
+    for name, verdict in verdicts.items():
+        subject, muted = name + suffix * (name == CONTROLLER), verdict.maintenance or verdict.mute is not None
+        for reason in verdict.reasons:
+            if not (reason.soft or verdict.blamed or (name, reason.key) in covered):
+                problem = Problem(subject, reason.rule, reason.state, reason.text, reason.since, object=reason.object)
+                problem.muted = muted or reason.key in verdict.acknowledged
+                problem.behind = behind.get(name, 0) * (reason.rule == REACH)
+                problem.closed = "no longer measured" * reason.text.startswith(NOT_MEASURED)
+                problems.append(problem)
+    for result in policies:
+        subject = f"policy {result.policy.name}{suffix}"
+        if result.state is not State.OK:
+            since = max(verdicts[name].since for name in result.matching)
+            problems.append(Problem(subject, "", result.state, f"{result.text}: {_fold(result.matching)}", since))
+        elif result.muted:  # acknowledging the nodes is not a recovery
+            problems.append(Problem(subject, "", State.OK, "", 0.0, muted=True))
+        elif not result.unknown:
+            fine.add((subject, ""))
+
+    def is_fine(key: Key) -> bool:
+        subject, rule = key[0], split_key(key[1])[0]
+        if " " in subject:
+            return sees(rule) and (key in fine or subject == CONTROLLER + suffix)
+        verdict = verdicts.get(subject)
+        if not sees(rule) or verdict is None or is_unobserved(verdict):
+            return False
+        return all(reason.key != key[1] for reason in verdict.reasons)
+
+    return Findings(
+        {one.key: one for one in problems if sees(one.rule)},
+        is_fine,
+        frozenset(name for name, verdict in verdicts.items() if verdict.blamed),
+    )
+
+
+def track(known: dict[Key, Problem], findings: Findings, now: float) -> None:
+    """Update `known`. If a problem returns before its recovery was announced, its occurrences are counted."""
+    for key, found in findings.problems.items():
+        old = known.get(key)
+        if old is None:
+            if not found.muted:
+                known[key] = replace(found)
+            continue
+        old.closed = found.closed
+        if found.muted:
+            old.muted, old.pending, old.resolved = True, False, 0.0
+            if not old.announced:
+                del known[key]
+            continue
+        if old.resolved:
+            old.earlier, old.earlier_seconds = old.earlier + 1, old.earlier_seconds + old.resolved - old.since
+            old.since, old.resolved, old.pending = max(found.since, old.resolved), 0.0, True
+        if old.pending or old.muted or old.state is not found.state:
+            old.state, old.text, old.behind, old.muted, old.pending = found.state, found.text, found.behind, False, True
+    for key, old in tuple(known.items()):
+        if key in findings.problems or old.resolved:
+            continue
+        if findings.is_fine(key):
+            old.resolved = now
+        elif old.subject in findings.explained and not old.announced:
+            del known[key]
+
+
+def list_news(known: Mapping[Key, Problem]) -> list[Problem]:
+    return [one for one in known.values() if one.pending or one.resolved]
+
+
+def close_removed(known: Mapping[Key, Problem], nodes: Container[str], now: float) -> None:
+    for problem in known.values():
+        if " " not in problem.subject and problem.subject not in nodes and not problem.resolved:
+            problem.resolved, problem.closed = now, "removed from the inventory"
+
+
+def list_urgent(known: Mapping[Key, Problem]) -> list[Problem]:
+    """Return the news that no rate limit may hold: the first CRITICAL of a node, and that it is down."""
+    alarmed = {one.subject for one in known.values() if one.known_critical}
+    return [
+        one
+        for one in known.values()
+        if one.pending and one.state is State.CRITICAL and not (one.resolved or one.known_critical)
+        if one.rule == REACH or one.subject not in alarmed
+    ]
+
+
+def mark_announced(known: dict[Key, Problem], news: Iterable[Problem], now: float) -> None:
+    for one in news:
+        if one.resolved:
+            del known[one.key]
+        else:
+            one.pending, one.announced, one.known_critical = False, now, one.state is State.CRITICAL
+            one.earlier, one.earlier_seconds = 0, 0.0
+
+
+def list_overdue(known: Mapping[Key, Problem], findings: Findings, before: float) -> list[Problem]:
+    """Return the critical problems that were announced `before` a time, still exist, and are not acknowledged or escalated."""
+    return [
+        one
+        for key, one in known.items()
+        if one.state is State.CRITICAL and 0 < one.announced <= before and key in findings.problems
+        if not (one.pending or one.muted or one.escalated)
+    ]
+
+
+def compose(
+    problems: Iterable[Problem], events: Sequence[tuple[State, str]], now: float, prefix: str = "", note: str = ""
+) -> Message:
+    """Build one message, with one line per cause and per event, worst first. The title only says what it is about."""
+    groups: dict[tuple[object, ...], list[Problem]] = {}
+    for one in problems:
+        cause = (
+            one.subject if " " in one.subject else generalise_error(one.text, one.subject) if one.rule == REACH else ""
+        )
+        ending = one.resolved and (one.closed or True)
+        groups.setdefault((ending, one.state, one.key[1], cause, one.earlier), []).append(one)
+    lines = [*map(_describe, groups.values())]
+    lines += ((state, text.partition("; " if text.startswith("job ") else ": ")[0], text) for state, text in events)
+    lines.sort(key=lambda line: (State.CRITICAL, State.WARNING, State.UNKNOWN, State.OK).index(line[0]))
+    texts, title = [_as_text(text, 1500) for *_, text in lines], _as_text(prefix + lines[0][1], 120)
+    more = f" (+{len(texts) - 1} more)" if len(texts) > 1 else ""
+    if len(texts) > MAX_LINES:
+        texts[MAX_LINES:] = [f"and {len(texts) - MAX_LINES} more; see `gridtui alerts` and `gridtui job list`"]
+    footer = f"{note} " * bool(note) + time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(now))
+    return Message(title + more, "\n".join([*texts, "", footer]), worst(*(line[0] for line in lines)), now)
+
+
+def _describe(group: Sequence[Problem]) -> tuple[State, str, str]:
+    """Return the state, title and line."""
+    first = group[0]
+    subject = first.subject if len(group) == 1 else f"{len(group)} nodes"
+    word = first.state.name if not first.resolved else "CLOSED" if first.closed else "RESOLVED"
+    topic = "down" if first.rule == REACH and " " not in first.subject else f"{first.rule} {first.object}".strip()
+    title = f"{word} {subject}" + f" ({topic})" * bool(topic)
+    text = clean(first.text, 800) + " (and similar)" * any(one.text != first.text for one in group)
+    if len(group) > 1:
+        text += f"; nodes: {_fold(one.subject for one in group)}"
+    if first.resolved:
+        lasted = duration(max(one.earlier_seconds + one.resolved - one.since for one in group))
+        how = f"{first.earlier + 1} times, {lasted} in total" if first.earlier else f"after {lasted}"
+        return State.OK, title, f"{word} {subject}, {first.closed or how}; was: {text}"
+    if behind := sum(one.behind for one in group):
+        text += f"; {behind} more unreachable as a result"
+    if first.earlier:
+        lasted = duration(max(one.earlier_seconds for one in group))
+        text += f"; it ended and came back {'once' if first.earlier == 1 else f'{first.earlier} times'}, after {lasted} in total"
+    verb = ":" if not text.startswith("down: ") else " is" if len(group) == 1 else " are"
+    return first.state, title, f"{word} {subject}{verb} {text}"
+
+
+def _as_text(text: str, limit: int) -> str:
+    return _MENTION.sub("\\g<0>\u200b", clean(text, limit))
+
+
+def _fold(names: Iterable[str]) -> str:
+    return clean(fold(names), 400)

@@ -1,0 +1,211 @@
+"""Feed the outbox from checks and from a running monitor.
+
+Observers debounce differently and would contradict each other, so only the holder of an inventory's lock tracks its problems. Posture is
+the exception: only checks evaluate it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from collections.abc import Callable, Container, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from ..._base import store
+from ..._base.watch_socket import identify
+from ...errors import GridtuiError, LockedError, SettingsError
+from ...events import MessageLogged
+from ...inventory import Inventory
+from ...model import State, Verdict
+from ...settings import NotifySettings, Settings, state_folder
+from ..check import bind_policies
+from ..health import CONTROLLER, CheckReport
+from ..health.policies import Policy, PolicyResult, evaluate_policies
+from .alerts import Message, find_problems
+from .outbox import Outbox
+
+if TYPE_CHECKING:
+    from .. import Monitor
+
+POLL_INTERVAL = 1.0
+SETTLE_TIME, MAX_DELAY = 3.0, 30.0
+"""Seconds without a change after which a message is composed, so that a failing rack causes one; and the longest wait for that."""
+IDLE_INTERVAL = 5.0
+"""Seconds between looks for retries, escalations and digests."""
+WARM_UP = 15.0
+"""Seconds until a monitor has all metrics. Before that, a missing problem is not a recovery."""
+HEARTBEAT_INTERVAL = 60.0
+ABANDONED_AFTER = 30.0
+"""Seconds. A monitor touches its lock at every poll."""
+
+
+def _is_posture(rule: str) -> bool:
+    return rule.startswith("posture.")
+
+
+def _scope(inventory: Inventory) -> str:
+    return identify(map(str, inventory.sources))
+
+
+def _list_nodes(inventory: Inventory) -> Container[str] | None:
+    return None if inventory.left_out else inventory.nodes
+
+
+def _is_abandoned(scope: str) -> bool:
+    """Whether the holder of the lock is stopped, like a dashboard after Ctrl-Z."""
+    try:
+        return time.time() - (state_folder() / f"notify-{scope}.lock").stat().st_mtime > ABANDONED_AFTER
+    except OSError:
+        return True
+
+
+def add_report(
+    outbox: Outbox, inventory: Inventory, report: CheckReport, selection: str = "", thresholds: Sequence[str] = ()
+) -> list[Message]:
+    """Track the result of a check. With `thresholds` of its own (`METRIC=RANGE`), it has its own problems."""
+    verdicts = {CONTROLLER: Verdict(CONTROLLER, State.OK, report.time)} | {one.name: one.verdict for one in report.all}
+    scope, own = _scope(inventory), {re.split("[:=]", text)[0].strip() for text in thresholds}
+    with ExitStack() as stack:
+        try:
+            stack.enter_context(store.lock(f"notify-{scope}", timeout=0.2))
+            alone = True
+        except LockedError:
+            alone = outbox.dry_run or _is_abandoned(scope)
+        findings = find_problems(
+            verdicts, report.policies, selection, lambda rule: alone or rule in own or _is_posture(rule)
+        )
+        return outbox.add_findings(" ".join([scope, *thresholds]), findings, _list_nodes(inventory))
+
+
+class LiveNotifier:
+    """Notifies about a monitor's alerts, and logs changes of policies. The file with the services may be created or corrected later."""
+
+    def __init__(self, settings: Settings, inventory: Callable[[], Inventory], monitor: Monitor) -> None:
+        self._settings, self._inventory, self._monitor = settings, inventory, monitor
+        self._bound: tuple[Inventory, Mapping[Policy, list[str]]] | None = None
+        self._policy_states: dict[str, State] = {}
+        self._lock = ExitStack()
+        self._locked: Path | None = None
+        self._warm_at = time.time() + WARM_UP
+        self._seen: object = None
+        self._changed_at = self._unsent_since = self._looked_at = 0.0
+        self._delivery: asyncio.Task[None] | None = None
+        self._reported: set[str] = set()
+
+    async def run(self) -> None:
+        with self._lock:
+            while True:
+                before = time.time()
+                await asyncio.sleep(POLL_INTERVAL)
+                if time.time() - before > WARM_UP:  # this process was stopped, and its verdicts are old
+                    await asyncio.sleep(WARM_UP)
+                try:
+                    await self._poll()
+                except Exception as error:  # whatever the cause, later alerts must be tried
+                    self._report_once(f"cannot notify: {error}")
+
+    def _log(self, text: str, alarm: bool = True) -> None:
+        self._monitor.emit(MessageLogged(time.time(), None, text, alarm))
+
+    def _report_once(self, text: str) -> None:
+        if text not in self._reported:
+            self._reported.add(text)
+            self._log(text)
+
+    async def _poll(self) -> None:
+        settings, monitor = self._settings.notify, self._monitor
+        configured = bool(settings.file) or await asyncio.to_thread(settings.path.exists)
+        if not (configured or self._settings.policies):
+            return
+        inventory = self._inventory()
+        verdicts = {name: monitor.verdict(name) for name in monitor.nodes} | {CONTROLLER: monitor.controller}
+        policies = self._evaluate_policies(inventory, verdicts)
+        if not configured:
+            return
+        scope = _scope(inventory)
+        if not await asyncio.to_thread(self._claim, scope):
+            return
+        findings = find_problems(verdicts, policies, "", lambda rule: not _is_posture(rule))
+        is_warm, is_fine = time.time() >= self._warm_at, findings.is_fine
+        waiting = {name for name in monitor.nodes if not monitor.watch(name).is_complete}
+        findings = replace(findings, is_fine=lambda key: is_warm and key[0] not in waiting and is_fine(key))
+        problems = {key: (one.state, one.muted) for key, one in findings.problems.items()}
+        if not self._is_due((problems, [one.matching for one in policies], findings.explained)):
+            return
+        outbox = await asyncio.to_thread(Outbox, settings)
+        if outbox.services:
+            await asyncio.to_thread(outbox.add_findings, scope, findings, _list_nodes(inventory))
+            if self._delivery is None or self._delivery.done():
+                self._delivery = asyncio.create_task(self._deliver(outbox))
+
+    def _claim(self, scope: str) -> bool:
+        """Return whether this process notifies."""
+        if self._locked is None or self._locked.stem != f"notify-{scope}":
+            self._lock.close()
+            self._locked = None
+            try:
+                self._locked = self._lock.enter_context(store.lock(f"notify-{scope}"))
+            except LockedError:
+                return _is_abandoned(scope)
+        with suppress(OSError):
+            self._locked.touch()
+        return True
+
+    def _evaluate_policies(self, inventory: Inventory, verdicts: Mapping[str, Verdict]) -> list[PolicyResult]:
+        if self._bound is None or self._bound[0] is not inventory:
+            try:
+                members, warnings = bind_policies(self._settings, inventory)
+            except SettingsError as error:
+                members, warnings = {}, [f"policies are ignored: {error}"]
+            self._bound = inventory, members
+            for text in warnings:
+                self._report_once(text)
+        results = evaluate_policies(self._bound[1], verdicts)
+        for one in results:
+            if one.state is not self._policy_states.get(one.policy.name, State.OK):
+                self._policy_states[one.policy.name] = one.state
+                self._log(f"policy {one.policy.name}: {one.state.name}; {one.text}", one.state is not State.OK)
+        return results
+
+    def _is_due(self, current: object) -> bool:
+        now = time.monotonic()
+        if current != self._seen:
+            self._seen, self._changed_at, self._unsent_since = current, now, self._unsent_since or now
+        if self._unsent_since:
+            due = now - self._changed_at >= SETTLE_TIME or now - self._unsent_since >= MAX_DELAY
+        else:
+            due = now - self._looked_at >= IDLE_INTERVAL
+        if due:
+            self._unsent_since, self._looked_at = 0.0, now
+        return due
+
+    async def _deliver(self, outbox: Outbox) -> None:
+        try:
+            for text in await asyncio.to_thread(outbox.deliver):
+                self._log(text)
+        except GridtuiError as error:
+            self._report_once(f"cannot notify: {error}")
+
+
+async def send_heartbeats(settings: NotifySettings, log: Callable[[str], None]) -> None:
+    """Serve the dead man's switch of the background monitor. A dashboard does not: it would hide that the monitor has died."""
+
+    def beat(first: bool) -> list[str]:
+        try:
+            outbox = Outbox(settings)
+            errors = outbox.ping("start") if first else []
+            return errors + outbox.ping("failure" if outbox.is_failing() else "success")
+        except GridtuiError as error:
+            return [f"cannot request the heartbeat URLs: {error}"]
+
+    reported = None
+    while True:
+        errors = await asyncio.to_thread(beat, reported is None)
+        for text in set(errors).difference(reported or ()):
+            log(text)
+        reported = errors
+        await asyncio.sleep(HEARTBEAT_INTERVAL)

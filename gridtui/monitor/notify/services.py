@@ -1,0 +1,140 @@
+"""The file that lists notification services and heartbeat URLs, and sending to them. The URLs are secrets: messages name their line."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from base64 import b64encode
+from dataclasses import dataclass, field
+from functools import lru_cache
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+from urllib.parse import unquote, unquote_to_bytes, urlsplit
+
+from ...errors import SettingsError
+from ...model import State, clean
+from ...settings import NotifySettings, decode_text
+
+if TYPE_CHECKING:
+    import apprise
+
+ESCALATION = "escalation"
+HEARTBEATS = ("start", "success", "failure")
+MAX_BYTES = 100_000
+HEARTBEAT_TIMEOUT = 5.0
+_LINE = re.compile(r"""(?:([\w ,-]+?)\s*=\s*)?["']?(([A-Za-z0-9]+)://.*?)["']?(?:\s+#.*)?""")
+_TYPES = {State.OK: "success", State.WARNING: "warning", State.CRITICAL: "failure", State.UNKNOWN: "warning"}
+
+
+@dataclass(frozen=True, slots=True)
+class Service:
+    url: str = field(repr=False)
+    tag: str
+    """Empty, `ESCALATION` or one of `HEARTBEATS`."""
+    label: str
+
+    @property
+    def id(self) -> str:
+        return hashlib.sha256(self.url.encode()).hexdigest()[:8]
+
+
+def read_services(settings: NotifySettings) -> list[Service]:
+    """Return the services, or none if the default file does not exist. Raises SettingsError."""
+    path = settings.path
+    try:
+        with path.open("rb") as file:
+            data = file.read(MAX_BYTES + 1)
+    except OSError as error:
+        if isinstance(error, FileNotFoundError) and not settings.file:
+            return []
+        raise SettingsError(f"cannot read {path}: {error.strerror}") from None
+    if len(data) > MAX_BYTES:
+        raise SettingsError(f"{path} is larger than {MAX_BYTES // 1000} kB", hint="check notify.file")
+    services: dict[tuple[str, str], Service] = {}
+    for number, line in enumerate(map(str.strip, decode_text(data, str(path)).splitlines()), 1):
+        if line and not line.startswith(("#", ";")):
+            service = _parse_line(line, path, number)
+            services.setdefault((service.url, service.tag), service)
+    return list(services.values())
+
+
+def _parse_line(line: str, path: Path, number: int) -> Service:
+    if not (found := _LINE.fullmatch(line)):
+        raise SettingsError(f"{path}, line {number}: invalid URL", hint="write one Apprise URL per line")
+    tag, url, scheme = (found[1] or "").lower(), found[2], found[3].lower()
+    if tag not in ("", ESCALATION, *HEARTBEATS):
+        raise SettingsError(
+            f"{path}, line {number}: unknown tag", hint=f"use {', '.join((ESCALATION, *HEARTBEATS))}, or no tag"
+        )
+    if tag in HEARTBEATS and scheme not in ("http", "https"):
+        raise SettingsError(f"{path}, line {number}: invalid {tag} URL", hint="it must begin with https:// or http://")
+    return Service(url, tag, f"{tag or scheme} (line {number})")
+
+
+def require_apprise() -> None:
+    if find_spec("apprise") is None:
+        from ..._base.extras import describe_missing
+
+        raise SettingsError(describe_missing("notify"))
+
+
+@lru_cache(256)
+def load_plugin(service: Service) -> apprise.NotifyBase:
+    """One object per service, because it keeps the pace that the service allows. Raises SettingsError."""
+    require_apprise()
+    import apprise
+
+    asset = apprise.AppriseAsset(service_timeout=0)  # its timeout would abandon a thread that may still deliver
+    asset.app_id = asset.app_desc = "gridtui"
+    if not (plugin := apprise.Apprise.instantiate(service.url, asset)):
+        raise SettingsError("invalid URL, or a service that Apprise does not support", hint="see `apprise --details`")
+    return plugin
+
+
+def send(service: Service, title: str, body: str, state: State, timeout: float) -> str:
+    """Send one message, and return why that failed, or ''. Blocks."""
+    try:
+        plugin: Any = load_plugin(service)
+    except SettingsError as error:
+        return str(error)
+    import apprise
+
+    # A slow service has usually accepted the message. With Apprise's 4 s, each retry would deliver it again.
+    plugin.socket_read_timeout = plugin.socket_connect_timeout = timeout
+    if plugin.overflow_mode == apprise.OverflowMode.UPSTREAM:
+        plugin.overflow_mode = apprise.OverflowMode.TRUNCATE
+    if plugin.title_maxlen <= 0:  # Apprise would put it before the text, where it displaces a problem from an SMS
+        title = ""
+    with apprise.Apprise(plugin).notify(body, title, _TYPES[state], body_format="text") as result:
+        return "" if result else _redact(next((entry.message for entry in result.logs()), "not accepted"), service)
+
+
+def ping(service: Service) -> str:
+    """Request a heartbeat URL, and return why that failed, or ''. Blocks."""
+    from http.client import HTTPException
+    from urllib.error import HTTPError
+    from urllib.request import Request, urlopen
+
+    try:
+        url = urlsplit(service.url)
+        login, _, host = url.netloc.rpartition("@")
+        request = Request(url._replace(netloc=host).geturl())  # noqa: S310  # the scheme is checked
+        if login:
+            secret = b64encode(unquote_to_bytes(login if ":" in login else f"{login}:")).decode()
+            request.add_unredirected_header("Authorization", f"Basic {secret}")
+        urlopen(request, timeout=HEARTBEAT_TIMEOUT).close()  # noqa: S310
+    except HTTPError as error:
+        error.close()
+        return f"HTTP status {error.code}"
+    except (OSError, ValueError, HTTPException) as error:
+        return _redact(str(getattr(error, "reason", error)), service)
+    return ""
+
+
+def _redact(text: str, service: Service) -> str:
+    parts = re.split(r"[:/@?&=,]", service.url.partition("://")[2])
+    for part in sorted({*parts, *map(unquote, parts)}, key=len, reverse=True):
+        if len(part) >= 4:
+            text = re.sub(rf"(?<![A-Za-z0-9]){re.escape(part)}(?![A-Za-z0-9])", "…", text)
+    return clean(text.rstrip("."), 200)

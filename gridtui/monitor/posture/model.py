@@ -1,0 +1,191 @@
+"""Posture results: findings, score and drift."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import IntEnum, StrEnum
+
+from ...model import NOTHING, Unsupported
+
+
+class Severity(IntEnum):
+    """How bad a finding is. Higher is worse."""
+
+    LOW = 1
+    """Recommended hardening."""
+    MEDIUM = 2
+    """A weakness that could let an attacker in or hide an intrusion."""
+    HIGH = 3
+    """Directly exploitable."""
+
+    @property
+    def word(self) -> str:
+        return self.name.lower()
+
+
+class Grade(StrEnum):
+    """The score as a letter (see `findings.GRADES`). A high-severity finding caps it at C."""
+
+    A = "A"
+    B = "B"
+    C = "C"
+    D = "D"
+    F = "F"
+
+
+@dataclass(frozen=True, slots=True)
+class ListeningPort:
+    """A TCP listener, or a bound UDP socket without a peer."""
+
+    protocol: str
+    """`tcp` or `udp`."""
+    address: str
+    """`0.0.0.0`, `::`, `*` (both) or a specific address."""
+    port: int
+    world: bool
+    """Whether it is bound to a non-loopback address. Firewalls are not considered."""
+    process: str = ""
+    """Program name; '' for another user's process when scanned without root."""
+    unit: str = ""
+    """The process's systemd unit; '' if unknown."""
+
+    @property
+    def fleeting(self) -> bool:
+        """Whether this is a UDP port in Linux's ephemeral range. These belong to clients and count neither as services nor as drift."""
+        return self.protocol == "udp" and self.port >= 32768
+
+    def __str__(self) -> str:
+        shown = f"[{self.address}]" if ":" in self.address else self.address
+        return f"{self.protocol} {shown}:{self.port}" + (f" ({self.process})" if self.process else "")
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """A failed check on one node."""
+
+    id: str
+    """The check's id, as used in `gridtui_posture_accept`."""
+    severity: Severity
+    title: str
+    """Short description, identical on all nodes: `password logins are allowed`."""
+    seen: str
+    """One sanitised line of evidence from this node."""
+    weight: int
+    """Points deducted from the score."""
+    playbook: str = ""
+    """The bundled playbook that fixes it, or ''."""
+    variables: Mapping[str, object] = field(default_factory=lambda: NOTHING)
+    """Playbook variables needed for the fix."""
+    advice: str = ""
+    """Manual fix, if there is no playbook."""
+    accepted: bool = False
+    """Listed in `gridtui_posture_accept`: shown but not counted."""
+    fleeting: bool = False
+    """Appears with time alone (pending updates, a due reboot): counted, but not as drift."""
+
+
+@dataclass(frozen=True, slots=True)
+class UnknownCheck:
+    """A check that could not run on this node."""
+
+    id: str
+    title: str
+    why: str
+    """One sanitised line."""
+    permission: bool = False
+    """The check needs root."""
+
+
+@dataclass(frozen=True, slots=True)
+class Posture:
+    """The assessment of one scan."""
+
+    node: str
+    time: float
+    """Time of the scan, in seconds since the epoch."""
+    score: int | None
+    """0 to 100; None when nothing at all could be checked."""
+    grade: Grade | None
+    confidence: int
+    """Percentage of the applicable checks that could run, by weight."""
+    findings: tuple[Finding, ...] = ()
+    """Sorted by severity, then weight, worst first. Includes accepted findings."""
+    unknowns: tuple[UnknownCheck, ...] = ()
+    passed: tuple[str, ...] = ()
+    """Ids of the checks that passed."""
+    privileged: bool = False
+    """Whether the scan ran as root."""
+    ports: tuple[ListeningPort, ...] | Unsupported = ()
+    lynis: int | None = None
+    """Hardening index (0 to 100) of the last Lynis report, if readable. Not part of the score."""
+
+    @property
+    def counted(self) -> tuple[Finding, ...]:
+        """The findings that are not accepted."""
+        return tuple(finding for finding in self.findings if not finding.accepted)
+
+    @property
+    def worst(self) -> Finding | None:
+        """The worst counted finding."""
+        return next(iter(self.counted), None)
+
+    @property
+    def high(self) -> int:
+        """Number of counted high-severity findings."""
+        return sum(finding.severity is Severity.HIGH for finding in self.counted)
+
+
+@dataclass(frozen=True, slots=True)
+class SettingChange:
+    """A setting that changed between two scans. Text is sanitised."""
+
+    name: str
+    """`sshd.passwordauthentication`, `sysctl.kernel.dmesg_restrict`, `firewall`, ..."""
+    before: str
+    after: str
+
+    def __str__(self) -> str:
+        return f"{self.name}: {self.before or 'none'} → {self.after or 'none'}"
+
+
+@dataclass(frozen=True, slots=True)
+class PostureDrift:
+    """Changes since the previous scan. Values unknown in either scan are ignored."""
+
+    before: float
+    """Time of the previous scan, in seconds since the epoch."""
+    appeared: tuple[Finding, ...] = ()
+    mended: tuple[Finding, ...] = ()
+    """Findings fixed since the previous scan."""
+    opened: tuple[ListeningPort, ...] = ()
+    closed: tuple[ListeningPort, ...] = ()
+    changed: tuple[SettingChange, ...] = ()
+
+    def __bool__(self) -> bool:
+        return bool(self.appeared or self.mended or self.opened or self.closed or self.changed)
+
+    @property
+    def worse(self) -> tuple[str, ...]:
+        """One line per regression: new findings, unless accepted or `fleeting`, and ports opened to the network. The metric `posture.drift`
+        counts them."""
+        found = [finding.title for finding in self.appeared if not (finding.fleeting or finding.accepted)]
+        return (*found, *(f"{port} opened" for port in self.opened if port.world))
+
+
+@dataclass(frozen=True, slots=True)
+class PostureReport:
+    """One node's result of `Fleet.posture`."""
+
+    node: str
+    posture: Posture | None = None
+    drift: PostureDrift | None = None
+    """None for the first scan."""
+    error: str = ""
+    """Why the scan failed. `posture` is then None or, on request, the stored one."""
+    layer: str | None = None
+    """The layer that failed."""
+    fresh: bool = False
+    """True if just scanned, False if stored."""
+    seconds: float = 0.0
+    bytes: int = 0

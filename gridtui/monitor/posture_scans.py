@@ -1,0 +1,298 @@
+"""Query the posture of nodes and store their answers, in one JSON file per inventory. `gridtui.monitor.posture` interprets them."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from .._base import store
+from ..errors import LockedError, ShellError, SshError, StateError
+from ..model import Node, Unsupported
+from ..settings import PostureSettings
+from . import posture, posture_schedule
+from .channel import SHELL_HINT
+from .posture import PostureDrift, PostureReport, Scan, Services
+
+if TYPE_CHECKING:
+    from ..ssh import Connection, Pool
+
+SCHEMA = 1
+MAX_CONCURRENT = 64
+_MIN_QUERY_TIME = 5.0
+"""Seconds needed to start a query; an aborted one loads the node for nothing."""
+_LOCK_TIMEOUT = 10.0
+"""Seconds."""
+
+
+@dataclass(frozen=True, slots=True)
+class PostureReply:
+    """The answer or error of one query, with its cost."""
+
+    answer: Scan | None = None
+    error: str = ""
+    layer: str | None = None
+    seconds: float = 0.0
+    bytes: int = 0
+
+
+async def query_posture(
+    node: Node, connection: Connection, known: Scan | None, *, sudo: bool, timeout: float = posture.TIMEOUT
+) -> PostureReply:
+    """Run the posture script. Slow parts of `known`, the last answer, are reused if unchanged. Errors are part of the result."""
+    services = known.services if known and isinstance(known.services, Services) else None
+    nonce = posture.new_nonce()
+    text = posture.script(nonce, sudo=sudo, services=services.checksum if services else "")
+    started = time.monotonic()
+    try:
+        done = await connection.run(posture.COMMAND, input=text, timeout=timeout, limit=posture.LIMIT)
+    except SshError as error:
+        return PostureReply(error=str(error), layer=error.layer, seconds=time.monotonic() - started)
+    answer = posture.parse(done.stdout, nonce, time.time(), services)
+    if answer is None:
+        failure = ShellError("unexpected reply to the posture query", hint=SHELL_HINT)
+        return PostureReply(
+            error=str(failure), layer=failure.layer, seconds=time.monotonic() - started, bytes=len(done.stdout)
+        )
+    return PostureReply(answer, seconds=time.monotonic() - started, bytes=len(done.stdout))
+
+
+async def _connect_and_query(
+    node: Node, pool: Pool, known: Scan | None, *, sudo: bool, gate: asyncio.Semaphore
+) -> PostureReply:
+    """Connect first and then wait for the `gate`, so that an unreachable node holds no slot."""
+    try:
+        connection = await pool.connect(node)
+    except SshError as error:
+        return PostureReply(error=str(error), layer=error.layer)
+    async with gate:
+        return await query_posture(node, connection, known, sudo=sudo)
+
+
+def get_accepted(node: Node) -> frozenset[str]:
+    """Return the finding ids in `gridtui_posture_accept`."""
+    value = node.vars.get("gridtui_posture_accept")
+    ids = value.replace(",", " ").split() if isinstance(value, str) else value
+    return frozenset(item for item in ids if isinstance(item, str)) if isinstance(ids, list | tuple) else frozenset()
+
+
+@dataclass(slots=True)
+class _AnswerPair:
+    """A node's last two answers."""
+
+    answer: Scan
+    before: Scan | None = None
+
+
+class PostureStore:
+    """The stored answers of one inventory. `add` new answers, then `save` them."""
+
+    def __init__(self, nodes: Mapping[str, Node], file: Path | None) -> None:
+        """Read `file`; with None, nothing is stored. Raises StateError."""
+        self._nodes, self._file = nodes, file
+        self._added: dict[str, _AnswerPair] = {}
+        # Parsed on demand, because a check of thousands of nodes compares only a few.
+        self._written: dict[str, dict[str, Any]] = self._read(file) if file else {}
+        self._entries: dict[str, _AnswerPair | None] = {}
+
+    @staticmethod
+    def _read(file: Path) -> dict[str, dict[str, Any]]:
+        document = store.read_json(file)
+        nodes = document.get("nodes") if isinstance(document, dict) and document.get("schema") == SCHEMA else None
+        return {name: item for name, item in nodes.items() if isinstance(item, dict)} if isinstance(nodes, dict) else {}
+
+    def _entry(self, name: str) -> _AnswerPair | None:
+        if name in self._added:
+            return self._added[name]
+        if name not in self._entries:
+            item = self._written.get(name, {})
+            answer = posture.from_json(item.get("answer"))
+            self._entries[name] = _AnswerPair(answer, posture.from_json(item.get("before"))) if answer else None
+        return self._entries[name]
+
+    def answer(self, name: str) -> Scan | None:
+        """Return the last answer."""
+        entry = self._entry(name)
+        return entry.answer if entry else None
+
+    def is_newer_than(self, name: str, seconds: float) -> bool:
+        """Whether the last answer is less than `seconds` old."""
+        answer = self.answer(name)
+        return answer is not None and 0 <= time.time() - answer.time < seconds
+
+    def add(self, name: str, answer: Scan) -> None:
+        self._added[name] = _AnswerPair(answer, self.answer(name))
+
+    def build_report(self, name: str) -> PostureReport:
+        """Return the report for the node's last answer, or one with an error if there is none."""
+        entry = self._entry(name)
+        if entry is None:
+            return PostureReport(name, error="not checked yet")
+        assessment = posture.assess(name, entry.answer, get_accepted(self._nodes[name]))
+        return PostureReport(name, assessment, self._drift(name, entry), fresh=name in self._added)
+
+    def _drift(self, name: str, entry: _AnswerPair) -> PostureDrift | None:
+        if entry.before is None:
+            return None
+        return posture.drift(name, entry.before, entry.answer, get_accepted(self._nodes[name]))
+
+    def summarise(self, name: str, every: float) -> posture_schedule.PostureDigest:
+        """Summarise an answer that was just added. Raises KeyError."""
+        entry = self._added[name]
+        assessment = posture.assess(name, entry.answer, get_accepted(self._nodes[name]))
+        drift = self._drift(name, entry)
+        when = entry.answer.time
+        worse = drift.worse if drift else ()
+        return posture_schedule.PostureDigest(
+            posture_schedule.next_due_time(name, when, every),
+            when,
+            assessment.score,
+            assessment.high,
+            worse,
+            entry.answer.privileged,
+        )
+
+    async def save(self, every: float) -> int:
+        """Merge new answers into the file, and return its mtime in ns, or 0 if nothing was written.
+
+        Nodes that left the inventory are dropped. Raises StateError or LockedError.
+        """
+        if not self._added or self._file is None:
+            return 0
+        deadline = time.monotonic() + _LOCK_TIMEOUT
+        while True:
+            try:
+                with store.lock(self._file.stem):
+                    return self._write(self._file, every)
+            except LockedError:
+                if time.monotonic() > deadline:
+                    raise
+            await asyncio.sleep(0.1)
+
+    def _write(self, file: Path, every: float) -> int:
+        try:
+            merged = self._read(file)
+        except StateError:
+            merged = self._written  # damaged and moved aside; use the copy in memory
+        merged |= {name: self._document(name, entry, every) for name, entry in self._added.items()}
+        self._written = {name: merged[name] for name in self._nodes if name in merged}
+        self._entries.clear()
+        store.write_json(file, {"schema": SCHEMA, "time": time.time(), "nodes": self._written})
+        return file.stat().st_mtime_ns
+
+    def _document(self, name: str, entry: _AnswerPair, every: float) -> dict[str, Any]:
+        return {
+            "answer": posture.to_json(entry.answer),
+            "before": posture.to_json(_trim_services(entry.before)) if entry.before else None,
+            "brief": self.summarise(name, every).to_json(),
+        }
+
+
+def _trim_services(answer: Scan) -> Scan:
+    """Keep only the services that listen on the network; drift compares no others."""
+    if not isinstance(answer.services, Services) or isinstance(answer.ports, Unsupported):
+        return answer
+    reached = {port.unit for port in answer.ports if port.world}
+    units = tuple(unit for unit in answer.services.units if unit.unit in reached)
+    return replace(answer, services=replace(answer.services, units=units))
+
+
+def open_store(
+    nodes: Mapping[str, Node], sources: Iterable[Path], on_error: Callable[[StateError], None] | None
+) -> PostureStore:
+    """Open an inventory's store. On a storage error, call `on_error` and return an empty store."""
+    file: Path | None = None
+    try:
+        file = posture_schedule.get_store_path(sources)
+        return PostureStore(nodes, file)
+    except StateError as error:
+        if on_error:
+            on_error(error)
+    # A damaged file was moved aside, so a new one can be written.
+    return PostureStore(nodes, file if file and not file.exists() else None)
+
+
+def _record_reply(answers: PostureStore, name: str, reply: PostureReply) -> PostureReport:
+    """Add the reply's answer to the store and return its report."""
+    if reply.answer is None:
+        return PostureReport(name, error=reply.error, layer=reply.layer, seconds=reply.seconds, bytes=reply.bytes)
+    answers.add(name, reply.answer)
+    return replace(answers.build_report(name), seconds=reply.seconds, bytes=reply.bytes)
+
+
+async def collect_reports(
+    nodes: Sequence[Node],
+    answers: PostureStore,
+    max_age: float,
+    settings: PostureSettings,
+    hold_pool: Callable[[], AbstractAsyncContextManager[Pool]],
+    gate: asyncio.Semaphore,
+    as_root: Callable[[Node, Pool], Awaitable[tuple[Scan | None, Any]]] | None,
+    on_result: Callable[[PostureReport], None] | None,
+    on_error: Callable[[StateError], None] | None,
+) -> dict[str, PostureReport]:
+    """Implement `Fleet.posture`. `as_root` queries through a sudo that needs a password, and also returns the `exec` result."""
+    reports = {
+        node.name: answers.build_report(node.name) for node in nodes if answers.is_newer_than(node.name, max_age)
+    }
+
+    async def collect(node: Node, pool: Pool) -> None:
+        if as_root:
+            answer, done = await as_root(node, pool)
+            reply = PostureReply(answer, done.error, done.layer, done.seconds, len(done.stdout))
+        else:
+            reply = await _connect_and_query(node, pool, answers.answer(node.name), sudo=settings.sudo, gate=gate)
+        reports[node.name] = _record_reply(answers, node.name, reply)
+        if on_result:
+            on_result(reports[node.name])
+
+    if outdated := [node for node in nodes if node.name not in reports]:
+        async with hold_pool() as pool, asyncio.TaskGroup() as group:
+            for node in outdated:
+                group.create_task(collect(node, pool))
+        try:
+            await answers.save(settings.every)
+        except (StateError, LockedError) as error:
+            if on_error:
+                on_error(StateError(str(error)))
+    return {node.name: reports[node.name] for node in nodes}
+
+
+class PostureRound:
+    """The posture queries that one check runs with its examinations."""
+
+    def __init__(self, answers: PostureStore, names: Iterable[str], sudo: bool, until: float | None) -> None:
+        """`until` is a deadline in `time.monotonic()`. Nodes that miss it are queried by the next check."""
+        self._answers, self._names, self._sudo, self._until = answers, tuple(names), sudo, until
+
+    def build_queries(self) -> dict[str, Callable[[Node, Connection], Awaitable[PostureReply | None]]]:
+        """Return the `also` argument for `Fleet.examine`."""
+        return dict.fromkeys(self._names, self._query)
+
+    async def _query(self, node: Node, connection: Connection) -> PostureReply | None:
+        timeout = posture.TIMEOUT if self._until is None else min(posture.TIMEOUT, self._until - time.monotonic())
+        if timeout < _MIN_QUERY_TIME:
+            return None
+        known = self._answers.answer(node.name)
+        # A rejected sudo is logged on the node and may send mail, so use it unattended only where it worked before.
+        sudo = self._sudo and known is not None and known.privileged
+        return await query_posture(node, connection, known, sudo=sudo, timeout=timeout)
+
+    async def store_replies(
+        self, replies: Mapping[str, Any], schedule: posture_schedule.PostureSchedule, now: float, every: float
+    ) -> None:
+        """Store the answers and update the schedule. Raises StateError or LockedError after updating the schedule."""
+        for name in self._names:
+            reply = replies.get(name)
+            if not isinstance(reply, PostureReply):
+                continue  # unreachable, or out of time
+            if reply.answer is None:
+                schedule.postpone(name, now, every)
+                continue
+            self._answers.add(name, reply.answer)
+            schedule.summaries[name] = self._answers.summarise(name, every)
+        schedule.stamp = await self._answers.save(every) or schedule.stamp

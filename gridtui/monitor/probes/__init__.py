@@ -1,0 +1,54 @@
+"""Probes: shell fragments that measure a node, the loop that runs them, and parsers for their output.
+
+Output is untrusted: numbers are bounded digits, names are sanitised and lists are truncated. Malformed or unavailable data becomes
+`Unsupported`, never zero, and affects only its own probe. Connections and history are in `monitor`.
+"""
+
+from __future__ import annotations
+
+from ..._base.compat import install_aliases
+from ...model.metrics import METRICS
+from .catalogue import PROBES
+from .containers import CONTAINERS_LIMIT, Container, Containers, containers_command, parse_containers
+from .facts import FACTS_LIMIT, facts_command, parse_facts
+from .frame import COMMAND, FAST_SECTION, LIMIT, Block, Decoder, Tier, new_nonce, tick
+from .journal import JOURNAL_LIMIT, Journal, journal_command, parse_journal
+from .loop import FAST_FILES, SEPARATOR, script
+from .sampler import Sampler
+from .top import TOP_LIMIT, Process, parse_top, top_command
+
+__all__ = [
+    "COMMAND",
+    "CONTAINERS_LIMIT",
+    "FACTS_LIMIT",
+    "FAST_FILES",
+    "FAST_SECTION",
+    "JOURNAL_LIMIT",
+    "LIMIT",
+    "METRICS",
+    "PROBES",
+    "SEPARATOR",
+    "TOP_LIMIT",
+    "Block",
+    "Container",
+    "Containers",
+    "Decoder",
+    "Journal",
+    "Process",
+    "Sampler",
+    "Tier",
+    "containers_command",
+    "facts_command",
+    "journal_command",
+    "new_nonce",
+    "parse_containers",
+    "parse_facts",
+    "parse_journal",
+    "parse_top",
+    "script",
+    "tick",
+    "top_command",
+]
+
+
+install_aliases(__name__)

@@ -1,0 +1,321 @@
+"""A node's hardware, system and capabilities, collected once per connection.
+
+Uses only world-readable files and read-only commands. Works in containers, on boards without DMI (through the device tree) and with a
+restricted /proc; unknown values are '' or 0. Each section starts with `@gridtui-facts NAME`. Formats: os-release(5), proc(5), sysfs,
+systemd-detect-virt(1).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from functools import lru_cache
+from types import MappingProxyType
+
+from ...model import Facts, Unsupported, clean
+from . import memory, uptime
+from .cpu import CORES
+from .probe import lines
+
+FACTS_LIMIT = 256 * 1024
+"""Output limit in bytes."""
+
+_GPUS = 256
+
+PROGRAMS: tuple[str, ...] = (
+    "systemctl",
+    "systemd-run",
+    "docker",
+    "podman",
+    "nerdctl",
+    "containerd",
+    "crun",
+    "runc",
+    "bwrap",
+    "nft",
+    "iptables",
+    "python3",
+    "rsync",
+    "tmux",
+    "screen",
+    "git",
+    "curl",
+    "tar",
+    "zstd",
+    "perl",
+    "gcc",
+    "make",
+    "sudo",
+    "doas",
+    "slurmd",
+    "condor_master",
+    "kubelet",
+    "apptainer",
+    "singularity",
+    "nvidia-smi",
+    "rocm-smi",
+    "qemu-system-x86_64",
+    "virsh",
+    "wg",
+    "tc",
+    "apt-get",
+    "dnf",
+    "apk",
+    "pacman",
+    "zypper",
+    "tpm2_quote",
+)
+"""Each installed program is a capability of the same name, unless `_CAPABILITY_NAMES` renames it."""
+
+_CAPABILITY_NAMES: Mapping[str, str] = MappingProxyType(
+    {"systemctl": "", "qemu-system-x86_64": "qemu", "apt-get": "apt", "wg": "wireguard", "tpm2_quote": "tpm2-tools"}
+)
+
+_SECTION = "@gridtui-facts"
+
+# This runs at every login, so capability tests use shell built-ins where possible.
+_SCRIPT = (
+    "set -f; LC_ALL=C; PATH=/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin:/run/current-system/sw/bin:$PATH; export LC_ALL PATH; "
+    'exec 2>/dev/null </dev/null; T=; if timeout 5 true; then T="timeout 5"; fi; '
+    f"s() {{ echo; echo {_SECTION} $1; }}; "
+    "s uname; uname -n; uname -r; uname -m; "
+    "s os; cat /etc/os-release || cat /usr/lib/os-release; "
+    "s boot; cat /proc/sys/kernel/random/boot_id; "
+    "s virt; $T systemd-detect-virt; "
+    "s cvm; $T systemd-detect-virt --cvm; "
+    "s container; if [ -e /run/.containerenv ]; then echo podman; elif [ -e /.dockerenv ]; then echo docker; "
+    "elif [ -e /run/systemd/container ]; then cat /run/systemd/container; fi; "
+    's dmi; for f in sys_vendor product_name product_version; do echo "$f=$(cat /sys/class/dmi/id/$f)"; done; '
+    's board; tr -d "\\\\000" </proc/device-tree/model; '
+    # x86 repeats some thirty lines for each CPU: the first of each kind and the topology are enough.
+    's cpu; grep -E "^(processor|model name|physical id|core id|cpu cores|siblings|Hardware|Model|cpu model|vendor_id|machine|CPU implementer|CPU part|isa|uarch)[[:space:]]*:" /proc/cpuinfo; '
+    's flags; grep -m 1 -E "^(flags|Features)[[:space:]]*:" /proc/cpuinfo; '
+    "s topology; set +f; cat /sys/devices/system/cpu/cpu[0-9]*/topology/core_cpus_list | sort -u | wc -l; "
+    "cat /sys/devices/system/cpu/cpu[0-9]*/topology/thread_siblings_list | sort -u | wc -l; "
+    "cat /sys/devices/system/cpu/cpu[0-9]*/topology/physical_package_id | sort -u | wc -l; set -f; "
+    "s online; getconf _NPROCESSORS_ONLN; "
+    "s memory; cat /proc/meminfo; "
+    "s nvidia; if command -v nvidia-smi >/dev/null; then $T nvidia-smi --query-gpu=name --format=csv,noheader; fi; "
+    "s pci; set +f; grep -s . /dev/null /sys/class/drm/card[0-9]/device/vendor /sys/class/drm/card[0-9]/device/device /sys/class/drm/card[0-9]/device/product_name; set -f; "
+    'f() { command -v "$1" >/dev/null && echo "$1"; }; '
+    f"s programs; for p in {' '.join(PROGRAMS)}; do f $p; done; "
+    "s lsm; cat /sys/kernel/security/lsm; "
+    # Landlock is detected through securityfs only: /proc/kallsyms has 10 MB, and the kernel configuration is rarely readable.
+    "s has; if [ -d /run/systemd/system ]; then echo systemd; fi; "
+    "if [ -e /sys/fs/cgroup/cgroup.controllers ]; then echo cgroup2; fi; "
+    "if [ -r /var/run/docker.sock ] && [ -w /var/run/docker.sock ]; then echo docker.usable; fi; "
+    "if [ -w /run/containerd/containerd.sock ]; then echo containerd.usable; fi; "
+    "if [ -e /dev/tpmrm0 ] || [ -e /dev/tpm0 ] || [ -e /sys/class/tpm/tpm0 ]; then echo tpm; fi; "
+    "if [ -e /dev/kvm ] && [ -r /dev/kvm ] && [ -w /dev/kvm ]; then echo kvm; fi; "
+    "if [ -e /dev/sev ]; then echo sev.host; fi; if [ -e /dev/sev-guest ]; then echo sev; echo sev-snp; fi; "
+    "if [ -e /dev/tdx_guest ] || [ -e /dev/tdx-guest ]; then echo tdx; fi; "
+    "if [ -e /dev/sgx_enclave ] || [ -e /dev/sgx/enclave ]; then echo sgx; fi; "
+    "if [ -d /proc/pressure ]; then echo psi; fi; if [ -d /sys/firmware/efi ]; then echo efi; fi; "
+    "if [ -d /var/lib/kubelet ]; then echo kubernetes; fi; "
+    "a=; read -r a </proc/sys/user/max_user_namespaces; b=1; read -r b </proc/sys/kernel/unprivileged_userns_clone; "
+    "c=0; read -r c </proc/sys/kernel/apparmor_restrict_unprivileged_userns; "
+    'if [ "${a:-0}" != 0 ] && [ "${b:-1}" != 0 ] && [ "${c:-0}" = 0 ]; then echo userns; fi; '
+    # Passwordless sudo is not tested: a failed attempt is logged and may be mailed to the administrator.
+    'if [ "$(id -u)" = 0 ]; then echo root; fi; '
+    's shell; echo "$SHELL"; s end'
+)
+
+
+def facts_command() -> str:
+    """The command to run with `Connection.run`."""
+    # The script contains no single quote or newline, so this quoting works in every login shell.
+    return f"exec /bin/sh -c '{_SCRIPT}'"
+
+
+def parse_facts(node: str, text: bytes, now: float) -> Facts:
+    """Parse possibly incomplete output. Never raises on invalid output."""
+    parts = _sections(text[:FACTS_LIMIT])
+
+    def first(name: str, limit: int = 128) -> str:
+        return clean(next((line.strip() for line in lines(parts.get(name, b""), 64) if line.strip()), b""), limit)
+
+    names = [clean(line.strip(), 128) for line in lines(parts.get("uname", b"").strip(b"\n"), 3)] + ["", "", ""]
+    release = _assignments(parts.get("os", b""))
+    dmi = _assignments(parts.get("dmi", b""))
+    cpu = _CpuInfo(parts.get("cpu", b""), parts.get("topology", b""), first("online"))
+    ram = memory.parse(parts.get("memory", b"").strip(b"\n"))
+    boot = uptime.parse(parts.get("boot", b""), b"0.00 ")
+    capabilities = _capabilities(parts)
+    extra = {
+        name: value
+        for name, value in (
+            ("container", first("container", 32)),
+            ("confidential", next((f"{kind} (unverified)" for kind in ("sev-snp", "tdx") if kind in capabilities), "")),
+            ("product.version", drop_placeholder(dmi.get("product_version", ""))),
+        )
+        if value
+    }
+    return Facts(
+        node=node,
+        time=now,
+        hostname=names[0],
+        os=release.get("ID", ""),
+        os_version=release.get("VERSION_ID", ""),
+        os_name=release.get("PRETTY_NAME", ""),
+        kernel=names[1],
+        arch=names[2],
+        virt=_virt(first("virt", 32), extra.get("container", ""), dmi, parts.get("flags", b"")),
+        vendor=drop_placeholder(dmi.get("sys_vendor", "")),
+        product=drop_placeholder(dmi.get("product_name", "")) or first("board"),
+        cpu_model=cpu.model,
+        cpus=cpu.logical,
+        cores=cpu.cores,
+        sockets=cpu.sockets,
+        memory=0 if isinstance(ram, Unsupported) else ram.total,
+        gpus=_gpus(parts),
+        boot_id="" if isinstance(boot, Unsupported) else boot.boot_id,
+        capabilities=capabilities,
+        shell=first("shell"),
+        extra=MappingProxyType(extra),
+    )
+
+
+def _sections(text: bytes) -> dict[str, bytes]:
+    pieces = re.split(rb"^@gridtui-facts ([a-z]{1,16})\n", text + b"\n", flags=re.M)
+    found: dict[str, bytes] = {}
+    for name, body in zip(pieces[1::2], pieces[2::2], strict=True):
+        found.setdefault(name.decode("ascii"), body)
+    return found
+
+
+_ASSIGNMENT = re.compile(rb"([A-Za-z_]{1,32})=(.*)")
+
+
+def _assignments(text: bytes) -> dict[str, str]:
+    """Parse `NAME=value` lines, with the shell quoting of os-release(5)."""
+    found: dict[str, str] = {}
+    for line in lines(text, 128):
+        if match := _ASSIGNMENT.fullmatch(line.strip()):
+            value = match[2].strip()
+            if len(value) >= 2 and value[:1] == value[-1:] and value[:1] in b"\"'":
+                value = re.sub(rb"\\([$\"`\\])", rb"\1", value[1:-1])
+            found[match[1].decode("ascii")] = clean(value, 128)
+    return found
+
+
+# Placeholders that board vendors leave in DMI tables.
+_EMPTY = re.compile(
+    r"(?i)to be filled by o\.?e\.?m\.?|system (?:manufacturer|product name|version)|default string|not specified|none|o\.e\.m\.|0+|n/a|unknown"
+)
+
+
+def drop_placeholder(text: str) -> str:
+    return "" if _EMPTY.fullmatch(text) else text
+
+
+_GUESTS = (
+    ("kvm", "kvm"),
+    ("qemu", "qemu"),
+    ("vmware", "vmware"),
+    ("virtualbox", "oracle"),
+    ("xen", "xen"),
+    ("google compute", "kvm"),
+    ("amazon ec2", "amazon"),
+)
+
+
+def _virt(detected: str, container: str, dmi: Mapping[str, str], flags: bytes) -> str:
+    """Use `systemd-detect-virt`, which prefers a container to a VM, or else container marker files, DMI and CPU flags."""
+    if re.fullmatch(r"[a-z0-9-]{2,32}", detected):
+        return detected
+    if container:
+        return container
+    product = " ".join((dmi.get("sys_vendor", ""), dmi.get("product_name", ""))).lower()
+    for word, virt in _GUESTS:
+        if word in product:
+            return virt
+    if re.search(rb"\bhypervisor\b", flags):
+        return "vm-other"
+    return "none" if flags and product.strip() else ""
+
+
+class _CpuInfo:
+    """CPU model and topology, combined from /proc/cpuinfo and /sys because either can be incomplete."""
+
+    def __init__(self, info: bytes, topology: bytes, online: str) -> None:
+        model = ""
+        logical = 0
+        physical: set[bytes] = set()
+        packages: set[bytes] = set()
+        package = b""
+        for line in lines(info, 65536):
+            key, _, value = line.partition(b":")
+            key, value = key.strip(), value.strip()
+            if key == b"processor":
+                logical += 1
+            elif key in (b"model name", b"cpu model", b"Model", b"Hardware", b"uarch") and not model:
+                model = clean(value, 128)
+            elif key == b"physical id":
+                package = value[:16]
+                packages.add(package)
+            elif key == b"core id":
+                physical.add(package + b"/" + value[:16])
+        counts = [
+            int(line) if re.fullmatch(rb"\d{1,5}", line.strip()) else 0 for line in lines(topology.strip(), 3)
+        ] + [0, 0, 0]
+        count = int(online) if re.fullmatch(r"[0-9]{1,5}", online) else 0
+        self.model = model
+        self.logical = min(logical or count, CORES)
+        self.cores = counts[0] or counts[1] or len(physical) or 0
+        self.sockets = counts[2] or len(packages)
+
+
+_DRM = re.compile(rb"/sys/class/drm/(card\d{1,3})/device/(vendor|device|product_name):(.{1,128})")
+_VENDORS = {b"0x1002": "AMD", b"0x8086": "Intel"}
+
+
+def _gpus(parts: Mapping[str, bytes]) -> tuple[str, ...]:
+    found = [
+        clean(line.strip(), 64)
+        for line in lines(parts.get("nvidia", b""), _GPUS)
+        # nvidia-smi prints errors on standard output too.
+        if line.strip() and not re.search(rb"NVIDIA-SMI|No devices|NVML|^\[|:|\.\s*$", line)
+    ]
+    cards: dict[bytes, dict[bytes, bytes]] = {}
+    for line in lines(parts.get("pci", b""), _GPUS):
+        if match := _DRM.fullmatch(line):
+            cards.setdefault(match[1], {})[match[2]] = match[3].strip()
+    found += [
+        clean(card.get(b"product_name", b""), 64) or f"{vendor} GPU {clean(card.get(b'device', b''), 16)}"
+        for card in cards.values()
+        if (vendor := _VENDORS.get(card.get(b"vendor", b"")))
+    ]
+    return tuple(found)
+
+
+_WORD = re.compile(rb"[a-z0-9][a-z0-9_.+-]{0,31}")
+
+
+def _capabilities(parts: Mapping[str, bytes]) -> frozenset[str]:
+    found: set[str] = set()
+    known = {name.encode() for name in PROGRAMS}
+    for line in lines(parts.get("programs", b""), 256):
+        if line in known:
+            word = line.decode("ascii")
+            found.add(_CAPABILITY_NAMES.get(word, word))
+    for line in lines(parts.get("has", b""), 256):
+        if _WORD.fullmatch(line):
+            found.add(line.decode("ascii"))
+    modules = parts.get("lsm", b"").strip().split(b",")
+    found |= {name for name in ("landlock", "selinux", "apparmor") if name.encode() in modules}
+    flags = set(parts.get("flags", b"").split())
+    if flags & {b"tdx_guest"}:
+        found.add("tdx")
+    # Guests behind a paravisor, as on Azure, have no device. systemd 254 and later detect them.
+    if (kind := parts.get("cvm", b"").strip()) in (b"sev-snp", b"tdx"):
+        found.add(kind.decode())
+    if flags & {b"vmx", b"svm"}:
+        found.add("hardware-virtualisation")
+    found.discard("")
+    return _share(frozenset(found))
+
+
+@lru_cache(256)
+def _share(capabilities: frozenset[str]) -> frozenset[str]:
+    """Return an equal set that another node already has, if any."""
+    return capabilities

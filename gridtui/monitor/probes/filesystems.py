@@ -1,0 +1,161 @@
+"""Space and inodes of local file systems. Formats: proc(5), /proc/PID/mountinfo; stat(1) with `-f`.
+
+A hung network mount must not block the probe. Only known local types are queried, and only if their path crosses no mount that can hang.
+Bind mounts of one device count once, preferring a writable one. As in `df`, `percent` is used / (used + available), so space reserved for
+root is not free.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from ...model import Unsupported, clean
+from .frame import Tier
+from .probe import Probe, lines, malformed, marker
+
+MAX_MOUNTS = 256
+
+LOCAL_TYPES = "ext2|ext3|ext4|xfs|btrfs|zfs|f2fs|jfs|reiserfs|vfat|msdos|exfat|ntfs|ntfs3|hfs|hfsplus|bcachefs|nilfs2|ubifs|jffs2|ufs"
+# Types that cannot hang but are not disks. Any type in neither list is assumed to be able to hang.
+_HARMLESS = (
+    "proc|sysfs|devtmpfs|devpts|tmpfs|ramfs|rootfs|cgroup|cgroup2|mqueue|overlay|aufs|squashfs|erofs|cramfs|romfs|iso9660|udf|securityfs|debugfs"
+    "|tracefs|configfs|bpf|pstore|efivarfs|hugetlbfs|nsfs|binfmt_misc|rpc_pipefs|fusectl|selinuxfs|nfsd|resctrl|autofs"
+)
+_FORMAT = "%S %b %f %a %c %d %n"
+
+_MOUNT = re.compile(rb"(\d{1,7}:\d{1,7}) (\S{1,32}) (ro|rw) (/\S*)")
+_STAT = re.compile(rb"(\d{1,10}) (\d{1,20}) (\d{1,20}) (\d{1,20}) (\d{1,20}) (\d{1,20}) ")
+_OCTAL = re.compile(rb"\\([0-3][0-7]{2})")
+
+
+@dataclass(frozen=True, slots=True)
+class FileSystem:
+    """One local file system. Bytes; None for inodes where the type has none (btrfs, vfat)."""
+
+    mount: str
+    type: str
+    device: str
+    """major:minor."""
+    read_only: bool
+    size: int
+    used: int
+    free: int
+    """Available to unprivileged users."""
+    inodes: int | None
+    inodes_free: int | None
+
+    @property
+    def percent(self) -> float:
+        """As `df`, not rounded up."""
+        return 100.0 * self.used / (self.used + self.free) if self.used + self.free else 0.0
+
+    @property
+    def inodes_percent(self) -> float | None:
+        if not self.inodes or self.inodes_free is None:
+            return None
+        return 100.0 * (self.inodes - self.inodes_free) / self.inodes
+
+
+def unescape(point: bytes) -> bytes:
+    return _OCTAL.sub(lambda octal: bytes([int(octal[1], 8)]), point)
+
+
+def list_mounts(text: bytes) -> list[tuple[str, str, bool]]:
+    """Return the device and mount point of each local mount, and whether it is mounted `rw`."""
+    matches = filter(None, map(_MOUNT.fullmatch, lines(text, MAX_MOUNTS)))
+    return [(match[1].decode(), clean(unescape(match[4]), 256), match[3] == b"rw") for match in matches]
+
+
+def parse(mounts: bytes, figures: bytes) -> tuple[FileSystem, ...] | Unsupported:
+    """Match mount points with their `stat -f` lines, which have the same order but may have gaps."""
+    found: list[FileSystem] = []
+    at = 0
+    listed = [match for line in lines(mounts, MAX_MOUNTS) if (match := _MOUNT.fullmatch(line))]
+    for match in listed:
+        device, kind, mode, escaped = match.groups()
+        name = unescape(escaped)
+        numbers = _STAT.match(figures, at)
+        # Match the known name literally, so that a newline in it cannot forge another line.
+        if numbers is None or not (figures + b"\n").startswith(name + b"\n", numbers.end()):
+            continue
+        at = numbers.end() + len(name) + 1
+        block, blocks, unused, free, inodes, inodes_free = map(int, numbers.groups())
+        if not blocks:
+            continue
+        found.append(
+            FileSystem(
+                clean(name, 256),
+                clean(kind, 32),
+                device.decode("ascii"),
+                mode == b"ro",
+                blocks * block,
+                max(0, blocks - unused) * block,
+                free * block if free <= blocks else 0,  # underflows when root uses its reserve
+                inodes or None,
+                min(inodes_free, inodes) if inodes else None,
+            )
+        )
+    if not found:
+        if listed:
+            return malformed(figures) if figures.strip() else Unsupported("`stat -f` returned no output")
+        return Unsupported("no local file system")
+    writable = {item.device for item in found if not item.read_only}
+    return tuple(item for item in found if not (item.read_only and item.device in writable))
+
+
+def metrics(value: tuple[FileSystem, ...]) -> Mapping[str, float]:
+    # Read-only file systems (images, rescue partitions) are often full by design.
+    writable = [item for item in value if not item.read_only]
+    if not writable:
+        return {}
+    fullest = max(writable, key=lambda item: item.percent)
+    out = {"disk": fullest.percent, "disk.free": float(fullest.free)}
+    inodes = [percent for item in writable if (percent := item.inodes_percent) is not None]
+    if inodes:
+        out["disk.inodes"] = max(inodes)
+    return out
+
+
+# mountinfo: id parent major:minor root mount-point options [optional fields] - type source super-options. Spaces are octal escapes.
+# The table is parsed again only when its text changes. The selected mount points are stored in "$@", and the devices whose
+# file system is read-only in $R.
+_SETUP = (
+    "tab='\t'; "
+    'm() { dev=$3; root=$4; mp=$5; op=$6; shift 6; while [ $# -gt 0 ] && [ "$1" != - ]; do shift; done; ty=$2; so=$4; }; '
+    # decode: mountinfo's escapes in $mp to plain text in $e
+    "e() { e=; r=$mp; while :; do case $r in "
+    """*\\\\*) e=$e${r%%\\\\*}; r=${r#*\\\\}; case $r in 040*) e="$e ";; 011*) e=$e$tab;; 012*) e=$e$nl;; 134*) e=$e\\\\;; 043*) e="$e#";; esac; r=${r#???};; """
+    "*) e=$e$r; return;; esac; done; }; "
+    # below: is $mp at or below a mount point that can hang?
+    """b() { IFS=$nl; for h in $X; do case $mp/ in "$h"/*) IFS=' '; return 0;; esac; done; """
+    """for h in $A; do case $mp in "$h"/*) IFS=' '; return 0;; esac; done; IFS=' '; return 1; }"""
+)
+_SCAN = (
+    "M=$x; X=; A=; L=; R=; D=' '; c=0; set --; IFS=$nl; "
+    f"for l in $x; do IFS=' '; m $l; case $ty in autofs) A=$A$mp$nl;; {LOCAL_TYPES}|{_HARMLESS}) ;; *) if [ \"$mp\" != / ]; then X=$X$mp$nl; fi;; esac; done; "
+    "IFS=$nl; for l in $x; do IFS=' '; m $l; "
+    f"case $ty:$mp in overlay:/|tmpfs:/|tmpfs:/tmp) ;; *) case $ty in {LOCAL_TYPES}) ;; *) continue;; esac;; esac; "
+    'case ,$op, in *,ro,*) op=ro;; *) op=rw;; esac; case $D in *" $dev:rw "*|*" $dev:$op "*) continue;; esac; b && continue; e; '
+    # Skip bind-mounted files such as a container's /etc/hosts: they belong to the host.
+    '[ -d "$e" ] || continue; D="$D$dev:$op "; case ,$so, in *,ro,*|*,emergency_ro,*|*,shutdown,*) R="$R $dev";; esac; '
+    f'L="$L$dev $ty $op $mp$nl"; set -- "$@" "$e"; c=$((c+1)); [ $c -ge {MAX_MOUNTS} ] && break; done; IFS=\' \''
+)
+_SHELL = (
+    # The variable is for a local node, whose disks appear read-only inside gridtui's systemd unit.
+    'x=$(cat "${GRIDTUI_MOUNTINFO:-/proc/self/mountinfo}" || cat /proc/self/mountinfo); '
+    f'if [ "$x" != "$M" ]; then {_SCAN}; fi; '
+    f"{marker('filesystems')}; printf '%s' \"$L\"; {marker('filesystems.figures')}; "
+    f"if [ $# -gt 0 ]; then $T stat -f -c '{_FORMAT}' -- \"$@\"; fi"
+)
+
+PROBE = Probe(
+    "filesystems",
+    Tier.SLOW,
+    parse,
+    metrics,
+    sections=("filesystems", "filesystems.figures"),
+    setup=_SETUP,
+    fragment=_SHELL,
+)

@@ -1,0 +1,58 @@
+"""Pressure stall information. Format: the kernel's Documentation/accounting/psi.rst. Absent before Linux 4.20 and where disabled."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from ...model import Unsupported
+from .frame import Tier
+from .probe import Probe, malformed
+
+_NAMES = ("psi.cpu", "psi.mem", "psi.io", "psi.mem.full", "psi.io.full")
+_SOME = re.compile(rb"some avg10=(\d{1,3}\.\d\d) ")
+_FULL = re.compile(rb"\nfull avg10=(\d{1,3}\.\d\d) ")
+
+
+@dataclass(frozen=True, slots=True)
+class Pressure:
+    """Percent of the last 10 s in which some (or all) tasks were stalled. Unreported values are None."""
+
+    cpu: float | None
+    memory: float | None
+    io: float | None
+    memory_full: float | None
+    io_full: float | None
+
+
+def parse(cpu: bytes, memory: bytes, io: bytes) -> Pressure | Unsupported:
+    """/proc/pressure/cpu, memory and io."""
+    out: dict[str, float] = {}
+    measure(out, cpu, memory, io)
+    if not out:
+        return malformed(cpu) if cpu.strip() else Unsupported("the kernel has no pressure information")
+    return Pressure(*map(out.get, _NAMES))
+
+
+def measure(out: dict[str, float], cpu: bytes, memory: bytes, io: bytes) -> None:
+    """Write the metrics into `out`."""
+    found = _SOME.match(cpu), _SOME.match(memory), _SOME.match(io), _FULL.search(memory), _FULL.search(io)
+    if found[0] or found[1] or found[2]:
+        for index, match in enumerate(found):
+            if match:
+                out[_NAMES[index]] = share if (share := float(match[1])) < 100.0 else 100.0
+
+
+def metrics(value: Pressure) -> Mapping[str, float]:
+    shares = value.cpu, value.memory, value.io, value.memory_full, value.io_full
+    return {name: share for name, share in zip(_NAMES, shares, strict=True) if share is not None}
+
+
+PROBE = Probe(
+    "pressure",
+    Tier.FAST,
+    parse,
+    metrics,
+    files=("/proc/pressure/cpu", "/proc/pressure/memory", "/proc/pressure/io"),
+)

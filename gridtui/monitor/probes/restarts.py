@@ -1,0 +1,42 @@
+"""Services in a restart loop. Format: systemctl(1), `show`.
+
+Asking systemd about every service would cost ten times the rest of a sample. So only those are asked that wait for a restart, or whose link
+in /run/systemd/units shows a recent start.
+"""
+
+from __future__ import annotations
+
+import re
+
+from ...model import Reading, Unsupported, clean
+from .frame import Tier
+from .probe import Probe, RuleReadings, find_maxima, marker
+
+WINDOW = 300.0
+"""Seconds since the last restart for which a service counts as restarting."""
+
+
+def parse(text: bytes) -> RuleReadings | Unsupported:
+    """Parse paragraphs of properties, followed by `status N`."""
+    if not text.endswith(b"status 0"):
+        return Unsupported("systemctl failed" if text else "no systemd")
+    found = {}
+    for paragraph in text.split(b"\n\n", 1000)[:1000]:
+        name = re.search(rb"^Id=(\S{1,256})$", paragraph, re.M)
+        count = re.search(rb"^NRestarts=([1-9]\d{0,9})$", paragraph, re.M)
+        if name and count and re.search(rb"^ActiveState=(?:active|activating|deactivating)$", paragraph, re.M):
+            unit = clean(name[1])
+            found[unit] = Reading(float(count[1]), f"{unit} keeps restarting ({int(count[1])} restarts)")
+    return {"units.restarts": found}
+
+
+# $U is the list of the probe `units`. A getty restarts at every logout.
+_SETUP = (
+    f"rs() {{ set --; IFS=$nl; for i in $(find /run/systemd/units -name 'invocation:*.service' -mmin -{WINDOW / 60:.0f}) $U; do "
+    "case $i in /*) i=${i#*invocation:};; *' auto-restart'*) i=${i%%.service *}; i=${i##* }.service;; *) continue;; esac; "
+    """case $i in user@*|user-runtime-dir@*|*getty*) ;; *) set -- "$@" "$i";; esac; done; IFS=' '; """
+    """if [ $# -gt 0 ]; then $T systemctl show -p Id,NRestarts,ActiveState -- "$@"; fi; echo "status $?"; }"""
+)
+_SHELL = f"{marker('restarts')}; if [ -d /run/systemd/system ]; then rs; fi"
+
+PROBE = Probe("restarts", Tier.SLOW, parse, find_maxima, sections=("restarts",), setup=_SETUP, fragment=_SHELL)

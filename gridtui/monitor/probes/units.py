@@ -1,0 +1,54 @@
+"""Failed systemd units. Format: systemctl(1), `list-units --plain --no-legend`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from ...model import Unsupported, clean
+from .frame import Tier
+from .probe import Probe, lines, malformed, marker
+
+MAX_UNITS = 512
+
+# Older systemd puts a dot or an asterisk in front even of plain lists.
+_UNIT = re.compile(rb"(?:[^ -~]{1,4} |\* )? *(\S{1,256}\.[a-z]{1,16}) +(\S{1,32}) +failed +\S{1,32}(?: +(.*))?")
+_STATUS = re.compile(rb"status (\d{1,3})")
+
+
+@dataclass(frozen=True, slots=True)
+class Unit:
+    """One failed unit."""
+
+    name: str
+    text: str
+    """Its description."""
+
+
+def parse(text: bytes) -> tuple[Unit, ...] | Unsupported:
+    """Parse `systemctl` output followed by `status N`. The text is empty without systemd."""
+    if not text.strip():
+        return Unsupported("no systemd")
+    *listed, last = lines(text.rstrip(b"\n"), 4 * MAX_UNITS)
+    status = _STATUS.fullmatch(last)
+    if status is None:
+        return malformed(last)
+    if status[1] != b"0":
+        return Unsupported(f"systemctl exited with status {status[1].decode()}")
+    found = [match for line in listed if (match := _UNIT.fullmatch(line.rstrip()))]
+    return tuple(Unit(clean(match[1], 256), clean(match[3] or b"", 256)) for match in found[:MAX_UNITS])
+
+
+def metrics(value: tuple[Unit, ...]) -> Mapping[str, float]:
+    return {"units.failed": float(len(value))}
+
+
+# $U is also for the probe `restarts`.
+_SHELL = (
+    f"{marker('units')}; if [ -d /run/systemd/system ]; then "
+    "U=$($T systemctl list-units --state=failed,auto-restart --all --full --plain --no-legend --no-pager); "
+    """printf '%s\\nstatus %s\\n' "$U" $?; fi"""
+)
+
+PROBE = Probe("units", Tier.SLOW, parse, metrics, sections=("units",), fragment=_SHELL)

@@ -1,0 +1,412 @@
+"""Read series, events and node states from a recording.
+
+Files are untrusted: texts are sanitised and decompression is bounded. Every method that reads the file raises StateError for invalid data.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Self
+
+from ..._base.store.database import Database
+from ...errors import StateError
+from ...events import Event
+from ...model import Facts, Node, PingMethod, Reach, RoundTrips, Sample, State, Status, Verdict, clean
+from . import codec, serialiser
+from .codec import COUNT, RECORDED, SCALES, SERIES_NAMES, decode_series, downsample, merge_column
+from .schema import COARSE, FINE, MIDDLE, MIGRATIONS, TABLES, TIERS, StorageTier, tier_for
+from .writer import unpack_node_ids
+
+MAX_NODE_QUERIES = 40
+"""More nodes are read with a single query."""
+MIN_GAP = 90.0
+"""Seconds; longer than the flush interval, because the newest minute is not written yet."""
+NOMINAL_PINGS = 200
+"""Expresses a recorded loss, which has a resolution of 0.5 %, as a count of pings."""
+_STATES = f"kind IN ({int(serialiser.RowKind.CHANGED)}, {int(serialiser.RowKind.STATE)})"
+
+_ALARMS = f"""SELECT time FROM happened WHERE kind = {int(serialiser.RowKind.REBOOTED)}
+    OR kind = {int(serialiser.RowKind.NOTED)} AND body LIKE '%"alarm":1}}'
+    OR kind = {int(serialiser.RowKind.CHANGED)} AND (body LIKE '{{"v":{{"s":1,%' OR body LIKE '{{"v":{{"s":2,%')
+        AND instr(body, '"b":') = 0 AND instr(body, '"m":1') = 0 AND instr(body, '"u":') = 0
+    ORDER BY time"""  # noqa: S608 - constants only
+
+
+@dataclass(frozen=True, slots=True)
+class Series:
+    """Values of one metric, `step` seconds apart from `start`, with NaN for gaps."""
+
+    start: float
+    step: float
+    values: Sequence[float]
+
+
+class Recording:
+    """An open recording. A context manager; not thread-safe."""
+
+    def __init__(self, database: Database) -> None:
+        self.path = database.path
+        self.database = database
+        with self._translate_errors():
+            found = {name for (name,) in database.rows("SELECT name FROM sqlite_master WHERE type = 'table'")}
+            if not found.issuperset(TABLES):
+                raise StateError(f"{self.path} is not a recording")
+            self.about = {
+                str(name): clean(str(value)) for name, value in database.rows("SELECT name, value FROM about")
+            }
+            self.nodes: dict[str, Node] = {}
+            """All recorded nodes, in order of first appearance."""
+            self._ids: dict[str, int] = {}
+            for number, name, body in database.rows("SELECT id, name, body FROM nodes ORDER BY id"):
+                node = serialiser.read_node(str(name), serialiser.loads(body))
+                self.nodes[node.name] = node
+                self._ids[node.name] = int(number)
+            self._names = {number: name for name, number in self._ids.items()}
+            self.spans = [
+                (serialiser.read_number(since), serialiser.read_number(until))
+                for since, until in database.rows("SELECT since, until FROM spans ORDER BY since")
+            ]
+            """Start and end of each recorded segment, sorted by start. They may overlap."""
+
+    @classmethod
+    def open(cls, path: Path) -> Self:
+        database = Database.view(path, MIGRATIONS)
+        try:
+            return cls(database)
+        except BaseException:
+            database.close()
+            raise
+
+    @classmethod
+    def empty(cls, nodes: Mapping[str, Node]) -> Self:
+        recording = cls(Database.memory(MIGRATIONS))
+        recording.nodes.update(nodes)
+        return recording
+
+    def close(self) -> None:
+        self.database.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    @contextlib.contextmanager
+    def _translate_errors(self) -> Iterator[None]:
+        # Any cell of an untrusted file may have any type.
+        try:
+            yield
+        except (TypeError, ValueError, OverflowError, IndexError, KeyError) as error:
+            raise StateError(f"{self.path} is damaged: {error}") from error
+
+    def get_node_id(self, name: str) -> int:
+        return self._ids[name]
+
+    @property
+    def since(self) -> float:
+        """Start time; 0 if empty."""
+        return min((since for since, _ in self.spans), default=0.0)
+
+    @property
+    def until(self) -> float:
+        """End time; 0 if empty."""
+        return max((until for _, until in self.spans), default=0.0)
+
+    def gaps(self, since: float, until: float) -> list[tuple[float, float]]:
+        """Return the unrecorded periods longer than `MIN_GAP`."""
+        found = []
+        end = since
+        for begin, finish in self.spans:
+            if begin > until:
+                break
+            if begin - end > MIN_GAP:
+                found.append((end, begin))
+            end = max(end, finish)
+        if until - end > MIN_GAP:
+            found.append((end, until))
+        return found
+
+    # ---- values ----
+
+    def oldest(self, tier: StorageTier) -> float | None:
+        """Return the time of the tier's oldest value."""
+        with self._translate_errors():
+            piece = self.database.value("SELECT min(start) FROM pieces WHERE tier = ?", (tier.number,))
+            journal = self.database.value("SELECT min(start) FROM journal")
+            known = [int(piece) * tier.step] if piece is not None else []
+            known += [int(journal) * FINE.step] if journal is not None else []
+            return float(min(known)) if known else None
+
+    def tier(self, step: float, since: float) -> StorageTier:
+        """Choose the tier for `step`, or the next coarser one that reaches back to `since`."""
+        wanted = tier_for(step)
+        for tier in TIERS[wanted.number :]:
+            oldest = self.oldest(tier)
+            if oldest is not None and oldest <= max(since, self.since) + tier.window:
+                return tier
+        return wanted
+
+    def columns(self, tier: StorageTier, first: int, slots: int, names: Iterable[str]) -> dict[str, list[bytes]]:
+        """Return each node's encoded columns for `slots` slots from `first`. Nodes without data are omitted."""
+        ids = {number: name for name in names if (number := self._ids.get(name)) is not None}
+        found: dict[int, list[bytearray]] = {}
+
+        def put(node: int, start: int, piece: Sequence[bytes]) -> None:
+            columns = found.get(node)
+            if columns is None:
+                columns = found[node] = [bytearray(slots) for _ in range(COUNT)]
+            for metric, codes in enumerate(piece[:COUNT]):
+                merge_column(columns[metric], metric, start - first, codes)
+
+        with self._translate_errors():
+            for node, start, piece in self._pieces(tier, first, slots, ids):
+                put(node, start, piece)
+            if tier is COARSE:
+                # Unfinished days exist only as hours in the finer tier.
+                each = COARSE.step // MIDDLE.step
+                for node, start, piece in self._pieces(MIDDLE, first * each, slots * each, ids, unmerged=True):
+                    put(
+                        node,
+                        start // each,
+                        [downsample(metric, codes, each) for metric, codes in enumerate(piece[:COUNT])],
+                    )
+            each = tier.step // FINE.step
+            for node, start, piece in self._journal(first * each, slots * each, ids):
+                means = piece if each == 1 else [downsample(metric, codes, each) for metric, codes in enumerate(piece)]
+                put(node, start // each, means)
+        return {ids[node]: [bytes(column) for column in columns] for node, columns in found.items()}
+
+    def _pieces(
+        self, tier: StorageTier, first: int, slots: int, ids: Mapping[int, str], unmerged: bool = False
+    ) -> Iterator[tuple[int, int, list[bytes]]]:
+        span = " AND span > 0" if unmerged else ""
+        sql = f"SELECT node, start, slots, body FROM pieces WHERE tier = ? AND start > ? AND start < ?{span}"  # noqa: S608 - constants only
+        bounds = (tier.number, first - tier.window // tier.step, first + slots)
+        if len(ids) <= MAX_NODE_QUERIES:
+            rows = [
+                row for node in ids for row in self.database.rows(f"{sql} AND node = ? ORDER BY span", (*bounds, node))
+            ]
+        else:
+            rows = self.database.rows(f"{sql} ORDER BY span", bounds)
+        for node, start, count, body in rows:
+            if node in ids:
+                yield node, start, codec.unpack(body, count)
+
+    def _journal(self, first: int, slots: int, ids: Mapping[int, str]) -> Iterator[tuple[int, int, list[bytes]]]:
+        """Yield the newest values, which are not compacted yet."""
+        rows = self.database.rows(
+            "SELECT span, start, slots, body FROM journal WHERE start > ? AND start < ? ORDER BY span, start",
+            (first - 3600, first + slots),
+        )
+        for span in dict.fromkeys(row[0] for row in rows):
+            order = unpack_node_ids(self.database.value("SELECT nodes FROM spans WHERE id = ?", (span,)))
+            width = COUNT * len(order)
+            blocks = [
+                (start, codec.unpack(body, width)[:count]) for number, start, count, body in rows if number == span
+            ]
+            begin = blocks[0][0] // 90 * 90  # aligned to the slots of all tiers
+            end = max(start + len(one) for start, one in blocks)
+            if not 0 <= end - begin <= 1 << 20:
+                raise StateError(f"{self.path} is damaged: invalid journal length")
+            every = [bytes(width)] * (-(-(end - begin) // 90) * 90)
+            for start, one in blocks:
+                every[start - begin : start - begin + len(one)] = one
+            together = b"".join(every)
+            for index, node in enumerate(order):
+                if node in ids:
+                    yield node, begin, [together[index * COUNT + metric :: width] for metric in range(COUNT)]
+
+    def series(self, node: str, metric: str, since: float, until: float, step: float = 0.0) -> Series:
+        """Return one of `SERIES_NAMES` for a node. With `step` 0, a stored resolution is used. Raises KeyError for other metrics."""
+        tier = self.tier(step or (until - since) / 2000, since)
+        each = max(1, round(step / tier.step)) if step else 1
+        first = int(since) // tier.step // each * each
+        slots = max(1, math.ceil(until / tier.step) - first)
+        slots = -(-slots // each) * each
+        columns = self.columns(tier, first, slots, [node]).get(node, [bytes(slots)] * COUNT)
+        values = decode_series(metric, lambda at: downsample(at, columns[at], each) if each > 1 else columns[at])
+        return Series(float(first * tier.step), float(tier.step * each), values)
+
+    # ---- events and states ----
+
+    def events(self, since: float, until: float, names: Iterable[str] | None = None) -> Iterator[Event]:
+        """Yield the events of a period in time order, optionally only those of `names`."""
+        for _, event in self.numbered_events(since, until, names):
+            yield event
+
+    def numbered_events(
+        self, since: float, until: float, names: Iterable[str] | None = None, after: int = 0
+    ) -> Iterator[tuple[int, Event]]:
+        """Like `events`, with each event's increasing id. Only ids above `after` are included."""
+        wanted = None if names is None else {self._ids[name] for name in names if name in self._ids}
+        with self._translate_errors():
+            rows = self.database.rows(
+                f"SELECT id, time, node, kind, body FROM happened WHERE time >= ? AND time <= ? AND id > ? AND kind <> {int(serialiser.RowKind.STATE)} ORDER BY time, id",  # noqa: S608 - constants only
+                (since, until, after),
+            )
+            for number, time, node, kind, body in rows:
+                if wanted is not None and node not in wanted:
+                    continue
+                if event := serialiser.read_event(
+                    int(kind), float(time), self._names.get(node), serialiser.loads(body)
+                ):
+                    yield int(number), event
+
+    def newest(self, until: float, count: int) -> list[Event]:
+        """Return the last `count` events up to `until`, oldest first."""
+        with self._translate_errors():
+            rows = self.database.rows(
+                f"SELECT time, node, kind, body FROM happened WHERE time <= ? AND kind <> {int(serialiser.RowKind.STATE)} ORDER BY time DESC, id DESC LIMIT ?",  # noqa: S608 - our own words
+                (until, count),
+            )
+            found = (
+                serialiser.read_event(int(kind), float(time), self._names.get(node), serialiser.loads(body))
+                for time, node, kind, body in reversed(rows)
+            )
+            return [event for event in found if event]
+
+    def next_event(self, time: float) -> float:
+        """Return the time of the next event, or infinity."""
+        with self._translate_errors():
+            found = self.database.value(
+                f"SELECT min(time) FROM happened WHERE time > ? AND kind <> {int(serialiser.RowKind.STATE)}",  # noqa: S608
+                (time,),
+            )
+            return math.inf if found is None else float(found)
+
+    def alarms(self) -> list[float]:
+        """Return the times of alerts, reboots and alarms. Matches in SQL instead of parsing, as there may be a million rows."""
+        with self._translate_errors():
+            rows = self.database.rows(_ALARMS)
+            return [float(time) for (time,) in rows]
+
+    def states(
+        self, names: Iterable[str], since: float, until: float
+    ) -> dict[str, list[tuple[float, serialiser.StateSnapshot]]]:
+        """Return each node's state at `since`, followed by its changes up to `until`."""
+        found: dict[str, list[tuple[float, serialiser.StateSnapshot]]] = {}
+        with self._translate_errors():
+            for name in names:
+                if (number := self._ids.get(name)) is None:
+                    continue
+                before = self.database.rows(
+                    f"SELECT time, body FROM happened WHERE node = ? AND time <= ? AND {_STATES} ORDER BY time DESC, id DESC LIMIT 1",  # noqa: S608
+                    (number, since),
+                )
+                within = self.database.rows(
+                    f"SELECT time, body FROM happened WHERE node = ? AND time > ? AND time <= ? AND {_STATES} ORDER BY time, id",  # noqa: S608
+                    (number, since, until),
+                )
+                found[name] = [
+                    (float(time), serialiser.read_state(name, float(time), serialiser.loads(body)))
+                    for time, body in (*before, *within)
+                ]
+        return found
+
+    def facts(self) -> dict[str, Facts]:
+        """Return each node's latest facts."""
+        with self._translate_errors():
+            rows = self.database.rows("SELECT id, facts FROM nodes WHERE facts IS NOT NULL")
+            return {
+                name: serialiser.read_facts(name, serialiser.loads(text))
+                for number, text in rows
+                if (name := self._names.get(number))
+            }
+
+    def load_slice(self, since: float, until: float, tier: StorageTier | None = None) -> RecordingSlice:
+        tier = tier or self.tier(FINE.step, since)
+        first = int(since) // tier.step
+        slots = max(1, math.ceil(until / tier.step) - first)
+        return RecordingSlice(
+            first,
+            slots,
+            tier.step,
+            self.nodes,
+            self.columns(tier, first, slots, self.nodes),
+            self.states(self.nodes, since, until),
+            self.facts(),
+            self.spans,
+        )
+
+    def at(self, time: float) -> Mapping[str, Status]:
+        """Return every node's status at `time`."""
+        stretch = self.load_slice(time, time + 1)
+        return {name: stretch.status(name, time) for name in self.nodes}
+
+
+class RecordingSlice:
+    """A period of a recording in memory, for replays."""
+
+    def __init__(
+        self,
+        first: int,
+        slots: int,
+        step: int,
+        nodes: Mapping[str, Node],
+        columns: Mapping[str, Sequence[bytes]],
+        states: Mapping[str, Sequence[tuple[float, serialiser.StateSnapshot]]],
+        facts: Mapping[str, Facts],
+        spans: Sequence[tuple[float, float]],
+    ) -> None:
+        self.step = step
+        self.since, self.until = float(first * step), float((first + slots) * step)
+        self._first, self._slots = first, slots
+        self._nodes, self._columns, self._states, self._facts = nodes, columns, states, facts
+        self._spans = spans
+        self._times = {name: [time for time, _ in rows] for name, rows in states.items()}
+
+    def metrics(self, name: str, time: float) -> dict[str, float]:
+        """Return the node's known metrics at `time`."""
+        at = int(time) // self.step - self._first
+        columns = self._columns.get(name)
+        if columns is None or not 0 <= at < self._slots:
+            return {}
+        return {
+            metric: SCALES[index].values[code] for index, metric in enumerate(RECORDED) if (code := columns[index][at])
+        }
+
+    def history(self, name: str, metric: str, time: float, count: int) -> list[float]:
+        """Return `count` values of one of `SERIES_NAMES` up to `time`, oldest first."""
+        columns = self._columns.get(name)
+        if columns is None or metric not in SERIES_NAMES:
+            return []
+        end = max(0, min(self._slots, int(time) // self.step - self._first + 1))
+        return decode_series(metric, lambda at: columns[at][max(0, end - count) : end])
+
+    def find_state(self, name: str, time: float) -> serialiser.StateSnapshot | None:
+        times = self._times.get(name)
+        at = bisect_right(times, time) if times else 0
+        return self._states[name][at - 1][1] if at else None
+
+    def recorded(self, time: float) -> bool:
+        return any(since - self.step <= time <= until + self.step for since, until in self._spans)
+
+    def status(self, name: str, time: float) -> Status:
+        node = self._nodes[name]
+        snapshot = self.find_state(name, time) if self.recorded(time) else None
+        if snapshot is None:
+            reach = Reach(time, error="not recorded at this time", pending=True)
+            return Status(node, reach, RoundTrips(PingMethod.ICMP), Verdict(name, State.UNKNOWN, 0.0))
+        verdict, reach = snapshot
+        metrics = self.metrics(name, time)
+        trips = _build_round_trips(metrics, reach.method)
+        sample = (
+            Sample(name, time, metrics=metrics) if any(metric not in ("rtt", "loss") for metric in metrics) else None
+        )
+        if sample is not None and reach.pending:
+            reach = Reach(time, method=reach.method)  # it answered after the snapshot
+        return Status(node, reach, trips, verdict, sample, self._facts.get(name))
+
+
+def _build_round_trips(metrics: Mapping[str, float], method: PingMethod) -> RoundTrips:
+    rtt, loss = metrics.get("rtt"), metrics.get("loss")
+    if rtt is None and loss is None:
+        return RoundTrips(method)
+    received = round(NOMINAL_PINGS * (1 - min(100.0, loss or 0.0) / 100))
+    return RoundTrips(method, NOMINAL_PINGS, received, rtt, rtt, rtt, rtt)

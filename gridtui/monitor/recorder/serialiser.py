@@ -1,0 +1,238 @@
+"""The JSON form of events, states, nodes and facts in a recording.
+
+Input is untrusted: decoders sanitise every text and raise StateError for invalid data.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Mapping
+from dataclasses import fields
+from enum import IntEnum
+from typing import Any, get_type_hints
+
+from ...errors import StateError
+from ...events import Event, MessageLogged, NodeRebooted, VerdictChanged
+from ...model import Facts, Layer, Mute, MuteKind, Node, PingMethod, Reach, Reason, State, Verdict, clean, split_key
+
+
+class RowKind(IntEnum):
+    """The `kind` column of the table `happened`."""
+
+    CHANGED = 1
+    REBOOTED = 2
+    NOTED = 3
+    STATE = 4
+    """A snapshot, not an event."""
+
+
+StateSnapshot = tuple[Verdict, Reach]
+
+
+def dumps(value: Any) -> str:
+    return json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+
+
+def _encode_verdict(value: Verdict) -> dict[str, Any]:
+    data: dict[str, Any] = {"s": int(value.state), "t": value.since}
+    if value.layer:
+        data["l"] = str(value.layer)
+    if value.flapping:
+        data["f"] = 1
+    if value.maintenance:
+        data["m"] = 1
+    if value.blamed:
+        data["b"] = value.blamed
+    if mute := value.mute:
+        data["u"] = [str(mute.kind), mute.since, mute.until, mute.who, mute.why]
+    if value.reasons:
+        data["r"] = [_encode_reason(reason) for reason in value.reasons]
+    return data
+
+
+def _encode_reason(reason: Reason) -> list[Any]:
+    value = reason.value if reason.value is not None and math.isfinite(reason.value) else None
+    return [reason.key, int(reason.state), reason.text, reason.since, value, int(reason.soft)]
+
+
+def _encode_reach(value: Reach) -> dict[str, Any]:
+    data: dict[str, Any] = {"t": value.time, "m": str(value.method)}
+    if value.failed:
+        data["l"] = str(value.failed)
+    if value.error:
+        data["e"] = value.error
+    if value.pending:
+        data["p"] = 1
+    return data
+
+
+def encode_event(event: Event, reach: Reach | None) -> tuple[float, str | None, RowKind, str] | None:
+    """Return time, node, kind and body, or None if this type of event is not stored."""
+    if isinstance(event, VerdictChanged):
+        body = {"v": _encode_verdict(event.after), "w": _encode_verdict(event.before)}
+        if reach is not None:
+            body["c"] = _encode_reach(reach)
+        return event.time, event.node, RowKind.CHANGED, dumps(body)
+    if isinstance(event, NodeRebooted):
+        return event.time, event.node, RowKind.REBOOTED, "{}"
+    if isinstance(event, MessageLogged):
+        return event.time, event.node, RowKind.NOTED, dumps({"text": event.text, "alarm": int(event.alarm)})
+    return None
+
+
+def encode_state(verdict: Verdict, reach: Reach) -> str:
+    return dumps({"v": _encode_verdict(verdict), "c": _encode_reach(reach)})
+
+
+def loads(text: str) -> dict[str, Any]:
+    try:
+        value = json.loads(text)
+    except (ValueError, RecursionError) as error:
+        raise StateError(f"the recording is damaged: {error}") from error
+    if not isinstance(value, dict):
+        raise StateError("the recording is damaged: invalid row")
+    return value
+
+
+def read_state(node: str, time: float, body: Mapping[str, Any]) -> StateSnapshot:
+    """Return the state after a CHANGED or STATE row."""
+    try:
+        verdict = _read_verdict(node, body["v"])
+        reach = _read_reach(body["c"]) if "c" in body else Reach(time, verdict.layer)
+    except (KeyError, TypeError, ValueError, AttributeError, OverflowError) as error:
+        raise StateError(f"the recording is damaged: invalid state of {clean(node)}") from error
+    return verdict, reach
+
+
+def read_event(kind: int, time: float, node: str | None, body: Mapping[str, Any]) -> Event | None:
+    """Return None if the row is not an event."""
+    try:
+        if kind == RowKind.CHANGED and node is not None:
+            return VerdictChanged(time, node, _read_verdict(node, body["w"]), _read_verdict(node, body["v"]))
+        if kind == RowKind.REBOOTED and node is not None:
+            return NodeRebooted(time, node)
+        if kind == RowKind.NOTED:
+            return MessageLogged(time, node, clean(str(body["text"])), bool(body.get("alarm")))
+    except (KeyError, TypeError, ValueError, AttributeError, OverflowError) as error:
+        raise StateError("the recording is damaged: invalid event") from error
+    return None
+
+
+def read_number(value: Any) -> float:
+    """Raises ValueError or TypeError unless `value` is a finite number."""
+    found = float(value)
+    if not math.isfinite(found):
+        raise ValueError("not a finite number")
+    return found
+
+
+def _read_verdict(node: str, data: Mapping[str, Any]) -> Verdict:
+    reasons = tuple(
+        Reason(
+            rule,
+            State(code),
+            clean(str(text)),
+            read_number(since),
+            None if value is None else read_number(value),
+            bool(soft),
+            name,
+        )
+        for key, code, text, since, value, soft in data.get("r", ())
+        for rule, name in [split_key(clean(str(key)))]
+    )
+    layer, blamed = data.get("l"), data.get("b")
+    return Verdict(
+        node,
+        State(data["s"]),
+        read_number(data["t"]),
+        Layer(layer) if layer else None,
+        reasons,
+        bool(data.get("f")),
+        bool(data.get("m")),
+        clean(str(blamed)) if blamed else None,
+        _read_mute(node, data["u"]) if "u" in data else None,
+    )
+
+
+def _read_mute(node: str, data: Any) -> Mute:
+    kind, since, until, who, why = data
+    return Mute(
+        MuteKind(kind),
+        node,
+        read_number(since),
+        None if until is None else read_number(until),
+        clean(str(who)),
+        clean(str(why)),
+    )
+
+
+def _read_reach(data: Mapping[str, Any]) -> Reach:
+    layer = data.get("l")
+    return Reach(
+        read_number(data["t"]),
+        Layer(layer) if layer else None,
+        clean(str(data.get("e", ""))),
+        PingMethod(data["m"]),
+        bool(data.get("p")),
+    )
+
+
+# ---- nodes and facts ----
+
+_NODE = ("address", "port", "user", "local", "parent", "maintenance", "interval", "ping_interval")
+
+
+def encode_node(node: Node) -> str:
+    """Encode the fields that screens and selections need. Variables are omitted because they may hold secrets."""
+    names = [name for name in _NODE if name not in node.encrypted]
+    data: dict[str, Any] = {name: value for name in names if (value := getattr(node, name)) not in (None, False)}
+    labels = {} if "labels" in node.encrypted else dict(node.labels)
+    return dumps(data | {"groups": list(node.groups), "labels": labels})
+
+
+def read_node(name: str, data: Mapping[str, Any]) -> Node:
+    try:
+        port, interval, ping = data.get("port"), data.get("interval"), data.get("ping_interval")
+        return Node(
+            clean(name),
+            clean(str(data.get("address", name))),
+            None if port is None else int(port),
+            clean(str(data["user"])) if data.get("user") else None,
+            bool(data.get("local")),
+            groups=tuple(clean(str(group)) for group in data.get("groups", ())),
+            labels={clean(str(key)): clean(str(value)) for key, value in dict(data.get("labels", {})).items()},
+            parent=clean(str(data["parent"])) if data.get("parent") else None,
+            maintenance=bool(data.get("maintenance")),
+            interval=None if interval is None else max(0.05, read_number(interval)),
+            ping_interval=None if ping is None else max(0.05, read_number(ping)),
+        )
+    except (TypeError, ValueError, OverflowError) as error:
+        raise StateError(f"the recording is damaged: invalid node {clean(name)}") from error
+
+
+_FACTS = {name: hint for name, hint in get_type_hints(Facts).items() if name not in ("node", "extra")}
+
+
+def encode_facts(facts: Facts) -> str:
+    data: dict[str, Any] = {}
+    for item in fields(facts):
+        value = getattr(facts, item.name)
+        if item.name not in ("node", "extra") and value:
+            data[item.name] = sorted(value) if isinstance(value, frozenset) else value
+    return dumps(data)
+
+
+def read_facts(node: str, data: Mapping[str, Any]) -> Facts:
+    """Invalid fields are skipped."""
+    values: dict[str, Any] = {}
+    for name, hint in _FACTS.items():
+        value = data.get(name)
+        if hint is str and isinstance(value, str):
+            values[name] = clean(value)
+        elif hint in (int, float) and isinstance(value, int | float) and math.isfinite(value):
+            values[name] = hint(value)
+        elif isinstance(value, list):
+            texts = [clean(str(one)) for one in value]
+            values[name] = frozenset(texts) if name == "capabilities" else tuple(texts)
+    return Facts(node, **values)

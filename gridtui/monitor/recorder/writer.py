@@ -1,0 +1,320 @@
+"""Append to a recording, compact finished hours and days by node, and delete old data.
+
+All methods are short, blocking and meant for one thread. A lock file ensures a single writer; readers need no lock.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+from array import array
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from ..._base import store
+from ..._base.store.database import Database, is_damaged, set_aside
+from ...errors import GridtuiError, StateError
+from ...events import Event
+from ...model import Facts, Node, Reach
+from ...settings import HistorySettings
+from . import codec, serialiser
+from .codec import COUNT, downsample, merge_pieces
+from .schema import COARSE, DAY, FINE, MIDDLE, MIGRATIONS, STEP, TIERS
+
+SLOTS_PER_HOUR = FINE.window // STEP
+NODES_PER_STEP = 8
+"""About 7 ms of CPU per call of `compact`."""
+BUSY_TIMEOUT = 1.0
+"""Seconds. After a timeout, the data waits for the next flush."""
+MIN_STEADY_TIME = 3600.0
+"""Seconds without a clock jump before data is deleted by age, so that a wrong clock does not erase the history."""
+
+
+def path_for(sources: Iterable[Path], names: Iterable[str]) -> Path:
+    """Return the recording's path for an inventory, identified by its sources or else its node names. Raises StateError."""
+    folder = store.ensure_state_dir() / "history"
+    try:
+        folder.mkdir(mode=0o700, exist_ok=True)
+    except OSError as error:
+        raise StateError(f"{folder} cannot be created: {error.strerror}") from error
+    identity = "\0".join(str(source.resolve()) for source in sources) or "\n".join(names)
+    return folder / f"{hashlib.sha256(identity.encode('utf-8', 'surrogateescape')).hexdigest()[:16]}.db"
+
+
+@dataclass(slots=True)
+class WriteBatch:
+    """The data of one transaction."""
+
+    begins: float | None = None
+    """Start time of a new segment; None continues the current one."""
+    nodes: Iterable[Node] = ()
+    """The nodes of the segment, in the order of their values."""
+    until: float = 0.0
+    written: bool = False
+    start: int = 0
+    """The first slot."""
+    slots: list[bytes] = field(default_factory=list)
+    """The encoded values of all nodes, per slot."""
+    events: list[tuple[Event, Reach | None]] = field(default_factory=list)
+    facts: dict[str, Facts] = field(default_factory=dict)
+    states: list[tuple[float, str, serialiser.StateSnapshot]] = field(default_factory=list)
+    """Snapshots at the start of a segment or day."""
+
+
+@dataclass(slots=True)
+class _Hour:
+    """An hour that is being compacted."""
+
+    span: int
+    hour: int
+    nodes: Sequence[int]
+    width: int
+    slots: bytes
+    done: int = 0
+
+
+class RecordingWriter:
+    """A locked recording, open for writing. Its methods raise StateError."""
+
+    def __init__(self, path: Path, settings: HistorySettings) -> None:
+        """Raises LockedError if another process is recording."""
+        self.path = path
+        self._settings = settings
+        self._span = 0
+        self._ids: dict[str, int] = {}
+        self._width = 0
+        self._packing: _Hour | None = None
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(store.lock(path.stem, path.parent))
+            self._open()
+            self._stack = stack.pop_all()
+
+    def _open(self) -> None:
+        self._database = Database.open(
+            self.path.stem, MIGRATIONS, self.path.parent, replace_damaged=True, timeout=BUSY_TIMEOUT
+        )
+
+    def close(self) -> None:
+        """Release the file and lock. Idempotent."""
+        self._database.close()
+        self._stack.close()
+
+    def recover(self, error: StateError) -> bool:
+        """Start a new file if `error` indicates damage, and return whether it does."""
+        if not is_damaged(error):
+            return False
+        self._database.close()
+        set_aside(self.path)
+        self._open()
+        self._span = 0
+        return True
+
+    @property
+    def begun(self) -> bool:
+        """Whether a segment is open."""
+        return self._span > 0
+
+    def begin(self, nodes: Iterable[Node], now: float, sources: Sequence[str] = ()) -> None:
+        """Start a segment with these nodes, in this order."""
+        every = list(nodes)
+        with self._database.write() as cursor:
+            cursor.execute("INSERT OR REPLACE INTO about VALUES ('sources', ?)", ("\n".join(sources),))
+            cursor.executemany(
+                "INSERT INTO nodes (name, body) VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET body = excluded.body",
+                [(node.name, serialiser.encode_node(node)) for node in every],
+            )
+            known: dict[str, int] = dict(cursor.execute("SELECT name, id FROM nodes"))
+            ids = array("I", [known[node.name] for node in every])
+            cursor.execute(
+                "INSERT INTO spans (since, until, nodes) VALUES (?, ?, ?)", (now, now, codec.pack([ids.tobytes()]))
+            )
+            self._span = cursor.lastrowid or 0
+        self._ids = known
+        self._width = COUNT * len(every)
+
+    def add(self, batch: WriteBatch) -> None:
+        rows = []
+        for event, reach in batch.events:
+            if row := serialiser.encode_event(event, reach):
+                time, node, kind, body = row
+                rows.append((time, self._ids.get(node) if node else None, int(kind), self._span, body))
+        for time, name, (verdict, reach) in batch.states:
+            rows.append(
+                (
+                    time,
+                    self._ids[name],
+                    int(serialiser.RowKind.STATE),
+                    self._span,
+                    serialiser.encode_state(verdict, reach),
+                )
+            )
+        with self._database.write() as cursor:
+            if batch.slots:
+                cursor.execute(
+                    "INSERT INTO journal VALUES (?, ?, ?, ?)",
+                    (self._span, batch.start, len(batch.slots), codec.pack(batch.slots)),
+                )
+            cursor.executemany("INSERT INTO happened (time, node, kind, span, body) VALUES (?, ?, ?, ?, ?)", rows)
+            for name, facts in batch.facts.items():
+                text = serialiser.encode_facts(facts)
+                cursor.execute(
+                    "UPDATE nodes SET facts = ? WHERE id = ? AND facts IS NOT ?", (text, self._ids[name], text)
+                )
+            cursor.execute("UPDATE spans SET until = max(until, ?) WHERE id = ?", (batch.until, self._span))
+
+    # ---- compaction ----
+
+    def compact(self, now: float) -> bool:
+        """Do one idempotent compaction step, and return whether more may remain."""
+        hour = self._database.rows(
+            "SELECT span, start / ? FROM journal WHERE span <> ? OR start / ? < ? ORDER BY start LIMIT 1",
+            (SLOTS_PER_HOUR, self._span, SLOTS_PER_HOUR, int(now) // FINE.window),
+        )
+        if hour:
+            return self._pack_hour(*hour[0])
+        day = self._database.value(
+            "SELECT min(start * ?) / ? FROM pieces WHERE tier = ? AND span > 0 AND start < ?",
+            (MIDDLE.step, DAY, MIDDLE.number, int(now) // DAY * DAY // MIDDLE.step),
+        )
+        return day is not None and self._pack_day(int(day))
+
+    def _pack_hour(self, span: int, hour: int) -> bool:
+        if self._packing is None or (self._packing.span, self._packing.hour) != (span, hour):
+            self._packing = self._read_hour(span, hour)
+        work = self._packing
+        pieces = []
+        for index in range(work.done, min(work.done + NODES_PER_STEP, len(work.nodes))):
+            columns = [work.slots[index * COUNT + metric :: work.width] for metric in range(COUNT)]
+            pieces += self._pieces(work.nodes[index], hour, span, columns)
+        done = work.done + NODES_PER_STEP >= len(work.nodes)
+        with self._database.write() as cursor:
+            cursor.executemany(_ADD_PIECE, pieces)
+            if done:
+                first = hour * SLOTS_PER_HOUR
+                cursor.execute(
+                    "DELETE FROM journal WHERE span = ? AND start >= ? AND start < ?",
+                    (span, first, first + SLOTS_PER_HOUR),
+                )
+        work.done += NODES_PER_STEP
+        if done:
+            self._packing = None
+        return True
+
+    def _read_hour(self, span: int, hour: int) -> _Hour:
+        first = hour * SLOTS_PER_HOUR
+        nodes = unpack_node_ids(self._database.value("SELECT nodes FROM spans WHERE id = ?", (span,)))
+        width = COUNT * len(nodes)
+        slots = [bytes(width)] * SLOTS_PER_HOUR
+        rows = self._database.rows(
+            "SELECT start, slots, body FROM journal WHERE span = ? AND start >= ? AND start < ? ORDER BY start",
+            (span, first, first + SLOTS_PER_HOUR),
+        )
+        for start, count, body in rows:
+            for offset, one in enumerate(codec.unpack(body, width)[:count], start - first):
+                if offset < SLOTS_PER_HOUR:
+                    slots[offset] = one
+        return _Hour(span, hour, nodes, width, b"".join(slots))
+
+    def _pieces(self, node: int, hour: int, span: int, columns: Sequence[bytes]) -> list[tuple[object, ...]]:
+        if not any(map(any, columns)):
+            return []
+        each = MIDDLE.step // FINE.step
+        means = [downsample(metric, column, each) for metric, column in enumerate(columns)]
+        start = hour * SLOTS_PER_HOUR
+        return [
+            (FINE.number, node, start, span, SLOTS_PER_HOUR, codec.pack(columns)),
+            (MIDDLE.number, node, start // each, span, SLOTS_PER_HOUR // each, codec.pack(means)),
+        ]
+
+    def _pack_day(self, day: int) -> bool:
+        slots = DAY // MIDDLE.step
+        first = day * slots
+        nodes = self._database.rows(
+            "SELECT DISTINCT node FROM pieces WHERE tier = ? AND start >= ? AND start < ? AND span > 0 LIMIT ?",
+            (MIDDLE.number, first, first + slots, NODES_PER_STEP),
+        )
+        for (node,) in nodes:
+            rows = self._database.rows(
+                "SELECT start, slots, body FROM pieces WHERE tier = ? AND node = ? AND start >= ? AND start < ? ORDER BY span",
+                (MIDDLE.number, node, first, first + slots),
+            )
+            columns = merge_pieces(((start, codec.unpack(body, count)) for start, count, body in rows), first, slots)
+            each = COARSE.step // MIDDLE.step
+            means = [downsample(metric, column, each) for metric, column in enumerate(columns)]
+            with self._database.write() as cursor:
+                cursor.execute(
+                    "DELETE FROM pieces WHERE tier = ? AND node = ? AND start >= ? AND start < ?",
+                    (MIDDLE.number, node, first, first + slots),
+                )
+                cursor.executemany(
+                    _ADD_PIECE,
+                    [
+                        (MIDDLE.number, node, first, 0, slots, codec.pack(columns)),
+                        (COARSE.number, node, first // each, 0, slots // each, codec.pack(means)),
+                    ],
+                )
+        return True
+
+    # ---- retention ----
+
+    def prune(self, now: float, steady: float) -> None:
+        """Enforce the size limit and, if the clock has been `steady` for enough seconds, the age limits."""
+        if steady >= MIN_STEADY_TIME:
+            keep = self._settings.keep
+            with self._database.write() as cursor:
+                for tier in TIERS:
+                    oldest = now - DAY * min(tier.days or keep, keep)
+                    cursor.execute(
+                        "DELETE FROM pieces WHERE tier = ? AND start < ?",
+                        (tier.number, (oldest - tier.window) // tier.step),
+                    )
+                cursor.execute("DELETE FROM happened WHERE time < ?", (now - DAY * keep,))
+                cursor.execute("DELETE FROM spans WHERE until < ? AND id <> ?", (now - DAY * keep, self._span))
+            self._delete_stale_files(now - DAY * keep)
+        limit = self._settings.limit * 1_000_000
+        if self.count_used_bytes() > limit:
+            self._shrink(int(0.9 * limit))
+
+    def _delete_stale_files(self, oldest: float) -> None:
+        """Delete the recordings of other inventories that were last written before `oldest`."""
+        for path in self.path.parent.glob("*.db"):
+            with contextlib.suppress(OSError, GridtuiError):
+                if path != self.path and path.stat().st_mtime < oldest:
+                    with store.lock(path.stem, path.parent):
+                        for ending in ("", "-wal", "-shm", "-journal"):
+                            Path(f"{path}{ending}").unlink(missing_ok=True)
+                    path.with_suffix(".lock").unlink(missing_ok=True)
+
+    def count_used_bytes(self) -> int:
+        pages = self._database.value("PRAGMA page_count") - self._database.value("PRAGMA freelist_count")
+        return int(pages) * int(self._database.value("PRAGMA page_size"))
+
+    def _shrink(self, wanted: int) -> None:
+        for tier in TIERS:
+            while self.count_used_bytes() > wanted:
+                oldest = self._database.value("SELECT min(start) FROM pieces WHERE tier = ?", (tier.number,))
+                if oldest is None:
+                    break
+                with self._database.write() as cursor:
+                    cursor.execute(
+                        "DELETE FROM pieces WHERE tier = ? AND start < ?", (tier.number, oldest + 6 * 3600 // tier.step)
+                    )
+        while self.count_used_bytes() > wanted:
+            newest = self._database.value("SELECT id FROM happened ORDER BY id LIMIT 1 OFFSET 999")
+            if newest is None:
+                break
+            with self._database.write() as cursor:
+                cursor.execute("DELETE FROM happened WHERE id <= ?", (newest,))
+
+
+_ADD_PIECE = "INSERT OR REPLACE INTO pieces (tier, node, start, span, slots, body) VALUES (?, ?, ?, ?, ?, ?)"
+
+
+def unpack_node_ids(blob: bytes | None) -> Sequence[int]:
+    """Unpack a segment's node ids. Raises StateError."""
+    ids = array("I")
+    if blob:
+        for content in codec.unpack(blob, 4):
+            ids.frombytes(content)
+    return ids

@@ -1,0 +1,114 @@
+"""The log files. All functions block and raise StateError.
+
+<state>/audit/<log>.log            written here; the name changes with the login, host name or machine id
+<state>/audit/imported/<log>.log   copies of other users' logs
+"""
+
+from __future__ import annotations
+
+import contextlib
+import getpass
+import hashlib
+import os
+import re
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import BinaryIO
+
+from ..._base.store import files
+from ...settings import state_folder
+from .entries import UNSIGNED, AuditRecord, LogHead, encode_entry, parse_entry, parse_records, split_line
+
+LOCK_TIMEOUT = 20.0
+"""Seconds to wait while other processes append and sign."""
+
+
+def own_user() -> str:
+    """Return `login@host`, the principal of this user's signatures."""
+    try:
+        login = getpass.getuser()
+    except (KeyError, OSError):
+        login = str(os.getuid())
+    return "@".join(
+        re.sub(r"\W", "_", part, flags=re.ASCII)[:50] for part in (login, os.uname().nodename.split(".")[0])
+    )
+
+
+def own_path() -> Path:
+    """The name is not random, so that witnesses also reveal a deleted log."""
+    machine = b""
+    with contextlib.suppress(OSError):
+        machine = Path("/etc/machine-id").read_bytes()
+    digest = hashlib.sha256(machine + os.fsencode(state_folder())).hexdigest()[:8]
+    return state_folder() / "audit" / f"{own_user()}-{digest}.log"
+
+
+def imported_path(log: str) -> Path:
+    return state_folder() / "audit" / "imported" / f"{log}.log"
+
+
+def is_imported(path: Path) -> bool:
+    return path.parent.name == "imported"
+
+
+def list_logs() -> list[Path]:
+    return sorted((state_folder() / "audit").glob("**/*.log"))
+
+
+def read_lines(path: Path, tail: int = 0) -> Iterator[bytes]:
+    """Yield the lines of a log, or of its last `tail` bytes. Omits a last line that is still being written."""
+    with files.translate_errors(path, "be read"), contextlib.suppress(FileNotFoundError), path.open("rb") as file:
+        if tail:
+            file.seek(max(0, file.seek(0, os.SEEK_END) - tail))
+        yield from (line for line in file if line.endswith(b"\n"))
+
+
+def read_records(tail: int = 0) -> list[AuditRecord]:
+    """Return the changes of all logs, oldest first, without verifying them. `tail` limits the bytes read per log."""
+    records = [record for path in list_logs() for record in parse_records(read_lines(path, tail))]
+    return sorted(records, key=lambda record: (record.time, record.log, record.number))
+
+
+def append(records: Sequence[AuditRecord], sign: Callable[[bytes], str] | None = None) -> LogHead:
+    """Append entries to this user's log, and sign the last one."""
+    files.ensure_state_dir()
+    path, user = own_path(), own_user()
+    with files.translate_errors(path, "be written"):
+        path.parent.mkdir(mode=0o700, exist_ok=True)
+        with files.lock("audit", path.parent, LOCK_TIMEOUT), open(path, "a+b", opener=_open_private) as file:
+            head, bodies = _read_head(file, path.stem), []
+            for record in records:
+                entry = replace(record, time=time.time(), user=user, log=head.log, number=head.number + 1)
+                bodies.append(encode_entry(entry, head.hash))
+                head = LogHead(head.log, entry.number, split_line(bodies[-1])[1])
+            head = replace(head, signature=(sign and sign(head.statement)) or UNSIGNED)
+            file.write(f"\t{UNSIGNED}\n".encode().join(bodies) + f"\t{head.signature}\n".encode())
+            file.flush()
+            os.fsync(file.fileno())  # a witness must never be ahead of the log
+    return head
+
+
+def _open_private(path: str, flags: int) -> int:
+    return os.open(path, flags, 0o600)
+
+
+def _read_head(file: BinaryIO, log: str) -> LogHead:
+    """Return the last complete entry's head, and remove what an interrupted write left after it."""
+    size, length = file.seek(0, os.SEEK_END), 4096
+    while True:
+        file.seek(max(0, size - length))
+        *lines, partial = file.read().split(b"\n")
+        if len(lines) > 1 or length >= size:
+            break
+        length *= 8
+    if partial:
+        file.truncate(size - len(partial))
+    if not lines:
+        return LogHead(log, 0, "")
+    body, digest, _ = split_line(lines[-1])
+    if parsed := parse_entry(body):
+        return LogHead(log, parsed[0].number, digest)
+    file.seek(0)
+    return LogHead(log, sum(1 for _ in file), digest)

@@ -1,0 +1,141 @@
+"""`Fleet.audit`: record changes, and have them witnessed."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import TYPE_CHECKING, Protocol
+
+from ...errors import GridtuiError, StateError
+from ...model import Node
+from ...settings import Settings
+from . import log, witnesses
+from .entries import STARTED, UNSIGNED, AuditRecord, LogHead, group_by_status
+from .signer import DISABLED, SshSigner
+
+if TYPE_CHECKING:
+    from ...ssh import Connection, Pool
+    from .verification import AuditReport, LogReport
+
+_NOT_REACHED = ("unreachable", "skipped", "cancelled", "timeout", "locked-out", "lost", "unknown")
+
+
+class AuditedFleet(Protocol):
+    """The part of `Fleet` that the audit log uses."""
+
+    settings: Settings
+
+    @property
+    def nodes(self) -> Mapping[str, Node]: ...
+    def hold_connections(self) -> AbstractAsyncContextManager[Pool]: ...
+    def alarm(self, node: str | None, text: str) -> None: ...
+
+
+class AuditTrail:
+    """This user's audit log. A log that cannot be written is reported, but stops no change: it may be the repair."""
+
+    for_agent = False
+    """Mark entries as an AI agent's, and refuse a change that cannot be recorded."""
+
+    def __init__(self, fleet: AuditedFleet, list_login_keys: Callable[[], Mapping[str, bool]] = dict) -> None:
+        self._fleet, self._list_login_keys = fleet, list_login_keys
+        identities = (node.identity for node in fleet.nodes.values() if "identity" not in node.encrypted)
+        self._signer = SshSigner(fleet.settings.audit.key, list(filter(None, dict.fromkeys(identities)))[:3])
+        self._warning = ""
+
+    @contextlib.asynccontextmanager
+    async def record(
+        self, kind: str, what: str, nodes: Sequence[Node], *, witness: bool = True
+    ) -> AsyncIterator[dict[str, object]]:
+        """Record a change before and after the block, which puts each node's status in the yielded mapping.
+
+        The first entry remains if this process is killed. It is not signed, because the second one's signature covers it.
+        """
+        statuses: dict[str, object] = dict.fromkeys((node.name for node in nodes), "unknown")
+        if not nodes:
+            yield statuses
+            return
+        what = f"[agent] {what}" if self.for_agent else what
+        start = await self._append([AuditRecord(kind, what, {STARTED: list(statuses)})], signed=False)
+        if self.for_agent and start is None:
+            raise StateError("cannot write the audit log", hint="nothing was changed; the server's log has the reason")
+
+        def describe() -> list[AuditRecord]:
+            return [AuditRecord(kind, what, group_by_status(statuses), start=start.number if start else 0)]
+
+        try:
+            yield statuses
+        except BaseException:
+            await self._append(describe())
+            raise
+        await self.add(describe(), [node for node in nodes if witness and statuses[node.name] not in _NOT_REACHED])
+
+    async def add(self, records: Sequence[AuditRecord], nodes: Sequence[Node] = ()) -> bool:
+        """Record changes that have happened, with some of `nodes` as witnesses. Return whether they were stored."""
+        async with contextlib.AsyncExitStack() as stack:
+            try:
+                # First, because a push has logged in only through ssh, and the key of our own login signs.
+                connections = await self._connect_witnesses(nodes, stack)
+            finally:
+                head = await self._append(records)
+            if head:
+                await asyncio.gather(*(witnesses.store_heads(connection, [head]) for connection in connections))
+        return head is not None
+
+    def add_shell(self, name: str, what: str) -> None:
+        """Record that an interactive session is about to open. Blocks."""
+        self._signer.login_keys |= self._list_login_keys()
+        with contextlib.suppress(GridtuiError):
+            log.append([AuditRecord("shell", what, {"opened": [name]})], self._signer.sign)
+
+    async def verify(self, nodes: Sequence[Node]) -> AuditReport:
+        """Check the chains and signatures of all logs, and compare them with the heads on `nodes`. Raises StateError or SettingsError.
+
+        Unless in read-only mode, each node then stores the heads of the intact logs.
+        """
+        from .verification import verify_logs
+
+        settings = self._fleet.settings
+        async with self._fleet.hold_connections() as pool:
+            store = settings.audit.witness and not settings.guard.read_only
+            return await verify_logs(settings.audit, self._signer, pool, nodes, store)
+
+    def import_log(self, data: bytes) -> LogReport:
+        """Verify another user's log and store a copy. Blocks. Raises UsageError, StateError or SettingsError."""
+        from .verification import import_log
+
+        return import_log(data, self._fleet.settings.audit, self._signer)
+
+    def export_log(self) -> bytes:
+        """Sign this user's log up to its end if necessary, and return it. Blocks. Raises StateError."""
+        lines = list(log.read_lines(log.own_path()))
+        if lines and lines[-1].endswith(f"\t{UNSIGNED}\n".encode()) and self._signer.sign(b"test"):
+            log.append([AuditRecord("export", "sign the earlier entries")], self._signer.sign)
+            lines = list(log.read_lines(log.own_path()))
+        return b"".join(lines)
+
+    async def _append(self, records: Sequence[AuditRecord], signed: bool = True) -> LogHead | None:
+        head, warning = None, ""
+        self._signer.login_keys |= self._list_login_keys()
+        try:
+            # Shielded, so that a cancelled run still gets its entry.
+            head = await asyncio.shield(asyncio.to_thread(log.append, records, self._signer.sign if signed else None))
+            if signed and head.signature == UNSIGNED and self._signer.key not in ("", DISABLED):
+                warning = f"cannot sign the audit log with {self._signer.key}; fix: ssh-add, or correct audit.key"
+        except GridtuiError as error:
+            warning = f"change missing from the audit log: {error}"
+        if warning and warning != self._warning:
+            self._warning = warning
+            self._fleet.alarm(None, warning)
+        return head
+
+    async def _connect_witnesses(
+        self, nodes: Sequence[Node], stack: contextlib.AsyncExitStack
+    ) -> list[Connection | None]:
+        nodes = [node for node in nodes if node.name in self._fleet.nodes]  # the inventory may have been reloaded
+        if not self._fleet.settings.audit.witness or not (chosen := witnesses.choose_witnesses(nodes)):
+            return []
+        pool = await stack.enter_async_context(self._fleet.hold_connections())
+        return await asyncio.gather(*(witnesses.connect(pool, node) for node in chosen))

@@ -1,0 +1,134 @@
+"""Download one path from many nodes to `DESTINATION/NODE/NAME`. An existing name is never overwritten: the new one gets a number."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import os
+import posixpath
+import re
+import shutil
+import tempfile
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from ... import push
+from ...errors import GridtuiError
+from ...push.command import pull_directory
+from .access import NodeFiles, SudoSession
+from .model import DirectoryListing, FileContent, FileError
+
+Pull = Callable[..., Awaitable[Mapping[str, push.TransferResult]]]
+"""`Fleet.push`."""
+
+
+@dataclass(slots=True)
+class NodeDownload:
+    """The progress and result of one node. A directory that arrived in part has both `saved` and `error`."""
+
+    node: str
+    bytes: int = 0
+    saved: Path | None = None
+    error: str = ""
+
+
+class DownloadRun:
+    """Call `finish` once; cancel it to stop. `downloads` shows the progress."""
+
+    def __init__(
+        self, files: NodeFiles, pull: Pull, nodes: Sequence[str], path: str, destination: str, sudo: SudoSession | None
+    ) -> None:
+        self._files, self._pull, self._sudo = files, pull, sudo
+        self.path, self.destination = path, destination
+        self.downloads = [NodeDownload(node) for node in nodes]
+        self._slots = asyncio.Semaphore(push.FANOUT)
+
+    async def finish(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            for download in self.downloads:
+                group.create_task(self._run_node(download))
+
+    async def _run_node(self, download: NodeDownload) -> None:
+        try:
+            source = await self._files.open(download.node, self.path, self._sudo, verb="stat")
+            async with self._slots:
+                await asyncio.to_thread(os.makedirs, self.destination, exist_ok=True)
+                staging = await asyncio.to_thread(tempfile.mkdtemp, prefix=".gridtui-", dir=self.destination)
+                try:
+                    await self._fetch(download, source, staging)
+                finally:
+                    await asyncio.to_thread(shutil.rmtree, staging, ignore_errors=True)
+        except GridtuiError as error:
+            download.error = str(error)
+        except OSError as error:
+            download.error = f"cannot write to {self.destination}: {error.strerror}"
+        except asyncio.CancelledError:
+            download.error = "" if download.saved else "cancelled"
+            raise
+
+    async def _fetch(self, download: NodeDownload, source: DirectoryListing | FileContent, staging: str) -> None:
+        if (real_name := posixpath.basename(source.path)) in ("", ".", ".."):
+            raise FileError("failed", "cannot download the root directory")
+        # rsync expands wildcards, and has no reliable escape for a backslash. Other matches are deleted with `staging`.
+        pattern = re.sub(r"[*?[]", r"[\g<0>]", source.path).replace("\\", "?")
+        plan = push.TransferPlan((pattern,), staging, push.Direction.PULL, push.TransferOptions(sudo=bool(self._sudo)))
+        arrived = Path(pull_directory(plan, download.node), real_name)
+
+        def on_progress(progress: push.TransferProgress) -> None:
+            download.bytes = progress.bytes
+
+        error = ""
+        # Small files need no second login, and rsync would trust the false sizes in /proc and /sys.
+        direct = isinstance(source, FileContent) and source.entry.size <= 1 << 20
+        if not direct:
+            result = (await self._pull(plan, names=[download.node], told=on_progress))[download.node]
+            download.bytes, error = result.size, "" if result.ok else result.error or str(result.status)
+        if isinstance(source, FileContent) and (direct or error):  # this needs no rsync or SFTP, and sudo may ask
+            await self._copy_parts(download, source, arrived)
+            error = ""
+        if error and not await asyncio.to_thread(arrived.exists):
+            raise FileError("failed", error)
+        name = posixpath.basename(self.path) + (".incomplete" if error else "")
+        target = Path(self.destination, arrived.parent.name, name)
+        download.saved, download.error = await asyncio.to_thread(_move_to_free_name, arrived, target), error
+
+    async def _copy_parts(self, download: NodeDownload, source: FileContent, target: Path) -> None:
+        def store(content: FileContent) -> None:
+            target.parent.mkdir(exist_ok=True)
+            if not content.part:
+                target.unlink(missing_ok=True)
+            with target.open("ab") as file:
+                file.write(content.data)
+            if not content.more:
+                target.chmod(content.entry.mode & 0o755 | 0o400)
+
+        read = partial(self._files.read, source.node, source.path, self._sudo)
+        first = content = await read()
+        while True:
+            await asyncio.to_thread(store, content)
+            download.bytes = content.part * len(first.data) + len(content.data)
+            if not content.more:
+                break
+            content = await read(content.part + 1)
+        # Logs may grow meanwhile. Any other change would mix two versions.
+        if content.entry != first.entry and (
+            content.entry.size <= first.entry.size or (await read()).data != first.data
+        ):
+            raise FileError("changed")
+
+
+def _move_to_free_name(source: Path, wanted: Path) -> Path:
+    wanted.parent.mkdir(mode=0o700, exist_ok=True)
+    target, numbers = wanted, itertools.count(1)
+    while True:
+        try:  # claim the name first: rename would replace a file
+            if source.is_dir() and not source.is_symlink():
+                target.mkdir()
+                source.chmod(source.stat().st_mode | 0o200)  # moving a directory writes its `..`
+            else:
+                target.touch(exist_ok=False)
+            return source.rename(target)
+        except FileExistsError:
+            target = wanted.with_name(f"{wanted.name}.{next(numbers)}")

@@ -1,0 +1,70 @@
+"""Local copies for the editor: `edits/FILE_KEY-BASE_HASH-RANDOM/NAME` in the state directory.
+
+A draft stays until it is saved or discarded, so it survives a crash. These functions block, and raise StateError.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import re
+import shutil
+import tempfile
+import weakref
+from pathlib import Path
+
+from ..._base.store import files
+from . import model
+from .model import FileContent, short_hash
+
+
+class Draft:
+    """A locked draft, which other dashboards leave alone. `base` is the hash of the content that the edit started from."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.base = path.parent.name.split("-")[1]
+        lock = os.open(path.parent, os.O_RDONLY)
+        self.release = weakref.finalize(self, os.close, lock)
+        """Keep the draft for later."""
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            self.release()
+            raise
+        except OSError:
+            pass  # NFS cannot lock directories
+
+    def read(self) -> bytes:
+        """Return the content, with at most one byte more than can be saved."""
+        with files.translate_errors(self.path, "be read"), self.path.open("rb") as file:
+            return file.read(model.PART_SIZE + 1)
+
+    def discard(self) -> None:
+        """Delete the draft. Other files stay: the editor may have put unsaved text there. Its plain backup is deleted."""
+        with files.translate_errors(self.path, "be deleted"):
+            self.path.unlink(missing_ok=True)
+            if all(other.name == f"{self.path.name}~" for other in self.path.parent.iterdir()):
+                shutil.rmtree(self.path.parent)
+        self.release()
+
+
+def open_draft(content: FileContent) -> Draft:
+    """Return the file's unsaved draft, or create one."""
+    root = files.ensure_state_dir() / "edits"
+    key = short_hash(ascii((content.node, content.path)).encode())
+    # Editors choose the syntax by the name, and some interpret special characters in it.
+    name = re.sub(r"[^A-Za-z0-9._-]|^\.*$", "_", content.entry.name[-100:])
+    with files.translate_errors(root, "be written"):
+        root.mkdir(mode=0o700, exist_ok=True)
+        for path in root.glob(f"{key}-*-*/{name}"):
+            try:
+                draft = Draft(path)
+            except BlockingIOError:
+                continue
+            if draft.base == short_hash(content.data) or draft.base != short_hash(draft.read()):
+                return draft
+            draft.discard()  # an unedited copy of an older version
+        draft = Draft(Path(tempfile.mkdtemp(prefix=f"{key}-{short_hash(content.data)}-", dir=root), name))
+    files.write(draft.path, content.data)
+    return draft

@@ -1,0 +1,1 @@
+"""Private: the long-running servers behind `gridtui mcp`, `export`, `serve` and `watch`."""

@@ -1,0 +1,128 @@
+"""The web server: on loopback, for browsers that know its token."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import re
+import secrets
+from collections.abc import AsyncIterator, Callable, Sequence
+from pathlib import Path
+
+import aiohttp_jinja2
+from aiohttp import web
+from aiohttp.typedefs import Handler
+from textual_serve.server import Server, to_int
+
+from ...errors import GridtuiError
+from .session import EXIT_TIMEOUT, BrowserSession, format_notice
+
+ADDRESS = "127.0.0.1"
+MAX_SESSIONS = 8
+"""Each is a process that may have its own connections to all nodes."""
+_LOOPBACK = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:[0-9]{1,5})?")
+"""With any port, for `ssh -L`. Another name may be a foreign site's that resolves to loopback (DNS rebinding)."""
+_HEADERS = {
+    "Content-Security-Policy": "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src data:; frame-ancestors 'none'",
+    "Referrer-Policy": "no-referrer",
+    "X-Content-Type-Options": "nosniff",
+    "Cache-Control": "no-store",
+}
+
+
+class BrowserServer(Server):
+    """Runs `argv` for each browser tab. `warn` gets one line for each dashboard that fails."""
+
+    def __init__(self, argv: Sequence[str], warn: Callable[[str], None]) -> None:
+        super().__init__("", ADDRESS, templates_path=Path(__file__).parent)
+        self._argv, self._warn = argv, warn
+        self._token, self._cookie = secrets.token_urlsafe(32), secrets.token_urlsafe(32)
+        self._cookie_name = f"gridtui-{secrets.token_hex(4)}"  # servers on all ports of a host share its cookies
+        self._sockets: set[web.WebSocketResponse] = set()
+
+    @contextlib.asynccontextmanager
+    async def listen(self, port: int) -> AsyncIterator[str]:
+        """Serve for the duration of the context, which gets the URL with the token. Raises GridtuiError."""
+        log = logging.getLogger("textual-serve")
+        log.disabled = True  # aiohttp quotes invalid requests, which may contain the token
+        app = await self._make_app()
+        app.router.add_get("/page.js", _send_script)
+        app.middlewares.append(self._check_access)
+        app.on_response_prepare.append(_add_headers)
+        runner = web.AppRunner(app, access_log=None, logger=log, shutdown_timeout=EXIT_TIMEOUT + 5)
+        await runner.setup()
+        try:
+            try:
+                await web.TCPSite(runner, ADDRESS, port).start()
+            except OSError as error:
+                raise GridtuiError(
+                    f"cannot listen on {ADDRESS}:{port}: {os.strerror(error.errno or 0).lower()}",
+                    hint="fix: `gridtui serve --port 0` takes a free port",
+                ) from None
+            yield f"http://{ADDRESS}:{runner.addresses[0][1]}/?token={self._token}"
+        finally:
+            await runner.cleanup()
+
+    async def on_startup(self, app: web.Application) -> None:
+        """Print no banner."""
+
+    async def on_shutdown(self, app: web.Application) -> None:
+        await asyncio.gather(*(socket.close() for socket in self._sockets if socket.prepared))
+
+    @web.middleware
+    async def _check_access(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        host = request.headers.get("Host", "")
+        if not _LOOPBACK.fullmatch(host):
+            return _refuse(f"invalid host name: use {ADDRESS} or localhost")
+        # SameSite ignores ports, so a page from another local port sends the cookie too.
+        origin = request.headers.get("Origin")
+        if origin != f"http://{host}" and (origin or request.path == "/ws"):
+            return _refuse("invalid origin: only the dashboard's own page may connect")
+        if request.path == "/" and _matches(request.query.get("token", ""), self._token):
+            response = web.Response(status=303, headers={"Location": "/"})  # takes the token out of the address bar
+            response.set_cookie(self._cookie_name, self._cookie, httponly=True, samesite="Strict")
+            return response
+        if not _matches(request.cookies.get(self._cookie_name, ""), self._cookie):
+            return _refuse("missing or invalid token: open the whole URL that `gridtui serve` printed")
+        return await handler(request)
+
+    async def handle_index(self, request: web.Request) -> web.Response:
+        return aiohttp_jinja2.render_template("page.html", request, {"host": request.host})
+
+    async def handle_websocket(self, request: web.Request) -> web.WebSocketResponse:
+        socket = web.WebSocketResponse(heartbeat=15, timeout=2)
+        if len(self._sockets) >= MAX_SESSIONS:
+            await socket.prepare(request)  # a page cannot read the reason of a refused handshake
+            await socket.send_bytes(format_notice(f"cannot open more than {MAX_SESSIONS} dashboards: close a tab"))
+            await socket.close()
+            return socket
+        session = BrowserSession(self._argv, socket, self.download_manager)
+        self._sockets.add(socket)
+        try:
+            await socket.prepare(request)
+            await session.start(to_int(request.query.get("width", ""), 80), to_int(request.query.get("height", ""), 24))
+            await self._process_messages(socket, session)
+        finally:
+            await session.stop()
+            self._sockets.remove(socket)
+        if session.error:
+            self._warn(session.error)
+        return socket
+
+
+def _matches(given: str, secret: str) -> bool:
+    return given.isascii() and secrets.compare_digest(given, secret)
+
+
+def _refuse(reason: str) -> web.Response:
+    return web.Response(status=403, text=f"{reason}\n")
+
+
+async def _send_script(request: web.Request) -> web.FileResponse:
+    return web.FileResponse(Path(__file__).with_name("page.js"))
+
+
+async def _add_headers(request: web.Request, response: web.StreamResponse) -> None:
+    response.headers.update(_HEADERS)

@@ -1,0 +1,87 @@
+"""The dashboard process of one browser tab."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+from asyncio.subprocess import PIPE, Process
+from collections.abc import Sequence
+
+from aiohttp import web
+from textual_serve.app_service import AppService
+from textual_serve.download_manager import DownloadManager
+
+from ...model import clean
+
+EXIT_TIMEOUT = 30.0
+"""Seconds for closing connections and writing the recording, before the process is killed."""
+MAX_CELLS = 1000
+"""Limits width and height, and so the memory of a dashboard."""
+_SERVER_TERMINAL = ("TMUX", "STY", "LINES")
+"""Variables that describe the terminal of the server, not the browser's."""
+
+
+class BrowserSession(AppService):
+    """Connects a websocket to a dashboard. Unlike its base class, it uses no shell and prints nothing."""
+
+    def __init__(self, argv: Sequence[str], socket: web.WebSocketResponse, downloads: DownloadManager) -> None:
+        super().__init__(
+            "", write_bytes=self._send, write_str=socket.send_str, close=self._await_exit, download_manager=downloads
+        )
+        self._argv, self._socket = argv, socket
+        self._stopping = False
+        self.error = ""
+        """Why the dashboard failed."""
+
+    async def _send(self, data: bytes) -> None:
+        with contextlib.suppress(ConnectionError):  # keep reading, or the dashboard would block while it exits
+            await self._socket.send_bytes(data)
+
+    async def _await_exit(self) -> None:
+        """Leave the websocket open for `run`, which may have an error to show."""
+
+    async def _open_app_process(self, width: int = 80, height: int = 24) -> Process:
+        inherited = self._build_environment(_clamp(width), _clamp(height)) | {"TERM": "xterm-256color"}
+        environment = {name: value for name, value in inherited.items() if name not in _SERVER_TERMINAL}
+        # In a session of its own, it can neither prompt on the server's terminal nor get its Ctrl-C.
+        self._process = process = await asyncio.create_subprocess_exec(
+            *self._argv, stdin=PIPE, stdout=PIPE, stderr=PIPE, env=environment, start_new_session=True
+        )
+        assert process.stderr is not None
+        # The base class would copy standard error to standard output.
+        self._stdin, self._stderr, process.stderr = process.stdin, process.stderr, asyncio.StreamReader()
+        return process
+
+    async def set_terminal_size(self, width: int, height: int) -> None:
+        await super().set_terminal_size(_clamp(width), _clamp(height))
+
+    async def run(self) -> None:
+        """Relay the output until the dashboard exits, then close the websocket."""
+        assert self._process is not None
+        _, stderr, status = await asyncio.gather(super().run(), self._stderr.read(), self._process.wait())
+        if status and not self._stopping:
+            last_line = stderr.strip().rpartition(b"\n")[2] if 0 < status < 128 else b""
+            self.error = clean(last_line) or f"the dashboard exited with status {status}"
+            await self._send(format_notice(self.error))
+        await self._socket.close()
+
+    async def stop(self) -> None:
+        """End the dashboard, and wait for it."""
+        if self._process is None or self._task is None:
+            return
+        self._stopping = True
+        self.stdin.close()  # like a terminal that hangs up
+        if not (await asyncio.wait([self._task], timeout=EXIT_TIMEOUT))[0]:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self._process.pid, signal.SIGKILL)
+
+
+def format_notice(text: str) -> bytes:
+    """Terminal output that replaces the screen with a sanitised text."""
+    return f"\x1bc{text}\r\n".encode()
+
+
+def _clamp(cells: int) -> int:
+    return min(max(cells, 1), MAX_CELLS)

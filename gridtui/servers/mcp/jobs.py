@@ -1,0 +1,210 @@
+"""The job tools. The server never dispatches, because that would also start the user's jobs, on any node.
+
+An agent's job has no inputs, outputs, log file, verification, mounts or engine options: they reach the controller or leave the sandbox.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+
+from pydantic import Field
+
+from ... import inventory as inventories
+from ...errors import SelectionError, UsageError
+from ...jobs.dispatch.routing import find_candidates
+from ...jobs.jobs import JobDetails
+from ...jobs.model import ENDED, Job, JobId, JobState, Needs, Sandbox, Spec
+from ...model import amounts, duration, size
+from .access import AgentAccess
+from .changes import Command, describe_targets, quote_command
+from .redaction import Redactor
+from .tools import (
+    Arguments,
+    Change,
+    ChangeArguments,
+    Entry,
+    Findings,
+    RequiredWhere,
+    Tool,
+    excerpt,
+    format_time,
+)
+
+LABEL, ORIGIN = "origin", "agent"
+MAX_SCANNED = 5000
+"""The newest jobs that a listing looks at."""
+
+
+class JobEntry(Entry):
+    id: str
+    state: str
+    name: str = ""
+    node: str = ""
+    exit: int | None = None
+    why: str = ""
+
+
+def _describe(job: Job) -> JobEntry:
+    return JobEntry(id=str(job.id), state=job.state, name=job.name, node=job.node, exit=job.exit, why=job.why)
+
+
+def _find_nodes(access: AgentAccess, job: Job) -> list[str]:
+    """Return the nodes on which a job may run; none if it belongs to another inventory."""
+    with contextlib.suppress(SelectionError):
+        return find_candidates(access.fleet, access.fleet.jobs.show(job.id).spec.where)
+    return []
+
+
+def _build_filter(access: AgentAccess) -> Callable[[Job], bool]:
+    """A job is visible if its node is or, before it has one, if all its possible nodes are."""
+    visible, waiting = access.inventory.nodes.keys(), {}
+
+    def is_visible(job: Job) -> bool:
+        if job.node or not access.hidden:
+            return job.node in visible or not access.hidden
+        if job.id.number not in waiting:
+            nodes = _find_nodes(access, job)
+            waiting[job.id.number] = bool(nodes) and visible >= set(nodes)
+        return waiting[job.id.number]
+
+    return is_visible
+
+
+def _find_job(access: AgentAccess, id: str) -> JobDetails:
+    wanted = JobId.parse(id)
+    with contextlib.suppress(UsageError):
+        if _build_filter(access)((details := access.fleet.jobs.show(wanted)).job):
+            return details
+    raise UsageError(f"unknown job {wanted}", hint="see job_list")
+
+
+def _note_dispatcher(access: AgentAccess, summary: str) -> str:
+    if access.fleet.jobs.dispatcher_info():
+        return summary
+    return f"{summary}; no dispatcher is running: jobs start and stop only once the user runs `gridtui job dispatch`"
+
+
+class ListArguments(Arguments):
+    active: bool = Field(default=False, description="Only jobs that have not ended.")
+
+
+async def job_list(access: AgentAccess, arguments: ListArguments) -> Findings[JobEntry]:
+    """List jobs, newest first."""
+    states = set(JobState) - ENDED if arguments.active else ()
+    scanned = access.fleet.jobs.list(states=states, newest=True, limit=MAX_SCANNED)
+    jobs = list(filter(_build_filter(access), scanned))
+    counts = ", ".join(f"{count} {state}" for state in JobState if (count := sum(job.state is state for job in jobs)))
+    summary = (counts or "no jobs") + (f" among the newest {MAX_SCANNED}" if len(scanned) == MAX_SCANNED else "")
+    return Findings(_note_dispatcher(access, summary), list(map(_describe, jobs)))
+
+
+class OneJob(Arguments):
+    id: str = Field(description="`12`, or `12.7` for an element of an array.", coerce_numbers_to_str=True)
+
+
+class JobDescription(JobEntry):
+    command: str
+    submitted: str
+    attempts: int
+    seconds: float | None = None
+    variables: tuple[str, ...] = Field(default=(), description="The names in its environment. Values are never shown.")
+
+
+async def job_show(access: AgentAccess, arguments: OneJob) -> Findings[JobDescription]:
+    """Show a job's command, state and the reason for that state."""
+    details = _find_job(access, arguments.id)
+    job, spec = details.job, details.spec
+    entry = JobDescription(
+        **_describe(job).model_dump(),
+        command=excerpt(Redactor(spec.env.values()).mask_known(spec.command)),
+        submitted=format_time(job.submitted),
+        attempts=job.attempt,
+        seconds=round(job.ended - job.started, 1) if job.ended and job.started else None,
+        variables=tuple(spec.env),
+    )
+    return Findings(f"job {job.id}: {job.state}", [entry])
+
+
+class JobOutput(Entry):
+    output: str
+
+
+async def job_logs(access: AgentAccess, arguments: OneJob) -> Findings[JobOutput]:
+    """Read the beginning and end of a job's output so far."""
+    details = _find_job(access, arguments.id)
+    job = details.job
+    text = b"".join([chunk async for chunk in access.fleet.jobs.logs(job.id, job.attempt)]).decode("utf-8", "replace")
+    output = Redactor(details.spec.env.values()).mask_known(excerpt(text))
+    return Findings(f"job {job.id}: {job.state}", [JobOutput(output=output)])
+
+
+class SubmitArguments(ChangeArguments):
+    where: RequiredWhere
+    command: Command
+    name: str = Field(default="", pattern=r"^([A-Za-z0-9][A-Za-z0-9_.-]{0,59})?$")
+    cpus: int = Field(default=1, ge=1, le=4096)
+    memory: str = Field(default="0", description="`2G`; 0 reserves nothing.")
+    gpus: int = Field(default=0, ge=0, le=64)
+    time_limit: str = "1h"
+    network: bool = Field(default=False, description="Allow network access from the sandbox.")
+
+
+async def job_submit(access: AgentAccess, arguments: SubmitArguments) -> Change[JobEntry]:
+    """Queue a command that runs once, on one of the selected nodes, after confirmation. Does not wait for it."""
+    fleet, names = access.fleet, await access.choose_granted("jobs", arguments.where)
+    wall = amounts.parse_positive_duration(arguments.time_limit)
+    spec = Spec(
+        arguments.command,
+        arguments.name,
+        {LABEL: ORIGIN},
+        inventories.fold(names),  # a group or condition could match other nodes by the time the job starts
+        Needs(arguments.cpus, amounts.parse_size(arguments.memory), arguments.gpus, wall=wall),
+        Sandbox(network=arguments.network),
+    )
+    engine, nodes = fleet.jobs.engine_for(spec), [fleet.nodes[name].for_jobs() for name in names]
+
+    async def apply() -> Findings[JobEntry]:
+        async with fleet.audit.record("job", f"submit: {spec.command}", nodes) as statuses:
+            job = fleet.jobs.show(JobId(await fleet.jobs.submit(spec))).job
+            statuses.update(dict.fromkeys(names, "ok"))
+        return Findings(_note_dispatcher(access, f"submitted job {job.id}"), [_describe(job)])
+
+    needs = f"CPUs: {arguments.cpus}, GPUs: {arguments.gpus}, memory: {size(spec.needs.memory) if spec.needs.memory else 'any'}"
+    limits = (
+        f"time limit: {duration(wall)}, network requested: {'yes' if arguments.network else 'no'}, engine: {engine}"
+    )
+    return Change(
+        f"Submit a job to one of {describe_targets(nodes)} ({needs}, {limits}):{quote_command(spec.command)}", apply
+    )
+
+
+class CancelArguments(OneJob, ChangeArguments):
+    pass
+
+
+async def job_cancel(access: AgentAccess, arguments: CancelArguments) -> Change[JobEntry]:
+    """Cancel a job that an agent has submitted, after confirmation."""
+    fleet, details = access.fleet, _find_job(access, arguments.id)
+    job = details.job
+    if job.labels.get(LABEL) != ORIGIN or not (names := _find_nodes(access, job)):
+        raise UsageError(f"cannot cancel job {job.id}: it is the user's own job")
+    if job.state in ENDED:
+        raise UsageError(f"cannot cancel job {job.id}: it has ended")
+    access.require("jobs", names)
+
+    async def apply() -> Findings[JobEntry]:
+        nodes = [fleet.nodes[name].for_jobs() for name in names]
+        async with fleet.audit.record("job", f"cancel {job.id}", nodes) as statuses:
+            changed = await fleet.jobs.when_unlocked(lambda: fleet.jobs.cancel([job.id]))
+            statuses.update(dict.fromkeys(names, "ok" if changed else "unchanged"))
+        now = fleet.jobs.show(job.id).job
+        summary = f"job {job.id}: {now.state}"
+        return Findings(
+            summary if now.state in ENDED else _note_dispatcher(access, f"{summary}, to be cancelled"), [_describe(now)]
+        )
+
+    return Change(f"Cancel job {job.id}, which is {job.state}:{quote_command(details.spec.command)}", apply)
+
+
+TOOLS = (Tool(job_list), Tool(job_show), Tool(job_logs), Tool(job_submit, "jobs"), Tool(job_cancel, "jobs"))

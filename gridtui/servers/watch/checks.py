@@ -1,0 +1,227 @@
+"""Run a check on the samples of a started fleet. Rules, stored state and report are those of a direct check."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from ... import inventory as inventories
+from ... import ping
+from ..._base import store
+from ...errors import HostKeyError, LockedError, LoginError, StateError
+from ...model import Node, Sample, Status
+from ...monitor import health
+from ...monitor.check import CheckState, conclude_check, identify_check, plan_posture
+from ...monitor.monitor import MAX_SAMPLE_AGE
+from ...monitor.oneshot import PING_COUNT, Examination
+from ...monitor.posture_schedule import PostureSchedule
+from ...monitor.state import MonitoredNode, get_eager_metrics
+
+if TYPE_CHECKING:
+    from ...fleet.core import Fleet
+    from ...monitor import Monitor
+
+MAX_DIRECT = 50
+"""Nodes without a current observation that a check may examine itself. With more, it is declined."""
+MAX_STATES = 16
+SAVE_DELAY = 5.0
+"""Seconds. Writing the state of 1,000 nodes takes longer than a check, so it must not delay the next one."""
+Thresholds = Mapping[str, health.Range | None]
+
+
+class CheckDeclined(Exception):
+    """The client has to run the check itself. `check -v` shows the reason, if there is one."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Observed(Examination):
+    via: str | None = None
+
+    @property
+    def route(self) -> str | None:
+        return self.via
+
+
+@dataclass(slots=True)
+class _CachedState:
+    state: CheckState
+    stamp: int
+    save: asyncio.Task[None] | None = None
+
+
+class LiveChecks:
+    def __init__(self, fleet: Fleet, monitor: Monitor, on_error: Callable[[StateError], None]) -> None:
+        self._fleet, self._monitor, self._on_error = fleet, monitor, on_error
+        self._states: dict[str, _CachedState] = {}
+        self._rules: tuple[Mapping[str, Node], Mapping[str, health.Rules]] = ({}, {})
+        self._closing = asyncio.Event()
+        self._posture = self._get_state("", "").state.posture
+        """Shared by all states."""
+
+    def has_other_keys(self, names: Iterable[str], agent: str) -> bool:
+        """Whether a client with this SSH agent, or with a prompt for passphrases, may log in where the monitor cannot."""
+        errors = [watch.setup_error if watch.reach.failed else None for watch in map(self._monitor.watch, names)]
+        rejected = [one for one in errors if isinstance(one, LoginError) and not isinstance(one, HostKeyError)]
+        return bool(rejected) and (len(rejected) == len(errors) or agent not in ("", os.environ.get("SSH_AUTH_SOCK")))
+
+    async def check(
+        self,
+        where: str,
+        leave: str,
+        warn: Thresholds,
+        crit: Thresholds,
+        *,
+        damp: bool,
+        max_runtime: float,
+        all_metrics: bool,
+        agent: str,
+        warnings: Sequence[str],
+        on_warning: Callable[[str], None],
+    ) -> health.CheckReport:
+        """Like `Fleet.check`. Without `all_metrics`, the costly ones are left out unless they have a rule. Raises CheckDeclined."""
+        fleet, inventory, started = self._fleet, self._fleet.inventory, time.time()
+        chosen = inventories.combine_selections(where, leave, inventory)
+        names, rules = fleet.candidates(chosen), self._get_rules(warn, crit)
+        watches = list(map(self._monitor.watch, names))
+        facts = inventories.RequiredData.FACTS in chosen.needs
+        direct = [watch.node.name for watch in watches if not _is_current(watch, started, facts)]
+        if len(direct) > MAX_DIRECT:
+            raise CheckDeclined(f"it has no current samples of {len(direct):,} nodes")
+        if direct and self.has_other_keys(names, agent):
+            raise CheckDeclined("it cannot log in everywhere, and you may have other keys")
+        all_metrics |= "cpu.core" in chosen.fields
+        exams: dict[str, Examination | None] = {
+            name: _observe(watch, inventory.nodes[name], all_metrics or "cpu.core" in rules[name].metrics)
+            for name, watch in zip(names, watches, strict=True)
+        }
+        if direct:
+            exams |= await fleet.examine(names=direct, facts=facts, max_runtime=max_runtime, rules=rules)
+            if fleet.inventory is not inventory:
+                raise CheckDeclined
+            for name in direct:
+                if (exam := exams[name]) and exam.reach.up and self._monitor.watch(name).reach.failed:
+                    fleet.retry(name)
+        if chosen.needs:
+            statuses: dict[str, Status] = {name: fleet.build_status(name, exam) for name, exam in exams.items()}
+            exams = {name: exams[name] for name in chosen.resolve(inventory, statuses.get) if name in exams}
+        cached = self._get_state(where, leave)
+        stored = cached.state
+        stored.begin_run()
+        stored.posture = self._posture
+        for text in filter(stored.is_new, warnings):
+            on_warning(text)
+        rules = {name: rules[name] for name in names}
+        report = conclude_check(
+            fleet, started, exams, rules, stored, damp, not (warn or crit), self._on_error, on_warning
+        )
+        cached.save = cached.save or asyncio.create_task(self._save(cached))
+        return report
+
+    def describe_history(self) -> dict[str, tuple[object, object]]:
+        """Return the health state and the command results of each node that has a problem, as JSON data."""
+        watches = (watch for watch in map(self._monitor.watch, self._monitor.nodes) if watch.state.verdict.reasons)
+        return {watch.node.name: (watch.state.to_json(), watch.describe_commands()) for watch in watches}
+
+    def _get_rules(self, warn: Thresholds, crit: Thresholds) -> Mapping[str, health.Rules]:
+        nodes, settings = self._fleet.nodes, self._fleet.settings
+        if warn or crit:
+            return health.rules_by_node(nodes.values(), settings, warn, crit)
+        if self._rules[0] is not nodes:  # healthy nodes are evaluated faster while their rules are the same object
+            self._rules = nodes, health.rules_by_node(nodes.values(), settings)
+        return self._rules[1]
+
+    def _get_state(self, where: str, leave: str) -> _CachedState:
+        """Return the state of a selection, reading it only if a direct check has replaced the file."""
+        path = CheckState.locate(identify_check(self._fleet, where, leave))
+        cached = self._states.pop(path.name, None)
+        if cached is None or cached.stamp != _read_stamp(path):
+            cached = _CachedState(CheckState(path), _read_stamp(path))
+            try:
+                cached.state.read()
+            except StateError as error:
+                self._on_error(error)
+            cached.state.warnings = set(cached.state.previous_warnings)
+            cached.state.counters.clear()  # a later direct check would compute rates over the whole time
+        self._states = dict([*self._states.items()][1 - MAX_STATES :]) | {path.name: cached}
+        return cached
+
+    async def _save(self, cached: _CachedState) -> None:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._closing.wait(), SAVE_DELAY)
+        state, path = cached.state, cached.state.path
+        assert path
+        posture = PostureSchedule()
+        posture.summaries, posture.stamp = dict(state.posture.summaries), state.posture.stamp
+        snapshot = replace(state, states=dict(state.states), counters={}, warnings=set(state.warnings), posture=posture)
+        cached.save = None
+
+        def write() -> None:
+            with suppress(LockedError), store.lock(path.stem):
+                if cached.stamp == _read_stamp(path):
+                    snapshot.write()
+                    cached.stamp = _read_stamp(path)
+
+        try:
+            await asyncio.to_thread(write)
+        except StateError as error:
+            self._on_error(error)
+
+    async def scan_posture(self) -> None:
+        """Run the posture queries that are due. Checks do not wait for them."""
+        fleet, started = self._fleet, time.time()
+        names = [name for name in fleet.nodes if fleet.status(name).reach.up]
+        posture = await asyncio.to_thread(
+            plan_posture,
+            fleet,
+            replace(self._get_state("", "").state, posture=self._posture),
+            names,
+            None,
+            self._on_error,
+        )
+        if posture:
+            queries = posture.build_queries()
+            exams = await fleet.examine(
+                names=[name for name in queries if name in fleet.nodes], sample=False, also=queries
+            )
+            replies = {name: exam.also for name, exam in exams.items() if exam}
+            await posture.store_replies(replies, self._posture, started, fleet.settings.posture.every)
+
+    async def close(self) -> None:
+        self._closing.set()
+        await asyncio.gather(*(one.save for one in self._states.values() if one.save))
+
+
+def _read_stamp(path: Path) -> int:
+    try:
+        return path.stat().st_mtime_ns
+    except OSError:
+        return 0
+
+
+def _is_current(watch: MonitoredNode, now: float, facts: bool) -> bool:
+    """The monitor never repeats a rejected login or host key, so it would not notice that the user has fixed it."""
+    if watch.reach.failed:
+        return watch.setup_error is None or watch.setup_error.retry
+    if watch.node.ping_only or not watch.is_complete:
+        return watch.is_complete and watch.reach.up
+    if watch.reach.pending or watch.sample is None or watch.history.count < 2 or (facts and watch.facts is None):
+        return False
+    return now - watch.sample.time <= MAX_SAMPLE_AGE * watch.sample_interval + 5
+
+
+def _observe(watch: MonitoredNode, node: Node, all_metrics: bool) -> Examination:
+    if (sample := watch.sample) and watch.reach.up:
+        if not all_metrics:
+            sample = Sample(sample.node, sample.time, sample.boot_id, sample.parts, get_eager_metrics(sample))
+        return _Observed(node, watch.reach, watch.trips(), sample, watch.facts, via=watch.route)
+    recent = ping.RoundTripRing(PING_COUNT)
+    for rtt in watch.ring.newest(PING_COUNT):
+        if rtt == rtt:
+            recent.add(None if rtt == float("inf") else rtt)
+    return _Observed(node, watch.reach, recent.trips(watch.method), setup_error=watch.setup_error, via=watch.route)

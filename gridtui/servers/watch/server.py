@@ -1,0 +1,194 @@
+"""Keep a fleet monitored, follow its inventory, and serve the socket of `watch_socket`."""
+
+from __future__ import annotations
+
+import asyncio
+import marshal
+import os
+import socket
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import ExitStack, suppress
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from ..._base import store, watch_socket
+from ..._base.cancellation import time_limit
+from ..._base.store.files import translate_errors
+from ...errors import GridtuiError, LockedError, StateError
+from ...events import MessageLogged, NodeRebooted, VerdictChanged
+from ...fleet.core import Fleet
+from ...inventory.reload import InventoryWatch
+from ...model import State
+from ...monitor.attached import share_nodes
+from ...monitor.notify.live import send_heartbeats
+from ...monitor.workers.link import WorkerLink
+from ...settings import describe_monitoring
+from .checks import CheckDeclined, LiveChecks
+
+MAX_REQUEST = 4 << 20
+POSTURE_INTERVAL = 60.0
+"""Seconds between looks for due posture scans."""
+WATCHDOG_INTERVAL = 10.0
+
+Reply = Callable[[Any], Awaitable[None]]
+CheckHandler = Callable[["WatchServer", Any, Reply], Awaitable[None]]
+"""Answers a request of `ask_check`, or raises CheckDeclined or GridtuiError."""
+
+
+@cache
+def _take_notify_socket() -> str:
+    return os.environ.pop("NOTIFY_SOCKET", "")  # child processes must not report as the service
+
+
+def notify_systemd(text: str) -> None:
+    """See sd_notify(3)."""
+    if address := _take_notify_socket():
+        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as end:
+            end.sendto(text.encode(), address.replace("@", "\0", 1) if address[0] == "@" else address)
+
+
+def _bind(path: Path) -> socket.socket:
+    with translate_errors(path, "be created"):
+        path.parent.mkdir(mode=0o700, exist_ok=True)
+        path.unlink(missing_ok=True)
+        return socket.socket(fileno=watch_socket.open_socket(path.name, listen=True).detach())
+
+
+class WatchServer:
+    checks: LiveChecks
+
+    def __init__(self, fleet: Fleet, on_check: CheckHandler, log: Callable[[str], None]) -> None:
+        self.fleet, self.log, self._on_check = fleet, log, on_check
+        self.name = watch_socket.identify(map(str, fleet.inventory.sources))
+        self._build = watch_socket.get_build()
+        self._files = InventoryWatch(fleet.inventory)
+        self._invalid = ""
+        """Why the inventory's files cannot be loaded."""
+        self._reloading = asyncio.Lock()
+        self._tasks: set[asyncio.Task[Any]] = set()
+
+    def is_current(self) -> bool:
+        """Whether the monitored inventory is what its files say now."""
+        return not (self._invalid or self._reloading.locked()) and self._files.is_current()
+
+    async def run(self, stop: asyncio.Future[Any]) -> None:
+        """Serve until `stop` is done. Raises LockedError if another monitor has this inventory, and StateError."""
+        fleet, path = self.fleet, Path(watch_socket.get_directory(), self.name)
+        notify_systemd("STATUS=starting")
+        with ExitStack() as stack:
+            try:
+                stack.enter_context(store.lock(f"watch-{self.name}"))
+            except LockedError as error:
+                holder = error.message.partition(self.name)[2]
+                raise LockedError(f"a background monitor is already running for this inventory{holder}") from None
+            try:
+                await fleet.start(attach=False)
+                assert fleet.monitor
+                self.checks = LiveChecks(fleet, fleet.monitor, lambda error: self.log(str(error)))
+                end = _bind(path)
+                stack.callback(path.unlink, missing_ok=True)
+                server = await asyncio.start_unix_server(lambda *ends: self._spawn(self._serve(*ends)), sock=end)
+                try:
+                    await self._work(stop)
+                finally:
+                    server.close()
+                    for task in self._tasks:
+                        task.cancel()
+                    await asyncio.gather(*self._tasks, self.checks.close(), return_exceptions=True)
+            finally:
+                await fleet.close()
+
+    async def _work(self, stop: asyncio.Future[Any]) -> None:
+        async with asyncio.TaskGroup() as group:
+            parts = [group.create_task(part()) for part in (self._log_events, self._follow_files, self._scan_posture)]
+            parts.append(group.create_task(send_heartbeats(self.fleet.settings.notify, self.log)))
+            notify_systemd("READY=1\nSTATUS=monitoring")
+            self.log(f"monitoring {len(self.fleet.nodes):,} node{'s' * (len(self.fleet.nodes) != 1)}")
+            while not stop.done():
+                notify_systemd("WATCHDOG=1")
+                await asyncio.wait([stop], timeout=WATCHDOG_INTERVAL)
+            for task in parts:
+                task.cancel()
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        self._tasks.add(task := asyncio.create_task(work))
+        task.add_done_callback(self._tasks.discard)
+
+    async def _log_events(self) -> None:
+        async for event in self.fleet.events(statuses=False):
+            if isinstance(event, MessageLogged):
+                self.log(f"{event.node}: {event.text}" if event.node else event.text)
+            elif isinstance(event, NodeRebooted):
+                self.log(f"{event.node}: rebooted")
+            elif isinstance(event, VerdictChanged) and (event.before.known or event.after.state is not State.OK):
+                texts = [reason.text for reason in event.after.reasons if not reason.soft]
+                self.log(f"{event.node}: {'; '.join([event.after.state.name, *texts])}")
+
+    async def _follow_files(self) -> None:
+        await self._files.follow(lambda: self.fleet.inventory, self._reload, rerun=True)
+
+    async def _reload(self) -> None:
+        async with self._reloading:
+            try:
+                await self.fleet.reload()
+                self._invalid = ""
+            except GridtuiError as error:
+                if str(error) != self._invalid:
+                    self.log(f"inventory not reloaded: {error}")
+                self._invalid = str(error)
+
+    async def _scan_posture(self) -> None:
+        while not self.fleet.prometheus:
+            try:
+                await self.checks.scan_posture()
+            except (StateError, LockedError) as error:
+                self.log(str(error))
+            await asyncio.sleep(min(POSTURE_INTERVAL, self.fleet.settings.posture.every))
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        async def send_signs_of_life() -> None:
+            while True:
+                await asyncio.sleep(1)
+                writer.write(watch_socket.encode(None))
+
+        async def reply(value: Any) -> None:
+            alive.cancel()
+            writer.write(watch_socket.encode(value))
+            await writer.drain()
+
+        alive = asyncio.create_task(send_signs_of_life())
+        try:
+            async with time_limit(watch_socket.TIMEOUT):
+                size = min(MAX_REQUEST, int.from_bytes(await reader.readexactly(4)))
+                kind, build, request = marshal.loads(await reader.readexactly(size))  # noqa: S302  # the directory has mode 0700
+            try:
+                if build != self._build:
+                    raise CheckDeclined("it runs another installation of gridtui; restart it")
+                if self.fleet.prometheus or not self.is_current():
+                    raise CheckDeclined("its inventory has changed, or it reads from Prometheus")
+                if kind == "check":
+                    await self._on_check(self, request, reply)
+                elif kind == "history":
+                    await reply(self.checks.describe_history())
+                else:
+                    await self._attach(request, reply, WorkerLink(reader, writer))
+            except CheckDeclined as declined:
+                await reply(str(declined))
+            except GridtuiError:  # the client finds and reports it too
+                await reply("")
+        except (OSError, EOFError):
+            pass  # the client has left
+        except Exception as error:  # the client continues without the monitor
+            self.log(f"internal error: {type(error).__name__}: {error}")
+        finally:
+            alive.cancel()
+            writer.close()
+
+    async def _attach(self, request: tuple[str, str], reply: Reply, link: WorkerLink) -> None:
+        fleet, (settings, agent) = self.fleet, request
+        assert fleet.monitor
+        if settings != describe_monitoring(fleet.configured) or self.checks.has_other_keys(fleet.nodes, agent):
+            raise CheckDeclined
+        await reply((fleet.monitor.method.value,))
+        await share_nodes(fleet.monitor, link)

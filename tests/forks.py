@@ -1,0 +1,157 @@
+"""A fork server that imports the command line once and forks a child for each run.
+
+Each child has its own environment, directory, streams and time zone, no other open files, and a normal interpreter exit. Children share the
+hash seed, the encodings and anything that libraries read at import.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import gc
+import importlib
+import json
+import os
+import select
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import warnings
+from functools import cache
+from pathlib import Path
+from typing import IO, Any
+
+REPOSITORY = Path(__file__).parents[1]
+LONGEST = 1 << 20
+"""Bytes of a request: more than a packet holds."""
+
+Stream = int | IO[bytes]
+
+
+class Fork:
+    """One run, with as much of `subprocess.Popen` as `program.Running` needs."""
+
+    def __init__(
+        self, words: tuple[str, ...], env: dict[str, str], cwd: Path, stdin: Stream, stdout: Stream, stderr: Stream
+    ) -> None:
+        self.returncode: Any = None
+        streams = [stream if isinstance(stream, int) else stream.fileno() for stream in (stdin, stdout, stderr)]
+        self._answers, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        with theirs:
+            socket.send_fds(_server(), [b"x"], [theirs.fileno(), *streams])
+        self._answers.send(json.dumps([words, env, str(cwd)]).encode())
+        self.pid = int(self._answers.recv(20))
+
+    def wait(self, timeout: float | None = None) -> Any:
+        """The exit status, or minus the signal's number; None when it still runs after `timeout` seconds."""
+        if self.returncode is None and select.select([self._answers], [], [], timeout)[0]:
+            self.returncode = int(self._answers.recv(20))
+            self._answers.close()
+        return self.returncode
+
+    def poll(self) -> Any:
+        return self.wait(0)
+
+    def send_signal(self, number: int) -> None:
+        if self.poll() is None:
+            os.kill(self.pid, number)
+
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)
+
+
+@cache
+def _server() -> socket.socket:
+    """Connect to this test process's fork server, whose environment is independent of any test."""
+    ours, theirs = socket.socketpair()
+    env = {name: value for name, value in os.environ.items() if not name.startswith(("GRIDTUI_", "XDG_", "SSH_"))}
+    with theirs:
+        process = subprocess.Popen(
+            [sys.executable, __file__, str(theirs.fileno())],
+            env={**env, "HOME": "/nonexistent", "LANG": "C.UTF-8"},
+            pass_fds=[theirs.fileno()],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+        )
+
+    def end() -> None:
+        ours.shutdown(socket.SHUT_RDWR)  # takes effect even if the descriptor was inherited
+        ours.close()
+        process.wait()
+
+    atexit.register(end)
+    return ours
+
+
+def _load() -> None:
+    """Import all that a command may need but Textual, which only the dashboard loads, and Ansible's plugin, which only Ansible loads."""
+    sys.path[0] = str(REPOSITORY)
+    package = REPOSITORY / "gridtui"
+    with warnings.catch_warnings(action="ignore"):
+        for path in sorted(package.rglob("*.py")):
+            name = ".".join(path.relative_to(REPOSITORY).with_suffix("").parts)
+            if not name.startswith(
+                ("gridtui.tui.", "gridtui.playbooks.warm.plugin.", "gridtui.playbooks.plugin.")
+            ) and not name.endswith("__main__"):
+                importlib.import_module(name.removesuffix(".__init__"))
+        importlib.import_module("gridtui.__main__")
+    gc.freeze()
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the server exits with the tests
+
+
+def _serve(control: socket.socket) -> list[int]:
+    """Fork for each request and report each child's exit. Returns only in children, with the request's descriptors."""
+    runs: dict[int, tuple[int, int]] = {}
+    while True:
+        for ready in select.select([control.fileno(), *runs], [], [])[0]:
+            if ready in runs:
+                pid, answers = runs.pop(ready)
+                status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+                with contextlib.suppress(OSError):
+                    os.write(answers, b"%d" % status)
+                os.close(answers)
+                os.close(ready)
+                continue
+            _, files, _, _ = socket.recv_fds(control, 1, 4)
+            if not files:
+                os._exit(0)
+            pid = os.fork()
+            if pid == 0:
+                control.detach()  # or its finaliser would close a reused descriptor
+                return files
+            os.write(files[0], b"%d" % pid)
+            runs[os.pidfd_open(pid)] = pid, files[0]
+            for file in files[1:]:
+                os.close(file)
+
+
+def _become(files: list[int]) -> None:
+    """Apply the request to this process."""
+    words, env, folder = json.loads(os.read(files[0], LONGEST))
+    for number, file in enumerate(files[1:]):
+        os.dup2(file, number)
+    os.closerange(3, os.sysconf("SC_OPEN_MAX"))
+    os.environ.clear()
+    os.environ.update(env)
+    os.chdir(folder)
+    time.tzset()
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    tempfile.tempdir = None
+    sys.path[0] = folder
+    sys.argv = [str(REPOSITORY / "gridtui" / "__main__.py"), *words]
+    for number, name in enumerate(("stdin", "stdout", "stderr")):
+        old: Any = getattr(sys, name)
+        new = open(number, "w" if number else "r", encoding=old.encoding, errors=old.errors, closefd=False)  # noqa: SIM115 - open until the end
+        if name == "stderr":
+            new.reconfigure(line_buffering=True)
+        setattr(sys, name, new)
+        setattr(sys, f"__{name}__", new)
+
+
+if __name__ == "__main__":
+    _load()
+    _become(_serve(socket.socket(fileno=int(sys.argv[1]))))
+    sys.modules["gridtui.__main__"].main()

@@ -1,0 +1,313 @@
+"""Transitions of attempts: results, retries, losses and fencing. test_against_reference.py covers arbitrary orders."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from gridtui.jobs.model import (
+    AttemptKey,
+    AttemptReport,
+    Cause,
+    JobId,
+    JobState,
+    KeptFiles,
+    Order,
+    Phase,
+    Placement,
+    SandboxLevel,
+    Spec,
+    SubmissionStage,
+)
+from gridtui.jobs.queue import Queue
+from tests.jobs.queue.steps import NOW, TRUE, finish, ready, run, start, states
+
+
+def test_an_attempt_from_beginning_to_end(queue: Queue) -> None:
+    number = queue.submit(Spec("true", outputs=("x",)))
+    (order,) = queue.place([Placement(JobId(number), "n1", SandboxLevel.BWRAP, (0, 2))], NOW)
+    assert queue.orders([order.key]) == [order] and order.gpus == (0, 2)
+    assert queue.job(JobId(number)).state is JobState.STARTING
+    queue.apply_reports([AttemptReport(order.key, Phase.RUNNING, "n1", level=SandboxLevel.PLAIN, elapsed=2.0)], NOW + 5)
+    assert queue.job(JobId(number)).started == NOW + 3, "nodes report durations, not times"
+    end = AttemptReport(
+        order.key, Phase.ENDED, "n1", exit=0, cause=Cause.EXIT, elapsed=10.0, cpu=1.5, memory=77, output=5, tail=b"x"
+    )
+    # Ended 47 s before the report.
+    assert queue.apply_reports([end], NOW + 60).fetch == [order.key]
+    assert queue.job(JobId(number)).state is JobState.RUNNING, "outputs are not fetched yet"
+    assert queue.placed()[0].attempt.ended == NOW + 13
+    assert queue.apply_reports([end], NOW + 61).fetch == [order.key], "reported again after a restart"
+    assert queue.publish([(order.key, "/here", True, "")], NOW + 62) == {order.key: JobState.SUCCEEDED}
+    assert queue.publish([(order.key, "/there", True, "")], NOW + 63) == {}
+    (attempt,) = queue.attempts(JobId(number))
+    assert (attempt.started, attempt.ended, attempt.exit, attempt.level) == (NOW + 3, NOW + 13, 0, SandboxLevel.PLAIN)
+    assert (attempt.cpu, attempt.memory, attempt.fetched, attempt.cause) == (1.5, 77, "/here", Cause.EXIT)
+    job = queue.job(JobId(number))
+    assert (job.state, job.exit, job.why, job.node, job.started, job.ended) == (
+        *(JobState.SUCCEEDED, 0, "", "n1", NOW + 3, NOW + 13),
+    )
+    (progress,) = queue.progress()
+    assert (progress.started, progress.ended, progress.group, progress.array) == (
+        NOW + 3,
+        NOW + 13,
+        SubmissionStage.ENDED,
+        False,
+    )
+    assert queue.orders([order.key]) == [] and queue.placed() == []
+    assert queue.apply_reports([end], NOW + 70).forget == [order.key]
+
+
+@pytest.mark.parametrize(
+    ("exit", "cause", "ok", "trouble", "why"),
+    [
+        (1, Cause.EXIT, True, "", "exit status 1"),
+        (137, Cause.EXIT, True, "", "signal 9"),
+        (143, Cause.WALL, True, "", "time limit exceeded"),
+        (137, Cause.MEMORY, True, "", "out of memory"),
+        (None, Cause.EXIT, True, "", "unknown exit status"),
+        (0, Cause.EXIT, False, "disk full here", "disk full here"),
+        (0, Cause.EXIT, False, "", "cannot fetch the outputs"),
+        (2, Cause.EXIT, False, "no link", "exit status 2; no link"),
+        (0, Cause.WALL, True, "", "time limit exceeded"),
+    ],
+)
+def test_failure_reasons(queue: Queue, exit: int | None, cause: Cause, ok: bool, trouble: str, why: str) -> None:
+    number = queue.submit(TRUE)
+    (order,) = start(queue, JobId(number))
+    queue.apply_reports([AttemptReport(order.key, Phase.ENDED, "n1", exit=exit, cause=cause)], NOW)
+    assert queue.publish([(order.key, "", ok, trouble)], NOW) == {order.key: JobState.FAILED}
+    job = queue.job(JobId(number))
+    assert (job.state, job.exit, job.why) == (JobState.FAILED, exit, why)
+
+
+def test_retries_back_off(queue: Queue) -> None:
+    number, now, pauses = queue.submit(Spec("false", retries=3)), NOW, []
+    for _ in range(3):
+        run(queue, JobId(number), exit=1, now=now)
+        assert states(queue, number) == ["queued"] and queue.job(JobId(number)).why == "exit status 1"
+        assert start(queue, JobId(number), now=now) == [], "not before its pause is over"
+        pauses.append(next(s for s in (1, 2, 4) if ready(queue, now + s)))
+        now += pauses[-1]
+    run(queue, JobId(number), exit=1, now=now)
+    assert pauses == [1, 2, 4] and states(queue, number) == ["failed"]
+    assert [one.key.attempt for one in queue.attempts(JobId(number))] == [1, 2, 3, 4]
+    assert queue.retry([JobId(number)], now) == [JobId(number)]
+    run(queue, JobId(number), now=now)
+    assert states(queue, number) == ["succeeded"] and queue.job(JobId(number)).attempt == 5
+    assert queue.retry([JobId(number)], now) == [], "a succeeded job does not run again"
+
+
+def test_placement_learns_the_failed_nodes(queue: Queue, tmp_path: Path) -> None:
+    number = queue.submit(Spec("false", retries=9), array=(1, 2))
+    queue.ready_jobs(NOW)
+    run(queue, JobId(number, 1), node="n1", exit=1)
+    run(queue, JobId(number, 1), node="n2", exit=1, now=NOW + 10)
+    with Queue.open(tmp_path) as fresh:
+        for one in (queue, fresh):
+            (lot,) = one.ready_jobs(NOW + 99)
+            assert lot.avoid == {1: {"n1", "n2"}}
+
+
+@pytest.mark.parametrize("phase", [Phase.LOST, Phase.UNKNOWN])
+def test_a_lost_attempt_is_not_a_failure(queue: Queue, phase: Phase) -> None:
+    number, now = queue.submit(TRUE), NOW
+    for _ in range(19):
+        (order,) = start(queue, JobId(number), now=now)
+        queue.apply_reports([AttemptReport(order.key, phase)], now)
+        assert states(queue, number) == ["queued"]
+        now += 600
+    (order,) = start(queue, JobId(number), now=now)
+    queue.apply_reports([AttemptReport(order.key, phase)], now)
+    assert states(queue, number) == ["lost"]
+    assert queue.job(JobId(number)).why.startswith("given up after 20 attempts: ")
+
+
+def test_a_job_lost_before_its_fetch_runs_again(queue: Queue) -> None:
+    number = queue.submit(TRUE)
+    (order,) = start(queue, JobId(number))
+    assert queue.apply_reports([AttemptReport(order.key, Phase.ENDED, "n1", exit=0, cause=Cause.EXIT)], NOW).fetch == [
+        order.key
+    ]
+    queue.apply_reports([AttemptReport(order.key, Phase.LOST, "n1", why="its report cannot be read")], NOW)
+    assert states(queue, number) == ["queued"]
+    assert queue.publish([(order.key, "/out", True, "")], NOW) == {}
+    run(queue, JobId(number))
+    assert states(queue, number) == ["succeeded"]
+
+
+def test_evictions_are_unlimited(queue: Queue) -> None:
+    number, now = queue.submit(TRUE), NOW
+    for _ in range(50):
+        (order,) = start(queue, JobId(number), now=now)
+        now += 100
+        taken = queue.apply_reports([AttemptReport(order.key, Phase.ENDED, cause=Cause.EVICTED, exit=143)], now)
+        assert taken.forget == [] and taken.fetch == [order.key]
+        queue.publish([(order.key, "/out", True, "")], now)
+    assert states(queue, number) == ["queued"] and ready(queue, now) == {number: [None]}
+
+
+@pytest.mark.parametrize("cause", [Cause.REFUSED, Cause.EVICTED])
+def test_quick_rejections_back_off(queue: Queue, cause: Cause) -> None:
+    number, now, pauses = queue.submit(TRUE), NOW, []
+    for _ in range(12):
+        (order,) = start(queue, JobId(number), now=now)
+        finish(queue, order, exit=143, cause=cause, now=now)
+        pauses.append(next(s for s in (0, 1, 2, 4, 8, 16, 32, 64, 128, 256, 300) if ready(queue, now + s)))
+        now += pauses[-1]
+    assert pauses == [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300, 300]
+
+
+def test_a_node_that_others_have_reserved_is_asked_again_soon(queue: Queue) -> None:
+    number, now = queue.submit(TRUE), NOW
+    for _ in range(5):
+        (order,) = start(queue, JobId(number), node="n1", now=now)
+        queue.apply_reports([AttemptReport(order.key, Phase.ENDED, "n1", cause=Cause.REFUSED, exit=75)], now)
+        now += 1
+        (lot,) = queue.ready_jobs(now)
+        assert not lot.avoid, "the job did not fail there"
+
+
+def lost(queue: Queue, *, again: bool) -> tuple[Order, Order | None]:
+    """A job whose attempt was lost with its node; and its next one on another node."""
+    number = queue.submit(Spec("true", outputs=("x",)))
+    (old,) = start(queue, JobId(number), node="n1")
+    assert queue.mark_lost([old.key], "no contact", NOW) == [JobId(number)]
+    return old, start(queue, JobId(number), node="n2")[0] if again else None
+
+
+def ended(order: Order, exit: int = 0, cause: Cause = Cause.EXIT, node: str = "") -> AttemptReport:
+    return AttemptReport(order.key, Phase.ENDED, node or order.node, exit=exit, cause=cause)
+
+
+@pytest.mark.invariant
+def test_a_stale_attempt_never_publishes(queue: Queue) -> None:
+    old, new = lost(queue, again=True)
+    assert new
+    old_copy = [
+        ended(old, exit=1),
+        AttemptReport(old.key, Phase.RUNNING, "n1"),
+        AttemptReport(old.key, Phase.UNKNOWN, "n1"),
+    ]
+    taken = queue.apply_reports(old_copy, NOW)
+    assert (taken.fetch, taken.forget) == ([], [old.key, old.key])
+    assert queue.publish([(old.key, "/old", True, "")], NOW) == {}
+    assert queue.mark_lost([old.key], "again", NOW) == []
+    finish(queue, new)
+    assert states(queue, 1) == ["succeeded"]
+    assert queue.apply_reports([ended(old)], NOW).forget == [old.key]
+
+
+@pytest.mark.parametrize("again", [False, True])
+def test_the_result_of_a_returning_node_is_accepted(queue: Queue, other: Queue, again: bool) -> None:
+    """Whether the job waits or runs elsewhere by then. Of both attempts one is published."""
+    old, new = lost(queue, again=again)
+    other.ready_jobs(NOW)
+    taken = queue.apply_reports([ended(old)], NOW + 5)
+    assert (taken.fetch, taken.forget) == ([old.key], [new.key] if new else [])
+    assert ready(queue) == ready(other) == {}
+    assert [one.attempt.key for one in queue.placed()] == [old.key]
+    if new:
+        assert queue.apply_reports([ended(new)], NOW + 5).forget == [new.key]
+        assert queue.publish([(new.key, "/new", True, "")], NOW + 6) == {}
+    assert queue.publish([(old.key, "/old", True, "")], NOW + 6) == {old.key: JobState.SUCCEEDED}
+    job = queue.job(JobId(1))
+    assert (job.state, job.node, job.attempt, job.why) == (JobState.SUCCEEDED, "n1", 1, "")
+    assert [one.fetched for one in queue.attempts(JobId(1))] == ["/old", ""][: 1 + again]
+
+
+def test_a_running_lost_attempt_is_reinstated_while_its_job_waits(queue: Queue) -> None:
+    old, _ = lost(queue, again=False)
+    queue.hold([JobId(1)])
+    assert (
+        queue.apply_reports([AttemptReport(old.key, Phase.RUNNING, "n1")], NOW) == type(queue.apply_reports([], NOW))()
+    )
+    assert states(queue, 1) == ["running"] and queue.hold_requests() == [old.key], "it must be frozen"
+    assert [order.key for order in queue.orders([old.key])] == [old.key]
+    finish(queue, old, exit=1)
+    assert states(queue, 1) == ["failed"]
+
+
+@pytest.mark.invariant
+def test_numbers_of_attempts_are_never_given_twice(queue: Queue) -> None:
+    old, new = lost(queue, again=True)
+    queue.apply_reports([ended(old)], NOW)
+    queue.mark_lost([old.key], "it went away again", NOW)
+    (third,) = start(queue, JobId(1), now=NOW + 600)
+    assert new and [one.key.attempt for one in (old, new, third)] == [1, 2, 3]
+
+
+def test_a_cancelled_job_is_not_reinstated(queue: Queue) -> None:
+    old, _ = lost(queue, again=False)
+    queue.cancel([JobId(1)], NOW)
+    assert queue.apply_reports([ended(old)], NOW).forget == [old.key]
+    queue.retry([JobId(1)], NOW)
+    assert queue.apply_reports([ended(old)], NOW).forget == [old.key], "it runs again: its inputs may have changed"
+    assert states(queue, 1) == ["queued"]
+
+
+@pytest.mark.parametrize("cause", [Cause.REFUSED, Cause.EVICTED, Cause.EXIT])
+def test_only_lost_attempts_are_reinstated(queue: Queue, cause: Cause) -> None:
+    number = queue.submit(Spec("true", retries=3))
+    (old,) = start(queue, JobId(number))
+    finish(queue, old, exit=1, cause=cause)
+    assert queue.apply_reports([ended(old)], NOW).forget == [old.key]
+    assert states(queue, number) == ["queued"]
+
+
+def test_another_node_cannot_reinstate_an_attempt(queue: Queue) -> None:
+    """Homes may be shared, so the attempt is not removed either: its own node may still report it."""
+    old, _ = lost(queue, again=False)
+    others = [
+        ended(old, node="n2"),
+        AttemptReport(old.key, Phase.LOST, "n2"),
+        AttemptReport(old.key, Phase.RUNNING, "n2"),
+    ]
+    assert queue.apply_reports(others, NOW) == type(queue.apply_reports([], NOW))()
+    assert queue.apply_reports([ended(old)], NOW).fetch == [old.key]
+
+
+def test_an_outdated_report_removes_no_files(queue: Queue) -> None:
+    """The reply to a start may arrive after the end."""
+    queue.submit(TRUE)
+    (order,) = start(queue, JobId(1))
+    queue.apply_reports([AttemptReport(order.key, Phase.ENDED, "n1", exit=0, cause=Cause.EXIT)], NOW)
+    queue.publish([(order.key, "", True, "")], NOW, {order.key: KeptFiles(("a",), 1)})
+    for phase in (Phase.RUNNING, Phase.ENDED):
+        taken = queue.apply_reports([AttemptReport(order.key, phase, "n1")], NOW)
+        assert (taken.keep, taken.forget) == ([order.key], [])
+    queue.set_remaining_files(order.key, None)
+    assert queue.apply_reports([AttemptReport(order.key, Phase.RUNNING, "n1")], NOW).forget == [order.key]
+
+
+def test_keys_of_other_queues_are_not_touched(queue: Queue) -> None:
+    queue.submit(TRUE)
+    (order,) = start(queue, JobId(1))
+    theirs = AttemptKey("ffffffff", JobId(1), 1)
+    assert (
+        queue.apply_reports([AttemptReport(theirs, phase) for phase in Phase], NOW)
+        == type(queue.apply_reports([], NOW))()
+    )
+    assert queue.publish([(theirs, "", True, "")], NOW) == {} and queue.mark_lost([theirs], "", NOW) == []
+    assert queue.orders([theirs, order.key]) != [] and states(queue, 1) == ["running"]
+
+
+def test_an_engine_that_places_by_itself(queue: Queue) -> None:
+    number = queue.submit(TRUE)
+    (order,) = queue.place([Placement(JobId(number), "", SandboxLevel.PLAIN)], NOW)
+    queue.apply_reports([AttemptReport(order.key, Phase.WAITING)], NOW)
+    assert (queue.job(JobId(number)).state, queue.job(JobId(number)).node) == (JobState.QUEUED, "")
+    queue.apply_reports([AttemptReport(order.key, Phase.RUNNING, "node\x1b7")], NOW)
+    assert queue.job(JobId(number)).node == "node·7" == queue.attempts(JobId(number))[0].node
+
+
+def test_reports_are_sanitised(queue: Queue) -> None:
+    number = queue.submit(TRUE)
+    (order,) = start(queue, JobId(number))
+    queue.apply_reports(
+        [AttemptReport(order.key, Phase.ENDED, exit=1, cause=Cause.EXIT, why="\x1b[2J" + "x" * 9999)], NOW
+    )
+    queue.publish([(order.key, "", True, "")], NOW)
+    why = queue.job(JobId(number)).why
+    assert why.startswith("·[2J") and len(why) == 500

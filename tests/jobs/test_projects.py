@@ -1,0 +1,150 @@
+"""What goes along with a project, what comes back, and how its output is shown."""
+
+import io
+import itertools
+import os
+import random
+import subprocess
+import time
+
+import pytest
+
+from gridtui.cli.jobs.live import LivePrinter
+from gridtui.jobs.files import projects
+from gridtui.jobs.files.checkpoints import format_globs
+from gridtui.jobs.files.results import incoming_directory
+from gridtui.jobs.files.streams import StreamSplitter
+from gridtui.jobs.model import AttemptKey, JobId, Sandbox, SandboxLevel, Spec
+from gridtui.jobs.queue import Queue
+from gridtui.jobs.sandbox.hints import explain_failure
+from gridtui.jobs.spec import Submission
+from gridtui.jobs.spec.parsers import suggest_command_name
+from gridtui.jobs.staging.ignore import walk_project
+from gridtui.jobs.staging.snapshots import attach_snapshots
+
+
+def write(folder, files):
+    for name, content in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_bytes(content if isinstance(content, bytes) else content.encode())
+
+
+def list_sent(folder):
+    return {name for name, entry in walk_project(str(folder)) if not entry.is_dir()}
+
+
+@pytest.mark.needs("git")
+@pytest.mark.parametrize("start", ["", "src"])
+def test_the_ignored_files_are_gits(tmp_path, start):
+    rules = {
+        ".gitignore": "\ufeff*.log\r\n!keep.log\r\n/top\r\nbuild/\r\n# note\r\n\\#hash\r\ndocs/**/*.pdf\r\n[\r\n!\r\n",
+        "src/.gitignore": "!debug.log\ndata/*\n!data/small\n",
+    }
+    names = "a.log keep.log top src/top build/keep.log src/build #hash docs/a/b.pdf src/debug.log src/x.log src/data/big src/data/small"
+    subprocess.run(["git", "init", "-q", tmp_path], check=True)
+    write(tmp_path, rules | dict.fromkeys([*names.split(), "src/private"], "") | {".git/info/exclude": "private"})
+    listed = subprocess.check_output(["git", "ls-files", "-oz", "--exclude-standard"], cwd=tmp_path / start, text=True)
+    assert list_sent(tmp_path / start) == set(listed.split("\0")[:-1])
+
+
+def test_gridtuiignore_overrides_git_and_the_defaults(tmp_path):
+    names = "data/x big.bin .git/HEAD env/pyvenv.cfg conda/conda-meta/x wanted/pyvenv.cfg __pycache__/x"
+    rules = {".gitignore": "data", ".gridtuiignore": "!data\r\n*.bin\r\n!wanted\r\n".encode("utf-16")}
+    write(tmp_path, dict.fromkeys(names.split(), "") | rules)
+    os.mkfifo(tmp_path / "pipe")
+    assert list_sent(tmp_path) == {*rules, "data/x", "wanted/pyvenv.cfg"}
+
+
+def test_the_home_is_not_sent_and_an_ignored_checkpoint_is(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    write(tmp_path, {"home/project/.gitignore": "*.pt", "home/project/a.pt": ""})
+    for folder, names in (("", []), ("home", []), ("home/project", ["a.pt", "."])):
+        spec = projects.prepare_project(Spec("x", project=str(tmp_path / folder), checkpoints=("*.pt",)), False)
+        assert [one.name for one in spec.inputs] == names
+
+
+async def test_changes_come_back_without_replacing_local_ones(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    project = tmp_path / "project"
+    before = dict.fromkeys(
+        ("edited", "both", "only-here", "old.out", "later.out", ".git/config", "env/pyvenv.cfg"), "a"
+    )
+    write(project, before | {".gitignore": "*.out"})
+    spec = projects.prepare_project(Spec("x", project=str(project)), False)
+    with Queue.open() as queue:
+        async with attach_snapshots([Submission(spec)]) as ready:
+            key = AttemptKey(queue.id, JobId(*queue.submit_all(ready)), 1)
+    time.sleep(0.03)  # noqa: ASYNC251 - a tick of the file clock
+    local = dict.fromkeys(("both", "only-here", "later.out", "created"), "local")
+    write(project, local)
+
+    def deliver(files):
+        write(incoming_directory(project, key), files)
+        projects.merge_changes(project, key, list(files), tmp_path / "record", None)
+        return {str(path.relative_to(project)): path.read_text() for path in project.rglob("*") if path.is_file()}
+
+    for text in ("first", "second"):  # a later attempt replaces what an earlier one has delivered
+        found = deliver(dict.fromkeys([*before, "created", "new", "__pycache__/x"], text) | {"only-here": "a"})
+        arrived = dict.fromkeys(("edited", "old.out", "new", "both-1", "later-1.out", "created-1"), text)
+        assert found == before | {".gitignore": "*.out"} | local | arrived
+
+
+def test_streams_are_split_wherever_the_chunks_end():
+    log = b"a\x1b\x1b_gridtui:2\x1b\\b\x1b_\x1b_gridtui:1\x1b\\c\x1b_grid"
+    for seed in range(50):
+        splitter, found = StreamSplitter(), [b"", b""]
+        cuts = [0, *sorted(random.Random(seed).sample(range(1, len(log)), seed % 20)), len(log), len(log)]
+        for begin, end in itertools.pairwise(cuts):
+            for is_stderr, data in splitter.feed(log[begin:end]):
+                found[is_stderr] += data
+        assert found == [b"a\x1bc\x1b_grid", b"b\x1b_"]
+
+
+def test_live_output_keeps_progress_bars_but_no_control_sequences():
+    stream = io.TextIOWrapper(io.BytesIO(), "utf-8")
+    printer = LivePrinter(stream)
+    for byte in "\x1b[32m5%\r█\x1b[A\t\x1b]0;x\x07\u202e\n\x1b".encode():
+        printer.write(bytes([byte]))
+    printer.write(b"")
+    assert stream.buffer.getvalue().decode() == "5%\r█\t·]0;x··\n·"
+
+
+@pytest.mark.parametrize(
+    ("command", "name"),
+    [
+        ("hostname; nproc", "hostname"),
+        ("i=0; while true; do work $i; done", "work"),
+        ("cd src && N='a b' python3 train.py --lr=1", "train.py"),
+        ("for f in *; do /opt/bin/convert $f; done", "convert"),
+        (". ~/venv/bin/activate; python -m pytest 2>&1", "python"),
+        ("x=$(date +%s); (make)>log", "make"),
+        ("true", "true"),
+        ("i=0", ""),
+    ],
+)
+def test_a_job_is_named_after_its_program(command, name):
+    assert suggest_command_name(command) == name
+
+
+@pytest.mark.parametrize(
+    ("line", "option"),
+    [
+        ("/home/a/.local/state/gridtui/jobs/spool/k/cmd: 2: .: cannot open /home/a/venv/bin/activate: No such file", "--mount DIR,"),
+        ("python3: can't open file '/var/spool/k/work/train.py': [Errno 2] No such file or directory", "--input"),
+        ("curl: (6) Could not resolve host: example.net", "--network"),
+        ("OSError: [Errno 30] Read-only file system: '/data/x'", "--mount DIR:rw"),
+        ("/home/a/.local/state/gridtui/jobs/spool/k/cmd: 1: pyton: not found", ""),
+        ("ZeroDivisionError", ""),
+    ],
+)  # fmt: skip
+def test_a_failure_that_the_sandbox_explains_names_the_option(line, option):
+    hint = explain_failure(Spec("x"), SandboxLevel.BWRAP, line.encode())
+    assert option in hint and bool(hint) == bool(option)
+    assert explain_failure(Spec("x"), SandboxLevel.PLAIN, line.encode()) == ""
+    assert "--network" not in explain_failure(
+        Spec("x", sandbox=Sandbox(network=True)), SandboxLevel.BWRAP, line.encode()
+    )
+
+
+def test_a_double_star_becomes_globs_of_the_shell():
+    assert format_globs(["a/**/*.pt"]).split()[:3] == ["a/*.pt", "a/*/*.pt", "a/*/*/*.pt"]

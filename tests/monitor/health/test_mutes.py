@@ -1,0 +1,271 @@
+"""The effect of mutes on verdicts."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from gridtui.model import Layer, Mute, MuteKind, Node, Reason, State, Verdict, clean
+from gridtui.monitor.health import has_changed, mutes
+from gridtui.monitor.health.report import group_alerts
+
+NOW = 1_790_000_000.0
+NODE = Node("web01", "198.18.0.1")
+
+
+def reason(rule: str, state: State = State.WARNING, since: float = NOW - 100, soft: bool = False) -> Reason:
+    return Reason(rule, state, f"{rule} is bad", since, 97.0, soft)
+
+
+def unhealthy(*reasons: Reason, name: str = "web01", since: float = NOW - 100, **more: Any) -> Verdict:
+    counted = [one.state for one in reasons if not one.soft]
+    state = State.CRITICAL if State.CRITICAL in counted else State.WARNING if counted else State.OK
+    return Verdict(name, state, since, reasons=tuple(reasons), **more)
+
+
+def down(name: str = "web01", **more: Any) -> Verdict:
+    reach = reason("reach", State.CRITICAL)
+    return Verdict(name, State.CRITICAL, NOW - 100, Layer.TCP, (reach,), **more)
+
+
+def ack(verdict: Verdict, now: float = NOW, known: tuple[Mute, ...] = ()) -> Mute:
+    found = mutes.create_acknowledgement(NODE, verdict, now, "ada", "fan", known)
+    assert found is not None
+    return found
+
+
+def covers(mute, verdict, now):
+    return not mutes.apply_mutes(verdict, [mute], now).alert
+
+
+def end(mute, when):
+    (ended,) = mutes.mark_ended(mute, {key: when for key, _ in mute.rules})
+    return ended
+
+
+DISK = reason("disk")
+DISK_CRITICAL = reason("disk", State.CRITICAL)
+TEMP = reason("temp")
+ROOT, DATA = replace(DISK, object="/"), replace(DISK, object="/data")
+
+
+@pytest.mark.parametrize(
+    ("then", "now", "covered"),
+    [
+        (unhealthy(DISK), unhealthy(DISK), True),
+        (unhealthy(DISK), unhealthy(DISK_CRITICAL), False),
+        (unhealthy(DISK_CRITICAL), unhealthy(DISK), True),
+        (unhealthy(DISK), unhealthy(DISK, TEMP), False),
+        (unhealthy(DISK), unhealthy(DISK, replace(TEMP, soft=True)), True),
+        (unhealthy(DISK, TEMP), unhealthy(TEMP), True),
+        (unhealthy(ROOT), unhealthy(ROOT, DATA), False),
+        (unhealthy(DISK), unhealthy(ROOT, DATA), True),  # as released versions stored it
+        (unhealthy(DISK), down(), False),
+        (down(), down(), True),
+        (down(), unhealthy(DISK), False),
+        (Verdict("web01", State.UNKNOWN, NOW), Verdict("web01", State.UNKNOWN, NOW), True),
+        (Verdict("web01", State.UNKNOWN, NOW), down(), False),
+    ],
+)
+def test_an_acknowledgement_covers_only_the_current_problems(then: Verdict, now: Verdict, covered: bool) -> None:
+    verdict = mutes.apply_mutes(now, [ack(then)], NOW + 5)
+    assert verdict.alert is not covered
+    assert (verdict.mute is not None) is covered
+    assert verdict.state is now.state
+    assert verdict.reasons == now.reasons
+
+
+def test_an_acknowledgement_ends_for_each_object_alone():
+    given = ack(unhealthy(ROOT, DATA))
+    assert mutes.find_resolved(given, unhealthy(ROOT)) == {"disk:/data"}
+    parts = mutes.mark_ended(given, {"disk:/data": NOW + 60})
+    again = mutes.apply_mutes(unhealthy(ROOT, replace(DATA, since=NOW + 99)), parts, NOW + 100)
+    assert (again.alert, again.acknowledged) == (True, {"disk:/"})
+
+
+def test_healthy_and_blamed_nodes_cannot_be_acknowledged() -> None:
+    for verdict in (Verdict("web01", State.OK, NOW), down(blamed="gw")):
+        assert mutes.create_acknowledgement(NODE, verdict, NOW, "ada", "") is None
+
+
+def test_a_second_acknowledgement_extends_the_first() -> None:
+    first = ack(unhealthy(DISK))
+    second = ack(down(), known=(first,))
+    assert covers(second, unhealthy(DISK), NOW)
+    assert covers(second, down(), NOW)
+    ended = end(first, NOW + 10)
+    assert not covers(ack(down(), known=(ended,)), unhealthy(reason("disk", since=NOW + 20)), NOW + 30)
+
+
+def test_an_acknowledgement_ends_with_its_alert() -> None:
+    given = ack(unhealthy(DISK))
+    assert mutes.find_resolved(given, Verdict("web01", State.OK, NOW + 60))
+    assert mutes.find_resolved(given, unhealthy(TEMP))
+    assert not mutes.find_resolved(given, unhealthy(DISK))
+    # The disk is unknown while the node is down or unchecked.
+    assert not mutes.find_resolved(given, down())
+    assert not mutes.find_resolved(given, Verdict("web01", State.UNKNOWN, NOW + 60))
+    over = end(given, NOW + 60)
+    # A less frequent check still sees the old alert; a later problem is a new one.
+    assert covers(over, unhealthy(DISK), NOW + 90)
+    assert not covers(over, unhealthy(reason("disk", since=NOW + 61)), NOW + 90)
+    assert end(over, NOW + 500) == over
+
+
+@pytest.mark.parametrize(
+    ("at", "covered"),
+    [(0, True), (3599, True), (3600, False), (10_000, False), (-3599, True), (-3600, True), (-3601, False)],
+)
+def test_a_silence_ends_by_itself_and_no_clock_makes_it_last(at: float, covered: bool) -> None:
+    silence = mutes.create_mute(NODE, MuteKind.SILENCED, NOW, NOW + 3600, "ada", "")
+    assert mutes.apply_mutes(down(), [silence], NOW + at).alert is not covered
+
+
+def test_maintenance_is_as_that_of_the_inventory() -> None:
+    created = mutes.create_mute(NODE, MuteKind.MAINTENANCE, NOW, None, "ada", "disks")
+    for verdict in (down(), Verdict("web01", State.OK, NOW)):
+        muted = mutes.apply_mutes(verdict, [created], NOW + 1e8)
+        assert muted.maintenance and muted.mute is created and not muted.alert
+    inventory = mutes.apply_mutes(down(maintenance=True), [], NOW)
+    assert inventory.maintenance and inventory.mute is None
+
+
+def test_the_strongest_mute_wins() -> None:
+    given = ack(down())
+    silence = mutes.create_mute(NODE, MuteKind.SILENCED, NOW, NOW + 60, "ada", "")
+    upkeep = mutes.create_mute(NODE, MuteKind.MAINTENANCE, NOW, None, "ada", "")
+    for known, kind in (
+        ([given, silence, upkeep], MuteKind.MAINTENANCE),
+        ([given, silence], MuteKind.SILENCED),
+        ([given], MuteKind.ACKNOWLEDGED),
+    ):
+        found = mutes.apply_mutes(down(), known, NOW + 1).mute
+        assert found is not None and found.hush is kind
+
+
+def test_muting_and_unmuting_an_alert_are_changes() -> None:
+    verdict = down()
+    muted = mutes.apply_mutes(verdict, [ack(verdict)], NOW)
+    assert has_changed(verdict, muted)
+    assert has_changed(muted, verdict)
+    assert not has_changed(muted, muted)
+    healthy = Verdict("web01", State.OK, NOW)
+    silence = mutes.create_mute(NODE, MuteKind.SILENCED, NOW, NOW + 60, "ada", "")
+    assert not has_changed(healthy, mutes.apply_mutes(healthy, [silence], NOW))
+
+
+def test_user_and_comment_are_sanitised_and_truncated() -> None:
+    created = mutes.create_mute(NODE, MuteKind.SILENCED, NOW, NOW + 60, "a\x1b[31mda", "\x07" + "x" * 1000)
+    assert created.who == "a·[31mda"
+    assert len(created.why) <= mutes.MAX_TEXT_LENGTH and created.why.startswith("·")
+
+
+@pytest.mark.parametrize(
+    ("mute", "later", "gone"),
+    [
+        (mutes.create_mute(NODE, MuteKind.SILENCED, NOW, NOW + 60, "", ""), 60 + 86400, False),
+        (mutes.create_mute(NODE, MuteKind.SILENCED, NOW, NOW + 60, "", ""), 61 + 86400, True),
+        (mutes.create_mute(NODE, MuteKind.MAINTENANCE, NOW, None, "", ""), 1e9, False),
+        (ack(down()), 86400 * 200, False),
+        (ack(down()), 86400 * 400, True),
+        (end(ack(down()), NOW + 60), 61 + 86400, True),
+    ],
+)
+def test_ended_mutes_are_pruned_after_a_day(mute: Mute, later: float, gone: bool) -> None:
+    assert (mutes.prune([mute], NOW + later) == []) is gone
+
+
+texts = st.text(max_size=20)
+times = st.floats(0, 4e9)
+known = st.builds(
+    Mute,
+    hush=st.sampled_from(MuteKind),
+    node=texts,
+    since=times,
+    until=st.none(),
+    who=texts.map(lambda text: clean(text)),
+    why=texts.map(lambda text: clean(text)),
+    rules=st.dictionaries(st.sampled_from(["disk", "reach", ""]), st.sampled_from(State), min_size=1).map(
+        lambda found: tuple(sorted(found.items()))
+    ),
+    ended=st.none() | times,
+    place=texts,
+)
+
+
+@pytest.mark.slow
+@given(st.lists(known.filter(lambda mute: mute.hush is not MuteKind.SILENCED), max_size=5))
+def test_json_round_trip(found: list[Mute]) -> None:
+    text = json.dumps(mutes.to_json(found), allow_nan=False)
+    assert mutes.from_json(json.loads(text)) == found
+
+
+garbage = st.recursive(
+    st.none() | st.booleans() | st.integers() | st.floats() | texts,
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(texts, inner, max_size=3),
+    max_leaves=8,
+)
+fields = ("hush", "node", "place", "since", "until", "who", "why", "rules", "ended")
+entries = st.fixed_dictionaries(
+    {"hush": st.sampled_from([*MuteKind, "x", None]), "node": texts, "place": texts, "since": st.floats() | garbage},
+    optional=dict.fromkeys(fields[4:], garbage),
+)
+
+
+@pytest.mark.slow
+@given(st.lists(entries | garbage, max_size=4), garbage)
+def test_a_damaged_document_never_creates_a_permanent_silence(items: list[object], other: object) -> None:
+    assert mutes.from_json(other) == [] or isinstance(other, dict)
+    for mute in mutes.from_json({"schema": 1, "mutes": items}):
+        assert mute.hush is not MuteKind.SILENCED or mute.until is not None
+        assert mute.who == clean(mute.who) and mute.why == clean(mute.why)
+        mutes.apply_mutes(down(), [mute], NOW)
+
+
+@pytest.mark.slow
+@given(st.lists(known, max_size=4), times)
+def test_a_mute_never_changes_the_state_or_raises_an_alert(found: list[Mute], now: float) -> None:
+    for verdict in (down(), unhealthy(DISK), Verdict("web01", State.OK, NOW)):
+        muted = mutes.apply_mutes(verdict, found, now)
+        assert replace(muted, mute=None, maintenance=False) == verdict
+        assert verdict.alert or not muted.alert
+
+
+def test_unknown_entries_are_preserved() -> None:
+    silence = mutes.create_mute(NODE, MuteKind.SILENCED, NOW, NOW + 60, "ada", "")
+    strange = {"hush": "delegated", "node": "web01", "to": "bob"}
+    before = {"schema": 1, "teams": ["a"], "mutes": [*mutes.to_json([silence])["mutes"], strange]}
+    after = mutes.to_json([], before)
+    assert after == {"schema": 1, "teams": ["a"], "mutes": [strange]}
+    assert mutes.from_json(after) == []
+
+
+# ---- as a list ----
+
+
+def test_alerts_are_grouped_and_sorted() -> None:
+    silence = mutes.create_mute(NODE, MuteKind.SILENCED, NOW, NOW + 60, "ada", "")
+    listing = group_alerts(
+        [
+            unhealthy(reason("disk", since=NOW - 50), name="a"),
+            unhealthy(reason("disk", since=NOW - 10), name="b"),
+            down("gw"),
+            down("n1", blamed="gw"),
+            down("n2", blamed="gw"),
+            unhealthy(DISK_CRITICAL, name="c", since=NOW),
+            Verdict("well", State.OK, NOW),
+            Verdict("new", State.UNKNOWN, NOW),
+            Verdict("odd", State.UNKNOWN, NOW, reasons=(reason("probe", State.UNKNOWN),)),
+            mutes.apply_mutes(unhealthy(DISK), [silence], NOW),
+            unhealthy(DISK, name="m", maintenance=True),
+        ]
+    )
+    assert [alert.node for alert in listing.active] == ["gw", "c", "b", "a", "odd"]
+    assert listing.active[0].behind == ("n1", "n2")
+    assert {alert.node for alert in listing.muted} == {"web01", "m"}
+    assert listing.active[1].reasons == [DISK_CRITICAL]

@@ -1,0 +1,94 @@
+"""The scan script, run on this machine in dash and busybox."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+
+from gridtui.monitor import posture
+from gridtui.monitor.posture.protocol import sections
+from gridtui.monitor.posture.scan import Firewall
+
+SHELLS = (("dash",), ("busybox", "sh"), ("bash", "--posix"))
+
+
+def ask(*shell: str, path: str = "", **options: object) -> tuple[str, bytes]:
+    nonce = posture.new_nonce()
+    text = posture.script(nonce, **options)  # type: ignore[arg-type]
+    if path:
+        text = text.replace(
+            b"\nPATH=/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin:$PATH\n", f"\nPATH={path}\n".encode()
+        )
+    words = [*shell, "-c", 'q=$(cat); eval "$q"']
+    done = subprocess.run(words, input=text, capture_output=True, timeout=120, check=True)
+    assert done.stderr == b""
+    return nonce, done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shell", SHELLS, ids=lambda shell: shell[0])
+def test_each_shell_answers_every_part(shell: tuple[str, ...]) -> None:
+    nonce, text = ask(*shell)
+    assert len(text) < posture.LIMIT / 4
+    found, refused = sections(text, nonce)
+    parts = {name.split(".")[0] for name in (*found, *refused)}
+    wanted = {"who", "os", "container", "ports", "sshd", "firewall", "updates", "automatic", "clock", "accounts", "sudo", "writable",
+              "mac", "sysctls", "ids", "reboot", "lynis", "services", "cost", "end"}  # fmt: skip
+    assert parts == wanted
+    answer = posture.parse(text, nonce, time.time())
+    assert answer is not None and answer.user and answer.cpu is not None
+    assert posture.assess("here", answer).score is not None
+
+
+def test_bare_busybox_answers(tmp_path: Path) -> None:
+    """A node with nothing else: no ss, no systemd, no package manager that is known, no nft."""
+    done = subprocess.run(["busybox", "--install", "-s", str(tmp_path)], capture_output=True, check=True)
+    assert done.returncode == 0
+    (tmp_path / "sudo").unlink(missing_ok=True)
+    nonce, text = ask("busybox", "sh", path=str(tmp_path))
+    answer = posture.parse(text, nonce, time.time())
+    assert answer is not None
+    assert not hasattr(answer.ports, "why")
+    assert posture.assess("here", answer).score is not None
+
+
+def test_script_arguments_are_validated() -> None:
+    with pytest.raises(ValueError, match="invalid nonce or checksum"):
+        posture.script("0; rm -rf /")
+    with pytest.raises(ValueError, match="invalid nonce or checksum"):
+        posture.script("00", services="$(id)")
+    assert re.fullmatch(r"[0-9a-f]{16}", posture.new_nonce())
+
+
+@pytest.mark.slow
+def test_a_hostile_login_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    """SSH_CONNECTION is influenced by the client, and login names can come from a directory service."""
+    monkeypatch.setenv("SSH_CONNECTION", "$(touch /tmp/owned) ; 1 2 3")
+    monkeypatch.setenv("U", "x'; echo owned; '")
+    monkeypatch.setenv("IFS", "/")
+    nonce, text = ask("dash")
+    found, _ = sections(text, nonce)
+    assert found["who"].split(b"\n")[1] == b"root"
+    assert b"owned" not in text
+
+
+def test_docker_behind_ufw_without_nft(tmp_path: Path) -> None:
+    subprocess.run(["busybox", "--install", "-s", str(tmp_path)], check=True)
+    iptables = """case $* in
+        -V) echo 'v1.8.11 (nf_tables)' ;;
+        *INPUT) echo '-P INPUT DROP' ;;
+        *nat*) echo '-A DOCKER ! -i docker0 -p tcp -m tcp --dport 8080 -j DNAT --to-destination x' ;;
+    esac"""
+    for name, text in {"iptables": iptables, "ip6tables": iptables, "id": "echo 0"}.items():
+        (tmp_path / name).unlink(missing_ok=True)
+        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / name).chmod(0o755)
+    nonce, output = ask("dash", path=str(tmp_path))
+    answer = posture.parse(output, nonce, 0.0)
+    assert answer is not None and answer.firewall == Firewall(True, True, "iptables, ip6tables")
+    assert [(port.address, port.port) for port in answer.published or ()] == [("0.0.0.0", 8080), ("::", 8080)]
+    assert posture.from_json(posture.to_json(answer)) == answer

@@ -1,0 +1,248 @@
+"""From fake GPUs, through the real loop and launcher in real shells, to problems, the board, placement and a job's devices."""
+
+import json
+import os
+import subprocess
+from contextlib import contextmanager
+from dataclasses import replace
+
+import pytest
+
+from gridtui.errors import UsageError
+from gridtui.jobs import sandbox
+from gridtui.jobs.model import Needs, Sandbox, SandboxLevel, Spec
+from gridtui.jobs.placement import plan
+from gridtui.jobs.placement.rules import find_obstacles
+from gridtui.jobs.queue.schema import decode_spec, encode_spec
+from gridtui.jobs.spec import parsers
+from gridtui.model import State, Unsupported, Verdict, name_gpu
+from gridtui.monitor.gpus import MAX_GAP, track_idle
+from gridtui.monitor.health import CheckReport, NodeReport
+from gridtui.monitor.probes import Tier
+from gridtui.monitor.probes.gpus import Gpu, GpuProcess, read_faults
+from gridtui.ops import gpus
+from gridtui.servers.exporter.families import build_families
+from tests.lab import fake_gpus
+
+from ...jobs.placement.builders import NOW, lot, nothing
+from ...jobs.placement.builders import node as empty_offer
+from ...jobs.placement.test_offers import made, status
+from ...jobs.sandbox.keeper import keep
+from ...jobs.sandbox.test_launcher import order
+from .test_loop import LOOP, SHELLS, first_in_path, node, replaced
+
+KEY = "0abcdef0.12.3.1"
+APU = {"vendor": "apu", "memory": 2048}
+
+
+def sample(root, cards, fault="", shell=("sh",), change=bytes, ticks=1):
+    fake_gpus.install(root, cards, fault)
+    paths = (b"/sys/class/drm", b"/sys/class/kfd", b"/sys/bus/pci", b"/proc/driver")
+
+    def move(text):
+        for path in paths:
+            text = text.replace(path, bytes(root) + path)
+        return change(first_in_path(root / "bin")(text))
+
+    with node(*shell, "-c", LOOP, change=move, env={**os.environ, "GRIDTUI_CLAIMS": str(root / "claims")}) as here:
+        return [here.ask(Tier.GPU) for _ in range(ticks)][-1].parts
+
+
+@contextmanager
+def running(*commands, env=None):
+    """Start shells that wait, under the names and with the arguments of these commands."""
+    arguments = [[name, "-c", "read _", *rest] for name, *rest in map(str.split, commands)]
+    processes = [subprocess.Popen(one, executable="/bin/sh", stdin=subprocess.PIPE, env=env) for one in arguments]
+    try:
+        yield [process.pid for process in processes]
+    finally:
+        for process in processes:
+            process.communicate()
+
+
+def offer(parts, name="n1"):
+    return empty_offer(name, 32, gpus=made(status(parts={"gpus": parts["gpus"]})).gpus)
+
+
+def place(parts, needs, count=9):
+    return [
+        ",".join(map(name_gpu, one.gpus))
+        for one in plan([lot(1, count, needs=needs)], [offer(parts)], nothing, {}, NOW)
+    ]
+
+
+@pytest.mark.parametrize("shell", SHELLS)
+def test_the_board_names_users_jobs_and_idle_cards(tmp_path, shell):
+    (tmp_path / "claims").mkdir()
+    for name in (
+        f"0,{KEY},ada,{os.getpid()},1,1000,0,1",
+        f"0,0abcdef0.13.-.1,bo,{os.getpid()},1,0,0,4",
+        f"0,{KEY},gone,99999999,1,0,0,2",
+    ):
+        (tmp_path / "claims" / name).touch()
+    with (
+        running("python <b>x</b> --token=hunter22", "/usr/lib/xorg/Xorg") as (own, display),
+        running("train", env={"GRIDTUI_UNIT": f"gridtui-{KEY}"}) as (job,),
+    ):
+        cards = [
+            {"processes": {own: 11000}, "name": "<i>A</i>"},
+            {"processes": {job: 9000}, "load": 97},
+            {"processes": {display: 400}, "load": 5},
+            {"processes": {99999999: 10}, "load": 50},
+            {"load": 30},
+            {"used": 11000},
+            {"vendor": "amd", "processes": {own: 100}, "load": 40},
+            APU,
+        ]
+        parts = sample(tmp_path, cards, shell=shell)
+    assert len((tmp_path / "calls").read_text().splitlines()) == 2
+    idle = track_idle(track_idle({}, parts["gpus"], 0), parts["gpus"], 600)
+    board = gpus.Board(0, gpus.list_cards("n1", parts, idle))
+    rows = [row for card in board.cards for row in gpus.format_rows(card)]
+    me = parts["gpus"][0].processes[0].user
+    assert [(row[1], row[3], row[7], row[11]) for row in rows] == [
+        ("0", "idle 10 min", me, ""),
+        ("1", "busy", "ada", "12.3"),
+        ("2", "free", "", ""),
+        ("3", "busy", "(hidden)", ""),
+        ("4", "busy", "bo", "13"),
+        ("5", "busy", "", ""),
+        ("amd0", "busy", me, ""),
+        ("amd1", "integrated", "", ""),
+    ]
+    assert rows[0][-1].endswith("<b>x</b> --token=***") and board.list_hiding() == ["n1"]
+    assert board.total_users()[0] == gpus.UserTotal(me, 2, 1, 11100 << 20)
+    page = gpus.format_page(board, board.cards)
+    assert "&lt;i&gt;A" in page and "<i>" not in page and "token" not in page
+    assert "hunter22" not in json.dumps([*map(gpus.build_card_document, board.cards)]) + repr(parts["gpus"])
+    report = CheckReport(0, 0, (NodeReport(Verdict("n1", State.OK, 0), parts=parts),))
+    (held,) = [family for family in build_families(report) if family.name == "gridtui_card_user_memory_bytes"]
+    assert held.samples[("node", "n1"), ("gpu", "1"), ("model", "NVIDIA RTX A5000"), ("user", "ada")] == 9000 << 20
+
+
+@pytest.mark.parametrize(
+    ("pid", "load", "pause", "seconds"), [(1, 0, 60, 60), (2, 0, 60, 0), (1, 50, 60, None), (1, 0, MAX_GAP + 1, 0)]
+)
+def test_idle_time_needs_the_same_holder_in_all_samples(pid, load, pause, seconds):
+    card = Gpu("A", "GPU-a", 0.0, processes=(GpuProcess(1),))
+    later = (replace(card, share=load, processes=(GpuProcess(pid),)),)
+    (found,) = gpus.list_cards("n1", {"gpus": later}, track_idle(track_idle({}, (card,), 0), later, pause))
+    assert found.idle == seconds
+
+
+@pytest.mark.parametrize(
+    ("cards", "fault", "problem", "usable"),
+    [
+        ([{}, {}, APU], "mismatch", "fix: reboot to load the new driver", []),
+        ([APU], "mismatch", "fix: reboot to load the new driver", []),
+        ([{}], "unloaded", "the NVIDIA driver is not loaded", []),
+        ([{}], "hangs", "nvidia-smi does not answer", []),
+        ([{"fault": "unlisted"}], "", "nvidia-smi fails: No devices were found", []),
+        ([{}, {"fault": "lost"}, {}], "", "GPU 0000:02:00.0 does not respond", ["0", "2"]),
+        ([{"fault": "unlisted"}, {}], "", "GPU 0000:01:00.0 is on the PCI bus", ["0"]),
+        ([{"fault": "ecc"}, {}], "", "GPU 0 (NVIDIA RTX A5000) has 2 uncorrected ECC errors", ["1"]),
+        ([{"fault": "hot"}, {}], "", "too hot", ["1"]),
+        ([{"mig": []}], "", "has MIG on, but no instances", []),
+        ([{"fault": "vfio"}, {}], "", "", ["0"]),
+        ([{"vendor": "amd"}], "unloaded", "", ["0"]),
+        ([{}], "old", "", ["0"]),
+        ([{"vendor": "jetson"}], "", "", ["0"]),
+        ([{"vendor": "intel"}, {"vendor": "amd"}, APU], "", "", ["0"]),
+        ([{"mig": [{"memory": 9728, "processes": {1: 5}}, {"memory": 9728}]}, {}], "", "", ["0:1", "1"]),
+        ([{"used": 3000}, {"used": 11000}, {}, {"processes": {1: 200}}], "", "", ["2", "0"]),
+    ],
+)
+def test_faults_are_named_and_only_working_free_cards_get_jobs(tmp_path, cards, fault, problem, usable):
+    hurry = replaced((b"-k 1 5", b"-k 1 0.5")) if fault == "hangs" else bytes
+    parts = sample(tmp_path, cards, fault, change=hurry, ticks=2)
+    assert len((tmp_path / "calls").read_text().splitlines()) <= 4 + (fault == "old")
+    problems = [reading.text for reading in read_faults(parts["gpus"]).values() if reading.value]
+    assert len(problems) == bool(problem) and problem in "".join(problems)
+    assert place(parts, Needs(gpus=1)) == usable
+    if not usable:
+        assert problem in find_obstacles(lot(needs=Needs(gpus=1)).spec, offer(parts), True, NOW)[0]
+
+
+def test_a_node_without_gpus_runs_nothing(tmp_path):
+    trace = replaced((b"cd /;", f"cd /; exec 2>{tmp_path}/trace; set -x;".encode()))
+    assert sample(tmp_path, [{"vendor": "intel"}], change=trace)["gpus"] == Unsupported("no GPU")
+    assert not {"pgrep", "ps", "readlink", "gs", "go"} & {
+        line.split()[1] for line in (tmp_path / "trace").read_text().splitlines() if line.startswith("+ ")
+    }
+
+
+def test_cards_are_shared_or_chosen_on_request(tmp_path):
+    parts = sample(tmp_path, [{}, {}, APU])
+    assert place(parts, Needs(gpus=0.25)) == ["0"] * 4 + ["1"] * 4
+    assert place(parts, Needs(gpu_id="amd0")) == ["amd0"] and place(parts, Needs(gpu_id="1,0")) == ["0,1"]
+    lots = [lot(1, 3, needs=Needs(gpus=0.3), priority=1), lot(2, 9, needs=Needs(gpus=1))]
+    placed = plan(lots, [offer(parts, "a"), offer(parts, "b")], nothing, {}, NOW)
+    assert [(one.node, *one.gpus) for one in placed[:3]] == [("a", 0)] * 3
+    assert sorted((one.node, *one.gpus) for one in placed[3:]) == [("a", 1), ("b", 0), ("b", 1)]
+
+
+def launch(root, cards, numbers, level, command, levels="limits ulimit\n"):
+    fake_gpus.install(root, cards)
+    for name in ("bwrap", "docker", "nvidia-container-runtime-hook"):
+        (root / "bin" / name).write_text(
+            f'#!/bin/sh\necho "$CUDA_VISIBLE_DEVICES $ROCR_VISIBLE_DEVICES $*" >>{root}/told\n'
+        )
+    (root / "bin" / "nvidia-modprobe").write_text(f"#!/bin/sh\n: >{root}/dev/nvidia-uvm\n")
+    for path in (root / "bin").iterdir():
+        path.chmod(0o755)
+    places = f"box_dev={root}/dev box_sys={root}/sys box_nvidia={root}/proc/driver/nvidia/gpus\n"
+    launcher = sandbox.build_launcher(order(box=Sandbox(image="image"), gpus=numbers), level)
+    return keep(root / "job", places + launcher, command, path=root / "bin", levels=levels).out
+
+
+UUID = "GPU-00000001-aaaa-bbbb-cccc-0123456789ab"
+AMD = [{"vendor": "intel"}, {"vendor": "amd"}, {"vendor": "amd"}]
+
+
+@pytest.mark.parametrize(
+    ("cards", "numbers", "plain", "sandboxed", "devices"),
+    [
+        ([{}, {}], (1,), f"{UUID} -1", None, "nvidia-uvm nvidia0 nvidiactl"),
+        ([{"fault": "unlisted"}, {}], (0,), f"{UUID} -1", None, "nvidia-uvm nvidia0 nvidiactl"),
+        ([{"mig": [{}, {}]}, {}], (1001,), "MIG-0-1 -1", None, "nvidia-caps/nvidia-cap12 nvidia-uvm nvidia1 nvidiactl"),
+        ([{"vendor": "jetson"}], (0,), "0 -1", None, "nvgpu/igpu0/ctrl nvidia-uvm nvidiactl nvmap"),
+        (AMD, (1,), "0 1", "0 0", "dri/renderD130 kfd"),
+        (AMD, (0, 1), "0,1 0,1", None, "dri/renderD129 dri/renderD130 kfd"),
+        ([{}, APU], (500,), "0 0", None, "dri/renderD129 kfd"),
+        ([], (0,), "0 -1", None, "nvidia-uvm"),
+    ],
+)
+def test_a_job_gets_its_own_devices(tmp_path, cards, numbers, plain, sandboxed, devices):
+    command = 'echo "$CUDA_VISIBLE_DEVICES $ROCR_VISIBLE_DEVICES"'
+    assert launch(tmp_path / "plain", cards, numbers, SandboxLevel.PLAIN, command) == f"{plain}\n"
+    launch(tmp_path, cards, numbers, SandboxLevel.BWRAP, "")
+    words = (tmp_path / "told").read_text().split()
+    assert " ".join(words[:2]) == (sandboxed or plain)
+    bound = [words[at + 1].removeprefix(f"{tmp_path}/dev/") for at, word in enumerate(words) if word == "--dev-bind"]
+    assert sorted(bound) == devices.split()
+
+
+def test_docker_gets_gpus_without_cdi(tmp_path):
+    launch(tmp_path, [{}, {}], (0, 1), SandboxLevel.CONTAINER, "", "limits ulimit\nengine docker\n")
+    assert '--security-opt label=disable --gpus "device=0,1"' in (tmp_path / "told").read_text()
+
+
+@pytest.mark.parametrize(
+    ("gpus_", "ids", "needs"),
+    [
+        ("0.25", "", Needs(gpus=1, gpu_share=0.25)),
+        ("2", "", Needs(gpus=2)),
+        ("", "0, 1:3", Needs(gpus=2, gpu_id="0,1:3")),
+    ]
+    + [(text, "", None) for text in ("1.5", "0.0", "0.001", "-1", "half")]
+    + [("", text, None) for text in ("gpu0", "0,", "007")],
+)
+def test_requests(gpus_, ids, needs):
+    def parse():
+        return Needs(gpus=parsers.parse_gpus(gpus_ or "0"), gpu_id=ids and parsers.parse_gpu_ids(ids))
+
+    if needs:
+        assert decode_spec(encode_spec(Spec("true", needs=parse()))).needs == needs
+    else:
+        with pytest.raises(UsageError):
+            parse()

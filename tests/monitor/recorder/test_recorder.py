@@ -1,0 +1,285 @@
+"""Recording with clock jumps, disk errors and a second recorder."""
+
+from __future__ import annotations
+
+import math
+import sqlite3
+import subprocess
+import sys
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from gridtui._base.store import lock
+from gridtui.events import Event, FactsReceived, MessageLogged, NodeRebooted, VerdictChanged
+from gridtui.model import Facts, Layer, Reason, State, Verdict
+from gridtui.monitor.recorder import Recording, writer
+from tests.waiting import async_until
+
+from .recording import START, FakeSource, nodes, recorded
+
+
+def known(values: Sequence[float]) -> list[float]:
+    return [value for value in values if value == value]
+
+
+async def test_recorded_values_are_read_back(tmp_path: Path) -> None:
+    field = FakeSource(lambda name, now: 20.0 if name == "web01" else 60.0)
+    await recorded(tmp_path / "a.db", field, 30)
+    with Recording.open(tmp_path / "a.db") as recording:
+        assert list(recording.nodes) == ["web01", "web02"]
+        series = recording.series("web02", "cpu", START, START + 300)
+        assert series.start == START and series.step == 10
+        assert known(series.values) == [60.0] * 30
+        assert set(known(recording.series("web01", "cpu", START, START + 300, 60).values)) == {20.0}
+        assert not known(recording.series("web02", "gpu", START, START + 300).values)
+
+
+async def test_events_and_states_are_stored_exactly(tmp_path: Path) -> None:
+    field = FakeSource()
+    before = Verdict("web01", State.OK, START)
+    after = Verdict(
+        "web01",
+        State.CRITICAL,
+        START + 3.25,
+        Layer.TCP,
+        (Reason("reach", State.CRITICAL, "no [b]route", START + 3.0),),
+        flapping=True,
+    )
+    events: list[Event] = [
+        VerdictChanged(START + 3.25, "web01", before, after),
+        NodeRebooted(START + 4.5, "web02"),
+        MessageLogged(START + 5.0, None, "the clock jumped", alarm=True),
+        FactsReceived("web01", Facts("web01", START, os_name="Debian", cpus=8, capabilities=frozenset({"nft"}))),
+    ]
+    await recorded(tmp_path / "a.db", field, 2, events=events)
+    with Recording.open(tmp_path / "a.db") as recording:
+        assert list(recording.events(START, START + 60)) == events[:3]
+        assert list(recording.events(START, START + 60, ["web02"])) == [events[1]]
+        assert recording.newest(START + 60, 2) == events[1:3] and recording.newest(START + 4, 9) == events[:1]
+        assert recording.alarms() == [START + 3.25, START + 4.5, START + 5.0]
+        assert recording.next_event(START + 3.25) == START + 4.5 and recording.next_event(START + 5) == math.inf
+        assert recording.at(START + 2)["web01"].verdict.state is State.OK
+        then = recording.at(START + 15)
+        assert then["web01"].verdict == after
+        assert then["web01"].facts is not None and then["web01"].facts.os_name == "Debian"
+        assert then["web02"].sample is not None and then["web02"].sample.metrics["cpu"] == 50.0
+        assert recording.at(START - 4000)["web01"].reach.pending
+
+
+async def test_an_outage_of_the_source_is_recorded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    field = FakeSource()
+    unknown = replace(field.status("web01"), verdict=Verdict("web01", State.UNKNOWN, START))
+    recorder = field.recorder(tmp_path / "a.db")
+    await recorder.start()
+    await field.slot(3)
+    with monkeypatch.context() as patch:
+        patch.setattr(field, "status", lambda name: unknown)
+        recorder.add_event(MessageLogged(field.now, None, "this machine: cannot query Prometheus", alarm=True))
+        await field.slot(3)
+    recorder.add_event(MessageLogged(field.now, None, "this machine: resolved"))
+    await field.slot(3)
+    await recorder.close()
+    with Recording.open(tmp_path / "a.db") as recording:
+        states = [recording.at(START + time)["web01"].verdict.state for time in (25, 55, 85)]
+    assert states == [State.OK, State.UNKNOWN, State.OK]
+
+
+async def test_the_clock_set_back_loses_nothing(tmp_path: Path) -> None:
+    field = FakeSource(lambda name, now: 30.0)
+    recorder = field.recorder(tmp_path / "a.db")
+    await recorder.start()
+    await field.slot(30)
+    field.now -= 120  # these two minutes are recorded twice
+    field.cpu = lambda name, now: 50.0
+    recorder.add_event(NodeRebooted(field.now, "web01"))
+    await field.slot(30)
+    await recorder.close()
+    with Recording.open(tmp_path / "a.db") as recording:
+        values = recording.series("web01", "cpu", START, START + 600).values
+        assert known(values) == [30.0] * 18 + [40.0] * 12 + [50.0] * 19  # the last one was not over
+        assert len(list(recording.events(0, START + 9999))) == 1
+        assert len(recording.spans) == 2
+
+
+async def test_the_clock_set_forward_leaves_a_gap_and_throws_nothing_away(tmp_path: Path) -> None:
+    field = FakeSource()
+    recorder = field.recorder(tmp_path / "a.db")
+    await recorder.start()
+    await field.slot(12)
+    field.now += 400 * 86400
+    await field.slot(12)
+    await recorder.close()
+    with Recording.open(tmp_path / "a.db") as recording:
+        assert len(known(recording.series("web01", "cpu", START, START + 120).values)) == 12
+        later = START + 400 * 86400
+        assert len(known(recording.series("web01", "cpu", later, later + 300).values)) >= 12
+
+
+async def test_two_record_nothing_twice_and_the_second_takes_over(tmp_path: Path) -> None:
+    path = tmp_path / "a.db"
+    one, two = FakeSource(lambda name, now: 10.0), FakeSource(lambda name, now: 90.0)
+    first, second = one.recorder(path), two.recorder(path)
+    await first.start()
+    await one.slot()
+    await async_until(lambda: first._writing and first._writing.done())
+    await second.start()
+    await two.slot()
+    await async_until(lambda: second.error)
+    assert "another run holds the lock" in second.error and not two.notices[0][1]
+    await one.slot(5)
+    await first.close()
+    second._flushed_at -= 60
+    two.now = one.now
+    await two.slot()
+    await async_until(lambda: not second.error)
+    await two.slot(3)
+    await second.close()
+    with Recording.open(path) as recording:
+        values = known(recording.series("web01", "cpu", START, START + 600).values)
+        assert values[:6] == [10.0] * 6 and set(values[7:]) == {90.0}
+        assert len(recording.spans) == 2
+
+
+async def test_a_locked_file_is_waited_for_without_a_loss(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(writer, "BUSY_TIMEOUT", 0.05)
+    path = tmp_path / "a.db"
+    field = FakeSource()
+    recorder = field.recorder(path)
+    await recorder.start()
+    await field.slot()
+    await async_until(path.exists)
+    await async_until(lambda: recorder._writing and recorder._writing.done())
+    blocker = sqlite3.connect(path, isolation_level=None)
+    blocker.execute("BEGIN IMMEDIATE")
+    recorder._flushed_at -= 60
+    await field.slot()
+    await async_until(lambda: recorder.error)
+    assert "locked" in recorder.error and field.notices == [(f"cannot record history: {recorder.error}", True)]
+    await field.slot(4)
+    blocker.execute("ROLLBACK")
+    recorder._flushed_at -= 60
+    await field.slot()
+    await async_until(lambda: not recorder.error)
+    assert field.notices[-1] == ("history recording resumed", False)
+    await recorder.close()
+    with Recording.open(path) as recording:
+        assert len(known(recording.series("web01", "cpu", START, START + 600).values)) == 8
+
+
+async def test_a_damaged_file_is_set_aside(tmp_path: Path) -> None:
+    path = tmp_path / "a.db"
+    path.write_bytes(b"no database at all" * 1000)
+    field = FakeSource()
+    await recorded(path, field, 6)
+    assert (tmp_path / "a.db.damaged").exists()
+    with Recording.open(path) as recording:
+        assert known(recording.series("web01", "cpu", START, START + 100).values)
+
+
+async def test_a_missing_directory_is_reported(tmp_path: Path) -> None:
+    field = FakeSource()
+    recorder = field.recorder(tmp_path / "none" / "a.db")
+    await recorder.start()
+    await field.slot(12)
+    await async_until(lambda: recorder.error)
+    assert field.notices[0][1] and "cannot record history" in field.notices[0][0]
+    await recorder.close()
+
+
+async def test_plots_and_the_log_start_with_recorded_data(tmp_path: Path) -> None:
+    path = tmp_path / "a.db"
+    field = FakeSource(lambda name, now: 25.0)
+    events: list[Event] = [
+        NodeRebooted(START + 9, "web02"),
+        MessageLogged(START + 12, "web01", "x"),
+        MessageLogged(START + 13, None, "y", alarm=True),
+    ]
+    later = MessageLogged(START + 5000, None, "seen by another dashboard, or before the clock was set back")
+    await recorded(path, field, 30, events=[*events, later])
+    field.now += 20
+    recorder = field.recorder(path, "web01")  # web02 left the inventory
+    await recorder.start()
+    await field.slot()
+    past = recorder.recent
+    assert past is not None
+    assert past.events == events[1:]
+    values = past.values("web01", "cpu", 2.0, 100)
+    assert len(values) == 100
+    assert all(value == 25.0 for value in values[:85]) and math.isnan(values[-5])
+    assert past.values("nobody", "cpu", 2.0, 100) == ()
+    await recorder.close()
+
+
+def test_the_lock_is_the_files(tmp_path: Path) -> None:
+    with lock("a", tmp_path) as path:
+        assert path.name == "a.lock"
+
+
+FULL = """
+import asyncio, random, resource, signal, sys
+from pathlib import Path
+sys.path.insert(0, {root!r})
+from tests.monitor.recorder.recording import FakeSource
+from tests.waiting import async_until
+from gridtui.monitor.recorder import Recording
+
+signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
+names = [f"n{{number}}" for number in range(200)]
+
+async def main():
+    path = Path("a.db").resolve()
+    field = FakeSource(lambda name, now: random.random() * 100)
+    recorder = field.recorder(path, *names)
+    await recorder.start()
+    await field.slot()
+    await async_until(lambda: recorder._writing.done())
+    resource.setrlimit(resource.RLIMIT_FSIZE, (200_000, resource.RLIM_INFINITY))
+    for _ in range(200):
+        recorder._flushed_at -= 60
+        await field.slot()
+        await async_until(lambda: recorder._writing.done())
+        if recorder.error:
+            break
+    print(recorder.error, recorder.lost)
+    await field.slot(3)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
+    recorder._flushed_at -= 60
+    await field.slot()
+    await async_until(lambda: not recorder.error)
+    await recorder.close()
+    with Recording.open(path) as recording:
+        values = recording.series("n0", "cpu", recording.since, recording.until, 10).values
+        print(sum(value != value for value in values[:-1]), field.notices[-1][0])
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+def test_a_full_disk_is_waited_for_without_a_loss(tmp_path: Path) -> None:
+    root = str(Path(__file__).parents[3])
+    done = subprocess.run(
+        [sys.executable, "-c", FULL.format(root=root)], cwd=tmp_path, capture_output=True, text=True, timeout=50
+    )
+    assert done.returncode == 0, done.stderr
+    error, after = done.stdout.splitlines()
+    assert "a.db" in error and error.endswith("True")
+    assert after == "0 history recording resumed"
+
+
+async def test_values_stay_with_their_nodes_when_the_nodes_change(tmp_path: Path) -> None:
+    field = FakeSource(lambda name, now: {"a": 20.0, "b": 40.0, "c": 60.0}[name])
+    recorder = field.recorder(tmp_path / "a.db", "a", "b")
+    await recorder.start()
+    await field.slot(3)
+    recorder.set_nodes(nodes("c", "b"))
+    recorder.add_event(event := NodeRebooted(field.now, "c"))
+    await field.slot(3)
+    await recorder.close()
+    with Recording.open(tmp_path / "a.db") as recording:
+        found = {name: known(recording.series(name, "cpu", START, START + 60).values) for name in "abc"}
+        assert found == {"a": [20.0] * 3, "b": [40.0] * 6, "c": [60.0] * 3}
+        assert list(recording.events(START, START + 60)) == [event]

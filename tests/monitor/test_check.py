@@ -1,0 +1,144 @@
+"""State between checks, and which verdicts count as changes."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from gridtui.model import Layer, Node, PingMethod, Reach, RoundTrips, Sample, State
+from gridtui.monitor import Examination
+from gridtui.monitor import check as checking
+from gridtui.monitor.health import CONTROLLER, CheckReport, rules_for
+from gridtui.settings import Settings
+
+
+@pytest.fixture(autouse=True)
+def _state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+
+
+class Runs:
+    """One check per minute of `gate` and its child `kid`, through the state file."""
+
+    def __init__(self) -> None:
+        self.now = 1_000_000.0
+        self.nodes = {"gate": Node("gate", "gate"), "kid": Node("kid", "kid", parent="gate")}
+
+    def check(self, down: str = "", damp: bool = True) -> CheckReport:
+        self.now += 60
+        exams: dict[str, Examination | None] = {}
+        for name, node in self.nodes.items():
+            reach = Reach(self.now, Layer.TCP, "refused") if name in down.split() else Reach(self.now)
+            sample = Sample(name, self.now, metrics={"load": 0.1}) if reach.up else None
+            exams[name] = Examination(node, reach, RoundTrips(PingMethod.ICMP), sample)
+        rules = {name: replace(rules_for(node, Settings()), metrics={}) for name, node in self.nodes.items()}
+        parents = {name: node.parent for name, node in self.nodes.items()}
+        with checking.CheckState.open(["a"]) as stored:
+            return checking.build_report(self.now, exams, rules, parents, stored, damp=damp)
+
+    def changes(self, down: str = "") -> list[str]:
+        return [node.name for node in self.check(down).nodes if node.changed]
+
+
+def test_staying_down_after_the_parent_recovers_is_a_change() -> None:
+    runs = Runs()
+    assert runs.changes("gate kid") == ["gate", "kid"]
+    assert runs.changes("gate kid") == []
+    assert runs.changes("kid") == []  # the parent's recovery is not confirmed yet
+    assert runs.changes("kid") == ["gate", "kid"]
+    assert runs.changes("kid") == []
+    (kid,) = [node for node in runs.check("kid").nodes if node.name == "kid"]
+    assert kid.verdict.alert
+
+
+def test_maintenance_of_a_healthy_node_is_not_a_change() -> None:
+    runs = Runs()
+    assert runs.changes() == []
+    runs.nodes["gate"] = replace(runs.nodes["gate"], maintenance=True)
+    assert [runs.changes() for _ in range(3)] == [[], [], []]
+    assert [runs.changes("gate") for _ in range(4)] == [[], ["gate"], [], []]
+    runs.nodes["gate"] = replace(runs.nodes["gate"], maintenance=False)
+    assert runs.changes("gate") == ["gate"], "it is an alert from now on"
+    assert runs.changes("gate") == []
+
+
+def test_a_node_that_left_the_inventory_leaves_the_file() -> None:
+    runs = Runs()
+    runs.check()
+    del runs.nodes["gate"]
+    runs.check()
+    with checking.CheckState.open(["a"]) as stored:
+        assert stored.states.keys() == {"kid"}
+
+
+def test_a_check_without_damping_reports_this_run_and_keeps_the_memory_for_the_next() -> None:
+    runs = Runs()
+
+    def states(*downs: str, damp: bool) -> str:
+        return "".join(runs.check(down, damp).nodes[0].verdict.state.name[0] for down in downs)
+
+    assert states("", "gate", "", damp=False) == "OCO"
+    assert states("gate", damp=True) == "O"
+    assert states("gate", damp=False) == "C"  # the second in a row
+    assert states("gate", damp=True) == "C"
+    assert states("", damp=False) == "O"
+    assert states("", damp=True) == "O"
+
+
+def test_blame_is_of_this_run() -> None:
+    runs = Runs()
+    runs.check("gate kid")
+    gate, kid = runs.check("kid", damp=False).nodes
+    assert (gate.verdict.state, kid.verdict.blamed) == (State.OK, None)
+
+
+def test_a_warning_is_new_until_a_run_was_without_it() -> None:
+    def new(*warnings: str) -> list[str]:
+        with checking.CheckState.open(["a"]) as stored:
+            return [text for text in warnings if stored.is_new(text)]
+
+    assert new("a", "b", "b") == ["a", "b"]
+    assert new("a", "b") == []
+    assert new("a", "c") == ["c"]
+    assert new("a", "b") == ["b"]
+
+
+def test_a_controller_failure_is_one_alert(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Examination, "route", "10.0.0.5")
+    runs = Runs()
+    runs.nodes = {name: Node(name, name) for name in ("a", "b", "c", "d")}
+    runs.nodes["d"] = replace(runs.nodes["d"], parent="c")
+
+    def run_check(down: str) -> tuple[list[str], list[str]]:
+        report = runs.check(down)
+        assert report.state is (State.CRITICAL if any(node.verdict.alert for node in report.all) else State.OK)
+        return [node.name for node in report.all if node.verdict.alert], [
+            node.name for node in report.all if node.changed
+        ]
+
+    assert run_check("") == ([], [])
+    assert run_check("a b c d") == ([], []), "once is no alert yet"
+    assert run_check("a b c d") == ([CONTROLLER], [CONTROLLER, "a", "b", "c", "d"])
+    assert run_check("a b c d") == ([CONTROLLER], [])
+    run_check("a")
+    assert run_check("a") == (["a"], [CONTROLLER, "a", "b", "c", "d"])
+    assert run_check("a") == (["a"], [])
+
+
+def test_a_wrong_controller_clock_is_not_blamed_on_nodes() -> None:
+    def check(*clocks: float) -> CheckReport:
+        exams: dict[str, Examination | None] = {}
+        for number, clock in enumerate(clocks):
+            node = Node(f"n{number}", "x")
+            sample = Sample(node.name, 1e6, metrics={"clock": clock})
+            exams[node.name] = Examination(node, Reach(1e6), RoundTrips(PingMethod.ICMP), sample)
+        rules = {name: rules_for(exam.node, Settings()) for name, exam in exams.items() if exam}
+        return checking.build_report(1e6, exams, rules, dict.fromkeys(exams), checking.CheckState(None), damp=False)
+
+    report = check(3600, 3600.1, 3599.9, 3700)
+    assert report.here is not None and report.here.verdict.state is State.CRITICAL
+    assert [node.verdict.state for node in report.nodes] == [State.OK] * 3 + [State.CRITICAL]
+    assert report.nodes[3].metrics["clock"] == pytest.approx(100, abs=0.1)
+    assert check(0, 0, 0, 100).here is None

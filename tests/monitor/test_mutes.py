@@ -1,0 +1,318 @@
+"""The mute file (shared, damaged, locked, unwritable) and its effect on checks and a running fleet."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from gridtui._base import store
+from gridtui.errors import StateError, UsageError
+from gridtui.fleet.core import Fleet
+from gridtui.model import Layer, Mute, MuteKind, Node, PingMethod, Reach, RoundTrips, Sample, State, Verdict
+from gridtui.monitor import Examination, monitor
+from gridtui.monitor import check as checking
+from gridtui.monitor.health import CheckReport, rules_for
+from gridtui.monitor.health import mutes as rules
+from gridtui.monitor.mutes import MuteStore
+from gridtui.settings import GuardSettings, Settings, SshSettings
+
+from .fleets import inventory_of, quick, watching
+
+NOW = float(round(time.time()))
+"""The real time, because old mutes are pruned."""
+WEB = Node("web", "198.18.0.1")
+DB = Node("db", "198.18.0.2", port=2222)
+NODES = {"web": WEB, "db": DB}
+
+
+@pytest.fixture(autouse=True)
+def _state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> Path:
+    return tmp_path / "gridtui" / "alerts.json"
+
+
+def opened(nodes: Mapping[str, Node] = NODES) -> MuteStore:
+    mutes = MuteStore(nodes)
+    mutes.refresh()
+    return mutes
+
+
+def silenced(node: Node, now: float = NOW) -> Mute:
+    return rules.create_mute(node, MuteKind.SILENCED, now, now + 3600, "ada", "fan")
+
+
+def test_mutes_are_shared_through_the_file() -> None:
+    one, other = opened(), opened()
+    assert one.names == set()
+    one.add([silenced(WEB)])
+    assert other.names == set()
+    assert other.refresh()
+    assert other.get("web") == one.get("web") == (silenced(WEB),)
+    assert not other.refresh()
+    other.add([silenced(DB)])
+    assert one.refresh()
+    assert one.names == {"web", "db"}
+    assert [mute.node for mute in one.remove(["web", "stranger"])] == ["web"]
+    assert opened().names == {"db"}
+
+
+def test_a_mute_replaces_one_of_the_same_kind() -> None:
+    mutes = opened()
+    mutes.add([silenced(WEB)])
+    mutes.add([silenced(WEB, NOW + 60), rules.create_mute(WEB, MuteKind.MAINTENANCE, NOW, None, "ada", "")])
+    assert [(mute.hush, mute.since) for mute in mutes.get("web")] == [
+        (MuteKind.SILENCED, NOW + 60),
+        (MuteKind.MAINTENANCE, NOW),
+    ]
+    assert [mute.hush for mute in mutes.remove(["web"], {MuteKind.SILENCED})] == [MuteKind.SILENCED]
+    assert [mute.hush for mute in mutes.get("web")] == [MuteKind.MAINTENANCE]
+
+
+def test_a_mute_ignores_a_namesake_at_another_address() -> None:
+    opened().add([silenced(WEB), silenced(DB)])
+    others = opened({"web": replace(WEB, address="203.0.113.9"), "db": replace(DB, port=22)})
+    assert others.names == set()
+    others.add([silenced(others.nodes["web"])])
+    assert opened().names == {"web", "db"}, "and does not take theirs away"
+
+
+@pytest.mark.parametrize("content", [b"", b"{", b"\xff\xfe", b"[" * 100_000, b"\x00" * 100])
+def test_a_damaged_file_is_reported_once_and_moved_aside(file: Path, content: bytes) -> None:
+    mutes = opened()
+    mutes.add([silenced(WEB)])
+    file.write_bytes(content)
+    assert mutes.refresh()
+    assert mutes.names == set()
+    assert isinstance(mutes.error, StateError)
+    mutes.error = None
+    assert mutes.refresh(), "it is gone"
+    assert not mutes.refresh()
+    assert mutes.error is None
+    mutes.add([silenced(DB)])
+    assert opened().names == {"db"}
+    assert file.with_name("alerts.json.damaged").exists()
+
+
+@pytest.mark.parametrize(
+    "document", [None, 7, [], {"schema": 1}, {"schema": 1, "mutes": [7, {}, {"hush": "silenced"}]}]
+)
+def test_invalid_content_gives_no_mutes(file: Path, document: object) -> None:
+    file.parent.mkdir()
+    file.write_text(json.dumps(document))
+    mutes = opened()
+    assert (mutes.names, mutes.error) == (set(), None)
+    mutes.add([silenced(WEB)])
+    assert opened().names == {"web"}
+
+
+@pytest.mark.invariant
+def test_a_newer_file_is_not_overwritten(file: Path) -> None:
+    file.parent.mkdir()
+    file.write_text(newer := json.dumps({"schema": 99, "mutes": []}))
+    mutes = opened()
+    with pytest.raises(StateError, match="newer"):
+        mutes.add([silenced(WEB)])
+    assert file.read_text() == newer
+    assert mutes.names == {"web"}, "applies in this process"
+
+
+def test_an_unstored_mute_applies_in_this_process(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    mutes = opened()
+    mutes.add([silenced(DB)])
+    before = file.read_bytes()
+
+    def full(*_: object) -> None:
+        raise StateError(f"{file} cannot be written: No space left on device", hint="free some space there")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(store, "write_json", full)
+        with pytest.raises(StateError, match="only to this process"):
+            mutes.add([silenced(WEB)])
+    assert mutes.names == {"web", "db"}
+    assert not mutes.refresh(), "the file is unchanged"
+    assert mutes.names == {"web", "db"}
+    assert file.read_bytes() == before
+    assert opened().names == {"db"}
+
+
+def test_a_state_path_that_is_not_a_directory(tmp_path: Path) -> None:
+    (tmp_path / "gridtui").write_text("")
+    mutes = opened()
+    assert (mutes.names, mutes.error) == (set(), None)
+    with pytest.raises(StateError):
+        mutes.add([silenced(WEB)])
+
+
+def test_waiting_for_the_lock_times_out(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("gridtui.monitor.mutes.LOCK_TIMEOUT", 0.05)
+    mutes = opened()
+    with store.lock("alerts"), pytest.raises(StateError, match="another run holds the lock"):
+        mutes.add([silenced(WEB)])
+    mutes.add([silenced(WEB)])
+    assert opened().names == {"web"}
+
+
+def test_the_file_is_for_its_owner_alone(file: Path) -> None:
+    opened().add([silenced(WEB)])
+    assert file.stat().st_mode & 0o777 == 0o600
+
+
+def test_a_mute_records_the_user(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SUDO_USER", "ada")
+    (created,) = opened().build_mutes([WEB], MuteKind.MAINTENANCE, None, "fan\x1b[2J")
+    assert (created.who, created.why, created.until) == ("ada", "fan·[2J", None)
+
+
+@pytest.mark.parametrize("seconds", [None, 0.0, -5.0, 1e12, float("nan")])
+def test_a_silence_has_an_end(seconds: float | None) -> None:
+    with pytest.raises(UsageError):
+        opened().build_mutes([WEB], MuteKind.SILENCED, seconds, "")
+
+
+# ---- a check ----
+
+
+class Runs:
+    """A check a minute of one node, `web`, whose rule is `reach`."""
+
+    def __init__(self) -> None:
+        self.now = time.time()  # not NOW: acknowledgements use the current time
+        self.mutes = opened()
+        self.ended: dict[str, float] = {}
+
+    def check(self, down: bool) -> CheckReport:
+        self.now += 60
+        reach = Reach(self.now, Layer.TCP, "refused") if down else Reach(self.now)
+        sample = None if down else Sample("web", self.now, metrics={"load": 0.1})
+        exams: dict[str, Examination | None] = {"web": Examination(WEB, reach, RoundTrips(PingMethod.ICMP), sample)}
+        settings = {"web": replace(rules_for(WEB, Settings()), metrics={})}
+        with checking.CheckState.open(["a"]) as stored:
+            self.mutes.refresh()
+            report = checking.build_report(self.now, exams, settings, {"web": None}, stored, self.mutes)
+            self.ended = stored.ended
+        return report
+
+
+def test_an_acknowledgement_lasts_until_recovery() -> None:
+    runs = Runs()
+    assert runs.check(down=True).state is State.CRITICAL
+    report = runs.check(down=True)
+    runs.mutes.add(runs.mutes.build_acknowledgements([WEB], {"web": report.nodes[0].verdict}, "fan"))
+    report = runs.check(down=True)
+    assert report.state is State.OK
+    assert report.counts["acknowledged"] == 1
+    assert report.nodes[0].down and report.nodes[0].verdict.state is State.CRITICAL
+    assert report.nodes[0].changed, "muting is a change"
+    assert not runs.check(down=True).nodes[0].changed
+    assert runs.ended == {}
+    ended: list[bool] = []
+    for _ in range(4):
+        runs.check(down=False)
+        ended.append(("web", "reach") in runs.ended)
+        if runs.ended:
+            runs.mutes.end(runs.ended)
+    assert ended == [False, False, True, False], "two runs to clear, and one more"
+    for _ in range(2):
+        report = runs.check(down=True)
+    assert report.state is State.CRITICAL, "another time is another alert"
+
+
+def test_a_node_that_was_never_checked_can_be_unmuted() -> None:
+    mutes, now = opened(), NOW
+    mutes.add([silenced(WEB, NOW)])
+
+    def check() -> Verdict:
+        nonlocal now
+        now += 60
+        settings = {"web": replace(rules_for(WEB, Settings()), metrics={})}
+        with checking.CheckState.open(["a"]) as stored:
+            return checking.build_report(now, {"web": None}, settings, {"web": None}, stored, mutes).nodes[0].verdict
+
+    assert not check().alert
+    mutes.remove(["web"])
+    assert check().alert
+
+
+async def test_fleet_check_applies_mutes_and_honours_keep(tmp_path: Path) -> None:
+    node = Node("dead", "127.0.0.1", port=9)
+    settings = quick(SshSettings(config="none"))
+    fleet = Fleet(inventory_of(node), settings)
+    assert (await fleet.check(keep=False)).state is State.CRITICAL
+    assert list((tmp_path / "gridtui").glob("check-*")) == []
+    report = await fleet.check()
+    verdicts = {"dead": report.nodes[0].verdict}
+    assert await fleet.mute(["dead"], MuteKind.ACKNOWLEDGED, why="fan", verdicts=verdicts)
+    (created,) = Fleet(inventory_of(node), settings).mutes() or fleet.mutes()
+    assert (created.node, created.hush, created.why) == ("dead", MuteKind.ACKNOWLEDGED, "fan")
+    for check in (fleet, Fleet(inventory_of(node), settings)):
+        assert (await check.check()).state is State.OK
+    assert [mute.node for mute in await fleet.unmute(["dead"])] == ["dead"]
+    assert (await Fleet(inventory_of(node), settings).check()).state is State.CRITICAL
+
+
+@pytest.mark.invariant
+async def test_a_read_only_fleet_cannot_mute() -> None:
+    fleet = Fleet(inventory_of(WEB), Settings(guard=GuardSettings(read_only=True)))
+    with pytest.raises(UsageError):
+        await fleet.mute(["web"], MuteKind.SILENCED, seconds=60)
+    with pytest.raises(UsageError):
+        await fleet.unmute(["web"])
+    assert opened().names == set()
+
+
+# ---- a running fleet ----
+
+
+async def test_a_running_fleet_follows_external_mutes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(monitor, "HEARTBEAT", 0.05)
+    node = Node("dead", "127.0.0.1", port=9)
+    fleet = Fleet(inventory_of(node), quick(SshSettings(config="none")))
+
+    def verdict() -> Verdict:
+        return fleet.status("dead").verdict
+
+    async with watching(fleet) as watched:
+        await watched.until(lambda: verdict().alert and verdict().layer is not None, 20, "down")
+        other = opened(fleet.nodes)
+        await asyncio.to_thread(other.add, other.build_mutes([node], MuteKind.SILENCED, 3600.0, "fan"))
+        await watched.until(lambda: not verdict().alert, 10, "silenced")
+        assert verdict().layer is not None and verdict().mute is not None
+        await watched.until(lambda: watched.changes("dead")[-1].after.mute is not None, 10, "event")
+        await asyncio.to_thread(other.remove, ["dead"])
+        await watched.until(lambda: verdict().alert, 10, "an alert again")
+        await fleet.mute(["dead"], MuteKind.MAINTENANCE)
+        assert verdict().maintenance and not verdict().alert, "at once"
+        await fleet.unmute(["dead"])
+        assert verdict().alert and not verdict().maintenance
+        (created,) = await fleet.mute(["dead"], MuteKind.SILENCED, seconds=0.3)
+        assert not verdict().alert
+        await watched.until(lambda: verdict().alert, 10, "it ran out by itself")
+        assert created.until is not None
+
+
+def test_an_acknowledgement_ends_after_the_resolve_delay() -> None:
+    mutes = opened()
+    unhealthy = Verdict("web", State.CRITICAL, NOW, Layer.TCP, ())
+    mutes.add(mutes.build_acknowledgements([WEB], {"web": unhealthy}, ""))
+    healthy = Verdict("web", State.OK, NOW + 10)
+    assert mutes.poll_resolved([healthy], NOW + 10) == {}
+    assert mutes.poll_resolved([healthy], NOW + 69) == {}
+    assert mutes.poll_resolved([unhealthy], NOW + 69.5) == {}, "it was not over"
+    assert mutes.poll_resolved([healthy], NOW + 80) == {}
+    assert mutes.poll_resolved([healthy], NOW - 3600) == {}, "the clock was set back"
+    assert mutes.poll_resolved([healthy], NOW - 3600 + 61) == {("web", ""): NOW - 3600}
+    mutes.end({("web", ""): NOW + 5000})
+    assert mutes.poll_resolved([healthy], NOW + 300) == {}
+    assert mutes.list_active(NOW + 300) == []
+    (stored,) = mutes.get("web")
+    assert stored.ended == NOW + 5000

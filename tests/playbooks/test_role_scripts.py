@@ -1,0 +1,170 @@
+"""The roles' scripts on systems that the lab lacks, with a temporary root directory and fake programs."""
+
+from __future__ import annotations
+
+import json
+import re
+import runpy
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+ROLES = Path(__file__).parents[2] / "playbooks" / "roles"
+TOOLS = ("sh", "awk", "cat", "chmod", "cut", "date", "getconf", "grep", "head", "install", "mkdir", "mktemp", "mv")
+BPF = "kernel.unprivileged_bpf_disabled"
+
+
+class FakeNode:
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        (root / "bin").mkdir()
+        for tool in (*TOOLS, "rm", "sed", "sha256sum", "sort", "tr", "wc"):
+            (root / "bin" / tool).symlink_to(shutil.which(tool) or tool)
+
+    def file(self, name: str, text: str = "") -> Path:
+        path = self.root / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text + "\n")
+        return path
+
+    def program(self, name: str, script: str) -> None:
+        self.file(f"bin/{name}", f"#!/bin/sh\n{script}").chmod(0o755)
+
+    def run(self, script: str, *words: str, status: int = 0, **variables: str) -> str:
+        text = re.sub(r"(?m)^PATH=.*", "", (ROLES / script.replace("/", "/files/")).read_text())
+        text = re.sub(r"(?<![\w}])/(?=(etc|proc|run|sys|usr|var)/|\.dockerenv)", f"{self.root}/", text)
+        env = {"PATH": f"{self.root}/bin", **variables}
+        done = subprocess.run(["sh", "-c", text, script, *words], env=env, capture_output=True, text=True, check=False)
+        assert done.returncode == status, done.stderr
+        return (done.stderr if status else done.stdout).replace(str(self.root), "")
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> FakeNode:
+    return FakeNode(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("version", "option"),
+    [
+        ("Aide 0.15.1", "database"),
+        ("Aide 0.16", "database"),
+        ("Aide 0.17.3", "database_in"),
+        ("AIDE 0.19.1", "database_in"),
+    ],
+)
+def test_aide_gets_the_option_of_its_version(node: FakeNode, version: str, option: str) -> None:
+    node.file("etc/gridtui/aide.conf")
+    node.file("var/lib/gridtui/ids/ids")
+    node.program("aide", f'if [ "$1" = --version ]; then echo {version} >&2; else grep ^{option}= >aide.db.new; fi')
+    assert "made a baseline" in node.run("ids/ids.sh", "apply", "0", "keep", "", BANS="0", FILES="1", AUDIT="none")
+    assert (node.root / "usr/local/etc/aide.conf").read_text().startswith(f"{option}=file:")
+
+
+def test_exemptions_of_an_earlier_release_are_found(node: FakeNode) -> None:
+    node.file("run/systemd/system/unit")
+    node.file("etc/fail2ban/jail.d/gridtui.local", "ignoreip = 192.0.2.1 127.0.0.0/8 ::1 2001:db8::1")
+    assert node.run("ids/ids.sh", "look").partition("controllers=")[2].split() == ["192.0.2.1", "2001:db8::1"]
+
+
+def test_only_single_unprotected_addresses_are_shared() -> None:
+    bannable = runpy.run_path(str(ROLES / "ids/filter_plugins/ids_addresses.py"))["bannable"]
+    invalid = ["", "--all", "0.0.0.0/0", "example.org", "192.0.2.256", "192.0.2.3 x", "127.0.0.1", "::", "fe80::1"]
+    protected = ["198.51.100.7", "::ffff:198.51.100.7", "2001:DB8:0::1"]
+    reports = [invalid, protected, ["192.0.2.9", "2001:db8::2"], ["192.0.2.9"]]
+    assert bannable(reports, ["198.51.100.0/24", "2001:db8::1"]) == ["192.0.2.9", "2001:db8::2"]
+    assert len(bannable([[f"2001:db8::{n}" for n in range(999)]], [])) == 200
+
+
+@pytest.mark.parametrize(
+    ("needs_restarting", "installed", "why"),
+    [
+        (None, 900, ""),
+        (None, 2000, "glibc was updated after the last boot"),
+        ("echo No such command >&2; exit 1", 900, ""),
+        ("echo Reboot should not be necessary.", 2000, ""),
+        ("echo Reboot is required; exit 1", 900, "required by updates (needs-restarting -r)"),
+    ],
+)
+def test_a_needed_reboot_on_red_hat(node: FakeNode, needs_restarting: str | None, installed: int, why: str) -> None:
+    node.file("proc/stat", "btime 1000")
+    node.file("proc/1/stat", "1 (systemd) S" + " 5" * 30)
+    node.program("rpm", f"echo package kernel-rt is not installed; echo {installed} glibc")
+    if needs_restarting:
+        node.program("needs-restarting", needs_restarting)
+    assert node.run("reboot/reboot.sh", "look").splitlines()[-1] == f"why={why}"
+
+
+@pytest.mark.parametrize(
+    ("who", "session", "reboots"),
+    [
+        ("root sshd Dec 1 10:00", "CLASS=user\nTYPE=tty", True),
+        ("root sshd pts/0 Dec 1 10:00", "", False),
+        ("ann tty1 Dec 1 10:00", "", False),
+        ("", "CLASS=user\nTYPE=wayland", False),
+        ("", "CLASS=greeter\nTYPE=wayland", True),
+        ("", "CLASS=user\nTTY=pts/1\nSTATE=closing", True),
+    ],
+)
+def test_the_window_waits_for_people_only(node: FakeNode, who: str, session: str, reboots: bool) -> None:
+    node.file("run/reboot-required")
+    node.file("run/systemd/sessions/1", session)
+    node.program("who", f"echo {who}")
+    node.program("shutdown", 'echo "$1 $2"')
+    assert (node.run("reboot/reboot.sh", "window", "5", "0") == "-r +5\n") is reboots
+    assert node.run("reboot/reboot.sh", "window", "5", "1") == "-r +5\n"
+
+
+@pytest.mark.parametrize("version", [3, 4])
+def test_the_apparmor_profile_is_written_only_where_it_parses(node: FakeNode, version: int) -> None:
+    node.file("proc/sys/kernel/apparmor_restrict_unprivileged_userns", "0")
+    node.program("id", "echo 1000")
+    node.program("apparmor_parser", f'grep -q abi/{version} "$3"')
+    plan = json.loads(node.run("sandbox/look.sh", "grid", "90", "80", "50", "50", "65536"))
+    assert ("apparmor" in plan["todo"], "absent" in plan["files"][0]) == (version == 4, version == 3)
+
+
+@pytest.mark.parametrize(("now", "container", "settable"), [("0", False, [BPF]), ("1", False, []), ("0", True, [])])
+def test_locked_and_host_sysctls_are_left_out(node: FakeNode, now: str, container: bool, settable: list[str]) -> None:
+    node.file("proc/sys/" + BPF.replace(".", "/"), now)
+    node.program("systemd-detect-virt", f"exit {int(not container)}")
+    assert json.loads(node.run("base/base.sh", "look", "", f"{BPF}=2\nfs.missing=1"))["sysctls"] == settable
+
+
+def test_sysctls_get_their_first_values_back(node: FakeNode) -> None:
+    node.file("var/lib/gridtui/record/base/files")
+    files = [node.file("proc/sys/kernel/a", "0"), node.file("proc/sys/net/eth0.5/b", "1")]
+
+    def after(*words: str) -> list[int]:
+        node.run("base/base.sh", *words)
+        return [int(file.read_text()) for file in files]
+
+    assert after("apply", "1", "grid", "keep", "", "kernel.a=2\nnet.*.b=0") == [0, 1]
+    assert after("apply", "0", "grid", "keep", "", "kernel.a=2\nnet.*.b=0") == [2, 0]
+    assert after("apply", "0", "grid", "keep", "", "kernel.a=1") == [1, 1]
+    assert after("undo", "0", "grid") == [0, 1]
+
+
+def test_keys_are_added_unless_they_are_to_be_replaced(node: FakeNode) -> None:
+    file = node.file("home/.ssh/authorized_keys", "ssh-rsa AAAAown")
+    node.program("getent", f"echo grid:x:1:1::{node.root}/home:")
+    node.program("runuser", 'shift 3; exec "$@"')
+
+    def after(mode: str, key: str) -> list[str]:
+        node.run("base/base.sh", "apply", "0", "grid", mode, key, "")
+        return [line for line in file.read_text().splitlines() if line[0] != "#"]
+
+    after("add", "ssh-rsa AAAAa ann")
+    after("add", "ssh-rsa AAAAb bob")
+    assert after("add", "restrict ssh-rsa AAAAa") == ["ssh-rsa AAAAown", "restrict ssh-rsa AAAAa", "ssh-rsa AAAAb bob"]
+    assert after("replace", "ssh-rsa AAAAb") == ["ssh-rsa AAAAown", "ssh-rsa AAAAb"]
+
+
+def test_undo_refuses_a_user_with_running_work(node: FakeNode) -> None:
+    node.file("var/lib/gridtui/record/base/users", "grid")
+    node.program("id", "echo 1000")
+    node.program("sleep", "")
+    node.program("ps", "echo Ss 7 systemd; echo R 9 povray")
+    assert "nothing was changed: it runs povray (9);" in node.run("base/base.sh", "undo", "0", "grid", status=1)
