@@ -127,7 +127,7 @@ async def peers(payload: Payload, nodes: list[Node], pool: Pool, verbose: bool) 
         stages[progress.node] = progress.stage
 
     return await broadcast(
-        TransferPlan((f"{payload.folder}/",), TARGET), nodes, pool, SshSettings(), on_progress, say=say
+        TransferPlan((f"{payload.folder}/",), TARGET), nodes, pool, SshSettings(), on_progress, on_notice=say
     )
 
 

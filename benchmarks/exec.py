@@ -28,7 +28,7 @@ from pathlib import Path
 from benchmarks import measure
 from benchmarks.openssh import Farm, farm
 from gridtui.exec import ExecResult, ExecStatus
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 
 BIN = Path(sys.executable).parent
 COMMANDS = {"true": "true", "1,000 lines": "seq 1000"}

@@ -34,7 +34,7 @@ from benchmarks import measure
 from benchmarks.measure import Cost
 from benchmarks.slurm import RECIPE, Slurm
 from gridtui._base.fanout import Stop
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.jobs import JobId, Sandbox, SandboxLevel, Spec
 from gridtui.jobs.model import ENDED
 from tests.lab import image

@@ -60,8 +60,11 @@ class GridtuiQueue:
     def work(self, jobs: int) -> int:
         now = time.time()
         chosen: list[Placement] = []
-        for lot in self.queue.ready_jobs(now):
-            chosen += [Placement(JobId(lot.number, index), "n1", SandboxLevel.PLAIN) for index in lot.ready[:jobs]]
+        for submission in self.queue.ready_jobs(now):
+            chosen += [
+                Placement(JobId(submission.number, index), "n1", SandboxLevel.PLAIN)
+                for index in submission.ready[:jobs]
+            ]
             if len(chosen) >= jobs:
                 break
         orders = self.queue.place(chosen[:jobs], now)
@@ -199,11 +202,11 @@ def measure_large_queue(base: Path, jobs: int) -> bool:
     first, _ = timed("lots, the first time", lambda: queue.ready_jobs(time.time()), 1)
     gc.collect()
     resident = memory() - before
-    steady, lots = timed("lots, nothing changed", lambda: queue.ready_jobs(time.time()))
+    steady, ready = timed("lots, nothing changed", lambda: queue.ready_jobs(time.time()))
     spent: dict[str, list[float]] = {}
     for _ in range(9):
         step(queue, spent)
-    del lots
+    del ready
     worst = 0.0
     for name, walls in spent.items():
         middle = sorted(walls)[len(walls) // 2]
@@ -245,8 +248,8 @@ def step(queue: Queue, spent: dict[str, list[float]]) -> None:
         spent.setdefault(name, []).append(time.perf_counter() - begin)
         return done
 
-    lots = time_of("lots, after a step", lambda: queue.ready_jobs(time.time()))
-    chosen = [Placement(JobId(lots[0].number, index), "n1", SandboxLevel.PLAIN) for index in lots[0].ready[:BATCH]]
+    ready = time_of("lots, after a step", lambda: queue.ready_jobs(time.time()))
+    chosen = [Placement(JobId(ready[0].number, index), "n1", SandboxLevel.PLAIN) for index in ready[0].ready[:BATCH]]
     orders = time_of("place", lambda: queue.place(chosen, time.time()))
     runs = [AttemptReport(order.key, Phase.RUNNING, "n1") for order in orders]
     time_of("take, they run", lambda: queue.apply_reports(runs, time.time()))

@@ -69,7 +69,7 @@ class SampleMeter:
 
 async def run_gridtui(options: argparse.Namespace) -> None:
     from gridtui.events import StatusUpdated
-    from gridtui.fleet.core import Fleet
+    from gridtui.fleet import Fleet
 
     meter, connected = SampleMeter(options.seconds), asyncio.Event()
 

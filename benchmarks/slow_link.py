@@ -180,7 +180,7 @@ def _dashboard(name: str, model: str, options: argparse.Namespace) -> tuple[str,
 async def _child(name: str) -> int:
     from textual.app import App
 
-    from gridtui.fleet.core import Fleet
+    from gridtui.fleet import Fleet
     from gridtui.settings import Settings
     from gridtui.sim import start_process
     from gridtui.tui.app import Dashboard, serve

@@ -11,7 +11,7 @@ from pathlib import Path
 from textual.pilot import Pilot
 
 from gridtui.cli.demo_fleet import DemoFleet
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.jobs import Needs, Spec
 from gridtui.model import MuteKind
 from gridtui.settings import Settings

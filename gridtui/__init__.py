@@ -1,14 +1,10 @@
 """gridtui: see, check and use a fleet of plain Linux machines over SSH.
 
-The public API is loaded lazily, because `gridtui check` runs from cron every minute:
+    with gridtui.connect("inventory.yaml") as fleet:
+        print(fleet.on("@web").run("uname -r").grouped())
 
-    from gridtui import Fleet
-
-    async with Fleet.open(["inventory.yaml"]) as fleet:
-        async for event in fleet.events():
-            print(event)
-
-`SyncFleet` has the same methods as blocking calls.
+The API is what docs/PYTHON.md documents. Everything else in the packages below is private, and may change.
+Names load on first use, because `gridtui check` runs from cron every minute.
 """
 
 from __future__ import annotations
@@ -18,14 +14,47 @@ from ._base.lazy import export_lazily
 
 TYPE_CHECKING = False  # importing `typing` takes a sixth of a check that the background monitor answers
 if TYPE_CHECKING:
-    from .fleet.core import Fleet as Fleet
-    from .fleet.executor import Executor as Executor
-    from .fleet.sync import SyncFleet as SyncFleet
+    from .errors import GridtuiError
+    from .fleet.blocking import Grid, Job, NodeGroup, connect
+    from .fleet.executor import Executor
+    from .fleet.grid import AsyncGrid, AsyncNodeGroup, connect_async
+    from .fleet.interface import Fleet
+    from .fleet.job import AsyncJob
+    from .fleet.results import Progress, Result, Results
+    from .fleet.sync import SyncFleet
 
 __version__ = "0.3.0.dev0"
 
-__all__ = ["Executor", "Fleet", "SyncFleet", "__version__"]
+__all__ = [
+    "AsyncGrid",
+    "AsyncJob",
+    "AsyncNodeGroup",
+    "Executor",
+    "Fleet",
+    "Grid",
+    "GridtuiError",
+    "Job",
+    "NodeGroup",
+    "Progress",
+    "Result",
+    "Results",
+    "SyncFleet",
+    "__version__",
+    "connect",
+    "connect_async",
+]
 
-
-export_lazily(__name__, **{"fleet.core": "Fleet", "fleet.executor": "Executor", "fleet.sync": "SyncFleet"})
+export_lazily(
+    __name__,
+    **{
+        "errors": "GridtuiError",
+        "fleet.blocking": "Grid Job NodeGroup connect",
+        "fleet.executor": "Executor",
+        "fleet.grid": "AsyncGrid AsyncNodeGroup connect_async",
+        "fleet.interface": "Fleet",
+        "fleet.job": "AsyncJob",
+        "fleet.results": "Progress Result Results",
+        "fleet.sync": "SyncFleet",
+    },
+)
 install_module_aliases(__path__)

@@ -13,6 +13,7 @@ Fleet operations report a failing node in their result instead of raising.
     ├── SelectionError           invalid selection expression: text and position
     ├── StateError               state directory: full, unreadable, damaged
     │   └── NewerFormatError     a file there was written by a newer gridtui
+    ├── ResultsError             `Results.raise_for_status` found a failure
     ├── LockedError              another run holds the lock
     ├── PingError                no way to ping on this system
     ├── ProbeError               malformed or overdue probe output
@@ -151,6 +152,14 @@ class StateError(GridtuiError):
 
 class NewerFormatError(StateError):
     """A stored file was written by a newer gridtui. It is neither read nor overwritten."""
+
+
+class ResultsError(GridtuiError):
+    """An operation failed on some nodes. `failed` has their names, or the ids of jobs."""
+
+    def __init__(self, message: str, failed: Sequence[str] = ()) -> None:
+        super().__init__(message)
+        self.failed = tuple(failed)
 
 
 class LockedError(GridtuiError):

@@ -341,10 +341,10 @@ def describe_monitoring(settings: Settings) -> str:
     return repr([getattr(settings, name) for name in parts])
 
 
-def load(path: Path | None = None, warning: WarningCallback = lambda text: None) -> Settings:
+def load(path: Path | None = None, on_warning: WarningCallback = lambda text: None) -> Settings:
     """Load the settings. Only an explicitly named file must exist. Raises SettingsError.
 
-    Unknown names, which may come from a newer release, are ignored and reported to `warning`.
+    Unknown names, which may come from a newer release, are ignored and reported to `on_warning`.
     """
     named = path or (Path(env) if (env := os.environ.get("GRIDTUI_CONFIG")) else None)
     source = named or config_folder() / "config.toml"
@@ -356,19 +356,19 @@ def load(path: Path | None = None, warning: WarningCallback = lambda text: None)
         return Settings()
     except OSError as error:
         raise SettingsError(f"cannot read {source}: {error.strerror}") from None
-    settings: Settings = _build(Settings, _parse_toml(data, str(source)), str(source), "", warning)
+    settings: Settings = _build(Settings, _parse_toml(data, str(source)), str(source), "", on_warning)
     if settings.thresholds:
         from .model.metrics import CHECK, METRICS
 
         known = {*METRICS, CHECK, "reach", "flapping"}
         known |= {name for name in settings.thresholds if name in METRICS or name.partition(":")[0] in known}
-        _drop_unknown(settings.thresholds, known, f"{source}: thresholds.", "metric", warning)
+        _drop_unknown(settings.thresholds, known, f"{source}: thresholds.", "metric", on_warning)
     if settings.ssh.host_keys not in ("strict", "accept-new"):
         raise SettingsError(
             f"{source}: ssh.host_keys is {settings.ssh.host_keys!r}; it must be `strict` or `accept-new`"
         )
     if settings.dashboard.shell not in SHELLS:
-        expected = ", ".join(f"`{one}`" for one in SHELLS)
+        expected = ", ".join(f"`{shell}`" for shell in SHELLS)
         raise SettingsError(f"{source}: dashboard.shell is {settings.dashboard.shell!r}; it must be one of {expected}")
     if settings.ssh.config not in ("", "none") and not Path(settings.ssh.config).expanduser().exists():
         # Fail here, or every node would appear to be unreachable.
@@ -416,12 +416,12 @@ def _quoting_hint(text: str, problem: str) -> str:
     return f'fix: {match[1]} "{match[2]}"' if match else ""
 
 
-def _build(kind: type[Any], data: dict[str, Any], source: str, prefix: str, warning: WarningCallback) -> Any:
+def _build(kind: type[Any], data: dict[str, Any], source: str, prefix: str, on_warning: WarningCallback) -> Any:
     hints = get_type_hints(kind, include_extras=True)
     plugins = _take_plugin_tables(data, hints) if kind is JobSettings else {}
-    _drop_unknown(data, set(hints), f"{source}: {prefix}", "setting", warning)
+    _drop_unknown(data, set(hints), f"{source}: {prefix}", "setting", on_warning)
     built = kind(
-        **{name: _convert(hints[name], value, source, f"{prefix}{name}", warning) for name, value in data.items()}
+        **{name: _convert(hints[name], value, source, f"{prefix}{name}", on_warning) for name, value in data.items()}
     )
     return replace(built, engines=built.engines | plugins) if plugins else built
 
@@ -436,17 +436,17 @@ def _take_plugin_tables(jobs: dict[str, Any], known: Mapping[str, object]) -> di
     return {name: jobs.pop(name) for name in names if name in installed}
 
 
-def _drop_unknown(data: dict[str, Any], known: set[str], where: str, noun: str, warning: WarningCallback) -> None:
+def _drop_unknown(data: dict[str, Any], known: set[str], where: str, noun: str, on_warning: WarningCallback) -> None:
     """Remove unknown names from `data`, with a warning for each."""
     for name in [name for name in data if name not in known]:
         del data[name]
         near = difflib.get_close_matches(name, known, 1)
-        warning(f"{where}{name}: unknown {noun}, ignored" + (f"; did you mean {near[0]}?" if near else ""))
+        on_warning(f"{where}{name}: unknown {noun}, ignored" + (f"; did you mean {near[0]}?" if near else ""))
 
 
-def _convert(kind: Any, value: Any, source: str, name: str, warning: WarningCallback) -> Any:
+def _convert(kind: Any, value: Any, source: str, name: str, on_warning: WarningCallback) -> Any:
     if is_dataclass(kind) and isinstance(value, dict):
-        return _build(kind if isinstance(kind, type) else type(kind), value, source, f"{name}.", warning)
+        return _build(kind if isinstance(kind, type) else type(kind), value, source, f"{name}.", on_warning)
     if isinstance(value, str) and kind in _PARSERS:
         try:
             return _PARSERS[kind](value)

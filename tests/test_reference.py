@@ -4,7 +4,7 @@ import re
 import runpy
 from pathlib import Path
 
-from gridtui import Fleet
+from gridtui import AsyncGrid, Fleet
 
 DOCS = Path(__file__).parents[1] / "docs"
 PAGE = (DOCS / "REFERENCE.md").read_text(encoding="utf-8")
@@ -16,5 +16,5 @@ def test_generated_tables_are_current() -> None:
 
 
 def test_documented_fleet_members_exist() -> None:
-    names = set(re.findall(r"\bfleet\.(\w+)", PAGE))
-    assert names and not names - set(dir(Fleet))
+    names = set(re.findall(r"\bfleet\.(\w+)", (DOCS / "PYTHON.md").read_text()))
+    assert names and not names - {*dir(Fleet), *dir(AsyncGrid)}

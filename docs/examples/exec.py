@@ -1,7 +1,6 @@
-"""Print the kernel release of each node in the group `web`: python exec.py"""
+"""Print the kernel releases in the group `web`: python exec.py"""
 
-from gridtui import SyncFleet
+import gridtui
 
-with SyncFleet.open() as fleet:
-    for name, result in fleet.exec("uname -r", "@web").items():
-        print(name, repr(result.stdout.decode(errors="replace").strip()) if result.ok else result.status)
+for nodes, result in gridtui.connect().on("@web").run("uname -r").grouped().items():
+    print(nodes, result.text if result.ok else result)

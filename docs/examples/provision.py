@@ -2,12 +2,9 @@
 
 import sys
 from getpass import getpass
-from pathlib import Path
 
-from gridtui import SyncFleet
-from gridtui.provision import Password, ProvisionPlan
+import gridtui
 
-plan = ProvisionPlan(user="root", password=Password(getpass("root password: ")), fingerprints=Path(sys.argv[1]))
-with SyncFleet.open() as fleet:
-    for name, outcome in fleet.provision(plan, "@new").items():
-        print(name, outcome.status, outcome.error)
+with gridtui.connect() as fleet:
+    results = fleet.on("@new").provision(user="root", password=getpass("root password: "), fingerprints=sys.argv[1])
+    print(results.raise_for_status())

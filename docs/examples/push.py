@@ -2,10 +2,7 @@
 
 import sys
 
-from gridtui import SyncFleet
-from gridtui.push import TransferPlan
+import gridtui
 
-source, destination = sys.argv[1:]
-with SyncFleet.open() as fleet:
-    for name, result in fleet.push(TransferPlan((source,), destination), "@web").items():
-        print(name, result.status, result.error or f"{result.files} files")
+with gridtui.connect() as fleet:
+    print(fleet.on("@web").push(sys.argv[1], sys.argv[2]).raise_for_status())

@@ -21,7 +21,7 @@ MOVED = """
     forwards=ops.forwards health=monitor.health joblib=fleet.joblib library_warnings=_base.library_warnings logs=ops.logs
     lookup=_base.lookup mcp=servers.mcp metrics=model.metrics notify=monitor.notify posture=monitor.posture probes=monitor.probes
     recorder=monitor.recorder ssh_config=ssh.config store=_base.store sync=fleet.sync terminals=_base.terminals watch=servers.watch
-    watch_socket=_base.watch_socket
+    watch_socket=_base.watch_socket monitor.check=fleet.check
     jobs.auditor=jobs.dispatch.audit jobs.cluster=jobs.dispatch.cluster jobs.cluster.launcher=jobs.dispatch.cluster.start
     jobs.cluster.poller=jobs.dispatch.cluster.poll jobs.collector=jobs.files.leftovers jobs.context=jobs.dispatch.context
     jobs.dispatcher=jobs.dispatch.dispatcher jobs.download=jobs.files.download jobs.driver=jobs.dispatch.engine_loop
@@ -42,28 +42,48 @@ RENAMED = {
     "exec.lines": """
         Pieces=ChunkPassthrough Lines=LineSplitter harmless=sanitise_line block=sanitise_lines text=sanitise_output""",
     "exec.model": "ExecPlan.tolerated=allowed_failures",
-    "fleet": "Pinged=NodePing Ask=SecretPrompt",
-    "fleet.core": """
+    "exec.run": "ExecRun.__init__(lines=on_lines,ended=on_result)",
+    "exec.signals": "SignalResult.fate=status",
+    "fleet": "Pinged=NodePing Ask=SecretPrompt R=interface.R T=interface.T",
+    "fleet.interface": """
         Fleet.recording_trouble=recording_error Fleet.here=controller Fleet.watching=monitoring Fleet.grounds=explain_verdict
         Fleet.known_posture=stored_posture Fleet.equip=prepare_environments Fleet.allow_changes=require_writable
-        Fleet.holding=hold_connections""",
+        Fleet.holding=hold_connections Fleet.attest(leave=exclude) Fleet.choose(leave=exclude) Fleet.ping(leave=exclude)
+        Fleet.check(leave=exclude,seen=on_result,problem=on_error,warning=on_warning) Fleet.examine(leave=exclude,seen=on_result)
+        Fleet.facts(leave=exclude,seen=on_result) Fleet.posture(leave=exclude,seen=on_result,problem=on_error)
+        Fleet.stored_posture(problem=on_error) Fleet.logs(leave=exclude,told=on_notice)
+        Fleet.exec(leave=exclude,lines=on_lines,ended=on_result)
+        Fleet.push(leave=exclude,say=on_notice,told=on_progress,ended=on_result)
+        Fleet.playbook(leave=exclude,told=on_progress,ended=on_result) Fleet.confirm_playbook(leave=exclude,told=on_progress)
+        Fleet.rollback_playbook(leave=exclude,told=on_progress)
+        Fleet.provision(leave=exclude,told=on_progress,ended=on_result,vouch=confirm_host_keys)""",
     "inventory": """
         Matcher=NodeMatcher Need=RequiredData inventory_of=from_nodes problems=validate selection=combine_selections
         ssh_import=from_ssh.import_hosts""",
     "jobs": "Group=SubmissionStage Level=SandboxLevel End=AfterCondition",
     "jobs.engines": "GROUP=ENTRY_POINT_GROUP make=create_engine Nodes=NodeSource Ground=NodeCapabilities",
+    "jobs.engines.htcondor.engine": "HtcondorEngine=@engine",
+    "jobs.engines.kubernetes.engine": "KubernetesEngine=@engine",
     "jobs.engines.protocol": """
-        Nodes=NodeSource Sharing=ReservingEngine Keeping=FileStoringEngine Ground=NodeCapabilities""",
+        Nodes=NodeSource Sharing=ReservingEngine Keeping=FileStoringEngine Ground=NodeCapabilities
+        NodeSource.holding=hold_connections ReservingEngine.reserve(room=reservation) Engine=@engine""",
+    "jobs.engines.slurm.engine": "SlurmEngine=@engine",
+    "jobs.engines.ssh": "SshEngine=@engine SshEngine.reserve(room=reservation)",
+    "jobs.files.leftovers": """
+        CollectionResult=LeftoverResult LeftoverResult.brought=fetched LeftoverResult.left=remaining""",
     "jobs.functions": "Calls=FunctionCalls",
     "jobs.jobs": """
         Jobs.leave=stop_dispatcher Jobs.standing=node_restrictions Jobs.holder=dispatcher_info Jobs.live=has_active_jobs
-        Jobs.hear=on_warning""",
+        Jobs.hear=on_warning Jobs.wait(told=on_progress) Jobs.drained(say=on_progress) Jobs.logs(silent=on_unreachable)""",
     "jobs.model": """
-        End=AfterCondition Group=SubmissionStage Key=AttemptKey Level=SandboxLevel Lot=ReadyJobs Report=AttemptReport""",
+        End=AfterCondition Group=SubmissionStage Key=AttemptKey Level=SandboxLevel Lot=ReadyJobs Report=AttemptReport
+        Order=StartRequest KeptFiles=UnfetchedFiles AttemptReport.silent=no_output AttemptReport.__init__(silent=no_output)""",
     "jobs.placement": """
         STALE=MAX_SAMPLE_AGE YET=PENDING_REASONS Kept=NodeReservation Match=NodeMatcher Owner=OwnerActivity Sizes=InputSizes
         Trace=LoadTrace Units=LicenceUnits limited=limit_obstacle may_start=idle_obstacle waiting=explain_wait weight=job_weight
         offer=build_offer Offer=NodeOffer Share=Allocation Why=NodeExplanation""",
+    "jobs.placement.offers": """
+        NodeOffer.room=job_slots NodeOffer.__init__(room=job_slots) build_offer(ground=capabilities)""",
     "jobs.queue": """
         Awaited=JobDependency Holder=DispatcherInfo Placed=PlacedAttempt Progress=SubmissionProgress Standing=NodeRestriction
         Taken=ReportActions Waker=WakeSocket""",
@@ -74,8 +94,10 @@ RENAMED = {
         Field=JobField Shape=FieldShape after=arrays.parse_after build=build_submission idle=build_idle ids=arrays.parse_ids
         indices=arrays.parse_indices items=submission._split_items read_yaml=document.read_yaml spell_after=arrays.format_after
         spell_indices=arrays.format_indices spell_yaml=format_yaml""",
+    "jobs.spec.document": "parse_yaml(warning=on_warning) read_yaml(warning=on_warning)",
     "jobs.spec.headers": """
         Found=TranslatedOptions read=parse_headers schedulers=find_schedulers tasks=count_tasks typed=parse_arguments""",
+    "jobs.spec.submission": "Submission.for_engine(warning=on_warning)",
     "jobs.staging": """
         FULL=EXIT_UNWRITABLE MISSING=EXIT_MISSING Fetched=FetchedOutputs Limits=OutputLimits check=check_placeholders
         fill=expand_placeholders parse=parse_patterns""",
@@ -88,40 +110,56 @@ RENAMED = {
         blame=assign_blame changed=has_changed cut_off=find_lost_routes grounds=explain_verdict judge=evaluate
         judge_here=evaluate_controller limits=parse_thresholds mute_text=describe_mute rules_of=rules_by_node skew=estimate_skew
         value_text=format_metric""",
+    "monitor.health.report": "CheckReport.here=controller CheckReport.__init__(here=controller)",
     "monitor.oneshot": "Examination.way=route",
     "monitor.posture": """
         Answer=Scan Check=PostureCheck Look=PostureReport Change=SettingChange Drift=PostureDrift Port=ListeningPort
         Unknown=UnknownCheck""",
+    "monitor.posture.model": "ListeningPort.world=public PostureDrift.mended=resolved",
     "monitor.probes": "Reading=Sampler",
     "monitor.recorder": "Past=RecentHistory Stretch=RecordingSlice Watched=SampleSource export=export_recording",
     "ping": """
         SLEPT=SUSPENDED banner=read_banner tcp=check_tcp Swept=SweepResult address=resolve_address source=find_source_address
         knock=diagnose_tcp Ring=RoundTripRing""",
     "ping.pinger": """
-        Pinger.ask=echo_with_reason Pinger.hurry=read_promptly Pinger.strained=overflows Pinger.why=fallback_reason Pinger.mend=fix""",
+        Pinger.ask=echo_with_reason Pinger.hurry=read_promptly Pinger.strained=overflows Pinger.why=fallback_reason Pinger.mend=fix
+        Pinger.launch(aim=target)""",
     "playbooks": """
         Plan=PlaybookPlan Ending=PlaybookStatus Outcome=PlaybookOutcome Result=PlaybookResult Said=PlaybookNotice
         Told=PlaybookCallback Progress=PlaybookEvent Around=BatchWrapper Run=PlaybookRun""",
+    "playbooks.guard": "GuardResult.fate=status",
+    "playbooks.run": "PlaybookRun.__init__(told=on_progress,ended=on_result)",
     "provision": """
         Ending=ProvisionStatus Plan=ProvisionPlan Outcome=ProvisionOutcome Step=ProvisionStep Shown=PresentedHostKey
         Told=StepCallback Vouch=ConfirmHostKeys Contact=LoginConnection Jumps=JumpHosts Run=ProvisionRun known=is_host_known
         pin=pin_host_key show=fetch_host_key""",
     "provision.keys": "ControllerKey.words=without_comment ControllerKey.opens=can_sign",
     "provision.password": "Password.unclear=abandon",
+    "provision.run": "ProvisionRun.__init__(told=on_progress,ended=on_result,vouch=confirm_host_keys)",
     "push": """
         Ending=TransferStatus Stage=TransferStage Options=TransferOptions Plan=TransferPlan Progress=TransferProgress
         Transfer=TransferResult Run=TransferRun Sftp=SftpMode Told=OnTransferProgress""",
+    "push.run": "TransferRun.__init__(told=on_progress,ended=on_result)",
     "settings": """
         spaced=scale_intervals Ssh=SshSettings Guard=GuardSettings Posture=PostureSettings Dashboard=DashboardSettings
-        Playbooks=PlaybookSettings Jobs=JobSettings History=HistorySettings""",
+        Playbooks=PlaybookSettings Jobs=JobSettings History=HistorySettings load(warning=on_warning)""",
     "sim": "Running=SimProcessInfo",
     "sim.server": "Simulation.people=profiles",
     "ssh.config": """
         Files=ConfigFiles Question=ConfigQuery ask=run_query differences=query_options fetch=run_query_async
         file_words=config_file_args known=find_cached me=local_user path_word=quote_path question=build_query words=inventory_args""",
 }
-"""For each module: `old=new`, `old=submodule.new`, `old=submodule.` for a module, `Class.old=new`, or `Class.method(old=new)` for a keyword."""
+"""For each module: `old=new`, `old=submodule.new`, `old=submodule.` for a module, `Class.old=new`, `function(old=new,…)` for keywords,
+or `Class=@engine` for the members of a job engine."""
 
+_ENGINE = {
+    "places": "self_placing",
+    "ground": "capabilities",
+    "end": "terminate",
+    "forget": "remove",
+    "trouble": "last_error",
+}
+"""`places` is the opposite of its new name."""
 _DOCUMENTED_PATHS = {"attestation", "audit", "executor", "forwards", "logs", "sync"}
 """Moved modules that a manual has named."""
 _DOCUMENTED_EXPORTS = {"exec", "fleet", "jobs", "ping", "playbooks", "provision", "push"}
@@ -132,23 +170,23 @@ def install_aliases(module: str) -> None:
     """Make a module answer to its former names. Call this at its end."""
     namespace, key = vars(sys.modules[module]), module.removeprefix("gridtui.")
     names: dict[str, str] = {}
-    keywords: dict[str, dict[str, str]] = {}
-    members = []
+    members: list[tuple[str, ...]] = []
     for entry in RENAMED[key].split():
-        function, _, pair = entry.rstrip(")").rpartition("(")
-        old, new = pair.split("=")
-        if function:
-            keywords.setdefault(function, {})[old] = new
+        if entry.endswith(")"):
+            function, _, pairs = entry[:-1].partition("(")
+            owner, _, name = function.rpartition(".")
+            holder = namespace[owner] if owner else sys.modules[module]
+            setattr(holder, name, _accept_keywords(getattr(holder, name), _parse_pairs(pairs.split(","))))
+            continue
+        old, new = entry.split("=")
+        if new == "@engine":
+            members += [(old, *pair) for pair in _ENGINE.items() if hasattr(namespace[old], pair[1])]
         elif "." in old:
             members.append((*old.split("."), new))
         else:
             names[old] = new
-    for function, renamed in keywords.items():
-        owner, _, name = function.rpartition(".")
-        holder = namespace[owner] if owner else sys.modules[module]
-        setattr(holder, name, _accept_keywords(getattr(holder, name), renamed))
-    for owner, old, new in members:
-        setattr(namespace[owner], old, vars(namespace[owner]).get(new) or _forward_attribute(new))
+    for owner, old, new in members:  # last, so that they accept the old keywords too
+        setattr(namespace[owner], old, _build_alias(namespace[owner], old, new))
     if "__all__" not in namespace:
         namespace.update({old: namespace[new] for old, new in names.items()})
         return
@@ -168,8 +206,32 @@ def install_aliases(module: str) -> None:
     namespace["__getattr__"] = resolve
 
 
-def _forward_attribute(name: str) -> property:
-    return property(lambda self: getattr(self, name), lambda self, value: setattr(self, name, value))
+def _parse_pairs(pairs: list[str]) -> dict[str, str]:
+    return dict(pair.split("=") for pair in pairs)
+
+
+def _build_alias(owner: type, old: str, new: str) -> object:
+    if old == "places":
+        return property(lambda self: not self.self_placing)
+    if callable(method := getattr(owner, new, None)):
+        return method
+    return property(lambda self: getattr(self, new), lambda self, value: setattr(self, new, value))
+
+
+class EngineAdapter:
+    """An engine, or its source of nodes, under today's names, whichever names its own class defines."""
+
+    def __init__(self, plugin: object) -> None:
+        self._plugin = plugin
+
+    def __getattr__(self, name: str) -> Any:
+        old = {new: old for old, new in _ENGINE.items()}.get(name, "holding" if name == "hold_connections" else "")
+        for members in [getattr(self._plugin, "__dict__", {}), *map(vars, type(self._plugin).__mro__)] if old else ():
+            if name in members:
+                break
+            if old in members:
+                return not getattr(self._plugin, old) if old == "places" else getattr(self._plugin, old)
+        return getattr(self._plugin, name)
 
 
 def _accept_keywords(function: Callable[..., Any], renamed: dict[str, str]) -> Callable[..., Any]:
@@ -184,11 +246,15 @@ def _accept_keywords(function: Callable[..., Any], renamed: dict[str, str]) -> C
         return await call(*arguments, **keywords)
 
     wrapper: Any = functools.wraps(function)(await_call if inspect.iscoroutinefunction(function) else call)
-    signature = inspect.signature(function)
-    parameters = [
-        *signature.parameters.values(),
-        *(inspect.Parameter(old, inspect.Parameter.KEYWORD_ONLY, default=None) for old in renamed),
-    ]
+    signature, former = inspect.signature(function), {new: old for old, new in renamed.items()}
+    parameters = []
+    for parameter in signature.parameters.values():
+        name, alias = parameter.name, former.get(parameter.name)
+        if alias and parameter.default is parameter.empty:  # or the signature would demand the new name
+            name, alias = alias, name
+        parameters.append(parameter.replace(name=name))
+        if alias:
+            parameters.append(inspect.Parameter(alias, inspect.Parameter.KEYWORD_ONLY, default=None))
     wrapper.__signature__ = signature.replace(parameters=sorted(parameters, key=lambda parameter: parameter.kind))
     return wrapper  # type: ignore[no-any-return]
 
@@ -197,7 +263,7 @@ class _MovedModules:
     """Finds and loads old module paths. It serves only packages that have this file in their `__path__`."""
 
     def __init__(self) -> None:
-        self._paths = dict(pair.split("=") for pair in MOVED.split())
+        self._paths = _parse_pairs(MOVED.split())
 
     def _find_new_name(self, name: str) -> str:
         path = name.removeprefix("gridtui.")

@@ -54,9 +54,9 @@ class Stop:
         for callback in tuple(self._callbacks):
             callback()
 
-    def listen(self, hear: Callable[[], object]) -> None:
+    def listen(self, on_request: Callable[[], object]) -> None:
         """Register a callback for every request."""
-        self._callbacks.append(hear)
+        self._callbacks.append(on_request)
 
 
 class Halt(NamedTuple):

@@ -62,23 +62,23 @@ def _serve_requests() -> None:
     while True:
         host, port, family, loop, future = _requests.get()
         error: Exception | None = None
-        found: list[ResolvedAddress] = []
+        addresses: list[ResolvedAddress] = []
         try:
-            found = _getaddrinfo(host, port, family)
+            addresses = _getaddrinfo(host, port, family)
         except Exception as failure:  # raised in the caller
             error = failure
         with _counting:
             _unfinished -= 1
         with contextlib.suppress(RuntimeError):  # the loop is already closed
-            loop.call_soon_threadsafe(_set_result, future, found, error)
+            loop.call_soon_threadsafe(_set_result, future, addresses, error)
 
 
 def _set_result(
-    future: asyncio.Future[list[ResolvedAddress]], found: list[ResolvedAddress], error: Exception | None
+    future: asyncio.Future[list[ResolvedAddress]], addresses: list[ResolvedAddress], error: Exception | None
 ) -> None:
     if future.done():
         return
     if error:
         future.set_exception(error)
     else:
-        future.set_result(found)
+        future.set_result(addresses)

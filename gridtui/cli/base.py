@@ -18,7 +18,7 @@ from ..model import amounts, clean
 from . import exits, output
 
 if TYPE_CHECKING:
-    from ..fleet.core import Fleet
+    from ..fleet import Fleet
     from ..settings import Settings
 
 Body = TypeVar("Body", bound=Callable[..., Any])
@@ -54,7 +54,7 @@ class CliContext:
 
     def fleet(self, *, warn: bool = True, need_nodes: bool = True, **options: Any) -> Fleet:
         """Open the fleet and, with `warn`, print its warnings. With `need_nodes`, raise if Prometheus cannot list them."""
-        from ..fleet.core import Fleet
+        from ..fleet import Fleet
 
         fleet = Fleet.open(self.sources, self.settings(), **options)
         fleet.note = lambda node, text: output.note(clean(f"{node}: {text}" if node else text))
@@ -130,7 +130,7 @@ SPELLINGS = {"--dry-run": "--check", "--install": "--install-unit", "--remove": 
 """The name of an option in every command's help, and the other name that every command accepts."""
 
 
-class Verb(click.Command):
+class Subcommand(click.Command):
     """A command with the conventions that all share: a selection as its arguments if it has no others, spellings and grouped help."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -141,8 +141,8 @@ class Verb(click.Command):
                 if len(missing := set(pair).difference(option.opts)) == 1:
                     option.opts += missing
                     self.added_flags |= missing
-        selects = any(isinstance(one.type, _SelectionText) for one in self.params)
-        if selects and not any(isinstance(one, click.Argument) for one in self.params):
+        selects = any(isinstance(parameter.type, _SelectionText) for parameter in self.params)
+        if selects and not any(isinstance(parameter, click.Argument) for parameter in self.params):
             self.params.append(click.Argument(["selected"], nargs=-1, metavar="[SEL]..."))
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -167,8 +167,8 @@ class Verb(click.Command):
         write_options(ctx, formatter, frozenset(SPELLINGS.values()))
 
 
-def verb(
-    name: str, short_help: str | None = None, kind: type[click.Command] = Verb
+def subcommand(
+    name: str, short_help: str | None = None, kind: type[click.Command] = Subcommand
 ) -> Callable[[Callable[..., int]], click.Command]:
     """Turn a function into a command that receives the `CliContext` and returns the exit status.
 
@@ -200,7 +200,7 @@ def _join_selections(_: click.Context, parameter: click.Parameter, values: tuple
     """Reject an empty selection, so that `-w "$UNSET"` does not select all nodes. Every `-x` counts."""
     if not all(value.strip() for value in values):
         raise click.BadParameter(f"the selection of {parameter.opts[0]} is empty; `@*` selects all nodes")
-    if len(values) > 1 and parameter.name == "leave":
+    if len(values) > 1 and parameter.name == "exclude":
         return ",".join(f"({value})" for value in values)
     if len(set(values)) > 1:
         output.warning(clean(f"only the last -w counts; to select more, use -w '{','.join(values)}'"))
@@ -212,7 +212,7 @@ def selection_options(function: Body) -> Body:
     function = click.option(
         "-x",
         "--except",
-        "leave",
+        "exclude",
         metavar="SEL",
         type=_SelectionText(),
         multiple=True,

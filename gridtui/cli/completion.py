@@ -104,16 +104,18 @@ class _Position:
             self.arguments += 1
 
     def find_argument(self) -> click.Parameter | None:
-        arguments = [one for one in self.command.params if isinstance(one, click.Argument)]
-        return next((one for at, one in enumerate(arguments) if at == self.arguments or one.nargs < 0), None)
+        arguments = [parameter for parameter in self.command.params if isinstance(parameter, click.Argument)]
+        return next(
+            (argument for at, argument in enumerate(arguments) if at == self.arguments or argument.nargs < 0), None
+        )
 
 
 def complete(root: click.Command, shell: str, line: str, word: str | None = None) -> list[str]:
     """Return the completions of the last word of `line`, in the shell's format. bash replaces only its end, `word`."""
     *before, last = _split(line)
     position = _Position(root)
-    for one in before[1:]:
-        position.advance(one)
+    for item in before[1:]:
+        position.advance(item)
     position.enter_default(last)
     typed = last
     if not position.option and not position.options_ended and re.match(r"--[\w-]+=", last):
@@ -168,7 +170,9 @@ def _list_commands(group: click.Command, root: click.Command) -> dict[str, str]:
         return COMMANDS
     context = click.Context(group)
     commands = {name: group.get_command(context, name) for name in group.list_commands(context)}
-    return {name: one.get_short_help_str(100) for name, one in commands.items() if one and not one.hidden}
+    return {
+        name: command.get_short_help_str(100) for name, command in commands.items() if command and not command.hidden
+    }
 
 
 def _list_names(sources: list[Path]) -> list[str]:

@@ -34,27 +34,27 @@ _ICINGA_ARGUMENTS = """\
 """
 
 
-def build(context: CliContext, kind: str, where: str, leave: str) -> str:
+def build(context: CliContext, kind: str, where: str, exclude: str) -> str:
     """Return the definitions for `icinga` or `nagios`. Raises SelectionError for an invalid selection."""
     from ..inventory import select
 
     fleet = context.fleet()
-    for selection in filter(None, (where, leave)):
+    for selection in filter(None, (where, exclude)):
         select(selection, fleet.inventory)
     # The monitoring system's user has another home, and keeps its state there.
     if not context.config and (default := config_folder() / "config.toml").exists():
         context = replace(context, config=default)
     argv = [*invocation.build_argv(context, fleet), "check", "--format", "nagios"]
-    for word in (*argv, where, leave):
+    for word in (*argv, where, exclude):
         invocation.require_printable(word, "a command definition")
-    return (_build_icinga if kind == "icinga" else _build_nagios)(argv, where, leave)
+    return (_build_icinga if kind == "icinga" else _build_nagios)(argv, where, exclude)
 
 
-def _build_icinga(argv: list[str], where: str, leave: str) -> str:
+def _build_icinga(argv: list[str], where: str, exclude: str) -> str:
     def quote(word: str) -> str:
         return '"' + word.replace("\\", "\\\\").replace('"', '\\"').replace("$", "$$") + '"'
 
-    defaults = (("where", where), ("except", leave))
+    defaults = (("where", where), ("except", exclude))
     return (
         f'{MARK}\n# In a service: check_command = "gridtui", and optionally vars.gridtui_where = "@web".\n'
         f'object CheckCommand "gridtui" {{\n  command = [ {", ".join(map(quote, argv))} ]\n{_ICINGA_ARGUMENTS}'
@@ -63,11 +63,11 @@ def _build_icinga(argv: list[str], where: str, leave: str) -> str:
     )
 
 
-def _build_nagios(argv: list[str], where: str, leave: str) -> str:
+def _build_nagios(argv: list[str], where: str, exclude: str) -> str:
     def quote(words: list[str]) -> str:
         return shlex.join(words).replace("$", "$$").replace(";", r"\;")
 
-    argv = [*argv, "--except", leave] if leave else argv
+    argv = [*argv, "--except", exclude] if exclude else argv
     commands = {
         "check_gridtui": quote([*argv, "--where", where] if where else argv),
         "check_gridtui_nodes": f"{quote(argv)} --where '$ARG1$'",

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import cached_property
 
-from ..fleet.core import Fleet
+from ..fleet import Fleet
 from ..model import Status
 from ..monitor.history import BUFFER_LENGTH
 from ..sim.machine import Machine

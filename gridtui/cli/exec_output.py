@@ -7,9 +7,8 @@ import sys
 import zlib
 from collections.abc import Callable, Mapping, Sequence
 
-from .. import exec as execs
 from .._base.fanout import Fold
-from ..exec import ExecResult, OutputGroup, Stream
+from ..exec import ExecResult, OutputGroup, Stream, Task, compare, sanitise_lines, sanitise_output, summary
 from . import output
 from .progress import print_diff, print_totals
 
@@ -71,7 +70,7 @@ class LinePrinter:
             content = b"".join(lines if self.exact else (start + line + b"\n" for line in lines))
             output.raw(content, sys.stdout if stream == "stdout" else sys.stderr)
             return
-        text = prefix + execs.sanitise_lines(lines).replace("\n", "\n" + prefix)
+        text = prefix + sanitise_lines(lines).replace("\n", "\n" + prefix)
         if stream == "stdout":
             output.data(text + "\n")
             if not self._flushing:
@@ -93,9 +92,9 @@ class LinePrinter:
             self._on_broken_pipe()
 
 
-def print_groups(found: Sequence[OutputGroup], fold: Fold, *, raw: bool = False) -> None:
+def print_groups(groups: Sequence[OutputGroup], fold: Fold, *, raw: bool = False) -> None:
     """Print each distinct, non-empty output once under its nodes, like clubak(1)."""
-    for group in found:
+    for group in groups:
         sample = group.sample
         if not sample.stdout and not sample.stderr:
             continue
@@ -107,19 +106,19 @@ def print_groups(found: Sequence[OutputGroup], fold: Fold, *, raw: bool = False)
             if raw:
                 output.raw(content)
             else:
-                output.data(execs.sanitise_output(content.removesuffix(b"\n")) + "\n")
+                output.data(sanitise_output(content.removesuffix(b"\n")) + "\n")
         if sample.truncated:
             output.note(f"{fold(group.nodes)}: output truncated")
 
 
-def print_diffs(found: Sequence[OutputGroup], fold: Fold) -> bool:
+def print_diffs(groups: Sequence[OutputGroup], fold: Fold) -> bool:
     """Print unified diffs against the most common output. Return whether there were any."""
-    if len(found) < 2:
+    if len(groups) < 2:
         return False
-    common, *others = found
+    common, *others = groups
     shown = False
     for other in others:
-        lines = list(execs.compare(common, other))
+        lines = list(compare(common, other))
         if not lines:
             continue
         shown = True
@@ -127,22 +126,22 @@ def print_diffs(found: Sequence[OutputGroup], fold: Fold) -> bool:
     return shown
 
 
-def print_json(task: execs.Task, outcomes: Mapping[str, ExecResult], started: float, seconds: float) -> None:
+def print_json(task: Task, outcomes: Mapping[str, ExecResult], started: float, seconds: float) -> None:
     """Print the result of `exec --json`, escaped to ASCII so that it is exact and safe for terminals."""
     results = [
         {
-            "node": one.node,
-            "status": one.status,
-            "exit": one.exit,
-            "stdout": one.stdout.decode("utf-8", "replace"),
-            "stderr": one.stderr.decode("utf-8", "replace"),
-            "seconds": round(one.seconds, 6),
-            "layer": one.layer,
-            "error": one.error or None,
-            "truncated": one.truncated,
-            "left_running": one.left,
+            "node": result.node,
+            "status": result.status,
+            "exit": result.exit,
+            "stdout": result.stdout.decode("utf-8", "replace"),
+            "stderr": result.stderr.decode("utf-8", "replace"),
+            "seconds": round(result.seconds, 6),
+            "layer": result.layer,
+            "error": result.error or None,
+            "truncated": result.truncated,
+            "left_running": result.left,
         }
-        for one in outcomes.values()
+        for result in outcomes.values()
     ]
     output.document(
         {"schema": 1, "command": task.command, "time": started, "seconds": round(seconds, 6), "results": results},
@@ -152,8 +151,8 @@ def print_json(task: execs.Task, outcomes: Mapping[str, ExecResult], started: fl
 
 def print_summary(outcomes: Sequence[ExecResult], seconds: float, fold: Fold) -> None:
     """Print the summary to standard error."""
-    print_totals(execs.summary.format_headline(outcomes, seconds), execs.summary.format_failures(outcomes, fold))
-    if names := execs.summary.find_left_running(outcomes):
+    print_totals(summary.format_headline(outcomes, seconds), summary.format_failures(outcomes, fold))
+    if names := summary.find_left_running(outcomes):
         output.warning(f"the command may still be running on {fold(names)}: termination was not confirmed")
 
 

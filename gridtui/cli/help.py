@@ -63,8 +63,8 @@ def write_examples(ctx: click.Context, formatter: click.HelpFormatter) -> None:
 
 def write_options(ctx: click.Context, formatter: click.HelpFormatter, hidden: frozenset[str]) -> None:
     """List the options, without the `hidden` spellings."""
-    options = [one for one in ctx.command.get_params(ctx) if isinstance(one, click.Option)]
-    flags = {flag for one in options for flag in one.opts}
+    options = [parameter for parameter in ctx.command.get_params(ctx) if isinstance(parameter, click.Option)]
+    flags = {flag for option in options for flag in option.opts}
     groups = {} if len(options) < _LONG else _JOB_GROUPS if "--cpus" in flags else _GROUPS
     titles = {f"--{name}": title for title, names in groups.items() for name in names.split()}
     if "--grep" in flags:

@@ -17,7 +17,7 @@ from . import output
 from .base import CliContext, run
 
 if TYPE_CHECKING:
-    from ..fleet.core import Fleet
+    from ..fleet import Fleet
 
 PATH = "/usr/bin:/bin"
 """Cron's default, see crontab(5)."""

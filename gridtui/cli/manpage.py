@@ -66,7 +66,7 @@ def _format_commands(parent: click.Context) -> Iterator[str]:
     for name in group.list_commands(parent):
         if (command := group.get_command(parent, name)) and not command.hidden:
             context = click.Context(command, parent, name)
-            path = " ".join(one.info_name or "" for one in (parent.parent, parent, context) if one)
+            path = " ".join(other.info_name or "" for other in (parent.parent, parent, context) if other)
             yield f".SS {_escape(path)}"
             yield _escape(" ".join([f"`{path}`", *command.collect_usage_pieces(context)]))
             yield from _format_help(command)
@@ -87,7 +87,11 @@ def _format_help(command: click.Command) -> Iterator[str]:
 def _format_options(command: click.Command, context: click.Context) -> Iterator[str]:
     """`-i` and `-v` are listed only once, with the global options."""
     shared = ("inventory", "verbose") if context.parent else ()
-    options = [one for one in command.params if isinstance(one, click.Option) and one.name not in shared]
+    options = [
+        parameter
+        for parameter in command.params
+        if isinstance(parameter, click.Option) and parameter.name not in shared
+    ]
     return _format_list(filter(None, (option.get_help_record(context) for option in options)))
 
 

@@ -11,7 +11,7 @@ from ..errors import UsageError
 from .base import Body, run
 
 if TYPE_CHECKING:
-    from ..fleet.core import SecretPrompt
+    from ..fleet import SecretPrompt
 
 _MAX_BYTES = 1024
 

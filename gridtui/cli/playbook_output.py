@@ -7,10 +7,20 @@ import time
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict
 
-from .. import playbooks as books
 from .._base.fanout import Fold
 from ..model import clean
-from ..playbooks import TaskState, summary
+from ..playbooks import (
+    BatchStarted,
+    PlaybookEvent,
+    PlaybookNotice,
+    PlaybookOutcome,
+    PlaybookPlan,
+    PlaybookResult,
+    TaskResult,
+    TaskStarted,
+    TaskState,
+    summary,
+)
 from . import output
 from .progress import ProgressBoard, ProgressRow, print_diff, print_totals
 
@@ -41,31 +51,31 @@ class PlaybookBoard(ProgressBoard):
         self._title = ""
         self._number = 0
         self._started = time.monotonic()
-        self._pending: list[books.TaskResult] = []
-        self.results: list[books.TaskResult] = []
+        self._pending: list[TaskResult] = []
+        self.results: list[TaskResult] = []
         """All results that have a diff or a message."""
 
-    def on_progress(self, progress: books.PlaybookEvent) -> None:
+    def on_progress(self, progress: PlaybookEvent) -> None:
         match progress:
-            case books.TaskStarted():
+            case TaskStarted():
                 self.flush()
                 self._title = f"{progress.role}: {progress.task}" if progress.role else progress.task
                 self._number, self._started = progress.number, time.monotonic()
-            case books.TaskResult():
+            case TaskResult():
                 self._states[progress.node][progress.number] = progress.state
                 if progress.diff or progress.text:
                     self.results.append(progress)
                 self._pending.append(progress)
-            case books.BatchStarted():
+            case BatchStarted():
                 self.flush()
                 self._batch = progress.nodes
                 self.note(f"batch {progress.number} of {progress.of}: {self._fold(progress.nodes)}", "bold")
-            case books.PlaybookNotice():
+            case PlaybookNotice():
                 text = f"{clean(progress.node)}: {progress.text}" if progress.node else progress.text
                 self.note(text, "yellow" if progress.alarm else "dim")
         self.update()
 
-    def on_result(self, outcome: books.PlaybookOutcome) -> None:
+    def on_result(self, outcome: PlaybookOutcome) -> None:
         self._done.add(outcome.node)
         self.update()
 
@@ -73,12 +83,12 @@ class PlaybookBoard(ProgressBoard):
         """Print the pending task results, grouping nodes with equal results."""
         pending, self._pending = self._pending, []
         found: dict[tuple[int, str, TaskState, str], list[str]] = {}
-        for one in pending:
-            title = f"{one.role}: {one.task}" if one.role else one.task
-            text = one.text.partition("\n")[0]
-            if one.state in (TaskState.OK, TaskState.CHANGED) and text != one.text:  # show messages in full
-                text = "".join(f"\n      {line}" for line in one.text.splitlines())
-            found.setdefault((one.number, title, one.state, text), []).append(one.node)
+        for result in pending:
+            title = f"{result.role}: {result.task}" if result.role else result.task
+            text = result.text.partition("\n")[0]
+            if result.state in (TaskState.OK, TaskState.CHANGED) and text != result.text:  # show messages in full
+                text = "".join(f"\n      {line}" for line in result.text.splitlines())
+            found.setdefault((result.number, title, result.state, text), []).append(result.node)
         for (number, title, state, text), nodes in found.items():
             if self.enabled and state not in _FAILED and not text:
                 continue  # shown on the board
@@ -107,15 +117,15 @@ class PlaybookBoard(ProgressBoard):
         return "".join(_GLYPHS.get(states.get(number), " ") for number in range(1, self._number + 1)[-_MAX_TASKS:])
 
 
-def print_diffs(results: Iterable[books.TaskResult], fold: Fold) -> None:
+def print_diffs(results: Iterable[TaskResult], fold: Fold) -> None:
     """Print each distinct diff once, under its nodes."""
-    found = summary.group_identical(results, lambda result: result.diff)
-    for one in found:
-        print_diff(f"==== {fold(one.nodes)} ({len(one.nodes)}): {one.title}", one.text.split("\n"))
+    groups = summary.group_identical(results, lambda result: result.diff)
+    for group in groups:
+        print_diff(f"==== {fold(group.nodes)} ({len(group.nodes)}): {group.title}", group.text.split("\n"))
     output.flush()
 
 
-def print_summary(result: books.PlaybookResult, seconds: float, fold: Fold, verbosity: int) -> None:
+def print_summary(result: PlaybookResult, seconds: float, fold: Fold, verbosity: int) -> None:
     """Print the summary to standard error."""
     outcomes = list(result.outcomes.values())
     print_totals(summary.headline(outcomes, seconds), summary.describe_failures(outcomes, fold))
@@ -127,9 +137,9 @@ def print_summary(result: books.PlaybookResult, seconds: float, fold: Fold, verb
 
 
 def print_json(
-    plan: books.PlaybookPlan,
-    result: books.PlaybookResult,
-    results: Sequence[books.TaskResult],
+    plan: PlaybookPlan,
+    result: PlaybookResult,
+    results: Sequence[TaskResult],
     started: float,
     seconds: float,
 ) -> None:
@@ -144,36 +154,36 @@ def print_json(
             "time": started,
             "seconds": round(seconds, 6),
             "error": result.error or None,
-            "results": [outcome_document(one) for one in result.outcomes.values()],
+            "results": [outcome_document(outcome) for outcome in result.outcomes.values()],
             "losses": [asdict(loss) for loss in result.losses],
             "tasks": [
                 {
-                    "number": one.number,
-                    "task": one.task,
-                    "role": one.role,
-                    "node": one.node,
-                    "state": one.state,
-                    "text": one.text,
-                    "diff": one.diff,
+                    "number": result.number,
+                    "task": result.task,
+                    "role": result.role,
+                    "node": result.node,
+                    "state": result.state,
+                    "text": result.text,
+                    "diff": result.diff,
                 }
-                for one in results
+                for result in results
             ],
         },
         ascii_only=True,
     )
 
 
-def outcome_document(one: books.PlaybookOutcome) -> dict[str, object]:
+def outcome_document(outcome: PlaybookOutcome) -> dict[str, object]:
     """Return a node's result as a JSON object."""
     return {
-        "node": one.node,
-        "status": one.status,
-        "ok": one.ok,
-        "changed": one.changed,
-        "failed": one.failed,
-        "skipped": one.skipped,
-        "seconds": round(one.seconds, 6),
-        "error": one.error or None,
-        "evidence": one.evidence or None,
-        "layer": one.layer,
+        "node": outcome.node,
+        "status": outcome.status,
+        "ok": outcome.ok,
+        "changed": outcome.changed,
+        "failed": outcome.failed,
+        "skipped": outcome.skipped,
+        "seconds": round(outcome.seconds, 6),
+        "error": outcome.error or None,
+        "evidence": outcome.evidence or None,
+        "layer": outcome.layer,
     }

@@ -12,7 +12,7 @@ import sys
 import termios
 
 from .._base.fanout import Stop
-from ..fleet.core import SecretPrompt
+from ..fleet import SecretPrompt
 
 _TERMINAL = "/dev/tty"
 _MAX_BYTES = 1024
@@ -85,9 +85,9 @@ async def _read_line(question: str, echo: bool) -> str | None:
 
     try:
         before = termios.tcgetattr(handle)
-        silent = [*before]
-        silent[3] &= ~0 if echo else ~termios.ECHO
-        termios.tcsetattr(handle, termios.TCSAFLUSH, silent)
+        without_echo = [*before]
+        without_echo[3] &= ~0 if echo else ~termios.ECHO
+        termios.tcsetattr(handle, termios.TCSAFLUSH, without_echo)
         try:
             os.write(
                 handle, (f"{question} " if echo else f"{question.rstrip(': ')}: ").encode(errors="surrogateescape")

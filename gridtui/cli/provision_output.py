@@ -60,20 +60,20 @@ def print_host_keys(shown: Sequence[PresentedHostKey]) -> None:
     """Print the fingerprints of unknown host keys for the user to verify."""
     output.note("unknown host keys; compare them with the fingerprints on each node's console")
     output.note("(`ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub`):")
-    width = max(len(clean(one.node)) for one in shown)
-    address_width = max(len(clean(one.where)) for one in shown)
-    for one in sorted(shown, key=lambda one: one.node):
+    width = max(len(clean(host_key.node)) for host_key in shown)
+    address_width = max(len(clean(host_key.where)) for host_key in shown)
+    for key in sorted(shown, key=lambda host_key: host_key.node):
         output.note(
-            f"  {clean(one.node).ljust(width)}  {clean(one.where).ljust(address_width)}  {one.kind:8}  {one.fingerprint}"
+            f"  {clean(key.node).ljust(width)}  {clean(key.where).ljust(address_width)}  {key.kind:8}  {key.fingerprint}"
         )
 
 
 def print_dry_run(outcomes: Mapping[str, ProvisionOutcome]) -> None:
     """Print the steps of a dry run."""
     rows = [
-        (one.node, step.name, _LABELS.get(step.state, str(step.state)), step.text)
-        for one in outcomes.values()
-        for step in one.steps
+        (outcome.node, step.name, _LABELS.get(step.state, str(step.state)), step.text)
+        for outcome in outcomes.values()
+        for step in outcome.steps
     ]
     output.table(("NODE", "STEP", "STATE", "DETAILS"), rows)
 
@@ -93,9 +93,9 @@ def print_summary(
     failures = [(status, clean(text, 2000)) for status, text in summed.describe_failures(results, fold)]
     print_totals(summed.headline(results, seconds), failures)
     if verbosity:
-        for one in results:
-            if one.evidence:
-                output.note(f"  {clean(one.node)}: {clean(one.evidence)}")
+        for outcome in results:
+            if outcome.evidence:
+                output.note(f"  {clean(outcome.node)}: {clean(outcome.evidence)}")
     for text in summed.suggest_inventory_changes(results, nodes, key, fold):
         output.note(clean(text, 1000))
 
@@ -104,15 +104,15 @@ def print_json(outcomes: Mapping[str, ProvisionOutcome], started: float, seconds
     """Print the result of `provision --json`."""
     results = [
         {
-            "node": one.node,
-            "status": one.status,
-            "seconds": round(one.seconds, 6),
-            "layer": one.layer,
-            "error": one.error or None,
-            "evidence": one.evidence or None,
-            "user": one.user or None,
-            "admin_user": one.admin_user or None,
-            "fingerprint": one.fingerprint or None,
+            "node": outcome.node,
+            "status": outcome.status,
+            "seconds": round(outcome.seconds, 6),
+            "layer": outcome.layer,
+            "error": outcome.error or None,
+            "evidence": outcome.evidence or None,
+            "user": outcome.user or None,
+            "admin_user": outcome.admin_user or None,
+            "fingerprint": outcome.fingerprint or None,
             "steps": [
                 {
                     "name": step.name,
@@ -121,10 +121,10 @@ def print_json(outcomes: Mapping[str, ProvisionOutcome], started: float, seconds
                     "seconds": round(step.seconds, 6),
                     "messages": list(step.messages),
                 }
-                for step in one.steps
+                for step in outcome.steps
             ],
         }
-        for one in outcomes.values()
+        for outcome in outcomes.values()
     ]
     output.document(
         {

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from ..errors import StateError
-from ..model import State, Verdict, amounts
+from ..model import Verdict, amounts
 from . import output
 from .base import CliContext
 
@@ -80,30 +80,17 @@ def parse_period(recording: Recording, since: str, until: str, exported: bool) -
     return begin, end
 
 
-def select_nodes(recording: Recording, where: str, leave: str, when: float) -> list[str]:
+def select_nodes(recording: Recording, where: str, exclude: str, when: float) -> list[str]:
     """Resolve a selection against the values recorded at `when`. Raises SelectionError."""
     from .. import inventory as inventories
     from ..monitor.recorder import STEP
 
     inventory = inventories.from_nodes(recording.nodes.values())
-    wanted = inventories.combine_selections(where, leave, inventory)
+    wanted = inventories.combine_selections(where, exclude, inventory)
     if not wanted.needs:
         return list(wanted.resolve(inventory))
     statuses = recording.at(min(when, recording.until) - STEP)  # the last complete slot
     return list(wanted.resolve(inventory, statuses.__getitem__))
-
-
-_STATE_LABELS = {State.OK: "up", State.WARNING: "warning", State.CRITICAL: "critical", State.UNKNOWN: "unknown"}
-
-
-def format_state(verdict: Verdict) -> str:
-    if verdict.layer is not None:
-        return f"behind {verdict.blamed}" if verdict.blamed else f"down: {verdict.layer}"
-    return _STATE_LABELS[verdict.state]
-
-
-def format_reasons(verdict: Verdict) -> str:
-    return "; ".join(reason.text for reason in verdict.reasons if not reason.soft)
 
 
 def encode_verdict(verdict: Verdict) -> dict[str, Any]:

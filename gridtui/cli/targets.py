@@ -15,7 +15,7 @@ from .base import CliContext
 
 if TYPE_CHECKING:
     from .._base.fanout import Stop
-    from ..fleet.core import Fleet
+    from ..fleet import Fleet
     from ..playbooks import PlaybookLoss
 
 
@@ -28,10 +28,12 @@ def reject_misplaced(context: CliContext, fleet: Fleet, words: Sequence[str], *,
         return
     params = (param for param in click.get_current_context().command.params if isinstance(param, click.Option))
     options = {name: not (param.is_flag or param.count) for param in params for name in param.opts}
-    if found := find_misplaced(words, fleet.inventory, {"-x": True, **options}):
-        corrected = shlex.join(["gridtui", *before, *found.options, *["--"] * (not is_script), *found.command])
+    if correction := find_misplaced(words, fleet.inventory, {"-x": True, **options}):
+        corrected = shlex.join(
+            ["gridtui", *before, *correction.options, *["--"] * (not is_script), *correction.command]
+        )
         escape = "your own -w before the script" if is_script else "`--` before the command"
-        meant = found.options[1:] if found.options[0] not in words else found.options
+        meant = correction.options[1:] if correction.options[0] not in words else correction.options
         raise UsageError(
             f"`{shlex.join(meant)}` would be part of the command and select no nodes (if you mean that, put {escape})",
             hint=f"fix: {corrected}",

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from .. import push as pushes
 from .._base.fanout import Fold
 from ..model import clean, size
+from ..push import TransferPlan, TransferProgress, TransferResult, TransferStage, summary
 from . import output
 from .progress import ProgressBoard, ProgressRow, format_bar, print_totals
 
@@ -17,19 +17,17 @@ class TransferBoard(ProgressBoard):
     def __init__(self, nodes: int) -> None:
         super().__init__()
         self._nodes, self._done = nodes, 0
-        self._progress: dict[str, pushes.TransferProgress] = {}
+        self._progress: dict[str, TransferProgress] = {}
 
-    def on_progress(self, progress: pushes.TransferProgress) -> None:
+    def on_progress(self, progress: TransferProgress) -> None:
         self._progress[progress.node] = progress
         self.update()
 
-    def on_result(self, result: pushes.TransferResult) -> None:
+    def on_result(self, result: TransferResult) -> None:
         self._done += 1
         previous = self._progress.get(result.node)
         total = max(result.size, previous.bytes if previous else 0)
-        self.on_progress(
-            pushes.TransferProgress(result.node, pushes.TransferStage.DONE, total, total, files=result.files)
-        )
+        self.on_progress(TransferProgress(result.node, TransferStage.DONE, total, total, files=result.files))
 
     def on_note(self, text: str) -> None:
         if self.enabled:
@@ -37,29 +35,29 @@ class TransferBoard(ProgressBoard):
             self.update()
 
     def build_rows(self) -> list[ProgressRow]:
-        running = (one for one in self._progress.values() if one.stage is not pushes.TransferStage.DONE)
-        return [ProgressRow(one.node, _format_progress(one)) for one in running]
+        running = (progress for progress in self._progress.values() if progress.stage is not TransferStage.DONE)
+        return [ProgressRow(progress.node, _format_progress(progress)) for progress in running]
 
     def build_footer(self) -> ProgressRow | None:
-        total = pushes.summary.sum_progress(self._progress, self._nodes)
+        total = summary.sum_progress(self._progress, self._nodes)
         return ProgressRow(f"{self._done}/{self._nodes}", _format_progress(total)) if self._nodes > 1 else None
 
 
-def _format_progress(one: pushes.TransferProgress) -> str:
-    if one.stage is pushes.TransferStage.LOCKED:
+def _format_progress(progress: TransferProgress) -> str:
+    if progress.stage is TransferStage.LOCKED:
         return "waiting for another transfer to the same destination"
-    if one.stage in (pushes.TransferStage.WAITING, pushes.TransferStage.CONNECTING):
-        return one.stage
-    fraction = min(1.0, one.bytes / one.total) if one.total else None
+    if progress.stage in (TransferStage.WAITING, TransferStage.CONNECTING):
+        return progress.stage
+    fraction = min(1.0, progress.bytes / progress.total) if progress.total else None
     parts = [
         format_bar(fraction or 0),
         "  ?%" if fraction is None else f"{fraction:4.0%}",
-        f"{size(one.bytes):>8}",
-        f"{size(one.rate):>8}/s",
-        _format_eta(one.remaining),
-        f"{one.files} file{'' if one.files == 1 else 's'}",
+        f"{size(progress.bytes):>8}",
+        f"{size(progress.rate):>8}/s",
+        _format_eta(progress.remaining),
+        f"{progress.files} file{'' if progress.files == 1 else 's'}",
     ]
-    return "  ".join(parts) + (f"  from {one.feeder}" if one.feeder else "")
+    return "  ".join(parts) + (f"  from {progress.feeder}" if progress.feeder else "")
 
 
 def _format_eta(seconds: float | None) -> str:
@@ -70,45 +68,43 @@ def _format_eta(seconds: float | None) -> str:
     return f"{hours}:{minutes:02}:{rest:02}" if hours else f"{minutes:2}:{rest:02}"
 
 
-def print_changes(outcomes: Iterable[pushes.TransferResult], fold: Fold) -> None:
+def print_changes(outcomes: Iterable[TransferResult], fold: Fold) -> None:
     """Print each distinct list of changes once, under its nodes."""
-    for nodes, lines in pushes.summary.group_changes(outcomes):
+    for nodes, lines in summary.group_changes(outcomes):
         output.data(output.styled(f"--- {fold(nodes)} ({len(nodes)})", "bold"))
         output.data("\n".join(lines) if lines else "nothing would change")
     output.flush()
 
 
-def print_summary(outcomes: Sequence[pushes.TransferResult], seconds: float, fold: Fold) -> None:
+def print_summary(outcomes: Sequence[TransferResult], seconds: float, fold: Fold) -> None:
     """Print the summary to standard error."""
-    print_totals(pushes.summary.format_headline(outcomes, seconds), pushes.summary.format_failures(outcomes, fold))
-    if over_sftp := [one.node for one in outcomes if one.ok and one.via == "sftp"]:
+    print_totals(summary.format_headline(outcomes, seconds), summary.format_failures(outcomes, fold))
+    if over_sftp := [result.node for result in outcomes if result.ok and result.via == "sftp"]:
         output.note(f"over SFTP, without rsync: {fold(over_sftp)}")
 
 
-def print_json(
-    plan: pushes.TransferPlan, outcomes: Mapping[str, pushes.TransferResult], started: float, seconds: float
-) -> None:
+def print_json(plan: TransferPlan, outcomes: Mapping[str, TransferResult], started: float, seconds: float) -> None:
     """Print the result of `--json`: the fields of `exec --json`, plus transfer statistics."""
     results = [
         {
-            "node": one.node,
-            "status": one.status,
-            "exit": one.exit,
+            "node": result.node,
+            "status": result.status,
+            "exit": result.exit,
             "stdout": "",
-            "stderr": "".join(f"{line}\n" for line in one.stderr),
-            "seconds": round(one.seconds, 6),
-            "layer": one.layer,
-            "error": one.error or None,
-            "bytes": one.bytes,
-            "size": one.size,
-            "literal": one.literal,
-            "files": one.files,
-            "deleted": one.deleted,
-            "via": one.via,
-            "feeder": one.feeder or None,
-            "changes": list(one.changes),
+            "stderr": "".join(f"{line}\n" for line in result.stderr),
+            "seconds": round(result.seconds, 6),
+            "layer": result.layer,
+            "error": result.error or None,
+            "bytes": result.bytes,
+            "size": result.size,
+            "literal": result.literal,
+            "files": result.files,
+            "deleted": result.deleted,
+            "via": result.via,
+            "feeder": result.feeder or None,
+            "changes": list(result.changes),
         }
-        for one in outcomes.values()
+        for result in outcomes.values()
     ]
     output.document(
         {

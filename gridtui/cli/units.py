@@ -1,7 +1,7 @@
-"""The systemd units of `gridtui watch` and `gridtui cron --systemd`: build, install, remove and verify them.
+"""The systemd units of `gridtui watch`, `cron --systemd` and `job dispatch`: build, install, remove and verify them.
 
-They are system units that run as the user who installs them. A user unit stops at logout, and gets its sandbox only where the kernel
-permits unprivileged user namespaces.
+The first two are system units that run as the user who installs them. A user unit stops at logout, and gets its sandbox only where the
+kernel permits unprivileged user namespaces. The dispatcher's is a user unit without a sandbox, because jobs deliver files anywhere.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import os
 import pwd
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
@@ -22,7 +23,7 @@ from ..model import clean
 from . import exits, invocation, output
 
 if TYPE_CHECKING:
-    from ..fleet.core import Fleet
+    from ..fleet import Fleet
     from .base import CliContext
 
 FOLDER = Path("/etc/systemd/system")
@@ -45,6 +46,19 @@ TimeoutStartSec=5min
 # WARNING and CRITICAL are states of nodes.
 SuccessExitStatus=1 2
 """
+_JOBS = """\
+Type=exec
+Restart=on-failure
+RestartSec=10
+# Do not kill jobs that run on this machine.
+KillMode=process
+TimeoutStopSec=30
+SuccessExitStatus=143
+"""
+_JOBS_VARIABLES = ("GRIDTUI_CONFIG", "GRIDTUI_HOST_KEYS", "KUBECONFIG", "SLURM_CONF", "CONDOR_CONFIG")
+"""Without these, the unit could send jobs to another cluster than this shell does."""
+_OWN_MARKS = (MARK.encode(), b"# Template of the job dispatcher unit")
+"""The second is that of earlier releases."""
 # No ProtectProc, ProcSubset, PrivateDevices or ProtectClock (which closes GPUs), because this machine can be a node.
 # No MemoryDenyWriteExecute, because a ProxyCommand can have a JIT compiler.
 _SANDBOX = """\
@@ -96,6 +110,51 @@ def manage_check_units(context: CliContext, action: str, calendar: str) -> int:
     return _install(context, fleet, units) if action == "install" else _print(units)
 
 
+def manage_jobs_unit(context: CliContext, action: str) -> int:
+    """`install`, `remove` or `print` the user unit of the dispatcher."""
+    name = "gridtui-jobs.service"
+    if action == "remove":
+        return _remove([name], user=True)
+    fleet = context.fleet(need_nodes=False)
+    names = list(_JOBS_VARIABLES)
+    if any(map(shutil.which, ("sbatch", "condor_submit"))) or os.environ.get("KUBECONFIG"):
+        names.append("PATH")  # schedulers and credential plug-ins are often outside systemd's
+    variables = {name: os.environ[name] for name in names if os.environ.get(name)}
+    lines = "".join(
+        f"{line}\n" for line in _describe_process(context, fleet, ["job", "dispatch", "--standby"], variables)
+    )
+    units = {
+        name: f"{MARK}\n[Unit]\nDescription=gridtui job dispatcher\nStartLimitIntervalSec=0\n\n"
+        f"[Service]\n{_JOBS}{lines}\n[Install]\nWantedBy=default.target\n"
+    }
+    if action == "print":
+        return _print(units, user=True)
+    fleet.require_writable()
+    _require_own(name, user=True)
+    _write_and_start(fleet, units, user=True)
+    if not Path("/var/lib/systemd/linger", _name_user()).exists():
+        output.note("the unit stops when you log out; `loginctl enable-linger` keeps it running")
+    return exits.OK
+
+
+def _get_folder(user: bool) -> Path:
+    """As in systemd.unit(5)."""
+    base = os.environ.get("XDG_CONFIG_HOME", "")
+    return (Path(base) if base.startswith("/") else Path.home() / ".config") / "systemd/user" if user else FOLDER
+
+
+def _describe_process(context: CliContext, fleet: Fleet, args: list[str], variables: dict[str, str]) -> list[str]:
+    """Return the lines that run a command with the inventory, settings and state of this invocation."""
+    program, *options = invocation.build_argv(context, fleet)
+    # systemd expands variables in arguments, but not in the program's path.
+    command = [program, *(word.replace("$", "$$") for word in options + args)]
+    pairs = (variables | invocation.inherited_variables()).items()
+    return [
+        f"ExecStart={' '.join(map(_quote, command))}",
+        *(f"Environment={_quote(f'{name}={value}')}" for name, value in pairs),
+    ]
+
+
 def _name_user() -> str:
     """Return the user's name, or the uid if the name is not valid in a unit's name."""
     with contextlib.suppress(KeyError):
@@ -111,23 +170,18 @@ def _name_unit(purpose: str, kind: str) -> str:
 def _build_service(context: CliContext, fleet: Fleet, title: str, args: list[str], behaviour: str) -> str:
     from ..settings import state_folder
 
-    program, *options = invocation.build_argv(context, fleet)
-    # systemd expands variables in arguments, but not in the program's path.
-    command = [program, *(word.replace("$", "$$") for word in options + args)]
     variables = {
         "HOME": str(Path.home()),
         "PATH": ":".join(dict.fromkeys(filter(os.path.isabs, os.get_exec_path()))),  # for ProxyCommand and Ansible
         "ANSIBLE_LOCAL_TEMP": "/tmp",  # noqa: S108 - private to the unit; Ansible's default is in the read-only home
         "GRIDTUI_MOUNTINFO": "/proc/1/mountinfo",  # the sandbox shows disks as read-only, and those are not checked
-        **invocation.inherited_variables(),
     }
     if config := os.environ.get("ANSIBLE_CONFIG"):
         variables["ANSIBLE_CONFIG"] = os.path.abspath(os.path.expanduser(config))
     writable = [str(state_folder()), *(f"-{path}" for path in _find_known_hosts(fleet))]
     lines = [
-        f"ExecStart={' '.join(map(_quote, command))}",
+        *_describe_process(context, fleet, args, variables),
         f"User={_name_user()}",
-        *(f"Environment={_quote(f'{name}={value}')}" for name, value in variables.items()),
         f"ReadWritePaths={' '.join(map(_quote, writable))}",
         # Root pings through a raw socket, and may use files in another user's home.
         f"CapabilityBoundingSet={'' if os.geteuid() else 'CAP_NET_RAW CAP_DAC_READ_SEARCH'}",
@@ -162,13 +216,13 @@ def _find_known_hosts(fleet: Fleet) -> list[Path]:
     return sorted(files - {Path(os.devnull)})
 
 
-def _print(units: dict[str, str]) -> int:
-    output.data("\n".join(f"{text}# End of {FOLDER / name}\n" for name, text in units.items()))
+def _print(units: dict[str, str], user: bool = False) -> int:
+    output.data("\n".join(f"{text}# End of {_get_folder(user) / name}\n" for name, text in units.items()))
     return exits.OK
 
 
 def _install(context: CliContext, fleet: Fleet, units: dict[str, str]) -> int:
-    """Write the units, then enable and start the last one."""
+    """Install system units, if their sandbox lets them work."""
     from .._base.store import ensure_state_dir
 
     if not _is_booted():
@@ -183,33 +237,53 @@ def _install(context: CliContext, fleet: Fleet, units: dict[str, str]) -> int:
         with contextlib.suppress(OSError):  # only an existing file can be made writable
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             os.close(os.open(path, os.O_CREAT | os.O_RDONLY, 0o600))
-    for name, text in units.items():
-        _run_as_root(["install", "-m", "644", "/dev/stdin", str(FOLDER / name)], text)
-        output.note(f"wrote {FOLDER / name}")
-    *_, last = units
-    log = f"{'sudo ' if os.geteuid() else ''}journalctl -u {next(iter(units))}"
-    for args in (["daemon-reload"], ["enable", last], ["restart", last]):
-        _run_as_root(["systemctl", *args], hint=f"see `{log}`")
-    output.note(f"started {last} for the user {_name_user()}; log: {log}")
-    invocation.note_locked_keys(fleet, "the unit")
+    _write_and_start(fleet, units)
     return exits.OK
 
 
-def _remove(names: Sequence[str]) -> int:
-    found = [name for name in names if os.path.lexists(FOLDER / name)]
-    if not found:
+def _write_and_start(fleet: Fleet, units: dict[str, str], user: bool = False) -> None:
+    """Write the units, then enable and start the last one."""
+    from .._base.store import files
+
+    for name, text in units.items():
+        path = _get_folder(user) / name
+        if user:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            files.write(path, text, 0o644)
+        else:
+            _run(["install", "-m", "644", "/dev/stdin", str(path)], text)
+        output.note(f"wrote {path}")
+    *_, last = units
+    log = f"{'sudo ' if os.geteuid() and not user else ''}journalctl {'--user ' * user}-u {next(iter(units))}"
+    hint = f"fix: systemctl --user daemon-reload && systemctl --user enable --now {last}" if user else f"see `{log}`"
+    for args in (["daemon-reload"], ["enable", last], ["restart", last]):
+        _run(["systemctl", *["--user"] * user, *args], hint=hint, user=user)
+    output.note(f"started {last} for the user {_name_user()}; log: {log}")
+    invocation.note_locked_keys(fleet, "the unit")
+
+
+def _remove(names: Sequence[str], user: bool = False) -> int:
+    folder, systemctl = _get_folder(user), ["systemctl", *["--user"] * user]
+    installed = [name for name in names if os.path.lexists(folder / name)]
+    if not installed:
         output.note(f"{names[0]} is not installed")
         return exits.OK
-    for name in found:
-        _require_own(name)
-    _require_root(f"ask an administrator to disable and delete {FOLDER / found[0]}")
-    _run_as_root(["systemctl", "disable", "--now", *found])
-    _run_as_root(["rm", "--", *(str(FOLDER / name) for name in found)])
-    _run_as_root(["systemctl", "daemon-reload"])
-    for name in found:
-        if _query("systemctl", "is-failed", name) == "failed":
-            _run_as_root(["systemctl", "reset-failed", name])
-        output.note(f"removed {FOLDER / name}")
+    for name in installed:
+        _require_own(name, user)
+    if not user:
+        _require_root(f"ask an administrator to disable and delete {folder / installed[0]}")
+    try:
+        _run([*systemctl, "disable", "--now", *installed], hint="it may still be running", user=user)
+    finally:
+        for name in installed if user else ():  # also if the user's systemd cannot be reached
+            (folder / name).unlink()
+    if not user:
+        _run(["rm", "--", *(str(folder / name) for name in installed)])
+    _run([*systemctl, "daemon-reload"], user=user)
+    for name in installed:
+        if _query(*systemctl, "is-failed", name) == "failed":
+            _run([*systemctl, "reset-failed", name], user=user)
+        output.note(f"removed {folder / name}")
     return exits.OK
 
 
@@ -218,30 +292,30 @@ def _is_booted() -> bool:
     return os.path.isdir("/run/systemd/system")
 
 
-def _require_own(name: str) -> None:
+def _require_own(name: str, user: bool = False) -> None:
     """Raise if a unit of this name exists, in any of systemd's directories, and gridtui did not write it."""
-    path = FOLDER / name
+    path = own = _get_folder(user) / name
     if not os.path.lexists(path):
-        other = _query("systemctl", "show", "--property=FragmentPath", "--value", name)
+        other = _query("systemctl", *["--user"] * user, "show", "--property=FragmentPath", "--value", name)
         if not os.path.exists(other):
             return
         path = Path(other)
     with contextlib.suppress(OSError):
-        if path == FOLDER / name and not path.is_symlink() and path.read_bytes().startswith(MARK.encode()):
+        if path == own and not path.is_symlink() and path.read_bytes().startswith(_OWN_MARKS):
             return
     raise GridtuiError(f"cannot change {path}: gridtui did not write it", hint="move it away first")
 
 
 def _require_root(hint: str) -> None:
     try:
-        _run_as_root(["true"])
+        _run(["true"])
     except GridtuiError as error:
         raise GridtuiError(f"a system unit needs root: {error.message}", hint=hint) from None
 
 
-def _run_as_root(argv: list[str], text: str = "", hint: str = "") -> None:
-    """Run a command, through sudo if needed. No time limit: sudo may prompt, and systemctl has its own."""
-    if os.geteuid():
+def _run(argv: list[str], text: str = "", hint: str = "", user: bool = False) -> None:
+    """Run a command as root, through sudo if needed, or as the `user`. No time limit: sudo may prompt, and systemctl has its own."""
+    if os.geteuid() and not user:
         argv = ["sudo", *([] if sys.stdin.isatty() else ["-n"]), *argv]
     try:
         done = subprocess.run(argv, input=os.fsencode(text), capture_output=True, check=False)
@@ -289,8 +363,8 @@ def _diagnose_unit(unit: str, service: str, reinstall: str) -> tuple[bool, str, 
         return False, f"{unit} is not running: {active}", log
     if _query("systemctl", "is-failed", service) == "failed":
         return False, f"the last run of {service} failed", log
-    found = re.search(r"Overall exposure level for \S+ ([\d.]+)", _query("systemd-analyze", "security", service))
-    if found and float(found[1]) >= MAX_EXPOSURE:
-        text = f"{service} has exposure {found[1]}, which should be below {MAX_EXPOSURE:g}"
+    match = re.search(r"Overall exposure level for \S+ ([\d.]+)", _query("systemd-analyze", "security", service))
+    if match and float(match[1]) >= MAX_EXPOSURE:
+        text = f"{service} has exposure {match[1]}, which should be below {MAX_EXPOSURE:g}"
         return False, text, f"{systemctl} revert {service} && {reinstall}"
-    return True, f"{unit} is active and calls this gridtui; exposure {found[1] if found else 'not measured'}", ""
+    return True, f"{unit} is active and calls this gridtui; exposure {match[1] if match else 'not measured'}", ""

@@ -4,6 +4,8 @@
     results = await run.finish()
 
 Importing this package does not load asyncssh.
+
+Private, except for the names that docs/PYTHON.md documents.
 """
 
 from __future__ import annotations

@@ -110,13 +110,13 @@ class Execution:
         connection: Connection,
         budget: OutputBudget,
         *,
-        lines: OnLines | None = None,
+        on_lines: OnLines | None = None,
         password: SudoPassword | None = None,
         grace: float = GRACE,
         remote: bool = True,
     ) -> None:
         self._node, self._task, self._connection, self._budget = node, task, connection, budget
-        self._on_lines, self._password = lines, password
+        self._on_lines, self._password = on_lines, password
         self._grace, self._remote = grace, remote
         self._loop = asyncio.get_running_loop()
         self._started = self._loop.time()
@@ -124,13 +124,13 @@ class Execution:
         self._opened = asyncio.Event()
         """Set once `_channel` exists. A fast sudo can prompt before `open` returns."""
         self._stdout, self._stderr = bytearray(), bytearray()
-        split = ChunkPassthrough if getattr(lines, "exact", False) else LineSplitter
-        self._out = split() if lines else None
-        self._err = split() if lines else None
+        split = ChunkPassthrough if getattr(on_lines, "exact", False) else LineSplitter
+        self._out = split() if on_lines else None
+        self._err = split() if on_lines else None
         self._preambles = (preamble.PreambleFilter(), preamble.PreambleFilter()) if task.sudo else None
         """Removes anything that root's login shell prints before the command."""
         self._truncated = self._has_output = False
-        self._output_left = FLOOD_FACTOR * max(task.limit, _CHUNK) if lines is None else None
+        self._output_left = FLOOD_FACTOR * max(task.limit, _CHUNK) if on_lines is None else None
         self._channel: Channel | None = None
         self._closed = False
         self._lost: SshError | None = None

@@ -42,7 +42,7 @@ class LoggedRun:
     @property
     def failed(self) -> tuple[str, ...]:
         """The nodes that did not succeed, in order."""
-        return tuple(one.node for one in self.outcomes if one.status is not ExecStatus.OK)
+        return tuple(result.node for result in self.outcomes if result.status is not ExecStatus.OK)
 
 
 def write(task: Task, outcomes: Iterable[ExecResult], began: float, sources: Sequence[Path] = ()) -> Path:
@@ -60,15 +60,15 @@ def write(task: Task, outcomes: Iterable[ExecResult], began: float, sources: Seq
         "inventory": [str(source) for source in sources],
         "results": [
             {
-                "node": one.node,
-                "status": one.status,
-                "exit": one.exit,
-                "seconds": round(one.seconds, 6),
-                "layer": one.layer,
-                "error": one.error or None,
-                "left": one.left,
+                "node": result.node,
+                "status": result.status,
+                "exit": result.exit,
+                "seconds": round(result.seconds, 6),
+                "layer": result.layer,
+                "error": result.error or None,
+                "left": result.left,
             }
-            for one in outcomes
+            for result in outcomes
         ],
     }
     store.write(path, json.dumps(document) + "\n")  # escaped to ASCII: a command may contain non-UTF-8 bytes
@@ -80,18 +80,18 @@ def write(task: Task, outcomes: Iterable[ExecResult], began: float, sources: Seq
 
 def read_last() -> LoggedRun | None:
     """Return the newest run, or None. Raises StateError."""
-    found = sorted(log_directory().glob("*.json"))
-    return read(found[-1]) if found else None
+    paths = sorted(log_directory().glob("*.json"))
+    return read(paths[-1]) if paths else None
 
 
 def read_all() -> list[LoggedRun]:
     """Return all readable runs, the newest last. Raises StateError if the directory is unusable."""
-    found = []
+    runs = []
     for path in sorted(log_directory().glob("*.json")):
         with contextlib.suppress(StateError):  # skip damaged files
-            if (one := read(path)) is not None:
-                found.append(one)
-    return found
+            if (run := read(path)) is not None:
+                runs.append(run)
+    return runs
 
 
 def read(path: Path) -> LoggedRun | None:
@@ -120,16 +120,16 @@ def _parse_run(path: Path, document: Any) -> LoggedRun:
     )
 
 
-def _parse_result(one: Any) -> ExecResult:
-    layer = one.get("layer")
+def _parse_result(entry: Any) -> ExecResult:
+    layer = entry.get("layer")
     return ExecResult(
-        str(one["node"]),
-        ExecStatus(one["status"]),
-        exit=one["exit"] if isinstance(one.get("exit"), int) else None,
-        seconds=float(one.get("seconds") or 0.0),
+        str(entry["node"]),
+        ExecStatus(entry["status"]),
+        exit=entry["exit"] if isinstance(entry.get("exit"), int) else None,
+        seconds=float(entry.get("seconds") or 0.0),
         layer=layer if layer in get_args(LayerName) else None,
-        error=clean(str(one.get("error") or "")),
-        left=bool(one.get("left")),
+        error=clean(str(entry.get("error") or "")),
+        left=bool(entry.get("left")),
     )
 
 

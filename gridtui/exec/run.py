@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from .._base.compat import install_aliases
 from .._base.fanout import FanOut, Stop
 from ..errors import SshError
 from ..model import Node
@@ -24,7 +25,7 @@ TOTAL_OUTPUT_LIMIT = 256 << 20
 class ExecRun:
     """One task on many nodes. Call `finish` once.
 
-    `lines` receives output as it arrives, `ended` receives each result, and `ask` prompts for the sudo password.
+    `on_lines` receives output as it arrives, `on_result` receives each result, and `ask` prompts for the sudo password.
     """
 
     def __init__(
@@ -34,19 +35,19 @@ class ExecRun:
         pool: Pool,
         plan: ExecPlan,
         *,
-        lines: OnLines | None = None,
-        ended: Callable[[ExecResult], None] | None = None,
+        on_lines: OnLines | None = None,
+        on_result: Callable[[ExecResult], None] | None = None,
         ask: Ask | None = None,
         stop: Stop | None = None,
         total: int = TOTAL_OUTPUT_LIMIT,
     ) -> None:
         self._task, self._nodes, self._pool, self._plan = task, nodes, pool, plan
-        self._on_lines = lines
+        self._on_lines = on_lines
         self._password = SudoPassword(ask) if task.sudo else None
         self._budget = OutputBudget(total)
         self._slots = asyncio.Semaphore(plan.fanout)
         self._fanout = FanOut(
-            nodes, _skipped, max_failures=plan.allowed_failures(len(nodes)), on_result=ended, stop=stop
+            nodes, _skipped, max_failures=plan.allowed_failures(len(nodes)), on_result=on_result, stop=stop
         )
 
     async def finish(self) -> dict[str, ExecResult]:
@@ -78,7 +79,7 @@ class ExecRun:
             self._task,
             connection,
             self._budget,
-            lines=self._on_lines,
+            on_lines=self._on_lines,
             password=self._password and self._password.for_node(node),
             grace=GRACE_ROOT if is_root else GRACE,
             remote=not node.local,
@@ -89,3 +90,6 @@ class ExecRun:
 
 def _skipped(node: str, reason: str) -> ExecResult:
     return ExecResult(node, ExecStatus.SKIPPED, error=reason)
+
+
+install_aliases(__name__)

@@ -28,7 +28,7 @@ class ServiceFleet(Protocol):
     def nodes(self) -> Mapping[str, Node]: ...
     def require_writable(self) -> None: ...
     async def exec(
-        self, task: Task, *, names: Iterable[str], ended: Callable[[ExecResult], None], ask: Ask | None
+        self, task: Task, *, names: Iterable[str], on_result: Callable[[ExecResult], None], ask: Ask | None
     ) -> object: ...
 
 
@@ -100,7 +100,7 @@ class Services:
         targets: Mapping[str, Service],
         *,
         ask: Ask | None = None,
-        ended: Callable[[str, ServiceResult], object] = lambda node, result: None,
+        on_result: Callable[[str, ServiceResult], object] = lambda node, result: None,
     ) -> ServiceChange:
         """Run `systemctl VERB` on all targets at once, with sudo unless the login is root. Raises UsageError.
 
@@ -126,13 +126,13 @@ class Services:
                 after = replace(result.after, needs_sudo=known.needs_sudo, affects_access=known.affects_access)
                 result = replace(result, after=after)
             change.results[outcome.node] = result
-            ended(outcome.node, result)
+            on_result(outcome.node, result)
 
         async def run(task: Task, nodes: Sequence[str]) -> None:
             known = [node for node in nodes if node in self._fleet.nodes]
             for node in {*nodes} - {*known}:
                 record(ExecResult(node, ExecStatus.SKIPPED, error="no longer in the inventory"))
-            await self._fleet.exec(task, names=known, ended=record, ask=ask)
+            await self._fleet.exec(task, names=known, on_result=record, ask=ask)
 
         await asyncio.gather(*(run(task, nodes) for task, nodes in groups.items()))
         return change

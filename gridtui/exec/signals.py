@@ -9,6 +9,7 @@ import re
 from dataclasses import dataclass
 from enum import StrEnum
 
+from .._base.compat import install_aliases
 from ..errors import UsageError
 from ..model import clean
 from ..ssh import portable
@@ -59,12 +60,12 @@ class SignalStatus(StrEnum):
 class SignalResult:
     """The result of sending a signal, with a one-line description."""
 
-    fate: SignalStatus
+    status: SignalStatus
     text: str
 
     @property
     def ok(self) -> bool:
-        return self.fate is SignalStatus.SENT
+        return self.status is SignalStatus.SENT
 
 
 def build_command(pid: int, started: int, boot: str, signal: str) -> str:
@@ -93,3 +94,6 @@ def parse_result(outcome: ExecResult) -> SignalResult:
         return SignalResult(*_REPLIES[last])
     reason = outcome.error or clean(outcome.stderr, 200) or "the node did not answer"
     return SignalResult(SignalStatus.FAILED, f"{'result unknown' if outcome.left else 'not sent'}: {reason}")
+
+
+install_aliases(__name__)

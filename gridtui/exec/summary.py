@@ -18,7 +18,7 @@ def format_headline(outcomes: Sequence[ExecResult], seconds: float) -> str:
 
 def format_failures(outcomes: Iterable[ExecResult], fold: fanout.Fold) -> list[tuple[ExecStatus, str]]:
     """Return one line per distinct failure, the worst last: `failed: web[01-02]: exit 1`."""
-    return fanout.format_failures((replace(one, error=describe_failure(one)) for one in outcomes), fold)
+    return fanout.format_failures((replace(result, error=describe_failure(result)) for result in outcomes), fold)
 
 
 def find_left_running(outcomes: Iterable[ExecResult]) -> list[str]:
@@ -58,7 +58,7 @@ def gather(outcomes: Iterable[ExecResult]) -> list[OutputGroup]:
             continue
         key = (outcome.stdout, outcome.stderr, outcome.status, outcome.exit, outcome.truncated)
         found.setdefault(key, []).append(outcome)
-    groups = [OutputGroup(tuple(one.node for one in members), members[0]) for members in found.values()]
+    groups = [OutputGroup(tuple(result.node for result in members), members[0]) for members in found.values()]
     return sorted(groups, key=lambda group: -len(group.nodes))
 
 
@@ -121,11 +121,11 @@ def _group_hunks(
         yield hunk
 
 
-def _count_common_prefix(one: list[str], other: list[str]) -> int:
-    for index, (left, right) in enumerate(zip(one, other, strict=False)):
+def _count_common_prefix(first: list[str], second: list[str]) -> int:
+    for index, (left, right) in enumerate(zip(first, second, strict=False)):
         if left != right:
             return index
-    return min(len(one), len(other))
+    return min(len(first), len(second))
 
 
 def _format_range(first: int, last: int) -> str:

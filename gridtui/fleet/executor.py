@@ -13,7 +13,6 @@ import concurrent.futures.thread  # at once: it cannot be loaded while a program
 import contextlib
 import threading
 import time
-import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
@@ -22,12 +21,14 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, ParamSpec, TypeVar
 
+from ..errors import UsageError
 from ..jobs.functions import JobFuture, payload
 from ..jobs.functions.on_node import call_initialised
 from ..jobs.model import JobId, JobState
 from ..jobs.spec.parsers import suggest_name
 from ..settings import Settings
-from .core import Fleet
+from .interface import Fleet
+from .loop import LoopThread
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -105,19 +106,10 @@ class Executor(concurrent.futures.Executor):
         self._pending: set[Future[Any]] = set()
         """Futures that are not done."""
         self._closed = False
-        ready = threading.Event()
-        self._thread = threading.Thread(target=lambda: asyncio.run(self._run(ready)), name="gridtui", daemon=True)
-        self._thread.start()
-        ready.wait()
         # Like the standard executors, wait for pending calls if the program exits without `shutdown`.
-        threading._register_atexit(_shut_down, weakref.ref(self))  # type: ignore[attr-defined]
-
-    async def _run(self, ready: threading.Event) -> None:
-        self._loop, self._stopped = asyncio.get_running_loop(), asyncio.Event()
-        async with self._fleet.calls.holding(), asyncio.TaskGroup() as self._tasks:
-            ready.set()
-            await self._stopped.wait()
-        await self._fleet.close()
+        self._thread = LoopThread(at_exit=self.shutdown)
+        self._thread.cleanup.push_async_callback(self._fleet.close)
+        self._thread.run(lambda: self._thread.cleanup.enter_async_context(self._fleet.calls.holding()))
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> GridFuture[T]:
         """Schedule a call. Raises UsageError if it cannot be pickled."""
@@ -127,7 +119,7 @@ class Executor(concurrent.futures.Executor):
             (future,) = self._create_futures(1)
             self._batch.append((work, future))
             if len(self._batch) == 1:
-                self._loop.call_soon_threadsafe(self._tasks.create_task, self._send_batch(_name(fn)))
+                self._thread.start(lambda: self._send_batch(_name(fn)))
         return future
 
     def map(
@@ -151,7 +143,7 @@ class Executor(concurrent.futures.Executor):
 
         with self._lock:
             futures = self._create_futures(len(calls))
-            self._loop.call_soon_threadsafe(self._tasks.create_task, self._send(futures, submit()))
+            self._thread.start(lambda: self._send(futures, submit()))
         return _iter_results(deque(futures), deadline)
 
     def _wrap(self, function: Callable[..., T]) -> Callable[..., T]:
@@ -159,7 +151,7 @@ class Executor(concurrent.futures.Executor):
         return partial(call_initialised, self._initializer, function) if self._initializer else function
 
     def _count_slots(self) -> int:
-        return asyncio.run_coroutine_threadsafe(self._fleet.calls.count_slots(self._options), self._loop).result()
+        return self._thread.run(lambda: self._fleet.calls.count_slots(self._options))
 
     def _create_futures(self, count: int) -> list[GridFuture[Any]]:
         if self._closed:
@@ -199,20 +191,20 @@ class Executor(concurrent.futures.Executor):
 
     def _stop_if_finished(self) -> None:
         if self._closed and not self._pending:
-            with contextlib.suppress(RuntimeError):  # the loop is already closed
-                self._loop.call_soon_threadsafe(self._stopped.set)
+            self._thread.stop()
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Accept no more calls. `cancel_futures` cancels those that have not started."""
         with self._lock:
             self._closed = True
-        if cancel_futures and self._thread.is_alive():
-            self._loop.call_soon_threadsafe(self._cancel_queued)
+        if cancel_futures:
+            with contextlib.suppress(UsageError):  # the thread has ended
+                self._thread.start(self._cancel_queued)
         self._stop_if_finished()
         if wait:
             self._thread.join()
 
-    def _cancel_queued(self) -> None:
+    async def _cancel_queued(self) -> None:
         futures = [future for future in self._pending.copy() if isinstance(future, GridFuture)]
         numbers = {future.id.number for future in futures if future.id}
         queued = (
@@ -234,11 +226,6 @@ class Executor(concurrent.futures.Executor):
 
 def _name(function: object) -> str:
     return str(getattr(function, "__name__", "function")).strip("<>")
-
-
-def _shut_down(reference: weakref.ref[Executor]) -> None:
-    if pool := reference():  # a running thread keeps its executor alive
-        pool.shutdown()
 
 
 def _iter_results(futures: deque[GridFuture[T]], deadline: float | None) -> Iterator[T]:

@@ -1,4 +1,7 @@
-"""Load Ansible inventories and select nodes from them. PyYAML and ClusterShell are imported only when needed."""
+"""Load Ansible inventories and select nodes from them. PyYAML and ClusterShell are imported only when needed.
+
+Private, except for the names that docs/PYTHON.md documents.
+"""
 
 from __future__ import annotations
 

@@ -46,14 +46,14 @@ def read(file: Path) -> ConfigParser:
     """Parse `file`. An invalid file counts as empty, because Ansible reports it."""
     import configparser  # takes 5 ms to import
 
-    found = configparser.ConfigParser(
+    parser = configparser.ConfigParser(
         interpolation=None, strict=False, allow_no_value=True, inline_comment_prefixes=(";",)
     )
     try:
-        found.read_string(file.read_text("utf-8", "replace"))
+        parser.read_string(file.read_text("utf-8", "replace"))
     except configparser.Error:
-        found.clear()
-    return found
+        parser.clear()
+    return parser
 
 
 def read_inventory_paths() -> tuple[list[Path], str]:

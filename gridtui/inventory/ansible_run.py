@@ -129,15 +129,15 @@ class _TemplateRun:
             shared_names = templates.find_mentioned_names(values, every)
             self._used_names = [shared_names if used & _USES_OTHERS else used for used in used_names]
         names = set().union(shared_names, *used_names)
-        set_here = {"ansible_host", "playbook_dir", "inventory_dir", "inventory_file", *defaults}
-        known = names & set_here.union(*(host.variables for host in hosts.values()))
+        set_controller = {"ansible_host", "playbook_dir", "inventory_dir", "inventory_file", *defaults}
+        known = names & set_controller.union(*(host.variables for host in hosts.values()))
         self._renamed = {name for name in known if name.startswith("ansible_") or name.endswith(("_dir", "_file"))}
         self._unknown_facts = any(name.startswith("ansible_") for name in names - known)
         self._secret = any(map(is_secret, known))
         inside = {name: host for name, host in hosts.items() if shared_names} or {
             name: hosts[name] for name, _ in requests
         }
-        variables = {name: self._export_variables(host, known, names - set_here) for name, host in inside.items()}
+        variables = {name: self._export_variables(host, known, names - set_controller) for name, host in inside.items()}
         for index, (name, variable) in enumerate(requests):
             own = variables[name]
             own[f"{_PREFIX}template_{index}"] = self._export_value(variable, hosts[name].variables[variable])
@@ -183,8 +183,8 @@ class _TemplateRun:
         self._pure = self._pure and _is_pure(value)
         return _BLOCK.sub(lambda block: _WORD.sub(self._rename_match, block[0]), value)
 
-    def _rename_match(self, found: re.Match[str]) -> str:
-        word = found[0]
+    def _rename_match(self, match: re.Match[str]) -> str:
+        word = match[0]
         quote = word[0] if word[0] in "'\"" else ""
         return quote + self._rename(word.strip(quote) if quote else word) + quote
 

@@ -252,8 +252,8 @@ def _fact_reader(field: str) -> Callable[[Facts], str]:
 
 
 def _parse_version(text: str) -> tuple[int, ...]:
-    found = re.match(r"\D{0,20}?(\d{1,9}(?:\.\d{1,9})*)", text, re.ASCII)
-    return tuple(int(part) for part in found[1].split(".")) if found else ()
+    match = re.match(r"\D{0,20}?(\d{1,9}(?:\.\d{1,9})*)", text, re.ASCII)
+    return tuple(int(part) for part in match[1].split(".")) if match else ()
 
 
 def _text_test(condition: Condition, text: str, any_case: bool = False) -> Callable[[str], bool]:

@@ -342,6 +342,6 @@ class Locator:
         lines = self._lines[place.file]
         if place.line <= len(lines):
             name = re.escape(str(place.keys[-1]))
-            if found := re.search(rf"(?<!\w){name}\s*=", lines[place.line - 1]):
-                return place.line, found.start() + 1
+            if match := re.search(rf"(?<!\w){name}\s*=", lines[place.line - 1]):
+                return place.line, match.start() + 1
         return place.line, None

@@ -135,15 +135,15 @@ def plan_node(inventory: Inventory, old: NodeFields, new: NodeFields) -> Invento
         draft.set_labels(state, new.name, labels)
 
         after = draft.verify({old.name, new.name})
-        found = NodeFields.read(after.inventory, new.name)
+        fields = NodeFields.read(after.inventory, new.name)
         own, own_before = after.own_variables(new.name), before.own_variables(old.name) if old.name else {}
-        wrong = [name for name, value in changes.items() if value and getattr(found, name) != value]
-        wrong += [f"label {key}" for key, value in labels.items() if found.labels.get(key) != value]
-        wrong += ["groups"] if set(found.groups) != set(groups) else []
+        wrong = [name for name, value in changes.items() if value and getattr(fields, name) != value]
+        wrong += [f"label {key}" for key, value in labels.items() if fields.labels.get(key) != value]
+        wrong += ["groups"] if set(fields.groups) != set(groups) else []
         wrong += [key for key in {**own, **own_before} if own.get(key) != draft.written.get(key, own_before.get(key))]
         if wrong:
             raise draft.refusal(f"cannot change {new.name} safely: its {wrong[0]} would be wrong")
-        inherited = [f"{name.replace('_', ' ')} {value or 'unset'}" for name, value in found.changes(new).items()]
+        inherited = [f"{name.replace('_', ' ')} {value or 'unset'}" for name, value in fields.changes(new).items()]
         notes = [f"From its groups or defaults: {', '.join(inherited)}"] if inherited else []
         if not inventory.sources:
             notes.append("This creates the inventory, which replaces localhost.")
@@ -243,10 +243,10 @@ class InventoryDraft:
         old, new = (
             {
                 name: (node.groups, node.vars, not node.problem)
-                for name, node in one.inventory.nodes.items()
+                for name, node in inventory.inventory.nodes.items()
                 if name not in names
             }
-            for one in (self.before, after)
+            for inventory in (self.before, after)
         )
         changed = [name for name in {**old, **new} if old.get(name) != new.get(name)]
         for name, group in self.before.tree.groups.items():
@@ -268,9 +268,9 @@ class InventoryDraft:
     def find(self, name: str) -> list[Mention]:
         every = (mention for editor in self._files for mention in editor.mentions())
         return [
-            one
-            for one in every
-            if (name in one.pattern or "[" in one.pattern) and name in expand_pattern(one.pattern)[0]
+            mention
+            for mention in every
+            if (name in mention.pattern or "[" in mention.pattern) and name in expand_pattern(mention.pattern)[0]
         ]
 
     def list_vars_files(self, name: str) -> list[Path]:
@@ -302,20 +302,20 @@ class InventoryDraft:
             raise self.refusal(f"cannot rename {old}: not listed as a key of `hosts`")
 
     def set_groups(self, name: str, groups: Sequence[str]) -> None:
-        while obsolete := [one for one in self.find(name) if one.group not in (*groups, *_IMPLICIT)]:
+        while obsolete := [mention for mention in self.find(name) if mention.group not in (*groups, *_IMPLICIT)]:
             mention = self.require_single(obsolete[0], name)
-            listed = {one.group: one for one in self.find(name)}
-            bare = [one for one in listed.values() if one.pattern == name and not one.variables]
+            listed = {mention.group: mention for mention in self.find(name)}
+            bare = [mention for mention in listed.values() if mention.pattern == name and not mention.variables]
             if missing := [group for group in groups if group not in listed]:
                 mention.editor.move_host(mention, missing[0])
             elif mention in bare and len(listed) > 1:
                 mention.editor.remove_host(mention)
-            elif spare := next((one for one in bare if one.group in (*groups, *_IMPLICIT)), None):
+            elif spare := next((mention for mention in bare if mention.group in (*groups, *_IMPLICIT)), None):
                 spare.editor.remove_host(spare)  # the entry with the variables takes its place
             else:
                 mention.editor.move_host(mention, "ungrouped")
         for group in groups or ["ungrouped"]:
-            if not any(one.group == group or not groups for one in self.find(name)):
+            if not any(mention.group == group or not groups for mention in self.find(name)):
                 next((editor for editor in self._files if group in editor.groups()), self._files[0]).add_host(
                     group, name
                 )
@@ -324,7 +324,7 @@ class InventoryDraft:
 
     def set_field(self, state: loader.ParsedInventory, name: str, field: str, text: str) -> None:
         node = state.inventory.nodes[name]
-        variable = next((one for one in _VARIABLES[field] if one in node.vars), _VARIABLES[field][-1])
+        variable = next((name for name in _VARIABLES[field] if name in node.vars), _VARIABLES[field][-1])
         value: Any = (int(text) if field == "port" else text) if text else None
         if field == "jump_host":  # keeps the other options, also inherited ones
             others = _JUMP.sub(r"\1", str(node.vars.get(variable) or ""))
@@ -362,8 +362,10 @@ class InventoryDraft:
         else:
             if all(map(_is_range, mentions)):  # an entry after the range overrides it
                 mentions[-1].editor.add_host(mentions[-1].group, name)
-            singles = [one for one in self.find(name) if not _is_range(one)]
-            mention = max(reversed(singles), key=lambda one: (variable in one.variables, len(one.variables)))
+            singles = [mention for mention in self.find(name) if not _is_range(mention)]
+            mention = max(
+                reversed(singles), key=lambda mention: (variable in mention.variables, len(mention.variables))
+            )
         mention.editor.set_variable(mention, variable, value)
 
 

@@ -40,7 +40,7 @@ class FileEditor(ABC):
         self.path, self.original = path, original
         self._bom = codecs.BOM_UTF8 if original and original.startswith(codecs.BOM_UTF8) else b""
         self.text = (original or b"").removeprefix(self._bom).decode("utf-8", "surrogateescape")
-        self.newline = found[0] if (found := re.search(r"\r*\n|\r", self.text)) else "\n"
+        self.newline = match[0] if (match := re.search(r"\r*\n|\r", self.text)) else "\n"
 
     @property
     def content(self) -> bytes:

@@ -55,14 +55,14 @@ def evaluate(
     hosts: Mapping[str, EffectiveHost], tree: InventoryTree, defaults: Mapping[str, str], vault: Vault
 ) -> dict[str, EvaluatedVars]:
     """Return results for the nodes that need evaluation. `defaults` are connection variables from Ansible's configuration."""
-    found: dict[str, EvaluatedVars] = {}
+    variables: dict[str, EvaluatedVars] = {}
     remaining: list[tuple[str, str]] = []
     scopes = _Scopes(hosts, defaults, vault)
     for name, host in hosts.items():
         for variable, value in host.variables.items():
             if not needs_evaluation(variable, value):
                 continue
-            result = found.setdefault(name, EvaluatedVars())
+            result = variables.setdefault(name, EvaluatedVars())
             if variable in _PLAYBOOK_ONLY or (variable in _REMOTE and _is_local(host)):
                 result.values[variable] = None
                 continue
@@ -82,19 +82,19 @@ def evaluate(
         vault.mentioned |= templates.find_mentioned_names(values, [host.variables for host in hosts.values()])
     if vault.is_needed():  # evaluation is repeated after the files are decrypted
         for name, variable in remaining:
-            found[name].values[variable] = None
+            variables[name].values[variable] = None
     elif remaining:
         from . import ansible_run  # slow to import and rarely needed
 
         answers = ansible_run.evaluate(remaining, hosts, tree, defaults, vault)
         for (name, variable), answer in answers.items():
             if isinstance(answer.value, TemplateError):
-                found[name].problems.append(_build_problem(hosts[name], variable, answer.value))
+                variables[name].problems.append(_build_problem(hosts[name], variable, answer.value))
             else:
-                found[name].values[variable] = answer.value
+                variables[name].values[variable] = answer.value
             if answer.encrypted:
-                found[name].encrypted.add(variable)
-    return found
+                variables[name].encrypted.add(variable)
+    return variables
 
 
 def _is_local(host: EffectiveHost) -> bool:

@@ -65,12 +65,12 @@ def import_hosts(config: Path | None = None, known_hosts: Path | None = None) ->
     if not (from_config.hosts or from_known.hosts):
         return "\n".join([*lines, EMPTY])
     lines += ["all:", "  children:"]
-    for group, found in (("ssh_config", from_config), ("known_hosts", from_known)):
-        if not found.hosts:
+    for group, hosts in (("ssh_config", from_config), ("known_hosts", from_known)):
+        if not hosts.hosts:
             lines.append(f"    {group}: {{}}")
             continue
         lines += [f"    {group}:", "      hosts:"]
-        for name, values in found.hosts.items():
+        for name, values in hosts.hosts.items():
             lines.append(f"        {json.dumps(name)}:{'' if values else ' {}'}")
             # A JSON string is always valid YAML.
             lines += [f"          {key}: {json.dumps(value)}" for key, value in values.items()]
@@ -78,20 +78,20 @@ def import_hosts(config: Path | None = None, known_hosts: Path | None = None) ->
 
 
 def _from_config(file: Path) -> _ImportedHosts:
-    found = _ImportedHosts()
+    hosts = _ImportedHosts()
     try:
         file.open("rb").close()
     except OSError as error:
         raise InventoryError(f"cannot be read: {error.strerror}", file=str(file)) from None
     aliases: dict[str, None] = {}
     for patterns in ssh_config.ConfigFiles([file]).hosts():
-        _collect_aliases(patterns, aliases, found)
+        _collect_aliases(patterns, aliases, hosts)
     valid = []
     for alias in aliases:
         try:
             valid.append(check_name(alias))
         except PatternError as error:
-            found.skipped.append(str(error))
+            hosts.skipped.append(str(error))
     stop = threading.Event()
     with ThreadPoolExecutor(4) as pool:
         try:
@@ -103,11 +103,11 @@ def _from_config(file: Path) -> _ImportedHosts:
         address = str(variables.get("ansible_host", alias))
         is_public = _is_code_host(address)
         if is_public or variables.get("ansible_user") == "git":
-            found.code_hosts |= {alias, address}
-            found.skipped.append(f"{alias} ({'code host' if is_public else 'code host: its user is git'})")
+            hosts.code_hosts |= {alias, address}
+            hosts.skipped.append(f"{alias} ({'code host' if is_public else 'code host: its user is git'})")
         else:
-            found.hosts[alias] = variables
-    return found
+            hosts.hosts[alias] = variables
+    return hosts
 
 
 def _is_code_host(name: str) -> bool:
@@ -115,11 +115,11 @@ def _is_code_host(name: str) -> bool:
     return f".{name}".endswith(_CODE_HOSTS) or (name.startswith("git-codecommit") and ".amazonaws.com" in name)
 
 
-def _collect_aliases(words: Iterable[str], aliases: dict[str, None], found: _ImportedHosts) -> None:
+def _collect_aliases(words: Iterable[str], aliases: dict[str, None], hosts: _ImportedHosts) -> None:
     for word in words:
         if word.startswith("!") or any(char in word for char in "*?"):
-            if word != "*" and not word.startswith("!") and (note := f"pattern {word}") not in found.skipped:
-                found.skipped.append(note)
+            if word != "*" and not word.startswith("!") and (note := f"pattern {word}") not in hosts.skipped:
+                hosts.skipped.append(note)
         elif word:
             aliases[word] = None
 
@@ -155,7 +155,7 @@ def _build_variables(alias: str, options: ssh_config.Options) -> dict[str, objec
 
 
 def _from_known_hosts(file: Path, notes: list[str]) -> _ImportedHosts:
-    found = _ImportedHosts()
+    hosts = _ImportedHosts()
     try:
         text = file.read_text("utf-8", "replace")
     except OSError as error:
@@ -176,19 +176,19 @@ def _from_known_hosts(file: Path, notes: list[str]) -> _ImportedHosts:
             continue
         name, port = _known_name(words[0].split(","))
         if tuple(words[1:3]) in code_keys:
-            found.skipped.append(f"{name} (code host)")
+            hosts.skipped.append(f"{name} (code host)")
             continue
         try:
             check_name(name)
         except PatternError:
-            found.skipped.append(f"known_hosts name {clean(words[0], 60)}")
+            hosts.skipped.append(f"known_hosts name {clean(words[0], 60)}")
             continue
-        found.hosts.setdefault(name, {"ansible_port": port} if port is not None else {})
+        hosts.hosts.setdefault(name, {"ansible_port": port} if port is not None else {})
     if hashed:
         notes.append(f"{len(hashed)} hashed name(s) in known_hosts cannot be decoded and were skipped")
     if marked:
         notes.append(f"{marked} line(s) of known_hosts with @revoked or @cert-authority were skipped")
-    return found
+    return hosts
 
 
 def _known_name(names: list[str]) -> tuple[str, int | None]:

@@ -88,16 +88,16 @@ class VarsDirectory:
         return self._entries
 
     def _files(self, folder: Path) -> list[Path]:
-        found: list[Path] = []
+        paths: list[Path] = []
         for entry in sorted(os.listdir(folder)):
             if entry.startswith(".") or entry.endswith("~"):
                 continue
             path, suffix = folder / entry, os.path.splitext(entry)[1]
             if path.is_dir() and not suffix:
-                found.extend(self._files(path))
+                paths.extend(self._files(path))
             elif path.is_file() and suffix in SUFFIXES:
-                found.append(path)
-        return found
+                paths.append(path)
+        return paths
 
     def _read_file(self, file: Path, owner: str) -> dict[str, Any]:
         text = self.tree.locator.read(file)
@@ -166,24 +166,24 @@ def load(paths: Sequence[Path]) -> Inventory:
 def validate(paths: Sequence[Path], most: int = 100) -> tuple[list[InventoryError], Inventory | None]:
     """Return up to `most` errors, and the inventory if it is valid."""
     locator = Locator()
-    found: dict[str, InventoryError] = {}
+    errors: dict[str, InventoryError] = {}
 
     def collect(message: str, place: SourceLocation, hint: str) -> None:
         error = locator.build_error(message, place, hint)
-        found.setdefault(str(error), error)
-        if len(found) >= most:
+        errors.setdefault(str(error), error)
+        if len(errors) >= most:
             raise _ErrorLimitError
 
     inventory = None
     try:
         inventory = _load(paths, collect, locator, Vault()).inventory
     except InventoryError as error:
-        found.setdefault(str(error), error)
+        errors.setdefault(str(error), error)
     except _ErrorLimitError:
         pass
     for node_error in inventory.errors[:most] if inventory else ():
-        found.setdefault(str(node_error), node_error)
-    return list(found.values()), None if found else inventory
+        errors.setdefault(str(node_error), node_error)
+    return list(errors.values()), None if errors else inventory
 
 
 class _ErrorLimitError(Exception):
@@ -220,10 +220,10 @@ def _find_vars_directories(
     sources: Sequence[Path], tree: InventoryTree, name: str, vault: Vault
 ) -> list[VarsDirectory]:
     beside = list_vars_directories(sources, name)
-    found: dict[Path, VarsDirectory] = {}
+    directories: dict[Path, VarsDirectory] = {}
     for folder in beside:
-        found.setdefault(folder, VarsDirectory(folder, tree, vault))
-    return [found[folder] for folder in beside]
+        directories.setdefault(folder, VarsDirectory(folder, tree, vault))
+    return [directories[folder] for folder in beside]
 
 
 def _build_inventory(
@@ -284,7 +284,7 @@ def _locate_variable(
         *(folder.places.get((group, variable)) for folder in reversed(group_vars) for group in groups),
         *(tree.places.get(("group", group, variable)) for group in groups),
     )
-    return next((found for found in candidates if found), SourceLocation(sources[0]))
+    return next((location for location in candidates if location), SourceLocation(sources[0]))
 
 
 def _freeze(tree: InventoryTree, built: Mapping[str, Node], sources: Sequence[Path]) -> Inventory:

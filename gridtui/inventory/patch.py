@@ -52,7 +52,7 @@ class InventoryPatch:
         files = tuple(FilePatch(file.path, file.after, file.before) for file in self.files)
         deleted = {file.path for file in files if file.after is None}
         return InventoryPatch(
-            f"undo: {self.description}", files, tuple(one for one in self.sources if one not in deleted)
+            f"undo: {self.description}", files, tuple(path for path in self.sources if path not in deleted)
         )
 
     def write(self, guard: GuardSettings) -> None:
@@ -113,9 +113,9 @@ def _mask_secrets(lines: list[str]) -> Iterator[str]:
             yield line[:indent] + MASK if line.strip() else line
             continue
         secret_indent = None
-        for found in reversed(list(_ASSIGNMENT.finditer(line))):
-            if is_secret(found[1]) or line[found.end() :].startswith(("|", ">")) or "PRIVATE KEY-----" in line:
-                value = _HOST_VALUE.match(line, found.end()) if found.start() > indent and "=" in found[0] else None
-                line = line[: found.end()] + MASK + (line[value.end() :] if value else "")
+        for match in reversed(list(_ASSIGNMENT.finditer(line))):
+            if is_secret(match[1]) or line[match.end() :].startswith(("|", ">")) or "PRIVATE KEY-----" in line:
+                value = _HOST_VALUE.match(line, match.end()) if match.start() > indent and "=" in match[0] else None
+                line = line[: match.end()] + MASK + (line[value.end() :] if value else "")
                 secret_indent = indent
         yield line

@@ -63,19 +63,19 @@ class Selection:
     text: str
     needs: frozenset[RequiredData]
     _root: _Operand
-    _leave: Selection | None = None
+    _exclude: Selection | None = None
     fields: frozenset[str] = frozenset()
     """The metrics, facts and labels that its conditions test."""
 
     def bind(self, inventory: Inventory) -> NodeMatcher:
         """Resolve names, groups and labels once. Raises SelectionError for unknown ones."""
         compiled = _compile(self._root, self.text, inventory)
-        if self._leave is not None:
-            leave = self._leave.bind(inventory)
-            if isinstance(compiled, frozenset) and leave.static is not None:
-                compiled = compiled - leave.static
+        if self._exclude is not None:
+            exclude = self._exclude.bind(inventory)
+            if isinstance(compiled, frozenset) and exclude.static is not None:
+                compiled = compiled - exclude.static
             else:
-                compiled = _combine_pair(_as_predicate(compiled), "!", leave.matches)
+                compiled = _combine_pair(_as_predicate(compiled), "!", exclude.matches)
         if isinstance(compiled, frozenset):
             return NodeMatcher(inventory, compiled, None)
         return NodeMatcher(inventory, None, compiled)
@@ -90,15 +90,15 @@ class Selection:
         names = self._bounds(inventory)[1]
         return [name for name in inventory.nodes if name in names]
 
-    def but_not(self, leave: Selection) -> Selection:
-        """Return this selection without the nodes that `leave` selects."""
-        if self._leave is not None:
+    def but_not(self, exclude: Selection) -> Selection:
+        """Return this selection without the nodes that `exclude` selects."""
+        if self._exclude is not None:
             raise ValueError("a selection can have only one exclusion")
-        return Selection(self.text, self.needs | leave.needs, self._root, leave, self.fields | leave.fields)
+        return Selection(self.text, self.needs | exclude.needs, self._root, exclude, self.fields | exclude.fields)
 
     def _bounds(self, inventory: Inventory) -> _Bounds:
         bounds = _bounds(self._root, self.text, inventory)
-        return bounds if self._leave is None else _join("!", bounds, self._leave._bounds(inventory))
+        return bounds if self._exclude is None else _join("!", bounds, self._exclude._bounds(inventory))
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,10 +141,10 @@ def select(text: str, inventory: Inventory | None = None) -> Selection:
     return parsed
 
 
-def combine_selections(where: str, leave: str, inventory: Inventory | None = None) -> Selection:
-    """Combine `-w` and `-x`. An empty `where` selects all nodes; an empty `leave` excludes none. Raises SelectionError."""
+def combine_selections(where: str, exclude: str, inventory: Inventory | None = None) -> Selection:
+    """Combine `-w` and `-x`. An empty `where` selects all nodes; an empty `exclude` excludes none. Raises SelectionError."""
     chosen = select(where or "@*", inventory)
-    return chosen.but_not(select(leave, inventory)) if leave else chosen
+    return chosen.but_not(select(exclude, inventory)) if exclude else chosen
 
 
 class _SelectionParser:
@@ -318,14 +318,14 @@ def _join(op: str, left: _Bounds, right: _Bounds) -> _Bounds:
     return (low - right_high) | (right_low - high), (high | right_high) - (low & right_low)
 
 
-def _combine_pair(one: NodePredicate, op: str, two: NodePredicate) -> NodePredicate:
+def _combine_pair(first: NodePredicate, op: str, second: NodePredicate) -> NodePredicate:
     if op == ",":
-        return lambda name, status: one(name, status) or two(name, status)
+        return lambda name, status: first(name, status) or second(name, status)
     if op == "&":
-        return lambda name, status: one(name, status) and two(name, status)
+        return lambda name, status: first(name, status) and second(name, status)
     if op == "!":
-        return lambda name, status: one(name, status) and not two(name, status)
-    return lambda name, status: one(name, status) is not two(name, status)
+        return lambda name, status: first(name, status) and not second(name, status)
+    return lambda name, status: first(name, status) is not second(name, status)
 
 
 def _combine_steps(first: NodePredicate, steps: Sequence[tuple[str, NodePredicate]]) -> NodePredicate:

@@ -88,7 +88,7 @@ def serf_seeds(path: Path) -> str:
 
 def list_files(folder: Path) -> list[Path]:
     """List the inventory files below `folder` in Ansible's order. Raises InventoryError if there are none."""
-    found: list[Path] = []
+    paths: list[Path] = []
     ignored: list[str] = []
 
     def scan(inside: Path, above: tuple[str, ...]) -> None:
@@ -103,16 +103,16 @@ def list_files(folder: Path) -> list[Path]:
             elif path.is_dir():
                 scan(path, (*above, real))
             else:
-                found.append(path)
+                paths.append(path)
 
     try:
         scan(folder, ())
     except OSError as error:
         raise InventoryError(f"cannot be read: {error.strerror}", file=str(error.filename or folder)) from None
-    if not found:
+    if not paths:
         hint = f"{ignored[0]} is ignored because of its suffix: rename it" if ignored else ""
         raise InventoryError("no inventory in this directory", file=str(folder), hint=hint)
-    return found
+    return paths
 
 
 def has_custom_file_rules() -> bool:
@@ -159,9 +159,9 @@ def read_sources(sources: Sequence[Path], fail: ErrorCallback, locator: Locator)
                     raise
                 broken[file] = error
     tree.fail = fail
-    for source, found in inside.items():
-        first = next((file for file in found if file in broken), None)
-        if first is not None and (broken.keys() >= set(found) or not tree.hosts):
+    for source, paths in inside.items():
+        first = next((file for file in paths if file in broken), None)
+        if first is not None and (broken.keys() >= set(paths) or not tree.hosts):
             raise InventoryError(f"no inventory in this directory can be read: {broken[first]}", file=str(source))
     tree.left_out = tuple(map(str, broken))
     for file, reason in broken.items():

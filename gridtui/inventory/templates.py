@@ -94,10 +94,10 @@ def render(value: Any, scope: TemplateScope, depth: int = 0) -> Any:
         return {key: render(item, scope, depth) for key, item in value.items()}
     if isinstance(value, list):
         return [render(item, scope, depth) for item in value]
-    found = [_EXPRESSION.fullmatch(text) for text in _REFERENCE.findall(value)]
-    if None in found or any(mark in _REFERENCE.sub("", value) for mark in ("{{", "{%", "{#")):
+    matches = [_EXPRESSION.fullmatch(text) for text in _REFERENCE.findall(value)]
+    if None in matches or any(mark in _REFERENCE.sub("", value) for mark in ("{{", "{%", "{#")):
         raise NeedsAnsible("only Ansible can evaluate its template")
-    parts = [_look_up(match, scope, depth) for match in found if match]
+    parts = [_look_up(match, scope, depth) for match in matches if match]
     if _REFERENCE.fullmatch(value.strip()):
         return parts[0]
     if not all(isinstance(part, str | int | float) for part in parts):
@@ -168,10 +168,10 @@ def _closure(
                 seen.add(id(value))
                 new.update(*map(names, _texts(value)))
         if "*" in new:
-            new |= {name for one in variables for name in one}
+            new |= {name for variable in variables for name in variable}
         new -= found
         found |= new
-        waiting = [one[name] for name in new for one in variables if name in one]
+        waiting = [variable[name] for name in new for variable in variables if name in variable]
     return found - {"*"}
 
 

@@ -99,10 +99,10 @@ class InventoryTree:
         self.groups["ungrouped"].parents["all"] = None
 
     def group(self, name: str) -> ParsedGroup:
-        found = self.groups.get(name)
-        if found is None:
-            found = self.groups[name] = ParsedGroup(name)
-        return found
+        parsed_group = self.groups.get(name)
+        if parsed_group is None:
+            parsed_group = self.groups[name] = ParsedGroup(name)
+        return parsed_group
 
     def count(self, entries: int, place: SourceLocation) -> None:
         """Count entries against the limits. Raises InventoryError even when errors are collected: continuing could take hours."""

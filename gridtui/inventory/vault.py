@@ -189,7 +189,7 @@ def _decrypt(text: str, passwords: Sequence[tuple[str, bytes]]) -> str:
             f"its encryption format, `{clean(first, 60)}`, is unknown", "encrypt it again with ansible-vault"
         )
     label = header[3] if len(header) > 3 else ""
-    for _, password in sorted(passwords, key=lambda one: one[0] != label):
+    for _, password in sorted(passwords, key=lambda pair: pair[0] != label):
         if (plain := _try_password("".join(lines), password)) is not None:
             return plain.decode("utf-8", "replace")
     raise VaultError("no vault password matches", _CORRECT_HINT)

@@ -1,4 +1,7 @@
-"""Batch jobs: queued on the controller, placed by capability and load, and run on nodes. See docs/JOBS.md."""
+"""Batch jobs: queued on the controller, placed by capability and load, and run on nodes. See docs/JOBS.md.
+
+Private, except for the names that docs/PYTHON.md documents.
+"""
 
 from __future__ import annotations
 

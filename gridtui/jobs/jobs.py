@@ -40,7 +40,7 @@ from .model import (
 )
 from .queue import DispatcherInfo, JobDependency, NodeRestriction, Queue, SubmissionProgress
 from .queue.queue import NAME
-from .queue.waiting import JobWaiter, ProgressCallback
+from .queue.waiting import AwaitedJobs, ProgressCallback
 from .spec.submission import Submission
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from .dispatch.dispatcher import Dispatcher
     from .dispatch.engine_set import EngineSet
     from .dispatch.survey import NodeSurvey
-    from .files import leftovers as collector
+    from .files.leftovers import LeftoverFiles, LeftoverResult
 
     class JobsFleet(MonitoredFleet, Protocol):
         """The part of `Fleet` that `Jobs` uses."""
@@ -273,7 +273,7 @@ class Jobs:
         """Hold queued jobs and freeze running ones. Raises UsageError if one is in an engine that cannot hold jobs."""
         self._fleet.require_writable()
         wanted = set(ids)
-        active = {one.attempt.key.id: one.attempt.engine for one in reversed(self._queue.placed())}
+        active = {placed.attempt.key.id: placed.attempt.engine for placed in reversed(self._queue.placed())}
         for engine, id in {engine: id for id, engine in active.items() if wanted & {id, JobId(id.number)}}.items():
             if engine not in ("", "ssh") and not self._open_engines().get(engine).can_hold:  # opens no connection
                 raise UsageError(
@@ -349,21 +349,23 @@ class Jobs:
         return any(count for state, count in self._queue.counts().items() if state not in ENDED)
 
     @asynccontextmanager
-    async def drained(self, names: Sequence[str], say: Callable[[str], None], stop: Stop) -> AsyncIterator[None]:
-        """Drain nodes for the duration of the context, which begins when their jobs have ended. `say` receives progress messages.
+    async def drained(
+        self, names: Sequence[str], on_progress: Callable[[str], None], stop: Stop
+    ) -> AsyncIterator[None]:
+        """Drain nodes for the duration of the context, which begins when their jobs have ended. `on_progress` receives progress messages.
 
         Waits at most `jobs.drain` seconds; jobs that are lost after that are queued again. Nodes that were already drained stay drained.
         Dispatches unless another process does.
         """
         self._fleet.require_writable()
         names = list_names(names)
-        before = {name for name, one in self._queue.node_restrictions().items() if one.drained}
+        before = {name for name, restriction in self._queue.node_restrictions().items() if restriction.drained}
         ours = [name for name in names if name not in before]
         until = time.monotonic() + self._fleet.settings.jobs.drain
 
         async def forward(drained: bool) -> None:
             for name, reason in (await self.forward_drain(ours, drained, "reboot pending")).items():
-                say(f"{name}: cannot forward the {'drain' if drained else 'undrain'}: {reason}")
+                on_progress(f"{name}: cannot forward the {'drain' if drained else 'undrain'}: {reason}")
 
         reported = 0
         try:
@@ -372,11 +374,13 @@ class Jobs:
             await forward(True)
             while left := self._count_placed(names):
                 if stop.count or time.monotonic() > until:
-                    say(f"{left} job{'' if left == 1 else 's'} still running, to be queued again after the reboot")
+                    on_progress(
+                        f"{left} job{'' if left == 1 else 's'} still running, to be queued again after the reboot"
+                    )
                     break
                 if left != reported:
                     reported = left
-                    say(f"waiting for {left} job{'' if left == 1 else 's'} to end")
+                    on_progress(f"waiting for {left} job{'' if left == 1 else 's'} to end")
                 try:
                     await self._dispatch(stop, lambda: not self._count_placed(names) or time.monotonic() > until)
                 except LockedError:
@@ -384,21 +388,21 @@ class Jobs:
             yield
         finally:
             for name in ours:
-                await self.when_unlocked(partial(self._queue.undrain, name, forgive=False))
+                await self.when_unlocked(partial(self._queue.undrain, name, clear_quarantine=False))
             await forward(False)
 
     def _count_placed(self, names: Sequence[str]) -> int:
-        return sum(one.attempt.node in names for one in self._queue.placed())
+        return sum(placed.attempt.node in names for placed in self._queue.placed())
 
     async def wait(
-        self, ids: Sequence[JobId] = (), told: ProgressCallback | None = None, stop: Stop | None = None
+        self, ids: Sequence[JobId] = (), on_progress: ProgressCallback | None = None, stop: Stop | None = None
     ) -> Sequence[Job]:
-        """Wait for jobs (default: all) to end, and return them. `told` is called whenever their progress changes.
+        """Wait for jobs (default: all) to end, and return them. `on_progress` is called whenever their progress changes.
 
         Dispatches unless another process does. Jobs keep running if this call is cancelled or `stop` is requested.
         """
         stop = stop or Stop()
-        waiter = JobWaiter(self._queue, ids, told)
+        waiter = AwaitedJobs(self._queue, ids, on_progress)
         while not waiter.done() and not stop.count:
             try:
                 await self._dispatch(stop, waiter.done)
@@ -452,14 +456,18 @@ class Jobs:
             return await forward_drain(self._fleet, self._queue, engines, list_names(names), drained, why)
 
     async def logs(
-        self, id: JobId, attempt: int | None = None, follow: bool = False, silent: Callable[[str], None] | None = None
+        self,
+        id: JobId,
+        attempt: int | None = None,
+        follow: bool = False,
+        on_unreachable: Callable[[str], None] | None = None,
     ) -> AsyncIterator[bytes]:
         """Yield the raw, untrusted output of an attempt (default: the current one).
 
-        `follow` continues until the given attempt, or else the job, has ended. With a `silent` callback, an unreachable node is reported to
+        `follow` continues until the given attempt, or else the job, has ended. With a `on_unreachable` callback, an unreachable node is reported to
         it and retried for a minute. Raises SshError or EngineError if the log cannot be read from the node.
         """
-        async with contextlib.aclosing(self.read_streams(id, attempt, follow, silent)) as streams:
+        async with contextlib.aclosing(self.read_streams(id, attempt, follow, on_unreachable)) as streams:
             async for _, chunk in streams:
                 yield chunk
 
@@ -488,7 +496,7 @@ class Jobs:
 
     async def fetch(
         self, ids: Sequence[JobId], *, outputs: Sequence[str] = (), into: str = ""
-    ) -> Sequence[collector.CollectionResult]:
+    ) -> Sequence[LeftoverResult]:
         """Fetch the files that ended jobs left on their nodes: all, or those that match `outputs`.
 
         The destination is `into`, else the job's own directory, else `job-{number}/{index}`. A file whose name is taken is renamed. Returns
@@ -496,21 +504,21 @@ class Jobs:
         nodes.
         """
         self._fleet.require_writable()
-        async with self._open_collector() as one:
-            return await one.fetch(ids, outputs, into)
+        async with self._open_leftovers() as files:
+            return await files.fetch(ids, outputs, into)
 
-    async def discard(self, ids: Sequence[JobId]) -> Sequence[collector.CollectionResult]:
+    async def discard(self, ids: Sequence[JobId]) -> Sequence[LeftoverResult]:
         """Delete the files that ended jobs left on their nodes. Returns results as `fetch` does."""
         self._fleet.require_writable()
-        async with self._open_collector() as one:
-            return await one.discard(ids)
+        async with self._open_leftovers() as files:
+            return await files.discard(ids)
 
     @asynccontextmanager
-    async def _open_collector(self) -> AsyncIterator[collector.FileCollector]:
-        from .files.leftovers import FileCollector
+    async def _open_leftovers(self) -> AsyncIterator[LeftoverFiles]:
+        from .files.leftovers import LeftoverFiles
 
         async with self._open_engines() as engines:
-            yield FileCollector(self._queue, engines, self._fleet.settings.jobs.fetches)
+            yield LeftoverFiles(self._queue, engines, self._fleet.settings.jobs.fetches)
 
     @asynccontextmanager
     async def _open_survey(self) -> AsyncIterator[NodeSurvey]:

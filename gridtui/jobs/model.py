@@ -307,10 +307,16 @@ class Spec:
         for name in self.env:
             if not VARIABLE_NAME.fullmatch(name):
                 raise UsageError(f"invalid environment variable name {name!r}")
-        for one in self.inputs:
-            parts = [] if one.name == PROJECT_INPUT and self.project else one.name.split("/")
-            if not one.name.isprintable() or one.name.startswith("~") or not {"", ".", ".."}.isdisjoint(parts):
-                raise UsageError(f"invalid input name {one.name!r}", hint="names are relative to the job's directory")
+        for job_input in self.inputs:
+            parts = [] if job_input.name == PROJECT_INPUT and self.project else job_input.name.split("/")
+            if (
+                not job_input.name.isprintable()
+                or job_input.name.startswith("~")
+                or not {"", ".", ".."}.isdisjoint(parts)
+            ):
+                raise UsageError(
+                    f"invalid input name {job_input.name!r}", hint="names are relative to the job's directory"
+                )
         if self.sandbox.image.startswith("-"):
             raise UsageError(f"invalid image name {self.sandbox.image!r}")  # docker would read it as an option
 
@@ -432,19 +438,19 @@ class AttemptReport:
     memory: int | None = None
     """Peak bytes, if a cgroup measured them."""
     output: int = 0
-    """Bytes printed, including truncated ones. 0 means unknown unless `silent` is set."""
+    """Bytes printed, including truncated ones. 0 means unknown unless `no_output` is set."""
     tail: bytes = b""
     """The whole raw output of an ended attempt, if it is at most 4 kB."""
     files: int | None = None
     """Number of files in the job's directory, except unchanged inputs; None if unknown."""
-    silent: bool = False
+    no_output: bool = False
     """The attempt certainly printed nothing, so there is no log to fetch."""
     engine_id: str = ""
     """The id that the engine's own commands use, such as Slurm's `41_7`."""
 
 
 @dataclass(frozen=True, slots=True)
-class Order:
+class StartRequest:
     """Everything that an engine needs to start an attempt."""
 
     key: AttemptKey
@@ -464,7 +470,7 @@ class Order:
 
 
 @dataclass(frozen=True, slots=True)
-class KeptFiles:
+class UnfetchedFiles:
     """Files of an attempt that are still on its node."""
 
     names: tuple[str, ...] = ()
@@ -492,7 +498,7 @@ class Attempt:
     memory: int | None = None
     fetched: str = ""
     """The local directory of the outputs; empty until they are fetched."""
-    kept: KeptFiles | None = None
+    kept: UnfetchedFiles | None = None
     """Files that remain on the node."""
     engine: str = ""
     engine_id: str = ""
@@ -588,7 +594,10 @@ class EngineNode:
 
 def with_absolute_paths(spec: Spec) -> Spec:
     """Expand `~` and relative paths, because the dispatcher may run in another directory. Raises UsageError."""
-    inputs = tuple(replace(one, path=_absolute_path(one.path, f"path of input {one.name}")) for one in spec.inputs)
+    inputs = tuple(
+        replace(job_input, path=_absolute_path(job_input.path, f"path of input {job_input.name}"))
+        for job_input in spec.inputs
+    )
     into = _absolute_path(spec.into, "output directory") if spec.into else ""
     log = _absolute_path(spec.log, "log file") if spec.log else ""
     project = _absolute_path(spec.project, "project") if spec.project else ""

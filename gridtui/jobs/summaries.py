@@ -6,10 +6,22 @@ import hashlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from .model import Attempt, EngineNode, Job, Needs, Spec, Verification
+from .model import Attempt, EngineNode, Job, JobState, Needs, Spec, Verification
 
 if TYPE_CHECKING:
     from .placement import NodeOffer
+
+STATE_ORDER = (
+    JobState.RUNNING,
+    JobState.STARTING,
+    JobState.FROZEN,
+    JobState.QUEUED,
+    JobState.HELD,
+    JobState.FAILED,
+    JobState.LOST,
+    JobState.CANCELLED,
+    JobState.SUCCEEDED,
+)
 
 
 def notable_engine(name: str) -> str:
@@ -17,9 +29,9 @@ def notable_engine(name: str) -> str:
     return "" if name == "ssh" else name
 
 
-def format_engine(one: Job | Attempt) -> str:
+def format_engine(job: Job | Attempt) -> str:
     """Return `slurm 41_7`, or "" for `ssh`."""
-    return notable_engine(one.engine) and f"{one.engine} {one.engine_id}".rstrip()
+    return notable_engine(job.engine) and f"{job.engine} {job.engine_id}".rstrip()
 
 
 def format_options(options: Mapping[str, str]) -> str:
@@ -87,3 +99,13 @@ def describe_verification(rule: Verification | None) -> str:
 def format_place(job: Job) -> str:
     """Return the node, and the job's cards after it: `gpu1:gpu0,2`."""
     return f"{job.node}:gpu{','.join(job.gpus)}" if job.node and job.gpus else job.node
+
+
+def overall_state(counts: Mapping[JobState, int]) -> JobState:
+    """Choose one state for a submission: active, else waiting, else the worst result."""
+    return next((state for state in STATE_ORDER if counts.get(state)), JobState.QUEUED)
+
+
+def format_counts(counts: Mapping[JobState, int]) -> str:
+    """Format counts as `12 running, 3 failed, 640 succeeded`."""
+    return ", ".join(f"{counts[state]:,} {state}" for state in STATE_ORDER if counts.get(state))

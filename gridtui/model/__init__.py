@@ -1,6 +1,8 @@
 """Immutable values shared by all packages.
 
 The core uses seconds, bytes, bytes per second, degrees Celsius, watts and percent (0 to 100). Times are seconds since the epoch.
+
+Private, except for the names that docs/PYTHON.md documents.
 """
 
 from __future__ import annotations

@@ -147,37 +147,37 @@ async def share_nodes(monitor: Monitor, link: WorkerLink) -> None:
         while not (await asyncio.wait([listener], timeout=INTERVAL))[0]:
             if not link.congested:
                 link.send("alive")
-            for count, (number, one) in enumerate(tuple(wanted.items())):
+            for count, (number, subscription) in enumerate(tuple(wanted.items())):
                 if count % 100 == 99:
                     await asyncio.sleep(0)
                 if link.congested:
                     break
-                if not _report(monitor, link, number, one):
+                if not _report(monitor, link, number, subscription):
                     return
     finally:
         listener.cancel()
         link.close()
 
 
-def _report(monitor: Monitor, link: WorkerLink, number: int, one: _Subscription) -> bool:
+def _report(monitor: Monitor, link: WorkerLink, number: int, subscription: _Subscription) -> bool:
     """Send what changed. Returns False if the node has been missing for too long."""
-    watch = monitor.watch(one.name) if one.name in monitor.nodes else None
-    first = one.reporter is None or one.reporter.watch is not watch
-    if watch is None or (first and login_key(watch.node) != one.key):
-        return time.monotonic() - one.matched_at < MAX_MISMATCH
-    if first or one.reporter is None:
-        one.reporter, one.pings = NodeReporter(number, watch, link), watch.ring.count - PING_WINDOW
-    one.matched_at = time.monotonic()
-    if watch.ring.count != one.pings:
-        link.send("pings", number, list(watch.ring.newest(watch.ring.count - one.pings)))
-        one.pings = watch.ring.count
+    watch = monitor.watch(subscription.name) if subscription.name in monitor.nodes else None
+    first = subscription.reporter is None or subscription.reporter.watch is not watch
+    if watch is None or (first and login_key(watch.node) != subscription.key):
+        return time.monotonic() - subscription.matched_at < MAX_MISMATCH
+    if first or subscription.reporter is None:
+        subscription.reporter, subscription.pings = NodeReporter(number, watch, link), watch.ring.count - PING_WINDOW
+    subscription.matched_at = time.monotonic()
+    if watch.ring.count != subscription.pings:
+        link.send("pings", number, list(watch.ring.newest(watch.ring.count - subscription.pings)))
+        subscription.pings = watch.ring.count
     version = watch.sample, watch.state, watch.reach, watch.facts
-    if first or any(now is not before for now, before in zip(version, one.version, strict=True)):
-        one.version = version
+    if first or any(now is not before for now, before in zip(version, subscription.version, strict=True)):
+        subscription.version = version
         if watch.outage:
             link.send("outage", number, watch.outage)
         else:
-            one.reporter.report()
+            subscription.reporter.report()
     if first:
         link.send("history", number, watch.ring, watch.history)
     link.split()

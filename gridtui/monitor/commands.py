@@ -86,18 +86,18 @@ class _Memory:
     def from_json(cls, data: Any) -> _Memory:
         """Damaged data costs only the history."""
 
-        def read(one: Any) -> _Result:
-            found = one["readings"] and {
+        def read(entry: Any) -> _Result:
+            found = entry["readings"] and {
                 clean(name): Reading(math.nan if value is None else float(value), clean(text))
-                for name, (value, text) in one["readings"].items()
+                for name, (value, text) in entry["readings"].items()
             }
-            values = {clean(name): float(value) for name, value in one["values"].items()}
-            return _Result(float(one["time"]), found, values, clean(one["problem"]))
+            values = {clean(name): float(value) for name, value in entry["values"].items()}
+            return _Result(float(entry["time"]), found, values, clean(entry["problem"]))
 
         try:
             return cls(
                 data["boot_id"],
-                {id: read(one) for id, one in data["results"].items()},
+                {id: read(entry) for id, entry in data["results"].items()},
                 {id: float(when) for id, when in data["refused"].items()},
                 list(map(str, data["writable"])),
                 (int(data["oom"][0]), int(data["oom"][1])) if data["oom"] else None,
@@ -111,8 +111,8 @@ class _Memory:
     def to_json(self) -> dict[str, Any]:
         data = asdict(self)
         for result in data["results"].values():
-            for name, one in (result["readings"] or {}).items():
-                result["readings"][name] = None if math.isnan(one["value"]) else one["value"], one["text"]
+            for name, entry in (result["readings"] or {}).items():
+                result["readings"][name] = None if math.isnan(entry["value"]) else entry["value"], entry["text"]
         return data
 
 
@@ -194,15 +194,18 @@ class NodeCommands:
             **slow,
             "readings": readings,
             "idle": memory.idle,
-            "top": {name: one.text for name, one in (top.readings or {}).items()} if top else {},
+            "top": {name: reading.text for name, reading in (top.readings or {}).items()} if top else {},
             "pending": any(command.id not in results for command in self._commands),
-            "unwatched": tuple(one.problem for one in results.values() if one.problem),
+            "unwatched": tuple(result.problem for result in results.values() if result.problem),
         }
 
-    def _find_turned_read_only(self, found: Mapping[str, Reading]) -> dict[str, Reading]:
+    def _find_turned_read_only(self, readings: Mapping[str, Reading]) -> dict[str, Reading]:
         before = set(self._memory.writable)
-        self._memory.writable = [name for name, one in found.items() if not one.text or name in before]
-        return {name: replace(one, value=1.0) if one.text and name in before else one for name, one in found.items()}
+        self._memory.writable = [name for name, reading in readings.items() if not reading.text or name in before]
+        return {
+            name: replace(reading, value=1.0) if reading.text and name in before else reading
+            for name, reading in readings.items()
+        }
 
     def _count_kills(self, counters: OomKills, now: float) -> Reading:
         """Kills before the first sample do not count: their time is unknown."""
@@ -323,9 +326,9 @@ def describe_top(processes: Iterable[Process]) -> dict[str, Reading]:
         name = f"{process.name} (user {process.user})"
         memory[name] += process.memory
         load[name] += int(process.cpu) + 100 * (process.state in "RD")
-    found = {}
+    readings = {}
     for name, used in (+memory).most_common(1):
-        found["mem"] = Reading(0.0, f"{name}, {size(used)}")
+        readings["mem"] = Reading(0.0, f"{name}, {size(used)}")
     for name, _ in (+load).most_common(1):
-        found["cpu"] = Reading(0.0, name)
-    return found
+        readings["cpu"] = Reading(0.0, name)
+    return readings

@@ -24,7 +24,7 @@ def track_idle(before: IdleCards, gpus: tuple[Gpu, ...], now: float) -> IdleCard
     """Return the cards that a process or job holds without load."""
     idle = {}
     for gpu in gpus:
-        holders = " ".join(sorted([str(one.pid) for one in gpu.processes] or [job for job, _ in gpu.claims]))
+        holders = " ".join(sorted([str(process.pid) for process in gpu.processes] or [job for job, _ in gpu.claims]))
         if holders and gpu.share is not None and gpu.share <= IDLE_PERCENT:
             since, last, earlier = before.get(gpu.key, (now, now, holders))
             idle[gpu.key] = min(since, now) if earlier == holders and abs(now - last) <= MAX_GAP else now, now, holders

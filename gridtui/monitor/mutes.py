@@ -184,7 +184,7 @@ class MuteStore:
                 places.setdefault((name, rules.get_location(node)), {})[key] = when
         self._change(
             lambda known: [
-                part for one in known for part in rules.mark_ended(one, places.get((one.node, one.place), {}))
+                part for mute in known for part in rules.mark_ended(mute, places.get((mute.node, mute.place), {}))
             ]
         )
 
@@ -242,7 +242,7 @@ class MuteStore:
             if node is not None and rules.get_location(node) == mute.place:
                 known.setdefault(mute.node, []).append(mute)
         # One assignment, because other threads read without the lock.
-        self._known = {name: tuple(found) for name, found in known.items()}
+        self._known = {name: tuple(mutes) for name, mutes in known.items()}
 
 
 def _get_user() -> str:

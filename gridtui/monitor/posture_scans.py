@@ -196,7 +196,7 @@ def _trim_services(answer: Scan) -> Scan:
     """Keep only the services that listen on the network; drift compares no others."""
     if not isinstance(answer.services, Services) or isinstance(answer.ports, Unsupported):
         return answer
-    reached = {port.unit for port in answer.ports if port.world}
+    reached = {port.unit for port in answer.ports if port.public}
     units = tuple(unit for unit in answer.services.units if unit.unit in reached)
     return replace(answer, services=replace(answer.services, units=units))
 

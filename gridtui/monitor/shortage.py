@@ -23,10 +23,10 @@ def find_shortages(down: list[str], nodes: int) -> dict[str, list[str]]:
 
 def _check_memory() -> str:
     try:
-        found = re.search(r"^full avg10=([0-9.]+)", _PRESSURE.read_text(), re.MULTILINE)
+        match = re.search(r"^full avg10=([0-9.]+)", _PRESSURE.read_text(), re.MULTILINE)
     except OSError:  # kernel without PSI
         return ""
-    return health.NO_MEMORY if found and float(found[1]) >= _STALL_THRESHOLD else ""
+    return health.NO_MEMORY if match and float(match[1]) >= _STALL_THRESHOLD else ""
 
 
 def _check_disk() -> str:

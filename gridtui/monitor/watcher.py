@@ -308,7 +308,7 @@ class NodeWatcher(MonitoredNode):
     def _on_ping(self, _: str, rtt: float | None) -> None:
         self.add_ping(rtt)
         if self.node.ping_only:
-            self._judge_ping(rtt)
+            self._evaluate_ping(rtt)
             return
         if rtt is not None:
             self._ping_answered = True
@@ -323,7 +323,7 @@ class NodeWatcher(MonitoredNode):
         if self._ping_answered or self._pings_lost <= MAX_INITIAL_LOSSES:
             self.verify_reach()
 
-    def _judge_ping(self, rtt: float | None) -> None:
+    def _evaluate_ping(self, rtt: float | None) -> None:
         self._pings_lost = 0 if rtt is not None else self._pings_lost + 1
         self._ping_answered |= rtt is not None
         if rtt is not None:

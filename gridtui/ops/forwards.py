@@ -34,12 +34,12 @@ _SPEC_HINT = "use PORT, LOCAL:PORT or LOCAL:HOST:PORT, such as 8080:80"
 
 def parse_forward(spec: str) -> tuple[int | None, str, int]:
     """Split `[LOCAL:][HOST:]PORT` into local port, host and port. Raises UsageError."""
-    if (found := _SPEC.fullmatch(spec.strip())) is None:
+    if (match := _SPEC.fullmatch(spec.strip())) is None:
         raise UsageError(f"invalid forward `{clean(spec, 60)}`", hint=_SPEC_HINT)
-    local, port = int(found[1]) if found[1] else None, int(found[3])
+    local, port = int(match[1]) if match[1] else None, int(match[3])
     if not 0 < port < 65536 or (local or 0) > 65535:
         raise UsageError(f"invalid port in `{spec}`", hint="use 1 to 65535")
-    return local, (found[2] or "localhost").strip("[]"), port
+    return local, (match[2] or "localhost").strip("[]"), port
 
 
 @dataclass(eq=False, slots=True)

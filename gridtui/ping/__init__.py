@@ -1,4 +1,7 @@
-"""Measure round-trip times, and diagnose reachability from ICMP up to the SSH banner. See docs/SSH.md."""
+"""Measure round-trip times, and diagnose reachability from ICMP up to the SSH banner. See docs/SSH.md.
+
+Private, except for the names that docs/PYTHON.md documents.
+"""
 
 from .._base.compat import install_aliases
 from .icmp import SUSPENDED, UNANSWERED

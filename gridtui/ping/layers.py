@@ -39,7 +39,7 @@ async def resolve_address(host: str, timeout: float = _LOOKUP_TIMEOUT) -> tuple[
         raise ResolveError(f"invalid host name {shown!r}")
     try:
         async with time_limit(timeout):
-            found = await lookup.resolve_host(bare, 0)
+            addresses = await lookup.resolve_host(bare, 0)
     except TimeoutError:
         raise NameServerError(f"{shown}: no name server answered within {timeout:g} s") from None
     except socket.gaierror as error:
@@ -49,7 +49,7 @@ async def resolve_address(host: str, timeout: float = _LOOKUP_TIMEOUT) -> tuple[
         raise kind(f"{shown}: {error.strerror}") from error
     except (OSError, UnicodeError) as error:
         raise ResolveError(f"invalid host name {shown!r}: {clean(str(error), 200)}") from error
-    for family, place in found:
+    for family, place in addresses:
         if family in (socket.AF_INET, socket.AF_INET6):
             return str(place[0]), family
     raise ResolveError(f"{shown}: the name has no IP address")

@@ -113,19 +113,19 @@ class Pinger:
 
     async def echo_with_reason(self, host: str, timeout: float, port: int = 22) -> tuple[float | None, str]:
         """Like `echo`, but also return the reason for a loss."""
-        aim = parse_target(host)
+        target = parse_target(host)
         future: asyncio.Future[tuple[float | None, str]] = asyncio.get_running_loop().create_future()
 
         def deliver(_: Any, rtt: float | None, reason: str) -> None:
             if future.done():
                 return
             if reason is SUSPENDED:
-                self.launch(aim, timeout, port, None, deliver)
+                self.launch(target, timeout, port, None, deliver)
             else:
                 future.set_result((rtt, reason))
 
         with self.read_promptly(lambda: deliver(None, None, CLOSED)):
-            self.launch(aim, timeout, port, None, deliver)
+            self.launch(target, timeout, port, None, deliver)
             return await future
 
     def watch(
@@ -182,24 +182,24 @@ class Pinger:
             if not self._closed:
                 self._update_read_mode()
 
-    def launch(self, aim: PingTarget, timeout: float, port: int, key: Any, deliver: EchoCallback) -> None:
+    def launch(self, target: PingTarget, timeout: float, port: int, key: Any, deliver: EchoCallback) -> None:
         """Send one echo now. The callback gets the key, the round trip and the reason for a loss, which may be `SUSPENDED`."""
         loop = self._start()
         if self.method is PingMethod.TCP:
             if self._tcp is None:
                 self._tcp = TcpTransport(loop, self._wheel)
-            self._tcp.launch(aim, port, timeout, key, deliver)
+            self._tcp.launch(target, port, timeout, key, deliver)
             return
-        opened = self._ports.get(aim.family)
+        opened = self._ports.get(target.family)
         if opened is None:
             try:
-                opened = IcmpTransport(aim.family, self.method, loop, self._wheel)
+                opened = IcmpTransport(target.family, self.method, loop, self._wheel)
                 opened.set_eager_read(self._eager)
             except PingError as error:
                 opened = error
-            self._ports[aim.family] = opened
+            self._ports[target.family] = opened
         if isinstance(opened, IcmpTransport):
-            opened.launch(aim, timeout, key, deliver)
+            opened.launch(target, timeout, key, deliver)
         else:
             loop.call_soon(run_callback, loop, deliver, key, None, str(opened))
 

@@ -1,6 +1,8 @@
 """Ansible playbooks: the catalogue, runs through ansible-runner, and automatic rollback.
 
 Ansible runs as a program and is never imported. The runner loads on first use, so listing playbooks stays fast.
+
+Private, except for the names that docs/PYTHON.md documents.
 """
 
 from __future__ import annotations

@@ -20,17 +20,17 @@ _MAX_FILE_BYTES = 4 << 20
 
 def find_files(playbooks: Sequence[Path]) -> Iterator[Path]:
     """Yield the playbooks, their neighbouring files and every role that these mention, in a stable order."""
-    found = list(dict.fromkeys(playbooks))
-    folders = list(dict.fromkeys(playbook.parent for playbook in found))
+    paths = list(dict.fromkeys(playbooks))
+    folders = list(dict.fromkeys(playbook.parent for playbook in paths))
     for folder in folders:
         for name in _NEIGHBOURS:
-            found += list_files(folder / name)
-    seen = " ".join(map(read_start, found))
+            paths += list_files(folder / name)
+    seen = " ".join(map(read_start, paths))
     for folder in folders:
         included = (folder / name for name in sorted(set(re.findall(r"[\w./-]+\.(?:j2|ya?ml)\b", seen))))
-        found += [path for path in included if path.is_file() and path not in found]
-    yield from found
-    words = set(re.findall(r"[\w.-]+", " ".join(map(read_start, found))))
+        paths += [path for path in included if path.is_file() and path not in paths]
+    yield from paths
+    words = set(re.findall(r"[\w.-]+", " ".join(map(read_start, paths))))
     roles = {
         role.name: role
         for base in (*(folder / "roles" for folder in folders), *folders, *_global_role_paths())
@@ -54,11 +54,11 @@ def _global_role_paths() -> list[Path]:
 
 def list_files(folder: Path) -> list[Path]:
     """List all files under a directory, sorted; empty if it does not exist."""
-    found: list[Path] = []
+    paths: list[Path] = []
     for place, folders, names in os.walk(folder):
         folders[:] = sorted(name for name in folders if name not in _IGNORED)
-        found += (Path(place) / name for name in sorted(names))
-    return found
+        paths += (Path(place) / name for name in sorted(names))
+    return paths
 
 
 def read_start(path: Path, limit: int = _MAX_FILE_BYTES) -> str:

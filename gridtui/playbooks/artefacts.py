@@ -116,7 +116,7 @@ class RunWriter:
             "schema": 1,
             "run": self.run,
             "time": time.time(),
-            "playbooks": [{"name": one.name, "path": str(one.path)} for one in plan.playbooks],
+            "playbooks": [{"name": playbook.name, "path": str(playbook.path)} for playbook in plan.playbooks],
             "nodes": list(nodes),
             "inventory": list(sources),
             "check": plan.check,
@@ -150,7 +150,7 @@ class RunWriter:
             "run": self.run,
             "time": time.time(),
             "error": error or None,
-            "outcomes": [asdict(one) for one in outcomes],
+            "outcomes": [asdict(outcome) for outcome in outcomes],
         }
         files.write_json(self.folder / "outcomes.json", document)
 
@@ -175,8 +175,8 @@ def _runs_directory() -> Path:
 
 def prune(base: Path, keep: int) -> None:
     """Remove all but the last `keep` runs."""
-    found = sorted(path for path in base.iterdir() if RUN_ID.fullmatch(path.name))
-    for path in found[:-keep] if keep else found:
+    paths = sorted(path for path in base.iterdir() if RUN_ID.fullmatch(path.name))
+    for path in paths[:-keep] if keep else paths:
         shutil.rmtree(path, ignore_errors=True)
 
 
@@ -191,16 +191,16 @@ def runs() -> list[StoredRun]:
 
 def find(run: str = "") -> StoredRun:
     """Find a run by its id or a prefix of it; by default the latest. Raises UsageError, StateError."""
-    found = [stored for stored in runs() if stored.run.startswith(run)]
-    if not found:
+    stored_runs = [stored for stored in runs() if stored.run.startswith(run)]
+    if not stored_runs:
         raise UsageError(
             f"unknown run {run}" if run else "no stored runs", hint="list runs with `gridtui playbook runs`"
         )
-    if run and len(found) > 1:
+    if run and len(stored_runs) > 1:
         raise UsageError(
-            f"ambiguous run id {run}: it matches {len(found)} runs", hint="list runs with `gridtui playbook runs`"
+            f"ambiguous run id {run}: it matches {len(stored_runs)} runs", hint="list runs with `gridtui playbook runs`"
         )
-    return found[-1]
+    return stored_runs[-1]
 
 
 def find_guarded(run: str = "") -> StoredRun:
@@ -212,17 +212,17 @@ def find_guarded(run: str = "") -> StoredRun:
                 f"run {stored.run} has no guarded changes", hint="only playbooks marked `cuts the link` are guarded"
             )
         return stored
-    found = [stored for stored in runs() if stored.changes]
-    if not found:
+    stored_runs = [stored for stored in runs() if stored.changes]
+    if not stored_runs:
         raise UsageError("no stored run has guarded changes")
-    return found[-1]
+    return stored_runs[-1]
 
 
 def read_raw_outcomes(stored: StoredRun) -> list[dict[str, Any]]:
     """Return the entries of outcomes.json without validating them. Raises StateError."""
     document = files.read_json(stored.folder / "outcomes.json")
     found = document.get("outcomes") if isinstance(document, dict) else None
-    return [one for one in found if isinstance(one, dict)] if isinstance(found, list) else []
+    return [entry for entry in found if isinstance(entry, dict)] if isinstance(found, list) else []
 
 
 def _read_run(folder: Path) -> StoredRun | None:
@@ -234,12 +234,12 @@ def _read_run(folder: Path) -> StoredRun | None:
     if not isinstance(plan, dict):
         return None
     try:
-        outcomes = None if ended is None else {one["node"]: str(one["status"]) for one in ended["outcomes"]}
+        outcomes = None if ended is None else {entry["node"]: str(entry["status"]) for entry in ended["outcomes"]}
         return StoredRun(
             folder.name,
             folder,
             float(plan["time"]),
-            tuple(one["name"] for one in plan["playbooks"]),
+            tuple(entry["name"] for entry in plan["playbooks"]),
             tuple(plan["nodes"]),
             plan["check"] is True,
             tuple(plan["changes"]),
@@ -272,7 +272,7 @@ async def read_events(stored: StoredRun) -> AsyncIterator[tuple[float, PlaybookE
 
 def read_outcomes(stored: StoredRun) -> dict[str, PlaybookOutcome]:
     """Return the outcomes by node; empty if the run is active or was killed. Raises StateError."""
-    found: dict[str, PlaybookOutcome] = {}
+    outcomes: dict[str, PlaybookOutcome] = {}
     for entry in read_raw_outcomes(stored):
         try:
             outcome = PlaybookOutcome(
@@ -289,8 +289,8 @@ def read_outcomes(stored: StoredRun) -> dict[str, PlaybookOutcome]:
             )
         except (ValueError, TypeError, KeyError, OverflowError):
             continue
-        found[outcome.node] = outcome
-    return found
+        outcomes[outcome.node] = outcome
+    return outcomes
 
 
 def _clean_text(value: Any) -> str:

@@ -20,7 +20,7 @@ def parse(text: str) -> tuple[str, ...]:
 
 def parse_value(value: object) -> tuple[str, ...]:
     """Parse the value of a variable: a number, a percentage, or a list of them. Raises UsageError."""
-    sizes = tuple(str(one).strip() for one in (value if isinstance(value, list | tuple) else (value,)))
+    sizes = tuple(str(size).strip() for size in (value if isinstance(value, list | tuple) else (value,)))
     for size in sizes:
         _count_nodes(size, 1)
     return sizes

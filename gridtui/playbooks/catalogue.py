@@ -85,8 +85,8 @@ def read(paths: Sequence[str] = (), own: Path | None = None) -> Catalogue:
             found.setdefault(playbook.name, []).append(playbook)
     duplicates: dict[str, tuple[Path, ...]] = {}
     for name, playbooks in found.items():
-        if len({os.path.realpath(one.path) for one in playbooks}) > 1:
-            duplicates[name] = tuple(one.path for one in playbooks)
+        if len({os.path.realpath(playbook.path) for playbook in playbooks}) > 1:
+            duplicates[name] = tuple(playbook.path for playbook in playbooks)
             places = " and ".join(str(path) for path in duplicates[name])
             warnings.append(f"ambiguous playbook {name}: found {places}")
     return Catalogue({name: found[name][0] for name in sorted(found)}, duplicates, tuple(warnings))

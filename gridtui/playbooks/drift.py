@@ -80,19 +80,19 @@ class Drift:
 
     async def find_matching(self, node: Node, playbooks: Sequence[Playbook]) -> set[Playbook]:
         """The playbooks that would change nothing on the node. One command."""
-        found = await self._read(node, [one for one in playbooks if _key(one, node) in self._digests])
-        return {one for one, digest in found.items() if self._digests[_key(one, node)] == digest}
+        found = await self._read(node, [playbook for playbook in playbooks if _key(playbook, node) in self._digests])
+        return {playbook for playbook, digest in found.items() if self._digests[_key(playbook, node)] == digest}
 
     async def forget(self, nodes: Sequence[Node], playbooks: Sequence[Playbook]) -> None:
         """Call before a run, so that a failed or interrupted run is repeated."""
-        if [key for node in nodes for one in playbooks if self._digests.pop(key := _key(one, node), None)]:
+        if [key for node in nodes for playbook in playbooks if self._digests.pop(key := _key(playbook, node), None)]:
             await self._save()
 
     async def remember(self, nodes: Sequence[Node], playbooks: Sequence[Playbook]) -> None:
         """Call after a successful run."""
         states = await asyncio.gather(*(self._read(node, playbooks) for node in nodes))
         for node, found in zip(nodes, states, strict=True):
-            self._digests |= {_key(one, node): digest for one, digest in found.items()}
+            self._digests |= {_key(playbook, node): digest for playbook, digest in found.items()}
         if any(states):
             await self._save()
 
@@ -101,7 +101,7 @@ class Drift:
             await asyncio.to_thread(store.write_json, self._path, {"schema": 1, "digests": self._digests})
 
     async def _read(self, node: Node, playbooks: Iterable[Playbook]) -> Mapping[Playbook, str]:
-        roles = {one.path.stem: one for one in playbooks if one.shipped}
+        roles = {playbook.path.stem: playbook for playbook in playbooks if playbook.shipped}
         if not roles or not self._inputs:
             return {}
         try:
@@ -117,7 +117,7 @@ class Drift:
                         )
         except (SshError, TimeoutError):
             return {}
-        return {one: hashlib.sha256(json.dumps(found).encode()).hexdigest() for one, found in lines.items()}
+        return {playbook: hashlib.sha256(json.dumps(found).encode()).hexdigest() for playbook, found in lines.items()}
 
     async def _read_local_state(self, kind: str, value: str) -> object:
         """Return the state of a file or host name on the controller. The node chose it, so no file is opened and nothing is sent back."""
@@ -173,10 +173,10 @@ class Manifests:
         self._plan, self._pool, self._secret = plan, pool, secret
         is_usual = not (plan.check or plan.skip_tags or plan.start_at_task or plan.user)
         wanted = plan.playbooks if plan.skip_matching and is_usual else ()
-        self._playbooks = [one for one in wanted if not one.shipped and _NAME.fullmatch(_name(one))]
+        self._playbooks = [playbook for playbook in wanted if not playbook.shipped and _NAME.fullmatch(_name(playbook))]
         self._file_digests = {
-            _name(one): analysis.digest_files([*analysis.find_files([one.path]), *plan.extra_files])
-            for one in self._playbooks
+            _name(playbook): analysis.digest_files([*analysis.find_files([playbook.path]), *plan.extra_files])
+            for playbook in self._playbooks
         }
         self._latest_runs = _find_latest_runs() if self._playbooks else {}
 
@@ -187,22 +187,24 @@ class Manifests:
 
     async def find_matching(self, node: Node) -> set[Playbook]:
         """The user's playbooks, if all of them match on the node."""
-        pairs = [word for one in self._playbooks for word in (_name(one), self._digest_for(one, node))]
+        pairs = [word for playbook in self._playbooks for word in (_name(playbook), self._digest_for(playbook, node))]
         output = await self._call(node, _MATCH_SCRIPT, pairs) if pairs else ""
         seen = dict(line.split(" ")[1:3] for line in output.splitlines() if re.fullmatch(r"same \S+ \S+", line))
-        for one in self._playbooks:
-            run = seen.get(_name(one), "")
-            if not artefacts.RUN_ID.fullmatch(run) or self._latest_runs.get((_name(one), node.name), run) > run:
+        for playbook in self._playbooks:
+            run = seen.get(_name(playbook), "")
+            if not artefacts.RUN_ID.fullmatch(run) or self._latest_runs.get((_name(playbook), node.name), run) > run:
                 return set()
         return set(self._playbooks)
 
     async def _update_node(self, node: Node, run: str) -> None:
         if self._plan.undo:
-            await self._call(node, _REMOVE_SCRIPT, [_name(one) for one in self._playbooks])
+            await self._call(node, _REMOVE_SCRIPT, [_name(playbook) for playbook in self._playbooks])
             return
-        for one in self._playbooks:
+        for playbook in self._playbooks:
             await self._call(
-                node, _WRITE_SCRIPT, [_name(one), self._digest_for(one, node), run, *list_managed_files(one.path)]
+                node,
+                _WRITE_SCRIPT,
+                [_name(playbook), self._digest_for(playbook, node), run, *list_managed_files(playbook.path)],
             )
 
     def _digest_for(self, playbook: Playbook, node: Node) -> str:
@@ -233,7 +235,7 @@ def list_managed_files(playbook: Path) -> list[str]:
             continue
         named = document.get(f"{path.parent.parent.name}_manifest") if isinstance(document, dict) else None
         if isinstance(named, list):
-            found += [one for one in named if isinstance(one, str) and one.startswith("/") and "{{" not in one]
+            found += [path for path in named if isinstance(path, str) and path.startswith("/") and "{{" not in path]
     return list(dict.fromkeys(found))
 
 

@@ -41,9 +41,9 @@ def _iter_diff_lines(payload: Mapping[str, Any]) -> Iterator[str]:
         if not isinstance(item, dict) or "censored" in item or item.get("_ansible_no_log") is True:
             continue
         found = item.get("diff")
-        for one in found if isinstance(found, list) else [found]:
-            if isinstance(one, dict):
-                yield from _format_one_diff(one, str(item.get("dest") or item.get("path") or ""))
+        for entry in found if isinstance(found, list) else [found]:
+            if isinstance(entry, dict):
+                yield from _format_one_diff(entry, str(item.get("dest") or item.get("path") or ""))
 
 
 def _format_one_diff(diff: Mapping[str, Any], path: str) -> Iterator[str]:
@@ -238,8 +238,8 @@ class AnsibleEventReader:
                 count.unreachable = True
         if result.state in (TaskState.FAILED, TaskState.UNREACHABLE) and count.first_failure is None:
             count.first_failure = result
-            if found := _ORIGIN.search(stdout):
-                count.origin = clean(found[1].strip(), 300)
+            if match := _ORIGIN.search(stdout):
+                count.origin = clean(match[1].strip(), 300)
 
     def _read_messages(self, kind: str, stdout: str) -> Iterator[PlaybookNotice]:
         """Yield warnings and errors, and collect the output in case nothing runs."""

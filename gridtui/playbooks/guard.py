@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
+from .._base.compat import install_aliases
 from ..errors import LoginError, SshError
 from ..model import Node, clean
 from ..settings import SshSettings
@@ -72,7 +73,7 @@ class GuardResult:
     """The result of confirming or rolling back on one node."""
 
     node: str
-    fate: GuardVerdict
+    status: GuardVerdict
     error: str = ""
     """One sanitised line."""
     layer: str | None = None
@@ -154,8 +155,8 @@ async def rollback(
 async def status(nodes: Sequence[Node], access: GuardAccess) -> dict[str, GuardStatus]:
     """List each node's changes. A node without a guard has none."""
     async with _create_pool(access) as pool:
-        found = await asyncio.gather(*(_read_status(node, pool, access) for node in nodes))
-    return {one.node: one for one in found}
+        statuses = await asyncio.gather(*(_read_status(node, pool, access) for node in nodes))
+    return {status.node: status for status in statuses}
 
 
 def _create_pool(access: GuardAccess) -> Pool:
@@ -173,10 +174,10 @@ async def _run_on_nodes(
     on_success: GuardVerdict,
 ) -> dict[str, GuardResult]:
     async with _create_pool(access) as pool:
-        found = await asyncio.gather(
+        results = await asyncio.gather(
             *(_run_with_retries(node, verb, run, seconds, pool, access, on_progress, on_success) for node in nodes)
         )
-    return {one.node: one for one in found}
+    return {result.node: result for result in results}
 
 
 async def _run_with_retries(
@@ -271,21 +272,21 @@ def _last_error(reply: Completed) -> str:
 
 
 def _report(result: GuardResult, verb: str, on_progress: PlaybookCallback | None) -> GuardResult:
-    if on_progress and result.fate is not GuardVerdict.UNCHANGED:
+    if on_progress and result.status is not GuardVerdict.UNCHANGED:
         text = {
             GuardVerdict.CONFIRMED: "confirmed the change over a new login",
             GuardVerdict.ROLLED_BACK: "rolled back the change" + (" automatically" if verb == "confirm" else ""),
             GuardVerdict.LOCKED_OUT: f"unreachable: {result.error}",
             GuardVerdict.FAILED: f"guard {verb} failed: {result.error}",
-        }[result.fate]
-        unwanted = verb == "confirm" and result.fate is GuardVerdict.ROLLED_BACK
+        }[result.status]
+        unwanted = verb == "confirm" and result.status is GuardVerdict.ROLLED_BACK
         on_progress(
             PlaybookNotice(
-                text, result.node, alarm=unwanted or result.fate in (GuardVerdict.LOCKED_OUT, GuardVerdict.FAILED)
+                text, result.node, alarm=unwanted or result.status in (GuardVerdict.LOCKED_OUT, GuardVerdict.FAILED)
             )
         )
-        if result.fate is not GuardVerdict.FAILED:  # a failed command leaves the state unchanged
-            on_progress(GuardChanged(result.node, GuardState(result.fate.value)))
+        if result.status is not GuardVerdict.FAILED:  # a failed command leaves the state unchanged
+            on_progress(GuardChanged(result.node, GuardState(result.status.value)))
     return result
 
 
@@ -313,21 +314,23 @@ _LINE = re.compile(
 
 def parse(text: str) -> tuple[GuardedChange, ...]:
     """Parse the output of `guard status`. Raises ValueError."""
-    found = []
+    changes = []
     for line in text.splitlines():
         match = _LINE.fullmatch(line)
         if match is None or match["state"] not in set(ChangeState):
             raise ValueError(f"unexpected reply from the guard: {clean(line, 120)}")
         left = None if match["left"] == "-" else float(match["left"])
-        found.append(
+        changes.append(
             GuardedChange(match["run"], match["playbook"], ChangeState(match["state"]), float(match["time"]), left)
         )
-    return tuple(found)
+    return tuple(changes)
 
 
-def unsettled(found: Mapping[str, GuardResult]) -> tuple[GuardResult, ...]:
+def unsettled(results: Mapping[str, GuardResult]) -> tuple[GuardResult, ...]:
     """Return the results that must stop the next batch."""
-    return tuple(one for one in found.values() if one.fate not in (GuardVerdict.CONFIRMED, GuardVerdict.UNCHANGED))
+    return tuple(
+        result for result in results.values() if result.status not in (GuardVerdict.CONFIRMED, GuardVerdict.UNCHANGED)
+    )
 
 
 _ARM_TASK, _ROLLBACK_TASKS = "Arm the guard", ("Roll back the change", "Take the change back now")
@@ -364,8 +367,8 @@ async def settle_batch(
         settle(succeeded, change, window, access, on_progress=on_progress),
         rollback(broken, change, access, on_progress=on_progress, margin=window + MARGIN),
     )
-    found = {name: _unconfirmed_outcome(result) for name, result in confirmed.items() if unsettled({name: result})}
-    return found | {name: _add_rollback_result(failed[name], result) for name, result in rolled_back.items()}
+    outcomes = {name: _unconfirmed_outcome(result) for name, result in confirmed.items() if unsettled({name: result})}
+    return outcomes | {name: _add_rollback_result(failed[name], result) for name, result in rolled_back.items()}
 
 
 async def wait_for_confirmation(
@@ -375,49 +378,51 @@ async def wait_for_confirmation(
     clock = asyncio.get_running_loop().time
     end = clock() + window + MARGIN
     pending = {node.name: node for node in succeeded}
-    found: dict[str, PlaybookOutcome] = {}
+    outcomes: dict[str, PlaybookOutcome] = {}
     on_progress(PlaybookNotice(f"waiting up to {window:g} s for `gridtui playbook confirm {change}`"))
     while pending:
         for name, history in (await status(list(pending.values()), access)).items():
-            state = next((one.state for one in history.changes if one.run == change), None)
+            state = next(
+                (guarded_change.state for guarded_change in history.changes if guarded_change.run == change), None
+            )
             overdue = clock() > end
             if history.error and overdue:
-                found[name] = _unconfirmed_outcome(
+                outcomes[name] = _unconfirmed_outcome(
                     GuardResult(name, GuardVerdict.LOCKED_OUT, history.error, history.layer)
                 )
             elif state in (ChangeState.ROLLED_BACK, ChangeState.ROLLING_BACK):
-                found[name] = _unconfirmed_outcome(
+                outcomes[name] = _unconfirmed_outcome(
                     GuardResult(name, GuardVerdict.ROLLED_BACK, "no confirmation received")
                 )
             elif not history.error and state is not ChangeState.ARMED:
                 del pending[name]
                 continue
             elif overdue:
-                found[name] = _unconfirmed_outcome(GuardResult(name, GuardVerdict.FAILED, "the rollback is overdue"))
-            if name in found:
+                outcomes[name] = _unconfirmed_outcome(GuardResult(name, GuardVerdict.FAILED, "the rollback is overdue"))
+            if name in outcomes:
                 del pending[name]
         if pending:
             await asyncio.sleep(_POLL_INTERVAL)
-    return found
+    return outcomes
 
 
 async def confirm_or_roll_back(
     verb: str, nodes: Sequence[Node], changes: Sequence[str], access: GuardAccess, on_progress: PlaybookCallback | None
 ) -> dict[str, GuardResult]:
     """`confirm` or `rollback` (newest first) all changes of a stored run. Return each node's worst result."""
-    found: dict[str, GuardResult] = {}
+    results: dict[str, GuardResult] = {}
     for change in reversed(changes) if verb == "rollback" else changes:
         action = confirm if verb == "confirm" else rollback
         for name, result in (await action(nodes, change, access, on_progress=on_progress)).items():
-            before = found.get(name)
-            if before is None or before.fate is GuardVerdict.UNCHANGED or unsettled({name: result}):
-                found[name] = result
-    return found
+            before = results.get(name)
+            if before is None or before.status is GuardVerdict.UNCHANGED or unsettled({name: result}):
+                results[name] = result
+    return results
 
 
 def _unconfirmed_outcome(result: GuardResult) -> PlaybookOutcome:
     reason = f": {result.error}" if result.error else ""
-    match result.fate:
+    match result.status:
         case GuardVerdict.ROLLED_BACK:
             return PlaybookOutcome(
                 result.node,
@@ -434,7 +439,7 @@ def _unconfirmed_outcome(result: GuardResult) -> PlaybookOutcome:
 
 def _add_rollback_result(failed: PlaybookOutcome, result: GuardResult) -> PlaybookOutcome:
     """Add the result of the rollback to the outcome of a failed node."""
-    match result.fate:
+    match result.status:
         case GuardVerdict.ROLLED_BACK:
             return replace(
                 failed, status=PlaybookStatus.ROLLED_BACK, error=f"{failed.error}; the change was rolled back"
@@ -450,3 +455,6 @@ def _add_rollback_result(failed: PlaybookOutcome, result: GuardResult) -> Playbo
             return replace(failed, error=f"{failed.error}; cannot roll back: {result.error}")
         case _:
             return failed
+
+
+install_aliases(__name__)

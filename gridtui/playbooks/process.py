@@ -165,7 +165,7 @@ def _create_scratch() -> Path:
 
 def _remove_stale(base: Path) -> None:
     """Remove the directories of controllers that were killed."""
-    for found in base.glob(f"{PREFIX}*-*"):
-        pid = found.name.removeprefix(PREFIX).partition("-")[0]
+    for path in base.glob(f"{PREFIX}*-*"):
+        pid = path.name.removeprefix(PREFIX).partition("-")[0]
         if pid.isdigit() and not Path(f"/proc/{pid}").exists():
-            shutil.rmtree(found, ignore_errors=True)
+            shutil.rmtree(path, ignore_errors=True)

@@ -121,7 +121,7 @@ async def find_unreachable(nodes: Sequence[Node], pool: Pool) -> list[PlaybookOu
                 return PlaybookOutcome(node.name, PlaybookStatus.UNREACHABLE, error=error.message, layer=error.layer)
         return None
 
-    return [found for found in await asyncio.gather(*map(probe, nodes)) if found]
+    return [outcome for outcome in await asyncio.gather(*map(probe, nodes)) if outcome]
 
 
 _CHECK_HOME = r"""
@@ -199,8 +199,8 @@ async def terminate_tasks(
                 )
         except SshError as error:
             return f"cannot terminate the run's processes: {error.message}"
-        found = re.search(rb"left ([0-9]+)", done.stdout)
-        if not found or found[1] != b"0":
+        match = re.search(rb"left ([0-9]+)", done.stdout)
+        if not match or match[1] != b"0":
             return "a process of the stopped run is still running"
         return "" if root else "cannot use sudo: a task that runs as another user may still be running"
 

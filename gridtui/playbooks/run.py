@@ -16,6 +16,7 @@ from itertools import dropwhile, takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from .._base.compat import install_aliases
 from .._base.fanout import FanOut, Stop
 from .._base.store import lock
 from ..errors import LockedError, SshError, UsageError
@@ -59,7 +60,7 @@ _FAILURES = (PlaybookStatus.FAILED, PlaybookStatus.UNREACHABLE, PlaybookStatus.R
 class PlaybookRun:
     """One playbook run. Call `finish` once.
 
-    `sources` are the inventory files for Ansible, and `hold` provides a connection pool. `told` receives progress events and `ended` each
+    `sources` are the inventory files for Ansible, and `hold` provides a connection pool. `on_progress` receives progress events and `on_result` each
     outcome. `ask` prompts for the sudo password and `passphrase` for a key's passphrase. Shipped playbooks are skipped only if the whole
     `inventory` is given. Without `confirm_losses`, losses are notices; without `confirm_pause`, a `pause` ends the run.
     """
@@ -72,8 +73,8 @@ class PlaybookRun:
         settings: Settings,
         hold: PoolProvider,
         *,
-        told: PlaybookCallback | None = None,
-        ended: Callable[[PlaybookOutcome], None] | None = None,
+        on_progress: PlaybookCallback | None = None,
+        on_result: Callable[[PlaybookOutcome], None] | None = None,
         ask: PassphrasePrompt | None = None,
         passphrase: PassphrasePrompt | None = None,
         stop: Stop | None = None,
@@ -97,10 +98,10 @@ class PlaybookRun:
         ]
         self._inventory = inventory
         self._matching: dict[str, set[Playbook]] = {}
-        self._on_progress = told
+        self._on_progress = on_progress
         self.run = new_id()
         self._reader = AnsibleEventReader(self._nodes)
-        self._fanout = FanOut(nodes, self._skipped_outcome, on_result=ended, stop=stop)
+        self._fanout = FanOut(nodes, self._skipped_outcome, on_result=on_result, stop=stop)
         self._outcomes = self._fanout.results
         self._changes: list[str] = []
         self._error = ""
@@ -156,7 +157,7 @@ class PlaybookRun:
 
     async def _run(self, sizes: Sequence[str], ansible: str, folder: Path) -> None:
         plan, inputs = self._plan, ""
-        if self._inventory and not (plan.check or plan.undo) and any(one.shipped for one in plan.playbooks):
+        if self._inventory and not (plan.check or plan.undo) and any(playbook.shipped for playbook in plan.playbooks):
             inputs = await asyncio.to_thread(drift.digest_inputs, plan, self._inventory)
         async with self._hold() as pool:
             self._drift = drift.Drift(state_folder() / f"drift-{self._inventory_id}.json", inputs, pool, self._secret)
@@ -169,7 +170,7 @@ class PlaybookRun:
             await self._run_batches(batches.split(remaining, sizes), ansible, folder)
 
     def _count_skipped_cuts(self, name: str) -> int:
-        return sum(one.cuts for one in self._matching.get(name, ()))
+        return sum(playbook.cuts for playbook in self._matching.get(name, ()))
 
     async def _until_stopped(self, work: Awaitable[None]) -> None:
         self._cancellable = asyncio.ensure_future(work)
@@ -234,7 +235,7 @@ class PlaybookRun:
         await self._until_stopped(self._find_matching(touched, playbooks))
         remaining = [name for name in names if not self._matching.get(name, set()).issuperset(playbooks)]
         return remaining, list(
-            dropwhile(lambda one: all(one in self._matching.get(name, ()) for name in remaining), playbooks)
+            dropwhile(lambda playbook: all(playbook in self._matching.get(name, ()) for name in remaining), playbooks)
         )
 
     # Batches
@@ -315,7 +316,7 @@ class PlaybookRun:
                 self._error = error
                 break
             # Only trailing shipped playbooks: a later user playbook may have changed what the others manage.
-            shipped = list(takewhile(lambda one: one.shipped, reversed(playbooks)))
+            shipped = list(takewhile(lambda playbook: playbook.shipped, reversed(playbooks)))
             await self._until_stopped(self._drift.remember(self._touched(set(names) - set(failures)), shipped))
         else:
             await self._until_stopped(self._manifests.update(self._touched(remaining), self.run))
@@ -382,13 +383,13 @@ class PlaybookRun:
             return {}
         if plan.confirm or half_done:
             to_confirm = succeeded if plan.confirm else []
-            found = await guard.settle_batch(
+            outcomes = await guard.settle_batch(
                 to_confirm, half_done, self._nodes, change, plan.window, access, self._emit
             )
             if plan.confirm:
-                return self._add_counts(found)
+                return self._add_counts(outcomes)
         else:
-            found = {}
+            outcomes = {}
         if last or not succeeded:
             self._emit(
                 PlaybookNotice(
@@ -396,9 +397,9 @@ class PlaybookRun:
                     alarm=True,
                 )
             )
-            return self._add_counts(found)
+            return self._add_counts(outcomes)
         return self._add_counts(
-            found | await guard.wait_for_confirmation(succeeded, change, plan.window, access, self._emit)
+            outcomes | await guard.wait_for_confirmation(succeeded, change, plan.window, access, self._emit)
         )
 
     def _add_counts(self, outcomes: Mapping[str, PlaybookOutcome]) -> dict[str, PlaybookOutcome]:
@@ -411,7 +412,7 @@ class PlaybookRun:
             ours |= {"gridtui_window": round(self._plan.window), "gridtui_confirm": False, "gridtui_serial": "100%"}
         if self._plan.undo:
             ours["gridtui_undo"] = True
-        if down := [name for name, one in self._outcomes.items() if one.status is PlaybookStatus.UNREACHABLE]:
+        if down := [name for name, outcome in self._outcomes.items() if outcome.status is PlaybookStatus.UNREACHABLE]:
             ours["gridtui_unreachable"] = down  # a role that delegates need not wait for them again
         return ours
 
@@ -462,7 +463,10 @@ class PlaybookRun:
         if outcomes and not self._stop.count:
             async with self._hold() as pool:
                 causes = await asyncio.gather(
-                    *(remote.diagnose(self._nodes[one.node], pool, self._secret, one.evidence) for one in outcomes)
+                    *(
+                        remote.diagnose(self._nodes[outcome.node], pool, self._secret, outcome.evidence)
+                        for outcome in outcomes
+                    )
                 )
         for outcome, cause in zip(outcomes, causes, strict=True):
             self._fanout.record(summary.add_cause(outcome, cause))
@@ -549,7 +553,7 @@ def _to_file(variables: Path | Mapping[str, object], path: Path) -> Path:
 
 def _order_playbooks(plan: PlaybookPlan) -> Sequence[Playbook]:
     """Keep the given order, but undo `base` last: the others need its user and packages."""
-    return sorted(plan.playbooks, key=lambda one: plan.undo and one.shipped and one.path.stem == "base")
+    return sorted(plan.playbooks, key=lambda playbook: plan.undo and playbook.shipped and playbook.path.stem == "base")
 
 
 def _group_playbooks(playbooks: Sequence[Playbook]) -> list[tuple[Playbook, ...]]:
@@ -561,3 +565,6 @@ def _group_playbooks(playbooks: Sequence[Playbook]) -> list[tuple[Playbook, ...]
         else:
             parts.append([playbook])
     return [tuple(part) for part in parts]
+
+
+install_aliases(__name__)

@@ -1,6 +1,8 @@
 """Sets up new machines as grid nodes: a first login with a password or key, playbooks, and a readiness check.
 
 Names that need paramiko load on first use, because it takes 0.4 s to import.
+
+Private, except for the names that docs/PYTHON.md documents.
 """
 
 from __future__ import annotations

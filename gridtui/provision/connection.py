@@ -114,7 +114,7 @@ class _RunningCommand:
         on_stderr: StderrHandler | None,
     ) -> None:
         self._channel, self._transport, self._where, self._limit = channel, transport, where, limit
-        self._hear = on_stderr
+        self._on_stderr = on_stderr
         self._parts: dict[str, bytearray] = {"out": bytearray(), "err": bytearray()}
         self._cuts = {"out": preamble.PreambleFilter(), "err": preamble.PreambleFilter()}
         self._count = 0
@@ -126,7 +126,7 @@ class _RunningCommand:
         channel.exec_command(preamble.add_marker(command))
         if input:
             channel.sendall(input)
-        if self._hear is None:
+        if self._on_stderr is None:
             channel.shutdown_write()
         event = _OutputEvent(channel)
         while not (channel.eof_received or channel.closed):
@@ -162,13 +162,13 @@ class _RunningCommand:
             self._append("out", self._cuts["out"].feed(channel.recv(_CHUNK)))
         while channel.recv_stderr_ready() and not self._flooded:
             data = self._cuts["err"].feed(channel.recv_stderr(_CHUNK))
-            if self._hear:
-                reaction = self._hear(data)
+            if self._on_stderr:
+                reaction = self._on_stderr(data)
                 data = reaction.rest
                 if reaction.write:
                     channel.sendall(reaction.write)
                 if reaction.end:
-                    self._hear = None
+                    self._on_stderr = None
                     channel.shutdown_write()
             self._append("err", data)
 
@@ -274,8 +274,8 @@ class LoginConnection:
     def close(self) -> None:
         """Close the connection and its unshared jump hosts. Idempotent."""
         close_transport(self.transport, self.wire)
-        for one in self._owned:
-            one.close()
+        for connection in self._owned:
+            connection.close()
 
     def __enter__(self) -> Self:
         return self

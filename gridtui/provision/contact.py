@@ -67,7 +67,7 @@ def is_host_known(target: Node | str, *, settings: SshSettings | None = None) ->
     """Whether known_hosts has a key for the target. Raises SshError."""
     route = RouteCache(settings or SshSettings()).route(_parse_target(target, None))
     name = hostkeys.known_hosts_name(route.known_as, route.known_port)
-    files = [found for path in route.known_hosts if (found := hostkeys.read(path))]
+    files = [hosts for path in route.known_hosts if (hosts := hostkeys.read(path))]
     names = {name, route.known_as}
     return any(entry.key for file in files for name in names for entry in file.find(name) if not entry.marker)
 

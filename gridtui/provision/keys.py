@@ -55,15 +55,15 @@ class ControllerKey:
         _, blob = self._parts()
         if self.agent:
             with _agent_keys(self.agent) as loaded:
-                for one in loaded:
-                    if one.asbytes() == blob:
-                        yield one
+                for key in loaded:
+                    if key.asbytes() == blob:
+                        yield key
                         return
         yield self._load_private_key()
 
     def can_sign(self) -> bool:
-        with self.signer() as found:
-            return found is not None
+        with self.signer() as key:
+            return key is not None
 
     def _load_private_key(self) -> paramiko.PKey | None:
         if self.file:
@@ -110,11 +110,11 @@ def _load_key(path: Path, agent: str | None) -> ControllerKey:
     except OSError as error:
         raise UsageError(f"cannot read {public_path}: {error.strerror}") from None
     lines = [line for line in text.splitlines() if line.strip() and not line.startswith("#")]
-    if len(lines) != 1 or not (found := _PUBLIC.fullmatch(lines[0].strip())):
+    if len(lines) != 1 or not (match := _PUBLIC.fullmatch(lines[0].strip())):
         raise UsageError(f"{public_path}: invalid public key", hint="use a .pub file written by `ssh-keygen`")
-    comment = clean(found["comment"] or "", 200)
+    comment = clean(match["comment"] or "", 200)
     return ControllerKey(
-        f"{found['kind']} {found['blob']} {comment}".rstrip(), private if private.exists() else None, agent
+        f"{match['kind']} {match['blob']} {comment}".rstrip(), private if private.exists() else None, agent
     )
 
 
@@ -136,10 +136,10 @@ def _derive_public_key(private: Path) -> str:
 
 def _first_agent_key(agent: str) -> ControllerKey | None:
     with _agent_keys(agent) as loaded:
-        for one in loaded:
-            line = f"{one.get_name()} {one.get_base64()}"
+        for key in loaded:
+            line = f"{key.get_name()} {key.get_base64()}"
             if _PUBLIC.fullmatch(line):
-                return ControllerKey(f"{line} {clean(getattr(one, 'comment', ''), 200)}".rstrip(), None, agent)
+                return ControllerKey(f"{line} {clean(getattr(key, 'comment', ''), 200)}".rstrip(), None, agent)
     return None
 
 

@@ -57,8 +57,8 @@ class JumpHosts:
         with self._lock:
             lock = self._locks.setdefault(name, threading.Lock())
         with lock:
-            if (one := self._open.get(name)) and one.is_open:
-                return one
+            if (connection := self._open.get(name)) and connection.is_open:
+                return connection
             if error := self._failed.get(name):
                 raise error.with_traceback(None)
             try:
@@ -76,8 +76,8 @@ class JumpHosts:
         return list(reversed(self._open.values()))
 
     def close(self) -> None:
-        for one in self.opened():
-            one.close()
+        for connection in self.opened():
+            connection.close()
         self._open.clear()
 
 

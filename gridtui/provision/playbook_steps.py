@@ -58,7 +58,9 @@ class PlaybookSteps:
                     node_run.finish_step(name, StepState.OK, "already applied")
                 else:
                     node_run.pending.append(name)
-        while not self._stop.count and (current := _choose_next([one.pending for one in node_runs if not one.outcome])):
+        while not self._stop.count and (
+            current := _choose_next([provisioning.pending for provisioning in node_runs if not provisioning.outcome])
+        ):
             groups: dict[str, list[NodeProvisioning]] = {}
             for node_run in node_runs:
                 if not node_run.outcome and node_run.pending[:1] == [current]:
@@ -159,11 +161,14 @@ class PlaybookSteps:
         run = playbooks.PlaybookRun(
             plan,
             # The method decides whether the password can be verified with sudo.
-            [replace(one.node, vars={**one.node.vars, "ansible_become_method": method or "sudo"}) for one in node_runs],
+            [
+                replace(provisioning.node, vars={**provisioning.node.vars, "ansible_become_method": method or "sudo"})
+                for provisioning in node_runs
+            ],
             self._sources,
             self._settings,
             self._hold_pool,
-            told=on_progress,
+            on_progress=on_progress,
             ask=password if asked else None,
             passphrase=self._ask,
             stop=self._stop,

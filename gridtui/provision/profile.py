@@ -89,20 +89,20 @@ class _ProfileParser:
     def profiles(self) -> ProvisionProfiles:
         data = {} if self._data is None else self._mapping(self._data, (), "the file")
         self._check_keys(data, ("profiles", "groups"), ())
-        found = {DEFAULT: ProvisionProfile()}
+        provision_profiles = {DEFAULT: ProvisionProfile()}
         for name, value in self._mapping(data.get("profiles") or {}, ("profiles",), "`profiles`").items():
-            found[str(name)] = self._profile(str(name), value, ("profiles", name))
+            provision_profiles[str(name)] = self._profile(str(name), value, ("profiles", name))
         groups = {}
         for group, named in self._mapping(data.get("groups") or {}, ("groups",), "`groups`").items():
-            if not isinstance(named, str) or named not in found:
-                near = difflib.get_close_matches(str(named), found, 1)
+            if not isinstance(named, str) or named not in provision_profiles:
+                near = difflib.get_close_matches(str(named), provision_profiles, 1)
                 raise self._error(
                     f"unknown profile {clean(repr(named), 80)}",
                     ("groups", group),
                     f"did you mean {near[0]}?" if near else "",
                 )
             groups[str(group)] = named
-        return ProvisionProfiles(found, groups, str(self._path))
+        return ProvisionProfiles(provision_profiles, groups, str(self._path))
 
     def _profile(self, name: str, value: object, position: Sequence[Any]) -> ProvisionProfile:
         data = self._mapping(value, position, f"the profile {clean(name, 60)}")

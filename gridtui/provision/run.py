@@ -14,6 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from .. import playbooks
+from .._base.compat import install_aliases
 from .._base.fanout import STOPPED, Stop
 from .._base.store import lock
 from ..errors import GridtuiError, SshError, UsageError
@@ -50,7 +51,7 @@ _READY_TIMEOUT = 60.0
 class ProvisionRun:
     """One provisioning run. Call `finish` once. Raises UsageError for an invalid profile or unknown playbook.
 
-    `sources` are the inventory files for Ansible. `told` receives steps and `ended` each outcome. `vouch` confirms unknown host keys, and
+    `sources` are the inventory files for Ansible. `on_progress` receives steps and `on_result` each outcome. `confirm_host_keys` confirms unknown host keys, and
     `ask` prompts for a key's passphrase.
     """
 
@@ -61,17 +62,17 @@ class ProvisionRun:
         sources: Sequence[Path],
         settings: Settings,
         *,
-        told: StepCallback | None = None,
-        ended: Callable[[ProvisionOutcome], None] | None = None,
-        vouch: ConfirmHostKeys | None = None,
+        on_progress: StepCallback | None = None,
+        on_result: Callable[[ProvisionOutcome], None] | None = None,
+        confirm_host_keys: ConfirmHostKeys | None = None,
         ask: PassphrasePrompt | None = None,
         stop: Stop | None = None,
         confirm_losses: ConfirmLosses | None = None,
     ) -> None:
         self._confirm_losses = confirm_losses
         self._plan, self._settings = plan, settings
-        self._confirm_host_keys, self._ask = vouch, ask
-        self._callbacks = ProvisionCallbacks(told, ended)
+        self._confirm_host_keys, self._ask = confirm_host_keys, ask
+        self._callbacks = ProvisionCallbacks(on_progress, on_result)
         profiles, catalogue = load(plan.profile), playbooks.read(settings.playbooks.paths)
         self._node_runs = {
             node.name: NodeProvisioning(node, profiles.select(node), _grid_user(node), self._callbacks, plan.dry_run)
@@ -300,3 +301,6 @@ def _grid_user(node: Node) -> str:
 def _named_python(node_run: NodeProvisioning) -> str:
     value = {**node_run.node.vars, **node_run.profile.vars}.get("ansible_python_interpreter")
     return value if isinstance(value, str) and not value.startswith("auto") and "{" not in value else ""
+
+
+install_aliases(__name__)

@@ -160,10 +160,10 @@ def parse_node_info(output: bytes) -> NodeInfo:
     uid, user, machine, os, python = -1, "", "", "", None
     has: set[str] = set()
     for line in output[:65536].decode("utf-8", "replace").splitlines():
-        found = _INFO_LINE.fullmatch(line)
-        if not found:
+        match = _INFO_LINE.fullmatch(line)
+        if not match:
             continue
-        name, value = found[1], found[2]
+        name, value = match[1], match[2]
         if name == "uid" and re.fullmatch(r"[0-9]{1,10}", value, re.ASCII):
             uid = int(value)
         elif name == "user" and _USER.fullmatch(value):
@@ -252,8 +252,8 @@ def parse_failed_checks(checks: Collection[ReadinessCheck], output: bytes) -> li
     """Return the failed checks with their reasons. A missing result is a failure."""
     answers: dict[str, tuple[str, str]] = {}
     for line in output[:65536].decode("utf-8", "replace").splitlines():
-        if found := _CHECK_LINE.fullmatch(line):
-            answers[found[2]] = (found[1], clean((found[3] or "").strip(), 200))
+        if match := _CHECK_LINE.fullmatch(line):
+            answers[match[2]] = (match[1], clean((match[3] or "").strip(), 200))
     failed = []
     for check in checks:
         verdict, reason = answers.get(check.name, ("no", "no result"))

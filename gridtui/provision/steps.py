@@ -208,8 +208,8 @@ def _unusable_python(session: BootstrapSession, evidence: Evidence) -> StepError
     )
 
 
-def _version(found: scripts.NodeInfo) -> str:
-    return f"python {found.python[0]}.{found.python[1]}" if found.python else "no python3"
+def _version(info: scripts.NodeInfo) -> str:
+    return f"python {info.python[0]}.{info.python[1]}" if info.python else "no python3"
 
 
 def _raise_on_failure(done: Completed, session: BootstrapSession, what: str) -> None:

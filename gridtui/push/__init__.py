@@ -4,6 +4,8 @@
     results = await TransferRun(plan, nodes, settings.ssh).finish()
 
 Only broadcasts and the SFTP fallback load asyncssh.
+
+Private, except for the names that docs/PYTHON.md documents.
 """
 
 from __future__ import annotations

@@ -245,12 +245,14 @@ def _explain_sudo_failure(stderr: RsyncStderr) -> str:
         return "sudo is not installed; fix: install it, or push as root (doas is not supported)"
     if command.SUDO_FAILED not in stderr.lines[1:]:
         return ""
-    said = stderr.lines[stderr.lines.index(command.SUDO_FAILED, 1) - 1]
-    if said.startswith("rsync"):
+    reason = stderr.lines[stderr.lines.index(command.SUDO_FAILED, 1) - 1]
+    if reason.startswith("rsync"):
         return ""
-    cause = "needs a password" if "password is required" in said or "authentication is required" in said else "refused"
-    fix = "`Defaults:LOGIN !requiretty` to sudoers" if " tty" in said else "a NOPASSWD rule for rsync (docs/EXEC.md)"
-    return f"sudo {cause} ({said.removeprefix('sudo: ')}); fix: add {fix}"
+    cause = (
+        "needs a password" if "password is required" in reason or "authentication is required" in reason else "refused"
+    )
+    fix = "`Defaults:LOGIN !requiretty` to sudoers" if " tty" in reason else "a NOPASSWD rule for rsync (docs/EXEC.md)"
+    return f"sudo {cause} ({reason.removeprefix('sudo: ')}); fix: add {fix}"
 
 
 class RateMeter:

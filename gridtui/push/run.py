@@ -13,6 +13,7 @@ from dataclasses import replace
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
+from .._base.compat import install_aliases
 from .._base.fanout import FanOut, HaltedError, Stop
 from ..errors import InputError, SshError
 from ..model import Node, clean
@@ -47,7 +48,7 @@ class SftpMode(StrEnum):
 class TransferRun:
     """One plan on many nodes. Call `finish` once.
 
-    `told` receives progress several times a second, and `ended` receives each result. `pool` is used only for SFTP and may be a factory,
+    `on_progress` receives progress several times a second, and `on_result` receives each result. `pool` is used only for SFTP and may be a factory,
     because asyncssh takes 0.4 s to load. `rate` is in bytes per second and is divided among the concurrent transfers.
     """
 
@@ -62,8 +63,8 @@ class TransferRun:
         timeout: float | None = None,
         rate: int | None = None,
         sftp: SftpMode = SftpMode.AUTO,
-        told: OnTransferProgress | None = None,
-        ended: Callable[[TransferResult], None] | None = None,
+        on_progress: OnTransferProgress | None = None,
+        on_result: Callable[[TransferResult], None] | None = None,
         stop: Stop | None = None,
     ) -> None:
         self._plan, self._nodes, self._settings = plan, nodes, settings
@@ -73,8 +74,8 @@ class TransferRun:
         self._logins, self._slots = SlotLimiter(self._width + _EXTRA_LOGINS), asyncio.Semaphore(self._width)
         self._timeout = timeout
         self._rate = max(1, rate // self._width) if rate else None
-        self._on_progress = told
-        self._fanout = FanOut(nodes, _skipped, on_result=ended, stop=stop)
+        self._on_progress = on_progress
+        self._fanout = FanOut(nodes, _skipped, on_result=on_result, stop=stop)
 
     async def finish(self) -> dict[str, TransferResult]:
         """Run the transfers and return the results in node order. Raises UsageError if a source is missing."""
@@ -225,3 +226,6 @@ async def _lock_directory(handle: int, wait: float) -> bool:
             await asyncio.sleep(LOCK_RETRY)
         else:
             return True
+
+
+install_aliases(__name__)

@@ -34,14 +34,14 @@ def group_changes(outcomes: Iterable[TransferResult]) -> list[tuple[tuple[str, .
 
 def sum_progress(progress: Mapping[str, TransferProgress], nodes: int) -> TransferProgress:
     """Sum the progress of all nodes. A node whose size is still unknown counts as the average."""
-    known = [one.total for one in progress.values() if one.total is not None]
+    known = [transfer_progress.total for transfer_progress in progress.values() if transfer_progress.total is not None]
     expected = sum(known) * nodes // len(known) if known else None
-    count = sum(one.bytes for one in progress.values())
+    count = sum(transfer_progress.bytes for transfer_progress in progress.values())
     return TransferProgress(
         "",
         TransferStage.SENDING,
         count,
         None if expected is None else max(expected, count),
-        sum(one.rate for one in progress.values()),
-        sum(one.files for one in progress.values()),
+        sum(transfer_progress.rate for transfer_progress in progress.values()),
+        sum(transfer_progress.files for transfer_progress in progress.values()),
     )

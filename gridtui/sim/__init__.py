@@ -6,6 +6,8 @@ Client commands are recognised, never executed.
         Fleet.open([running.inventory])
 
 `sim.serve(...)` does the same within the running loop. Only `serve` loads an SSH library.
+
+Private, except for the names that docs/PYTHON.md documents.
 """
 
 from __future__ import annotations

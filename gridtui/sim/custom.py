@@ -14,11 +14,11 @@ def fill_placeholders(command: str) -> str:
     if "_gridtui0=" not in command:
         return command
     decoded = re.sub(rb"\\0([0-3][0-7]{2})", lambda code: bytes([int(code[1], 8)]), shlex.split(command)[-1].encode())
-    if (found := _SCRIPT.fullmatch(decoded.decode(errors="replace"))) is None:
+    if (match := _SCRIPT.fullmatch(decoded.decode(errors="replace"))) is None:
         return command
-    script, values = "".join(shlex.split(found[1])), {}
+    script, values = "".join(shlex.split(match[1])), {}
     while assignment := _ASSIGNMENT.match(script):
         values[assignment[1]], script = "".join(shlex.split(assignment[2])), script[assignment.end() :]
     return shlex.join(
-        re.sub(r"\$\{(\w+)\}", lambda one: values.get(one[1], one[0]), word) for word in shlex.split(script)
+        re.sub(r"\$\{(\w+)\}", lambda other: values.get(other[1], other[0]), word) for word in shlex.split(script)
     )

@@ -113,7 +113,9 @@ class SimLogShell:
         return "".join(newest if "--reverse" in options else newest[::-1])
 
     def _match(self, patterns: list[str]) -> set[str]:
-        return {unit for unit in self._units for one in patterns if fnmatchcase(unit, one.removesuffix(".service"))}
+        return {
+            unit for unit in self._units for pattern in patterns if fnmatchcase(unit, pattern.removesuffix(".service"))
+        }
 
     def _entries(self, seconds: range, units: set[str], worst: int, journal: bool) -> Iterator[str]:
         for second in seconds:

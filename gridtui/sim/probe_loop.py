@@ -81,17 +81,21 @@ def _use_gpu(machine: Machine, index: int) -> tuple[str, int, bool]:
 def gpu_apps(machine: Machine) -> str:
     """`nvidia-smi --query-compute-apps=gpu_uuid,pid,used_memory,process_name`."""
     cards = [(_use_gpu(machine, at), machine.gpu_process(at)) for at in range(len(machine.profile.hardware.gpus))]
-    return "".join(f"{name}, {one.pid}, {used}, {one.command}\n" for (name, used, _), one in cards if one)
+    return "".join(
+        f"{name}, {process.pid}, {used}, {process.command}\n" for (name, used, _), process in cards if process
+    )
 
 
 def gpu_owners(machine: Machine) -> str:
     """`ps -o pid=,user=,etimes=,args=`, and the claims of jobs."""
     jobs = machine.spool.attempts.values() if machine.profile.hardware.gpus else ()
-    claims = "".join(f"claim 0,{one.key},demo,1,1,0,0,{one.gpus}\n" for one in jobs if one.gpus and not one.ended)
+    claims = "".join(
+        f"claim 0,{attempt.key},demo,1,1,0,0,{attempt.gpus}\n" for attempt in jobs if attempt.gpus and not attempt.ended
+    )
     return claims + "".join(
-        f"{one.pid} {one.user} {machine.uptime % (20_000 * 7**at):.0f} {command_line(one.command)}\n"
-        for at, one in enumerate(map(machine.gpu_process, range(len(machine.profile.hardware.gpus))))
-        if one
+        f"{process.pid} {process.user} {machine.uptime % (20_000 * 7**at):.0f} {command_line(process.command)}\n"
+        for at, process in enumerate(map(machine.gpu_process, range(len(machine.profile.hardware.gpus))))
+        if process
     )
 
 

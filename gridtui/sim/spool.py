@@ -111,7 +111,7 @@ class Spool:
 
     def next(self) -> float | None:
         """Return the time at which the next attempt ends."""
-        return min((one.due for one in self.running.values() if one.state == "running"), default=None)
+        return min((attempt.due for attempt in self.running.values() if attempt.state == "running"), default=None)
 
     def cancel(self, key: str, now: float) -> None:
         if attempt := self.running.get(key):

@@ -1,4 +1,7 @@
-"""Connections to nodes over SSH, and directly to this machine. Names are loaded lazily: asyncssh takes 0.4 s to import."""
+"""Connections to nodes over SSH, and directly to this machine. Names are loaded lazily: asyncssh takes 0.4 s to import.
+
+Private, except for the names that docs/PYTHON.md documents.
+"""
 
 from __future__ import annotations
 

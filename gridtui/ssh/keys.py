@@ -45,7 +45,7 @@ class SharedAgent(asyncssh.SSHAgentClient):
         self._request_lock, self._check_lock = asyncio.Lock(), asyncio.Lock()
         self._known: tuple[float, frozenset[bytes], frozenset[bytes]] = (0, frozenset(), frozenset())
         """Time of the last restriction check, the keys checked, and the restricted ones."""
-        self.silent: set[bytes] = set()
+        self.unconfirmed: set[bytes] = set()
         """The public keys that have signed without asking the user."""
 
     async def _make_request(self, msgtype: int, *args: bytes) -> tuple[int, SSHPacket]:
@@ -61,7 +61,7 @@ class SharedAgent(asyncssh.SSHAgentClient):
                     began, children = time.monotonic(), self._read_child_faults()
                     reply = await super()._make_request(msgtype, *args)
                     if time.monotonic() - began < _HUMAN_DELAY and children == self._read_child_faults():
-                        self.silent.add(SSHPacket(args[0]).get_string())
+                        self.unconfirmed.add(SSHPacket(args[0]).get_string())
                     return reply
                 except BaseException as error:
                     # Reconnect, or the unread reply would be taken for the reply to the next request.
@@ -228,7 +228,7 @@ class Keyring:
         agent = self._agents.get(os.environ.get("SSH_AUTH_SOCK", ""))
         return {
             f"{SSHPacket(key).get_string().decode()} {base64.b64encode(key).decode()}": agent is not None
-            and not agent.silent.isdisjoint((key, form))
+            and not agent.unconfirmed.isdisjoint((key, form))
             for key, form in self.accepted.items()
         }
 

@@ -109,9 +109,9 @@ class LocalConnection:
 class LocalChannel(BaseChannel, asyncio.SubprocessProtocol):
     """A `Channel` for one local process group."""
 
-    def __init__(self, receiver: Receiver, ended: Callable[[LocalChannel], None]) -> None:
+    def __init__(self, receiver: Receiver, on_result: Callable[[LocalChannel], None]) -> None:
         super().__init__(receiver)
-        self._ended = ended
+        self._ended = on_result
         self._transport: asyncio.SubprocessTransport | None = None
         self._killer: asyncio.TimerHandle | None = None
         self.gone = asyncio.Event()

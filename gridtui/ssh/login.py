@@ -247,7 +247,7 @@ async def _connect(
             nonlocal timer
             timer.cancel()
             attempt.release()
-            await held.enter_async_context(gate.turn())
+            await held.enter_async_context(gate.login_slot())
             timer = start()
 
         endpoint = route.endpoint

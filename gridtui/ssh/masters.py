@@ -172,7 +172,7 @@ class ControlMasters:
         address = (node.address, node.port or 22)
         for attempt in range(_TRIES):
             try:
-                async with self._gate.for_address(address).acquire(), self._gate.turn():
+                async with self._gate.for_address(address).acquire(), self._gate.login_slot():
                     return await self._start_master(node, self._folder)
             except BannerError:
                 if attempt == _TRIES - 1:
@@ -320,7 +320,7 @@ def _fits(base: str) -> bool:
 
 def _remove_stale(base: Path) -> None:
     """Remove the socket directories of killed gridtui processes."""
-    for found in base.glob("ssh-gridtui-*-*"):
-        pid = found.name.split("-")[2]
+    for path in base.glob("ssh-gridtui-*-*"):
+        pid = path.name.split("-")[2]
         if pid.isdigit() and not Path(f"/proc/{pid}").exists():
-            shutil.rmtree(found, ignore_errors=True)
+            shutil.rmtree(path, ignore_errors=True)

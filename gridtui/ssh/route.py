@@ -110,8 +110,8 @@ class RouteCache:
 
     async def find(self, node: Node) -> Route:
         """Like `route`, without blocking the event loop."""
-        if found := self.known(node):
-            return found
+        if route := self.known(node):
+            return route
         query = self._build_query(node)
         config = ssh_config.find_cached(query)
         if config is None and not query.host_config.host_specific:
@@ -260,16 +260,16 @@ def _local_tokens() -> dict[str, str]:
 def _expand(text: str, tokens: Mapping[str, str], *, variables: bool = False) -> str:
     """Expand the TOKENS of ssh_config(5), and optionally `${NAME}`. Raises ResolveError."""
 
-    def fill(found: re.Match[str]) -> str:
-        if found[1] is None:
+    def fill(match: re.Match[str]) -> str:
+        if match[1] is None:
             if not variables:
-                return found[0]
-            if (value := os.environ.get(found[2])) is None:
-                raise ResolveError(f"ssh_config: `{clean(text, 200)}`: the variable {clean(found[2], 80)} is not set")
+                return match[0]
+            if (value := os.environ.get(match[2])) is None:
+                raise ResolveError(f"ssh_config: `{clean(text, 200)}`: the variable {clean(match[2], 80)} is not set")
             return value
-        value = "%" if found[1] == "%" else tokens.get(found[1])
+        value = "%" if match[1] == "%" else tokens.get(match[1])
         if value is None:
-            raise ResolveError(f"ssh_config: `{clean(text, 200)}`: unknown token {clean(found[0])}")
+            raise ResolveError(f"ssh_config: `{clean(text, 200)}`: unknown token {clean(match[0])}")
         return value
 
     return _TOKEN.sub(fill, text)

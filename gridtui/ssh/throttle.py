@@ -128,7 +128,7 @@ class LoginThrottle:
         return self._attempts.acquire(CONNECT_SLOT_SECONDS, last)
 
     @asynccontextmanager
-    async def turn(self) -> AsyncIterator[None]:
+    async def login_slot(self) -> AsyncIterator[None]:
         """Hold a global login slot, at most for a few average login durations."""
         async with AsyncExitStack() as held:
             self._attempts.limit -= WAITING_WEIGHT

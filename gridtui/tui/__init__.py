@@ -1,4 +1,7 @@
-"""The dashboard. It reaches nodes only through `fleet.Fleet`."""
+"""The dashboard. It reaches nodes only through `fleet.Fleet`.
+
+Private, except for the names that docs/PYTHON.md documents.
+"""
 
 from __future__ import annotations
 

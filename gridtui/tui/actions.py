@@ -345,6 +345,8 @@ REGISTRY: tuple[Action, ...] = (
         "Filter lines by words",
         (
             "events",
+            "runs",
+            "posture",
             "custom",
             "jobs",
             "nodes",

@@ -44,7 +44,7 @@ from .page import Page
 
 if TYPE_CHECKING:
     from ..settings import Settings
-    from .history.source import Replay
+    from .replay import Replay
 
 TICK_INTERVAL = 1.0
 """Seconds between updates of the clock and round-trip times when no event arrives."""
@@ -72,7 +72,9 @@ class Dashboard(BaseApp):
     def __init__(self, fleet: FleetSource, banner: str = "", clock: Callable[[], float] = time.time) -> None:
         settings = fleet.settings.dashboard
         validate_columns(settings.columns)
-        custom_keys = tuple(one.get("key") for one in settings.commands.values() if isinstance(one, Mapping))
+        custom_keys = tuple(
+            command.get("key") for command in settings.commands.values() if isinstance(command, Mapping)
+        )
         super().__init__(settings.keys, custom_keys)
         if settings.theme not in self.available_themes:
             raise SettingsError(
@@ -164,7 +166,7 @@ class Dashboard(BaseApp):
             return
         changed = feed.take_changed()
         if changed and self.initial_replay is None:
-            context.notifier.update(map(feed.live_status, feed.fleet.nodes), here=feed.fleet.controller)
+            context.notifier.update(map(feed.live_status, feed.fleet.nodes), controller=feed.fleet.controller)
         if (page := self.navigator.page) is not None and page.is_mounted and self.is_running:
             with self.batch_update():
                 page.update_view(changed)

@@ -163,7 +163,9 @@ def _argument_sources(context: DashboardContext) -> ArgumentSources:
         "layout": lambda: [(layout, "") for layout in LAYOUTS],
         "metric": lambda: [(metric.name, metric.title) for metric in METRICS],
         "view": lambda: ((name, describe_view(view)) for name, view in context.views.all().items()),
-        "playbook": lambda: [(one.name, clean(one.title, 80)) for one in context.fleet.playbooks().playbooks.values()],
+        "playbook": lambda: [
+            (playbook.name, clean(playbook.title, 80)) for playbook in context.fleet.playbooks().playbooks.values()
+        ],
         "custom": lambda: ((command.name, command.summary) for command in context.custom.all()),
         "duration": lambda: DURATIONS,
         "time": lambda: ((duration, f"{about} ago") for duration, about in (*DURATIONS, ("7d", "1 week"))),

@@ -162,10 +162,10 @@ def find_command(word: str, commands: Mapping[str, CommandSpec]) -> CommandSpec 
         return commands[name]
     if (alias := ALIASES.get(word) or _RELEASED_NAMES.get(name, "")) in commands:
         return commands[alias]
-    matches = [one for one in commands if one.startswith(name)]
+    matches = [command for command in commands if command.startswith(name)]
     matches = (
-        [one for one in matches if one not in ADDED_ACTIONS and one not in ADDED_TO_SCOPE]
-        or [one for one in matches if one not in ADDED_ACTIONS]
+        [match for match in matches if match not in ADDED_ACTIONS and match not in ADDED_TO_SCOPE]
+        or [match for match in matches if match not in ADDED_ACTIONS]
         or [new for old, new in _RELEASED_NAMES.items() if old.startswith(name) and new in commands]
         or ([] if name in COMMANDS else matches)  # `undo` belongs to another screen; it is not `undo_inventory`
     )
@@ -216,7 +216,7 @@ def check(call: CommandCall, sources: ArgumentSources) -> None:
         kind = args[number]
         source = sources.get("column" if kind == "columns" else kind) if kind not in FREE_FORM else None
         for part in word.split(",") if kind == "columns" else [word]:
-            if source is not None and part not in (known := [one for one, _ in source()]):
+            if source is not None and part not in (known := [word for word, _ in source()]):
                 what = "column" if kind in ("columns", "sort") else kind
                 hint = suggest(part, known, _TAB_HINT)
                 raise CommandError(
@@ -233,7 +233,7 @@ def complete(
     word, blank, rest = line[len(indent) :].partition(" ")
     if not blank:
         found = best_matches(
-            word.replace("-", "_"), ((one.name, one.help) for one in commands.values()), MAX_COMPLETIONS
+            word.replace("-", "_"), ((command.name, command.help) for command in commands.values()), MAX_COMPLETIONS
         )
         return [_complete_name(indent, commands[name], description) for name, description in found]
     command = find_command(word, commands)
@@ -242,7 +242,7 @@ def complete(
     before = f"{indent}{word} "
     rest_index = next((at for at, kind in enumerate(command.args) if kind in REST_OF_LINE), len(command.args))
     *done, last = rest.split(" ")
-    filled = [one for one in done if one]
+    filled = [word for word in done if word]
     if len(filled) >= rest_index:
         if rest_index == len(command.args):
             return []
@@ -253,7 +253,7 @@ def complete(
             _complete_rest(command.args[rest_index], rest[len(head) :], sources, complete_selection), before + head
         )
     kind = command.args[len(filled)]
-    before += "".join(f"{one} " for one in done)
+    before += "".join(f"{word} " for word in done)
     completions = _complete_argument(kind, last, sources)
     more = len(filled) + 1 < command.min_args
     return [replace(completion, final=not more) for completion in add_prefix(completions, before)]

@@ -103,7 +103,7 @@ class DashboardContext:
         self.posture = PostureCache(app, self.feed)
         self.queue = QueueSnapshot(lambda: fleet.jobs, clock)
         self.dispatcher = BackgroundDispatcher(lambda: fleet.jobs)
-        self.shells = Shells(app, self.feed, lambda: self.activity.save())
+        self.shells = Shells(app, self.feed)
         self.notifier = AlertNotifier(app.bell if settings.bell else None, app.set_title if settings.title else None)
 
     @property

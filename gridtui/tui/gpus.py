@@ -9,7 +9,7 @@ from textual import on
 from textual.app import ComposeResult
 from textual.binding import BindingType
 
-from ..ops.gpus import HIDDEN, HIDDEN_NOTE, Board, Card, format_holder, list_cards
+from ..fleet.gpus import HIDDEN, HIDDEN_NOTE, Board, Card, format_holder, list_cards
 from .actions import bindings
 from .kit import text
 from .kit.bars import TextLine
@@ -42,7 +42,7 @@ def _format_commands(card: Card) -> Span:
 
 
 def _format_users(card: Card) -> Span:
-    users = [one.user or HIDDEN for one in card.gpu.processes] + [user for _, user in card.gpu.claims]
+    users = [process.user or HIDDEN for process in card.gpu.processes] + [user for _, user in card.gpu.claims]
     return ", ".join(dict.fromkeys(users)), "accent"
 
 
@@ -100,11 +100,11 @@ class GpusScreen(TablePage[Card]):
     def show(self) -> None:
         users: list[StyledText] = [
             (
-                (text.plain(one.user), "accent"),
-                (f" {one.cards}", "text"),
-                (f" ({one.idle} idle)" * bool(one.idle), "warning"),
+                (text.plain(user.user), "accent"),
+                (f" {user.cards}", "text"),
+                (f" ({user.idle} idle)" * bool(user.idle), "warning"),
             )
-            for one in self._board.total_users()
+            for user in self._board.total_users()
         ]
         self._users.show((users or [(("no card is in use", "dim"),)], ()))
         self._show_holders()
@@ -118,7 +118,9 @@ class GpusScreen(TablePage[Card]):
             values = f" {pid:>7} {memory:>8} {age:>11}  " + f"job {job}  " * bool(job)
             lines.append(((text.fit(text.plain(user), 10), "accent"), (values, "text"), (text.plain(command), "dim")))
         # A constant height, so that the table does not move with the cursor.
-        height = min(MAX_PROCESS_LINES, max((len(one.gpu.processes or one.gpu.claims) for one in self.rows), default=0))
+        height = min(
+            MAX_PROCESS_LINES, max((len(card.gpu.processes or card.gpu.claims) for card in self.rows), default=0)
+        )
         self._holders.styles.height = height
         self._holders.show(*(([line], ()) for line in [*lines, *[()] * height][:height]))
 
@@ -128,7 +130,7 @@ class GpusScreen(TablePage[Card]):
     def default_detail(self) -> list[StyledText]:
         if (card := self.table.selected) is None:
             return []
-        hidden = any(not one.user for one in card.gpu.processes)
+        hidden = any(not process.user for process in card.gpu.processes)
         note = card.describe() or HIDDEN_NOTE.format(card.node) * hidden
         more = len(card.holders) - MAX_PROCESS_LINES
         spans = (
@@ -152,7 +154,7 @@ class GpusScreen(TablePage[Card]):
     @on(Lines.Chosen)
     def action_show_holder(self) -> None:
         if (card := self.table.selected) and card.gpu.processes and not self.context.refuses("processes"):
-            largest = max(card.gpu.processes, key=lambda one: one.memory or 0)
+            largest = max(card.gpu.processes, key=lambda process: process.memory or 0)
             self.context.navigator.open_processes([card.node], str(largest.pid))
 
     def action_show_node(self) -> None:

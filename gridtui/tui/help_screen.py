@@ -216,7 +216,8 @@ class HelpScreen(ModalScreen[None]):
             screen_scopes(self._below), context.keys, context.commands.available(self._below).values()
         )
         if custom := tuple(
-            HelpRow(format_key(one.key), "", f"{one.name}: {one.summary}") for one in context.custom.all()
+            HelpRow(format_key(command.key), "", f"{command.name}: {command.summary}")
+            for command in context.custom.all()
         ):
             self._sections.insert(1, HelpSection("Custom commands", custom))
         self._lines.set_sections(self._sections)

@@ -229,60 +229,60 @@ class Page(Screen[None]):
         self.query_one(CommandLine).open(text, error)
 
 
-class SearchablePage(Page):
-    """A page with searchable output. Subclasses compose an `OutputLines` and `search_box()`."""
+class OutputSearch:
+    """Search and sideways scrolling, for a page that composes an `OutputLines` and `build_box()`."""
+
+    def __init__(self, page: Page, find: Callable[[int, bool], None]) -> None:
+        """`find` goes to the next (1) or previous (-1) match, optionally including the cursor's line."""
+        self._page, self._find = page, find
 
     @property
-    def _output(self) -> OutputLines:
-        return cast("OutputLines", self.query_one("OutputLines"))
+    def output(self) -> OutputLines:
+        return cast("OutputLines", self._page.query_one("OutputLines"))
 
-    def _find(self, step: int, including: bool = False) -> None:
-        """Go to the next (1) or previous (-1) match, optionally `including` the cursor's line."""
-        raise NotImplementedError
-
-    def search_box(self) -> CompletingInput:
-        context = self.context
+    def build_box(self) -> CompletingInput:
+        context = self._page.context
         return CompletingInput(
             lambda text: (),
             self._search,
-            self._close_search,
+            self.close,
             lambda: context.storage.history("search"),
             "search in the output",
             id="search",
         )
 
     @property
-    def _search_box(self) -> CompletingInput:
-        return self.query_one("#search", CompletingInput)
+    def box(self) -> CompletingInput:
+        return self._page.query_one("#search", CompletingInput)
 
     def action_search(self) -> None:
-        self._search_box.display = True
-        self.set_focus(self._search_box)
-        self._search_box.start(self._output.needle)
+        self.box.display = True
+        self._page.set_focus(self.box)
+        self.box.start(self.output.needle)
 
     def _search(self, query: str) -> None:
         # Not stored on disk: search terms may contain secrets.
-        self._search_box.history.remember(query, kept=False)
-        self._output.highlight(query)
-        self._close_search()
+        self.box.history.remember(query, kept=False)
+        self.output.highlight(query)
+        self.close()
         if query:
-            self._find(1, including=True)
+            self._find(1, True)
 
-    def _close_search(self) -> None:
-        self._search_box.display = False
-        self.set_focus(self._output)
+    def close(self) -> None:
+        self.box.display = False
+        self._page.set_focus(self.output)
 
     def action_next_match(self) -> None:
-        self._find(1)
+        self._find(1, False)
 
     def action_previous_match(self) -> None:
-        self._find(-1)
+        self._find(-1, False)
 
     def action_shift_left(self) -> None:
-        self._output.shift(-1)
+        self.output.shift(-1)
 
     def action_shift_right(self) -> None:
-        self._output.shift(1)
+        self.output.shift(1)
 
 
 class NodeActions:
@@ -379,10 +379,15 @@ class TablePage(DetailPage, Generic[RowT]):
         """The text that the filter searches."""
         return " ".join(column.cell(row)[0] for column in self.table.columns)
 
+    def compose_details(self) -> ComposeResult:
+        """Panes below the table."""
+        return ()
+
     def compose(self) -> ComposeResult:
         history = InputHistory()
         yield TextLine("raised", cut=True, id="summary")
         yield self.table
+        yield from self.compose_details()
         yield CompletingInput(
             lambda text: (), self._close_filter, self.close_subview, lambda: history, "filter by words", id="search"
         )
@@ -395,12 +400,16 @@ class TablePage(DetailPage, Generic[RowT]):
 
     def set_rows(self, rows: Sequence[RowT], empty: str = "", cursor: int | None = None) -> None:
         """Show new rows, or the text `empty` if there are none."""
+        self.fill(rows, empty, cursor)
+        self.show()
+
+    def fill(self, rows: Sequence[RowT], empty: str = "", cursor: int | None = None) -> None:
+        """Like `set_rows`, from within `show`."""
         self.rows, self._empty = rows, empty
         self.table.placeholder = ((plain(f"nothing matches `{self.filter}`" if rows else empty), "dim"),)
         if words := search_words(self.filter):
             rows = [row for row in rows if has_words(self.search_text(row), words)]
         self.table.set_rows(rows, cursor)
-        self.show()
 
     def show(self) -> None:
         self.query_one("#summary", TextLine).show((self.summary(), self.status_chunks()))

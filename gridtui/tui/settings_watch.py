@@ -17,7 +17,7 @@ from .kit.completion import suggest
 from .kit.text import plain
 
 if TYPE_CHECKING:
-    from ..fleet.core import Fleet
+    from ..fleet import Fleet
 
 INTERVAL = 2.0
 _LIVE = ("theme", "columns", "views", "shell")
@@ -74,5 +74,7 @@ def _apply(context: DashboardContext, home: FleetScreen, old: Settings, new: Set
 
 def _list_changes(old: Any, new: Any, ignored: Container[str]) -> list[str]:
     return [
-        one.name for one in fields(old) if one.name not in ignored and getattr(old, one.name) != getattr(new, one.name)
+        field.name
+        for field in fields(old)
+        if field.name not in ignored and getattr(old, field.name) != getattr(new, field.name)
     ]

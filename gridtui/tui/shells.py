@@ -57,8 +57,8 @@ class ShellSession:
 class Shells:
     """The shells that this dashboard opened, oldest first."""
 
-    def __init__(self, app: BaseApp, feed: StatusFeed, on_end: Callable[[], None]) -> None:
-        self._app, self._feed, self._on_end = app, feed, on_end
+    def __init__(self, app: BaseApp, feed: StatusFeed) -> None:
+        self._app, self._feed = app, feed
         self.opened: list[ShellSession] = []
         self._busy = False
         self._has_terminal = asyncio.Event()
@@ -158,7 +158,6 @@ class Shells:
     def _end(self, shell: ShellSession, status: int | None = None) -> None:
         shell.status, shell.ended = status, self._feed.now()
         self._feed.fleet.refresh([shell.node])
-        self._on_end()
 
     # ---- tmux windows ----
 
@@ -222,7 +221,7 @@ class Shells:
     # ---- foreground ----
 
     def _stopped(self, name: str) -> ShellSession | None:
-        return next((one for one in reversed(self.opened) if one.node == name and one.stopped), None)
+        return next((session for session in reversed(self.opened) if session.node == name and session.stopped), None)
 
     async def _open_in_turn(self, names: Sequence[str]) -> None:
         for at, name in enumerate(names):
@@ -307,8 +306,8 @@ class Shells:
     async def close(self) -> None:
         """Hang up, and wait until the terminal is restored."""
         self.hang_up()
-        for leave in self._unwatch:
-            leave()
+        for unwatch in self._unwatch:
+            unwatch()
         with contextlib.suppress(TimeoutError):
             async with time_limit(EXIT_TIMEOUT):
                 await self._has_terminal.wait()

@@ -157,7 +157,7 @@ def test_wrong_usage(program: Program, recorded: Path, args: list[str], status: 
 def test_a_started_fleet_leaves_a_recording(program: Program, tmp_path: Path) -> None:
     script = """
 import asyncio
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 async def main():
     async with Fleet.open() as fleet:
         while not fleet.history("localhost", "mem"):

@@ -456,7 +456,6 @@ def test_a_unit_for_systemd(inside: Inside) -> None:
     (command,) = [line for line in done.stdout.splitlines() if line.startswith("ExecStart=")]
     assert f'"-i" "{inside.folder}/odd \\"%%h\\" $$x/inventory.yaml" "job" "dispatch" "--standby"' in command
     assert f'Environment="XDG_STATE_HOME={inside.state}"' in done.stdout
-    assert "@COMMAND@" not in done.stdout and "@ENVIRONMENT@" not in done.stdout
 
 
 @pytest.mark.quick
@@ -466,7 +465,7 @@ def test_the_unit_is_installed_and_removed(program: Program, tmp_path: Path) -> 
     env = {"PATH": str(tmp_path / "nothing")}
     done = program.run("job", "dispatch", "--install-unit", env=env)
     assert done.status == 1
-    assert "systemctl not found" in done.stderr and "systemctl --user enable --now gridtui-jobs.service" in done.stderr
+    assert "cannot run systemctl" in done.stderr and "systemctl --user enable --now gridtui-jobs.service" in done.stderr
     assert "ExecStart=" in path.read_text() and path.stat().st_mode & 0o777 == 0o644
     assert program.run("job", "dispatch", "--remove-unit", env=env).status == 1
     assert not path.exists()

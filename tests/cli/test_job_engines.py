@@ -10,7 +10,7 @@ import pytest
 
 from gridtui.errors import EngineError
 from gridtui.jobs import engines
-from gridtui.jobs.model import AttemptReport, EngineNode, JobId, Order, Phase, Placement, SandboxLevel
+from gridtui.jobs.model import AttemptReport, EngineNode, JobId, Phase, Placement, SandboxLevel, StartRequest
 from gridtui.jobs.queue import Queue
 
 from .test_job import Inside, submitted
@@ -18,7 +18,7 @@ from .test_job import inside as inside
 
 
 class ScriptedScheduler:
-    name, places, can_hold = "slurm", False, False
+    name, self_placing, can_hold = "slurm", True, False
 
     def __init__(self) -> None:
         self.nodes = {name: EngineNode("slurm", name, "idle", "", 8, 6, 8 << 30) for name in ("c1", "c2")}
@@ -29,7 +29,7 @@ class ScriptedScheduler:
             raise EngineError("no controller")
         return [*self.nodes.values()]
 
-    async def validate(self, order: Order) -> None:
+    async def validate(self, order: StartRequest) -> None:
         await self.list_nodes()
 
     async def drain(self, node: str, drained: bool, reason: str) -> None:

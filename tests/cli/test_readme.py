@@ -43,4 +43,4 @@ def test_the_python_example_runs(program):
         [sys.executable, "-c", example], cwd=program.folder, env=program.env, capture_output=True, text=True, check=True
     )
 
-    assert (done.stdout, done.stderr) == ("OK ['here']\n", "")
+    assert (done.stdout, done.stderr) == ("{'here': <Result here ok 'Linux'>}\n", "")

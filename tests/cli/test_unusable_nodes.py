@@ -6,7 +6,7 @@ import pytest
 
 from gridtui import inventory
 from gridtui.errors import UsageError
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.model import Node
 from gridtui.monitor.health.mutes import get_location
 from gridtui.monitor.recorder.serialiser import encode_node

@@ -119,7 +119,7 @@ async def test_a_line_of_a_megabyte_is_cut(odd: tuple[Pool, list[Node]]) -> None
         assert isinstance(lines, list)
         lengths.extend(map(len, lines))
 
-    await ExecRun(Task("endless-line", limit=0), nodes[:1], pool, ExecPlan(), lines=lines).finish()
+    await ExecRun(Task("endless-line", limit=0), nodes[:1], pool, ExecPlan(), on_lines=lines).finish()
     assert lengths == [65536 + 4]
 
 

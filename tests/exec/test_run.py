@@ -75,7 +75,7 @@ async def test_streamed_output_is_not_stored(nodes: list[Node], pool: Pool) -> N
             stop.ask()  # all nodes have printed and are still running
 
     task = Task("echo ready; sleep 60; echo never", limit=0)
-    found = await ExecRun(task, nodes, pool, ExecPlan(), lines=lines, stop=stop).finish()
+    found = await ExecRun(task, nodes, pool, ExecPlan(), on_lines=lines, stop=stop).finish()
     assert sorted(delivered) == sorted((node.name, "stdout", b"ready") for node in nodes)
     assert {one.stdout for one in found.values()} == {b""}
     assert not any(one.truncated for one in found.values())
@@ -88,7 +88,7 @@ async def test_the_last_line_needs_no_newline(nodes: list[Node], pool: Pool) -> 
         nodes[-2:],
         pool,
         ExecPlan(),
-        lines=lambda node, stream, lines: delivered.extend((node, stream, line) for line in lines),
+        on_lines=lambda node, stream, lines: delivered.extend((node, stream, line) for line in lines),
     )
     await run.finish()
     assert sorted(delivered) == sorted(
@@ -181,7 +181,9 @@ async def test_no_more_at_once_than_the_fanout(nodes: list[Node], pool: Pool, tm
 async def test_batches_follow_each_other(nodes: list[Node], pool: Pool) -> None:
     order: list[tuple[str, float]] = []
     plan = ExecPlan(batches=parse_batches("1,3,100%"))
-    run = ExecRun(Task("sleep 0.1"), nodes, pool, plan, ended=lambda one: order.append((one.node, time.monotonic())))
+    run = ExecRun(
+        Task("sleep 0.1"), nodes, pool, plan, on_result=lambda one: order.append((one.node, time.monotonic()))
+    )
     await run.finish()
     names = [name for name, _ in order]
     assert names[0] == "n1"
@@ -217,7 +219,7 @@ async def test_a_graceful_stop_allows_cleanup(nodes: list[Node], pool: Pool) -> 
                 stop.ask()
 
     command = "trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 0.05; done"
-    run = ExecRun(Task(command), [nodes[-1], *nodes[:-1]], pool, ExecPlan(fanout=1), lines=lines, stop=stop)
+    run = ExecRun(Task(command), [nodes[-1], *nodes[:-1]], pool, ExecPlan(fanout=1), on_lines=lines, stop=stop)
     found = await run.finish()
     assert delivered == [b"up", b"bye"]
     assert (found["here"].status, found["here"].exit) == (ExecStatus.OK, 0)
@@ -234,7 +236,7 @@ async def test_a_graceful_stop_reports_surviving_commands(nodes: list[Node], poo
         stop.ask()
 
     command = "trap '' TERM HUP PIPE; echo $$; while :; do sleep 0.1; done"
-    found = await ExecRun(Task(command), nodes[:1], pool, ExecPlan(), lines=lines, stop=stop).finish()
+    found = await ExecRun(Task(command), nodes[:1], pool, ExecPlan(), on_lines=lines, stop=stop).finish()
     assert (found["n1"].status, found["n1"].left) == (ExecStatus.CANCELLED, True)
     assert alive(pids[0])
     os.killpg(pids[0], 9)
@@ -251,7 +253,7 @@ async def test_a_second_stop_does_not_wait(nodes: list[Node], pool: Pool) -> Non
             asyncio.get_running_loop().call_later(0.05, stop.ask)
 
     command = "trap '' TERM HUP PIPE; echo $$; while :; do sleep 0.1; done"
-    found = await ExecRun(Task(command), nodes[:3], pool, ExecPlan(), lines=lines, stop=stop).finish()
+    found = await ExecRun(Task(command), nodes[:3], pool, ExecPlan(), on_lines=lines, stop=stop).finish()
     assert {(one.status, one.left) for one in found.values()} == {(ExecStatus.CANCELLED, True)}
     for pid in pids:
         with contextlib.suppress(ProcessLookupError):
@@ -278,7 +280,7 @@ async def test_a_connection_lost_in_the_middle(nodes: list[Node], tmp_path: Path
 
         task = Task('echo half; [ -n "$SSH_CONNECTION" ] && sleep 60; echo whole')
         async with Pool(own.settings()) as pool:
-            found = await ExecRun(task, [own.node("lost"), nodes[-1]], pool, ExecPlan(), lines=lines).finish()
+            found = await ExecRun(task, [own.node("lost"), nodes[-1]], pool, ExecPlan(), on_lines=lines).finish()
     lost = found["lost"]
     assert (lost.status, lost.layer, lost.exit, lost.left) == (ExecStatus.UNREACHABLE, "tcp", None, True)
     assert "connection lost" in lost.error

@@ -43,7 +43,7 @@ def send(shell: list[str], pid: int, start: int, boot: str, name: str) -> Signal
     done = subprocess.run(
         [program, *shell[1:], "-c", build_command(pid, start, boot, name)], capture_output=True, timeout=20
     )
-    return parse_result(ExecResult("a", ExecStatus.OK, done.returncode, done.stdout, done.stderr)).fate
+    return parse_result(ExecResult("a", ExecStatus.OK, done.returncode, done.stdout, done.stderr)).status
 
 
 @pytest.mark.parametrize("shell", SHELLS, ids=lambda words: words[0])
@@ -93,7 +93,7 @@ def test_invalid_requests(pid: int, start: int, boot: str, name: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("outcome", "fate", "words"),
+    ("outcome", "status", "words"),
     [
         (ExecResult("a", ExecStatus.OK, 0, b"sent\n"), SignalStatus.SENT, "sent"),
         (ExecResult("a", ExecStatus.OK, 0, b"welcome\nother\n"), SignalStatus.GONE, "its PID was reused"),
@@ -108,8 +108,8 @@ def test_invalid_requests(pid: int, start: int, boot: str, name: str) -> None:
         (ExecResult("a", ExecStatus.FAILED, 1, b"sent\n"), SignalStatus.FAILED, "the node did not answer"),
     ],
 )
-def test_replies_are_parsed(outcome: ExecResult, fate: SignalStatus, words: str) -> None:
+def test_replies_are_parsed(outcome: ExecResult, status: SignalStatus, words: str) -> None:
     found = parse_result(outcome)
-    assert found.fate is fate
+    assert found.status is status
     assert words in found.text
-    assert found.ok == (fate is SignalStatus.SENT)
+    assert found.ok == (status is SignalStatus.SENT)

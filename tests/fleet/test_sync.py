@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from gridtui import Fleet, SyncFleet
+from gridtui._base.compat import RENAMED
 from gridtui.errors import InventoryError, SelectionError, UsageError
 from gridtui.fleet.sync import SyncAlerts, SyncJobs
 from gridtui.jobs import JobId, JobState
@@ -69,9 +70,11 @@ def run_example(folder: Path, name: str, *words: str | Path) -> tuple[int, list[
 @pytest.mark.parametrize(("original", "twin"), [(Fleet, SyncFleet), (Jobs, SyncJobs), (FleetAlerts, SyncAlerts)])
 def test_every_coroutine_and_iterator_has_a_blocking_form(original: type, twin: type) -> None:
     names = {
-        method.__name__  # not the released aliases
-        for name, method in vars(original).items()
-        if not name.startswith("_") and (inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method))
+        name
+        for name, method in inspect.getmembers(original)
+        if not name.startswith("_")
+        and f".{name}=" not in str(RENAMED)
+        and (inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method))
     }
     names.discard("when_unlocked")  # the blocking changes wait by themselves
     assert names
@@ -131,14 +134,14 @@ def test_a_callback_cannot_deadlock(fleet: SyncFleet) -> None:
             fleet.check()
         seen.append(fleet.select("@web"))
 
-    fleet.exec("true", "web1", ended=ended)
+    fleet.exec("true", "web1", on_result=ended)
     assert seen == [["web1", "web2"]]
 
 
 def test_close_ends_running_and_later_calls(fleet: SyncFleet) -> None:
     running = threading.Event()
     with ThreadPoolExecutor(1) as pool:
-        call = pool.submit(fleet.exec, "echo up; sleep 50", "web1", lines=lambda *_: running.set())
+        call = pool.submit(fleet.exec, "echo up; sleep 50", "web1", on_lines=lambda *_: running.set())
         running.wait()
         fleet.close()
         for late in (call.result, fleet.check, fleet.jobs.list, lambda: next(fleet.events())):
@@ -183,15 +186,16 @@ def test_an_example_has_at_most_ten_lines_of_code(name: str) -> None:
 
 def test_the_check_example(sshd: Sshd, tmp_path: Path) -> None:
     status, lines = run_example(tmp_path, "check")
-    assert [line.split()[0] for line in lines] == ["web1", "web2"]
+    assert [line.split()[0] for line in lines] == ["web1:", "web2:"]
     assert sshd.logins() == 2
     assert status in (0, 1)  # the machine that runs the tests may be overloaded
     sshd.stop()
-    assert run_example(tmp_path, "check") == (1, ["web1 CRITICAL", "web2 CRITICAL"])
+    status, lines = run_example(tmp_path, "check")
+    assert (status, [line.split()[:2] for line in lines]) == (1, [["web1:", "critical:"], ["web2:", "critical:"]])
 
 
 def test_the_exec_example(sshd: Sshd, tmp_path: Path) -> None:
-    assert run_example(tmp_path, "exec") == (0, [f"web{n} {os.uname().release!r}" for n in (1, 2)])
+    assert run_example(tmp_path, "exec") == (0, [f"web[1-2] {os.uname().release}"])
 
 
 def test_the_push_example(sshd: Sshd, tmp_path: Path) -> None:
@@ -199,9 +203,9 @@ def test_the_push_example(sshd: Sshd, tmp_path: Path) -> None:
     (tmp_path / "site").mkdir()
     for name in ("index.html", "style.css"):
         (tmp_path / "site" / name).write_text(name)
-    assert run_example(tmp_path, "push", "site/", tmp_path / "www") == (0, ["web1 ok 2 files"])
+    assert run_example(tmp_path, "push", "site/", tmp_path / "www") == (0, ["<Results 1 ok>"])
     assert (tmp_path / "www" / "index.html").read_text() == "index.html"
 
 
 def test_the_submit_example(sshd: Sshd, tmp_path: Path) -> None:
-    assert run_example(tmp_path, "submit") == (0, [f"1.{n} succeeded b'frame {n}\\n'" for n in (1, 2, 3)])
+    assert run_example(tmp_path, "submit") == (0, [f"frame {n}" for n in (1, 2, 3)])

@@ -8,7 +8,7 @@ import pytest
 from zeroconf import ServiceInfo, Zeroconf
 
 from gridtui import inventory
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.inventory.discovery import serf
 from gridtui.inventory.discovery.names import is_valid_address
 from gridtui.inventory.sources import serf_seeds

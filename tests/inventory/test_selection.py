@@ -261,7 +261,7 @@ def test_unknown_values_never_match() -> None:
 
 
 @pytest.mark.parametrize(
-    ("where", "leave", "candidates"),
+    ("where", "exclude", "candidates"),
     [
         ("@db & state=up", "", "web01 db1 db2 db3"),
         ("@db ! state=up", "", "web01 db1 db2 db3"),
@@ -273,8 +273,8 @@ def test_unknown_values_never_match() -> None:
         ("", "@web,@db", "10.0.0.1 10.0.0.2 2001:db8::1"),
     ],
 )
-def test_candidates_include_all_possible_matches(where: str, leave: str, candidates: str) -> None:
-    chosen = inventory.combine_selections(where, leave, FLEET)
+def test_candidates_include_all_possible_matches(where: str, exclude: str, candidates: str) -> None:
+    chosen = inventory.combine_selections(where, exclude, FLEET)
     assert chosen.candidates(FLEET) == [name for name in NAMES if name in candidates.split()]
     assert set(chosen.resolve(FLEET, STATUS.get)) <= set(chosen.candidates(FLEET))
 

@@ -69,7 +69,7 @@ class FakeFleet:
             reader.put_nowait(StatusUpdated(name, self.status(name)))
 
     @asynccontextmanager
-    async def holding(self) -> AsyncIterator[Pool]:
+    async def hold_connections(self) -> AsyncIterator[Pool]:
         async with Pool(self.settings.ssh) as pool:
             yield pool
 

@@ -216,7 +216,8 @@ def test_a_node_runs_nothing_here(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.parametrize(
-    ("module", "name"), [("subprocess", "Popen"), ("gridtui.fleet.core", "Fleet"), (__name__, "os"), (__name__, "Path")]
+    ("module", "name"),
+    [("subprocess", "Popen"), ("gridtui.fleet.interface", "Fleet"), (__name__, "os"), (__name__, "Path")],
 )
 def test_classes_are_the_callers_own(module: str, name: str) -> None:
     with pytest.raises(JobError, match="which this program does not define"):

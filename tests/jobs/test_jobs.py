@@ -17,7 +17,7 @@ from gridtui.jobs import engines, jobs
 from gridtui.jobs.dispatch import dispatcher
 from gridtui.jobs.files.download import download
 from gridtui.jobs.jobs import Jobs
-from gridtui.jobs.model import AttemptReport, Cause, Input, JobId, JobState, Needs, Order, Phase, Spec
+from gridtui.jobs.model import AttemptReport, Cause, Input, JobId, JobState, Needs, Phase, Spec, StartRequest
 from gridtui.jobs.queue import transitions
 from gridtui.jobs.queue import waiting as waiter
 from tests.jobs.engines.memory import MemoryEngine, World
@@ -79,7 +79,7 @@ async def test_waiting_for_many(here: Jobs, monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(waiter, "BATCH", 3)
     numbers = [await here.submit(Spec("true")) for _ in range(10)]
     reported: list[list[int]] = []
-    found = await here.wait(told=lambda progress: reported.append([one.number for one in progress]))
+    found = await here.wait(on_progress=lambda progress: reported.append([one.number for one in progress]))
     assert [job.id.number for job in found] == numbers
     assert {job.state for job in found} == {JobState.SUCCEEDED}
     assert reported[-1] == numbers
@@ -140,7 +140,7 @@ async def test_warnings_are_delivered(here: Jobs, fleet: FakeFleet, monkeypatch:
 
     monkeypatch.setattr(MemoryEngine, "freeze", freeze)
     warnings: list[str] = []
-    here.hear = warnings.append
+    here.on_warning = warnings.append
     number = await here.submit(Spec("sleep 600"))
     waiting = asyncio.create_task(here.wait([JobId(number)]))
     async with asyncio.timeout(20):
@@ -181,7 +181,7 @@ async def test_a_log_is_followed_past_a_node_that_refuses(
     monkeypatch.setattr(transitions, "retry_delay", lambda tries: 0.2)
     real = MemoryEngine.start
 
-    async def start(self: MemoryEngine, orders: Sequence[Order]) -> Sequence[AttemptReport]:
+    async def start(self: MemoryEngine, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
         refused = [one for one in orders if one.key.attempt == 1]
         reports = [AttemptReport(one.key, Phase.ENDED, one.node, cause=Cause.REFUSED, why="full") for one in refused]
         if late:
@@ -209,7 +209,7 @@ async def test_a_log_is_followed_past_an_outage(here: Jobs, world: World, tmp_pa
         world.machines[node].reachable = False
         with pytest.raises(SshError, match="no route to host"):
             await all_of(here.logs(JobId(number), follow=True))
-        following = asyncio.create_task(all_of(here.logs(JobId(number), follow=True, silent=warnings.append)))
+        following = asyncio.create_task(all_of(here.logs(JobId(number), follow=True, on_unreachable=warnings.append)))
         while not warnings:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
         assert warnings == [f"{node}: no route to host; retrying for 60 s"]

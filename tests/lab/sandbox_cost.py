@@ -9,7 +9,7 @@ import statistics
 import sys
 
 from gridtui.jobs import sandbox
-from gridtui.jobs.model import AttemptKey, JobId, Order, Sandbox, Spec
+from gridtui.jobs.model import AttemptKey, JobId, Sandbox, Spec, StartRequest
 
 from .lab import Lab
 from .sandboxes import IMAGE, Place
@@ -55,7 +55,9 @@ def main() -> None:
         levels = f"{place.spool}/../levels"
         offered = sandbox.parse_capabilities(place.sh(f"cat {levels}")).levels
         for level in sorted(offered):
-            order = Order(AttemptKey("0abcdef0", JobId(1), 1), Spec("true", sandbox=Sandbox(image=IMAGE)), level=level)
+            order = StartRequest(
+                AttemptKey("0abcdef0", JobId(1), 1), Spec("true", sandbox=Sandbox(image=IMAGE)), level=level
+            )
             folder = f"{place.home}/.local/state/gridtui/jobs/cost"
             keeper = KEEPER.replace("ROUNDS", str(ROUNDS)).replace("LEVELS", levels)
             place.put(folder, {"launcher": sandbox.build_launcher(order, level).encode(), "keeper": keeper.encode()})

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from gridtui.jobs import sandbox
-from gridtui.jobs.model import AttemptKey, JobId, Needs, Order, Sandbox, SandboxLevel, Spec
+from gridtui.jobs.model import AttemptKey, JobId, Needs, Sandbox, SandboxLevel, Spec, StartRequest
 
 from .docker import docker
 from .lab import Lab
@@ -116,7 +116,7 @@ class Place:
     ) -> JobResult:
         """Run attacks.py, or `command`, as a job. The keeper runs the script `driver` meanwhile."""
         self._count += 1
-        order = Order(
+        order = StartRequest(
             AttemptKey("0abcdef0", JobId(self._count), 1),
             Spec("true", needs=needs, sandbox=box),
             level=level,

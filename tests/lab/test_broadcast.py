@@ -130,7 +130,7 @@ async def test_every_node_has_what_was_sent_and_nothing_is_left(
         seen[progress.node].add(progress.feeder)
 
     outcomes = await broadcast(
-        TransferPlan((f"{source}/",), TARGET), nodes, pool, SshSettings(), on_progress, say=messages.append
+        TransferPlan((f"{source}/",), TARGET), nodes, pool, SshSettings(), on_progress, on_notice=messages.append
     )
     assert [(one.status, one.via) for one in outcomes] == [(TransferStatus.OK, "peers")] * 3, messages
     assert copies(lab, names) == [digest(source)] * 3

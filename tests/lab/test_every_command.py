@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.settings import Settings
 
 from ..cli.terminal import Terminal

@@ -76,7 +76,7 @@ async def test_a_node_that_dies_in_the_middle(lab: Lab, pool: Pool, end: str) ->
             ready.set()
 
     command = '[ "$(hostname)" = node2 ] && { echo up; exec sleep 100; }; sleep 1; echo fine'
-    run = asyncio.create_task(ExecRun(Task(command), nodes(lab), pool, ExecPlan(), lines=lines).finish())
+    run = asyncio.create_task(ExecRun(Task(command), nodes(lab), pool, ExecPlan(), on_lines=lines).finish())
     await ready.wait()
     await asyncio.to_thread(getattr(lab, end), "node2")
     found = await run

@@ -257,7 +257,7 @@ class Tried:
     rules: RuleSet
     before: str
     applied: str
-    fate: GuardVerdict
+    status: GuardVerdict
     after: str
     others: bool
     """Whether the other tables are unchanged."""
@@ -290,7 +290,7 @@ async def _try(lab: Lab, node: Node, number: int, made: RuleSet, access: GuardAc
     async with Pool(access.ssh) as pool:
         answer = await (await pool.connect(node)).run("echo here", timeout=30)
     return Tried(
-        made, before, applied, settled.fate, await table(), await others() == foreign, answer.stdout == b"here\n"
+        made, before, applied, settled.status, await table(), await others() == foreign, answer.stdout == b"here\n"
     )
 
 
@@ -320,12 +320,12 @@ async def test_random_rule_sets_are_confirmed_or_rolled_back(lab: Lab, many: tup
     assert len(tried) == COUNT
     for item in tried:
         assert item.answers and item.others, item
-        assert item.fate in (GuardVerdict.CONFIRMED, GuardVerdict.ROLLED_BACK), item
+        assert item.status in (GuardVerdict.CONFIRMED, GuardVerdict.ROLLED_BACK), item
         assert item.applied.endswith(item.rules.text), item  # the new file, and so the new rules, were in force
-        assert item.after == (item.applied if item.fate is GuardVerdict.CONFIRMED else item.before), item
-        assert item.rules.lets_in or item.fate is GuardVerdict.ROLLED_BACK, item
+        assert item.after == (item.applied if item.status is GuardVerdict.CONFIRMED else item.before), item
+        assert item.rules.lets_in or item.status is GuardVerdict.ROLLED_BACK, item
     locked = sum(not item.rules.lets_in for item in tried)
-    confirmed = sum(item.fate is GuardVerdict.CONFIRMED for item in tried)
+    confirmed = sum(item.status is GuardVerdict.CONFIRMED for item in tried)
     assert locked >= 20
     # A login that took longer than the window on a busy machine is rolled back, too; most do not.
     assert confirmed >= (COUNT - locked) / 2

@@ -161,7 +161,7 @@ class TestHtcondor(ClusterContract):
         fleet, order = Fleet.open([pool.lab.inventory, tmp_path / "grid.yaml"]), bench.order("id -un")
         async with watched(replace(bench, make=lambda: HtcondorEngine(fleet, QUEUE))) as other:
             assert not await other.poll(order.key) and not await other.engine.start([order])
-            assert "belong to gridtui-condor@node1" in other.engine.trouble("")
+            assert "belong to gridtui-condor@node1" in other.engine.last_error("")
             await other.engine.poll("", [])
             await other.engine.start([order])
             assert await other.log(await other.until(order.key, Phase.ENDED)) == b"grid\n"

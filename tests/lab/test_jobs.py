@@ -278,7 +278,7 @@ async def test_a_rolling_reboot_lets_jobs_end_first(lab: Lab, inventory: list[Pa
         plan = playbooks.PlaybookPlan((grid.fleet.playbooks().find("reboot"),), extra={"reboot_force": True})
         reported: list[playbooks.PlaybookEvent] = []
         with Firmware(lab) as firmware:
-            done = await grid.fleet.playbook(plan, names=["node1", "node2"], told=reported.append)
+            done = await grid.fleet.playbook(plan, names=["node1", "node2"], on_progress=reported.append)
         assert {name: one.status for name, one in done.outcomes.items()} == dict.fromkeys(("node1", "node2"), "changed")
         assert firmware.ended == ["node1", "node2"]
         assert (

@@ -17,7 +17,7 @@ from gridtui.jobs.engines.archives import pack_inputs
 from gridtui.jobs.engines.kubernetes import manifests
 from gridtui.jobs.engines.kubernetes.batches import PERMISSIONS
 from gridtui.jobs.engines.wrapper import build_wrapper
-from gridtui.jobs.model import AttemptKey, Input, JobId, JobState, Mount, Needs, Order, Sandbox, Spec
+from gridtui.jobs.model import AttemptKey, Input, JobId, JobState, Mount, Needs, Sandbox, Spec, StartRequest
 from gridtui.settings import JobSettings, KubernetesSettings, Settings
 from tests.jobs.engines.contract import HOSTILE, QUEUE
 from tests.jobs.engines.kubernetes import RealKubernetesContract, await_reason, temporary_namespace
@@ -66,7 +66,7 @@ def kubectl(lab, *arguments):
 def test_podman_runs_the_pod(lab, node, tmp_path):
     (tmp_path / "in").write_text("input\n")
     spec = Spec('cat in; echo "$GRIDTUI_ITEM" | tee out; exit 3', inputs=(Input(str(tmp_path / "in"), "in"),))
-    order = Order(AttemptKey(QUEUE, JobId(1, 5), 1), spec, HOSTILE)
+    order = StartRequest(AttemptKey(QUEUE, JobId(1, 5), 1), spec, HOSTILE)
     pack_inputs(spec, inputs := io.BytesIO())
     files = {"wrapper": build_wrapper([order]), "inputs.tar": inputs.getvalue()}
     pod = manifests.build_pod(order, JobSettings(kubernetes=BUSYBOX), "batch")

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.settings import Settings
 
 from ..program import Done, Program

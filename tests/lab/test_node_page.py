@@ -14,7 +14,7 @@ from gridtui.errors import UsageError
 from gridtui.events import MessageLogged
 from gridtui.exec.services import ServiceChange
 from gridtui.exec.signals import SignalStatus
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.monitor.probes import Process
 from gridtui.settings import GuardSettings, PostureSettings, Settings
 from tests.waiting import async_until
@@ -111,15 +111,15 @@ async def sleeping(fleet: Fleet, lab: Lab, seconds: int) -> Process:
 async def test_signalling_another_users_process_needs_sudo(fleet: Fleet, doomed: Lab) -> None:
     process = await sleeping(fleet, doomed, 987_001)
     assert (process.user, process.ours) == ("root", False)
-    assert (await fleet.signal("user", process, "TERM")).fate is SignalStatus.DENIED
-    assert (await fleet.signal("user", process, "STOP", sudo=True)).fate is SignalStatus.SENT
+    assert (await fleet.signal("user", process, "TERM")).status is SignalStatus.DENIED
+    assert (await fleet.signal("user", process, "STOP", sudo=True)).status is SignalStatus.SENT
     stopped = next(one for one in await fleet.top("root", 100_000) if one.pid == process.pid)
     assert (stopped.state, stopped.started, stopped.ours) == ("T", process.started, True)
-    assert (await fleet.signal("user", process, "CONT", sudo=True)).fate is SignalStatus.SENT
-    assert (await fleet.signal("user", process, "KILL", sudo=True)).fate is SignalStatus.SENT
+    assert (await fleet.signal("user", process, "CONT", sudo=True)).status is SignalStatus.SENT
+    assert (await fleet.signal("user", process, "KILL", sudo=True)).status is SignalStatus.SENT
 
     async def is_gone() -> bool:
-        return (await fleet.signal("user", process, "TERM", sudo=True)).fate is SignalStatus.GONE
+        return (await fleet.signal("user", process, "TERM", sudo=True)).status is SignalStatus.GONE
 
     await async_until(is_gone)
     notes = [event.text for event in fleet.log() if isinstance(event, MessageLogged)]
@@ -137,10 +137,10 @@ async def test_a_reused_pid_is_not_signalled(fleet: Fleet, doomed: Lab) -> None:
     )
     if doomed.run(NAME, ["sh", "-c", reused], check=False).returncode:
         pytest.skip("cannot choose PIDs on this node")
-    assert (await fleet.signal("root", process, "KILL")).fate is SignalStatus.GONE
+    assert (await fleet.signal("root", process, "KILL")).status is SignalStatus.GONE
     again = next(one for one in await fleet.top("root", 100_000) if one.pid == process.pid)
     assert again.started != process.started
-    assert (await fleet.signal("root", again, "KILL")).fate is SignalStatus.SENT
+    assert (await fleet.signal("root", again, "KILL")).status is SignalStatus.SENT
 
 
 async def test_a_node_without_containers(fleet: Fleet) -> None:

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from gridtui.events import StatusUpdated
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.model import Cost
 from gridtui.monitor import Examination
 from gridtui.monitor.probes.units import Unit

@@ -31,5 +31,5 @@ def test_provision(lab: Lab, tmp_path: Path) -> None:
             env=program.env,
             start_new_session=True,  # without a terminal, getpass reads standard input
         )
-        assert (done.returncode, done.stdout) == (0, "bare1 changed \n"), done
+        assert (done.returncode, done.stdout) == (0, "<Results 1 changed>\n"), done
         assert program.run("exec", "--", "id -un").stdout.split() == ["bare1:", "grid"]

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.jobs.model import Input, JobState, Needs, Spec
 from gridtui.model import State
 from gridtui.settings import Intervals, Settings

@@ -11,7 +11,18 @@ from dataclasses import replace
 import pytest
 
 from gridtui.jobs import sandbox
-from gridtui.jobs.model import AttemptKey, AttemptReport, Cause, Idle, JobId, Needs, Order, Phase, SandboxLevel, Spec
+from gridtui.jobs.model import (
+    AttemptKey,
+    AttemptReport,
+    Cause,
+    Idle,
+    JobId,
+    Needs,
+    Phase,
+    SandboxLevel,
+    Spec,
+    StartRequest,
+)
 from gridtui.jobs.runner import RunnerClient
 from gridtui.model import Node
 from gridtui.settings import SshSettings
@@ -28,9 +39,9 @@ SHELLS = {"root": "/bin/sh", "grid": "busybox sh"}
 numbers = itertools.count(1)
 
 
-def order(command: str, **values: object) -> Order:
+def order(command: str, **values: object) -> StartRequest:
     spec = Spec(command, needs=Needs(cpus=0), **values)  # type: ignore[arg-type]
-    return Order(AttemptKey(QUEUE, JobId(next(numbers)), 1), spec, node=NODE)
+    return StartRequest(AttemptKey(QUEUE, JobId(next(numbers)), 1), spec, node=NODE)
 
 
 def home(user: str) -> str:
@@ -49,7 +60,7 @@ async def open_runner(lab: Lab, user: str, *, shell: str = "/bin/sh", name: str 
             await runner.close()
 
 
-async def start(runner: RunnerClient, wanted: Order) -> AttemptReport:
+async def start(runner: RunnerClient, wanted: StartRequest) -> AttemptReport:
     return await runner.start(wanted, sandbox.build_launcher(wanted, wanted.level))
 
 
@@ -104,7 +115,7 @@ async def test_a_job_outlives_the_session_the_server_and_the_controller(lab: Lab
         report = await ended(runner, wanted.key)
         assert (report.exit, report.cause) == (4, Cause.EXIT)
         assert report.tail.startswith(f"I am {user} on node1\n".encode()) and report.tail.endswith(b"slept: 143\n")
-        await runner.forget([wanted.key])
+        await runner.remove([wanted.key])
         await async_until(lambda: asyncio.to_thread(lambda: sh(lab, f"ls {home(user)}/spool") == ""), timeout=60)
     if user == "root":  # no process remains: the pulse exits after ten seconds
         await async_until(lambda: asyncio.to_thread(lambda: sh(lab, "pgrep -f '[r]unner-'") == ""), timeout=60)
@@ -123,7 +134,7 @@ async def test_new_files_are_distinguished_from_inputs(lab: Lab, user: str) -> N
                 report = await ended(runner, wanted.key)
                 _, left = await runner.list_files(wanted.key)
                 assert (report.exit, report.files, tuple(sorted(left.names))) == (0, len(names), names), (level, report)
-                await runner.forget([wanted.key])
+                await runner.remove([wanted.key])
 
 
 @pytest.mark.invariant
@@ -163,7 +174,7 @@ async def test_pause_reboot_and_power_cut(lab: Lab) -> None:
     await asyncio.to_thread(lab.start, NODE)
     async with open_runner(lab, "root") as runner:
         assert [report.phase for report in await runner.poll([three.key])] == [Phase.LOST]
-        await runner.forget([*keys, three.key, one.key])
+        await runner.remove([*keys, three.key, one.key])
         await async_until(lambda: asyncio.to_thread(lambda: sh(lab, f"ls {home('root')}/spool") == ""), timeout=60)
 
 
@@ -184,7 +195,7 @@ async def test_a_full_disk(lab: Lab) -> None:
             report = await start(runner, order("true"))
             report = report if report.phase is Phase.ENDED else await ended(runner, report.key)
             assert report.cause is Cause.REFUSED and "space" in report.why, report
-        await runner.forget([loud.key])
+        await runner.remove([loud.key])
         await async_until(lambda: asyncio.to_thread(lambda: sh(lab, f"ls {folder}/jobs/spool") == ""), timeout=60)
         filler = order("head -c 3000000 /dev/zero >fill 2>/dev/null; status=$?; rm fill; echo status $status")
         await start(runner, filler)

@@ -26,7 +26,7 @@ import pytest
 from gridtui import Fleet
 from gridtui.errors import SshError, UsageError
 from gridtui.jobs.engines.slurm import SlurmEngine, files
-from gridtui.jobs.model import Cause, Input, Needs, Order, Phase
+from gridtui.jobs.model import Cause, Input, Needs, Phase, StartRequest
 from gridtui.settings import JobSettings, Settings, SlurmSettings
 from tests.jobs.engines.contract import LONG, QUEUE, Bench, ClusterContract, watched
 from tests.waiting import until
@@ -187,7 +187,7 @@ def test_200_jobs_run_exactly_once(site: SlurmSite) -> None:
     assert site.cli("job", "logs", "1.100") == "100\n"
 
 
-def build_large_orders(bench: Bench, tmp_path: Path, *nodes: str) -> tuple[list[Order], str]:
+def build_large_orders(bench: Bench, tmp_path: Path, *nodes: str) -> tuple[list[StartRequest], str]:
     """Return one element per node with an input that is too large for the batch script, and their expected output."""
     (tmp_path / "in").write_bytes(data := os.urandom(1 << 20))
     orders = bench.array("sha256sum in | tee out", range(len(nodes)), inputs=(Input(str(tmp_path / "in"), "in"),))
@@ -214,7 +214,7 @@ async def test_large_inputs_travel_once_per_file_system(
                 assert await reader.engine.read(report.node, order.key, 64, 100) == b"  in\n"
             assert await engine.fetch(report.node, order.key, ["out"], tmp_path, tmp_path / "log", 1000) == ("out",)
             assert (tmp_path / "out").read_text() == (tmp_path / "log").read_text() == expected
-        await engine.forget("", [order.key for order in orders])
+        await engine.remove("", [order.key for order in orders])
         assert site.run(f"ls -d '{root}'/inputs.{number} '{root}'/{QUEUE}.{number}.*") == ""
 
 
@@ -306,8 +306,8 @@ async def test_jobs_of_another_cluster_are_not_lost(site: SlurmSite, bench: Benc
     with site.intercept("scontrol", '/usr/bin/scontrol "$@" | sed s/node1/other/'):
         async with watched(bench) as watcher:
             assert await watcher.poll(order.key) is None
-            assert "another cluster" in cast(SlurmEngine, watcher.engine).trouble("")
-            await watcher.engine.forget("", [order.key])
+            assert "another cluster" in cast(SlurmEngine, watcher.engine).last_error("")
+            await watcher.engine.remove("", [order.key])
             await watcher.until(order.key, Phase.UNKNOWN)
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import json
 import re
+import runpy
 import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -89,7 +89,8 @@ def sh(lab: Lab, node: str, *command: str, check: bool = True) -> str:
 def make_plan(lab: Lab, wanted: str) -> Any:
     """The plan for a login through port 22."""
     command = 'printf %s "$1" | SSH_CONNECTION="::1 1 ::1 22" sh -c "$2" plan present ssh-login grid,root'
-    return json.loads(sh(lab, "node2", command, "sh", wanted, PLAN))
+    module = runpy.run_path(str(ROOT / "playbooks/roles/ssh/library/gridtui_ssh_plan.py"))
+    return module["parse_plan"](sh(lab, "node2", command, "sh", wanted, PLAN))
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 
 from gridtui.events import Event, VerdictChanged
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.inventory import Inventory
 from gridtui.model import Node
 from gridtui.settings import Intervals, Settings, SshSettings

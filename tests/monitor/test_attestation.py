@@ -14,7 +14,7 @@ import pytest
 import yaml
 
 from gridtui import inventory
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.model import Node
 from gridtui.monitor import watcher
 from gridtui.monitor.attestation import forget_baseline

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from gridtui import sim
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.monitor import channel, watcher
 from gridtui.settings import Intervals, Settings
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from gridtui import inventory, sim
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.monitor.history import BUFFER_LENGTH
 from gridtui.settings import MIN_INTERVAL, Intervals, Settings
 

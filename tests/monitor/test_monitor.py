@@ -17,7 +17,7 @@ import pytest
 
 from gridtui import sim
 from gridtui.events import FactsReceived, MessageLogged, NodeRebooted, StatusUpdated, VerdictChanged
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.model import Layer, Node, PingMethod, State
 from gridtui.monitor import monitor, oneshot, watcher
 from gridtui.settings import Settings, SshSettings

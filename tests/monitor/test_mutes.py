@@ -13,10 +13,10 @@ import pytest
 
 from gridtui._base import store
 from gridtui.errors import StateError, UsageError
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
+from gridtui.fleet import check as checking
 from gridtui.model import Layer, Mute, MuteKind, Node, PingMethod, Reach, RoundTrips, Sample, State, Verdict
 from gridtui.monitor import Examination, monitor
-from gridtui.monitor import check as checking
 from gridtui.monitor.health import CheckReport, rules_for
 from gridtui.monitor.health import mutes as rules
 from gridtui.monitor.mutes import MuteStore

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from gridtui.errors import InventoryError, SettingsError, UsageError
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.model import MuteKind, State
 from gridtui.monitor.recorder import Recording
 from gridtui.push import TransferPlan
@@ -85,7 +85,7 @@ async def test_a_command_outlives_its_node(
         started = asyncio.Event()
         connection = await connections.connect(fleet.nodes["a"])
         command = f"echo started; until [ -e {tmp_path}/go ]; do sleep 0.1; done; sleep 0.3"
-        run = asyncio.create_task(fleet.exec(command, lines=lambda *_: started.set()))
+        run = asyncio.create_task(fleet.exec(command, on_lines=lambda *_: started.set()))
         await started.wait()
         write()
         await fleet.reload()

@@ -17,7 +17,7 @@ import pytest
 
 from gridtui.errors import SettingsError
 from gridtui.events import FactsReceived, MessageLogged
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.model import Layer, MuteKind, Node, State
 from gridtui.monitor import health, monitor, workers
 from gridtui.monitor.recorder import Recording

@@ -8,7 +8,7 @@ import pytest
 
 from gridtui import inventory
 from gridtui.errors import UsageError
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.ops import forwards
 from gridtui.settings import GuardSettings, Settings
 from tests.waiting import async_until

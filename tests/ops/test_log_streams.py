@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from gridtui import sim
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.ops.logs import LogQuery, files, readers, stream
 from gridtui.settings import GuardSettings, PostureSettings, Settings
 

@@ -14,7 +14,7 @@ import pytest
 
 from gridtui import inventory
 from gridtui.errors import UsageError
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.ops.files import model
 from gridtui.ops.files.access import load_script
 from gridtui.ops.files.download import DownloadRun

@@ -176,10 +176,10 @@ def test_other_icmp_errors_are_ignored(data: bytes) -> None:
     ],
 )
 def test_addresses_are_read(text: str, family: int, host: str) -> None:
-    aim = parse_target(text)
-    assert (aim.family, aim.host) == (family, host)
+    target = parse_target(text)
+    assert (target.family, target.host) == (family, host)
     if "%" in text:
-        assert aim.sockaddr == (host, 0, 0, socket.if_nametoindex("lo"))
+        assert target.sockaddr == (host, 0, 0, socket.if_nametoindex("lo"))
 
 
 @pytest.mark.parametrize(

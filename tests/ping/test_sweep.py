@@ -56,7 +56,7 @@ def test_dead_hosts_are_values_and_take_one_time_out(namespace: Namespace) -> No
 async def test_icmp_error_survives_later_timeouts(monkeypatch: pytest.MonkeyPatch, words: tuple[str, str]) -> None:
     told = iter(words)
 
-    def launch(self: Pinger, aim: object, timeout: float, port: int, key: str, deliver: Any) -> None:
+    def launch(self: Pinger, target: object, timeout: float, port: int, key: str, deliver: Any) -> None:
         asyncio.get_running_loop().call_soon(deliver, key, None, next(told))
 
     monkeypatch.setattr(Pinger, "launch", launch)

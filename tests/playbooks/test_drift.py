@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from gridtui import playbooks
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.playbooks import batches, drift
 
 BASE = playbooks.read().find("base")

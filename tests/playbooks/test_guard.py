@@ -104,7 +104,7 @@ async def serve_guard(folder: Path, answer: Callable[[list[str], str], Answer]) 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("answer", "fate", "error"),
+    ("answer", "status", "error"),
     [
         ((0, "confirmed r1\n", ""), GuardVerdict.CONFIRMED, ""),
         (
@@ -121,14 +121,14 @@ async def serve_guard(folder: Path, answer: Callable[[list[str], str], Answer]) 
         ((9, "", ""), GuardVerdict.FAILED, "the guard exited with status 9"),
     ],
 )
-async def test_each_reply_maps_to_a_result(tmp_path: Path, answer: Answer, fate: GuardVerdict, error: str) -> None:
+async def test_each_reply_maps_to_a_result(tmp_path: Path, answer: Answer, status: GuardVerdict, error: str) -> None:
     async with serve_guard(tmp_path, lambda words, given: answer) as server:
         found = await guard.settle([server.node], "r1", 5.0, server.access)
-    assert found == {"n1": GuardResult("n1", fate, error)}
+    assert found == {"n1": GuardResult("n1", status, error)}
     # A second rollback undoes anything that a slow controller wrote after the first.
-    again = [["rollback", "r1", "again"]] if fate is GuardVerdict.ROLLED_BACK else []
+    again = [["rollback", "r1", "again"]] if status is GuardVerdict.ROLLED_BACK else []
     assert server.calls == [["confirm", "r1"], *again]
-    assert bool(guard.unsettled(found)) == (fate not in (GuardVerdict.CONFIRMED, GuardVerdict.UNCHANGED))
+    assert bool(guard.unsettled(found)) == (status not in (GuardVerdict.CONFIRMED, GuardVerdict.UNCHANGED))
 
 
 async def test_every_call_uses_a_new_login(tmp_path: Path) -> None:
@@ -138,7 +138,7 @@ async def test_every_call_uses_a_new_login(tmp_path: Path) -> None:
         found = await guard.rollback([server.node], "r1", server.access)
     assert server.calls == [["confirm", "r1"], ["confirm", "r1"], ["rollback", "r1", "again"]]
     assert server.connections == 3
-    assert found["n1"].fate is GuardVerdict.ROLLED_BACK
+    assert found["n1"].status is GuardVerdict.ROLLED_BACK
 
 
 @pytest.mark.slow
@@ -146,7 +146,7 @@ async def test_a_busy_guard_is_retried(tmp_path: Path) -> None:
     answers = iter([(75, "", "guard: another guard is busy\n"), (0, "", "")])
     async with serve_guard(tmp_path, lambda words, given: next(answers)) as server:
         found = await guard.settle([server.node], "r1", 20.0, server.access)
-    assert found["n1"].fate is GuardVerdict.CONFIRMED
+    assert found["n1"].status is GuardVerdict.CONFIRMED
     assert server.connections == 2
 
 
@@ -174,7 +174,7 @@ async def test_a_node_that_returns_has_rolled_back(tmp_path: Path) -> None:
         await failed.wait()  # the first login
         await server.start()
         found = await settling
-    assert found["n1"].fate is GuardVerdict.ROLLED_BACK
+    assert found["n1"].status is GuardVerdict.ROLLED_BACK
     first, last, state = events
     assert isinstance(first, PlaybookNotice) and first.alarm and "new login" in first.text
     assert isinstance(last, PlaybookNotice) and last.alarm and "automatically" in last.text
@@ -188,7 +188,7 @@ async def test_a_node_that_stays_unreachable_is_locked_out(tmp_path: Path) -> No
     async with serve_guard(tmp_path, lambda words, given: (0, "", "")) as server:
         await server.stop()
         found = await guard.settle([server.node], "r1", 0.3, server.access, on_progress=events.append, margin=0.3)
-    assert found["n1"].fate is GuardVerdict.LOCKED_OUT
+    assert found["n1"].status is GuardVerdict.LOCKED_OUT
     assert found["n1"].layer == "tcp"
     assert events[-1] == GuardChanged("n1", GuardState.LOCKED_OUT)
 
@@ -198,7 +198,7 @@ async def test_a_changed_host_key_confirms_nothing(tmp_path: Path) -> None:
     async with serve_guard(tmp_path, lambda words, given: (0, "", "")) as server:
         server._known.write_text("")  # new keys are rejected despite accept-new
         found = await guard.settle([server.node], "r1", 0.2, server.access, margin=0.2)
-    assert found["n1"].fate is GuardVerdict.LOCKED_OUT
+    assert found["n1"].status is GuardVerdict.LOCKED_OUT
     assert found["n1"].layer == "login"
     assert server.calls == []
 

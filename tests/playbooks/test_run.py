@@ -13,7 +13,7 @@ import pytest
 
 from gridtui import playbooks
 from gridtui.errors import LockedError, UsageError
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.model import Node
 from gridtui.playbooks import analysis, remote, supervisor
 from gridtui.playbooks.catalogue import read_one
@@ -76,7 +76,7 @@ async def test_a_run(fleet: Fleet, play: Play, tmp_path: Path, clean: Clean) -> 
     events: list[playbooks.PlaybookEvent] = []
     ended: list[playbooks.PlaybookOutcome] = []
     result = await fleet.playbook(
-        playbooks.PlaybookPlan((playbook,), diff=True), told=events.append, ended=ended.append
+        playbooks.PlaybookPlan((playbook,), diff=True), on_progress=events.append, on_result=ended.append
     )
     assert [(name, one.status, one.changed) for name, one in result.outcomes.items()] == [
         ("n1", PlaybookStatus.CHANGED, 1),
@@ -118,7 +118,7 @@ async def test_batches_stop_at_the_first_that_fails(fleet: Fleet, play: Play) ->
         "    - ansible.builtin.command: 'false'\n      when: inventory_hostname == 'n2'\n      changed_when: false\n"
     )
     events: list[playbooks.PlaybookEvent] = []
-    result = await fleet.playbook(playbooks.PlaybookPlan((play(tasks),), batches=("1",)), told=events.append)
+    result = await fleet.playbook(playbooks.PlaybookPlan((play(tasks),), batches=("1",)), on_progress=events.append)
     assert [one.status for one in result.outcomes.values()] == [
         PlaybookStatus.OK,
         PlaybookStatus.FAILED,
@@ -172,7 +172,7 @@ async def test_stopping(fleet: Fleet, play: Play, clean: Clean, times: int) -> N
                 stop.ask()
 
     tasks = "    - ansible.builtin.command: 'true'\n      changed_when: false\n    - ansible.builtin.command: sleep 1234.5\n"
-    result = await fleet.playbook(playbooks.PlaybookPlan((play(tasks),)), names=["n1"], told=events, stop=stop)
+    result = await fleet.playbook(playbooks.PlaybookPlan((play(tasks),)), names=["n1"], on_progress=events, stop=stop)
     assert began, result
     assert result.outcomes["n1"].status is PlaybookStatus.CANCELLED
     assert clean()
@@ -193,7 +193,7 @@ async def test_undo_and_extra_variables_reach_ansible(fleet: Fleet, play: Play) 
     tasks = "    - ansible.builtin.debug: {msg: '{{ gridtui_undo | default(false) }} {{ x }} {{ gridtui_run }}'}\n"
     events: list[playbooks.PlaybookEvent] = []
     plan = playbooks.PlaybookPlan((play(tasks),), undo=True, extra={"x": 'it\'s "quoted" {}'})
-    result = await fleet.playbook(plan, names=["n1"], told=events.append)
+    result = await fleet.playbook(plan, names=["n1"], on_progress=events.append)
     (seen,) = [one for one in events if isinstance(one, TaskResult)]
     assert seen.text == f'True it\'s "quoted" {{}} {result.run}'
 
@@ -209,7 +209,7 @@ async def test_messages_are_sanitised(fleet: Fleet, play: Play) -> None:
     tasks = "    - ansible.builtin.fail: {msg: no}\n      failed_when: false\n      vars: {a: 1}\n    - ansible.builtin.debug: {msg: '\x1b[2J'}\n".replace(
         "\x1b", "\\e"
     )
-    await fleet.playbook(playbooks.PlaybookPlan((play(tasks),)), names=["n1"], told=events.append)
+    await fleet.playbook(playbooks.PlaybookPlan((play(tasks),)), names=["n1"], on_progress=events.append)
     assert not any("\x1b" in repr(one) for one in events if isinstance(one, PlaybookNotice | TaskResult))
 
 

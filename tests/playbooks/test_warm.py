@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from gridtui import playbooks
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.playbooks import invocation
 from gridtui.playbooks.catalogue import read_one
 from gridtui.playbooks.warm.relay import parse_command
@@ -60,7 +60,7 @@ def play(shared, tmp_path, monkeypatch):
             Fleet.open([inventory]).inventory, Settings(ssh=sshd.settings(), playbooks=PlaybookSettings(warm=warm))
         )
         events = []
-        result = await fleet.playbook(playbooks.PlaybookPlan((read_one(path),), diff=True), told=events.append)
+        result = await fleet.playbook(playbooks.PlaybookPlan((read_one(path),), diff=True), on_progress=events.append)
         assert result.outcomes["n1"].status in status, (result, (result.folder / "stdout").read_text())
         return [one for one in events if isinstance(one, playbooks.TaskResult)]
 

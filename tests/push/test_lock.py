@@ -49,7 +49,9 @@ async def sending(server: Sshd, plan: TransferPlan) -> AsyncIterator[Stop]:
     """A transfer to or from `n` that takes a minute, unless it is stopped."""
     seen: list[TransferProgress] = []
     stop = Stop()
-    run = TransferRun(replace(plan, options=SLOW), [server.node("n")], server.settings(), told=seen.append, stop=stop)
+    run = TransferRun(
+        replace(plan, options=SLOW), [server.node("n")], server.settings(), on_progress=seen.append, stop=stop
+    )
     task = asyncio.create_task(run.finish())
     while not any(one.stage is TransferStage.SENDING for one in seen):
         assert not task.done(), task.result()
@@ -71,7 +73,9 @@ async def test_two_pushes_to_one_destination(server: Sshd, tmp_path: Path, waits
 
         # Another spelling of the destination, from what the node sees as another controller.
         plan = TransferPlan((str(small),), there + "./", options=TransferOptions(wait=50 if waits else 0))
-        (second,) = (await TransferRun(plan, [server.node("m")], server.settings(), told=on_progress).finish()).values()
+        (second,) = (
+            await TransferRun(plan, [server.node("m")], server.settings(), on_progress=on_progress).finish()
+        ).values()
         assert (second.ok, bool(first.count)) == (waits, waits)
         if not waits:
             assert second.status is TransferStatus.FAILED
@@ -92,7 +96,7 @@ async def test_a_stop_ends_the_waiting(server: Sshd, tmp_path: Path) -> None:
 
     async with sending(server, plan):
         (second,) = (
-            await TransferRun(plan, [server.node("m")], server.settings(), told=on_progress, stop=stop).finish()
+            await TransferRun(plan, [server.node("m")], server.settings(), on_progress=on_progress, stop=stop).finish()
         ).values()
         assert second.status is TransferStatus.CANCELLED
 
@@ -246,7 +250,7 @@ async def test_sftp_temporary_files_are_private(server: Sshd, tmp_path: Path) ->
         plan = TransferPlan((str(source),), f"{place}/", direction)
         async with Pool(server.settings()) as pool:
             run = TransferRun(
-                plan, [server.node("n")], server.settings(), pool=pool, sftp=SftpMode.ONLY, told=on_progress
+                plan, [server.node("n")], server.settings(), pool=pool, sftp=SftpMode.ONLY, on_progress=on_progress
             )
             assert (await run.finish())["n"].ok
         assert modes == {0o600}, direction

@@ -87,7 +87,7 @@ async def test_a_stop_keeps_what_has_arrived(server: Sshd, tmp_path: Path, times
                 stop.ask()
 
     (first,) = (
-        await TransferRun(plan, [server.node("n")], server.settings(), told=on_progress, stop=stop).finish()
+        await TransferRun(plan, [server.node("n")], server.settings(), on_progress=on_progress, stop=stop).finish()
     ).values()
     assert (first.status, first.error) == (TransferStatus.CANCELLED, "stopped")
     fast = replace(plan, options=TransferOptions(wait=30))
@@ -133,7 +133,7 @@ async def test_a_server_that_dies_in_the_middle(fresh: Callable[..., Sshd], serv
     known.write_text(mortal.known_hosts_line() + server.known_hosts_line())
     settings = replace(settings, known_hosts=str(known))
     plan_there = replace(plan, destination=f"{tmp_path}/there/")
-    outcomes = await TransferRun(plan_there, [mortal.node("mortal")], settings, told=on_progress).finish()
+    outcomes = await TransferRun(plan_there, [mortal.node("mortal")], settings, on_progress=on_progress).finish()
     assert outcomes["mortal"].status is TransferStatus.UNREACHABLE, outcomes
     assert outcomes["mortal"].layer == "tcp"
     assert "connection lost" in outcomes["mortal"].error or "closed" in outcomes["mortal"].error
@@ -145,7 +145,7 @@ async def test_an_unreachable_node_does_not_delay_others(server: Sshd, tmp_path:
     gone = Node("gone", "127.0.0.1", port=1)
     seen: list[str] = []
     outcomes = await TransferRun(
-        plan, [gone, server.node("n")], server.settings(), ended=lambda one: seen.append(one.node)
+        plan, [gone, server.node("n")], server.settings(), on_result=lambda one: seen.append(one.node)
     ).finish()
     assert list(outcomes) == ["gone", "n"]
     assert (outcomes["gone"].status, outcomes["gone"].layer) == (TransferStatus.UNREACHABLE, "tcp")

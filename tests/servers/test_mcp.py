@@ -14,7 +14,7 @@ import pytest
 from mcp import Client, StdioServerParameters, types
 from mcp.client.stdio import stdio_client
 
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.settings import Settings
 from gridtui.sim import start_process
 from tests.waiting import async_until

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gridtui import sim
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.jobs.model import (
     After,
     AttemptKey,
@@ -18,10 +18,10 @@ from gridtui.jobs.model import (
     Cause,
     JobId,
     JobState,
-    Order,
     Phase,
     SandboxLevel,
     Spec,
+    StartRequest,
 )
 from gridtui.jobs.runner import RunnerClient
 from gridtui.jobs.runner.installer import build_install_command, build_serve_command
@@ -138,8 +138,8 @@ def test_the_channels_command_is_known_and_others_are_not() -> None:
     assert not isinstance(create_handler("runner-0123456789abcdef serve - /bin/sh", machine), jobs.SimRunner)
 
 
-def order(index: int, command: str) -> Order:
-    return Order(AttemptKey("0123abcd", JobId(1, index), 1), Spec(command), "", "web01", SandboxLevel.PLAIN)
+def order(index: int, command: str) -> StartRequest:
+    return StartRequest(AttemptKey("0123abcd", JobId(1, index), 1), Spec(command), "", "web01", SandboxLevel.PLAIN)
 
 
 async def test_the_real_runner_talks_with_it(tmp_path: Path) -> None:
@@ -160,7 +160,7 @@ async def test_the_real_runner_talks_with_it(tmp_path: Path) -> None:
             assert reported[JobId(1, 0)].exit == 0
             assert (reported[JobId(1, 1)].exit, reported[JobId(1, 1)].tail) == (3, b"it is 1\n")
             assert reported[JobId(1, 2)].cause is Cause.CANCELLED
-            await runner.forget([order(0, "x").key])
+            await runner.remove([order(0, "x").key])
             assert {report.key.id.index: report.phase for report in await runner.poll()} == {
                 1: Phase.ENDED,
                 2: Phase.ENDED,

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.ops.logs import LogNotice, LogQuery
 from tests.waiting import async_until
 
@@ -23,7 +23,7 @@ class LogCollector:
         return [notice.text for notice in self.notices if notice.text]
 
     async def read(self, fleet: Fleet, where: str = "", **options: Any) -> LogCollector:
-        async for batch in fleet.logs(LogQuery(**options), where, told=self.notices.append):
+        async for batch in fleet.logs(LogQuery(**options), where, on_notice=self.notices.append):
             self.texts += [line.text for line in batch]
         return self
 

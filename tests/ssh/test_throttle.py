@@ -52,7 +52,7 @@ async def test_busy_address_does_not_block_others() -> None:
     release = asyncio.Event()
 
     async def at(address: tuple[str, int]) -> None:
-        async with gate.for_address(address).acquire(), gate.turn():
+        async with gate.for_address(address).acquire(), gate.login_slot():
             await release.wait()
 
     crowd = [asyncio.create_task(at(busy)) for _ in range(10)]
@@ -72,7 +72,7 @@ async def test_hung_logins_release_their_slots() -> None:
     stuck = asyncio.Event()
 
     async def login(number: int) -> None:
-        async with gate.turn():
+        async with gate.login_slot():
             if number < 40:
                 await stuck.wait()
             await asyncio.sleep(0.001)
@@ -83,7 +83,7 @@ async def test_hung_logins_release_their_slots() -> None:
     assert sorted(done) == list(range(40, 80))
     stuck.set()
     await asyncio.gather(*logins)
-    async with gate.turn():
+    async with gate.login_slot():
         assert gate.in_flight == 1
 
 

@@ -52,11 +52,19 @@ from gridtui.monitor.probes.reboot import Reboot
 from gridtui.monitor.probes.temperatures import Temperature
 from gridtui.monitor.probes.units import Unit
 from gridtui.monitor.probes.users import LoginSession
-from gridtui.playbooks import model as books
 from gridtui.playbooks.artefacts import StoredRun
 from gridtui.playbooks.catalogue import Catalogue
 from gridtui.playbooks.guard import GuardResult, GuardVerdict
-from gridtui.playbooks.model import PlaybookCallback, PlaybookPlan
+from gridtui.playbooks.model import (
+    GuardChanged,
+    GuardState,
+    PlaybookCallback,
+    PlaybookNotice,
+    PlaybookOutcome,
+    PlaybookPlan,
+    PlaybookResult,
+    PlaybookStatus,
+)
 from gridtui.settings import Settings
 
 from ..ops.audit.offline import OfflineTrail
@@ -529,12 +537,12 @@ class FakeFleet:
         task: Task | str,
         *,
         names: Iterable[str] | None = None,
-        lines: OnLines | None = None,
-        ended: Callable[[ExecResult], None] | None = None,
+        on_lines: OnLines | None = None,
+        on_result: Callable[[ExecResult], None] | None = None,
         ask: Callable[[str], Awaitable[str | None]] | None = None,
         stop: Stop | None = None,
     ) -> dict[str, ExecResult]:
-        assert isinstance(task, Task) and names is not None and lines and ended and stop
+        assert isinstance(task, Task) and names is not None and on_lines and on_result and stop
         self.require_writable()
         chosen = tuple(names)
         self.ran.append((task, chosen))
@@ -545,10 +553,10 @@ class FakeFleet:
         self._released.clear()
         for name in chosen:
             if name in self.held:
-                lines(name, "stdout", [b"at it: \x1b[31m[b]50%[/]"])
+                on_lines(name, "stdout", [b"at it: \x1b[31m[b]50%[/]"])
                 continue
             outcomes[name] = self.answer(name, task)
-            ended(outcomes[name])
+            on_result(outcomes[name])
         if left := [name for name in chosen if name in self.held]:
             await self._released.wait()
             if stop.count == 1 and task.command == "stubborn":
@@ -558,7 +566,7 @@ class FakeFleet:
                 outcomes[name] = self.answer(name, task)
                 if stop.count:
                     outcomes[name] = ExecResult(name, ExecStatus.CANCELLED, left=stop.count > 1, error="stopped")
-                ended(outcomes[name])
+                on_result(outcomes[name])
         return outcomes
 
     async def push(
@@ -567,38 +575,40 @@ class FakeFleet:
         *,
         names: Iterable[str] | None = None,
         via_peers: bool = False,
-        say: Callable[[str], None] | None = None,
-        told: push.OnTransferProgress | None = None,
-        ended: Callable[[push.TransferResult], None] | None = None,
+        on_notice: Callable[[str], None] | None = None,
+        on_progress: push.OnTransferProgress | None = None,
+        on_result: Callable[[push.TransferResult], None] | None = None,
         stop: push.Stop | None = None,
     ) -> dict[str, push.TransferResult]:
-        assert names is not None and told and ended and stop and say
+        assert names is not None and on_progress and on_result and stop and on_notice
         self.require_writable()
         chosen = tuple(names)
         self.pushed.append((plan, chosen, via_peers))
         feeder = chosen[0] if via_peers else ""
-        say("web01 feeds [b]web02[/]")
+        on_notice("web01 feeds [b]web02[/]")
         stop.listen(self._released.set)
         self._released.clear()
         outcomes: dict[str, push.TransferResult] = {}
         for number, name in enumerate(chosen):
-            told(push.TransferProgress(name, push.TransferStage.CONNECTING))
+            on_progress(push.TransferProgress(name, push.TransferStage.CONNECTING))
             if name in self.held:
                 done, rate = (number + 1) * 11_000_000, 3_000_000.0
-                told(push.TransferProgress(name, push.TransferStage.SENDING, done, 300_000_000, rate, 12, None, feeder))
+                on_progress(
+                    push.TransferProgress(name, push.TransferStage.SENDING, done, 300_000_000, rate, 12, None, feeder)
+                )
                 continue
             ending = push.TransferStatus.FAILED if sum(name.encode()) % 7 == 0 else push.TransferStatus.OK
             error = "no space left on device: [b]/srv\x1b[2J".replace("\x1b", "·") if ending != "ok" else ""
             outcomes[name] = push.TransferResult(
                 name, ending, 0, 9000, 300_000_000, 9000, 40, 0, 12.5, error, via="rsync", feeder=feeder
             )
-            ended(outcomes[name])
+            on_result(outcomes[name])
         if left := [name for name in chosen if name in self.held]:
             await self._released.wait()
             for name in left:
                 ending = push.TransferStatus.CANCELLED if stop.count else push.TransferStatus.OK
                 outcomes[name] = push.TransferResult(name, ending, error="stopped" if stop.count else "")
-                ended(outcomes[name])
+                on_result(outcomes[name])
         return outcomes
 
     def playbooks(self) -> Catalogue:
@@ -612,16 +622,16 @@ class FakeFleet:
         plan: PlaybookPlan,
         *,
         names: Iterable[str] | None = None,
-        told: PlaybookCallback | None = None,
-        ended: Callable[[books.PlaybookOutcome], None] | None = None,
+        on_progress: PlaybookCallback | None = None,
+        on_result: Callable[[PlaybookOutcome], None] | None = None,
         ask: Callable[[str], Awaitable[str | None]] | None = None,
         stop: Stop | None = None,
         confirm_losses=None,
         confirm_pause=None,
-    ) -> books.PlaybookResult:
-        assert names is not None and told and ended and stop
+    ) -> PlaybookResult:
+        assert names is not None and on_progress and on_result and stop
         if self.losses and not await confirm_losses(self.losses):
-            return books.PlaybookResult("run", Path(), error="not confirmed")
+            return PlaybookResult("run", Path(), error="not confirmed")
         if not plan.check:
             self.require_writable()
         if self.refusal is not None:
@@ -633,30 +643,35 @@ class FakeFleet:
             self.secret = await ask("[sudo] password for all nodes")
         stop.listen(self._released.set)
         self._released.clear()
-        outcomes: dict[str, books.PlaybookOutcome] = {}
+        outcomes: dict[str, PlaybookOutcome] = {}
         for happened in self.story(plan, chosen):
-            if isinstance(happened, books.PlaybookOutcome):
+            if isinstance(happened, PlaybookOutcome):
                 outcomes[happened.node] = happened
-                ended(happened)
+                on_result(happened)
             else:
-                told(happened)
+                on_progress(happened)
         if left := [name for name in chosen if name not in outcomes]:
             await self._released.wait()
             for name in left:
-                ending = books.PlaybookStatus.CANCELLED if stop.count else books.PlaybookStatus.OK
-                outcomes[name] = books.PlaybookOutcome(name, ending, seconds=4.0)
-                ended(outcomes[name])
-        return books.PlaybookResult("20260921T141320-0f3a", Path("/tmp/none"), outcomes)
+                ending = PlaybookStatus.CANCELLED if stop.count else PlaybookStatus.OK
+                outcomes[name] = PlaybookOutcome(name, ending, seconds=4.0)
+                on_result(outcomes[name])
+        return PlaybookResult("20260921T141320-0f3a", Path("/tmp/none"), outcomes)
 
     async def rollback_playbook(
-        self, run: str = "", where: str = "", *, password: str | None = None, told: PlaybookCallback | None = None
+        self,
+        run: str = "",
+        where: str = "",
+        *,
+        password: str | None = None,
+        on_progress: PlaybookCallback | None = None,
     ) -> Mapping[str, GuardResult]:
-        assert told
+        assert on_progress
         names = self.select(where) if where in self.nodes else list(self.nodes)
         self.rollbacks.append((run, where))
         for name in names:
-            told(books.PlaybookNotice("took the change back", name))
-            told(books.GuardChanged(name, books.GuardState.ROLLED_BACK))
+            on_progress(PlaybookNotice("took the change back", name))
+            on_progress(GuardChanged(name, GuardState.ROLLED_BACK))
         return {name: GuardResult(name, GuardVerdict.ROLLED_BACK) for name in names}
 
     async def posture(self, *, names: Iterable[str] | None = None) -> Mapping[str, PostureReport]:
@@ -664,7 +679,9 @@ class FakeFleet:
         self.posture_checks += names
         return {name: posture_report(name, self.now) for name in names}
 
-    async def stored_posture(self, problem: Callable[[StateError], None] | None = None) -> AsyncIterator[PostureReport]:
+    async def stored_posture(
+        self, on_error: Callable[[StateError], None] | None = None
+    ) -> AsyncIterator[PostureReport]:
         for one in self.known.values():
             yield one
 

@@ -13,7 +13,7 @@ from typing import Unpack
 
 from gridtui._base.fanout import Stop
 from gridtui.errors import GridtuiError, LockedError
-from gridtui.jobs.files.leftovers import CollectionResult
+from gridtui.jobs.files.leftovers import LeftoverResult
 from gridtui.jobs.files.results import find_leftovers
 from gridtui.jobs.jobs import JobDetails
 from gridtui.jobs.model import (
@@ -191,7 +191,7 @@ class FakeJobs:
     def leftovers(self, ids: Sequence[JobId]) -> Sequence[Attempt]:
         return find_leftovers(self.queue, ids)
 
-    async def fetch(self, ids: Sequence[JobId], *, into: str) -> Sequence[CollectionResult]:
+    async def fetch(self, ids: Sequence[JobId], *, into: str) -> Sequence[LeftoverResult]:
         self._changes()
         return []
 

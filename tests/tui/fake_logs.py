@@ -27,13 +27,17 @@ class FakeLogs:
         self.open = 0
 
     async def __call__(
-        self, query: LogQuery, *, names: Iterable[str] | None = None, told: Callable[[LogNotice], None] | None = None
+        self,
+        query: LogQuery,
+        *,
+        names: Iterable[str] | None = None,
+        on_notice: Callable[[LogNotice], None] | None = None,
     ) -> AsyncGenerator[Sequence[LogLine], None]:
-        assert names is not None and told is not None
+        assert names is not None and on_notice is not None
         self.calls.append((query, list(names)))
         up = [name for name in names if self._status(name).reach.up]
         for name in up:
-            told(LogNotice(name, "journal", "ready"))
+            on_notice(LogNotice(name, "journal", "ready"))
         self.open += 1
         try:
             lines = []
@@ -46,7 +50,7 @@ class FakeLogs:
             yield lines
             while True:
                 if isinstance(item := await self.new.get(), LogNotice):
-                    told(item)
+                    on_notice(item)
                 else:
                     yield item
         finally:

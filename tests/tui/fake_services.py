@@ -55,14 +55,14 @@ class FakeServices(Services):
         return SimpleNamespace(run=lambda command, **limits: self._run(node, command))
 
     async def exec(
-        self, task: Task, *, names: Iterable[str], ended: Callable[[ExecResult], None], ask: Ask | None
+        self, task: Task, *, names: Iterable[str], on_result: Callable[[ExecResult], None], ask: Ask | None
     ) -> None:
         refused = task.sudo and ask and await ask("[sudo] password for all nodes") != "right"
         for node in names:
             if refused:
-                ended(ExecResult(node, ExecStatus.FAILED, 1, error="sudo: the password was refused"))
+                on_result(ExecResult(node, ExecStatus.FAILED, 1, error="sudo: the password was refused"))
             else:
-                ended(ExecResult(node, ExecStatus.OK, 0, (await self._run(node, task.command, task.sudo)).stdout))
+                on_result(ExecResult(node, ExecStatus.OK, 0, (await self._run(node, task.command, task.sudo)).stdout))
 
 
 async def wait_for_replies(pilot: Any) -> Any:

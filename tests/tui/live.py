@@ -13,7 +13,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.model import Layer
 from gridtui.settings import Settings
 from gridtui.sim import start_process

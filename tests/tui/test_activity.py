@@ -10,9 +10,8 @@ from pathlib import Path
 import pytest
 from textual.pilot import Pilot
 
-from gridtui import exec as execs
 from gridtui.errors import UsageError
-from gridtui.exec import ExecResult, ExecStatus, Task, log
+from gridtui.exec import ExecResult, ExecStatus, Task, log, summary
 from gridtui.ops.audit import AuditRecord
 from gridtui.ops.audit import log as audit_log
 from gridtui.playbooks.artefacts import StoredRun
@@ -656,7 +655,7 @@ def test_joblog_round_trip() -> None:
     log.write(Task("date"), outcomes, 1e9)
     (one,) = log.read_all()
     assert one.outcomes == tuple(dataclasses.replace(outcome, stdout=b"", stderr=b"") for outcome in outcomes)
-    assert one.failed == ("b",) and execs.summary.find_left_running(one.outcomes) == ["b"]
+    assert one.failed == ("b",) and summary.find_left_running(one.outcomes) == ["b"]
 
 
 async def test_dry_runs_change_nothing_and_queued_jobs_do_not_run() -> None:

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from gridtui.errors import UsageError
 from gridtui.events import Event, MessageLogged, VerdictChanged
 from gridtui.model import Layer, MuteKind, Node, PingMethod, Reach, Reason, RoundTrips, State, Status, Verdict, clean
+from gridtui.monitor.event_text import is_alarm
 from gridtui.monitor.health import mutes
 from gridtui.monitor.health.report import Alert, group_alerts
 from gridtui.tui.alerts import event_text
@@ -211,9 +212,9 @@ def test_the_log_shows_the_start_and_end_of_a_mute() -> None:
     silence = mutes.create_mute(NODE, MuteKind.SILENCED, NOW, NOW + 60, "ada", "fans")
     quiet = mutes.apply_mutes(unhealthy(), [silence], NOW)
     assert "by ada: fans" in plain(event_text.format_event(VerdictChanged(NOW, "web01", unhealthy(), quiet), 8, NOW))
-    assert not event_text.is_alarm(VerdictChanged(NOW, "web01", unhealthy(), quiet))
+    assert not is_alarm(VerdictChanged(NOW, "web01", unhealthy(), quiet))
     again = VerdictChanged(NOW + 60, "web01", quiet, unhealthy())
     assert "unmuted" in plain(event_text.format_event(again, 8, NOW))
-    assert event_text.is_alarm(again)
+    assert is_alarm(again)
     healthy = VerdictChanged(NOW + 60, "web01", quiet, OK)
     assert "unmuted" not in plain(event_text.format_event(healthy, 8, NOW))

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from textual.widgets import Input
 
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.inventory import Inventory
 from gridtui.settings import Settings
 from gridtui.tui.app import Dashboard

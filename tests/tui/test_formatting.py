@@ -10,6 +10,7 @@ from textual.color import Color
 from gridtui.events import Event, FactsReceived, MessageLogged, NodeRebooted, VerdictChanged
 from gridtui.model import Facts, Layer, Node, Reach, Reason, RoundTrips, Sample, State, Status, Unsupported, Verdict
 from gridtui.model import PingMethod as Method
+from gridtui.monitor.event_text import is_alarm
 from gridtui.tui.alerts import event_text
 from gridtui.tui.fleet import summary
 from gridtui.tui.fleet.order import GroupHeader
@@ -45,7 +46,7 @@ def words(parts: tuple[tuple[str, str], ...]) -> str:
 def test_event_lines(event: Event, line: str, alarming: bool) -> None:
     assert words(event_text.format_event(event, 8, START)) == line
     assert event_text.is_listed(event)
-    assert event_text.is_alarm(event) == alarming
+    assert is_alarm(event) == alarming
 
 
 def test_new_facts_are_not_listed() -> None:

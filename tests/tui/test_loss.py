@@ -10,16 +10,16 @@ from pathlib import Path
 import pytest
 from textual.pilot import Pilot
 
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.monitor import recorder
 from gridtui.monitor.recorder import Recording
 from gridtui.settings import Settings
 from gridtui.tui.app import Dashboard
 from gridtui.tui.fleet.compare import CompareScreen
 from gridtui.tui.fleet.latency_board import LatencyBoard, compute_stats
-from gridtui.tui.history.source import Replay
 from gridtui.tui.kit.plot import Plot
 from gridtui.tui.node.screen import NodeScreen
+from gridtui.tui.replay import Replay
 from tests.monitor.recorder.recording import FakeSource, recorded
 from tests.ssh.openssh import Sshd
 

@@ -452,14 +452,14 @@ def test_any_number_of_cores(number: int, cells: int, whole: bool) -> None:
 
 
 def a_view(*grounds: ReasonDetail) -> PanelData:
-    reasons = tuple(ground.reason for ground in grounds)
+    reasons = tuple(capabilities.reason for capabilities in grounds)
     verdict = Verdict("a", State.CRITICAL, START, reasons=reasons)
     status = Status(Node("a", "198.18.0.1"), Reach(START), RoundTrips(Method.ICMP), verdict)
     return PanelData(status, START + 185, grounds)
 
 
 @pytest.mark.parametrize(
-    ("ground", "words"),
+    ("capabilities", "words"),
     [
         (
             ReasonDetail(Reason("disk", State.CRITICAL, "/ is full", START, 97.0), Range.parse("95"), 1.0, 0, 5),
@@ -482,9 +482,9 @@ def a_view(*grounds: ReasonDetail) -> PanelData:
         (ReasonDetail(Reason("flapping", State.WARNING, "comes and goes", START)), "rule flapping, warning, for 3m"),
     ],
 )
-def test_problems_show_their_rule(ground: ReasonDetail, words: str) -> None:
-    rows = problem_rows(a_view(ground), 200)
-    assert ground.reason.text in "".join(part for part, _ in rows[0].parts)
+def test_problems_show_their_rule(capabilities: ReasonDetail, words: str) -> None:
+    rows = problem_rows(a_view(capabilities), 200)
+    assert capabilities.reason.text in "".join(part for part, _ in rows[0].parts)
     assert "".join(part for part, _ in rows[1].parts).strip() == words
 
 

@@ -14,7 +14,7 @@ import pytest
 
 from gridtui.events import MessageLogged
 from gridtui.exec.signals import SignalStatus
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.settings import GuardSettings, Settings
 from gridtui.tui.app import Dashboard
 from gridtui.tui.kit.dialogs import ConfirmScreen
@@ -72,11 +72,11 @@ async def test_a_signal_reaches_only_the_listed_process(
     assert found.ours
     assert found.boot
     other = replace(found, started=found.started + 1)
-    assert (await watched.signal(node, other, "KILL")).fate is SignalStatus.GONE
+    assert (await watched.signal(node, other, "KILL")).status is SignalStatus.GONE
     assert sleeper.poll() is None
-    assert (await watched.signal(node, found, "TERM")).fate is SignalStatus.SENT
+    assert (await watched.signal(node, found, "TERM")).status is SignalStatus.SENT
     assert await asyncio.to_thread(sleeper.wait, 20) == -15
-    assert (await watched.signal(node, found, "TERM")).fate is SignalStatus.GONE
+    assert (await watched.signal(node, found, "TERM")).status is SignalStatus.GONE
     content = [text for text in notes(watched) if f"to {sleeper.pid} " in text]
     assert [text.split(":", 1)[0].split()[0] for text in content] == ["SIGKILL", "SIGTERM", "SIGTERM"]
     assert content[1].endswith(": sent")

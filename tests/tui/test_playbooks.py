@@ -11,7 +11,7 @@ import pytest
 from textual.pilot import Pilot
 
 from gridtui.errors import LockedError
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.playbooks.artefacts import StoredRun
 from gridtui.playbooks.model import PlaybookLoss, PlaybookPlan, TaskResult, TaskStarted, TaskState
 from gridtui.settings import GuardSettings, PlaybookSettings, Settings

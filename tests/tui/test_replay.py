@@ -16,7 +16,7 @@ from gridtui.settings import HistorySettings
 from gridtui.tui.app import Dashboard
 from gridtui.tui.fleet.latency_board import LatencyBoard
 from gridtui.tui.history.controls import SPEEDS, Playhead, draw_timeline, timeline_cell
-from gridtui.tui.history.source import Replay
+from gridtui.tui.replay import Replay
 
 from .fake import START, FakeFleet
 from .recorded import OUTAGE, recording

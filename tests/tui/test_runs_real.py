@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.settings import Settings
 from gridtui.tui.app import Dashboard
 from gridtui.tui.custom.model import parse_command

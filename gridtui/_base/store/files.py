@@ -95,9 +95,9 @@ def write(path: Path, data: bytes | str, mode: int = 0o600) -> None:
 def _remove_stale(target: Path) -> None:
     """Remove old temporary files left by killed writers of `target`."""
     with contextlib.suppress(OSError):
-        for found in target.parent.glob(f".{glob.escape(target.name[:200])}.*.tmp"):
-            if time.time() - found.stat().st_mtime > _STALE_AGE:
-                found.unlink()
+        for path in target.parent.glob(f".{glob.escape(target.name[:200])}.*.tmp"):
+            if time.time() - path.stat().st_mtime > _STALE_AGE:
+                path.unlink()
 
 
 def write_json(path: Path, document: Any, mode: int = 0o600) -> None:
@@ -106,7 +106,7 @@ def write_json(path: Path, document: Any, mode: int = 0o600) -> None:
     The first field, `schema`, is the version (default 1). Raises NewerError instead of replacing a newer version.
     """
     with contextlib.suppress(OSError), path.open("rb") as file:
-        if (found := _VERSION.match(file.read(100))) and int(found[1]) > _version(document):
+        if (match := _VERSION.match(file.read(100))) and int(match[1]) > _version(document):
             raise _newer_error(path)
     write(path, json.dumps(document, ensure_ascii=False, allow_nan=False, separators=(",", ":")) + "\n", mode)
 

@@ -11,20 +11,20 @@ import click
 from ...errors import GridtuiError, StateError, UsageError
 from ...model import Mute, MuteKind, Reason, State, clean, duration
 from .. import exits, output
-from ..base import CliContext, Duration, as_json, run, selection_options, verb
+from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
 
 if TYPE_CHECKING:
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
     from ...monitor.health.report import Alert, AlertGroups
 
 
-@verb("alerts")
+@subcommand("alerts")
 @selection_options
 @as_json
 @click.option(
     "--max-runtime", type=Duration(1, 86400), default="55s", show_default=True, metavar="TIME", help="Stop after TIME."
 )
-def command(context: CliContext, where: str, leave: str, as_json: bool, max_runtime: float) -> int:
+def command(context: CliContext, where: str, exclude: str, as_json: bool, max_runtime: float) -> int:
     """Check the selected nodes and list active alerts, then muted ones.
 
     The exit status is that of `gridtui check`. The output of the next `check --changed` is not affected.
@@ -40,7 +40,7 @@ def command(context: CliContext, where: str, leave: str, as_json: bool, max_runt
     def on_error(error: StateError) -> None:
         output.warning(f"{error}; continuing without stored state")
 
-    report = run(fleet.check(where, leave, max_runtime=max_runtime, problem=on_error, keep=False))
+    report = run(fleet.check(where, exclude, max_runtime=max_runtime, on_error=on_error, keep=False))
     grouped = group_alerts(node.verdict for node in report.all)
     names = {node.name for node in report.nodes}
     mutes = [mute for mute in fleet.alerts.mutes() if mute.node in names]
@@ -57,9 +57,9 @@ def command(context: CliContext, where: str, leave: str, as_json: bool, max_runt
         output.document(body, ascii_only=True)
     else:
         _print_table(fleet, grouped, mutes, report.time)
-        for one in report.policies:
-            if one.matching:
-                output.note(f"policy {one.policy.name}: {one.state.name}; {one.text}")
+        for policy in report.policies:
+            if policy.matching:
+                output.note(f"policy {policy.policy.name}: {policy.state.name}; {policy.text}")
     return int(report.state)
 
 
@@ -131,7 +131,7 @@ def _mute_options(function: Callable[..., int]) -> Callable[..., int]:
     return click.argument("selection", nargs=-1, metavar="[SEL]...")(selection_options(function))
 
 
-@verb("ack")
+@subcommand("ack")
 @_mute_options
 def ack(context: CliContext, **options: Any) -> int:
     """Check nodes and acknowledge their current alerts. A new or worse problem raises an alert again.
@@ -141,7 +141,7 @@ def ack(context: CliContext, **options: Any) -> int:
     return _change_mutes(context, MuteKind.ACKNOWLEDGED, **options)
 
 
-@verb("silence")
+@subcommand("silence")
 @click.option(
     "--for",
     "seconds",
@@ -160,7 +160,7 @@ def silence(context: CliContext, **options: Any) -> int:
     return _change_mutes(context, MuteKind.SILENCED, **options)
 
 
-@verb("maintenance")
+@subcommand("maintenance")
 @click.option("--for", "seconds", type=_MuteDuration(), metavar="TIME", help="End after TIME.  [default: until --end]")
 @_mute_options
 def maintenance(context: CliContext, **options: Any) -> int:
@@ -176,7 +176,7 @@ def _change_mutes(
     kind: MuteKind,
     selection: Sequence[str],
     where: str,
-    leave: str,
+    exclude: str,
     why: str,
     end: bool,
     as_json: bool,
@@ -192,13 +192,13 @@ def _change_mutes(
     fleet = context.fleet()
     fleet.require_writable()
     if kind is MuteKind.ACKNOWLEDGED and not end:
-        report = run(fleet.check(where, leave, keep=False))
-        if report.here and report.here.verdict.state is State.UNKNOWN:
-            raise GridtuiError(report.here.verdict.reasons[0].text)
+        report = run(fleet.check(where, exclude, keep=False))
+        if report.controller and report.controller.verdict.state is State.UNKNOWN:
+            raise GridtuiError(report.controller.verdict.reasons[0].text)
         verdicts = {node.name: node.verdict for node in report.nodes}
         names = list(verdicts)
     else:
-        verdicts, names = {}, run(fleet.choose(where, leave, ping_only=True))
+        verdicts, names = {}, run(fleet.choose(where, exclude, ping_only=True))
     if not names:
         output.warning("nothing is selected")
         return exits.NOTHING

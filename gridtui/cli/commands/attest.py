@@ -9,12 +9,12 @@ import click
 from ...errors import UsageError
 from ...model import clean
 from .. import exits, output
-from ..base import CliContext, as_json, run, selection_options, verb
+from ..base import CliContext, as_json, run, selection_options, subcommand
 
 UNVERIFIED = "that each key is inside a genuine TPM: it is trusted as found at the enrolment"
 
 
-@verb("attest")
+@subcommand("attest")
 @selection_options
 @click.option(
     "--enrol",
@@ -25,7 +25,7 @@ UNVERIFIED = "that each key is inside a genuine TPM: it is trusted as found at t
 )
 @click.option("--forget", is_flag=True, help="Delete the baseline and the pinned key.")
 @as_json
-def command(context: CliContext, where: str, leave: str, enrol: bool, forget: bool, as_json: bool) -> int:
+def command(context: CliContext, where: str, exclude: str, enrol: bool, forget: bool, as_json: bool) -> int:
     """Verify with each node's TPM that it booted as it did at its enrolment. Needs tpm2-tools there, and changes nothing.
 
     Exit status: 0 all attested, 1 any is not, 2 usage error, 3 no nodes selected, 4 unreachable node.
@@ -36,7 +36,7 @@ def command(context: CliContext, where: str, leave: str, enrol: bool, forget: bo
     if forget and (enrol or not where):
         raise UsageError("--forget needs -w, and cannot be combined with --enrol")
     fleet = context.fleet(ask=passphrase_prompt())
-    if not (names := run(fleet.choose(where, leave))):
+    if not (names := run(fleet.choose(where, exclude))):
         output.warning("nothing is selected")
         return exits.NOTHING
     if forget:
@@ -49,27 +49,28 @@ def command(context: CliContext, where: str, leave: str, enrol: bool, forget: bo
     if as_json:
         nodes = [
             {
-                "name": one.node,
-                "status": one.status,
-                "why": one.why or None,
-                "key": one.key or None,
-                "differences": one.differences,
+                "name": other.node,
+                "status": other.status,
+                "why": other.why or None,
+                "key": other.key or None,
+                "differences": other.differences,
             }
-            for one in results
+            for other in results
         ]
         output.document({"schema": 1, "time": time.time(), "nodes": nodes, "unverified": [UNVERIFIED]})
     else:
         output.table(
-            ("NODE", "STATUS", "KEY", "WHY"), [(one.node, one.status, one.key[:16], one.why) for one in results]
+            ("NODE", "STATUS", "KEY", "WHY"),
+            [(other.node, other.status, other.key[:16], other.why) for other in results],
         )
-        for one in results:
-            for line in one.differences:
-                output.data(clean(f"{one.node}: {line}"))
+        for attestation in results:
+            for line in attestation.differences:
+                output.data(clean(f"{attestation.node}: {line}"))
         output.flush()
-        if changed := [one.node for one in results if one.status is AttestationStatus.CHANGED]:
+        if changed := [other.node for other in results if other.status is AttestationStatus.CHANGED]:
             output.note(clean(f"if these changes are intended: gridtui attest --enrol -w '{fleet.fold(changed)}'"))
-        if any(one.ok for one in results):
+        if any(other.ok for other in results):
             output.note(f"unverified: {UNVERIFIED}")
-    if any(one.status is AttestationStatus.UNREACHABLE for one in results):
+    if any(other.status is AttestationStatus.UNREACHABLE for other in results):
         return exits.UNREACHABLE
-    return exits.OK if all(one.ok for one in results) else exits.FAILED
+    return exits.OK if all(other.ok for other in results) else exits.FAILED

@@ -11,7 +11,7 @@ import click
 from ...errors import UsageError
 from ...model import clean
 from .. import exits, output
-from ..base import CliContext, Duration, as_json, format_timestamp, run, selection_options, verb
+from ..base import CliContext, Duration, as_json, format_timestamp, run, selection_options, subcommand
 
 if TYPE_CHECKING:
     from ...ops.audit import AuditRecord
@@ -33,7 +33,7 @@ def command() -> None:
     """List, verify and exchange the signed logs of all changes on nodes. The default command is `list`."""
 
 
-@verb("list", short_help="List changes, merged by time.")
+@subcommand("list", short_help="List changes, merged by time.")
 @selection_options
 @click.option("--user", default="", metavar="NAME", help="List only this user's changes: `ann` or `ann@laptop`.")
 @click.option("--kind", "kinds", type=click.Choice(KINDS), multiple=True, help="List only this kind. Repeatable.")
@@ -49,7 +49,7 @@ def command() -> None:
     help="List the last N; 0 for all.",
 )
 @as_json
-def list_changes(context: CliContext, where: str, leave: str, as_json: bool, **filters: Any) -> int:
+def list_changes(context: CliContext, where: str, exclude: str, as_json: bool, **filters: Any) -> int:
     """List your changes and those in imported logs, oldest first. Use `verify` to check them.
 
     A change with the result `started` is still running, or its process was killed.
@@ -57,7 +57,7 @@ def list_changes(context: CliContext, where: str, leave: str, as_json: bool, **f
     from ...inventory import fold
     from ...ops.audit import read_records
 
-    names = set(run(context.fleet().choose(where, leave))) if where or leave else None
+    names = set(run(context.fleet().choose(where, exclude))) if where or exclude else None
     since = time.time() - filters["since"] if filters["since"] else 0.0
     records = [
         record
@@ -74,14 +74,14 @@ def list_changes(context: CliContext, where: str, leave: str, as_json: bool, **f
     elif shown:
         rows = [
             (
-                format_timestamp(one.time),
-                one.user,
-                str(one.number),
-                one.kind,
-                "; ".join(f"{status}: {clean(fold(nodes), 60)}" for status, nodes in one.results.items()),
-                clean(one.what, 200),
+                format_timestamp(record.time),
+                record.user,
+                str(record.number),
+                record.kind,
+                "; ".join(f"{status}: {clean(fold(nodes), 60)}" for status, nodes in record.results.items()),
+                clean(record.what, 200),
             )
-            for one in shown
+            for record in shown
         ]
         output.table(("TIME", "USER", "ENTRY", "KIND", "RESULT", "WHAT"), rows, (2,))
     else:
@@ -96,11 +96,11 @@ def _describe_record(record: AuditRecord) -> dict[str, object]:
     return {**{name: getattr(record, name) for name in names}, "entry": record.number}
 
 
-@verb("verify", short_help="Check hashes, signatures and witnesses.")
+@subcommand("verify", short_help="Check hashes, signatures and witnesses.")
 @selection_options
 @click.option("--offline", is_flag=True, help="Ask no nodes. A log that its own user rewrote is then not detected.")
 @as_json
-def verify(context: CliContext, where: str, leave: str, offline: bool, as_json: bool) -> int:
+def verify(context: CliContext, where: str, exclude: str, offline: bool, as_json: bool) -> int:
     """Check the hashes and signatures of all logs, and compare them with what the nodes have witnessed.
 
     Exit status: 0 intact, 1 a log or a witness is wrong, 4 intact as far as known, but a node could not be asked.
@@ -111,7 +111,7 @@ def verify(context: CliContext, where: str, leave: str, offline: bool, as_json: 
 
     async def check() -> AuditReport:
         return await fleet.audit.verify(
-            [] if offline else [fleet.nodes[one] for one in await fleet.choose(where, leave)]
+            [] if offline else [fleet.nodes[name] for name in await fleet.choose(where, exclude)]
         )
 
     report = run(check())
@@ -121,24 +121,30 @@ def verify(context: CliContext, where: str, leave: str, offline: bool, as_json: 
     elif report.logs:
         rows = [
             (
-                *(one.log, str(one.entries), str(one.signed), str(one.witnessed), fleet.fold(one.witnesses)),
-                ", ".join(dict.fromkeys(problem.kind for problem in one.problems)) or "intact",
+                *(
+                    log_report.log,
+                    str(log_report.entries),
+                    str(log_report.signed),
+                    str(log_report.witnessed),
+                    fleet.fold(log_report.witnesses),
+                ),
+                ", ".join(dict.fromkeys(problem.kind for problem in log_report.problems)) or "intact",
             )
-            for one in report.logs
+            for log_report in report.logs
         ]
         output.table(("LOG", "ENTRIES", "SIGNED", "WITNESSED", "BY", "RESULT"), rows, (1, 2, 3))
         output.flush()
     else:
         output.note("no changes are recorded")
-    for one in report.logs:
-        _print_problems(one.log, one)
-        if one.signed < one.entries and not one.problems:
-            output.warning(f"{one.log}: the entries after {one.signed} are not signed; fix: ssh-add, or set audit.key")
+    for log in report.logs:
+        _print_problems(log.log, log)
+        if log.signed < log.entries and not log.problems:
+            output.warning(f"{log.log}: the entries after {log.signed} are not signed; fix: ssh-add, or set audit.key")
     for name in sorted(report.false_witnesses):
         output.warning(f"{name} is a false witness: it presents a hash that the log's user did not sign")
     for name, error in report.unreachable.items():
         output.warning(f"cannot ask {name}: {error}")
-    if report.false_witnesses or any(one.problems for one in report.logs):
+    if report.false_witnesses or any(log_report.problems for log_report in report.logs):
         return exits.FAILED
     return exits.UNREACHABLE if report.unreachable else exits.OK
 
@@ -147,7 +153,9 @@ def _describe_log(report: LogReport) -> dict[str, object]:
     return {
         **{name: getattr(report, name) for name in ("log", "user", "entries", "signed", "witnessed")},
         "witnesses": sorted(report.witnesses),
-        "problems": [{"kind": one.kind, "entry": one.entry, "text": one.text} for one in report.problems],
+        "problems": [
+            {"kind": problem.kind, "entry": problem.entry, "text": problem.text} for problem in report.problems
+        ],
     }
 
 
@@ -156,14 +164,14 @@ def _print_problems(name: str, report: LogReport) -> None:
         output.note(clean(f"{name}: {problem.text}"))
 
 
-@verb("export", short_help="Print your log, for other users to import.")
+@subcommand("export", short_help="Print your log, for other users to import.")
 def export(context: CliContext) -> int:
     """Print your log, for other users to import. It contains your commands: read it before you share it."""
     output.raw(context.fleet().audit.export_log())
     return exits.OK
 
 
-@verb("import", short_help="Verify and store the logs of other users.")
+@subcommand("import", short_help="Verify and store the logs of other users.")
 @click.argument("paths", nargs=-1, required=True, metavar="FILE...", type=click.Path(path_type=Path, allow_dash=True))
 def import_logs(context: CliContext, paths: tuple[Path, ...]) -> int:
     """Verify logs from `audit export` and store them, so that `list` and `verify` include them. A newer copy must extend the stored one."""

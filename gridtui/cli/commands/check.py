@@ -15,10 +15,10 @@ import click
 from ...errors import LockedError, SettingsError, StateError
 from ...model import State
 from .. import output
-from ..base import CliContext, Duration, run, selection_options, verb
+from ..base import CliContext, Duration, run, selection_options, subcommand
 
 if TYPE_CHECKING:
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
     from ...monitor.health import CheckReport
     from ...monitor.notify import Outbox
 
@@ -34,7 +34,7 @@ RESERVE_FACTOR = 2.0
 @dataclass(frozen=True, slots=True)
 class CheckOptions:
     where: str
-    leave: str
+    exclude: str
     form: str
     as_json: bool
     file: Path | None
@@ -57,7 +57,7 @@ class CheckOptions:
         return self.changed or self.notify
 
 
-@verb("check")
+@subcommand("check")
 @selection_options
 @click.option(
     "--format", "form", type=click.Choice(FORMATS), default="text", show_default=True, help="Choose the output format."
@@ -137,13 +137,13 @@ def _check(context: CliContext, options: CheckOptions) -> tuple[Fleet, CheckRepo
     report = run(
         fleet.check(
             options.where,
-            options.leave,
+            options.exclude,
             warn=health.parse_thresholds(options.warn, "--warn"),
             crit=health.parse_thresholds(options.crit, "--crit"),
             max_runtime=max(MIN_RUNTIME, options.max_runtime - _get_process_age() - reserve),
-            seen=on_result,
-            problem=on_error,
-            warning=output.warning,
+            on_result=on_result,
+            on_error=on_error,
+            on_warning=output.warning,
             damp=options.damped,
         )
     )
@@ -164,7 +164,7 @@ def render_report(
         **({"paint": output.paint} if colour and not options.file else {}),
         quiet=options.quiet,
         changed=options.changed,
-        accept=_build_accept_command(context, fleet, named, options.where, options.leave),
+        accept=_build_accept_command(context, fleet, named, options.where, options.exclude),
     )
 
 
@@ -203,7 +203,7 @@ def notify_report(
     errors, failed = [], False
     try:
         if outbox.services:
-            selection = " ! ".join(filter(None, (options.where, options.leave)))
+            selection = " ! ".join(filter(None, (options.where, options.exclude)))
             add_report(outbox, fleet.inventory, report, selection, options.warn + options.crit)
             errors, failed = outbox.deliver(), outbox.is_failing()
     except (StateError, LockedError) as error:
@@ -221,7 +221,7 @@ def _get_process_age() -> float:
     return max(0.0, time.clock_gettime(time.CLOCK_BOOTTIME) - started)
 
 
-def _build_accept_command(context: CliContext, fleet: Fleet, named: Sequence[Path], where: str, leave: str) -> str:
+def _build_accept_command(context: CliContext, fleet: Fleet, named: Sequence[Path], where: str, exclude: str) -> str:
     """Return the command that accepts all unknown host keys of this check, or '' if they are already accepted."""
     if fleet.settings.ssh.host_keys == "accept-new":
         return ""
@@ -233,6 +233,6 @@ def _build_accept_command(context: CliContext, fleet: Fleet, named: Sequence[Pat
     if context.monitor_source:
         argv += ["--source", context.monitor_source]
     argv += ["--host-keys", "accept-new", "check"]
-    for option, selection in (("-w", where), ("-x", leave)):
+    for option, selection in (("-w", where), ("-x", exclude)):
         argv += [option, selection] if selection else []
     return shlex.join(argv)

@@ -10,23 +10,23 @@ from typing import TYPE_CHECKING
 import click
 
 from .. import exits, output
-from ..base import CliContext, as_json, run, selection_options, verb
+from ..base import CliContext, as_json, run, selection_options, subcommand
 from ..progress import choose_exit_status
 from ..prompts import passphrase_prompt
 from ..targets import confirm_nodes
 
 if TYPE_CHECKING:
     from ...exec import Task
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
 
 
-@verb("clean")
+@subcommand("clean")
 @selection_options
 @click.option("--dry-run", "-n", is_flag=True, help="Show what would be removed, without removing it.")
 @click.option("--force", is_flag=True, help="Also delete files of ended jobs that nobody has fetched.")
 @click.option("--yes", is_flag=True, help="Skip the confirmation for large selections.")
 @as_json
-def command(context: CliContext, where: str, leave: str, dry_run: bool, force: bool, yes: bool, as_json: bool) -> int:
+def command(context: CliContext, where: str, exclude: str, dry_run: bool, force: bool, yes: bool, as_json: bool) -> int:
     """Remove what jobs and the audit log have left on nodes: the runner, cached inputs, Python environments and witnessed hashes.
 
     A node with an active job, or with files that nobody has fetched, stays as it is. To take back playbooks, use `playbook run --undo`.
@@ -36,7 +36,7 @@ def command(context: CliContext, where: str, leave: str, dry_run: bool, force: b
     fleet = context.fleet(ask=passphrase_prompt())
     if not dry_run:
         fleet.require_writable()
-    return run(_clean(fleet, _build_task(dry_run, force), where, leave, dry_run, yes, as_json))
+    return run(_clean(fleet, _build_task(dry_run, force), where, exclude, dry_run, yes, as_json))
 
 
 def _build_task(dry_run: bool, force: bool) -> Task:
@@ -54,15 +54,15 @@ def _build_task(dry_run: bool, force: bool) -> Task:
     return Task("exec /bin/sh", stdin=f"set -- {arguments}\n{script}".encode())
 
 
-async def _clean(fleet: Fleet, task: Task, where: str, leave: str, dry_run: bool, yes: bool, as_json: bool) -> int:
+async def _clean(fleet: Fleet, task: Task, where: str, exclude: str, dry_run: bool, yes: bool, as_json: bool) -> int:
     from ...exec import ExecPlan, ExecRun, gather
     from .. import exec_output
 
-    names = await fleet.choose(where, leave)
+    names = await fleet.choose(where, exclude)
     if not names:
         output.warning("nothing is selected")
         return exits.NOTHING
-    if not dry_run and not confirm_nodes(fleet, names, "Clean", is_selected=bool(where or leave), yes=yes):
+    if not dry_run and not confirm_nodes(fleet, names, "Clean", is_selected=bool(where or exclude), yes=yes):
         output.note("nothing was removed")
         return exits.INTERRUPTED
     nodes, timestamp, start = [fleet.nodes[name] for name in names], time.time(), time.monotonic()

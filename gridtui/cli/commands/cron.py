@@ -15,7 +15,7 @@ import click
 from ...errors import GridtuiError, UsageError
 from ...model import amounts, clean
 from .. import exits, invocation, output
-from ..base import CliContext, verb
+from ..base import CliContext, subcommand
 
 MARK = "# gridtui cron"
 """Shell comment that identifies the managed line."""
@@ -44,13 +44,13 @@ class _CronInterval(click.ParamType):  # type: ignore[type-arg]  # as in `cli.am
             seconds = amounts.parse_duration(value)
         except UsageError as error:
             self.fail(str(error), param, ctx)
-        found = [one for one in SCHEDULES if amounts.parse_duration(one) == seconds]
+        found = [schedule for schedule in SCHEDULES if amounts.parse_duration(schedule) == seconds]
         if not found:
             self.fail(f"unsupported interval `{value}`; choose from {', '.join(SCHEDULES)}", param, ctx)
         return found[0]
 
 
-@verb("cron")
+@subcommand("cron")
 @click.option(
     "--every",
     type=_CronInterval(),
@@ -137,7 +137,7 @@ def replace_line(crontab: str, line: str) -> str:
             line = ""
     if line:
         lines.append(line)
-    return "".join(f"{one}\n" for one in lines)
+    return "".join(f"{line}\n" for line in lines)
 
 
 def is_managed(line: str) -> bool:
@@ -149,10 +149,10 @@ def check_lines(crontab: str) -> Iterator[tuple[str, str]]:
     """Yield each line that calls gridtui, with the reason why it fails in cron, or ''."""
     path = invocation.PATH
     for line in crontab.splitlines():
-        if found := re.match(r"\s*PATH\s*=\s*(.*?)\s*$", line):
-            path = found[1].strip("\"'")
-        elif found := re.match(r"\s*(?:@\w+|[^\s#]\S*(?:\s+\S+){4})\s+(.+)", line):
-            command = re.split(r"(?<!\\)%", found[1])[0].replace(r"\%", "%")
+        if match := re.match(r"\s*PATH\s*=\s*(.*?)\s*$", line):
+            path = match[1].strip("\"'")
+        elif match := re.match(r"\s*(?:@\w+|[^\s#]\S*(?:\s+\S+){4})\s+(.+)", line):
+            command = re.split(r"(?<!\\)%", match[1])[0].replace(r"\%", "%")
             lexer = shlex.shlex(command, posix=True, punctuation_chars=True)
             lexer.whitespace_split = True
             try:

@@ -9,7 +9,7 @@ from ..._base.terminals import require_terminal
 from ..base import run
 
 if TYPE_CHECKING:
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
     from ..base import CliContext
 
 

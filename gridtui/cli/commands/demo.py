@@ -12,14 +12,14 @@ import click
 
 from ..._base.terminals import require_terminal
 from .. import output
-from ..base import CliContext, run, verb
+from ..base import CliContext, run, subcommand
 from .dashboard import show
 
 if TYPE_CHECKING:
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
 
 
-@verb("demo")
+@subcommand("demo")
 @click.option("--nodes", type=click.IntRange(1, 5000), default=24, show_default=True, help="Simulate this many nodes.")
 @click.option("--seed", type=int, default=0, show_default=True, help="Generate the fleet from this seed.")
 def command(context: CliContext, nodes: int, seed: int) -> int:

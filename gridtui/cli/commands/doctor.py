@@ -17,10 +17,10 @@ from ..._base import libraries
 from ...errors import GridtuiError, SshError
 from ...model import clean
 from .. import exits, output
-from ..base import CliContext, as_json, run, verb
+from ..base import CliContext, as_json, run, subcommand
 
 if TYPE_CHECKING:
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
     from ...model import Node
     from ...monitor.prometheus.reader import PrometheusReader
     from ...settings import Settings
@@ -47,7 +47,7 @@ class SetupFinding:
     needed: bool = True
 
 
-@verb("doctor")
+@subcommand("doctor")
 @as_json
 def command(context: CliContext, as_json: bool) -> int:
     """Check this machine's setup and the nodes' job limits, and print a fix for each problem.
@@ -88,7 +88,7 @@ def _check_setup(context: CliContext) -> Iterator[SetupFinding]:
     except GridtuiError as error:
         yield SetupFinding("settings", False, str(error), "edit the file, or pass another with -c")
     try:
-        from ...fleet.core import Fleet
+        from ...fleet import Fleet
         from ...settings import Settings
 
         fleet = Fleet.open(context.sources, settings or Settings())
@@ -139,14 +139,13 @@ async def _check_job_limits(fleet: Fleet) -> list[SetupFinding]:
 
     from ...jobs.dispatch.routing import accepts_engine
     from ...jobs.model import LIMITS, JobLimits
-    from ...jobs.sandbox import parse_capabilities
-    from ...jobs.sandbox import script as launcher
+    from ...jobs.sandbox import parse_capabilities, script
     from ...ssh import portable
 
     async def ask(node: Node) -> str:
         try:
             connection = await pool.connect(node.for_jobs())
-            done = await connection.run(portable(launcher.FIND_LIMITS), timeout=NODE_TIMEOUT)
+            done = await connection.run(portable(script.FIND_LIMITS), timeout=NODE_TIMEOUT)
         except SshError as error:
             return f"not checked, because the node fails at the layer {error.layer}; fix: gridtui check"
         return str(parse_capabilities(done.stdout.decode(errors="replace")).job_limits or "unexpected reply")

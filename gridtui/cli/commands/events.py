@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...events import Event, MessageLogged, NodeRebooted, VerdictChanged
-from ...model import State, clean
+from ...model import clean
+from ...monitor.event_text import event_time, explain_event, is_alarm, label_before, label_event
 from .. import exits, output, recordings
-from ..base import CliContext, as_json, format_timestamp, selection_options, verb
+from ..base import CliContext, as_json, format_timestamp, selection_options, subcommand
 
 if TYPE_CHECKING:
     from ...monitor.recorder import Recording
@@ -21,7 +22,7 @@ POLL_INTERVAL = 1.0
 """Seconds."""
 
 
-@verb("events")
+@subcommand("events")
 @selection_options
 @recordings.period_options("1d")
 @click.option("-a", "--alarms", is_flag=True, help="List only alerts, reboots and alarms.")
@@ -30,7 +31,7 @@ POLL_INTERVAL = 1.0
 def command(
     context: CliContext,
     where: str,
-    leave: str,
+    exclude: str,
     since: str,
     until: str,
     source: Path | None,
@@ -48,13 +49,13 @@ def command(
     with (recordings.open_recording if follow else recordings.open_or_empty)(context, source) as recording:
         begin, end = recordings.parse_period(recording, since, until, source is not None)
         names = None
-        if where or leave:
-            names = recordings.select_nodes(recording, where, leave, end)
+        if where or exclude:
+            names = recordings.select_nodes(recording, where, exclude, end)
             if not names:
                 output.warning("nothing is selected")
                 return exits.NOTHING
         numbered = list(recording.numbered_events(begin, end, names))
-        events = [event for _, event in numbered if not alarms or _is_alarm(event)]
+        events = [event for _, event in numbered if not alarms or is_alarm(event)]
         if as_json and not follow:
             output.document(
                 {"schema": 1, "since": begin, "until": end, "events": [_encode_event(event) for event in events]}
@@ -78,7 +79,7 @@ def _follow(
         time.sleep(POLL_INTERVAL)
         for number, event in recording.numbered_events(since, 1e12, names, after=last):
             last = max(last, number)
-            if not alarms or _is_alarm(event):
+            if not alarms or is_alarm(event):
                 _print_event(event, width, as_json)
 
 
@@ -86,38 +87,17 @@ def _print_event(event: Event, width: int, as_json: bool) -> None:
     if as_json:
         output.data(json.dumps(_encode_event(event), ensure_ascii=True, allow_nan=False))
     else:
-        label, text = _describe_event(event)
+        label, before = label_event(event), label_before(event)
+        text = "  ".join(filter(None, (before and f"was {before}", explain_event(event, time.time()))))
         output.data(
             clean(
-                f"{format_timestamp(_get_time(event))}  {event.node or 'gridtui':<{width}}  {label:<14}  {text}"
+                f"{format_timestamp(event_time(event))}  {event.node or 'gridtui':<{width}}  {label:<14}  {text}"
             ).rstrip()
         )
 
 
-def _get_time(event: Event) -> float:
-    return event.time if isinstance(event, VerdictChanged | NodeRebooted | MessageLogged) else 0.0
-
-
-def _is_alarm(event: Event) -> bool:
-    if isinstance(event, VerdictChanged):
-        return event.after.alert and event.after.state is not State.UNKNOWN
-    return isinstance(event, NodeRebooted) or (isinstance(event, MessageLogged) and event.alarm)
-
-
-def _describe_event(event: Event) -> tuple[str, str]:
-    if isinstance(event, VerdictChanged):
-        before, after = recordings.format_state(event.before), recordings.format_state(event.after)
-        was = f"was {before}" if before != after else ""
-        return after, "  ".join(filter(None, (was, recordings.format_reasons(event.after))))
-    if isinstance(event, NodeRebooted):
-        return "rebooted", ""
-    if isinstance(event, MessageLogged):
-        return "alarm" if event.alarm else "note", event.text
-    return "note", ""
-
-
 def _encode_event(event: Event) -> dict[str, Any]:
-    body: dict[str, Any] = {"time": _get_time(event), "node": event.node, "alarm": _is_alarm(event)}
+    body: dict[str, Any] = {"time": event_time(event), "node": event.node, "alarm": is_alarm(event)}
     if isinstance(event, VerdictChanged):
         return body | {
             "kind": "changed",

@@ -13,7 +13,7 @@ import click
 
 from ...errors import StateError, UsageError
 from .. import exits, output, passwords
-from ..base import CliContext, Duration, as_json, run, selection_options, verb
+from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
 from ..progress import choose_exit_status
 from ..prompts import passphrase_prompt as passphrases
@@ -21,7 +21,7 @@ from ..targets import confirm_nodes, reject_misplaced
 
 if TYPE_CHECKING:
     from ...exec import ExecPlan, ExecResult, Task
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
 
 _MAX_INPUT = 256 << 20
 """Bytes. Standard input is held in memory."""
@@ -39,7 +39,7 @@ class _ExecOutputMode:
         return not (self.gather or self.diff or self.json)
 
 
-@verb("exec", short_help="Run a command on many nodes.")
+@subcommand("exec", short_help="Run a command on many nodes.")
 @selection_options
 @click.option("-b", "--gather", is_flag=True, help="Group identical output and print it at the end.")
 @click.option("--diff", is_flag=True, help="Show differences from the most common output.")
@@ -65,7 +65,7 @@ class _ExecOutputMode:
 def command(
     context: CliContext,
     where: str,
-    leave: str,
+    exclude: str,
     gather: bool,
     diff: bool,
     timeout: float | None,
@@ -91,7 +91,7 @@ def command(
 
     Exit status: 0 ok, 1 failed on a node, 2 usage error, 3 nothing selected, 4 node unreachable, 130 interrupted.
     """
-    from ... import exec as execs
+    from ...exec import FANOUT, LIMIT, ExecPlan, Task, join_command, log, parse_batches, parse_node_count
 
     mode = _ExecOutputMode(gather, diff, as_json, raw)
     if raw and (as_json or diff):
@@ -100,16 +100,16 @@ def command(
         raise UsageError(
             "cannot use --raw on a terminal: nodes could control it", hint="redirect the output to a file or pipe"
         )
-    plan = execs.ExecPlan(
-        fanout or execs.FANOUT,
-        execs.parse_batches(batch) if batch else (),
-        execs.parse_node_count(max_failures) if max_failures else None,
+    plan = ExecPlan(
+        fanout or FANOUT,
+        parse_batches(batch) if batch else (),
+        parse_node_count(max_failures) if max_failures else None,
         timeout_all,
     )
-    text = execs.join_command(words)
+    text = join_command(words)
     last = None
     if retry_failed:
-        last = execs.log.read_last()
+        last = log.read_last()
         if last is None:
             raise UsageError("no previous run to retry")
         if last.stdin and not stdin and not words:
@@ -119,16 +119,16 @@ def command(
         text = text or last.command
         sudo = sudo or (last.sudo and not words)
         timeout = timeout or last.timeout
-    limit = 0 if mode.streamed else execs.LIMIT
+    limit = 0 if mode.streamed else LIMIT
     fleet = context.fleet(ask=passphrases())
     fleet.require_writable()
     reject_misplaced(context, fleet, words)
-    execs.Task(text)  # validate before reading input or prompting
+    Task(text)  # validate before reading input or prompting
     if not sudo and (ask_become_pass or become_password_fd is not None):
         raise UsageError("a sudo password needs --sudo")
     password = passwords.read_sudo_password(ask_become_pass, become_password_fd)
-    task = execs.Task(text, _read_input() if stdin else b"", sudo, timeout, limit)
-    return run(_exec(fleet, task, plan, mode, where, leave, None if last is None else last.failed, yes, password))
+    task = Task(text, _read_input() if stdin else b"", sudo, timeout, limit)
+    return run(_exec(fleet, task, plan, mode, where, exclude, None if last is None else last.failed, yes, password))
 
 
 command.allow_interspersed_args = False
@@ -141,24 +141,24 @@ async def _exec(
     plan: ExecPlan,
     mode: _ExecOutputMode,
     where: str,
-    leave: str,
+    exclude: str,
     retry: Sequence[str] | None,
     yes: bool,
     password: str | None,
 ) -> int:
-    from ... import exec as execs
+    from ...exec import Stop, log, sanitise_line
     from .. import exec_output, prompts
 
-    names = await _select_nodes(fleet, where, leave, retry)
+    names = await _select_nodes(fleet, where, exclude, retry)
     if not names:
         output.warning("nothing is selected")
         return exits.NOTHING
-    description = f"{'as root: ' * task.sudo}{execs.sanitise_line(task.command.encode(errors='surrogateescape'))}"
-    if not confirm_nodes(fleet, names, f"Run `{description}` on", is_selected=bool(where or leave), yes=yes):
+    description = f"{'as root: ' * task.sudo}{sanitise_line(task.command.encode(errors='surrogateescape'))}"
+    if not confirm_nodes(fleet, names, f"Run `{description}` on", is_selected=bool(where or exclude), yes=yes):
         output.note("nothing was run")
         return exits.INTERRUPTED
 
-    stop = execs.Stop()
+    stop = Stop()
     lines = exec_output.LinePrinter(names, raw=mode.raw, on_broken_pipe=stop.ask) if mode.streamed else None
     done = 0
 
@@ -183,46 +183,48 @@ async def _exec(
     )
     timestamp, start = time.time(), time.monotonic()
     prompt = passwords.answer_with(password) if password else ask if prompts.has_terminal() else None
-    outcomes = await fleet.exec(task, names=names, plan=plan, lines=lines, ended=on_result, ask=prompt, stop=stop)
+    outcomes = await fleet.exec(
+        task, names=names, plan=plan, on_lines=lines, on_result=on_result, ask=prompt, stop=stop
+    )
     seconds = time.monotonic() - start
     output.progress("")
     results = list(outcomes.values())
     try:
-        execs.log.write(task, results, timestamp, fleet.inventory.sources)
+        log.write(task, results, timestamp, fleet.inventory.sources)
     except StateError as error:
         output.warning(f"{error}; --retry-failed cannot repeat this run")
     if lines and lines.broken:
         raise lines.broken
     _print_output(task, outcomes, mode, fleet, timestamp, seconds)
     exec_output.print_summary(results, seconds, fleet.fold)
-    return interrupts.status if stop.count else choose_exit_status({one.status for one in results})
+    return interrupts.status if stop.count else choose_exit_status({result.status for result in results})
 
 
 def _print_output(
     task: Task, outcomes: dict[str, ExecResult], mode: _ExecOutputMode, fleet: Fleet, timestamp: float, seconds: float
 ) -> None:
-    from ... import exec as execs
+    from ...exec import gather
     from .. import exec_output
 
     if mode.json:
         exec_output.print_json(task, outcomes, timestamp, seconds)
         return
-    found = execs.gather(outcomes.values())
+    groups = gather(outcomes.values())
     if mode.gather:
-        exec_output.print_groups(found, fleet.fold, raw=mode.raw)
-    if mode.diff and not exec_output.print_diffs(found, fleet.fold):
-        output.note("no difference: " + ("all outputs are identical" if found else "nothing ran"))
+        exec_output.print_groups(groups, fleet.fold, raw=mode.raw)
+    if mode.diff and not exec_output.print_diffs(groups, fleet.fold):
+        output.note("no difference: " + ("all outputs are identical" if groups else "nothing ran"))
     output.flush()
 
 
-async def _select_nodes(fleet: Fleet, where: str, leave: str, retry: Sequence[str] | None) -> list[str]:
+async def _select_nodes(fleet: Fleet, where: str, exclude: str, retry: Sequence[str] | None) -> list[str]:
     """Return the selected nodes. For a retry, only those that failed and are still in the inventory."""
     if retry is None:
-        return await fleet.choose(where, leave)
+        return await fleet.choose(where, exclude)
     if gone := [name for name in retry if name not in fleet.nodes]:
         output.warning(f"no longer in the inventory: {fleet.fold(gone)}")
     wanted = frozenset(retry)
-    chosen = await fleet.choose(where, leave) if where or leave else fleet.nodes
+    chosen = await fleet.choose(where, exclude) if where or exclude else fleet.nodes
     return [name for name in chosen if name in wanted]
 
 

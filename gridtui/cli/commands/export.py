@@ -11,10 +11,10 @@ import click
 
 from ...errors import GridtuiError, UsageError
 from .. import exits, output
-from ..base import CliContext, run, selection_options, verb
+from ..base import CliContext, run, selection_options, subcommand
 
 if TYPE_CHECKING:
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
 
 
 def _parse_address(_: click.Context, __: click.Parameter, value: str) -> tuple[str, int]:
@@ -24,7 +24,7 @@ def _parse_address(_: click.Context, __: click.Parameter, value: str) -> tuple[s
     return match[1] or match[2], int(match[3])
 
 
-@verb("export")
+@subcommand("export")
 @selection_options
 @click.option(
     "--listen",
@@ -52,7 +52,7 @@ def _parse_address(_: click.Context, __: click.Parameter, value: str) -> tuple[s
 def command(
     context: CliContext,
     where: str,
-    leave: str,
+    exclude: str,
     listen: tuple[str, int],
     file_sd: str | None,
     target_port: int,
@@ -64,7 +64,7 @@ def command(
     """
     from ..prompts import passphrase_prompt
 
-    if grafana and (file_sd is not None or where or leave):
+    if grafana and (file_sd is not None or where or exclude):
         raise UsageError("--grafana cannot be combined with --file-sd, -w or -x")
     if grafana:
         from ...servers.exporter.grafana import build_dashboard
@@ -73,15 +73,15 @@ def command(
         return exits.OK
     fleet = context.fleet(ask=passphrase_prompt())
     if file_sd is None:
-        return run(_serve(fleet, where, leave, *listen))
-    return _write_targets(fleet, where, leave, file_sd, target_port)
+        return run(_serve(fleet, where, exclude, *listen))
+    return _write_targets(fleet, where, exclude, file_sd, target_port)
 
 
-def _write_targets(fleet: Fleet, where: str, leave: str, file: str, port: int) -> int:
+def _write_targets(fleet: Fleet, where: str, exclude: str, file: str, port: int) -> int:
     from ..._base import store
     from ...servers.exporter.file_sd import list_targets
 
-    nodes = [fleet.nodes[name] for name in run(fleet.choose(where, leave))]
+    nodes = [fleet.nodes[name] for name in run(fleet.choose(where, exclude))]
     if not (targets := list(list_targets(nodes, port, fleet.settings.ssh, output.warning))):
         output.warning("no node has a usable address" if nodes else "nothing is selected")
         return exits.FAILED if nodes else exits.NOTHING
@@ -92,7 +92,7 @@ def _write_targets(fleet: Fleet, where: str, leave: str, file: str, port: int) -
     return exits.OK
 
 
-async def _serve(fleet: Fleet, where: str, leave: str, host: str, port: int) -> int:
+async def _serve(fleet: Fleet, where: str, exclude: str, host: str, port: int) -> int:
     from ...inventory import combine_selections
 
     try:
@@ -103,7 +103,7 @@ async def _serve(fleet: Fleet, where: str, leave: str, host: str, port: int) -> 
         from ..._base.extras import describe_missing
 
         raise GridtuiError(describe_missing("export")) from None
-    selection = combine_selections(where, leave, fleet.inventory)
+    selection = combine_selections(where, exclude, fleet.inventory)
     if not fleet.candidates(selection):
         output.warning("nothing is selected")
         return exits.NOTHING

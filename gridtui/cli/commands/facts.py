@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Any
 
 from ...model import Facts, clean, size
 from .. import exits, output
-from ..base import CliContext, as_json, run, selection_options, verb
+from ..base import CliContext, as_json, run, selection_options, subcommand
 
 if TYPE_CHECKING:
     from ...monitor import Examination
 
 
-@verb("facts")
+@subcommand("facts")
 @selection_options
 @as_json
-def command(context: CliContext, where: str, leave: str, as_json: bool) -> int:
+def command(context: CliContext, where: str, exclude: str, as_json: bool) -> int:
     """Show hardware, system and capabilities of each node.
 
     Exits with 0, 3 when nothing is selected, 4 when a node could not be reached.
@@ -25,7 +25,7 @@ def command(context: CliContext, where: str, leave: str, as_json: bool) -> int:
     from ..prompts import passphrase_prompt
 
     fleet = context.fleet(ask=passphrase_prompt())
-    results = run(fleet.facts(where, leave))
+    results = run(fleet.facts(where, exclude))
     if not results:
         output.warning("nothing is selected")
         return exits.NOTHING

@@ -6,17 +6,17 @@ import click
 
 from ...errors import UsageError
 from .. import completion, exits, output
-from ..base import CliContext, selection_options, verb
+from ..base import CliContext, selection_options, subcommand
 
 _MONITORS = ("icinga", "nagios")
 
 
-@verb("generate")
+@subcommand("generate")
 @click.argument("kind", type=click.Choice((*completion.SCRIPTS, "man", *_MONITORS)))
 @selection_options
 @click.option("--complete", "line", hidden=True, allow_from_autoenv=False)
 @click.option("--word", hidden=True, allow_from_autoenv=False)
-def command(context: CliContext, kind: str, where: str, leave: str, line: str | None, word: str | None) -> int:
+def command(context: CliContext, kind: str, where: str, exclude: str, line: str | None, word: str | None) -> int:
     """Print a completion script, the man page, or command definitions for a monitoring system.
 
     \b
@@ -33,8 +33,8 @@ def command(context: CliContext, kind: str, where: str, leave: str, line: str | 
     if kind in _MONITORS:
         from .. import definitions
 
-        output.data(definitions.build(context, kind, where, leave))
-    elif where or leave:
+        output.data(definitions.build(context, kind, where, exclude))
+    elif where or exclude:
         raise UsageError(f"cannot use -w or -x with `{kind}`", hint="they apply to icinga and nagios")
     elif kind == "man":
         from .. import manpage

@@ -7,10 +7,10 @@ from dataclasses import asdict
 import click
 
 from .. import exits, output
-from ..base import CliContext, run, selection_options, verb
+from ..base import CliContext, run, selection_options, subcommand
 
 
-@verb("gpus")
+@subcommand("gpus")
 @selection_options
 @click.option("--free", is_flag=True, help="List only free cards.")
 @click.option(
@@ -22,18 +22,18 @@ from ..base import CliContext, run, selection_options, verb
     help="Choose the output format.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON, like --format json.")
-def command(context: CliContext, where: str, leave: str, free: bool, form: str, as_json: bool) -> int:
+def command(context: CliContext, where: str, exclude: str, free: bool, form: str, as_json: bool) -> int:
     """Show each GPU with its load, memory and processes, and the total of each user.
 
     A card is free, busy, broken, or idle: held by a process or job, but without load.
 
     Exits with 0, 3 when no card is listed, 4 when a node could not be reached.
     """
-    from ...ops import gpus
+    from ...fleet import gpus
     from ..prompts import passphrase_prompt
 
     fleet = context.fleet(ask=passphrase_prompt())
-    board = run(gpus.read_board(fleet, where, leave))
+    board = run(gpus.read_board(fleet, where, exclude))
     cards = [card for card in board.cards if not free or card.state == "free"]
     if as_json or form == "json":
         output.document(

@@ -14,8 +14,9 @@ import click
 
 from ...model import duration, size
 from ...model.metrics import METRICS
+from ...monitor.event_text import format_reasons, label_verdict
 from .. import exits, output, recordings
-from ..base import CliContext, Duration, format_timestamp, selection_options, verb
+from ..base import CliContext, Duration, format_timestamp, selection_options, subcommand
 
 if TYPE_CHECKING:
     from ...monitor.recorder import Recording, Series
@@ -39,7 +40,7 @@ def _parse_metrics(_: click.Context, __: click.Parameter, value: str | None) -> 
     return names
 
 
-@verb("show", short_help="Show recorded states or metrics.")
+@subcommand("show", short_help="Show recorded states or metrics.")
 @selection_options
 @click.option(
     "-m",
@@ -68,7 +69,7 @@ def _parse_metrics(_: click.Context, __: click.Parameter, value: str | None) -> 
 def show(
     context: CliContext,
     where: str,
-    leave: str,
+    exclude: str,
     metrics: tuple[str, ...],
     since: str,
     until: str,
@@ -83,7 +84,7 @@ def show(
     """
     with recordings.open_or_empty(context, source) as recording:
         begin, end = recordings.parse_period(recording, since, until, source is not None)
-        names = recordings.select_nodes(recording, where, leave, end)
+        names = recordings.select_nodes(recording, where, exclude, end)
         if not names:
             output.warning("nothing is selected")
             return exits.NOTHING
@@ -98,7 +99,8 @@ def show(
             series_names = {metric: "echoes" if metric == "rtt" and form == "text" else metric for metric in metrics}
             found = {
                 name: {
-                    metric: recording.series(name, one, begin, end, resolution) for metric, one in series_names.items()
+                    metric: recording.series(name, other, begin, end, resolution)
+                    for metric, other in series_names.items()
                 }
                 for name in names
             }
@@ -117,7 +119,7 @@ def _iter_rows(found: dict[str, dict[str, Series]]) -> Iterator[tuple[float, str
     for name, series in found.items():
         first = next(iter(series.values()))
         for index in range(len(first.values)):
-            values = [one.values[index] if index < len(one.values) else math.nan for one in series.values()]
+            values = [other.values[index] if index < len(other.values) else math.nan for other in series.values()]
             if any(value == value for value in values):
                 yield first.start + index * first.step, name, values
 
@@ -131,11 +133,11 @@ def _show_values(
                 "name": name,
                 "series": {
                     metric: {
-                        "start": one.start,
-                        "step": one.step,
-                        "values": [None if value != value else round(value, 6) for value in one.values],
+                        "start": other.start,
+                        "step": other.step,
+                        "values": [None if value != value else round(value, 6) for value in other.values],
                     }
-                    for metric, one in series.items()
+                    for metric, other in series.items()
                 },
             }
             for name, series in found.items()
@@ -223,7 +225,7 @@ def _describe_state(snapshot: StateSnapshot) -> tuple[str, str, tuple[str, ...]]
     if reach.pending and not verdict.known:
         return "pending", "", ()
     rules = tuple(sorted(reason.key for reason in verdict.reasons if not reason.soft))
-    return recordings.format_state(verdict), recordings.format_reasons(verdict), rules
+    return label_verdict(verdict), format_reasons(verdict), rules
 
 
 def _merge_intervals(
@@ -232,16 +234,16 @@ def _merge_intervals(
     """Yield start, end, state and reasons. Merges neighbours with the same state and rules, and marks gaps."""
     cuts = [*states, *((begin, NOT_RECORDED, "", ()) for begin, _ in gaps)]
     for _, end in gaps:
-        if end < until and (before := [one for one in states if one[0] <= end]):
+        if end < until and (before := [state for state in states if state[0] <= end]):
             cuts.append((end, *before[-1][1:]))
-    cuts = [one for one in sorted(cuts, key=lambda one: one[0]) if not any(b < one[0] < e for b, e in gaps)]
+    cuts = [other for other in sorted(cuts, key=lambda cut: cut[0]) if not any(b < other[0] < e for b, e in gaps)]
     current: StateChange | None = None
-    for one in cuts:
-        if current is not None and (one[1], one[3]) == (current[1], current[3]):
+    for cut in cuts:
+        if current is not None and (cut[1], cut[3]) == (current[1], current[3]):
             continue
-        if current is not None and one[0] > current[0]:
-            yield current[0], one[0], current[1], current[2]
-        current = one
+        if current is not None and cut[0] > current[0]:
+            yield current[0], cut[0], current[1], current[2]
+        current = cut
     if current is not None and until > current[0]:
         yield current[0], until, current[1], current[2]
 
@@ -254,7 +256,7 @@ def _print_csv(head: Sequence[str], rows: Iterator[tuple[str, ...]] | Sequence[t
     output.data(text.getvalue())
 
 
-@verb("about", short_help="Describe the recording.")
+@subcommand("about", short_help="Describe the recording.")
 @click.option("--from", "source", type=click.Path(path_type=Path), metavar="FILE", help="Read an exported recording.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def about(context: CliContext, source: Path | None, as_json: bool) -> int:
@@ -291,13 +293,13 @@ def about(context: CliContext, source: Path | None, as_json: bool) -> int:
     return exits.OK
 
 
-@verb("export", short_help="Export a recording to a file.")
+@subcommand("export", short_help="Export a recording to a file.")
 @click.argument("path", metavar="FILE", type=click.Path(path_type=Path))
 @selection_options
 @recordings.period_options("1d")
 @click.option("--plain", is_flag=True, help="Do not redact names, addresses, users, labels and texts.")
 def export(
-    context: CliContext, path: Path, where: str, leave: str, since: str, until: str, source: Path | None, plain: bool
+    context: CliContext, path: Path, where: str, exclude: str, since: str, until: str, source: Path | None, plain: bool
 ) -> int:
     """Export a period to FILE, for `gridtui replay FILE` and `--from FILE`.
 
@@ -308,7 +310,7 @@ def export(
 
     with recordings.open_recording(context, source) as recording:
         begin, end = recordings.parse_period(recording, since, until, source is not None)
-        names = recordings.select_nodes(recording, where, leave, end)
+        names = recordings.select_nodes(recording, where, exclude, end)
         if not names:
             output.warning("nothing is selected")
             return exits.NOTHING

@@ -11,7 +11,7 @@ from ...errors import UsageError
 from ...inventory.discovery import refresh_members
 from ...model import clean
 from .. import exits, output
-from ..base import CliContext, Duration, as_json, run, selection_options, verb
+from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
 
 
 @click.group("inventory", short_help="Read, check and convert inventories.", invoke_without_command=True)
@@ -23,15 +23,15 @@ def command(ctx: click.Context) -> None:
         ctx.exit(exits.USAGE)
 
 
-@verb("list", short_help="List nodes.")
+@subcommand("list", short_help="List nodes.")
 @selection_options
 @as_json
-def list_nodes(context: CliContext, where: str, leave: str, as_json: bool) -> int:
+def list_nodes(context: CliContext, where: str, exclude: str, as_json: bool) -> int:
     """List nodes with address, port, user and groups. Select by name, group or label; live conditions are not available."""
     from ...inventory import report
 
     loaded = _load(context)
-    names = _selected(loaded, where, leave)
+    names = _selected(loaded, where, exclude)
     if as_json:
         output.document(report.as_json(loaded, names))
         return exits.OK
@@ -46,7 +46,7 @@ def list_nodes(context: CliContext, where: str, leave: str, as_json: bool) -> in
     return exits.OK
 
 
-@verb("show", short_help="Show the effective variables of nodes.")
+@subcommand("show", short_help="Show the effective variables of nodes.")
 @click.argument("selection", nargs=-1, required=True)
 @as_json
 def show(context: CliContext, selection: tuple[str, ...], as_json: bool) -> int:
@@ -62,7 +62,7 @@ def show(context: CliContext, selection: tuple[str, ...], as_json: bool) -> int:
     return exits.OK
 
 
-@verb("validate", short_help="Check the inventory for errors.")
+@subcommand("validate", short_help="Check the inventory for errors.")
 @as_json
 def validate(context: CliContext, as_json: bool) -> int:
     """List all errors in the inventory with file, line and column. Exits with 1 on errors, but not on warnings."""
@@ -91,7 +91,7 @@ def validate(context: CliContext, as_json: bool) -> int:
     return exits.OK
 
 
-@verb("import", short_help="Create an inventory from ssh_config and known_hosts.")
+@subcommand("import", short_help="Create an inventory from ssh_config and known_hosts.")
 @click.option("--ssh-config", type=click.Path(path_type=Path), help="Read this file instead of ~/.ssh/config.")
 @click.option("--known-hosts", type=click.Path(path_type=Path), help="Read this file instead of ~/.ssh/known_hosts.")
 def import_inventory(context: CliContext, ssh_config: Path | None, known_hosts: Path | None) -> int:
@@ -115,7 +115,7 @@ def import_inventory(context: CliContext, ssh_config: Path | None, known_hosts: 
     return exits.OK
 
 
-@verb("discover", short_help="Find SSH hosts on the local network, and add them.")
+@subcommand("discover", short_help="Find SSH hosts on the local network, and add them.")
 @click.option(
     "--timeout", type=Duration(most=600), default="3", metavar="TIME", help="Listen this long.  [default: 3s]"
 )
@@ -141,7 +141,7 @@ def discover(context: CliContext, timeout: float, interfaces: tuple[str, ...], y
     from .. import prompts
 
     try:
-        interfaces = tuple(str(ipaddress.IPv4Address(one)) for one in interfaces)
+        interfaces = tuple(str(ipaddress.IPv4Address(interface)) for interface in interfaces)
     except ValueError as error:
         raise UsageError(f"invalid interface: {error}", hint="`ip -4 -brief address` lists the addresses") from None
     sources, guard = _find_sources(context), context.settings().guard
@@ -172,7 +172,7 @@ def discover(context: CliContext, timeout: float, interfaces: tuple[str, ...], y
     elif hosts:
         output.table(
             ("NAME", "ADDRESS", "PORT", "STATUS"),
-            [(one.name, one.address, str(one.port), statuses[one]) for one in hosts],
+            [(host.name, host.address, str(host.port), statuses[host]) for host in hosts],
             (2,),
         )
         output.flush()
@@ -185,7 +185,7 @@ def discover(context: CliContext, timeout: float, interfaces: tuple[str, ...], y
     return exits.OK if hosts else exits.NOTHING
 
 
-@verb("graph", short_help="Show groups and nodes as a tree.")
+@subcommand("graph", short_help="Show groups and nodes as a tree.")
 @click.argument("group", default="all")
 @as_json
 def graph(context: CliContext, group: str, as_json: bool) -> int:
@@ -216,11 +216,11 @@ def _import_targets(context: CliContext) -> str:
     from ...monitor.prometheus.reader import PrometheusReader
 
     reader = PrometheusReader(context.settings())
-    found = reader.build_inventory(reader.list_targets())
-    for text in found.warnings:
+    inventory = reader.build_inventory(reader.list_targets())
+    for text in inventory.warnings:
         output.warning(text)
     groups: dict[str, dict[str, dict[str, object]]] = {}
-    for name, node in found.nodes.items():
+    for name, node in inventory.nodes.items():
         if node.problem:
             output.warning(f"skipped: {node.problem}")
             continue
@@ -250,14 +250,14 @@ def _load(context: CliContext) -> inventory.Inventory:
     return loaded
 
 
-def _selected(loaded: inventory.Inventory, where: str, leave: str) -> list[str]:
-    chosen = inventory.combine_selections(where, leave, loaded)
+def _selected(loaded: inventory.Inventory, where: str, exclude: str) -> list[str]:
+    chosen = inventory.combine_selections(where, exclude, loaded)
     if chosen.needs:
         raise UsageError(
             "this selection needs live data, but this command only reads the inventory",
             hint="select by name, @group or label",
         )
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
     from ...settings import Settings
 
     return Fleet(loaded, Settings()).candidates(chosen)

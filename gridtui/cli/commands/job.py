@@ -77,9 +77,9 @@ class JobCommands(click.Group):
         if cmd_name not in VERBS:
             return None
         module = importlib.import_module(f"...jobs.{VERBS[cmd_name][0]}", __name__)
-        found: click.Command = getattr(module, f"{cmd_name}_command")
-        name_variables(found, f"GRIDTUI_JOB_{cmd_name.upper()}")
-        return found
+        command: click.Command = getattr(module, f"{cmd_name}_command")
+        name_variables(command, f"GRIDTUI_JOB_{cmd_name.upper()}")
+        return command
 
     def invoke(self, ctx: click.Context) -> Any:
         try:

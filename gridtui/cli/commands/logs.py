@@ -18,11 +18,11 @@ from ...errors import UsageError
 from ...model import amounts, clean
 from ...ops.logs.model import MAX_LINES, LogLine, LogNotice, LogQuery, format_time
 from .. import exits, output
-from ..base import CliContext, as_json, run, selection_options, verb
+from ..base import CliContext, as_json, run, selection_options, subcommand
 from ..prompts import passphrase_prompt
 
 if TYPE_CHECKING:
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
 
 _NODE_COLOURS = (36, 32, 35, 33, 34, 96, 92, 95, 93, 94)
 """SGR codes. Red is for errors."""
@@ -37,20 +37,22 @@ class _LogPatterns:
     highlight: Sequence[re.Pattern[str]]
 
     def accepts(self, text: str) -> bool:
-        included = not self.include or any(one.search(text) for one in self.include)
-        return included and not any(one.search(text) for one in self.exclude)
+        included = not self.include or any(pattern.search(text) for pattern in self.include)
+        return included and not any(pattern.search(text) for pattern in self.exclude)
 
     def mark(self, text: str) -> str:
         """Show matches in reverse video."""
         parts, at = [], 0
-        for start, end in sorted(m.span() for one in (*self.include, *self.highlight) for m in one.finditer(text)):
+        for start, end in sorted(
+            m.span() for pattern in (*self.include, *self.highlight) for m in pattern.finditer(text)
+        ):
             if end > (start := max(start, at)):
                 parts.append(f"{text[at:start]}\x1b[7m{text[start:end]}\x1b[27m")
                 at = end
         return "".join(parts) + text[at:]
 
 
-@verb("logs")
+@subcommand("logs")
 @selection_options
 @click.option("-u", "--unit", multiple=True, metavar="UNIT", help="Read the journal of this unit. Repeatable.")
 @click.option("--file", multiple=True, metavar="PATH", help="Read this file on the nodes. Repeatable.")
@@ -66,13 +68,13 @@ class _LogPatterns:
 )
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new lines, and reconnect to lost nodes.")
 @click.option("-g", "--grep", multiple=True, metavar="REGEX", help="Print only matching lines. Repeatable.")
-@click.option("-e", "--exclude", multiple=True, metavar="REGEX", help="Omit matching lines. Repeatable.")
+@click.option("-e", "--exclude", "omit", multiple=True, metavar="REGEX", help="Omit matching lines. Repeatable.")
 @click.option("-H", "--highlight", multiple=True, metavar="REGEX", help="Highlight matches. Repeatable.")
 @as_json
 def command(
     context: CliContext,
     where: str,
-    leave: str,
+    exclude: str,
     unit: Sequence[str],
     file: Sequence[str],
     container: Sequence[str],
@@ -81,7 +83,7 @@ def command(
     lines: int | None,
     follow: bool,
     grep: Sequence[str],
-    exclude: Sequence[str],
+    omit: Sequence[str],
     highlight: Sequence[str],
     as_json: bool,
 ) -> int:
@@ -94,8 +96,8 @@ def command(
     """
     start = None if since is None else amounts.parse_time(since, time.time())
     query = LogQuery(unit, file, container, priority, start, lines, follow)
-    patterns = _LogPatterns(*([_compile(text) for text in texts] for texts in (grep, exclude, highlight)))
-    return run(_print_logs(context.fleet(ask=passphrase_prompt()), query, where, leave, patterns, as_json))
+    patterns = _LogPatterns(*([_compile(text) for text in texts] for texts in (grep, omit, highlight)))
+    return run(_print_logs(context.fleet(ask=passphrase_prompt()), query, where, exclude, patterns, as_json))
 
 
 def _compile(text: str) -> re.Pattern[str]:
@@ -107,11 +109,11 @@ def _compile(text: str) -> re.Pattern[str]:
 
 
 async def _print_logs(
-    fleet: Fleet, query: LogQuery, where: str, leave: str, patterns: _LogPatterns, as_json: bool
+    fleet: Fleet, query: LogQuery, where: str, exclude: str, patterns: _LogPatterns, as_json: bool
 ) -> int:
     import asyncio
 
-    names = await fleet.choose(where, leave)
+    names = await fleet.choose(where, exclude)
     if not names:
         output.warning("nothing is selected")
         return exits.NOTHING
@@ -152,7 +154,7 @@ class _LogPrinter:
         document = self._json and not self._query.follow
         collected: list[LogLine] = []
         read = shown = 0
-        async with aclosing(self._fleet.logs(self._query, names=self._names, told=self._on_notice)) as batches:
+        async with aclosing(self._fleet.logs(self._query, names=self._names, on_notice=self._on_notice)) as batches:
             async for batch in batches:
                 lines = [line for line in batch if self._patterns.accepts(line.text)]
                 read, shown = read + len(batch), shown + len(lines)

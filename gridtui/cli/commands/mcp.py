@@ -9,10 +9,10 @@ import click
 
 from ...errors import UsageError
 from .. import exits, output
-from ..base import CliContext, run, selection_options, verb
+from ..base import CliContext, run, selection_options, subcommand
 
 
-@verb("mcp")
+@subcommand("mcp")
 @selection_options
 @click.option(
     "--allow",

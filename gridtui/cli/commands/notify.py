@@ -9,13 +9,13 @@ import click
 from ...errors import UsageError
 from ...model import State
 from .. import exits, output
-from ..base import CliContext, as_json, format_timestamp, run, verb
+from ..base import CliContext, as_json, format_timestamp, run, subcommand
 
 if TYPE_CHECKING:
     from ...monitor.notify import Outbox
 
 
-@verb("notify")
+@subcommand("notify")
 @click.option("--test", is_flag=True, help="Send a test message to every service.")
 @click.option("--dry-run", is_flag=True, help="Check the nodes and print what would be sent now.")
 @click.option("--retry", is_flag=True, help="Send the undelivered messages now.")
@@ -68,7 +68,7 @@ def _preview(context: CliContext, outbox: Outbox) -> int:
 
 
 def _list_pending(outbox: Outbox, as_json: bool) -> int:
-    from ...monitor.notify.alerts import list_news
+    from ...monitor.notify.alerts import list_unsent_changes
     from ...monitor.notify.outbox import ServiceFailure
 
     state = outbox.read()
@@ -79,16 +79,19 @@ def _list_pending(outbox: Outbox, as_json: bool) -> int:
     ]
     if as_json:
         entries = [
-            {"id": one.id, "time": one.time, "service": label, "title": one.title}
+            {"id": message.id, "time": message.time, "service": label, "title": message.title}
             | {"attempts": failure.attempts, "error": failure.error}
-            for one, label, failure in pending
+            for message, label, failure in pending
         ]
         output.document({"schema": 1, "pending": entries}, ascii_only=True)
     elif pending:
-        rows = [(str(one.id), format_timestamp(one.time), label, one.title, why.error) for one, label, why in pending]
+        rows = [
+            (str(message.id), format_timestamp(message.time), label, message.title, why.error)
+            for message, label, why in pending
+        ]
         output.table(("ID", "TIME", "SERVICE", "TITLE", "ERROR"), rows)
     else:
         output.note("no undelivered messages")
-    if held := len(state.events) + sum(len(list_news(known)) for known in state.problems.values()):
+    if held := len(state.events) + sum(len(list_unsent_changes(known)) for known in state.problems.values()):
         output.note(f"changes that wait for the end of quiet hours or of the rate limit: {held}")
     return exits.FAILED if pending else exits.OK

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from .. import exits, output
-from ..base import CliContext, Duration, as_json, run, selection_options, verb
+from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
 
 if TYPE_CHECKING:
-    from ...fleet.core import NodePing
+    from ...fleet import NodePing
 
 
-@verb("ping", short_help="Measure packet loss and round-trip times.")
+@subcommand("ping", short_help="Measure packet loss and round-trip times.")
 @selection_options
 @click.option(
     "-c",
@@ -42,14 +42,14 @@ if TYPE_CHECKING:
 )
 @as_json
 def command(
-    context: CliContext, where: str, leave: str, count: int, interval: float, timeout: float, as_json: bool
+    context: CliContext, where: str, exclude: str, count: int, interval: float, timeout: float, as_json: bool
 ) -> int:
     """Ping the selected nodes and show packet loss and min/avg/max/jitter of the round-trip times.
 
     Exits with 0 if all nodes answer, 1 if some do not, 3 if nothing is selected.
     """
     fleet = context.fleet()
-    results = run(fleet.ping(where, leave, count=count, interval=interval, timeout=timeout))
+    results = run(fleet.ping(where, exclude, count=count, interval=interval, timeout=timeout))
     if not results:
         output.warning("nothing is selected")
         return exits.NOTHING
@@ -64,10 +64,10 @@ def command(
     for result in results.values():
         if result.error:
             output.warning(f"{result.node.name}: {result.error}")
-    silent = [name for name, result in results.items() if not result.trips.received]
-    if silent and not as_json:
-        output.note(f"{len(silent)} of {len(results)} do not answer: {fleet.fold(silent)}")
-    return exits.FAILED if silent else exits.OK
+    unanswered = [name for name, result in results.items() if not result.trips.received]
+    if unanswered and not as_json:
+        output.note(f"{len(unanswered)} of {len(results)} do not answer: {fleet.fold(unanswered)}")
+    return exits.FAILED if unanswered else exits.OK
 
 
 def _row(result: NodePing) -> tuple[str, ...]:

@@ -16,13 +16,13 @@ import click
 
 from ...errors import UsageError
 from .. import ansible_options, exits, output, passwords
-from ..base import CliContext, Duration, as_json, run, selection_options, verb
+from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
 from ..prompts import passphrase_prompt as passphrases
 from ..targets import announce_nodes, confirm_losses, confirm_nodes
 
 if TYPE_CHECKING:
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
     from ...playbooks import PlaybookPlan
     from ...playbooks.guard import GuardResult
 
@@ -36,34 +36,34 @@ def command(ctx: click.Context) -> None:
         ctx.exit(exits.USAGE)
 
 
-@verb("list", short_help="List playbooks.")
+@subcommand("list", short_help="List playbooks.")
 @as_json
 def list_playbooks(context: CliContext, as_json: bool) -> int:
     """List the shipped playbooks and your own (setting `playbooks.paths`)."""
     from ... import playbooks
     from ...playbooks.catalogue import CUTS, REBOOTS, UNDOABLE
 
-    found = playbooks.read(context.settings().playbooks.paths)
+    catalogue = playbooks.read(context.settings().playbooks.paths)
     if as_json:
-        documents = [_document(playbook) for playbook in found.playbooks.values()]
-        output.document({"schema": 1, "playbooks": documents, "warnings": list(found.warnings)})
+        documents = [_document(playbook) for playbook in catalogue.playbooks.values()]
+        output.document({"schema": 1, "playbooks": documents, "warnings": list(catalogue.warnings)})
         return exits.OK
-    for text in found.warnings:
+    for text in catalogue.warnings:
         output.warning(text)
     rows = [
         (
-            one.name,
-            "shipped" if one.shipped else "own",
-            ", ".join(compress((CUTS, REBOOTS, UNDOABLE), (one.cuts, one.reboots, one.undoable))),
-            one.title,
+            playbook.name,
+            "shipped" if playbook.shipped else "own",
+            ", ".join(compress((CUTS, REBOOTS, UNDOABLE), (playbook.cuts, playbook.reboots, playbook.undoable))),
+            playbook.title,
         )
-        for one in found.playbooks.values()
+        for playbook in catalogue.playbooks.values()
     ]
     output.table(("PLAYBOOK", "FROM", "MARKS", "TITLE"), rows)
     return exits.OK
 
 
-@verb("show", short_help="Show a playbook's description and source.")
+@subcommand("show", short_help="Show a playbook's description and source.")
 @click.argument("name")
 @as_json
 def show(context: CliContext, name: str, as_json: bool) -> int:
@@ -112,7 +112,7 @@ class _PlaybookDisplay:
     verbosity: int
 
 
-@verb("run", short_help="Run playbooks on many nodes.")
+@subcommand("run", short_help="Run playbooks on many nodes.")
 @selection_options
 @click.option("-C", "--check", is_flag=True, help="Report what would change, without changing it.")
 @click.option("-D", "--diff", is_flag=True, help="Show changed lines, grouping nodes with identical diffs.")
@@ -151,7 +151,7 @@ class _PlaybookDisplay:
 @as_json
 @click.argument("names", nargs=-1, required=True, metavar="NAME...")
 def run_playbooks(
-    context: CliContext, where: str, leave: str, as_json: bool, yes: bool, names: Sequence[str], **values: Any
+    context: CliContext, where: str, exclude: str, as_json: bool, yes: bool, names: Sequence[str], **values: Any
 ) -> int:
     """Run playbooks on the selected nodes. NAME is a name from `gridtui playbook list`, or a path.
 
@@ -186,7 +186,7 @@ def run_playbooks(
         strategy=values["strategy"] or "",
         become_password=values["ask_become_pass"] or values["become_password_fd"] is not None,
     )
-    if plan.undo and (unsupported := [one.name for one in plan.playbooks if not one.undoable]):
+    if plan.undo and (unsupported := [playbook.name for playbook in plan.playbooks if not playbook.undoable]):
         raise UsageError(
             f"cannot undo {', '.join(unsupported)}: not marked as undoable",
             hint="handle `gridtui_undo` in the playbook and add `# gridtui: can be undone`",
@@ -197,7 +197,7 @@ def run_playbooks(
     limit = set(ansible_cli.list_hosts(fleet.inventory.sources, values["limit"])) if values["limit"] else None
     plan = replace(plan, with_localhost=bool(limit and "localhost" in limit - fleet.nodes.keys()))
     password = passwords.read_sudo_password(values["ask_become_pass"], values["become_password_fd"])
-    return run(_run(fleet, plan, _PlaybookDisplay(as_json, yes, context.verbosity), where, leave, limit, password))
+    return run(_run(fleet, plan, _PlaybookDisplay(as_json, yes, context.verbosity), where, exclude, limit, password))
 
 
 async def _run(
@@ -205,7 +205,7 @@ async def _run(
     plan: PlaybookPlan,
     display: _PlaybookDisplay,
     where: str,
-    leave: str,
+    exclude: str,
     limit: set[str] | None,
     password: str | None,
 ) -> int:
@@ -213,17 +213,17 @@ async def _run(
     from ...playbooks.model import DECLINED
     from .. import playbook_output, prompts
 
-    names = [name for name in await fleet.choose(where, leave) if limit is None or name in limit]
+    names = [name for name in await fleet.choose(where, exclude) if limit is None or name in limit]
     if not names:
         output.warning("nothing is selected")
         return exits.NOTHING
-    action = f"Run {'undo ' * plan.undo}{', '.join(one.name for one in plan.playbooks)} on"
+    action = f"Run {'undo ' * plan.undo}{', '.join(playbook.name for playbook in plan.playbooks)} on"
     if not plan.check and not confirm_nodes(
-        fleet, names, action, is_selected=bool(where or leave or limit), yes=display.yes
+        fleet, names, action, is_selected=bool(where or exclude or limit), yes=display.yes
     ):
         output.note("nothing was run")
         return exits.INTERRUPTED
-    is_brief = plan.check and not display.verbosity and all(one.shipped for one in plan.playbooks)
+    is_brief = plan.check and not display.verbosity and all(playbook.shipped for playbook in plan.playbooks)
     board = playbook_output.PlaybookBoard(names, fleet.fold, quiet=display.json, is_brief=is_brief)
     stop = playbooks.Stop()
     interrupts = InterruptHandler(stop, "no new tasks will start, and running tasks are interrupted", board.clear)
@@ -238,8 +238,8 @@ async def _run(
         result = await fleet.playbook(
             plan,
             names=names,
-            told=board.on_progress,
-            ended=board.on_result,
+            on_progress=board.on_progress,
+            on_result=board.on_result,
             ask=passwords.answer_with(password) if password else None,
             stop=stop,
             confirm_losses=partial(confirm_losses, fleet=fleet, stop=stop, ask=not (display.yes or plan.check)),
@@ -269,14 +269,14 @@ def _exit_status(result: Any) -> int:
     from ...playbooks.model import NO_PLAY, PlaybookStatus
     from ...playbooks.summary import SUCCESS_STATUSES
 
-    statuses = [one.status for one in result.outcomes.values()]
+    statuses = [outcome.status for outcome in result.outcomes.values()]
     if any(status in (PlaybookStatus.UNREACHABLE, PlaybookStatus.LOCKED_OUT) for status in statuses):
         return exits.UNREACHABLE
     if result.error:
         return exits.FAILED
     succeeded = all(
-        one.status in SUCCESS_STATUSES or (one.status is PlaybookStatus.SKIPPED and one.error == NO_PLAY)
-        for one in result.outcomes.values()
+        outcome.status in SUCCESS_STATUSES or (outcome.status is PlaybookStatus.SKIPPED and outcome.error == NO_PLAY)
+        for outcome in result.outcomes.values()
     )
     return exits.OK if succeeded else exits.FAILED
 
@@ -293,7 +293,7 @@ def _guard_options(function: Any) -> Any:
     return function
 
 
-@verb("confirm", short_help="Confirm a run's guarded changes.")
+@subcommand("confirm", short_help="Confirm a run's guarded changes.")
 @_guard_options
 def confirm(context: CliContext, ask_become_pass: bool, become_password_fd: int | None, **values: Any) -> int:
     """Confirm the guarded changes of RUN (default: the latest) over a new login, before they roll back.
@@ -304,7 +304,7 @@ def confirm(context: CliContext, ask_become_pass: bool, become_password_fd: int 
     return run(_confirm_or_roll_back(context, "confirm", password=password, **values))
 
 
-@verb("rollback", short_help="Roll back a run's guarded changes.")
+@subcommand("rollback", short_help="Roll back a run's guarded changes.")
 @_guard_options
 def rollback(context: CliContext, ask_become_pass: bool, become_password_fd: int | None, **values: Any) -> int:
     """Roll back the guarded changes of RUN (default: the latest), even if they were confirmed.
@@ -316,36 +316,42 @@ def rollback(context: CliContext, ask_become_pass: bool, become_password_fd: int
 
 
 async def _confirm_or_roll_back(
-    context: CliContext, verb: str, run_id: str, where: str, leave: str, password: str | None, as_json: bool
+    context: CliContext, verb: str, run_id: str, where: str, exclude: str, password: str | None, as_json: bool
 ) -> int:
     from ...playbooks import artefacts
     from ...playbooks.guard import GuardVerdict
 
     fleet = context.fleet(ask=passphrases())
     names = [name for name in artefacts.find_guarded(run_id).nodes if name in fleet.nodes]
-    announce_nodes(fleet, names, is_selected=bool(where or leave))
+    announce_nodes(fleet, names, is_selected=bool(where or exclude))
     action = fleet.confirm_playbook if verb == "confirm" else fleet.rollback_playbook
-    found: Mapping[str, GuardResult] = await action(run_id, where, leave, password=password)
+    guard_results: Mapping[str, GuardResult] = await action(run_id, where, exclude, password=password)
     if as_json:
         results = [
-            {"node": one.node, "status": one.fate, "fate": one.fate, "error": one.error or None, "layer": one.layer}
-            for one in found.values()
+            {
+                "node": guard_result.node,
+                "status": guard_result.status,
+                "fate": guard_result.status,
+                "error": guard_result.error or None,
+                "layer": guard_result.layer,
+            }
+            for guard_result in guard_results.values()
         ]
         output.document({"schema": 1, "results": results}, ascii_only=True)
     else:
         groups: dict[tuple[str, str], list[str]] = {}
-        for one in found.values():
-            groups.setdefault((one.fate, one.error), []).append(one.node)
+        for result in guard_results.values():
+            groups.setdefault((result.status, result.error), []).append(result.node)
         for (fate, error), nodes in groups.items():
             text = f"{fate}: {fleet.fold(nodes)}"
             output.data(f"{text}: {error}" if error else text)
-    if any(one.fate is GuardVerdict.LOCKED_OUT for one in found.values()):
+    if any(guard_result.status is GuardVerdict.LOCKED_OUT for guard_result in guard_results.values()):
         return exits.UNREACHABLE
     wanted = (GuardVerdict.CONFIRMED if verb == "confirm" else GuardVerdict.ROLLED_BACK, GuardVerdict.UNCHANGED)
-    return exits.OK if all(one.fate in wanted for one in found.values()) else exits.FAILED
+    return exits.OK if all(guard_result.status in wanted for guard_result in guard_results.values()) else exits.FAILED
 
 
-@verb("runs", short_help="List stored runs, or show one.")
+@subcommand("runs", short_help="List stored runs, or show one.")
 @click.argument("run_id", required=False, default="", metavar="[RUN]")
 @as_json
 def runs(context: CliContext, run_id: str, as_json: bool) -> int:
@@ -361,14 +367,19 @@ def runs(context: CliContext, run_id: str, as_json: bool) -> int:
             return exits.OK
         output.note(f"{stored.run}: {', '.join(stored.playbooks)} on {fold(stored.nodes)}; stored in {stored.folder}")
         rows = [
-            (str(one.get("node")), str(one.get("status")), str(one.get("changed")), str(one.get("error") or ""))
-            for one in outcomes
+            (
+                str(outcome.get("node")),
+                str(outcome.get("status")),
+                str(outcome.get("changed")),
+                str(outcome.get("error") or ""),
+            )
+            for outcome in outcomes
         ]
         output.table(("NODE", "STATUS", "CHANGED", "ERROR"), rows, right=(2,))
         return exits.OK
-    found = artefacts.runs()
+    stored_runs = artefacts.runs()
     if as_json:
-        output.document({"schema": 1, "runs": [_run_document(stored) for stored in found]}, ascii_only=True)
+        output.document({"schema": 1, "runs": [_run_document(stored) for stored in stored_runs]}, ascii_only=True)
         return exits.OK
     listed = [
         (
@@ -378,7 +389,7 @@ def runs(context: CliContext, run_id: str, as_json: bool) -> int:
             fold(stored.nodes),
             _format_statuses(stored.outcomes),
         )
-        for stored in found
+        for stored in stored_runs
     ]
     output.table(("RUN", "TIME", "PLAYBOOKS", "NODES", "ENDED"), listed)
     return exits.OK

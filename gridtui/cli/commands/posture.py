@@ -13,7 +13,7 @@ import click
 from ...errors import StateError, UsageError
 from ...model import Node, Unsupported, clean, duration
 from .. import exits, output, passwords
-from ..base import CliContext, Duration, as_json, run, selection_options, verb
+from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
 
 if TYPE_CHECKING:
     from ...monitor.posture import Finding, Posture, PostureDrift, PostureReport
@@ -23,7 +23,7 @@ Fold = Callable[[Iterable[str]], str]
 _COLOURS = {"high": "red", "medium": "yellow", "low": "cyan"}
 
 
-@verb("posture")
+@subcommand("posture")
 @selection_options
 @click.option("--diff", is_flag=True, help="List all changes since the previous report.")
 @click.option(
@@ -41,7 +41,7 @@ _COLOURS = {"high": "red", "medium": "yellow", "low": "cyan"}
 def command(
     context: CliContext,
     where: str,
-    leave: str,
+    exclude: str,
     diff: bool,
     every: float,
     known: bool,
@@ -66,7 +66,7 @@ def command(
     password = passwords.read_sudo_password(ask_become_pass, become_password_fd)
     done = 0
 
-    def seen(_: object) -> None:
+    def on_report(_: object) -> None:
         nonlocal done
         done += 1
         output.progress(f"{done} nodes scanned")
@@ -80,13 +80,15 @@ def command(
 
         async def load_stored() -> dict[str, PostureReport]:
             reports = {report.node: report async for report in fleet.stored_posture(on_error)}
-            return {name: reports[name] for name in await fleet.choose(where, leave) if name in reports}
+            return {name: reports[name] for name in await fleet.choose(where, exclude) if name in reports}
 
         reports = run(load_stored())
     else:
         sudo = False if no_sudo else None
         reports = run(
-            fleet.posture(where, leave, every=every, sudo=sudo, password=password, seen=seen, problem=on_error)
+            fleet.posture(
+                where, exclude, every=every, sudo=sudo, password=password, on_result=on_report, on_error=on_error
+            )
         )
     output.progress("")
     if not reports:
@@ -103,10 +105,14 @@ def command(
     if failed:
         return exits.UNREACHABLE if any(report.layer for report in failed) else exits.FAILED
     postures = [report.posture for report in reports.values() if report.posture]
-    low = [one for one in postures if fail_under is not None and (one.score is None or one.score < fail_under)]
+    low = [
+        posture
+        for posture in postures
+        if fail_under is not None and (posture.score is None or posture.score < fail_under)
+    ]
     if low and fail_under:
-        output.note(f"below {fail_under}: {fleet.fold(one.node for one in low)}")
-    return exits.FAILED if low or any(one.high for one in postures) else exits.OK
+        output.note(f"below {fail_under}: {fleet.fold(posture.node for posture in low)}")
+    return exits.FAILED if low or any(posture.high for posture in postures) else exits.OK
 
 
 def _check_accepted(nodes: Mapping[str, Node], reports: Mapping[str, PostureReport]) -> None:
@@ -153,7 +159,7 @@ def _summarise_drift(drift: PostureDrift | None) -> str:
     """Summarise drift: `2 worse, 1 better`, `changed` or `none`. Empty without a previous report."""
     if drift is None:
         return ""
-    better = len(drift.mended) + sum(port.world for port in drift.closed)
+    better = len(drift.resolved) + sum(port.public for port in drift.closed)
     parts = [f"{len(drift.worse)} worse" if drift.worse else "", f"{better} better" if better else ""]
     if text := ", ".join(part for part in parts if part):
         return text
@@ -170,12 +176,12 @@ def _print_findings(postures: list[Posture], fold: Fold) -> None:
         finding = group[0][1]
         word = output.styled(f"{finding.severity.word:<6}", _COLOURS[finding.severity.word])
         output.data(f"\n{word} {finding.title}  [{finding.id}, -{finding.weight}]")
-        seen: dict[tuple[str, bool], list[str]] = {}
-        for node, one in group:
-            seen.setdefault((one.seen, one.accepted), []).append(node)
-        for (text, accepted), nodes in seen.items():
+        on_report: dict[tuple[str, bool], list[str]] = {}
+        for node, other in group:
+            on_report.setdefault((other.seen, other.accepted), []).append(node)
+        for (text, accepted), nodes in on_report.items():
             output.data(clean(f"       {fold(nodes)}: {text}{' (accepted)' if accepted else ''}"))
-        open_on = [node for node, one in group if not one.accepted]
+        open_on = [node for node, finding in group if not finding.accepted]
         if open_on:
             output.data(f"       fix: {format_fix(finding, fold(open_on))}")
 
@@ -213,7 +219,7 @@ def _print_drift(report: PostureReport) -> None:
     for sign, style, lines in (
         ("+", "red", [finding.title for finding in drift.appeared]),
         ("+", "red", [f"{port} opened" for port in drift.opened]),
-        ("-", "green", [finding.title for finding in drift.mended]),
+        ("-", "green", [finding.title for finding in drift.resolved]),
         ("-", "green", [f"{port} closed" for port in drift.closed]),
         ("~", "yellow", map(str, drift.changed)),
     ):
@@ -234,7 +240,7 @@ def _print_details(report: PostureReport, posture: Posture) -> None:
                     port.protocol,
                     port.address,
                     str(port.port),
-                    "network" if port.world else "loopback",
+                    "network" if port.public else "loopback",
                     port.process,
                     port.unit,
                 )
@@ -273,7 +279,8 @@ def _node_json(report: PostureReport) -> dict[str, object]:
         "lynis": posture.lynis,
         "findings": [_finding_json(finding, report.node) for finding in posture.findings],
         "unknown": [
-            {"id": one.id, "title": one.title, "why": one.why, "needs_root": one.permission} for one in posture.unknowns
+            {"id": unknown.id, "title": unknown.title, "why": unknown.why, "needs_root": unknown.permission}
+            for unknown in posture.unknowns
         ],
         "passed": list(posture.passed),
         "ports": None if isinstance(posture.ports, Unsupported) else [_port_json(port) for port in posture.ports],
@@ -285,11 +292,13 @@ def _node_json(report: PostureReport) -> dict[str, object]:
             "since": drift.before,
             "worse": list(drift.worse),
             "appeared": [finding.id for finding in drift.appeared],
-            "fixed": [finding.id for finding in drift.mended],
-            "mended": [finding.id for finding in drift.mended],  # the released name of `fixed`
+            "fixed": [finding.id for finding in drift.resolved],
+            "mended": [finding.id for finding in drift.resolved],  # the released name of `fixed`
             "opened": [_port_json(port) for port in drift.opened],
             "closed": [_port_json(port) for port in drift.closed],
-            "changed": [{"name": one.name, "before": one.before, "after": one.after} for one in drift.changed],
+            "changed": [
+                {"name": change.name, "before": change.before, "after": change.after} for change in drift.changed
+            ],
         }
     )
     return found

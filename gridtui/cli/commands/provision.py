@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from .. import exits, output, passwords
-from ..base import CliContext, as_json, run, selection_options, verb
+from ..base import CliContext, as_json, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
 from ..prompts import passphrase_prompt as passphrases
 from ..targets import confirm_losses, confirm_nodes
@@ -18,11 +18,11 @@ from ..targets import confirm_losses, confirm_nodes
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
     from ...provision import PresentedHostKey, ProvisionPlan
 
 
-@verb("provision")
+@subcommand("provision")
 @selection_options
 @click.option("-k", "--ask-password", is_flag=True, help="Ask for the password of the first login, once for all nodes.")
 @click.option(
@@ -65,7 +65,7 @@ if TYPE_CHECKING:
 @click.option("--dry-run", is_flag=True, help="Report what would change, without changing it.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @as_json
-def command(context: CliContext, where: str, leave: str, as_json: bool, yes: bool, **values: Any) -> int:
+def command(context: CliContext, where: str, exclude: str, as_json: bool, yes: bool, **values: Any) -> int:
     """Set up new machines as grid nodes: log in, install your key and Python, run the profile's playbooks, and check the result.
 
     Before any change, it prints what each node will lose, and asks on a terminal. Completed steps are skipped, so the same command resumes after a failure or an interruption.
@@ -81,23 +81,23 @@ def command(context: CliContext, where: str, leave: str, as_json: bool, yes: boo
         fleet.settings = replace(fleet.settings, ssh=ssh)
     if not values["dry_run"]:
         fleet.require_writable()
-    return run(_provision(fleet, _build_plan(values), where, leave, as_json, yes, context.verbosity))
+    return run(_provision(fleet, _build_plan(values), where, exclude, as_json, yes, context.verbosity))
 
 
 async def _provision(
-    fleet: Fleet, plan: ProvisionPlan, where: str, leave: str, as_json: bool, yes: bool, verbosity: int
+    fleet: Fleet, plan: ProvisionPlan, where: str, exclude: str, as_json: bool, yes: bool, verbosity: int
 ) -> int:
     from ... import provision
     from ...playbooks.model import DECLINED
     from .. import prompts, provision_output
 
-    names = await fleet.choose(where, leave)
+    names = await fleet.choose(where, exclude)
     if not names:
         output.warning("nothing is selected")
         return exits.NOTHING
     terminal = prompts.has_terminal()
     dry = plan.dry_run
-    if not dry and not confirm_nodes(fleet, names, "Provision", is_selected=bool(where or leave), yes=yes):
+    if not dry and not confirm_nodes(fleet, names, "Provision", is_selected=bool(where or exclude), yes=yes):
         output.note("nothing was done")
         return exits.INTERRUPTED
 
@@ -116,9 +116,9 @@ async def _provision(
         outcomes = await fleet.provision(
             plan,
             names=names,
-            told=board.on_progress,
-            ended=board.on_result,
-            vouch=confirm_host_keys if terminal else None,
+            on_progress=board.on_progress,
+            on_result=board.on_result,
+            confirm_host_keys=confirm_host_keys if terminal else None,
             stop=stop,
             confirm_losses=partial(confirm_losses, fleet=fleet, stop=stop, ask=not (yes or dry)),
         )
@@ -133,9 +133,9 @@ async def _provision(
     if stop.count or any(outcome.error == DECLINED for outcome in outcomes.values()):
         return interrupts.status
     results = outcomes.values()
-    if any(one.status is provision.ProvisionStatus.UNREACHABLE for one in results):
+    if any(outcome.status is provision.ProvisionStatus.UNREACHABLE for outcome in results):
         return exits.UNREACHABLE
-    return exits.OK if all(one.ok for one in results) else exits.FAILED
+    return exits.OK if all(outcome.ok for outcome in results) else exits.FAILED
 
 
 def _build_plan(values: dict[str, Any]) -> ProvisionPlan:

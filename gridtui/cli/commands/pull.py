@@ -9,30 +9,28 @@ from typing import Any
 import click
 
 from ...errors import UsageError
-from ..base import CliContext, run, selection_options, verb
+from ..base import CliContext, run, selection_options, subcommand
 from ..prompts import passphrase_prompt as passphrases
 from .push import parse_options, run_transfer, transfer_options
 
 
-@verb("pull", short_help="Copy files from many nodes, into one directory per node.")
+@subcommand("pull", short_help="Copy files from many nodes, into one directory per node.")
 @selection_options
 @click.option("--delete", is_flag=True, help="Delete local files that are no longer on the node.")
 @transfer_options
 @click.argument("paths", nargs=-1, required=True, type=click.UNPROCESSED, metavar="SRC... DEST")
-def command(context: CliContext, where: str, leave: str, delete: bool, paths: Sequence[str], **values: Any) -> int:
+def command(context: CliContext, where: str, exclude: str, delete: bool, paths: Sequence[str], **values: Any) -> int:
     """Copy SRC from the selected nodes to DEST/<node> on this machine.
 
     A relative SRC starts at the node's home directory. Quote patterns such as `/var/log/*.log` so that the node expands them.
 
     The exit status is the same as for `push`.
     """
-    from ... import push as pushes
+    from ...push import Direction, TransferPlan
 
     *sources, destination = paths
     if not sources:
         raise UsageError("pull needs at least one SRC and a DEST")
     options, run_options = parse_options(values)
-    plan = pushes.TransferPlan(
-        tuple(sources), destination, direction=pushes.Direction.PULL, options=replace(options, delete=delete)
-    )
-    return run(run_transfer(context.fleet(ask=passphrases()), plan, run_options, where, leave))
+    plan = TransferPlan(tuple(sources), destination, direction=Direction.PULL, options=replace(options, delete=delete))
+    return run(run_transfer(context.fleet(ask=passphrases()), plan, run_options, where, exclude))

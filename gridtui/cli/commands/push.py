@@ -14,14 +14,14 @@ import click
 
 from ...errors import UsageError
 from .. import exits, output
-from ..base import CliContext, Duration, Rate, as_json, run, selection_options, verb
+from ..base import CliContext, Duration, Rate, as_json, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
 from ..progress import choose_exit_status
 from ..prompts import passphrase_prompt as passphrases
 from ..targets import confirm_nodes
 
 if TYPE_CHECKING:
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
     from ...push import TransferOptions, TransferPlan
 
 Body = TypeVar("Body", bound=Callable[..., Any])
@@ -49,7 +49,7 @@ def transfer_options(function: Body) -> Body:
             click.option("--bwlimit-all", type=Rate(), metavar="RATE", help="Limit the total rate of all nodes."),
             click.option("--filter", "filters", multiple=True, metavar="RULE", help="Add an rsync filter rule."),
             click.option("--include", multiple=True, metavar="PATTERN", help="Include matches despite --exclude."),
-            click.option("--exclude", multiple=True, metavar="PATTERN", help="Exclude matching files."),
+            click.option("--exclude", "patterns", multiple=True, metavar="PATTERN", help="Exclude matching files."),
             click.option("--sudo", is_flag=True, help="Run rsync as root on the nodes; needs passwordless sudo."),
             click.option("--chmod", default="", metavar="MODES", help="Set permissions, such as `D755,F644`."),
             click.option("--chown", default="", metavar="USER:GROUP", help="Set the owner and group."),
@@ -96,14 +96,14 @@ def transfer_options(function: Body) -> Body:
 
 def parse_options(values: dict[str, Any]) -> tuple[TransferOptions, TransferRunOptions]:
     """Convert the values of the shared options."""
-    from ... import push as pushes
+    from ...push import TIMEOUT, WAIT, TransferOptions
 
     rules = (
         *(f"--filter={rule}" for rule in values["filters"]),
         *(f"--include={pattern}" for pattern in values["include"]),
-        *(f"--exclude={pattern}" for pattern in values["exclude"]),
+        *(f"--exclude={pattern}" for pattern in values["patterns"]),
     )
-    options = pushes.TransferOptions(
+    options = TransferOptions(
         dry_run=values["dry_run"],
         rate=values["bwlimit"],
         filters=rules,
@@ -115,8 +115,8 @@ def parse_options(values: dict[str, Any]) -> tuple[TransferOptions, TransferRunO
         checksum=values["checksum"],
         compress=values["compress"],
         whole_file=values["whole_file"],
-        timeout=math.ceil(values["timeout"] or pushes.TIMEOUT),
-        wait=pushes.WAIT if values["wait"] is None else values["wait"],
+        timeout=math.ceil(values["timeout"] or TIMEOUT),
+        wait=WAIT if values["wait"] is None else values["wait"],
     )
     run_options = TransferRunOptions(
         values["fanout"],
@@ -129,7 +129,7 @@ def parse_options(values: dict[str, Any]) -> tuple[TransferOptions, TransferRunO
     return options, run_options
 
 
-@verb("push", short_help="Copy files to many nodes.")
+@subcommand("push", short_help="Copy files to many nodes.")
 @selection_options
 @click.option("--delete", is_flag=True, help="Delete remote files that are not in the sources.")
 @click.option("--yes-delete", is_flag=True, help="Confirm a dangerous --delete.")
@@ -145,7 +145,7 @@ def parse_options(values: dict[str, Any]) -> tuple[TransferOptions, TransferRunO
 def command(
     context: CliContext,
     where: str,
-    leave: str,
+    exclude: str,
     delete: bool,
     yes_delete: bool,
     allow_lockout: bool,
@@ -160,7 +160,7 @@ def command(
 
     Exit status: 0 ok, 1 failed on a node, 2 usage error, 3 nothing selected, 4 node unreachable, 130 interrupted.
     """
-    from ... import push as pushes
+    from ...push import TransferPlan, guard
 
     *sources, destination = paths
     if not sources:
@@ -169,17 +169,17 @@ def command(
     run_options = replace(run_options, peers=via == "peers")
     if run_options.peers and (run_options.fanout or run_options.rate or run_options.sftp == "only"):
         raise UsageError("cannot combine --via peers with --fanout, --bwlimit-all or --sftp only")
-    plan = pushes.TransferPlan(
+    plan = TransferPlan(
         tuple(sources), destination, options=replace(options, delete=delete, allow_lockout=allow_lockout)
     )
     fleet = context.fleet(ask=passphrases())
     if not options.dry_run:
         fleet.require_writable()
     _reject_node_in_destination(context, fleet, paths, is_selected=bool(where))
-    pushes.guard.check_sources(plan)
+    guard.check_sources(plan)
     if yes_delete or _confirm_delete(plan):
         plan = replace(plan, options=replace(plan.options, careful=False))
-    return run(run_transfer(fleet, plan, run_options, where, leave))
+    return run(run_transfer(fleet, plan, run_options, where, exclude))
 
 
 def _reject_node_in_destination(context: CliContext, fleet: Fleet, paths: Sequence[str], *, is_selected: bool) -> None:
@@ -213,24 +213,24 @@ def _confirm_delete(plan: TransferPlan) -> bool:
 
 
 async def run_transfer(
-    fleet: Fleet, plan: TransferPlan, run_options: TransferRunOptions, where: str, leave: str
+    fleet: Fleet, plan: TransferPlan, run_options: TransferRunOptions, where: str, exclude: str
 ) -> int:
     """Run a plan, show progress and results, and return the exit status."""
-    from ... import push as pushes
+    from ...push import Direction, SftpMode, Stop
     from .. import transfer_output
 
-    names = await fleet.choose(where, leave)
+    names = await fleet.choose(where, exclude)
     if not names:
         output.warning("nothing is selected")
         return exits.NOTHING
-    changing = plan.direction is pushes.Direction.PUSH and not plan.options.dry_run
+    changing = plan.direction is Direction.PUSH and not plan.options.dry_run
     action = f"Push {'with --delete ' * plan.options.delete}to {plan.destination!r} on"
-    if changing and not confirm_nodes(fleet, names, action, is_selected=bool(where or leave), yes=run_options.yes):
+    if changing and not confirm_nodes(fleet, names, action, is_selected=bool(where or exclude), yes=run_options.yes):
         output.note("nothing was transferred")
         return exits.INTERRUPTED
 
     board = transfer_output.TransferBoard(len(names))
-    stop = pushes.Stop()
+    stop = Stop()
     signals = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     interrupts = InterruptHandler(stop, "repeat the command to resume the transfer", board.clear, signals)
     timestamp, start = time.time(), time.monotonic()
@@ -241,11 +241,11 @@ async def run_transfer(
             fanout=run_options.fanout,
             timeout=run_options.timeout,
             rate=run_options.rate,
-            sftp=pushes.SftpMode(run_options.sftp),
+            sftp=SftpMode(run_options.sftp),
             via_peers=run_options.peers,
-            say=board.on_note,
-            told=board.on_progress if board.enabled else None,
-            ended=board.on_result,
+            on_notice=board.on_note,
+            on_progress=board.on_progress if board.enabled else None,
+            on_result=board.on_result,
             stop=stop,
         )
     finally:
@@ -257,4 +257,4 @@ async def run_transfer(
         transfer_output.print_changes(outcomes.values(), fleet.fold)
     results = list(outcomes.values())
     transfer_output.print_summary(results, seconds, fleet.fold)
-    return interrupts.status if stop.count else choose_exit_status({one.status for one in results})
+    return interrupts.status if stop.count else choose_exit_status({result.status for result in results})

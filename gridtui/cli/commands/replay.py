@@ -9,10 +9,10 @@ import click
 from ..._base.terminals import require_terminal
 from ...model import amounts
 from .. import recordings
-from ..base import CliContext, run, verb
+from ..base import CliContext, run, subcommand
 
 
-@verb("replay")
+@subcommand("replay")
 @click.argument("path", metavar="[FILE]", required=False, type=click.Path(path_type=Path))
 @click.option(
     "--at", metavar="TIME", help="Start at TIME: `2h` before the end, `14:30`, `2026-11-22T14:30`.  [default: 10min]"
@@ -25,7 +25,7 @@ def command(context: CliContext, path: Path | None, at: str | None) -> int:
     require_terminal()
     path = recordings.find_recording(context) if path is None else path
     from ... import tui
-    from ...tui.history.source import Replay
+    from ...tui.replay import Replay
 
     replay = Replay(path, context.settings())
     replay.open()

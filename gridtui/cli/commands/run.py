@@ -23,19 +23,19 @@ from ...jobs.spec import arrays, headers, parsers, script
 from ...jobs.spec.submission import Submission
 from ...model import clean, size
 from .. import exits, output
-from ..base import CliContext, run, verb
+from ..base import CliContext, run, subcommand
 from ..jobs import submit, wait
 from ..jobs.live import LivePrinter, follow_job
 
 if TYPE_CHECKING:
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
 
 _LARGE_BYTES, _LARGE_FILES = 100 << 20, 10_000
 """Above either, the folder's size is stated."""
 _COMMAND = submit.COMMAND_MARKER
 
 
-@verb("run", kind=submit.SubmitCommand)
+@subcommand("run", kind=submit.SubmitCommand)
 @click.option("--port", "ports", metavar="[LOCAL:]PORT", multiple=True, help="Forward a port while the job runs.")
 @click.option("-d", "--detach", is_flag=True, help="Print the job's number and do not wait.")
 @click.option("--attach", metavar="ID", help="Follow a job that was submitted earlier.")
@@ -174,7 +174,9 @@ async def _start(fleet: Fleet, number: int) -> None:
 async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw: bool) -> int:
     """Print the output of each job in turn, and return the first failure's status."""
     jobs, board, signals = fleet.jobs, wait.JobWaitBoard(), list[int]()
-    streams = [LivePrinter(one, (raw and not one.isatty()) or _is_file(one)) for one in (sys.stdout, sys.stderr)]
+    streams = [
+        LivePrinter(stream, (raw and not stream.isatty()) or _is_file(stream)) for stream in (sys.stdout, sys.stderr)
+    ]
     elements = [jobs.show(id).job for id in ids if id.index is not None] or jobs.list(numbers=[id.number for id in ids])
     spec = jobs.show(elements[0].id if elements else ids[0]).spec
     announced: set[str] = set()

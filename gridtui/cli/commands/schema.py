@@ -8,10 +8,10 @@ import click
 
 from ...errors import UsageError
 from .. import exits, output
-from ..base import CliContext, verb
+from ..base import CliContext, subcommand
 
 
-@verb("schema")
+@subcommand("schema")
 @click.argument("words", nargs=-1, metavar="[COMMAND]...")
 def command(context: CliContext, words: tuple[str, ...]) -> int:
     """Print the JSON Schema (2020-12) of a command's --json output: `gridtui schema job list`. Without COMMAND, list the commands."""
@@ -23,7 +23,7 @@ def command(context: CliContext, words: tuple[str, ...]) -> int:
     elif name in names:
         output.document(build_schema(name))
     else:
-        near = [one for one in names if one.startswith(f"{name} ")] or difflib.get_close_matches(name, names, 1)
-        hint = f"try {', '.join(f'`{one}`' for one in near)}" if near else "`gridtui schema` lists them"
+        near = [other for other in names if other.startswith(f"{name} ")] or difflib.get_close_matches(name, names, 1)
+        hint = f"try {', '.join(f'`{guess}`' for guess in near)}" if near else "`gridtui schema` lists them"
         raise UsageError(f"unknown schema `{name}`", hint=hint)
     return exits.OK

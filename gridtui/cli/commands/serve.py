@@ -8,10 +8,10 @@ import click
 
 from ...errors import GridtuiError
 from .. import exits, output
-from ..base import CliContext, run, verb
+from ..base import CliContext, run, subcommand
 
 
-@verb("serve")
+@subcommand("serve")
 @click.option(
     "--port", type=click.IntRange(0, 65535), default=8022, show_default=True, help="Listen here; 0 takes a free port."
 )

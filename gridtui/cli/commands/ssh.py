@@ -9,10 +9,10 @@ import click
 
 from ...errors import GridtuiError, UsageError
 from ...model import clean
-from ..base import CliContext, run, verb
+from ..base import CliContext, run, subcommand
 
 
-@verb("ssh")
+@subcommand("ssh")
 @click.argument("node")
 @click.argument("words", nargs=-1, metavar="[-- COMMAND...]")
 def command(context: CliContext, node: str, words: Sequence[str]) -> int:

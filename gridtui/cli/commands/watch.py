@@ -15,12 +15,12 @@ import click
 from ...errors import GridtuiError, UsageError
 from ...model import clean
 from .. import exits, output
-from ..base import CliContext, run, verb
+from ..base import CliContext, run, subcommand
 
 if TYPE_CHECKING:
     import asyncio
 
-    from ...fleet.core import Fleet, SecretPrompt
+    from ...fleet import Fleet, SecretPrompt
     from ...servers.watch.server import Reply, WatchServer
 
 SETTINGS_INTERVAL = 2.0
@@ -29,7 +29,7 @@ _MAY_DIFFER = ("GRIDTUI_INVENTORY", "GRIDTUI_CONFIG", "GRIDTUI_READ_ONLY", "GRID
 """Variables that are compared by their effect, have none on a check, or adapt the monitor to its systemd unit."""
 
 
-@verb("watch")
+@subcommand("watch")
 @click.option("--install", is_flag=True, help="Install and start it as a systemd service.")
 @click.option("--remove", is_flag=True, help="Stop and remove the service.")
 @click.option("--print-unit", is_flag=True, help="Print the service instead of installing it.")
@@ -91,7 +91,7 @@ async def _watch(context: CliContext, fleet: Fleet, root: click.Group) -> None:
 def _open_fleet(context: CliContext, ask: SecretPrompt | None) -> Fleet:
     """Raises GridtuiError for everything that would prevent monitoring."""
     from ...monitor import health
-    from ...monitor.check import bind_policies
+    from ...monitor.health.policies import bind_policies
 
     fleet = context.fleet(ask=ask)
     health.rules_by_node(fleet.nodes.values(), fleet.settings)
@@ -150,7 +150,7 @@ async def _answer_check(root: click.Group, server: WatchServer, request: Any, re
     outbox = check.open_outbox(context, options)
     report = await server.checks.check(
         options.where,
-        options.leave,
+        options.exclude,
         health.parse_thresholds(options.warn, "--warn"),
         health.parse_thresholds(options.crit, "--crit"),
         damp=options.damped,

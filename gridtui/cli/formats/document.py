@@ -31,7 +31,7 @@ def encode_report(report: CheckReport) -> dict[str, Any]:
         "time": report.time,
         "seconds": round(report.seconds, 3),
         "counts": dict(report.counts),
-        **dict.fromkeys(("controller", "here"), _encode_controller(report.here)),
+        **dict.fromkeys(("controller", "here"), _encode_controller(report.controller)),
         "nodes": [_encode_node(node) for node in report.nodes],
         **dict.fromkeys(("unreadable_files", "left_out"), report.left_out),
         "policies": encode_policies(report),
@@ -40,9 +40,9 @@ def encode_report(report: CheckReport) -> dict[str, Any]:
 
 def encode_policies(report: CheckReport) -> list[dict[str, Any]]:
     return [
-        {"name": one.policy.name, "state": one.state.name, "text": one.text}
-        | {"matching": len(one.matching), "total": one.total}
-        for one in report.policies
+        {"name": policy.policy.name, "state": policy.state.name, "text": policy.text}
+        | {"matching": len(policy.matching), "total": policy.total}
+        for policy in report.policies
     ]
 
 
@@ -50,7 +50,7 @@ def _encode_controller(controller: NodeReport | None) -> dict[str, Any] | None:
     if controller is None:
         return None
     verdict = controller.verdict
-    found = [encode_reason(one) for one in verdict.reasons]
+    found = [encode_reason(reason) for reason in verdict.reasons]
     return {"state": verdict.state.name, "since": verdict.since, "reasons": found, "changed": controller.changed}
 
 
@@ -61,7 +61,7 @@ def _encode_node(node: NodeReport) -> dict[str, Any]:
         "state": verdict.state.name,
         "layer": verdict.layer.value if verdict.layer else None,
         "since": verdict.since,
-        "reasons": [encode_reason(found) for found in distinct_reasons(verdict)],
+        "reasons": [encode_reason(reason) for reason in distinct_reasons(verdict)],
         "up": None if node.unknown else node.up,
         "alert": verdict.alert,
         "maintenance": verdict.maintenance,
@@ -88,14 +88,14 @@ def encode_mute(entry: Mute | None) -> dict[str, Any] | None:
     }
 
 
-def encode_reason(found: Reason) -> dict[str, Any]:
-    value = found.value if found.value is not None and math.isfinite(found.value) else None
+def encode_reason(reason: Reason) -> dict[str, Any]:
+    value = reason.value if reason.value is not None and math.isfinite(reason.value) else None
     return {
-        "rule": found.rule,
-        "object": found.object,
-        "state": found.state.name,
-        "text": found.text,
-        "since": found.since,
+        "rule": reason.rule,
+        "object": reason.object,
+        "state": reason.state.name,
+        "text": reason.text,
+        "since": reason.since,
         "value": value,
-        "soft": found.soft,
+        "soft": reason.soft,
     }

@@ -39,7 +39,11 @@ def render(report: CheckReport, *, fold: Callable[[Iterable[str]], str] = join_n
     def names(found: Iterable[str]) -> str:
         return clean(fold(found), _MAX_NAMES_CHARS)
 
-    texts = [f"{one.state.name} policy {one.policy.name}: {one.text}" for one in report.policies if one.matching]
+    texts = [
+        f"{policy.state.name} policy {policy.policy.name}: {policy.text}"
+        for policy in report.policies
+        if policy.matching
+    ]
     texts += [
         f"{_label(nodes[0])} {names(node.name for node in nodes)}: {text}" for nodes, text in group_by_problem(problems)
     ]

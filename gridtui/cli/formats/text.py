@@ -15,7 +15,7 @@ def summarise(report: CheckReport) -> str:
     """Return a summary such as `1 of 3 nodes down, 2 warning` or `3 nodes up`."""
     counts = report.counts
     total = counts["total"]
-    if report.here and report.here.verdict.state is State.UNKNOWN:
+    if report.controller and report.controller.verdict.state is State.UNKNOWN:
         return "no data from Prometheus"
     if not total:
         return "no node was selected"
@@ -32,14 +32,20 @@ def summarise(report: CheckReport) -> str:
             else f"{counts['up']} of {_format_count(total)} up"
         )
     if counts["blamed"]:
-        by_here = sum(node.verdict.blamed == CONTROLLER for node in report.nodes)
-        parts += [f"{by_here} cut off from this machine"] if by_here else []
-        parts += [f"{counts['blamed'] - by_here} behind an unreachable parent"] if counts["blamed"] > by_here else []
+        by_controller = sum(node.verdict.blamed == CONTROLLER for node in report.nodes)
+        parts += [f"{by_controller} cut off from this machine"] if by_controller else []
+        parts += (
+            [f"{counts['blamed'] - by_controller} behind an unreachable parent"]
+            if counts["blamed"] > by_controller
+            else []
+        )
     if counts["maintenance"]:
         parts.append(f"{counts['maintenance']} in maintenance")
     parts += [f"{counts[kind]} {kind}" for kind in ("silenced", "acknowledged") if counts[kind]]
-    parts += [f"policy {one.policy.name} {one.state.name}" for one in report.policies if one.state is not State.OK]
-    if report.state is State.OK and any(one.matching for one in report.policies):
+    parts += [
+        f"policy {policy.policy.name} {policy.state.name}" for policy in report.policies if policy.state is not State.OK
+    ]
+    if report.state is State.OK and any(policy.matching for policy in report.policies):
         parts.append("tolerated by policy")
     if report.left_out:
         more = f" and {len(report.left_out) - 1} more" if len(report.left_out) > 1 else ""
@@ -57,15 +63,15 @@ def describe_problem(node: NodeReport, now: float = 0.0) -> str:
     """Describe a node's problems in one line, without setup hints; '' if it has none. With `now`, each has its age."""
     if node.verdict.state is State.OK and not node.verdict.reasons:
         return ""
-    found = distinct_reasons(node.verdict)
+    reasons = distinct_reasons(node.verdict)
     hint = f"; {clean(node.setup_error.hint)}" if node.setup_error else ""
     texts = [
         clean(reason.text).removesuffix(hint)
         + (" (unconfirmed)" if reason.soft else _format_age(now - reason.since))
         + " (acknowledged)" * (reason.key in node.verdict.acknowledged)
-        for reason in found
+        for reason in reasons
     ]
-    if node.verdict.state is not State.OK and all(reason.soft for reason in found):
+    if node.verdict.state is not State.OK and all(reason.soft for reason in reasons):
         error = clean(node.reach.error if node.reach else "") or "not checked in time"
         texts.insert(0, error + _format_age(now - node.verdict.since))
     return "; ".join(texts)
@@ -169,16 +175,16 @@ def render(
         if changed
         else [node for node in report.all if describe_problem(node)]
     )
-    if report.here and report.here.verdict.state is State.UNKNOWN:
+    if report.controller and report.controller.verdict.state is State.UNKNOWN:
         shown = shown[:1]  # the source is unavailable, which says nothing about any node
     if changed and not shown:
         return ""
     state = report.state
     head = f"{paint(state.name, _COLOURS[state])}: {summarise(report)} ({report.seconds:.1f} s)"
     rows = [
-        (one.state.name, _COLOURS[one.state], f"policy {one.policy.name}", one.text)
-        for one in report.policies
-        if one.matching
+        (policy.state.name, _COLOURS[policy.state], f"policy {policy.policy.name}", policy.text)
+        for policy in report.policies
+        if policy.matching
     ]
     rows += [_build_row(nodes, text, fold) for nodes, text in group_by_problem(shown, report.time)]
     label_width = max((len(label) for label, *_ in rows), default=0)

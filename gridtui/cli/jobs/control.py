@@ -14,7 +14,7 @@ from ...jobs.spec.arrays import parse_ids as read_ids
 from ...jobs.summaries import notable_engine
 from ...model import clean
 from .. import exits, output
-from ..base import CliContext, as_json, verb
+from ..base import CliContext, as_json, subcommand
 from . import formats, open_queue
 
 if TYPE_CHECKING:
@@ -50,12 +50,12 @@ def _apply_change(
     ids = read_ids(words)
     with open_queue(context, changes=True) as queue:
         if everything:
-            ids = tuple(sorted(JobId(one.number) for one in queue.active_submissions()))
+            ids = tuple(sorted(JobId(submission.number) for submission in queue.active_submissions()))
         changed = change(queue, ids) if ids else []
         waiting = len(queue.cancel_requests()) if changed else 0
         no_dispatcher = queue.dispatcher_info() is None
         placed = queue.placed() if formats.list_busy_engines(queue) else ()
-        active = {one.attempt.key.id: notable_engine(one.attempt.engine) for one in placed}
+        active = {attempt.attempt.key.id: notable_engine(attempt.attempt.engine) for attempt in placed}
         active |= {JobId(id.number): engine for id, engine in active.items() if engine}
         engines = clean(" and ".join(sorted({active.get(id, "") for id in changed} - {""})))
     if as_json:
@@ -86,7 +86,7 @@ def _format_ids(ids: Sequence[JobId]) -> str:
     return f"{len(ids)} job{'' if len(ids) == 1 else 's'} ({text})"
 
 
-@verb("cancel")
+@subcommand("cancel")
 @_job_options
 def cancel_command(context: CliContext, words: Sequence[str], everything: bool, as_json: bool) -> int:
     """Cancel jobs. Running jobs get SIGTERM, then SIGKILL after `jobs.grace` (default: 10 seconds). Their outputs are still fetched.
@@ -96,7 +96,7 @@ def cancel_command(context: CliContext, words: Sequence[str], everything: bool, 
     return _apply_change(context, words, everything, as_json, "cancelled", lambda queue, ids: queue.cancel(ids))
 
 
-@verb("retry")
+@subcommand("retry")
 @as_json
 @click.argument("words", nargs=-1, required=True, metavar="ID...")
 def retry_command(context: CliContext, words: Sequence[str], as_json: bool) -> int:
@@ -104,7 +104,7 @@ def retry_command(context: CliContext, words: Sequence[str], as_json: bool) -> i
     return _apply_change(context, words, False, as_json, "queued", lambda queue, ids: queue.retry(ids))
 
 
-@verb("hold")
+@subcommand("hold")
 @_job_options
 def hold_command(context: CliContext, words: Sequence[str], everything: bool, as_json: bool) -> int:
     """Hold jobs until they are released. Running jobs are frozen and keep their memory."""
@@ -118,14 +118,14 @@ def hold_command(context: CliContext, words: Sequence[str], everything: bool, as
     return _apply_change(context, words, everything, as_json, "held", hold)
 
 
-@verb("release")
+@subcommand("release")
 @_job_options
 def release_command(context: CliContext, words: Sequence[str], everything: bool, as_json: bool) -> int:
     """Release held jobs, so that they start or resume."""
     return _apply_change(context, words, everything, as_json, "released", lambda queue, ids: queue.release(ids))
 
 
-@verb("priority")
+@subcommand("priority")
 @click.option(
     "--to",
     "priority",

@@ -13,15 +13,17 @@ from ...jobs.files.results import find_leftovers, format_files
 from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SandboxLevel, Spec
 from ...jobs.summaries import (
     describe_verification,
+    format_counts,
     format_engine,
     format_options,
     format_place,
     format_requeues,
     notable_engine,
+    overall_state,
 )
 from ...model import clean, duration, size
 from .. import exits, output
-from ..base import CliContext, as_json, run, verb
+from ..base import CliContext, as_json, run, subcommand
 from . import formats, open_queue
 from .fetch import describe_remaining_files, format_fetch_hint
 
@@ -33,7 +35,7 @@ _MAX_ROWS = 20
 """Array elements that are listed individually."""
 
 
-@verb("show")
+@subcommand("show")
 @click.option("--yaml", "as_yaml", is_flag=True, help="Print a job file for `submit -f`.")
 @as_json
 @click.argument("word", metavar="ID")
@@ -42,11 +44,11 @@ def show_command(context: CliContext, word: str, as_yaml: bool, as_json: bool) -
     id = JobId.parse(word)
     with open_queue(context) as queue:
         spec, after = queue.spec(id.number), queue.dependencies(id.number)
-        (one,) = queue.progress(numbers=[id.number])
+        (submission,) = queue.progress(numbers=[id.number])
         if as_yaml:
-            _print_yaml(spec, after, queue.jobs(numbers=[id.number]) if one.array else [])
+            _print_yaml(spec, after, queue.jobs(numbers=[id.number]) if submission.array else [])
             return exits.OK
-        whole = one.array and id.index is None
+        whole = submission.array and id.index is None
         jobs = queue.jobs(numbers=[id.number]) if whole else [queue.job(id)]
         attempts = [] if whole else queue.attempts(jobs[0].id)
         kept = [each for each in find_leftovers(queue, [id]) if each.kept]
@@ -56,7 +58,7 @@ def show_command(context: CliContext, word: str, as_yaml: bool, as_json: bool) -
         output.document(
             {
                 "schema": 1,
-                "submission": formats.submission_document(one),
+                "submission": formats.submission_document(submission),
                 "job": None if whole else formats.job_document(jobs[0]),
                 "spec": _to_json(spec),
                 "inputs": _list_inputs(spec),
@@ -68,9 +70,11 @@ def show_command(context: CliContext, word: str, as_yaml: bool, as_json: bool) -
         )
         return exits.OK
     engine = next((job.engine for job in jobs if job.engine), spec.engine)
-    _print_summary(one, replace(spec, engine=notable_engine(engine)), after, None if whole else jobs[0], attempts)
+    _print_summary(
+        submission, replace(spec, engine=notable_engine(engine)), after, None if whole else jobs[0], attempts
+    )
     if whole:
-        _print_elements(one, jobs)
+        _print_elements(submission, jobs)
     elif attempts:
         _print_attempts(spec, attempts)
     _print_remaining_files(kept)
@@ -92,8 +96,8 @@ def _list_inputs(spec: Spec) -> list[dict[str, object]] | None:
     """List the input files; None if they have no snapshot."""
     from ...jobs.staging import snapshots
 
-    found = snapshots.list_files(spec.snapshot) if spec.snapshot else None if spec.inputs else []
-    return None if found is None else [{"name": one.name, "size": one.size, "sha256": one.digest} for one in found]
+    files = snapshots.list_files(spec.snapshot) if spec.snapshot else None if spec.inputs else []
+    return None if files is None else [{"name": file.name, "size": file.size, "sha256": file.digest} for file in files]
 
 
 def _print_yaml(spec: Spec, after: Sequence[JobDependency], jobs: Sequence[Job]) -> None:
@@ -101,35 +105,39 @@ def _print_yaml(spec: Spec, after: Sequence[JobDependency], jobs: Sequence[Job])
 
     each = [job.item for job in jobs] if any(job.item for job in jobs) else []
     array = [job.id.index for job in jobs if job.id.index is not None]
-    output.data(format_yaml(spec, array=array, each=each, after=[one.after for one in after]))
+    output.data(format_yaml(spec, array=array, each=each, after=[dependency.after for dependency in after]))
 
 
 def _print_summary(
-    one: SubmissionProgress, spec: Spec, after: Sequence[JobDependency], job: Job | None, attempts: Sequence[Attempt]
+    submission: SubmissionProgress,
+    spec: Spec,
+    after: Sequence[JobDependency],
+    job: Job | None,
+    attempts: Sequence[Attempt],
 ) -> None:
-    title = f"{job.id if job else one.number}{f': {one.name}' if one.name else ''}"
+    title = f"{job.id if job else submission.number}{f': {submission.name}' if submission.name else ''}"
     output.data(output.styled(clean(title), "bold"))
     now = time.time()
-    state = job.state if job else formats.submission_state(one)
-    reason = formats.format_reason(job) if job else formats.format_counts(one.counts)
+    state = job.state if job else overall_state(submission.counts)
+    reason = formats.format_reason(job) if job else format_counts(submission.counts)
     lines = [
         ("state", output.styled(state, style) if (style := formats.STYLES.get(state)) else state),
         ("why" if job else "jobs", clean(reason)),
-        ("why", clean(one.why) if spec.engine and not job else ""),
+        ("why", clean(submission.why) if spec.engine and not job else ""),
         ("engine", clean((format_engine(job) if job else "") or spec.engine)),
         ("options", clean(format_options(spec.engine_options))),
         ("node", clean(format_place(job)) if job else ""),
         ("item", clean(job.item) if job else ""),
-        ("submitted", f"{_format_time(one.submitted)} by {clean(one.user)}"),
+        ("submitted", f"{_format_time(submission.submitted)} by {clean(submission.user)}"),
         ("waited", formats.format_wait_time(job, attempts[0] if attempts else None) if job else ""),
         (
             "took",
             formats.format_run_time(job.started, job.ended, now, over=job.state in ENDED)
             if job
-            else formats.format_submission_time(one, now),
+            else formats.format_submission_time(submission, now),
         ),
         ("after", ", ".join(_format_dependency(each) for each in after)),
-        *_spec_fields(spec, one.priority),
+        *_spec_fields(spec, submission.priority),
         ("limits", clean(str(attempts[-1].limits), 300) if attempts and attempts[-1].limits else ""),
     ]
     first, *rest = spec.command.rstrip("\n").split("\n")
@@ -186,36 +194,36 @@ def _spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
     ]
 
 
-def _format_dependency(one: JobDependency) -> str:
-    met = {None: "pending", True: "met", False: "cannot be met"}[one.met]
-    return f"{one.after.id}:{one.after.how} ({met})"
+def _format_dependency(dependency: JobDependency) -> str:
+    met = {None: "pending", True: "met", False: "cannot be met"}[dependency.met]
+    return f"{dependency.after.id}:{dependency.after.how} ({met})"
 
 
 def _print_attempts(spec: Spec, attempts: Sequence[Attempt]) -> None:
     output.data("")
     rows = []
-    for one in attempts:
-        how = one.why or ("" if one.exit is None else f"exit {one.exit}")
-        how = "; ".join(filter(None, (f"result {one.verdict}", one.why))) if one.verdict else how
+    for attempt in attempts:
+        how = attempt.why or ("" if attempt.exit is None else f"exit {attempt.exit}")
+        how = "; ".join(filter(None, (f"result {attempt.verdict}", attempt.why))) if attempt.verdict else how
         rows.append(
             (
-                str(one.key.attempt),
-                one.node,
-                format_engine(one) or one.engine,
-                _format_time(one.placed),
-                formats.format_run_time(one.started, one.ended, time.time(), over=one.ended is not None),
-                "" if one.cpu is None else duration(one.cpu),
-                "" if one.memory is None else size(one.memory),
-                "" if one.level is None else one.level.word,
+                str(attempt.key.attempt),
+                attempt.node,
+                format_engine(attempt) or attempt.engine,
+                _format_time(attempt.placed),
+                formats.format_run_time(attempt.started, attempt.ended, time.time(), over=attempt.ended is not None),
+                "" if attempt.cpu is None else duration(attempt.cpu),
+                "" if attempt.memory is None else size(attempt.memory),
+                "" if attempt.level is None else attempt.level.word,
                 how,
-                one.fetched,
+                attempt.fetched,
             )
         )
     head = ("ATTEMPT", "NODE", "ENGINE", "PLACED", "TIME", "CPU", "MEMORY", "SANDBOX", "RESULT", "OUTPUTS")
     formats.print_table(head, rows, (0,))
-    for one in attempts:
-        for hint in filter(None, (format_requeues(one), *formats.usage_hints(spec, one))):
-            output.note(f"attempt {one.key.attempt}: {hint}")
+    for attempt in attempts:
+        for hint in filter(None, (format_requeues(attempt), *formats.usage_hints(spec, attempt))):
+            output.note(f"attempt {attempt.key.attempt}: {hint}")
 
 
 def _print_remaining_files(attempts: Sequence[Attempt]) -> None:
@@ -224,20 +232,20 @@ def _print_remaining_files(attempts: Sequence[Attempt]) -> None:
     output.data("")
     rows = [
         (
-            str(one.key.id),
-            str(one.key.attempt),
-            one.node,
-            format_files(one.kept),
-            size(one.kept.bytes) if one.kept.bytes else "",
+            str(attempt.key.id),
+            str(attempt.key.attempt),
+            attempt.node,
+            format_files(attempt.kept),
+            size(attempt.kept.bytes) if attempt.kept.bytes else "",
         )
-        for one in attempts[:_MAX_ROWS]
-        if one.kept
+        for attempt in attempts[:_MAX_ROWS]
+        if attempt.kept
     ]
     output.table(("JOB", "ATTEMPT", "NODE", "FILES LEFT", "SIZE"), rows, (1, 4))
-    output.note(format_fetch_hint((one.key.id, one.kept) for one in attempts))
+    output.note(format_fetch_hint((attempt.key.id, attempt.kept) for attempt in attempts))
 
 
-def _print_elements(one: SubmissionProgress, jobs: Sequence[Job]) -> None:
+def _print_elements(submission: SubmissionProgress, jobs: Sequence[Job]) -> None:
     """List the notable elements of an array, failed ones first."""
     notable = [job for job in jobs if job.state not in (JobState.SUCCEEDED, JobState.QUEUED, JobState.HELD)]
     notable.sort(key=lambda job: job.state not in (JobState.FAILED, JobState.LOST))
@@ -252,14 +260,14 @@ def _print_elements(one: SubmissionProgress, jobs: Sequence[Job]) -> None:
         ],
     )
     if len(notable) > _MAX_ROWS:
-        output.note(f"and {len(notable) - _MAX_ROWS:,} more: gridtui job list {one.number} --elements")
+        output.note(f"and {len(notable) - _MAX_ROWS:,} more: gridtui job list {submission.number} --elements")
 
 
 def _format_time(moment: float) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(moment))
 
 
-@verb("explain")
+@subcommand("explain")
 @as_json
 @click.argument("word", metavar="ID")
 def explain_command(context: CliContext, word: str, as_json: bool) -> int:
@@ -272,8 +280,8 @@ def explain_command(context: CliContext, word: str, as_json: bool) -> int:
     fleet = context.fleet(ask=passphrase_prompt())
     id = JobId.parse(word)
     with open_queue(context) as queue:
-        found = queue.progress(numbers=[id.number])
-        if found and found[0].array and id.index is None:
+        submissions = queue.progress(numbers=[id.number])
+        if submissions and submissions[0].array and id.index is None:
             # All elements have the same requirements.
             (job,) = queue.jobs(numbers=[id.number], limit=1)
             if notable_engine(job.engine):  # only a waiting element has the scheduler's reason
@@ -302,7 +310,10 @@ def _print_explanations(job: Job, reasons: Sequence[NodeExplanation]) -> None:
     elif job.why:
         output.note(clean(f"{job.id} is waiting: {job.why}"))
     if engine and not any(reason.score for reason in reasons):
-        output.table(("NODE", "ANSWER", "WHY"), [(one.node, one.answer, one.reason) for one in reasons])
+        output.table(
+            ("NODE", "ANSWER", "WHY"),
+            [(explanation.node, explanation.answer, explanation.reason) for explanation in reasons],
+        )
         return
     output.table(
         ("NODE", "ANSWER", "SCORE", "WHY"),

@@ -9,22 +9,22 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...errors import SshError
-from ...jobs.model import Attempt, JobId, KeptFiles
+from ...jobs.model import Attempt, JobId, UnfetchedFiles
 from ...jobs.spec.arrays import format_indices
 from ...jobs.spec.arrays import parse_ids as read_ids
 from ...model import clean
 from .. import exits, output
-from ..base import CliContext, as_json, run, verb
+from ..base import CliContext, as_json, run, subcommand
 
 if TYPE_CHECKING:
-    from ...fleet.core import Fleet
-    from ...jobs.files.leftovers import CollectionResult
+    from ...fleet import Fleet
+    from ...jobs.files.leftovers import LeftoverResult
 
 _MAX_LISTED_JOBS = 3
 """Above this number of jobs, a suggested command names whole submissions."""
 
 
-@verb("fetch", short_help="Fetch the files that jobs left on nodes.")
+@subcommand("fetch", short_help="Fetch the files that jobs left on nodes.")
 @click.option("--output", "outputs", multiple=True, metavar="GLOB", help="Fetch only matching files.  [default: all]")
 @click.option(
     "--into",
@@ -42,17 +42,21 @@ def fetch_command(context: CliContext, outputs: Sequence[str], into: str, as_jso
     Exit status: 0 on success, 1 if a file was not fetched, 3 if there is nothing to fetch, 4 if a node is unreachable.
     """
     fleet = _open_fleet(context)
-    found = run(_run_and_close(fleet, fleet.jobs.fetch(read_ids(words), outputs=outputs, into=into)))
-    if not as_json and any(one.brought for one in found):
+    results = run(_run_and_close(fleet, fleet.jobs.fetch(read_ids(words), outputs=outputs, into=into)))
+    if not as_json and any(result.fetched for result in results):
         output.table(
             ("JOB", "NODE", "FILES", "DIRECTORY"),
-            [(str(one.key.id), one.node, f"{len(one.brought.names):,}", one.into) for one in found if one.brought],
+            [
+                (str(result.key.id), result.node, f"{len(result.fetched.names):,}", result.into)
+                for result in results
+                if result.fetched
+            ],
             (2,),
         )
-    return _report(found, words, as_json)
+    return _report(results, words, as_json)
 
 
-@verb("discard", short_help="Delete the files that jobs left on nodes.")
+@subcommand("discard", short_help="Delete the files that jobs left on nodes.")
 @as_json
 @click.argument("words", nargs=-1, required=True, metavar="ID...")
 def discard_command(context: CliContext, as_json: bool, words: Sequence[str]) -> int:
@@ -61,10 +65,10 @@ def discard_command(context: CliContext, as_json: bool, words: Sequence[str]) ->
     Exit status: as for `gridtui job fetch`.
     """
     fleet = _open_fleet(context)
-    found = run(_run_and_close(fleet, fleet.jobs.discard(read_ids(words))))
-    if done := [one.key.id for one in found if not one.error]:
+    results = run(_run_and_close(fleet, fleet.jobs.discard(read_ids(words))))
+    if done := [result.key.id for result in results if not result.error]:
         output.note(f"discarded: files of {format_job_ids(done)}")
-    return _report(found, words, as_json)
+    return _report(results, words, as_json)
 
 
 def _open_fleet(context: CliContext) -> Fleet:
@@ -73,67 +77,68 @@ def _open_fleet(context: CliContext) -> Fleet:
     return context.fleet(ask=passphrase_prompt())
 
 
-async def _run_and_close(
-    fleet: Fleet, work: Coroutine[Any, Any, Sequence[CollectionResult]]
-) -> Sequence[CollectionResult]:
+async def _run_and_close(fleet: Fleet, work: Coroutine[Any, Any, Sequence[LeftoverResult]]) -> Sequence[LeftoverResult]:
     try:
         return await work
     finally:
         await fleet.close()
 
 
-def _report(found: Sequence[CollectionResult], words: Sequence[str], as_json: bool) -> int:
+def _report(results: Sequence[LeftoverResult], words: Sequence[str], as_json: bool) -> int:
     """Report errors and remaining files, and return the exit status."""
     if as_json:
-        output.document({"schema": 1, "attempts": [_describe_result(one) for one in found]}, ascii_only=True)
-    if not found:
+        output.document(
+            {"schema": 1, "attempts": [_describe_result(leftover_result) for leftover_result in results]},
+            ascii_only=True,
+        )
+    if not results:
         output.note(clean(f"no node has files of {' '.join(words)}", 200))
         return exits.NOTHING
     errors: dict[str, list[JobId]] = {}
-    for one in found:
-        if one.brought and one.brought.note:
-            output.note(f"{one.key.id}: {one.brought.note}")
-        if one.error:
-            errors.setdefault(output.format_error(one.error), []).append(one.key.id)
+    for result in results:
+        if result.fetched and result.fetched.note:
+            output.note(f"{result.key.id}: {result.fetched.note}")
+        if result.error:
+            errors.setdefault(output.format_error(result.error), []).append(result.key.id)
     for text, ids in errors.items():
         output.note(output.styled(f"{format_job_ids(ids)}: {text}", "red", sys.stderr))
-    if line := format_fetch_hint((one.key.id, one.left) for one in found):
+    if line := format_fetch_hint((leftover_result.key.id, leftover_result.remaining) for leftover_result in results):
         output.note(line)
-    if any(isinstance(one.error, SshError) for one in found):
+    if any(isinstance(leftover_result.error, SshError) for leftover_result in results):
         return exits.UNREACHABLE
     return exits.FAILED if errors else exits.OK
 
 
-def _describe_result(one: CollectionResult) -> dict[str, Any]:
+def _describe_result(result: LeftoverResult) -> dict[str, Any]:
     return {
-        "id": str(one.key.id),
-        "attempt": one.key.attempt,
-        "node": one.node,
-        "into": one.into or None,
-        "files": list(one.brought.names) if one.brought else [],
-        "renamed": dict(one.brought.renamed) if one.brought else {},
-        "left": _describe_files(one.left) if one.left else None,
-        "error": output.format_error(one.error) if one.error else None,
+        "id": str(result.key.id),
+        "attempt": result.key.attempt,
+        "node": result.node,
+        "into": result.into or None,
+        "files": list(result.fetched.names) if result.fetched else [],
+        "renamed": dict(result.fetched.renamed) if result.fetched else {},
+        "left": _describe_files(result.remaining) if result.remaining else None,
+        "error": output.format_error(result.error) if result.error else None,
     }
 
 
-def _describe_files(kept: KeptFiles) -> dict[str, Any]:
+def _describe_files(kept: UnfetchedFiles) -> dict[str, Any]:
     return {"files": kept.files, "bytes": kept.bytes or None, "names": list(kept.names)}
 
 
-def describe_remaining_files(one: Attempt) -> dict[str, Any]:
+def describe_remaining_files(attempt: Attempt) -> dict[str, Any]:
     """Describe an attempt's remaining files for `--json`. `names` has only the first few; `bytes` is null if unknown."""
     return {
-        "id": str(one.key.id),
-        "attempt": one.key.attempt,
-        "node": one.node,
-        **_describe_files(one.kept or KeptFiles()),
+        "id": str(attempt.key.id),
+        "attempt": attempt.key.attempt,
+        "node": attempt.node,
+        **_describe_files(attempt.kept or UnfetchedFiles()),
     }
 
 
-def format_fetch_hint(kept: Iterable[tuple[JobId, KeptFiles | None]]) -> str:
+def format_fetch_hint(kept: Iterable[tuple[JobId, UnfetchedFiles | None]]) -> str:
     """Return the number of files left on nodes and the command that fetches them; empty if there are none."""
-    found = [(id, one.files) for id, one in kept if one]
+    found = [(id, files.files) for id, files in kept if files]
     files, ids = sum(count for _, count in found), {id for id, _ in found}
     if not files:
         return ""

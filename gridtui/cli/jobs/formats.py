@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ...jobs.model import ENDED, PLACED, Attempt, Job, JobLimits, JobState, Spec, SubmissionStage
-from ...jobs.summaries import notable_engine
+from ...jobs.summaries import notable_engine, overall_state
 from ...model import duration, size
 from .. import output
 
@@ -21,18 +21,6 @@ STYLES: Mapping[JobState, str] = {
     JobState.LOST: "red",
     JobState.CANCELLED: "yellow",
 }
-
-_ORDER = (
-    JobState.RUNNING,
-    JobState.STARTING,
-    JobState.FROZEN,
-    JobState.QUEUED,
-    JobState.HELD,
-    JobState.FAILED,
-    JobState.LOST,
-    JobState.CANCELLED,
-    JobState.SUCCEEDED,
-)
 
 
 _MIN_HINT_SECONDS = 60.0
@@ -62,23 +50,13 @@ def note_if_outdated(queue: Queue) -> None:
         output.note(f"no dispatcher is running, so these states {age}; run gridtui job wait")
 
 
-def submission_state(one: SubmissionProgress) -> JobState:
-    """Choose one state for a submission: running, else waiting, else the worst result."""
-    return next(state for state in _ORDER if one.counts.get(state)) if one.counts else JobState.QUEUED
-
-
 def count_ended(counts: Mapping[JobState, int]) -> int:
     return sum(count for state, count in counts.items() if state in ENDED)
 
 
-def format_counts(counts: Mapping[JobState, int]) -> str:
-    """Format counts as `12 running, 3 failed, 640 succeeded`."""
-    return ", ".join(f"{counts[state]:,} {state}" for state in _ORDER if counts.get(state))
-
-
-def wait_reason(one: SubmissionProgress) -> str:
+def wait_reason(submission: SubmissionProgress) -> str:
     """Return why a submission without running jobs is waiting, or "" if unknown."""
-    return one.why if one.group is SubmissionStage.WAITING else ""
+    return submission.why if submission.group is SubmissionStage.WAITING else ""
 
 
 def format_reason(job: Job) -> str:
@@ -98,8 +76,8 @@ def format_run_time(started: float | None, ended: float | None, now: float, *, o
     return duration(max(0.0, until - started)) if until is not None else ""
 
 
-def format_submission_time(one: SubmissionProgress, now: float) -> str:
-    return format_run_time(one.started, one.ended, now, over=one.group is SubmissionStage.ENDED)
+def format_submission_time(submission: SubmissionProgress, now: float) -> str:
+    return format_run_time(submission.started, submission.ended, now, over=submission.group is SubmissionStage.ENDED)
 
 
 def format_wait_time(job: Job, attempt: Attempt | None) -> str:
@@ -158,20 +136,20 @@ def job_document(job: Job, usage: JobUsage | None = None) -> dict[str, Any]:
     }
 
 
-def submission_document(one: SubmissionProgress) -> dict[str, Any]:
+def submission_document(submission: SubmissionProgress) -> dict[str, Any]:
     return {
-        "number": one.number,
-        "name": one.name,
-        "state": submission_state(one),
-        "jobs": one.jobs,
-        "counts": {name: one.counts[name] for name in JobState if one.counts.get(name)},
-        "array": one.array,
-        "user": one.user,
-        "priority": one.priority,
-        "submitted": one.submitted,
-        "started": one.started,
-        "ended": one.ended if one.group is SubmissionStage.ENDED else None,
-        "why": wait_reason(one) or None,
+        "number": submission.number,
+        "name": submission.name,
+        "state": overall_state(submission.counts),
+        "jobs": submission.jobs,
+        "counts": {name: submission.counts[name] for name in JobState if submission.counts.get(name)},
+        "array": submission.array,
+        "user": submission.user,
+        "priority": submission.priority,
+        "submitted": submission.submitted,
+        "started": submission.started,
+        "ended": submission.ended if submission.group is SubmissionStage.ENDED else None,
+        "why": wait_reason(submission) or None,
     }
 
 
@@ -183,27 +161,27 @@ def session_bound_warnings(by_node: Mapping[str, str], fold: Callable[[Iterable[
     return [f"jobs on {fold(names)} end when the dispatcher disconnects: {reason}" for reason, names in reasons.items()]
 
 
-def attempt_document(one: Attempt) -> dict[str, Any]:
+def attempt_document(attempt: Attempt) -> dict[str, Any]:
     """Build an attempt's JSON. Times are seconds since the epoch; memory is in bytes."""
     return {
-        "attempt": one.key.attempt,
-        "node": one.node or None,
-        "placed": one.placed,
-        "started": one.started,
-        "ended": one.ended,
-        "exit": one.exit,
-        "cause": one.cause,
-        "why": one.why or None,
-        "sandbox": None if one.level is None else one.level.word,
-        "cpu": one.cpu,
-        "memory": one.memory,
-        "outputs": one.fetched or None,
-        "engine": one.engine or None,
-        "engine_id": one.engine_id or None,
-        "earlier_nodes": list(one.earlier_nodes),
-        "verdict": one.verdict,
-        "gpus": list(one.gpus),
-        **limit_fields(one.limits),
+        "attempt": attempt.key.attempt,
+        "node": attempt.node or None,
+        "placed": attempt.placed,
+        "started": attempt.started,
+        "ended": attempt.ended,
+        "exit": attempt.exit,
+        "cause": attempt.cause,
+        "why": attempt.why or None,
+        "sandbox": None if attempt.level is None else attempt.level.word,
+        "cpu": attempt.cpu,
+        "memory": attempt.memory,
+        "outputs": attempt.fetched or None,
+        "engine": attempt.engine or None,
+        "engine_id": attempt.engine_id or None,
+        "earlier_nodes": list(attempt.earlier_nodes),
+        "verdict": attempt.verdict,
+        "gpus": list(attempt.gpus),
+        **limit_fields(attempt.limits),
     }
 
 

@@ -37,7 +37,7 @@ class LivePrinter:
         self.is_mid_line = not chunk.endswith(b"\n") if chunk else self.is_mid_line
         if not self._is_raw:
             text = self._pending + self._decoder.decode(chunk, final=not chunk)
-            end = found.start() if chunk and (found := _UNFINISHED.search(text, max(0, len(text) - 40))) else len(text)
+            end = match.start() if chunk and (match := _UNFINISHED.search(text, max(0, len(text) - 40))) else len(text)
             text, self._pending = _STYLING.sub("", text[:end]), text[end:]
             safe = _LINE.sub(lambda line: clean(line[0], len(line[0])), text)
             self.has_replaced |= safe != text
@@ -60,7 +60,10 @@ async def follow_job(
     number = max(1, jobs.show(id).job.attempt)
     while True:
         details = jobs.show(id)
-        job, attempt = details.job, next((one for one in details.attempts if one.key.attempt == number), None)
+        job, attempt = (
+            details.job,
+            next((attempt for attempt in details.attempts if attempt.key.attempt == number), None),
+        )
         if attempt is None or (attempt.started is None and attempt.ended is None):
             if job.state in ENDED:
                 return
@@ -77,7 +80,7 @@ async def follow_job(
                 stream.write(b"")
         details = jobs.show(id)
         if details.job.state not in ENDED or details.job.attempt > number:
-            why = next(one.why for one in details.attempts if one.key.attempt == number)
+            why = next(attempt.why for attempt in details.attempts if attempt.key.attempt == number)
             note(_describe_retry(id, number, attempt.node or attempt.engine, why))
         number += 1
 

@@ -14,15 +14,15 @@ from ...errors import UsageError
 from ...jobs.model import JobId
 from ...jobs.spec.arrays import parse_ids as read_ids
 from .. import exits, output
-from ..base import CliContext, run, verb
+from ..base import CliContext, run, subcommand
 from . import open_queue
 from .live import LivePrinter
 
 if TYPE_CHECKING:
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
 
 
-@verb("logs")
+@subcommand("logs")
 @click.option("-f", "--follow", is_flag=True, help="Follow the output until the job has ended.")
 @click.option("--attempt", type=click.IntRange(1), metavar="N", help="Print attempt N instead of the latest.")
 @click.option("--raw", is_flag=True, help="Do not sanitise the output; for pipes and files only.")
@@ -48,13 +48,13 @@ def logs_command(context: CliContext, follow: bool, attempt: int | None, raw: bo
 
 def _expand_arrays(context: CliContext, ids: Sequence[JobId], *, follow: bool) -> list[JobId]:
     """Expand arrays to their started elements. Raises UsageError for an unknown job."""
-    found = []
+    job_ids = []
     with open_queue(context) as queue:
         for id in ids:
             queue.spec(id.number)
             jobs = [queue.job(id)] if id.index is not None else queue.jobs(numbers=[id.number])
-            found += [job.id for job in jobs if job.attempt or (follow and len(jobs) == 1)]
-    return found
+            job_ids += [job.id for job in jobs if job.attempt or (follow and len(jobs) == 1)]
+    return job_ids
 
 
 async def _print_interruptibly(fleet: Fleet, ids: Sequence[JobId], attempt: int | None, follow: bool, raw: bool) -> int:

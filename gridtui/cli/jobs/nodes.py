@@ -18,11 +18,11 @@ from ...jobs.queue.model import MAX_WRONG_RESULTS
 from ...jobs.summaries import describe_refusals, format_free, summarise_offer
 from ...model import Node, clean, duration, name_gpu, size
 from .. import exits, output
-from ..base import CliContext, Duration, as_json, run, verb
+from ..base import CliContext, Duration, as_json, run, subcommand
 from . import formats, open_queue
 
 if TYPE_CHECKING:
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
     from ...jobs.placement import NodeOffer
     from ...jobs.queue.model import PlacedAttempt
 
@@ -30,7 +30,7 @@ _BAR_WIDTH = 40
 _MAX_STEPS = 10_000
 
 
-@verb("drain")
+@subcommand("drain")
 @click.option("--why", default="", metavar="TEXT", help="Record a reason.")
 @as_json
 @click.argument("selection", nargs=-1, required=True, metavar="SEL")
@@ -42,7 +42,7 @@ def drain_command(context: CliContext, selection: Sequence[str], why: str, as_js
     return _set_drained(context, selection, as_json, drained=True, reason=why)
 
 
-@verb("undrain")
+@subcommand("undrain")
 @as_json
 @click.argument("selection", nargs=-1, required=True, metavar="SEL")
 def undrain_command(context: CliContext, selection: Sequence[str], as_json: bool) -> int:
@@ -115,7 +115,7 @@ async def _select_nodes(fleet: Fleet, where: str) -> list[str]:
     return []
 
 
-@verb("nodes")
+@subcommand("nodes")
 @click.option("--engine", default="", metavar="NAME", help="List only this engine's nodes.")
 @as_json
 def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
@@ -129,12 +129,14 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
     now = time.time()
     with open_queue(context) as queue:
         restrictions = queue.node_restrictions()
-        placed = [one for one in queue.placed() if one.attempt.ended is None and one.attempt.node]
-        specs = {number: queue.spec(number) for number in {one.attempt.key.id.number for one in placed}}
+        placed = [placed for placed in queue.placed() if placed.attempt.ended is None and placed.attempt.node]
+        specs = {
+            number: queue.spec(number) for number in {placed_attempt.attempt.key.id.number for placed_attempt in placed}
+        }
         holder = queue.dispatcher_info()
     ours: dict[str, list[tuple[PlacedAttempt, Needs]]] = {}
-    for one in placed:
-        ours.setdefault(one.attempt.node, []).append((one, specs[one.attempt.key.id.number].needs))
+    for attempt in placed:
+        ours.setdefault(attempt.attempt.node, []).append((attempt, specs[attempt.attempt.key.id.number].needs))
     session_bound = holder.fleeting if holder is not None else {}
     rows = []
     nodes = [*map(summarise_offer, offers.values()), *listed]
@@ -144,12 +146,12 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
     for node in sorted(nodes, key=lambda node: node.name):
         name, restriction = node.name, restrictions.get(node.name)
         offer = offers[name] if name in offers and offers[name].engine == node.engine else None
-        jobs = [one for one in ours.get(name, ()) if not node.engine or one[0].attempt.engine in ("", node.engine)]
+        jobs = [job for job in ours.get(name, ()) if not node.engine or job[0].attempt.engine in ("", node.engine)]
         rows.append(
             {
                 "node": name,
                 "jobs": len(jobs),
-                "frozen": sum(one.state is JobState.FROZEN for one, _ in jobs),
+                "frozen": sum(placed.state is JobState.FROZEN for placed, _ in jobs),
                 "cpus": sum((needs.cpus for _, needs in jobs), 0.0),
                 "drained": restriction.drained if restriction else False,
                 "quarantined_until": restriction.quarantined if restriction and restriction.quarantined > now else None,
@@ -237,8 +239,10 @@ def _list_cards(jobs: Sequence[tuple[PlacedAttempt, Needs]], offer: NodeOffer | 
     cards = {}
     for gpu in offer.gpus if offer else ():
         name = name_gpu(gpu.index) if gpu.index >= 0 else "?"
-        holders = [f"job {one.attempt.key.id}" for one, _ in jobs if name in one.attempt.gpus]
-        holders += [one.user for one in offer.reserved if gpu.index in one.gpus] if offer else ()
+        holders = [f"job {placed.attempt.key.id}" for placed, _ in jobs if name in placed.attempt.gpus]
+        holders += (
+            [reservation.user for reservation in offer.reserved if gpu.index in reservation.gpus] if offer else ()
+        )
         state = "integrated" if gpu.integrated else "free" if gpu_fits(Needs(), gpu) else "busy"
         cards[name] = "broken" if gpu.problem else "+".join(dict.fromkeys([*holders, *gpu.users])) or state
     return cards
@@ -247,8 +251,11 @@ def _list_cards(jobs: Sequence[tuple[PlacedAttempt, Needs]], offer: NodeOffer | 
 def _usage_by_user(jobs: Sequence[tuple[PlacedAttempt, Needs]], offer: NodeOffer | None) -> list[dict[str, Any]]:
     """Sum the reserved resources per user, over all queues."""
     held: dict[str, list[float]] = {}
-    parts = [(one.user, needs.cpus, needs.memory, needs.gpus) for one, needs in jobs]
-    parts += [(one.user, one.cpus, one.memory, len(one.gpus)) for one in (offer.reserved if offer else ())]
+    parts = [(placed.user, needs.cpus, needs.memory, needs.gpus) for placed, needs in jobs]
+    parts += [
+        (reservation.user, reservation.cpus, reservation.memory, len(reservation.gpus))
+        for reservation in (offer.reserved if offer else ())
+    ]
     for user, *amounts_ in parts:
         held[user] = [sum(pair) for pair in zip(held.get(user, (0, 0, 0)), amounts_, strict=True)]
     return [{"user": user, "cpus": cpus, "memory": memory, "gpus": gpus} for user, (cpus, memory, gpus) in held.items()]
@@ -264,7 +271,7 @@ def _print_table(rows: Sequence[dict[str, Any]], now: float, *, with_resources: 
                 format_free(row["cpus_free"], row["cpus_total"], lambda cpus: f"{cpus:.{3 if cpus < 999 else 6}g}"),
                 format_free(row["memory_free"], row["memory_total"], size),
                 format_free(row["gpus_free"], row["gpus_total"], str),
-                clean(", ".join(f"{one['user']} {one['cpus']:g}" for one in row["held"])),
+                clean(", ".join(f"{holder['user']} {holder['cpus']:g}" for holder in row["held"])),
             ]
     for row, line in zip(rows, lines, strict=True):
         line += [
@@ -293,7 +300,7 @@ def _format_state(row: dict[str, Any], now: float) -> str:
     return "failing" if row["failures"] else "session-bound" if row["session_bound"] else ""
 
 
-@verb("usage")
+@subcommand("usage")
 @click.option("--since", type=Duration(), default="24h", metavar="TIME", help="Start this long ago.  [default: 24h]")
 @click.option("--step", type=Duration(), metavar="TIME", help="Set the time per row.  [default: 24 rows]")
 @as_json

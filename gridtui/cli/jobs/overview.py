@@ -13,9 +13,9 @@ from ...jobs.model import ENDED, Job, JobState, SubmissionStage
 from ...jobs.queue import JobUsage, Queue, SubmissionProgress
 from ...jobs.queue.model import unknown_job_error
 from ...jobs.spec.arrays import parse_ids as read_ids
-from ...jobs.summaries import format_engine, format_place
+from ...jobs.summaries import format_counts, format_engine, format_place, overall_state
 from .. import exits, output
-from ..base import CliContext, as_json, verb
+from ..base import CliContext, as_json, subcommand
 from . import formats, open_queue
 
 RECENT = 20
@@ -24,7 +24,7 @@ _PAGE = 100
 """Submissions per query."""
 
 
-@verb("list")
+@subcommand("list")
 @click.option("-a", "--all", "everything", is_flag=True, help="List all ended jobs, not only the last 20.")
 @click.option("-e", "--elements", is_flag=True, help="List each array element on its own line.")
 @click.option("--state", "states", metavar="STATE,...", help="Filter by state; implies --all.")
@@ -50,9 +50,9 @@ def list_command(
     with open_queue(context) as queue:
         formats.note_if_outdated(queue)
         default_reason = "" if queue.dispatcher_info() else "no dispatcher"
-        found = _select_submissions(queue, [id.number for id in ids], everything or bool(wanted), name)
+        submissions = _select_submissions(queue, [id.number for id in ids], everything or bool(wanted), name)
         if as_json or elements or node or label or any(id.index is not None for id in ids):
-            jobs = _select_jobs(queue, found, wanted, node or "")
+            jobs = _select_jobs(queue, submissions, wanted, node or "")
             elements_of = {id.number for id in ids if id.index is not None} - {
                 id.number for id in ids if id.index is None
             }
@@ -60,19 +60,24 @@ def list_command(
                 job for job in jobs if (job.id.number not in elements_of or job.id in ids) and _has_label(job, label)
             ]
             if as_json:
-                _print_json(queue, jobs, found)
+                _print_json(queue, jobs, submissions)
             else:
                 _print_table([_job_row(job, default_reason) for job in jobs])
             return exits.OK
         if wanted:
-            found = [one for one in found if any(one.counts.get(state) for state in wanted)]
-        single = {job.id.number: job for job in _select_jobs(queue, [one for one in found if not one.array], (), "")}
+            submissions = [
+                submission for submission in submissions if any(submission.counts.get(state) for state in wanted)
+            ]
+        single = {
+            job.id.number: job
+            for job in _select_jobs(queue, [submission for submission in submissions if not submission.array], (), "")
+        }
         _print_table(
             [
-                _job_row(single[one.number], default_reason)
-                if one.number in single
-                else _array_row(queue, one, default_reason)
-                for one in found
+                _job_row(single[submission.number], default_reason)
+                if submission.number in single
+                else _array_row(queue, submission, default_reason)
+                for submission in submissions
             ]
         )
     return exits.OK
@@ -81,7 +86,7 @@ def list_command(
 def _parse_states(text: str | None) -> tuple[JobState, ...]:
     import difflib
 
-    found = []
+    states = []
     for word in (text or "").split(","):
         word = word.strip().lower()
         if not word:
@@ -90,8 +95,8 @@ def _parse_states(text: str | None) -> tuple[JobState, ...]:
             near = difflib.get_close_matches(word, [*JobState], 1)
             hint = f"did you mean {near[0]}?" if near else f"choose from {', '.join(JobState)}"
             raise UsageError(f"unknown job state `{word}`", hint=hint)
-        found.append(JobState(word))
-    return tuple(found)
+        states.append(JobState(word))
+    return tuple(states)
 
 
 def _pages(numbers: Sequence[int]) -> list[Sequence[int]]:
@@ -103,22 +108,26 @@ def _select_submissions(
 ) -> list[SubmissionProgress]:
     """Select the submissions to list, ended ones first. Raises UsageError for an unknown number."""
     if numbers:
-        found = [one for page in _pages(numbers) for one in queue.progress(numbers=page)]
-        if missing := set(numbers) - {one.number for one in found}:
+        submissions = [submission for page in _pages(numbers) for submission in queue.progress(numbers=page)]
+        if missing := set(numbers) - {submission.number for submission in submissions}:
             raise unknown_job_error(min(missing))
     elif everything:
-        found = queue.progress()
+        submissions = queue.progress()
     else:
-        found = [*queue.active_submissions(), *queue.progress(group=SubmissionStage.ENDED, limit=RECENT)]
+        submissions = [*queue.active_submissions(), *queue.progress(group=SubmissionStage.ENDED, limit=RECENT)]
     if name:
-        found = [one for one in found if fnmatch.fnmatchcase(one.name, name)]
-    unique = {one.number: one for one in found}
-    return sorted(unique.values(), key=lambda one: (one.group is not SubmissionStage.ENDED, one.number))
+        submissions = [submission for submission in submissions if fnmatch.fnmatchcase(submission.name, name)]
+    unique = {submission.number: submission for submission in submissions}
+    return sorted(
+        unique.values(), key=lambda submission: (submission.group is not SubmissionStage.ENDED, submission.number)
+    )
 
 
-def _select_jobs(queue: Queue, found: Sequence[SubmissionProgress], states: Sequence[JobState], node: str) -> list[Job]:
+def _select_jobs(
+    queue: Queue, submissions: Sequence[SubmissionProgress], states: Sequence[JobState], node: str
+) -> list[Job]:
     """Return the jobs in the order of their submissions."""
-    numbers = [one.number for one in found]
+    numbers = [submission.number for submission in submissions]
     order = {number: at for at, number in enumerate(numbers)}
     jobs = [job for page in _pages(numbers) for job in queue.jobs(numbers=page, states=states, node=node)]
     return sorted(jobs, key=lambda job: order[job.id.number])
@@ -147,25 +156,25 @@ def _job_row(job: Job, default_reason: str) -> tuple[str, ...]:
     )
 
 
-def _array_row(queue: Queue, one: SubmissionProgress, default_reason: str) -> tuple[str, ...]:
-    done, jobs = formats.count_ended(one.counts), one.jobs
-    state = formats.submission_state(one)
-    rest = {name: count for name, count in one.counts.items() if name is not JobState.SUCCEEDED or done < jobs}
-    reason = one.why
-    if not reason and one.counts.get(JobState.QUEUED):
+def _array_row(queue: Queue, submission: SubmissionProgress, default_reason: str) -> tuple[str, ...]:
+    done, jobs = formats.count_ended(submission.counts), submission.jobs
+    state = overall_state(submission.counts)
+    rest = {name: count for name, count in submission.counts.items() if name is not JobState.SUCCEEDED or done < jobs}
+    reason = submission.why
+    if not reason and submission.counts.get(JobState.QUEUED):
         # Ready jobs share the submission's reason; a job that waits for a retry has its own.
-        first = queue.jobs(numbers=[one.number], states=[JobState.QUEUED], limit=1)
+        first = queue.jobs(numbers=[submission.number], states=[JobState.QUEUED], limit=1)
         reason = (first[0].why if first else "") or default_reason
-    text = "; ".join(part for part in (formats.format_counts(rest) if len(one.counts) > 1 else "", reason) if part)
+    text = "; ".join(part for part in (format_counts(rest) if len(submission.counts) > 1 else "", reason) if part)
     return (
-        str(one.number),
-        one.name,
-        one.user,
+        str(submission.number),
+        submission.name,
+        submission.user,
         state,
         f"{done}/{jobs}",
         "",
-        "".join(job.engine for job in queue.jobs(numbers=[one.number], states=[state], limit=1)),
-        formats.format_submission_time(one, time.time()),
+        "".join(job.engine for job in queue.jobs(numbers=[submission.number], states=[state], limit=1)),
+        formats.format_submission_time(submission, time.time()),
         text,
     )
 
@@ -177,7 +186,7 @@ def _print_table(rows: Sequence[tuple[str, ...]]) -> None:
     formats.print_table(("JOB", "NAME", "USER", "STATE", "DONE", "NODE", "ENGINE", "TIME", "WHY"), rows, (4,))
 
 
-def _print_json(queue: Queue, jobs: Sequence[Job], found: Sequence[SubmissionProgress]) -> None:
+def _print_json(queue: Queue, jobs: Sequence[Job], submissions: Sequence[SubmissionProgress]) -> None:
     numbers = sorted({job.id.number for job in jobs})
     usage = {id: used for page in _pages(numbers) for id, used in queue.job_usage(page).items()}
     output.document(
@@ -185,7 +194,7 @@ def _print_json(queue: Queue, jobs: Sequence[Job], found: Sequence[SubmissionPro
             "schema": 1,
             "time": time.time(),
             "jobs": [formats.job_document(job, usage.get(job.id, JobUsage())) for job in jobs],
-            "submissions": [formats.submission_document(one) for one in found],
+            "submissions": [formats.submission_document(submission) for submission in submissions],
         },
         ascii_only=True,
     )

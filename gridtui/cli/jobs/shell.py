@@ -24,13 +24,13 @@ from ...jobs.spec.fields import FIELDS
 from ...jobs.spec.submission import Submission, build_submission
 from ...model import clean
 from .. import exits, output
-from ..base import CliContext, run, verb
+from ..base import CliContext, run, subcommand
 from . import formats
 from .submit import SubmitCommand, add_field_options, resolve_sbatch_options
 from .wait import JobWaitBoard
 
 if TYPE_CHECKING:
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
     from ...jobs.queue import SubmissionProgress
     from ...ssh import Pool
 
@@ -53,7 +53,7 @@ class JobShellCommand(SubmitCommand):
         return click.Command.parse_args(self, ctx, self.translate_options(ctx, args))
 
 
-@verb("shell", short_help="Open a shell on a node with reserved CPUs, memory and GPUs.", kind=JobShellCommand)
+@subcommand("shell", short_help="Open a shell on a node with reserved CPUs, memory and GPUs.", kind=JobShellCommand)
 @add_field_options({key: FIELDS[key] for key in _OPTIONS})
 @click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[-- COMMAND...]")
 def shell_command(context: CliContext, words: Sequence[str], **values: Any) -> int:
@@ -92,9 +92,9 @@ async def _run_session(fleet: Fleet, submission: Submission, command: str) -> in
     jobs, board = fleet.jobs, JobWaitBoard()
     running = asyncio.Event()
 
-    def on_progress(found: Sequence[SubmissionProgress]) -> None:
-        board.on_progress(found)
-        if found[0].counts.get(JobState.RUNNING):
+    def on_progress(submissions: Sequence[SubmissionProgress]) -> None:
+        board.on_progress(submissions)
+        if submissions[0].counts.get(JobState.RUNNING):
             running.set()
 
     # The terminal may be closed while the job is queued.

@@ -20,10 +20,10 @@ from ...jobs.spec import arrays, document, headers, parsers, script
 from ...jobs.spec.fields import FIELDS, IDLE, FieldShape, JobField
 from ...jobs.spec.submission import Submission, build_idle, build_submission, decode_items, find_mistakes
 from .. import exits, output
-from ..base import CliContext, Verb, as_json, run, verb
+from ..base import CliContext, Subcommand, as_json, run, subcommand
 
 if TYPE_CHECKING:
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
 
 Body = TypeVar("Body", bound=Callable[..., Any])
 
@@ -36,7 +36,7 @@ _SIGNAL_INTERVAL = 0.1
 """Seconds between checks for Ctrl-C while inputs are read."""
 
 
-class SubmitCommand(Verb):
+class SubmitCommand(Subcommand):
     """Distinguish `-- COMMAND...` from `SCRIPT`, and apply the options in a script's header."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -67,13 +67,17 @@ class SubmitCommand(Verb):
             if takes and not equals and not value and rest:
                 to.append(rest.pop(0))
         for foreign_args in filter(None, foreign.values()):
-            found = headers.parse_arguments(foreign_args)
+            translated_options = headers.parse_arguments(foreign_args)
             where = self.make_parser(ctx).parse_args([*native_args])[0].get("where")
             # Combine Slurm's `-x` with our `-w`.
-            both = [f"--where=({text}) & ({where})" for _, key, text in found.fields if key == "where" and where]
-            native_args = [*_fields_to_args(found.fields), *native_args, *both]
-            ctx.meta.setdefault(_SBATCH, []).extend(found.sbatch)
-            for text in found.warnings:
+            both = [
+                f"--where=({text}) & ({where})"
+                for _, key, text in translated_options.fields
+                if key == "where" and where
+            ]
+            native_args = [*_fields_to_args(translated_options.fields), *native_args, *both]
+            ctx.meta.setdefault(_SBATCH, []).extend(translated_options.sbatch)
+            for text in translated_options.warnings:
                 output.warning(text)
         return [*native_args, *rest]
 
@@ -93,9 +97,11 @@ class SubmitCommand(Verb):
         for warning in translated.warnings:
             output.warning(warning)
         if {"each", "parameters"} & {*given, *self.make_parser(ctx).parse_args([*own])[0]}:
-            translated.fields = [one for one in translated.fields if one[1] != "array"]
+            translated.fields = [field for field in translated.fields if field[1] != "array"]
         others = [
-            word for one in translated.fields for word in self._check_header_line(path, one[0], _fields_to_args([one]))
+            word
+            for field in translated.fields
+            for word in self._check_header_line(path, field[0], _fields_to_args([field]))
         ]
         return [*others, *own]
 
@@ -119,10 +125,12 @@ def resolve_sbatch_options(fleet: Fleet, submissions: Sequence[Submission]) -> l
 
     given, router = click.get_current_context().meta.get(_SBATCH, ()), EngineRouter(fleet)
     return [
-        replace(one, sbatch=(*one.sbatch, *given)).for_engine(router.engine_for(one.spec), output.warning)
-        if one.sbatch or given
-        else one
-        for one in submissions
+        replace(submission, sbatch=(*submission.sbatch, *given)).for_engine(
+            router.engine_for(submission.spec), output.warning
+        )
+        if submission.sbatch or given
+        else submission
+        for submission in submissions
     ]
 
 
@@ -180,7 +188,7 @@ def add_job_options(function: Body) -> Body:
     return add_field_options(FIELDS)(function)
 
 
-@verb("submit", short_help="Submit a command, a script or a job file.", kind=SubmitCommand)
+@subcommand("submit", short_help="Submit a command, a script or a job file.", kind=SubmitCommand)
 @click.option("-f", "--file", metavar="FILE", help="Read jobs from a YAML file; `-` is standard input.")
 @add_job_options
 @click.option("--wait", is_flag=True, help="Wait for the jobs to end. A single job's output goes to standard error.")
@@ -211,11 +219,11 @@ def submit_command(
     try:
         if file is not None:
             _reject_job_options(click.get_current_context(), args)
-            submissions = [_override_engine(one, values) for one in _read_job_file(file)]
+            submissions = [_override_engine(submission, values) for submission in _read_job_file(file)]
         else:
             submissions = [build_from_options(args, values)]
         _warn_if_normalised(submissions)
-        packages = any(one.requirements for one in submissions)
+        packages = any(submission.requirements for submission in submissions)
         fleet = context.fleet(ask=passphrase_prompt() if wait or packages else None)
         fleet.require_writable()
         if args[1:] and args[0] != COMMAND_MARKER and not values["where"]:
@@ -247,10 +255,13 @@ def _reject_job_options(ctx: click.Context, args: Sequence[str]) -> None:
         raise UsageError(f"cannot combine {what} with -f", hint="set it in the file, for example under `defaults:`")
 
 
-def _override_engine(one: Submission, values: Mapping[str, Any]) -> Submission:
+def _override_engine(submission: Submission, values: Mapping[str, Any]) -> Submission:
     """Apply `--engine` and `--engine-option` to a job of a file."""
-    options = {**one.spec.engine_options, **dict(values["engine_options"])}
-    return replace(one, spec=replace(one.spec, engine=values["engine"] or one.spec.engine, engine_options=options))
+    options = {**submission.spec.engine_options, **dict(values["engine_options"])}
+    return replace(
+        submission,
+        spec=replace(submission.spec, engine=values["engine"] or submission.spec.engine, engine_options=options),
+    )
 
 
 def _read_job_file(file: str) -> list[Submission]:
@@ -275,7 +286,11 @@ def _read_stdin(limit: int) -> bytes:
 
 
 def _warn_if_normalised(submissions: Sequence[Submission]) -> None:
-    converted = [one.spec for one in submissions if script.normalise_text(one.spec.command) != one.spec.command]
+    converted = [
+        submission.spec
+        for submission in submissions
+        if script.normalise_text(submission.spec.command) != submission.spec.command
+    ]
     found = dict.fromkeys(spec.name or "the command" for spec in converted)
     if found:
         names = ", ".join(list(found)[:3]) + (f" and {len(found) - 3} more" if len(found) > 3 else "")
@@ -290,7 +305,7 @@ def build_from_options(args: Sequence[str], values: dict[str, Any]) -> Submissio
     for field in FIELDS.values():
         if field.shape is FieldShape.PAIRS:
             given[field.value] = dict(given[field.value])
-    given["after"] = tuple(one for several in given["after"] for one in several)
+    given["after"] = tuple(dependency for several in given["after"] for dependency in several)
     given["name"] = given["name"] or suggested
     if only_idle or any(value not in (None, False) for value in details.values()):
         given["idle"] = build_idle(details)
@@ -302,10 +317,10 @@ def build_from_options(args: Sequence[str], values: dict[str, Any]) -> Submissio
         if name in given.setdefault("grid", {}):
             raise UsageError(f"the parameter {name} is given twice", hint=f"write --grid {name}=VALUE,VALUE")
         given["grid"][name] = choices
-    found = build_submission(command, given, Path.cwd())
-    for mistake in find_mistakes(found.spec, Path.cwd()):
+    submission = build_submission(command, given, Path.cwd())
+    for mistake in find_mistakes(submission.spec, Path.cwd()):
         output.warning(mistake)
-    return found
+    return submission
 
 
 def _read_command(args: Sequence[str]) -> tuple[str, str, Sequence[str]]:
@@ -345,8 +360,8 @@ async def _submit(
         found = await jobs.submit_all(submissions)
         if as_json and not wait:
             rows = [
-                {"number": number, "name": one.spec.name, "jobs": one.count}
-                for number, one in zip(found, submissions, strict=True)
+                {"number": number, "name": submission.spec.name, "jobs": submission.count}
+                for number, submission in zip(found, submissions, strict=True)
             ]
             output.document({"schema": 1, "submissions": rows}, ascii_only=True)
         elif not as_json:
@@ -357,7 +372,7 @@ async def _submit(
     if not wait:
         await fleet.close()
         if no_dispatcher:
-            engines = " or ".join(sorted({router.engine_for(one.spec) for one in submissions} - {"ssh"}))
+            engines = " or ".join(sorted({router.engine_for(submission.spec) for submission in submissions} - {"ssh"}))
             unsent = engines and f"not sent to {engines} yet: "
             output.note(
                 f"{unsent}no dispatcher is running; start gridtui job dispatch, gridtui job wait or the dashboard"
@@ -370,9 +385,11 @@ async def _submit(
 
 
 async def install_requirements(fleet: Fleet, submissions: Sequence[Submission]) -> Sequence[Submission]:
-    if not any(one.requirements for one in submissions):
+    if not any(submission.requirements for submission in submissions):
         return submissions
-    if any(one.requirements and fleet.jobs.engine_for(one.spec) == "kubernetes" for one in submissions):
+    if any(
+        submission.requirements and fleet.jobs.engine_for(submission.spec) == "kubernetes" for submission in submissions
+    ):
         raise UsageError("cannot install requirements with kubernetes", hint="use an --image that has the packages")
     output.progress("installing Python packages on nodes")
     try:

@@ -15,9 +15,10 @@ from ..._base.fanout import Stop
 from ...errors import EngineError, SshError
 from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SubmissionStage
 from ...jobs.spec.arrays import parse_ids as read_ids
+from ...jobs.summaries import format_counts, overall_state
 from ...model import clean, duration
 from .. import exits, output
-from ..base import CliContext, as_json, run, verb
+from ..base import CliContext, as_json, run, subcommand
 from ..interrupts import InterruptHandler
 from ..progress import ProgressBoard, ProgressRow, format_bar
 from . import formats
@@ -25,7 +26,7 @@ from .fetch import describe_remaining_files, format_fetch_hint, format_job_ids
 from .live import LivePrinter, follow_job, report_retries
 
 if TYPE_CHECKING:
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
     from ...jobs.queue import SubmissionProgress
 
 _BLOCKED_DELAY = 5.0
@@ -34,7 +35,7 @@ _MAX_FAILURES = 10
 """Distinct failures listed in the summary."""
 
 
-@verb("wait", short_help="Wait for jobs to finish.")
+@subcommand("wait", short_help="Wait for jobs to finish.")
 @as_json
 @click.argument("words", nargs=-1, metavar="[ID...]")
 def wait_command(context: CliContext, as_json: bool, words: Sequence[str]) -> int:
@@ -100,7 +101,7 @@ async def wait(fleet: Fleet, ids: Sequence[JobId], *, as_json: bool = False, is_
         board.clear()
         await fleet.close()
     if as_json:
-        unfetched = [describe_remaining_files(one) for one in leftovers if one.kept]
+        unfetched = [describe_remaining_files(attempt) for attempt in leftovers if attempt.kept]
         document = {"schema": 1, "jobs": [formats.job_document(job) for job in jobs], "kept": unfetched}
         output.document(document, ascii_only=True)
     print_summary(jobs, time.monotonic() - started)
@@ -114,7 +115,7 @@ def print_summary(jobs: Sequence[Job], seconds: float) -> None:
     """Print the totals and the grouped failures to standard error."""
     counts = Counter(job.state for job in jobs)
     total = f"{len(jobs):,} job{'' if len(jobs) == 1 else 's'}"
-    output.note(f"{total} in {duration(seconds)}: {formats.format_counts(counts) or 'nothing to wait for'}")
+    output.note(f"{total} in {duration(seconds)}: {format_counts(counts) or 'nothing to wait for'}")
     groups: dict[tuple[JobState, str], list[Job]] = {}
     for job in jobs:
         if job.state in ENDED and job.state is not JobState.SUCCEEDED:
@@ -133,12 +134,12 @@ def print_summary(jobs: Sequence[Job], seconds: float) -> None:
 def print_leftovers(jobs: Sequence[Job], leftovers: Sequence[Attempt]) -> None:
     """Report output problems of successful jobs, and files that were not fetched."""
     succeeded = {(job.id, job.attempt) for job in jobs if job.state is JobState.SUCCEEDED}
-    notes = [one for one in leftovers if one.why and (one.key.id, one.key.attempt) in succeeded]
-    for one in notes[:_MAX_FAILURES]:
-        output.note(f"{one.key.id}: {clean(one.why)}")
+    notes = [other for other in leftovers if other.why and (other.key.id, other.key.attempt) in succeeded]
+    for attempt in notes[:_MAX_FAILURES]:
+        output.note(f"{attempt.key.id}: {clean(attempt.why)}")
     if len(notes) > _MAX_FAILURES:
         output.note(f"and {len(notes) - _MAX_FAILURES:,} more jobs: gridtui job show ID")
-    if line := format_fetch_hint((one.key.id, one.kept) for one in leftovers):
+    if line := format_fetch_hint((other.key.id, other.kept) for other in leftovers):
         output.note(line)
 
 
@@ -161,32 +162,37 @@ class JobWaitBoard(ProgressBoard):
         await super().tick()  # returns only without a terminal
         await asyncio.sleep(_BLOCKED_DELAY)
         while True:
-            blocked = [one for one in self._submissions if formats.wait_reason(one)]
-            if blocked and not any(one.group is SubmissionStage.RUNNING for one in self._submissions):
+            blocked = [submission for submission in self._submissions if formats.wait_reason(submission)]
+            if blocked and not any(submission.group is SubmissionStage.RUNNING for submission in self._submissions):
                 more = f" (and {len(blocked) - 1} more)" if len(blocked) > 1 else ""
                 self.note(clean(f"{_format_title(blocked[0])} waits: {formats.wait_reason(blocked[0])}{more}"))
                 return
             await asyncio.sleep(0.2)
 
     def build_rows(self) -> list[ProgressRow]:
-        active = [one for one in self._submissions if one.group is not SubmissionStage.ENDED]
-        return [ProgressRow(_format_title(one), _format_progress(one)) for one in active or self._submissions]
+        active = [submission for submission in self._submissions if submission.group is not SubmissionStage.ENDED]
+        return [
+            ProgressRow(_format_title(submission), _format_progress(submission))
+            for submission in active or self._submissions
+        ]
 
 
-def _format_progress(one: SubmissionProgress) -> str:
-    state = formats.submission_state(one)
-    if not one.array:
-        text = formats.format_submission_time(one, time.time())
+def _format_progress(submission: SubmissionProgress) -> str:
+    state = overall_state(submission.counts)
+    if not submission.array:
+        text = formats.format_submission_time(submission, time.time())
         if not text and state is JobState.QUEUED:
-            text = formats.wait_reason(one) or f"see gridtui job explain {one.number}"
-        elif one.why:  # an engine holds the job, has requeued it or is unavailable
-            text = f"{text}, {one.why}".removeprefix(", ")
+            text = formats.wait_reason(submission) or f"see gridtui job explain {submission.number}"
+        elif submission.why:  # an engine holds the job, has requeued it or is unavailable
+            text = f"{text}, {submission.why}".removeprefix(", ")
         return f"{state}, {text}" if text else state
-    done = formats.count_ended(one.counts)
-    rest: dict[JobState, int] = {state: count for state, count in one.counts.items() if state is not JobState.SUCCEEDED}
-    reason = f", {text}" if (text := formats.wait_reason(one)) else ""
-    return f"{format_bar(done / max(1, one.jobs))}  {done:,}/{one.jobs:,}  {formats.format_counts(rest)}{reason}"
+    done = formats.count_ended(submission.counts)
+    rest: dict[JobState, int] = {
+        state: count for state, count in submission.counts.items() if state is not JobState.SUCCEEDED
+    }
+    reason = f", {text}" if (text := formats.wait_reason(submission)) else ""
+    return f"{format_bar(done / max(1, submission.jobs))}  {done:,}/{submission.jobs:,}  {format_counts(rest)}{reason}"
 
 
-def _format_title(one: SubmissionProgress) -> str:
-    return clean(f"{one.number} {one.name}".strip(), 40)
+def _format_title(submission: SubmissionProgress) -> str:
+    return clean(f"{submission.number} {submission.name}".strip(), 40)

@@ -42,8 +42,8 @@ async def browse_hosts(seconds: float, interfaces: Sequence[str] = ()) -> list[A
             return None
         await info.async_request(network.zeroconf, RESOLVE_TIMEOUT)
         host = (info.server or "").removesuffix(".local.")
-        loopback = any(one.startswith("127.") for one in interfaces)
-        addresses = [one for one in info.parsed_addresses() if is_valid_address(one, loopback)]
+        loopback = any(interface.startswith("127.") for interface in interfaces)
+        addresses = [address for address in info.parsed_addresses() if is_valid_address(address, loopback)]
         return AnnouncedHost(host, addresses[0], info.port) if is_valid_name(host) and addresses and info.port else None
 
     try:
@@ -54,5 +54,5 @@ async def browse_hosts(seconds: float, interfaces: Sequence[str] = ()) -> list[A
         ) from None
     async with network, AsyncServiceBrowser(network.zeroconf, SERVICES, handlers=[on_change]):
         await asyncio.sleep(seconds)
-        found = await asyncio.gather(*(resolve(*service) for service in services.items()))
-    return sorted(set(filter(None, found)))
+        hosts = await asyncio.gather(*(resolve(*service) for service in services.items()))
+    return sorted(set(filter(None, hosts)))

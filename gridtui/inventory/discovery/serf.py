@@ -153,13 +153,15 @@ def build_document(
     hosts: dict[str, dict[str, Any]] = {}
     groups: dict[str, dict[str, None]] = {"serf_alive": {}, "serf_failed": {}}
     skipped = []
-    for member in sorted((one for one in members if isinstance(one, dict)), key=lambda one: str(one.get("name"))):
+    for member in sorted(
+        (member for member in members if isinstance(member, dict)), key=lambda entry: str(entry.get("name"))
+    ):
         name, status, tags = member.get("name"), member.get("status"), member.get("tags")
         if status not in ("alive", "failed"):
             continue
         tags = {key: value for key, value in tags.items() if isinstance(value, str)} if isinstance(tags, dict) else {}
         addresses = (tags.get("ssh_host", ""), str(member.get("addr")).rpartition(":")[0].strip("[]"))
-        address = next((one for one in addresses if is_valid_address(one, loopback)), "")
+        address = next((address for address in addresses if is_valid_address(address, loopback)), "")
         if not isinstance(name, str) or not is_valid_name(name) or not address:
             skipped.append(str(name))
             continue

@@ -21,7 +21,7 @@ BATCH_SIZE = 2000
 _MAX_IDS = 10
 
 
-class JobAuditor:
+class AuditStep:
     def __init__(self, queue: Queue, fleet: MonitoredFleet) -> None:
         self._queue, self._fleet = queue, fleet
         self._lock = asyncio.Lock()

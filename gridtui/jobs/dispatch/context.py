@@ -1,4 +1,4 @@
-"""State that the parts of one engine's driver share: tracked attempts, an inbox and background tasks.
+"""State that the steps for one engine share: tracked attempts, an inbox and background tasks.
 
 All of it can be rebuilt from the queue, which is authoritative.
 Times are event loop times, so a controller that was suspended does not consider its nodes lost.
@@ -22,10 +22,10 @@ from ...model import Status
 from ...ops.audit import AuditTrail
 from ..engines.guarded import GuardedEngine, WarningCallback
 from ..engines.protocol import NodeSource
-from ..model import AttemptKey, AttemptReport, JobState, KeptFiles, Order, Phase
+from ..model import AttemptKey, AttemptReport, JobState, Phase, StartRequest, UnfetchedFiles
 from ..placement import Allocation, LoadTrace
 from ..queue import PlacedAttempt, Queue
-from ..queue.verification import Ballot
+from ..queue.verification import VerificationResult
 
 FINAL_PHASES = (Phase.ENDED, Phase.LOST)
 LOCK_RETRY = 0.1
@@ -51,7 +51,7 @@ class MonitoredFleet(NodeSource, Protocol):
 class TrackedAttempt:
     """An attempt that is placed and not yet published."""
 
-    order: Order
+    order: StartRequest
     user: str
     node: str
     """Empty until a self-placing engine has chosen a node."""
@@ -141,10 +141,10 @@ class AttemptTracker:
         for record in self._nodes.values():
             record.last_contact = min(now, record.last_contact + seconds)
 
-    def add(self, order: Order, user: str, now: float, placed: float, node: str = "") -> TrackedAttempt:
+    def add(self, order: StartRequest, user: str, now: float, placed: float, node: str = "") -> TrackedAttempt:
         """Track an attempt. Idempotent."""
-        if found := self._attempts.get(order.key):
-            return found
+        if tracked_attempt := self._attempts.get(order.key):
+            return tracked_attempt
         attempt = TrackedAttempt(order, user, node or order.node, placed=placed)
         self._attempts[order.key] = attempt
         record = self.node(attempt.node, now)
@@ -157,7 +157,7 @@ class AttemptTracker:
 
     def restore(self, queue: Queue, attempts: Iterable[PlacedAttempt], now: float) -> None:
         """Track stored attempts that are not tracked yet: those of an earlier dispatcher, or of a node that has returned."""
-        new = {one.attempt.key: one for one in attempts if one.attempt.key not in self}
+        new = {attempt.attempt.key: attempt for attempt in attempts if attempt.attempt.key not in self}
         for order in queue.orders(sorted(new, key=lambda key: new[key].attempt.placed)):
             placed = new[order.key]
             attempt = self.add(order, placed.user, now, placed.attempt.placed, placed.attempt.node)
@@ -205,7 +205,7 @@ class AttemptTracker:
         if not attempt.order.node:
             return  # the engine does its own placement
         record = self.node(attempt.node)
-        reserved = [one.order.spec.needs.cpus for one in record.attempts.values() if not one.ended]
+        reserved = [attempt.order.spec.needs.cpus for attempt in record.attempts.values() if not attempt.ended]
         record.trace.record(sum(reserved), when)
         record.version += 1
 
@@ -227,9 +227,9 @@ class AttemptOutputs(NamedTuple):
     directory: str = ""
     ok: bool = True
     note: str = ""
-    remaining: KeptFiles | None = None
+    remaining: UnfetchedFiles | None = None
     final: bool = False
-    ballot: Ballot | None = None
+    verification: VerificationResult | None = None
 
 
 class DispatchInbox:
@@ -273,7 +273,7 @@ class DispatchContext:
         self.inbox.add_reports(
             report
             for report in reports
-            if self.engine.places
+            if not self.engine.self_placing
             or report.phase in FINAL_PHASES
             or (attempt := self.tracker.get(report.key)) is None
             or attempt.changed_at < asked_at

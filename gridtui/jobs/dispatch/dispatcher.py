@@ -1,6 +1,6 @@
 """The dispatch loop: apply reports, publish results, place jobs. Only the lease holder changes the state of attempts.
 
-Each engine that has attempts or ready jobs gets an `EngineDriver`. The drivers share only the queue and the licences.
+Each engine that has attempts or ready jobs gets an `EngineLoop`. The loops share only the queue and the licences.
 
 All state outside the queue may be lost: a new dispatcher polls every node for the attempts that the queue lists. Commits precede messages:
 an attempt is stored before its node gets the order, and is removed from the node only after its result and outputs are stored.
@@ -24,8 +24,8 @@ from ..model import AttemptKey, Phase, ReadyJobs
 from ..queue import Queue, WakeSocket
 from ..queue.queue import DAY
 from ..staging import snapshots
-from . import poll as poller
-from .audit import JobAuditor
+from . import poll
+from .audit import AuditStep
 from .cluster.drains import forward_drain
 from .context import (
     AttemptTracker,
@@ -34,9 +34,9 @@ from .context import (
     DispatchTasks,
     MonitoredFleet,
 )
-from .engine_loop import EngineDriver
+from .engine_loop import EngineLoop
 from .engine_set import EngineSet
-from .notify import JobNotifier
+from .notify import NotifyStep
 from .place import WaitReasons
 from .routing import EngineRouter
 
@@ -64,12 +64,12 @@ class Dispatcher:
         """`waker` comes from the queue's lease. `on_warning` receives non-fatal errors."""
         self._queue, self._waker, self.engines, self._fleet, self._on_warning = queue, waker, engines, fleet, on_warning
         self._settings = fleet.settings.jobs
-        self._drivers: dict[str, EngineDriver] = {}
+        self._engine_loops: dict[str, EngineLoop] = {}
         self._background, self._has_work = DispatchTasks(), asyncio.Event()
         self._logs, self._router = JobLogStore(queue.id), EngineRouter(fleet)
         self._reasons = WaitReasons(queue, fleet, self._explain)
-        self._auditor = JobAuditor(queue, fleet)
-        self._notifier = JobNotifier(queue, fleet.settings.notify, on_warning)
+        self._audit_step = AuditStep(queue, fleet)
+        self._notify_step = NotifyStep(queue, fleet.settings.notify, on_warning)
         self._licences: Counter[str] = Counter()
         self._restored = self._drains_forwarded = False
         self._queue_failed_at: float | None = None
@@ -78,13 +78,17 @@ class Dispatcher:
     @property
     def reserved_nodes(self) -> Mapping[int, str]:
         """The node that is reserved for each large submission."""
-        return {number: node for one in self._drivers.values() for number, node in one.scheduler.reserved_nodes.items()}
+        return {
+            number: node
+            for loop in self._engine_loops.values()
+            for number, node in loop.place_step.reserved_nodes.items()
+        }
 
     @property
     def is_current(self) -> bool:
         """Whether schedulers have been asked about held attempts, and have been sent the stored drains."""
         forwarded = self._drains_forwarded or not self._queue.engines.drain_requests()
-        return forwarded and all(driver.is_current for driver in self._drivers.values())
+        return forwarded and all(engine_loop.is_current for engine_loop in self._engine_loops.values())
 
     async def run(self, stop: Stop | None = None, until: Callable[[], bool] | None = None) -> None:
         """Dispatch until `stop` is requested or `until` returns true. Attempts keep running. Raises StateError for a damaged queue."""
@@ -94,7 +98,13 @@ class Dispatcher:
         try:
             async with self._background.task_group:
                 try:
-                    parts = self._watch_wakeups, self._forward_drains, self._tick, self._auditor.run, self._notifier.run
+                    parts = (
+                        self._watch_wakeups,
+                        self._forward_drains,
+                        self._tick,
+                        self._audit_step.run,
+                        self._notify_step.run,
+                    )
                     for part in parts:
                         self._background.spawn(part())
                     while not stop.count:
@@ -109,9 +119,11 @@ class Dispatcher:
                         except StateError as queue_error:
                             await self._handle_queue_error(queue_error)
                         await self._has_work.wait()
-                    await self._auditor.record()
-                    await self._notifier.announce(last=True)
-                    if removals := [task for driver in self._drivers.values() for task in driver.removals]:
+                    await self._audit_step.record()
+                    await self._notify_step.announce(last=True)
+                    if removals := [
+                        task for engine_loop in self._engine_loops.values() for task in engine_loop.removals
+                    ]:
                         await asyncio.wait(removals, timeout=REMOVAL_TIMEOUT)
                 finally:
                     for task in self._background.tasks:
@@ -129,30 +141,30 @@ class Dispatcher:
     def _restore(self) -> None:
         """Take over the stored attempts. Raises UsageError if the only engine in use cannot be loaded."""
         self._queue.clear_wait_reasons()
-        attempts, default = [one.attempt for one in self._queue.placed()], self.engines.default
-        names = {default, *(one.engine for one in attempts)}
+        attempts, default = [placed.attempt for placed in self._queue.placed()], self.engines.default
+        names = {default, *(attempt.engine for attempt in attempts)}
         if names | self._route(self._queue.ready_jobs(time.time()))[0].keys() == {default}:
             self.engines.get(default)
         used = self._queue.engines.used(time.time() - self._settings.keep * DAY)
         for name in sorted(names.union(used) - {""}):
-            self._driver(name)
+            self._get_engine_loop(name)
         unassigned: dict[str, set[AttemptKey]] = defaultdict(set)
         for attempt in attempts:
             if not attempt.engine:
                 unassigned[attempt.node].add(attempt.key)
         candidates = self.engines.earlier_engines() if unassigned else []
         if len(candidates) == 1:
-            self._driver(candidates[0]).adopt(key for keys in unassigned.values() for key in keys)
+            self._get_engine_loop(candidates[0]).adopt(key for keys in unassigned.values() for key in keys)
         else:
             for node, keys in unassigned.items():
                 asked = [name for name in candidates if node or name != "ssh"]
                 self._background.spawn(self._find_engine(node, keys, asked))
         self._restored = True
 
-    def _driver(self, name: str) -> EngineDriver:
-        if name not in self._drivers:
+    def _get_engine_loop(self, name: str) -> EngineLoop:
+        if name not in self._engine_loops:
             engine = self.engines.get_or_unavailable(name)
-            tracker, inbox = AttemptTracker(self._licences), DispatchInbox(self._has_work, engine.places)
+            tracker, inbox = AttemptTracker(self._licences), DispatchInbox(self._has_work, not engine.self_placing)
             context = DispatchContext(
                 self._queue,
                 engine,
@@ -163,39 +175,41 @@ class Dispatcher:
                 inbox,
                 self._background.spawn,
             )
-            self._drivers[name] = EngineDriver(context, self._logs)
-        return self._drivers[name]
+            self._engine_loops[name] = EngineLoop(context, self._logs)
+        return self._engine_loops[name]
 
-    def _route(self, lots: Iterable[ReadyJobs]) -> tuple[dict[str, list[ReadyJobs]], dict[int, str]]:
+    def _route(self, ready: Iterable[ReadyJobs]) -> tuple[dict[str, list[ReadyJobs]], dict[int, str]]:
         """Return submissions by engine, and why the others have none since the inventory changed."""
         routed: dict[str, list[ReadyJobs]] = defaultdict(list)
         reasons, spec, engine = {}, None, ""
-        for lot in lots:
+        for submission in ready:
             try:
-                if lot.spec is not spec:  # thousands of submissions may share one
-                    engine, spec = self._router.engine_for(lot.spec), lot.spec
-                routed[engine].append(lot)
+                if submission.spec is not spec:  # thousands of submissions may share one
+                    engine, spec = self._router.engine_for(submission.spec), submission.spec
+                routed[engine].append(submission)
             except UsageError as error:
-                reasons[lot.number] = str(error)
+                reasons[submission.number] = str(error)
         return routed, reasons
 
-    def _explain(self, lots: Sequence[ReadyJobs]) -> dict[int, str]:
-        routed, reasons = self._route(lots)
+    def _explain(self, ready: Sequence[ReadyJobs]) -> dict[int, str]:
+        routed, reasons = self._route(ready)
         for name, own in routed.items():
-            reasons.update(self._driver(name).launcher.explain(own))
+            reasons.update(self._get_engine_loop(name).start_step.explain(own))
         return reasons
 
     def _list_steps(self) -> Iterator[Callable[[], None]]:
-        for driver in tuple(self._drivers.values()):
-            yield from (driver.receive, driver.publish, driver.send_requests)
+        for engine_loop in tuple(self._engine_loops.values()):
+            yield from (engine_loop.receive, engine_loop.publish, engine_loop.send_requests)
         with self._queue.nonblocking():
             routed = self._route(self._queue.ready_jobs(time.time()))[0]
-            drivers = [self._driver(name) for name in dict.fromkeys([*self._drivers, *routed])]
-        for driver in drivers:
-            lots = routed[driver.engine.name]
-            if any(other is not driver and other.launcher.has_plan for other in drivers):
-                lots = [lot for lot in lots if not lot.spec.licences]  # that plan may count on the free units
-            yield from (partial(driver.plan, lots), driver.place)
+            engine_loops = [self._get_engine_loop(name) for name in dict.fromkeys([*self._engine_loops, *routed])]
+        for engine_loop in engine_loops:
+            ready = routed[engine_loop.engine.name]
+            if any(other is not engine_loop and other.start_step.has_plan for other in engine_loops):
+                ready = [
+                    submission for submission in ready if not submission.spec.licences
+                ]  # that plan may count on the free units
+            yield from (partial(engine_loop.plan, ready), engine_loop.place)
 
     async def _run_round(self) -> None:
         """Run each step once, leaving half of the time to node messages and other tasks on the event loop."""
@@ -229,21 +243,23 @@ class Dispatcher:
 
     async def _find_engine(self, node: str, keys: set[AttemptKey], names: Sequence[str]) -> None:
         """Ask engines for attempts that were stored without one. Guessing would run a job twice if `jobs.engine` has changed."""
-        deadline, silent = self._loop.time() + self._settings.lost_after, list(names)
+        deadline, unanswered = self._loop.time() + self._settings.lost_after, list(names)
         while keys:
             with contextlib.suppress(StateError, UsageError):
-                for name in tuple(silent):
+                for name in tuple(unanswered):
                     with contextlib.suppress(SshError, EngineError, UsageError):
                         if keys and (reports := await self.engines.get(name).poll(node, list(keys))):
-                            if found := keys & {one.key for one in reports if one.phase is not Phase.UNKNOWN}:
-                                self._driver(name).adopt(found)
-                                keys -= found
-                            silent.remove(name)
-                if keys and (not silent or self._loop.time() > deadline):
-                    engine = self.engines.get((silent or names)[0])  # a misspelt name must not get the attempts
-                    self._driver(engine.name).adopt(keys)
+                            if attempt_keys := keys & {
+                                report.key for report in reports if report.phase is not Phase.UNKNOWN
+                            }:
+                                self._get_engine_loop(name).adopt(attempt_keys)
+                                keys -= attempt_keys
+                            unanswered.remove(name)
+                if keys and (not unanswered or self._loop.time() > deadline):
+                    engine = self.engines.get((unanswered or names)[0])  # a misspelt name must not get the attempts
+                    self._get_engine_loop(engine.name).adopt(keys)
                     return
-            await asyncio.sleep(poller.POLL_RETRY)
+            await asyncio.sleep(poll.POLL_RETRY)
 
     async def _forward_drains(self) -> None:
         """Forward the requests of `Jobs.drain` and `Jobs.undrain`, and repeat them while an engine is unavailable."""
@@ -252,7 +268,7 @@ class Dispatcher:
         while True:
             with contextlib.suppress(StateError):
                 requests = self._queue.engines.drain_requests()
-                if requests != tried or self._loop.time() - tried_at >= poller.POLL_INTERVAL:
+                if requests != tried or self._loop.time() - tried_at >= poll.POLL_INTERVAL:
                     for (drained, why), names in requests.items():
                         refusals = await forward_drain(self._fleet, self._queue, self.engines, names, drained, why)
                         for node in sorted(refusals.keys() - tried.get((drained, why), ())):
@@ -266,8 +282,8 @@ class Dispatcher:
     async def _watch_wakeups(self) -> None:
         while True:
             if await self._waker.wait():
-                for driver in self._drivers.values():
-                    driver.requests_pending = True
+                for engine_loop in self._engine_loops.values():
+                    engine_loop.requests_pending = True
                 self._has_work.set()
 
     async def _tick(self) -> None:
@@ -281,8 +297,8 @@ class Dispatcher:
             self._queue.update_heartbeat()
             try:
                 with self._queue.nonblocking():
-                    for driver in self._drivers.values():
-                        driver.tick(TICK, stalled)
+                    for engine_loop in self._engine_loops.values():
+                        engine_loop.tick(TICK, stalled)
                     self._reasons.update(self._loop.time())
             except StateError as error:
                 await self._handle_queue_error(error)

@@ -1,6 +1,6 @@
 """Drive one engine: apply its reports, publish results, send requests and place jobs.
 
-The launcher, poller and publisher share a `DispatchContext` and leave their results in its inbox. They never call the driver.
+The steps share a `DispatchContext` and leave their results in its inbox. They never call this loop.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from itertools import islice
 
 from ..files.logs import JobLogStore
 from ..model import AttemptKey, AttemptReport, Cause, Needs, Phase, ReadyJobs
-from .cluster.poll import ClusterPoller
-from .cluster.requests import ClusterRequestSender
-from .cluster.start import ClusterLauncher
+from .cluster.poll import ClusterPollStep
+from .cluster.requests import ClusterRequestStep
+from .cluster.start import ClusterStartStep
 from .context import FINAL_PHASES, DispatchContext, TrackedAttempt, loop_time
-from .fetch import OutputPublisher
-from .place import Scheduler
-from .poll import NodePoller
-from .start import AttemptLauncher, RequestSender
+from .fetch import FetchStep
+from .place import PlaceStep
+from .poll import PollStep
+from .start import RequestStep, StartStep
 
 BATCH_SIZE = 128
 """Reports, results or orders per step. About 30 ms, so that a dashboard on the same event loop stays responsive."""
@@ -28,26 +28,26 @@ _DEMAND_INTERVAL = 0.5
 """Seconds after which the same jobs may fit other nodes."""
 
 
-class EngineDriver:
+class EngineLoop:
     """The part of a dispatcher that belongs to one engine. A method that raises StateError can be repeated."""
 
     def __init__(self, context: DispatchContext, logs: JobLogStore) -> None:
         """Take over the engine's stored attempts, and start watching it."""
         self._context, self.engine = context, context.engine
         self._queue, self._tracker, self._inbox = context.queue, context.tracker, context.inbox
-        self.scheduler = Scheduler(self.engine, context.fleet, self._tracker, context.settings.licences)
-        self._poller: NodePoller | ClusterPoller
-        self.launcher: AttemptLauncher | ClusterLauncher
-        if self.engine.places:
-            self._poller = NodePoller(context)
-            self.launcher = AttemptLauncher(context, self.scheduler, self._poller.up)
-            self._publisher = OutputPublisher(context, logs)
-            self._requests = RequestSender(context)
+        self.place_step = PlaceStep(self.engine, context.fleet, self._tracker, context.settings.licences)
+        self._poll_step: PollStep | ClusterPollStep
+        self.start_step: StartStep | ClusterStartStep
+        if not self.engine.self_placing:
+            self._poll_step = PollStep(context)
+            self.start_step = StartStep(context, self.place_step, self._poll_step.up)
+            self._fetch_step = FetchStep(context, logs)
+            self._requests = RequestStep(context)
         else:
-            self._poller = ClusterPoller(context)
-            self.launcher = ClusterLauncher(context, self.scheduler, self._poller)
-            self._publisher = OutputPublisher(context, logs, self._poller.refresh)
-            self._requests = ClusterRequestSender(context, self._poller)
+            self._poll_step = ClusterPollStep(context)
+            self.start_step = ClusterStartStep(context, self.place_step, self._poll_step)
+            self._fetch_step = FetchStep(context, logs, self._poll_step.refresh)
+            self._requests = ClusterRequestStep(context, self._poll_step)
         self._demands: set[tuple[str, Needs]] = set()
         """The selections and needs of the waiting jobs."""
         self._demands_expire = 0.0
@@ -57,20 +57,20 @@ class EngineDriver:
         """Calls that remove attempts from a scheduler."""
         self.adopt(())
         context.spawn(self._watch_engine())
-        context.spawn(self._poller.watch())
+        context.spawn(self._poll_step.watch())
 
     def adopt(self, keys: Iterable[AttemptKey]) -> None:
         """Take those of these attempts that were stored without an engine, and track all attempts of this engine."""
-        self._queue.engines.adopt(keys, self.engine.name, not self.engine.places)
-        own = [one for one in self._queue.placed() if one.attempt.engine == self.engine.name]
+        self._queue.engines.adopt(keys, self.engine.name, self.engine.self_placing)
+        own = [placed for placed in self._queue.placed() if placed.attempt.engine == self.engine.name]
         self._tracker.restore(self._queue, own, loop_time())
 
     @property
     def is_current(self) -> bool:
         """Whether the queue reflects what happened in a scheduler while no dispatcher was running."""
-        if isinstance(self._poller, NodePoller) or not self._poller.has_attempts:
+        if isinstance(self._poll_step, PollStep) or not self._poll_step.has_attempts:
             return True
-        return self._poller.checked and not self._inbox.reports
+        return self._poll_step.checked and not self._inbox.reports
 
     async def _watch_engine(self) -> None:
         async for report in self.engine.changes():
@@ -82,8 +82,8 @@ class EngineDriver:
         """Poll quiet nodes, and requeue lost attempts. This process did not run for `stalled` further seconds."""
         self._tracker.discount_stall(stalled, loop_time())
         self.requests_pending = True
-        for node, keys in self._poller.check(elapsed).items():
-            if self.engine.places:
+        for node, keys in self._poll_step.check(elapsed).items():
+            if not self.engine.self_placing:
                 self._mark_lost(keys, f"no contact with {node} for too long")
             else:
                 reason = f"cancelled, but may still run: {self.engine.name} was unavailable"
@@ -103,14 +103,18 @@ class EngineDriver:
 
     def publish(self) -> None:
         batch = self._inbox.outputs[:BATCH_SIZE]
-        remaining = {one.key: one.remaining for one in batch if one.remaining and one.remaining.files}
-        done = [(one.key, one.directory, one.ok, one.note) for one in batch]
-        ballots = {one.key: one.ballot for one in batch if one.ballot}
-        states = self._queue.publish(done, time.time(), remaining, {one.key for one in batch if one.final}, ballots)
+        remaining = {
+            outputs.key: outputs.remaining for outputs in batch if outputs.remaining and outputs.remaining.files
+        }
+        done = [(outputs.key, outputs.directory, outputs.ok, outputs.note) for outputs in batch]
+        verifications = {outputs.key: outputs.verification for outputs in batch if outputs.verification}
+        states = self._queue.publish(
+            done, time.time(), remaining, {outputs.key for outputs in batch if outputs.final}, verifications
+        )
         del self._inbox.outputs[:BATCH_SIZE]
-        for key in ballots.keys() & states.keys():
-            self._publisher.verifier.conclude(key, ballots[key])
-        self._remove_from_nodes(one.key for one in batch if one.key not in remaining)
+        for key in verifications.keys() & states.keys():
+            self._fetch_step.verify_step.conclude(key, verifications[key])
+        self._remove_from_nodes(outputs.key for outputs in batch if outputs.key not in remaining)
         self._remove_from_nodes(remaining, keep_files=True)
         if self._inbox.outputs:
             self._inbox.has_work.set()
@@ -120,17 +124,17 @@ class EngineDriver:
             self._requests.send(loop_time())
             self.requests_pending = False
 
-    def plan(self, lots: Sequence[ReadyJobs]) -> None:
-        if isinstance(self._poller, NodePoller):
-            demands = {(lot.spec.where, lot.spec.needs) for lot in lots}
+    def plan(self, ready: Sequence[ReadyJobs]) -> None:
+        if isinstance(self._poll_step, PollStep):
+            demands = {(submission.spec.where, submission.spec.needs) for submission in ready}
             if demands != self._demands or loop_time() >= self._demands_expire:
-                nodes = self.scheduler.find_candidates(demands, self._queue.node_restrictions())
+                nodes = self.place_step.find_candidates(demands, self._queue.node_restrictions())
                 self._demands, self._demands_expire = demands, loop_time() + _DEMAND_INTERVAL
-                self._poller.want(nodes)
-        self.launcher.plan(lots)
+                self._poll_step.want(nodes)
+        self.start_step.plan(ready)
 
     def place(self) -> None:
-        self.launcher.place(BATCH_SIZE)
+        self.start_step.place(BATCH_SIZE)
 
     # ---- reports ----
 
@@ -144,12 +148,12 @@ class EngineDriver:
             if report.key.queue != self._queue.id:
                 continue  # belongs to another controller
             attempt = self._tracker.get(report.key)
-            if report.node or not self.engine.places:
+            if report.node or self.engine.self_placing:
                 self._tracker.record_contact(report.node, loop_time())
                 reported_by[report.key] = report.node
             elif attempt:
                 self._tracker.record_contact(attempt.node, loop_time())
-            if attempt and self.engine.places and report.node not in ("", attempt.node):
+            if attempt and not self.engine.self_placing and report.node not in ("", attempt.node):
                 continue  # wrong node: homes may be shared, and nodes are untrusted
             if report.phase is not Phase.UNKNOWN:
                 accepted[report.key] = report
@@ -158,13 +162,13 @@ class EngineDriver:
                     attempt.started, attempt.engine_queued = True, report.phase in (Phase.WAITING, Phase.HELD)
                     attempt.frozen = report.phase in (Phase.FROZEN, Phase.HELD)
                     if attempt.order.spec.checkpoints and not attempt.ended and report.phase not in FINAL_PHASES:
-                        self._publisher.save_checkpoint(attempt)
-                    if report.cause is Cause.REFUSED and isinstance(self.launcher, ClusterLauncher):
-                        self.launcher.slow_down(attempt, report.why)
+                        self._fetch_step.save_checkpoint(attempt)
+                    if report.cause is Cause.REFUSED and isinstance(self.start_step, ClusterStartStep):
+                        self.start_step.slow_down(attempt, report.why)
             elif attempt and not attempt.in_flight:
                 if attempt.started or attempt.cancel_sent_at is not None:
                     lost.append(report.key)
-                elif attempt.start_error and self.engine.places:  # `start` failed without effect
+                elif attempt.start_error and not self.engine.self_placing:  # `start` failed without effect
                     accepted[report.key] = AttemptReport(
                         report.key, Phase.ENDED, attempt.node, cause=Cause.REFUSED, why=attempt.start_error
                     )
@@ -172,10 +176,10 @@ class EngineDriver:
                     resend[attempt.node].append(attempt)
         if lost:
             self._mark_lost(
-                lost, f"{'the node' if self.engine.places else self.engine.name} has no record of the attempt"
+                lost, f"{self.engine.name if self.engine.self_placing else 'the node'} has no record of the attempt"
             )
         for attempts in resend.values():
-            self.launcher.send(attempts)
+            self.start_step.send(attempts)
         if accepted:
             self._apply_reports(accepted, reported_by, now)
 
@@ -183,17 +187,17 @@ class EngineDriver:
         self, reports: Mapping[AttemptKey, AttemptReport], reported_by: Mapping[AttemptKey, str], now: float
     ) -> None:
         actions = self._queue.apply_reports(list(reports.values()), now, self.engine.name)
-        if new := [key for key in reports.keys() - {*actions.forget, *actions.keep} if key not in self._tracker]:
+        if new := [key for key in reports.keys() - {*actions.remove, *actions.keep} if key not in self._tracker]:
             self.adopt(new)
         for key in actions.fetch:
             if attempt := self._tracker.get(key):
                 self._tracker.mark_ended(attempt)
-                self._publisher.start(attempt, reports[key])
+                self._fetch_step.start(attempt, reports[key])
         fetched = set(actions.fetch)
         for key, report in reports.items():
             if report.phase in FINAL_PHASES and key not in fetched:
                 self._untrack(key)
-        self._remove_from_nodes(actions.forget, reported_by)
+        self._remove_from_nodes(actions.remove, reported_by)
         self._remove_from_nodes(actions.keep, reported_by, keep_files=True)
 
     def _mark_lost(self, keys: Sequence[AttemptKey], reason: str) -> None:
@@ -203,7 +207,7 @@ class EngineDriver:
 
     def _untrack(self, key: AttemptKey) -> None:
         attempt = self._tracker.remove(key)
-        self._publisher.abandon(key)
+        self._fetch_step.abandon(key)
         if attempt and attempt.fetch_task:
             attempt.fetch_task.cancel()  # its outputs must not replace those of the current attempt
         if (
@@ -230,7 +234,7 @@ class EngineDriver:
                 by_node[self.engine.address(node)].append(key)
             self._untrack(key)
         for node, old in by_node.items():
-            task = self._context.spawn((self.engine.keep if keep_files else self.engine.forget)(node, old))
-            if not self.engine.places:
+            task = self._context.spawn((self.engine.keep if keep_files else self.engine.remove)(node, old))
+            if self.engine.self_placing:
                 self.removals.add(task)
                 task.add_done_callback(self.removals.discard)

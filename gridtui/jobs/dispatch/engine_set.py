@@ -62,12 +62,12 @@ class EngineSet:
 class _UnloadableEngine:
     """Fails every call with the reason why the real engine cannot be loaded."""
 
-    places = False
+    self_placing = True
 
     def __init__(self, name: str, reason: str) -> None:
         self.name, self._reason = name, reason
 
-    def ground(self, node: str) -> None:
+    def capabilities(self, node: str) -> None:
         return None
 
     def changes(self) -> AsyncIterator[AttemptReport]:
@@ -76,4 +76,4 @@ class _UnloadableEngine:
     async def _fail(self, *args: object, **kwargs: object) -> NoReturn:
         raise EngineError(self._reason)
 
-    inputs = start = poll = end = freeze = read = fetch = forget = close = list_nodes = drain = _fail
+    inputs = start = poll = terminate = freeze = read = fetch = remove = close = list_nodes = drain = _fail

@@ -26,9 +26,9 @@ from ..model import (
     AttemptReport,
     Cause,
     JobId,
-    KeptFiles,
     ResultVerdict,
     Spec,
+    UnfetchedFiles,
 )
 from ..queue import Queue
 from ..queue.transitions import is_success
@@ -36,7 +36,7 @@ from ..sandbox.hints import explain_failure
 from ..staging.outputs import ConflictCheck, is_shared_path
 from ..staging.patterns import find_unmatched
 from .context import AttemptOutputs, DispatchContext, TrackedAttempt
-from .verify import ResultVerifier
+from .verify import VerifyStep
 
 MAX_FAILURES = 3
 """Failed fetches allowed per attempt while its node is reachable."""
@@ -46,7 +46,7 @@ MAX_RETRY_DELAY = 60.0
 """Limit in seconds of the doubling delay after local write errors."""
 
 
-class OutputPublisher:
+class FetchStep:
     """Fetches outputs in the background and puts the results in the inbox."""
 
     def __init__(
@@ -55,7 +55,7 @@ class OutputPublisher:
         """`is_available` checks a self-placing engine's scheduler. Errors during its outage do not count."""
         self._is_available = is_available
         self._context, self._engine, self._inbox, self._logs = context, context.engine, context.inbox, logs
-        self.verifier = ResultVerifier(context, logs)
+        self.verify_step = VerifyStep(context, logs)
         self._slots = asyncio.Semaphore(context.settings.fetches)
         self._active: set[AttemptKey] = set()
         self._unwritable: set[AttemptKey] = set()
@@ -101,7 +101,7 @@ class OutputPublisher:
         has_outputs = order.spec.outputs and (order.spec.outputs != FUNCTION_OUTPUTS or report.files is None)
         if order.spec.project and report.files == 0:
             has_outputs = False
-        has_log = len(report.tail) == report.output if report.output else report.silent
+        has_log = len(report.tail) == report.output if report.output else report.no_output
         if has_log and not (
             has_outputs or order.spec.log or report.files or order.spec.verify or order.spec.checkpoints
         ):
@@ -143,7 +143,7 @@ class OutputPublisher:
                 into = self._logs.unverified(key) if spec.verify else self._logs.outputs(key, spec)
                 log = self._logs.prepare(key)
                 async with self._slots:
-                    if self._engine.places and self._engine.ground(attempt.node) is None:
+                    if not self._engine.self_placing and self._engine.capabilities(attempt.node) is None:
                         raise ConnectError(f"{attempt.node} is unreachable")  # do not hold a slot meanwhile
                     if fetched is None:
                         fetched, counted, note = await self._fetch(attempt, report, into, log)
@@ -167,10 +167,12 @@ class OutputPublisher:
                 if self._is_available and await self._is_available():  # only the node is unreachable
                     await self._context.show_note([key], f"cannot fetch the outputs yet: {error}")
                     if attempt.cancel_sent_at is not None:
-                        self._finish(AttemptOutputs(key, "", False, str(error), KeptFiles(files=report.files or 0)))
+                        self._finish(
+                            AttemptOutputs(key, "", False, str(error), UnfetchedFiles(files=report.files or 0))
+                        )
                 elif report.cause is Cause.EVICTED and (failures := failures + 1) >= MAX_FAILURES:
                     # The node is probably shutting down, and the job should continue elsewhere.
-                    self._finish(AttemptOutputs(key, "", False, str(error), KeptFiles(files=report.files or 0)))
+                    self._finish(AttemptOutputs(key, "", False, str(error), UnfetchedFiles(files=report.files or 0)))
                 await asyncio.sleep(RETRY_DELAY)  # until the node responds or is considered lost
             except (StateError, OutputError) as error:
                 if not self._unwritable:
@@ -192,7 +194,7 @@ class OutputPublisher:
                 elif failures == MAX_FAILURES:
                     fetched, reason = (), str(error)  # the files stay on the node
                 else:  # listing them failed too
-                    self._finish(AttemptOutputs(key, "", False, reason, KeptFiles(files=report.files or 0)))
+                    self._finish(AttemptOutputs(key, "", False, reason, UnfetchedFiles(files=report.files or 0)))
             else:
                 final = bool(missing) and report.exit == 0 and report.cause in (None, Cause.EXIT)
                 if final:
@@ -240,14 +242,14 @@ class OutputPublisher:
         )
 
     async def _verify(
-        self, attempt: TrackedAttempt, fetched: Sequence[str], remaining: KeptFiles | None
+        self, attempt: TrackedAttempt, fetched: Sequence[str], remaining: UnfetchedFiles | None
     ) -> AttemptOutputs:
         """Judge a result, and deliver it if it is accepted."""
         key, spec = attempt.order.key, attempt.order.spec
-        ballot, source = await self.verifier.judge(attempt), self._logs.unverified(key)
-        if ballot.verdict in (ResultVerdict.PENDING, ResultVerdict.UNDECIDED):
-            return AttemptOutputs(key, str(source) if fetched else "", ballot=ballot)
-        into, notes = self._logs.outputs(key, spec), [ballot.note]
+        verification, source = await self.verify_step.verify(attempt), self._logs.unverified(key)
+        if verification.verdict in (ResultVerdict.PENDING, ResultVerdict.UNDECIDED):
+            return AttemptOutputs(key, str(source) if fetched else "", verification=verification)
+        into, notes = self._logs.outputs(key, spec), [verification.note]
         if fetched:
             taken: ConflictCheck = partial(_claim_names, key.id) if _shares_directory(attempt) else lambda _: []
             notes.append(
@@ -255,20 +257,25 @@ class OutputPublisher:
             )
         notes.append(await asyncio.to_thread(self._logs.copy, key, spec))
         return AttemptOutputs(
-            key, str(into) if fetched else "", True, "; ".join(filter(None, notes)), remaining, ballot=ballot
+            key,
+            str(into) if fetched else "",
+            True,
+            "; ".join(filter(None, notes)),
+            remaining,
+            verification=verification,
         )
 
     async def _list_remaining(
         self, attempt: TrackedAttempt, report: AttemptReport, fetched: Sequence[str], counted: int, wanted: bool
-    ) -> KeptFiles | None:
+    ) -> UnfetchedFiles | None:
         """Return the files that remain on the node. Asks only if some may remain, or if they are `wanted` for a message."""
         if not (wanted if report.files is None else report.files > counted):
             return None
         try:
-            found = await self._engine.files(attempt.node, attempt.order.key)
+            files = await self._engine.files(attempt.node, attempt.order.key)
         except EngineError:
-            found = KeptFiles(files=report.files or 0)
-        return results.subtract_fetched(found, fetched, counted)
+            files = UnfetchedFiles(files=report.files or 0)
+        return results.subtract_fetched(files, fetched, counted)
 
     def _finish(self, outputs: AttemptOutputs) -> None:
         if outputs.key in self._active:
@@ -294,7 +301,7 @@ def _claim_names(id: JobId, places: Mapping[bytes, bytes]) -> list[bytes]:
     return [name for name, place in places.items() if place in others]
 
 
-def _describe_missing(patterns: Sequence[str], remaining: KeptFiles | None, attempt: TrackedAttempt) -> str:
+def _describe_missing(patterns: Sequence[str], remaining: UnfetchedFiles | None, attempt: TrackedAttempt) -> str:
     """Describe the missing outputs, and the files that the job created instead."""
     created = remaining.names if remaining else ()
     if absent := find_unmatched(patterns, created):

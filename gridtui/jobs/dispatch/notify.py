@@ -15,7 +15,7 @@ INTERVAL = 2.0
 """Seconds."""
 
 
-class JobNotifier:
+class NotifyStep:
     def __init__(self, queue: Queue, settings: NotifySettings, on_warning: WarningCallback) -> None:
         self._queue, self._settings, self._on_warning = queue, settings, on_warning
         self._change = 0
@@ -41,25 +41,28 @@ class JobNotifier:
     def _announce(self, last: bool) -> list[str]:
         with self._queue.reopen() as queue:
             change, ended = queue.ended_with_notify(self._change)
-            lines = {f"{queue.id}.{one.number}": (one.ended or 0.0, *_describe(queue, one)) for one in ended}
+            lines = {
+                f"{queue.id}.{submission.number}": (submission.ended or 0.0, *_describe(queue, submission))
+                for submission in ended
+            }
         errors = []
         if ended or self._used:
             from ...monitor.notify import Outbox
 
             self._used, outbox = True, Outbox(self._settings)
-            outbox.add_jobs(lines, complete=not self._change, hurry=last)
+            outbox.add_jobs(lines, complete=not self._change, send_now=last)
             errors = outbox.deliver()
         self._change = change
         return errors
 
 
-def _describe(queue: Queue, one: SubmissionProgress) -> tuple[State, str]:
-    bad = [state for state in one.counts if state is not JobState.SUCCEEDED]
-    result = ", ".join(f"{count} {state}" if one.array else state for state, count in one.counts.items())
-    text = f"job {one.number}{f' ({one.name})' if one.name else ''}: {result}"
-    if one.started and one.ended:
-        text += f" after {duration(one.ended - one.started)}"
-    for job in queue.jobs(numbers=[one.number], states=bad, limit=1) if bad else ():
+def _describe(queue: Queue, submission: SubmissionProgress) -> tuple[State, str]:
+    bad = [state for state in submission.counts if state is not JobState.SUCCEEDED]
+    result = ", ".join(f"{count} {state}" if submission.array else state for state, count in submission.counts.items())
+    text = f"job {submission.number}{f' ({submission.name})' if submission.name else ''}: {result}"
+    if submission.started and submission.ended:
+        text += f" after {duration(submission.ended - submission.started)}"
+    for job in queue.jobs(numbers=[submission.number], states=bad, limit=1) if bad else ():
         why = job.why or (f"exit status {job.exit}" if job.exit else "")
         text += f"; {job.id}{job.node and f' on {job.node}'}: {why}" if why else ""
     return State.WARNING if bad else State.OK, text

@@ -32,7 +32,7 @@ _LOAD_SETTLED = 600.0
 """Seconds after which the load average fully reflects a job."""
 
 
-class Scheduler:
+class PlaceStep:
     """Builds offers from live data and plans placements."""
 
     def __init__(
@@ -63,7 +63,11 @@ class Scheduler:
         ]
 
     def _offer(self, name: str, restrictions: NodeRestriction | None, now: float) -> NodeOffer:
-        status, capabilities, record = self._fleet.status(name), self._engine.ground(name), self._tracker.node(name)
+        status, capabilities, record = (
+            self._fleet.status(name),
+            self._engine.capabilities(name),
+            self._tracker.node(name),
+        )
         barred = restrictions.closed(now) if restrictions else ""
         if not barred and capabilities is None and status.reach.up and (error := self._node_error(name)):
             barred = f"cannot start jobs: {error}"
@@ -89,7 +93,7 @@ class Scheduler:
         result = build_offer(
             status,
             shares,
-            ground=capabilities,
+            capabilities=capabilities,
             barred=barred,
             shunned=shunned,
             suspect=suspect,
@@ -119,7 +123,7 @@ class Scheduler:
 
     def plan(
         self,
-        lots: Sequence[ReadyJobs],
+        ready: Sequence[ReadyJobs],
         names: Iterable[str],
         restrictions: Mapping[str, NodeRestriction],
         inputs: Mapping[int, Mapping[str, int]],
@@ -127,20 +131,20 @@ class Scheduler:
     ) -> Sequence[Placement]:
         """Plan one round. `inputs` has the known input sizes by submission and digest."""
         self._last_offers = offers = self.offers(names, restrictions, now)
-        found = self._planner.plan(lots, offers, self.match(), self._tracker.usage, now, inputs, self.licences())
-        self._last_placed_at = now if found else self._last_placed_at
-        return found
+        placements = self._planner.plan(ready, offers, self.match(), self._tracker.usage, now, inputs, self.licences())
+        self._last_placed_at = now if placements else self._last_placed_at
+        return placements
 
     def reserve_ahead(
-        self, lots: Sequence[ReadyJobs], placed: Sequence[Placement], now: float
+        self, ready: Sequence[ReadyJobs], placed: Sequence[Placement], now: float
     ) -> Mapping[str, Reservation]:
         """Return the reservation to send to each node for the jobs that the last round could not place.
 
         An empty reservation cancels an earlier one, and makes a shared node report its free resources.
         """
-        before, busy = self._reservations, {one.node for one in placed}
-        found = reserve_ahead(
-            lots,
+        before, busy = self._reservations, {placement.node for placement in placed}
+        reservations = reserve_ahead(
+            ready,
             self._last_offers,
             self.match(),
             now,
@@ -150,10 +154,10 @@ class Scheduler:
             licences=self.licences(),
         )
         # Leave nodes with new placements alone: those jobs need the reservation's place in line until they start.
-        self._reservations = found | {node: one for node, one in before.items() if node in busy}
-        shared = [one.node for one in self._last_offers if one.reserved][:MAX_RESERVED_NODES] if lots else []
-        to_contact = {*before, *found, *shared} - busy
-        return {node: found.get(node, Reservation("", "")) for node in to_contact}
+        self._reservations = reservations | {node: reservation for node, reservation in before.items() if node in busy}
+        shared = [offer.node for offer in self._last_offers if offer.reserved][:MAX_RESERVED_NODES] if ready else []
+        to_contact = {*before, *reservations, *shared} - busy
+        return {node: reservations.get(node, Reservation("", "")) for node in to_contact}
 
     def licences(self) -> Licences:
         """Return the total and used units of each licence."""
@@ -176,22 +180,28 @@ class Scheduler:
         return names
 
 
-def plan_round_robin(lots: Sequence[ReadyJobs], limit: int, licences: Licences = NOTHING) -> list[Placement]:
+def plan_round_robin(ready: Sequence[ReadyJobs], limit: int, licences: Licences = NOTHING) -> list[Placement]:
     """Choose up to `limit` jobs for a self-placing engine, round robin over the submissions."""
-    found: list[Placement] = []
+    placements: list[Placement] = []
     units = LicencePool(licences)
-    left = [(lot, iter(lot.ready if (allowed := array_allowance(lot)) < 0 else lot.ready[:allowed])) for lot in lots]
-    while left and len(found) < limit:
+    left = [
+        (
+            submission,
+            iter(submission.ready if (allowed := array_allowance(submission)) < 0 else submission.ready[:allowed]),
+        )
+        for submission in ready
+    ]
+    while left and len(placements) < limit:
         for pair in tuple(left):
-            lot, ready = pair
-            if not units.suffice(lot.spec.licences) or (index := next(ready, _EXHAUSTED)) == _EXHAUSTED:
+            submission, indices = pair
+            if not units.suffice(submission.spec.licences) or (index := next(indices, _EXHAUSTED)) == _EXHAUSTED:
                 left.remove(pair)
                 continue
-            units.take(lot.spec.licences)
-            found.append(Placement(JobId(lot.number, index), "", lot.spec.sandbox.least))
-            if len(found) >= limit:
+            units.take(submission.spec.licences)
+            placements.append(Placement(JobId(submission.number, index), "", submission.spec.sandbox.least))
+            if len(placements) >= limit:
                 break
-    return found
+    return placements
 
 
 REASON_DELAY = 2.0
@@ -221,14 +231,14 @@ class WaitReasons:
         if clock < self._next_update:
             return
         now = time.time()
-        lots = self._queue.ready_jobs(now)
-        self._next_update = clock + len(lots) / SUBMISSIONS_PER_SECOND
-        ready = {lot.number: lot for lot in lots}
-        for number in self._ready_since.keys() - ready.keys():
+        ready = self._queue.ready_jobs(now)
+        self._next_update = clock + len(ready) / SUBMISSIONS_PER_SECOND
+        by_number = {submission.number: submission for submission in ready}
+        for number in self._ready_since.keys() - by_number.keys():
             del self._ready_since[number]
-        for number in ready:
+        for number in by_number:
             self._ready_since.setdefault(number, clock)
-        changes = {number: "" for number, (_, reason) in self._stored.items() if reason and number not in ready}
+        changes = {number: "" for number, (_, reason) in self._stored.items() if reason and number not in by_number}
         due = [
             number
             for number, since in self._ready_since.items()
@@ -237,12 +247,12 @@ class WaitReasons:
         names = self._fleet.nodes
         due.sort(key=lambda number: self._stored[number][0] if number in self._stored else -1.0)
         if chosen := due[: max(1, MAX_CHECKS // max(1, len(names)))]:
-            for number, reason in self._explain([ready[number] for number in chosen]).items():
+            for number, reason in self._explain([by_number[number] for number in chosen]).items():
                 if number not in self._stored or self._stored[number][1] != reason:
                     changes[number] = reason
                 self._stored[number] = clock, reason
         self._queue.set_wait_reasons(changes)
-        self._stored = {number: entry for number, entry in self._stored.items() if number in ready}
+        self._stored = {number: entry for number, entry in self._stored.items() if number in by_number}
 
     def _is_due(self, number: int, clock: float) -> bool:
         if number not in self._stored:

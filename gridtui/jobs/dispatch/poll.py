@@ -28,7 +28,7 @@ IDLE_AFTER = 10.0
 """Seconds after which the engine disconnects from a node that no job needs."""
 
 
-class NodePoller:
+class PollStep:
     """Polls nodes in the background and puts their reports in the inbox."""
 
     def __init__(self, context: DispatchContext) -> None:
@@ -64,7 +64,7 @@ class NodePoller:
         """Connect to the nodes where a waiting job may go."""
         new, self._wanted = self.up.intersection(nodes).difference(self._wanted), nodes
         for name in new:
-            if self._engine.ground(name) is None:
+            if self._engine.capabilities(name) is None:
                 self._start_poll(name)
 
     async def watch(self) -> None:
@@ -118,7 +118,7 @@ class NodePoller:
                     remaining.append(attempt)
             unconfirmed = any(not attempt.started and not attempt.in_flight for attempt in remaining)
             is_needed = bool(record.attempts) or node in self._wanted or needs_witnesses
-            is_connected = self._engine.ground(node) is not None
+            is_connected = self._engine.capabilities(node) is not None
             # Back off: a node that cannot run jobs fails every poll.
             is_due = node in self.up and now - (record.polled_at or -math.inf) >= min(
                 POLL_INTERVAL, POLL_RETRY * 2 ** min(record.failed_polls, 10)
@@ -147,7 +147,7 @@ class NodePoller:
         """Return the nodes that responded since the last check."""
         self.up.intersection_update(self._fleet.nodes)  # the inventory may have been reloaded
         found, self._tracker.responded = self._tracker.responded, set()
-        return found.union(filter(self._engine.ground, self.up) if self._indirect else self.up)
+        return found.union(filter(self._engine.capabilities, self.up) if self._indirect else self.up)
 
     def _report_outage(self, responsive: Collection[str], elapsed: float, interval: float) -> None:
         """Warn when no node responds while jobs are running, and when that ends."""
@@ -188,13 +188,13 @@ class NodePoller:
         if has_attempts:
             record.polling = True
             reports = await self._poll(node)
-            has_attempts = self._engine.ground(node) is None or any(
+            has_attempts = self._engine.capabilities(node) is None or any(
                 report.key.queue == self._context.queue.id for report in reports
             )
         if not has_attempts and not record.attempts:
             self._used.discard(node)
             record.polled_at = None  # a job that comes now need not wait
-            if node in self._wanted and self._engine.ground(node) is None:
+            if node in self._wanted and self._engine.capabilities(node) is None:
                 self._start_poll(node)
 
     async def _poll(self, node: str) -> list[AttemptReport]:
@@ -202,7 +202,7 @@ class NodePoller:
         reports: list[AttemptReport] = []
         try:
             reports = await poll_attempts(self._context, node, record.attempts.values())
-            if (capabilities := self._engine.ground(node)) is not None:
+            if (capabilities := self._engine.capabilities(node)) is not None:
                 self._record_session_bound(node, capabilities.fleeting)
                 if capabilities.degraded and node not in self._degraded:
                     self._degraded.add(node)
@@ -234,9 +234,9 @@ async def poll_attempts(context: DispatchContext, node: str, attempts: Iterable[
         return attempt is None or (key in polled and attempt.send_task is polled[key])
 
     return [
-        one
-        for one in await context.engine.poll(node, list(polled))
-        if one.phase is not Phase.UNKNOWN or is_current(one.key)
+        report
+        for report in await context.engine.poll(node, list(polled))
+        if report.phase is not Phase.UNKNOWN or is_current(report.key)
     ]
 
 

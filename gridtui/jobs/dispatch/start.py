@@ -19,7 +19,7 @@ from ..model import AttemptKey, AttemptReport, Cause, JobLimits, Phase, Placemen
 from ..placement import explain_wait, limit_obstacle
 from ..staging import snapshots
 from .context import DispatchContext, TrackedAttempt, loop_time
-from .place import Scheduler
+from .place import PlaceStep
 
 RESERVE_INTERVAL = 2.0
 """Seconds between renewals of reservations, which expire on the node after 10 s."""
@@ -27,19 +27,19 @@ SNAPSHOT_RETRY = 10.0
 """Seconds before a failed snapshot is retried. Until then, all elements get the same error."""
 
 
-class AttemptLauncher:
+class StartStep:
     """Plans placements, commits them in batches and sends the orders."""
 
-    def __init__(self, context: DispatchContext, scheduler: Scheduler, reachable: Collection[str]) -> None:
+    def __init__(self, context: DispatchContext, place_step: PlaceStep, reachable: Collection[str]) -> None:
         """`reachable` is kept up to date by the poller."""
-        self._context, self._scheduler, self._reachable = context, scheduler, reachable
+        self._context, self._place_step, self._reachable = context, place_step, reachable
         self._queue, self._engine, self._tracker = context.queue, context.engine, context.tracker
         self._planned: list[Placement] = []
         self._users: Mapping[int, str] = {}
         """By submission number."""
         self._inputs: dict[int, Mapping[str, int] | None] = {}
         """Input sizes by submission and digest; None while they are being read."""
-        self._orders = OrderSender(context)
+        self._orders = StartSender(context)
         self._reserved_at = 0.0
         self._reported_limits: set[JobLimits] = set()
 
@@ -48,34 +48,34 @@ class AttemptLauncher:
         """Whether some placements are not committed yet."""
         return bool(self._planned)
 
-    def explain(self, lots: Sequence[ReadyJobs]) -> Iterator[tuple[int, str]]:
+    def explain(self, ready: Sequence[ReadyJobs]) -> Iterator[tuple[int, str]]:
         """Yield why each submission is waiting. Raises StateError."""
-        now, scheduler = time.time(), self._scheduler
-        offers = scheduler.offers(self._context.fleet.nodes, self._queue.node_restrictions(), now)
-        for lot in lots:
-            reading = self._inputs.get(lot.number, {}) is None
-            reason = "inputs are being read" if reading else limit_obstacle(lot, scheduler.licences())
-            reason = reason or explain_wait(lot, offers, scheduler.match(), now)
-            if node := scheduler.reserved_nodes.get(lot.number):
+        now, place_step = time.time(), self._place_step
+        offers = place_step.offers(self._context.fleet.nodes, self._queue.node_restrictions(), now)
+        for submission in ready:
+            reading = self._inputs.get(submission.number, {}) is None
+            reason = "inputs are being read" if reading else limit_obstacle(submission, place_step.licences())
+            reason = reason or explain_wait(submission, offers, place_step.match(), now)
+            if node := place_step.reserved_nodes.get(submission.number):
                 reason = f"resources reserved on {node}; {reason}"
-            yield lot.number, reason
+            yield submission.number, reason
 
-    def plan(self, lots: Sequence[ReadyJobs]) -> None:
+    def plan(self, ready: Sequence[ReadyJobs]) -> None:
         """Plan new placements once the previous plan is used up. Raises StateError."""
         if self._planned:
             return
         now = time.time()
-        known = self._with_known_inputs(lots)
+        known = self._with_known_inputs(ready)
         if known:
             inputs = {number: found for number, found in self._inputs.items() if found}
             self._planned = list(
-                self._scheduler.plan(known, self._reachable, self._queue.node_restrictions(), inputs, now)
+                self._place_step.plan(known, self._reachable, self._queue.node_restrictions(), inputs, now)
             )
         if self._planned:
-            self._users = {lot.number: lot.user for lot in lots}
+            self._users = {submission.number: submission.user for submission in ready}
         if (clock := loop_time()) - self._reserved_at >= RESERVE_INTERVAL:
             self._reserved_at = clock
-            for node, ahead in self._scheduler.reserve_ahead(known, self._planned, now).items():
+            for node, ahead in self._place_step.reserve_ahead(known, self._planned, now).items():
                 self._context.spawn(self._engine.reserve(node, ahead))
 
     def place(self, limit: int) -> None:
@@ -85,9 +85,11 @@ class AttemptLauncher:
         now = time.time()
         planned, self._planned = self._planned, []
         restrictions = self._queue.node_restrictions()
-        closed = {node for node, one in restrictions.items() if one.closed(now)}  # may be drained since planning
+        closed = {
+            node for node, restriction in restrictions.items() if restriction.closed(now)
+        }  # may be drained since planning
         by_node: dict[str, list[TrackedAttempt]] = defaultdict(list)
-        placements = {one.id: one for one in planned[:limit] if one.node not in closed}
+        placements = {placement.id: placement for placement in planned[:limit] if placement.node not in closed}
         for order in self._queue.place(list(placements.values()), now, self._engine.name):
             attempt = self._tracker.add(order, self._users[order.key.id.number], loop_time(), now)
             by_node[attempt.node].append(attempt)
@@ -104,22 +106,26 @@ class AttemptLauncher:
             self._reported_limits.add(limits)
             self._context.on_warning(node, f"memory is limited per process, not per job: {limits.why or 'no cgroup'}")
 
-    def _with_known_inputs(self, lots: Sequence[ReadyJobs]) -> Sequence[ReadyJobs]:
+    def _with_known_inputs(self, ready: Sequence[ReadyJobs]) -> Sequence[ReadyJobs]:
         """Return the submissions whose inputs are known, and start reading the inputs of the others."""
-        for number in self._inputs.keys() - {lot.number for lot in lots}:
+        for number in self._inputs.keys() - {submission.number for submission in ready}:
             del self._inputs[number]
-        for lot in lots:
-            if lot.spec.inputs and lot.number not in self._inputs:
-                self._inputs[lot.number] = None
-                self._context.spawn(self._read_inputs(lot))
-        return [lot for lot in lots if not lot.spec.inputs or self._inputs[lot.number] is not None]
+        for submission in ready:
+            if submission.spec.inputs and submission.number not in self._inputs:
+                self._inputs[submission.number] = None
+                self._context.spawn(self._read_inputs(submission))
+        return [
+            submission
+            for submission in ready
+            if not submission.spec.inputs or self._inputs[submission.number] is not None
+        ]
 
-    async def _read_inputs(self, lot: ReadyJobs) -> None:
+    async def _read_inputs(self, submission: ReadyJobs) -> None:
         found: Mapping[str, int] = {}
         with contextlib.suppress(GridtuiError):  # reported when a job starts
-            found = await self._engine.inputs(await self._orders.ensure_snapshot(lot.number, lot.spec))
-        if lot.number in self._inputs:
-            self._inputs[lot.number] = found
+            found = await self._engine.inputs(await self._orders.ensure_snapshot(submission.number, submission.spec))
+        if submission.number in self._inputs:
+            self._inputs[submission.number] = found
             self._context.inbox.has_work.set()
 
     def send(self, attempts: Sequence[TrackedAttempt]) -> None:
@@ -134,7 +140,7 @@ class AttemptLauncher:
             self._orders.send(without_inputs)
 
 
-class OrderSender:
+class StartSender:
     """Sends orders with their submission's input snapshot, and puts the replies in the inbox."""
 
     def __init__(self, context: DispatchContext) -> None:
@@ -149,7 +155,7 @@ class OrderSender:
             return spec
         async with self._snapshot_lock:
             self._snapshot_errors = {
-                key: one for key, one in self._snapshot_errors.items() if loop_time() - one[0] < SNAPSHOT_RETRY
+                key: error for key, error in self._snapshot_errors.items() if loop_time() - error[0] < SNAPSHOT_RETRY
             }
             if number in self._snapshot_errors:
                 raise self._snapshot_errors[number][1]
@@ -190,9 +196,9 @@ class OrderSender:
         asked_at = loop_time()
         try:
             self._context.add_replies(await self._engine.start(orders), asked_at)
-            problem = "" if self._engine.places else self._engine.trouble("")
+            problem = self._engine.last_error("") if self._engine.self_placing else ""
         except SshError as error:
-            problem = "" if self._engine.places else str(error)  # an unreachable node has refused nothing
+            problem = str(error) if self._engine.self_placing else ""  # an unreachable node has refused nothing
         except (EngineError, OutputError) as error:
             problem = str(error)
         for attempt in attempts:
@@ -203,7 +209,7 @@ RESEND_AFTER = 30.0
 """Seconds before a request that had no effect is sent again."""
 
 
-class RequestSender:
+class RequestStep:
     """Sends cancel, hold and release requests to nodes until they take effect."""
 
     def __init__(self, context: DispatchContext) -> None:
@@ -228,7 +234,7 @@ class RequestSender:
             attempt.cancel_sent_at = now
             if attempt.ended:
                 continue
-            if attempt.send_task and len(attempt.batch) == 1 and self._engine.places:
+            if attempt.send_task and len(attempt.batch) == 1 and not self._engine.self_placing:
                 attempt.send_task.cancel()  # abort the input transfer
             to_terminate[self._engine.address(attempt.node)].append(key)
         for node, keys in to_terminate.items():
@@ -260,7 +266,7 @@ class RequestSender:
         attempts = [attempt for key in keys if (attempt := self._tracker.get(key))]
         if sending := {attempt.send_task for attempt in attempts if attempt.send_task and attempt.in_flight}:
             await asyncio.wait(sending)
-        await self._engine.end(node, keys, grace=self._context.settings.grace)
+        await self._engine.terminate(node, keys, grace=self._context.settings.grace)
 
 
 def describe_refusal(hold: bool, error: EngineError) -> str:

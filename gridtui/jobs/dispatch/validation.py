@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from ..._base.cancellation import time_limit
 from ...errors import EngineError, SshError, UsageError
 from ...model import clean
-from ..model import FUNCTION_OUTPUTS, AttemptKey, JobId, Order, Spec, Verification, with_absolute_paths
+from ..model import FUNCTION_OUTPUTS, AttemptKey, JobId, Spec, StartRequest, Verification, with_absolute_paths
 from ..spec.headers import find_schedulers
 from ..spec.submission import Submission, check_licences
 from .routing import SCHEDULERS, EngineRouter, accepts_engine, find_candidates, find_owners
@@ -33,19 +33,19 @@ async def validate_submissions(
     on_warning: Callable[[str], None],
 ) -> list[Submission]:
     """Return the submissions as they are to be stored. Raises UsageError or SelectionError."""
-    for where in dict.fromkeys(one.spec.where for one in submissions):  # thousands of jobs may share one selection
+    for where in dict.fromkeys(other.spec.where for other in submissions):  # thousands of jobs may share one selection
         if where.strip():
             fleet.select(where)
-    if any(one.spec.notify for one in submissions):
+    if any(other.spec.notify for other in submissions):
         from ...monitor.notify import Outbox
 
         Outbox(fleet.settings.notify).require_services()
     router, valid, owners = EngineRouter(fleet), [], cache(partial(find_owners, fleet))
     samples: dict[str, dict[object, Submission]] = {}
-    for one in submissions:
-        engine = router.engine_for(one.spec)
-        one = one.for_engine(engine, on_warning)
-        spec = _validate(one, fleet)
+    for submission in submissions:
+        engine = router.engine_for(submission.spec)
+        submission = submission.for_engine(engine, on_warning)
+        spec = _validate(submission, fleet)
         if spec.engine_options and engine == "ssh":
             raise UsageError(
                 f"invalid engine option {clean(min(spec.engine_options), 60)}: the engine ssh has no options",
@@ -57,7 +57,7 @@ async def validate_submissions(
             _check_verification(spec, spec.verify, engine, owners(spec.where))
         if spec.engine_options or spec.verify or engine in SCHEDULERS:
             spec = replace(spec, engine=engine)  # a dispatcher with other settings must not bypass the scheduler
-        valid.append(replace(one, spec=spec))
+        valid.append(replace(submission, spec=spec))
         if engine != "ssh":
             samples.setdefault(engine, {}).setdefault(_describe_requirements(spec), valid[-1])
     for engine, distinct in samples.items():
@@ -65,8 +65,8 @@ async def validate_submissions(
             loaded = engines.get(engine)
             try:
                 async with time_limit(ENGINE_TIMEOUT):
-                    for one in distinct.values():
-                        if rejection := await loaded.validate(_build_order(one, engine, fleet)):
+                    for submission in distinct.values():
+                        if rejection := await loaded.validate(_build_order(submission, engine, fleet)):
                             raise rejection
             except (SshError, EngineError, TimeoutError) as error:
                 on_warning(f"cannot check the job with {engine}, queuing it anyway: {str(error) or 'timed out'}")
@@ -104,25 +104,34 @@ def _describe_requirements(spec: Spec) -> object:
     )
 
 
-def _build_order(one: Submission, engine: str, fleet: MonitoredFleet) -> Order:
-    spec, index = one.spec, one.array[0] if one.array else 1 if one.each else None
+def _build_order(submission: Submission, engine: str, fleet: MonitoredFleet) -> StartRequest:
+    spec, index = submission.spec, submission.array[0] if submission.array else 1 if submission.each else None
     names = find_candidates(fleet, spec.where) if spec.where.strip() else ()
     allowed = tuple(name for name in names if accepts_engine(fleet.nodes[name], engine))
     key = AttemptKey("00000000", JobId(1, index), 1)
-    return Order(key, spec, one.each[0] if one.each else "", level=spec.sandbox.least, engine=engine, allowed=allowed)
+    return StartRequest(
+        key,
+        spec,
+        submission.each[0] if submission.each else "",
+        level=spec.sandbox.least,
+        engine=engine,
+        allowed=allowed,
+    )
 
 
-def _validate(one: Submission, fleet: MonitoredFleet) -> Spec:
+def _validate(submission: Submission, fleet: MonitoredFleet) -> Spec:
     """Validate a submission and return its specification with absolute paths."""
-    if one.requirements:
+    if submission.requirements:
         raise UsageError("the job's Python environment is missing", hint="submit the result of `Fleet.equip`")
-    spec = with_absolute_paths(one.spec)
+    spec = with_absolute_paths(submission.spec)
     check_licences(spec.licences, fleet.settings.jobs.licences)
     if spec.project:
         from ..files.projects import prepare_project
 
-        spec = prepare_project(spec, bool(one.array or one.each))
-    if (indices := one.array or range(1, len(one.each) + 1)) and "#SBATCH" in find_schedulers(spec.command):
+        spec = prepare_project(spec, bool(submission.array or submission.each))
+    if (indices := submission.array or range(1, len(submission.each) + 1)) and "#SBATCH" in find_schedulers(
+        spec.command
+    ):
         spec = replace(spec, env={**spec.env, **_describe_array(indices)})
     if spec.outputs or spec.into or spec.log or spec.checkpoints:
         from .. import staging
@@ -131,7 +140,7 @@ def _validate(one: Submission, fleet: MonitoredFleet) -> Spec:
         staging.parse_patterns(spec.outputs)
         staging.check_placeholders(spec.into)
         staging.check_placeholders(spec.log)
-        _check_output_conflict(one)
+        _check_output_conflict(submission)
     return spec
 
 
@@ -143,14 +152,18 @@ def _describe_array(indices: Sequence[int]) -> dict[str, str]:
     return {f"SLURM_ARRAY_TASK_{name}": str(value) for name, value in values.items()}
 
 
-def _check_output_conflict(one: Submission) -> None:
+def _check_output_conflict(submission: Submission) -> None:
     """Raise UsageError if all elements of an array would write the same file."""
     from ..staging.outputs import is_shared_path
     from ..staging.patterns import is_single_file
 
-    into = one.spec.into
-    if one.count > 1 and is_shared_path(into) and (file := next(filter(is_single_file, one.spec.outputs), "")):
+    into = submission.spec.into
+    if (
+        submission.count > 1
+        and is_shared_path(into)
+        and (file := next(filter(is_single_file, submission.spec.outputs), ""))
+    ):
         raise UsageError(
-            f"all {one.count:,} jobs would write {clean(file, 100)} to {clean(into, 200)}",
+            f"all {submission.count:,} jobs would write {clean(file, 100)} to {clean(into, 200)}",
             hint=f"use one directory per job: --into {quote(os.path.join(into, '{index}'))}; or write {clean(file, 100)}/ if it is a directory",
         )

@@ -20,7 +20,7 @@ from ...errors import OutputError, SelectionError, StateError
 from ...model import clean
 from ..files.logs import JobLogStore
 from ..model import FUNCTION_OUTPUTS, AttemptKey, ResultVerdict, Spec, Verification
-from ..queue.verification import Ballot, Vote
+from ..queue.verification import VerificationResult, Vote
 from .context import DispatchContext, MonitoredFleet, TrackedAttempt
 from .routing import find_owners
 
@@ -60,31 +60,33 @@ def _digest_file(path: Path) -> bytes:
         return b"f" + hashlib.file_digest(file, "sha256").hexdigest().encode()
 
 
-def count_votes(rule: Verification, earlier: Sequence[Vote], vote: Vote, more_owners: bool) -> Ballot:
+def count_votes(rule: Verification, earlier: Sequence[Vote], vote: Vote, more_owners: bool) -> VerificationResult:
     """Decide on a job after its latest result. Each owner counts once per result."""
     votes = [*earlier, vote]
-    owners = {one.result: {other.owner for other in votes if other.result == one.result} for one in votes}
+    owners = {vote.result: {other.owner for other in votes if other.result == vote.result} for vote in votes}
     if len(owners[vote.result]) >= rule.quorum:
-        wrong = tuple(one for one in votes if one.result != vote.result)
-        note = f"wrong result from {', '.join(one.node for one in wrong)}" if wrong else ""
-        return Ballot(
-            vote, ResultVerdict.CONFIRMED, note, wrong, tuple(one.attempt for one in earlier if one not in wrong)
+        wrong = tuple(other for other in votes if other.result != vote.result)
+        note = f"wrong result from {', '.join(vote.node for vote in wrong)}" if wrong else ""
+        return VerificationResult(
+            vote, ResultVerdict.CONFIRMED, note, wrong, tuple(vote.attempt for vote in earlier if vote not in wrong)
         )
-    best, runs = max(map(len, owners.values())), len({one.owner for one in votes})
-    nodes = ", ".join(one.node for one in votes)
+    best, runs = max(map(len, owners.values())), len({vote.owner for vote in votes})
+    nodes = ", ".join(vote.node for vote in votes)
     if more_owners and best + rule.limit - runs >= rule.quorum:
-        return Ballot(vote, ResultVerdict.PENDING, f"{best} of {rule.quorum} results agree; ran on {nodes}")
-    return Ballot(vote, ResultVerdict.UNDECIDED, f"no agreement: {best} of {rule.quorum} results agree; ran on {nodes}")
+        return VerificationResult(vote, ResultVerdict.PENDING, f"{best} of {rule.quorum} results agree; ran on {nodes}")
+    return VerificationResult(
+        vote, ResultVerdict.UNDECIDED, f"no agreement: {best} of {rule.quorum} results agree; ran on {nodes}"
+    )
 
 
-class ResultVerifier:
+class VerifyStep:
     def __init__(self, context: DispatchContext, logs: JobLogStore) -> None:
         self._context, self._logs = context, logs
         self._reported: set[tuple[str, bool]] = set()
         self._owners: tuple[object, dict[str, set[str]]] = None, {}
         """The inventory's nodes, and their owners by selection."""
 
-    async def judge(self, attempt: TrackedAttempt) -> Ballot:
+    async def verify(self, attempt: TrackedAttempt) -> VerificationResult:
         """Compare a successful attempt's fetched result with the earlier ones. Raises OutputError."""
         key, spec, context = attempt.order.key, attempt.order.spec, self._context
         assert spec.verify
@@ -97,21 +99,23 @@ class ResultVerifier:
         earlier, reliable = await context.retry_locked(lambda: context.queue.votes(key, attempt.node))
         # Decided only now, so that a node cannot tell which of its results will be checked.
         if reliable and not earlier and random.SystemRandom().random() >= spec.verify.sample:
-            return Ballot(vote, ResultVerdict.UNCHECKED, "")
+            return VerificationResult(vote, ResultVerdict.UNCHECKED, "")
         error_text = ""
-        if spec.verify.compare and all(one.result != result for one in earlier):
-            for other in {one.result: one for one in reversed(earlier)}.values():
+        if spec.verify.compare and all(vote.result != result for vote in earlier):
+            for other in {vote.result: vote for vote in reversed(earlier)}.values():
                 status, error_text = await self._compare(spec, replace(key, attempt=other.attempt), key)
                 if status in _NOT_RUNNABLE:
-                    return Ballot(vote, ResultVerdict.UNDECIDED, f"cannot run the compare command: {error_text}")
+                    return VerificationResult(
+                        vote, ResultVerdict.UNDECIDED, f"cannot run the compare command: {error_text}"
+                    )
                 if not status:
                     vote = vote._replace(result=other.result)
                     break
-        more_owners = self._find_owners(context.fleet, spec.where) - {one.owner for one in (*earlier, vote)}
-        ballot = count_votes(spec.verify, earlier, vote, bool(more_owners))
-        if ballot.verdict is ResultVerdict.UNDECIDED and error_text:
-            return replace(ballot, note=f"{ballot.note}; compare: {error_text}")
-        return ballot
+        more_owners = self._find_owners(context.fleet, spec.where) - {other.owner for other in (*earlier, vote)}
+        verification = count_votes(spec.verify, earlier, vote, bool(more_owners))
+        if verification.verdict is ResultVerdict.UNDECIDED and error_text:
+            return replace(verification, note=f"{verification.note}; compare: {error_text}")
+        return verification
 
     def _find_owners(self, fleet: MonitoredFleet, where: str) -> set[str]:
         if self._owners[0] is not fleet.nodes:
@@ -150,12 +154,12 @@ class ResultVerifier:
                     os.killpg(process.pid, signal.SIGKILL)
                 await process.wait()
 
-    def conclude(self, key: AttemptKey, ballot: Ballot) -> None:
+    def conclude(self, key: AttemptKey, verification: VerificationResult) -> None:
         """After a ballot is stored: delete the copies of an accepted result, and report nodes with wrong ones."""
-        for number in ballot.copies:
+        for number in verification.copies:
             path = self._logs.unverified(replace(key, attempt=number))
             asyncio.get_running_loop().run_in_executor(None, shutil.rmtree, path, True)
-        for node in {one.node for one in ballot.wrong}:
+        for node in {vote.node for vote in verification.wrong}:
             with contextlib.suppress(StateError):
                 state = self._context.queue.node_restrictions().get(node)
                 if state and (node, state.distrusted) not in self._reported:

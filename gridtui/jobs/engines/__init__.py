@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from importlib.metadata import EntryPoint, entry_points
 
-from ..._base.compat import install_aliases
+from ..._base.compat import EngineAdapter, install_aliases
 from ...errors import UsageError
 from ...settings import ENTRY_POINT_GROUP
 from .protocol import Engine, NodeCapabilities, NodeSource
@@ -27,20 +27,25 @@ def find_plugins() -> dict[str, EntryPoint]:
 
 def create_engine(name: str, nodes: NodeSource, queue: str = "") -> Engine:
     """Create an engine that reports the attempts of `queue` (empty for read-only use). Raises UsageError."""
-    found = {one: EntryPoint(one, f"{__name__}.{one}:{one.title()}Engine", ENTRY_POINT_GROUP) for one in BUILT_IN}
+    points = {
+        built_in: EntryPoint(built_in, f"{__name__}.{built_in}:{built_in.title()}Engine", ENTRY_POINT_GROUP)
+        for built_in in BUILT_IN
+    }
     if name != "ssh":
-        found |= find_plugins()
-    if name not in found:
+        points |= find_plugins()
+    if name not in points:
         raise UsageError(
             f"unknown job engine {name!r}",
-            hint=f"set --engine, gridtui_engine or jobs.engine to one of {', '.join(sorted(found))}",
+            hint=f"set --engine, gridtui_engine or jobs.engine to one of {', '.join(sorted(points))}",
         )
     try:
-        engine: Engine = found[name].load()(nodes, queue)
+        engine: Engine = points[name].load()(
+            nodes if hasattr(nodes, "hold_connections") else EngineAdapter(nodes), queue
+        )
     except UsageError:
         raise
     except Exception as error:  # third-party code may raise anything
-        raise UsageError(f"cannot load engine {name!r} ({found[name].value}): {error}") from error
+        raise UsageError(f"cannot load engine {name!r} ({points[name].value}): {error}") from error
     return engine
 
 

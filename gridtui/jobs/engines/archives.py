@@ -89,20 +89,20 @@ def _select_members(archive: tarfile.TarFile, patterns: Sequence[OutputPattern])
     """Return the matching files, directories and links by name. None is below a link, so extraction cannot leave its directory."""
     limits = OutputLimits()
     seen: dict[str, tarfile.TarInfo] = {}
-    found: dict[str, tarfile.TarInfo] = {}
+    members: dict[str, tarfile.TarInfo] = {}
     for entry in archive:
         member = seen[entry.name] = seen.get(entry.linkname, entry) if entry.islnk() else entry
         name = entry.name.removeprefix("./")
         if not {"", ".", ".."}.isdisjoint(name.split("/")) or not (member.isreg() or member.isdir() or member.issym()):
             continue
         if any(pattern.matches(name) for pattern in patterns):
-            found[name] = member
-        if len(found) > limits.files:
+            members[name] = member
+        if len(members) > limits.files:
             raise EngineError(f"more than {limits.files} files match")
-    if sum(member.size for member in found.values()) > limits.bytes:
+    if sum(member.size for member in members.values()) > limits.bytes:
         raise EngineError("the outputs exceed 1 TiB")
-    leaves = {name for name, member in found.items() if not member.isdir()}
-    return {name: member for name, member in found.items() if leaves.isdisjoint(map(str, Path(name).parents))}
+    leaves = {name for name, member in members.items() if not member.isdir()}
+    return {name: member for name, member in members.items() if leaves.isdisjoint(map(str, Path(name).parents))}
 
 
 def _extract(archive: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> None:

@@ -9,10 +9,12 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import cast
 
+from ..._base.compat import EngineAdapter
 from ...errors import EngineError, GridtuiError, OutputError, SshError, UsageError
 from ...model import clean
-from ..model import AttemptKey, AttemptReport, EngineNode, KeptFiles, Order, Spec
+from ..model import AttemptKey, AttemptReport, EngineNode, Spec, StartRequest, UnfetchedFiles
 from .protocol import Engine, NodeCapabilities, Reservation
 
 RESTART_DELAY = 5.0
@@ -29,21 +31,21 @@ class GuardedEngine:
     def __init__(self, engine: Engine, on_warning: WarningCallback, name: str = "") -> None:
         """`name` is the registered name, which may differ from the engine's own."""
         self.name = name or engine.name
-        self._engine, self._on_warning = engine, on_warning
+        self._engine, self._on_warning = cast("Engine", EngineAdapter(engine)), on_warning
         self.surveys = 0
         """Queries in progress that need the capabilities of idle nodes."""
         self._reported: set[tuple[str, str]] = set()
 
     @property
-    def places(self) -> bool:
-        return self._engine.places
+    def self_placing(self) -> bool:
+        return self._engine.self_placing
 
     async def inputs(self, spec: Spec) -> Mapping[str, int]:
         with suppress(SshError, EngineError), self._translate_errors("inputs"):
             return await self._engine.inputs(spec)
         return {}
 
-    async def start(self, orders: Sequence[Order]) -> Sequence[AttemptReport]:
+    async def start(self, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
         with self._translate_errors("start", *{order.node for order in orders}):
             return await self._engine.start(orders)
 
@@ -62,9 +64,9 @@ class GuardedEngine:
             with self._translate_errors("disconnect", node):
                 await disconnect(node)
 
-    def ground(self, node: str) -> NodeCapabilities | None:
-        with suppress(SshError, EngineError), self._translate_errors("ground", node):
-            return self._engine.ground(node)
+    def capabilities(self, node: str) -> NodeCapabilities | None:
+        with suppress(SshError, EngineError), self._translate_errors("capabilities", node):
+            return self._engine.capabilities(node)
         return None
 
     @property
@@ -73,10 +75,10 @@ class GuardedEngine:
         found: Mapping[AttemptKey, str] = getattr(self._engine, "progress", {})
         return dict(found)
 
-    def trouble(self, node: str) -> str:
+    def last_error(self, node: str) -> str:
         """Return why a reachable node cannot start jobs, or "" if unknown."""
-        get_error: Callable[[str], str] = getattr(self._engine, "trouble", lambda _: "")
-        with suppress(SshError, EngineError), self._translate_errors("trouble", node):
+        get_error: Callable[[str], str] = getattr(self._engine, "last_error", lambda _: "")
+        with suppress(SshError, EngineError), self._translate_errors("last_error", node):
             return clean(get_error(node), 300)
         return ""
 
@@ -91,13 +93,13 @@ class GuardedEngine:
     @property
     def ignores_nodes(self) -> bool:
         """Whether one call covers all nodes. Self-placing engines for the released protocol may need one per node."""
-        return not self.places and hasattr(self._engine, "list_nodes")
+        return self.self_placing and hasattr(self._engine, "list_nodes")
 
     def address(self, node: str) -> str:
         """Return the node by which to group keys for one call."""
         return "" if self.ignores_nodes else node
 
-    async def validate(self, order: Order) -> UsageError | None:
+    async def validate(self, order: StartRequest) -> UsageError | None:
         """Return why the job can never run, if the engine knows."""
         if (validate := getattr(self._engine, "validate", None)) is not None:
             with self._translate_errors("validate"):
@@ -127,9 +129,9 @@ class GuardedEngine:
                 return
             await asyncio.sleep(RESTART_DELAY)
 
-    async def end(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
-        with self._translate_errors("end", node):
-            await self._engine.end(node, keys, grace=grace)
+    async def terminate(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
+        with self._translate_errors("terminate", node):
+            await self._engine.terminate(node, keys, grace=grace)
 
     async def freeze(self, node: str, keys: Sequence[AttemptKey], frozen: bool) -> None:
         with self._translate_errors("freeze", node):
@@ -150,25 +152,25 @@ class GuardedEngine:
             with self._translate_errors("fetch_checkpoint", node):
                 await fetch(node, key)
 
-    async def files(self, node: str, key: AttemptKey) -> KeptFiles:
+    async def files(self, node: str, key: AttemptKey) -> UnfetchedFiles:
         if (files := getattr(self._engine, "files", None)) is None:
-            return KeptFiles()
+            return UnfetchedFiles()
         with self._translate_errors("files", node):
-            found: KeptFiles = await files(node, key)
-            return found
+            unfetched_files: UnfetchedFiles = await files(node, key)
+            return unfetched_files
 
     async def keep(self, node: str, keys: Sequence[AttemptKey]) -> None:
         with self._translate_errors("keep", node):
-            await getattr(self._engine, "keep", self._engine.forget)(node, keys)
+            await getattr(self._engine, "keep", self._engine.remove)(node, keys)
 
-    async def reserve(self, node: str, room: Reservation) -> None:
+    async def reserve(self, node: str, reservation: Reservation) -> None:
         if (reserve := getattr(self._engine, "reserve", None)) is not None:
             with self._translate_errors("reserve", node):
-                await reserve(node, room)
+                await reserve(node, reservation)
 
-    async def forget(self, node: str, keys: Sequence[AttemptKey]) -> None:
-        with self._translate_errors("forget", node):
-            await self._engine.forget(node, keys)
+    async def remove(self, node: str, keys: Sequence[AttemptKey]) -> None:
+        with self._translate_errors("remove", node):
+            await self._engine.remove(node, keys)
 
     async def close(self) -> None:
         with suppress(SshError, EngineError), self._translate_errors("close"):

@@ -83,7 +83,7 @@ class LoginHost:
 
     async def connect(self, node: Node | None) -> Connection:
         async with self._pool_lock:
-            self._pool = pool = self._pool or await self._stack.enter_async_context(self._nodes.holding())
+            self._pool = pool = self._pool or await self._stack.enter_async_context(self._nodes.hold_connections())
         try:
             return await pool.connect(node or (await self.find()).for_jobs())
         except SshError:

@@ -12,27 +12,27 @@ The value types are in `gridtui.jobs.model`. Every engine must pass `tests/jobs/
   in the job's name and look it up before submitting.
 - No response means no report, not an exception. `UNKNOWN` means that the attempt does not exist: gridtui then sends an unconfirmed order
   again, and considers a confirmed attempt lost. If `start` raised EngineError, an attempt that gridtui placed counts as refused.
-- Store an ended attempt's report, log and outputs until `forget`.
-- `ground` returns tested capabilities. gridtui places no jobs on a node without them.
+- Store an ended attempt's report, log and outputs until `remove`.
+- `capabilities` returns tested capabilities. gridtui places no jobs on a node without them.
 - `changes` may lose reports; `poll` repeats them.
 - Raise SshError or EngineError. Other exceptions are reported once per node, and the call is retried.
 - Data from nodes is untrusted: sanitise text and parse numbers strictly.
 
-A self-placing engine (`places` is false) hands attempts to a scheduler:
+A self-placing engine (`self_placing`) hands attempts to a scheduler:
 
 - It reports `WAITING` or `HELD` with the scheduler's reason until a node is chosen. It does not retry by itself. If the scheduler requeues
   an attempt anyway, it reports the new phase and node.
 - `poll("", keys)` covers all attempts of the queue. In other calls, `node` is the last reported one, or empty. If the engine has
   `list_nodes`, calls with several keys cover all nodes at once.
 - It reports `UNKNOWN` only from the scheduler that got the attempt. If settings now lead to another one, that is an outage.
-- While the scheduler is unavailable, `poll` returns nothing and `trouble("")` says why. No attempt is lost by silence: report `LOST`.
-  Cancelled attempts are given up after `jobs.lost_after`; `forget` is called then, and whenever they are reported again.
+- While the scheduler is unavailable, `poll` returns nothing and `last_error("")` says why. No attempt is lost by silence: report `LOST`.
+  Cancelled attempts are given up after `jobs.lost_after`; `remove` is called then, and whenever they are reported again.
 - One `start` gets up to 1,000 elements of one submission, with equal `spec`, `allowed` and `excluded`. Submit them as one array. After a
   crash or a failed `start`, the same keys are sent again, possibly in other groupings.
 - It ends an attempt that it can never run with `Cause.INVALID`, and one that it cannot take now with `Cause.REFUSED`.
 
 Optional members are those of `ClusterEngine`, `ReservingEngine`, `DisconnectingEngine` and `FileStoringEngine`, `progress` (a message per starting key) and
-`trouble(node)` (why no job can start). The table `[jobs.NAME]` of a plug-in is in `settings.jobs.engines[NAME]`.
+`last_error(node)` (why no job can start). The table `[jobs.NAME]` of a plug-in is in `settings.jobs.engines[NAME]`.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from ..._base.compat import install_aliases
 from ...model import Node, duration, size
 from ...settings import Settings
 from ...ssh import Pool
-from ..model import AttemptKey, AttemptReport, EngineNode, JobLimits, KeptFiles, Order, SandboxLevel, Spec
+from ..model import AttemptKey, AttemptReport, EngineNode, JobLimits, SandboxLevel, Spec, StartRequest, UnfetchedFiles
 
 
 class NodeSource(Protocol):
@@ -59,7 +59,7 @@ class NodeSource(Protocol):
     def nodes(self) -> Mapping[str, Node]:
         """All nodes by name."""
 
-    def holding(self) -> AbstractAsyncContextManager[Pool]:
+    def hold_connections(self) -> AbstractAsyncContextManager[Pool]:
         """Keep the shared connection pool open for the duration of the context."""
 
 
@@ -132,13 +132,13 @@ class Engine(Protocol):
         """The value of the setting `jobs.engine`."""
 
     @property
-    def places(self) -> bool:
-        """True if gridtui chooses nodes; False for a self-placing engine."""
+    def self_placing(self) -> bool:
+        """Whether a scheduler chooses the nodes, rather than gridtui."""
 
     async def inputs(self, spec: Spec) -> Mapping[str, int]:
         """Return the input sizes in bytes by digest (as in `NodeCapabilities.holds`), for data locality. Empty if unknown."""
 
-    async def start(self, orders: Sequence[Order]) -> Sequence[AttemptReport]:
+    async def start(self, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
         """Transfer inputs and start attempts. May be cancelled.
 
         Return a report for each attempt that runs or was rejected (`Cause.REFUSED`, `Cause.BROKEN`). Omit attempts on unresponsive nodes;
@@ -148,13 +148,13 @@ class Engine(Protocol):
     async def poll(self, node: str, keys: Sequence[AttemptKey]) -> Sequence[AttemptReport]:
         """Report all attempts on the node, and `Phase.UNKNOWN` for missing `keys`. Return nothing if the node does not respond."""
 
-    def ground(self, node: str) -> NodeCapabilities | None:
+    def capabilities(self, node: str) -> NodeCapabilities | None:
         """Return the node's capabilities without waiting; None before the first successful `poll` and while it does not respond."""
 
     def changes(self) -> AsyncIterator[AttemptReport]:
         """Yield unsolicited reports (an attempt ended or was frozen) until `close`. There is one reader."""
 
-    async def end(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
+    async def terminate(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
         """Send SIGTERM, then SIGKILL after `grace` seconds. A final report follows. Ignore unknown keys."""
 
     async def freeze(self, node: str, keys: Sequence[AttemptKey], frozen: bool) -> None:
@@ -173,7 +173,7 @@ class Engine(Protocol):
         case the outputs stay on the node and the call is repeated.
         """
 
-    async def forget(self, node: str, keys: Sequence[AttemptKey]) -> None:
+    async def remove(self, node: str, keys: Sequence[AttemptKey]) -> None:
         """Remove attempts and their files. Kill running ones first, without a grace period."""
 
     async def close(self) -> None:
@@ -187,7 +187,7 @@ class ClusterEngine(Protocol):
     def can_hold(self) -> bool:
         """Whether `freeze` works; true if missing. Readable without a connection."""
 
-    async def validate(self, order: Order) -> None:
+    async def validate(self, order: StartRequest) -> None:
         """Raise UsageError if the job can never run. Called at submission with a placeholder key; submits nothing."""
 
     async def list_nodes(self) -> Sequence[EngineNode]:
@@ -200,8 +200,8 @@ class ClusterEngine(Protocol):
 class ReservingEngine(Protocol):
     """Optional, for engines that report other queues in `NodeCapabilities.reserved`."""
 
-    async def reserve(self, node: str, room: Reservation) -> None:
-        """Reserve resources for waiting jobs for a few seconds, and refresh the reservations that `ground` returns.
+    async def reserve(self, node: str, reservation: Reservation) -> None:
+        """Reserve resources for waiting jobs for a few seconds, and refresh the reservations that `capabilities` returns.
 
         Replaces the previous reservation. An empty one cancels it.
         """
@@ -214,17 +214,17 @@ class DisconnectingEngine(Protocol):
         """Whether `poll` would report attempts of this queue. Leaves nothing on the node. Raises SshError."""
 
     async def disconnect(self, node: str) -> None:
-        """End what `poll` has started on a node that is no longer needed. `ground` then returns None."""
+        """End what `poll` has started on a node that is no longer needed. `capabilities` then returns None."""
 
 
 class FileStoringEngine(Protocol):
     """Optional, for engines that can leave the files of ended attempts on nodes."""
 
-    async def files(self, node: str, key: AttemptKey) -> KeptFiles:
+    async def files(self, node: str, key: AttemptKey) -> UnfetchedFiles:
         """List the files in the attempt's directory, except unchanged inputs. Raises SshError or EngineError."""
 
     async def keep(self, node: str, keys: Sequence[AttemptKey]) -> None:
-        """Stop reporting these attempts. Their files stay available to `files` and `fetch` until `forget`, or until space runs out."""
+        """Stop reporting these attempts. Their files stay available to `files` and `fetch` until `remove`, or until space runs out."""
 
 
 install_aliases(__name__)

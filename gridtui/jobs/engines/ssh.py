@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import ClassVar
 
+from ..._base.compat import install_aliases
 from ...errors import ConnectError, EngineError, GridtuiError, InputError, OutputError, SshError, StagingError
 from ...model import Node, clean, login_key
 from ...ssh import Pool, quote
@@ -28,11 +29,11 @@ from ..model import (
     AttemptReport,
     Cause,
     Input,
-    KeptFiles,
-    Order,
     Phase,
     SandboxLevel,
     Spec,
+    StartRequest,
+    UnfetchedFiles,
 )
 from ..placement.offers import configured_slots
 from ..runner import RunnerClient
@@ -50,7 +51,7 @@ class SshEngine:
     """Runs attempts on inventory nodes. Use it within one event loop, and call `close` at the end."""
 
     name: ClassVar[str] = "ssh"
-    places: ClassVar[bool] = True
+    self_placing: ClassVar[bool] = False
 
     def __init__(self, nodes: NodeSource, queue: str = "") -> None:
         self._nodes, self._queue = nodes, queue
@@ -84,10 +85,10 @@ class SshEngine:
         except GridtuiError:
             return {}  # `start` reports the error
 
-    async def start(self, orders: Sequence[Order]) -> Sequence[AttemptReport]:
+    async def start(self, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
         return [report for report in await asyncio.gather(*(self._start(order) for order in orders)) if report]
 
-    async def _start(self, order: Order) -> AttemptReport | None:
+    async def _start(self, order: StartRequest) -> AttemptReport | None:
         node = self._node(order.node).for_jobs()
         self._logins.started[order.key] = node.user
         self._last_logins[order.key] = node
@@ -106,7 +107,7 @@ class SshEngine:
             return AttemptReport(order.key, Phase.ENDED, node.name, cause=Cause.REFUSED, why=clean(str(error)))
         return report
 
-    async def _stage_files(self, node: Node, order: Order) -> str:
+    async def _stage_files(self, node: Node, order: StartRequest) -> str:
         """Send inputs and checkpoint, and return the script that puts them in place. Staging logs in separately from the channel."""
         spec, text = order.spec, ""
         if await self._runs_in_place(node, order):
@@ -132,10 +133,12 @@ class SshEngine:
                 text += f"({await send(files)}\n) || exit\n{dating}"
         return text and f"{text}:\n"
 
-    async def _runs_in_place(self, node: Node, order: Order) -> bool:
+    async def _runs_in_place(self, node: Node, order: StartRequest) -> bool:
         """Whether the job needs nothing but its project, and the node can write to that very directory."""
         spec = order.spec
-        has_other_files = spec.into or spec.checkpoints or any(one.name != PROJECT_INPUT for one in spec.inputs)
+        has_other_files = (
+            spec.into or spec.checkpoints or any(job_input.name != PROJECT_INPUT for job_input in spec.inputs)
+        )
         if not spec.project or order.level is not SandboxLevel.PLAIN or has_other_files:
             return False
         async with self._shared_locks[node.name]:
@@ -167,10 +170,10 @@ class SshEngine:
         reports: list[AttemptReport] = []
 
         async def ask(runner: RunnerClient, own: Sequence[AttemptKey]) -> None:
-            found = await runner.poll()
-            known = {report.key for report in found}
+            attempt_reports = await runner.poll()
+            known = {report.key for report in attempt_reports}
             missing = [key for key in own if key not in known]
-            reports.extend([*found, *(await runner.poll(missing) if missing else ())])
+            reports.extend([*attempt_reports, *(await runner.poll(missing) if missing else ())])
 
         await self._by_login(node, keys, ask)
         await self._release(node, ())
@@ -183,7 +186,7 @@ class SshEngine:
         idle = [channel for key, channel in self._channels.items() if key[0] == node and not channel.requests]
         await asyncio.gather(*(channel.close() for channel in idle))
 
-    def ground(self, node: str) -> NodeCapabilities | None:
+    def capabilities(self, node: str) -> NodeCapabilities | None:
         channel = self._current_channel(node)
         if channel is None or channel.greeting is None:
             return None
@@ -195,13 +198,17 @@ class SshEngine:
             greeting.idle_closed,
             self._stage.get_cached_digests(node) if self._stage else frozenset(),
             greeting.session_bound,
-            tuple(one for one in greeting.reserved if one.queue != self._queue and (self._queue or not one.ahead)),
+            tuple(
+                reservation
+                for reservation in greeting.reserved
+                if reservation.queue != self._queue and (self._queue or not reservation.ahead)
+            ),
             channel.offered.degraded,
             greeting.policy,
             channel.offered.job_limits,
         )
 
-    def trouble(self, node: str) -> str:
+    def last_error(self, node: str) -> str:
         """Return why the last connection to the node's runner failed, if it did."""
         return channel.error if (channel := self._current_channel(node)) else ""
 
@@ -212,7 +219,7 @@ class SshEngine:
                 self._stage.invalidate_cache(report.node)  # a cached input may be missing or damaged
             yield report
 
-    async def end(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
+    async def terminate(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
         await self._by_login(node, keys, lambda runner, own: runner.terminate(own, grace))
 
     async def freeze(self, node: str, keys: Sequence[AttemptKey], frozen: bool) -> None:
@@ -250,7 +257,7 @@ class SshEngine:
             raise EngineError("; ".join(fetched.troubles[:3]))
         return fetched.names
 
-    async def files(self, node: str, key: AttemptKey) -> KeptFiles:
+    async def files(self, node: str, key: AttemptKey) -> UnfetchedFiles:
         async with self._channel(await self._find_login(self._node(node), key)).runner() as runner:
             return (await runner.list_files(key))[1]
 
@@ -258,13 +265,13 @@ class SshEngine:
         await self._by_login(node, keys, lambda runner, own: runner.keep(own))
         await self._release(node, keys)
 
-    async def reserve(self, node: str, room: Reservation) -> None:
+    async def reserve(self, node: str, reservation: Reservation) -> None:
         with contextlib.suppress(SshError):
             async with self._channel(self._node(node).for_jobs()).runner() as runner:
-                await runner.reserve(room)
+                await runner.reserve(reservation)
 
-    async def forget(self, node: str, keys: Sequence[AttemptKey]) -> None:
-        await self._by_login(node, keys, lambda runner, own: runner.forget(own))
+    async def remove(self, node: str, keys: Sequence[AttemptKey]) -> None:
+        await self._by_login(node, keys, lambda runner, own: runner.remove(own))
         await self._release(node, keys)
 
     async def close(self) -> None:
@@ -301,7 +308,7 @@ class SshEngine:
         for key in keys:
             self._logins.started.pop(key, None)
             self._last_logins.pop(key, None)
-        if name in self._replaced and all(one.name != name for one in self._last_logins.values()):
+        if name in self._replaced and all(node.name != name for node in self._last_logins.values()):
             current = login_key(self._node(name).for_jobs())
             unused = self._replaced.pop(name) - {current}
             await asyncio.gather(*(self._channels[login].close() for login in unused if login in self._channels))
@@ -336,7 +343,7 @@ class SshEngine:
     async def _open_pool(self) -> Pool:
         async with self._pool_lock:
             if self._pool is None:
-                self._pool = await self._stack.enter_async_context(self._nodes.holding())
+                self._pool = await self._stack.enter_async_context(self._nodes.hold_connections())
             return self._pool
 
     def _current_stage(self) -> Stage:
@@ -347,3 +354,6 @@ class SshEngine:
 
 def _open_checkpoints(key: AttemptKey) -> CheckpointStore:
     return CheckpointStore(JobLogStore(key.queue).checkpoints(key))
+
+
+install_aliases(__name__)

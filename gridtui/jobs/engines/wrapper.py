@@ -14,14 +14,14 @@ from functools import cache
 from pathlib import Path
 
 from ...ssh import quote
-from ..model import AttemptKey, AttemptReport, KeptFiles, Order
+from ..model import AttemptKey, AttemptReport, StartRequest, UnfetchedFiles
 from ..runner import wire
 from ..runner.command import build_scripts, build_variables
 
 _NODE_VARIABLES = ("GRIDTUI_NODE", "SLURM_JOB_NODELIST", "SLURM_NODELIST")
 
 
-def build_wrapper(orders: Sequence[Order], *, under_slurm: bool = False) -> bytes:
+def build_wrapper(orders: Sequence[StartRequest], *, under_slurm: bool = False) -> bytes:
     """Return one script for orders with the same specification. `under_slurm` keeps Slurm's variables, except the array index."""
     spec = orders[0].spec
     scripts = build_scripts(replace(orders[0], engine="slurm") if under_slurm else orders[0], variables=False)
@@ -41,7 +41,7 @@ def build_wrapper(orders: Sequence[Order], *, under_slurm: bool = False) -> byte
     return "\n".join(lines).replace("\r\n", "\r''\n").encode("utf-8", "surrogateescape")
 
 
-def _quote_variables(order: Order, under_slurm: bool) -> str:
+def _quote_variables(order: StartRequest, under_slurm: bool) -> str:
     pairs = dict(pair.split("=", 1) for pair in build_variables(order))
     if under_slurm:
         pairs = {name: value for name, value in pairs.items() if not name.startswith("SLURM_")}
@@ -63,9 +63,9 @@ def parse_report(key: AttemptKey, node: str, text: bytes) -> AttemptReport:
     line = text[:1000].partition(b"\n")[0]
     report = wire.parse_report(f"{key} ended ".encode() + line, node)
     assert report is not None
-    return replace(report, silent=b" wrote=0 " in line)
+    return replace(report, no_output=b" wrote=0 " in line)
 
 
-def parse_files(text: bytes) -> KeptFiles:
+def parse_files(text: bytes) -> UnfetchedFiles:
     """Return the files that the job wrote, from the whole file `report` (at most 4 kB)."""
     return wire.parse_files(text[:4096].rstrip(b"\n").split(b"\n"))

@@ -19,7 +19,7 @@ from ..staging import expand_placeholders
 
 if TYPE_CHECKING:
     from ..jobs import JobDetails
-    from .leftovers import CollectionResult
+    from .leftovers import LeftoverResult
 
 PAGE_SIZE = 500
 """Jobs per query: a few milliseconds."""
@@ -32,7 +32,7 @@ class DownloadSource(Protocol):
     def show(self, id: JobId) -> JobDetails: ...
     def list(self, *, numbers: Sequence[int], limit: int, skip: int) -> Sequence[Job]: ...
     def logs(self, id: JobId, attempt: int | None = None) -> AsyncIterator[bytes]: ...
-    async def fetch(self, ids: Sequence[JobId], *, into: str) -> Sequence[CollectionResult]: ...
+    async def fetch(self, ids: Sequence[JobId], *, into: str) -> Sequence[LeftoverResult]: ...
 
 
 @dataclass(slots=True)
@@ -70,14 +70,16 @@ async def download(jobs: DownloadSource, id: JobId, into: str, files: bool, atte
                 result.directories.add(str(path.parent))
 
     await asyncio.gather(*itertools.starmap(save_logs, (await _group_by_node(jobs, id)).items()))
-    for one in await jobs.fetch([id], into=into) if files else ():
-        result.nodes.add(one.node)
-        if one.error or one.left:
-            result.errors[one.node] = str(one.error or f"some files of job {one.key.id} remain on the node")
-        if one.brought:
-            result.files += len(one.brought.names)
-            result.renamed += len(one.brought.renamed)
-            result.directories.add(one.into)
+    for leftover_result in await jobs.fetch([id], into=into) if files else ():
+        result.nodes.add(leftover_result.node)
+        if leftover_result.error or leftover_result.remaining:
+            result.errors[leftover_result.node] = str(
+                leftover_result.error or f"some files of job {leftover_result.key.id} remain on the node"
+            )
+        if leftover_result.fetched:
+            result.files += len(leftover_result.fetched.names)
+            result.renamed += len(leftover_result.fetched.renamed)
+            result.directories.add(leftover_result.into)
     return result
 
 

@@ -13,10 +13,11 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from ..._base.compat import install_aliases
 from ...errors import GridtuiError, SshError, StagingError
 from ...model import clean
 from ..dispatch.engine_set import EngineSet
-from ..model import Attempt, AttemptKey, JobId, KeptFiles, with_absolute_paths
+from ..model import Attempt, AttemptKey, JobId, UnfetchedFiles, with_absolute_paths
 from ..queue import Queue
 from ..staging import check_placeholders, expand_placeholders, parse_patterns
 from .logs import JobLogStore
@@ -36,21 +37,21 @@ _DEFAULT_DIRECTORY = "job-{number}/{index}"
 
 
 @dataclass(frozen=True, slots=True)
-class CollectionResult:
+class LeftoverResult:
     """The result of fetching or discarding one attempt's files."""
 
     key: AttemptKey
     node: str
     into: str = ""
     """The local directory."""
-    brought: MovedFiles | None = None
-    left: KeptFiles | None = None
+    fetched: MovedFiles | None = None
+    remaining: UnfetchedFiles | None = None
     """Files that remain on the node."""
     error: GridtuiError | None = None
     """An SshError if the node is unreachable."""
 
 
-class FileCollector:
+class LeftoverFiles:
     """Implements `Jobs.fetch` and `Jobs.discard`."""
 
     def __init__(self, queue: Queue, engines: EngineSet, concurrency: int) -> None:
@@ -61,23 +62,23 @@ class FileCollector:
         self._unreachable: dict[tuple[str, str], SshError] = {}
         """An unreachable node is tried only once per engine."""
 
-    async def fetch(self, ids: Sequence[JobId], outputs: Sequence[str], into: str) -> list[CollectionResult]:
+    async def fetch(self, ids: Sequence[JobId], outputs: Sequence[str], into: str) -> list[LeftoverResult]:
         parse_patterns(outputs)
         check_placeholders(into)
         return await self._for_each_attempt(ids, lambda attempt, on_node: self._fetch(attempt, on_node, outputs, into))
 
-    async def discard(self, ids: Sequence[JobId]) -> list[CollectionResult]:
+    async def discard(self, ids: Sequence[JobId]) -> list[LeftoverResult]:
 
-        async def discard(attempt: Attempt, on_node: KeptFiles) -> CollectionResult:
+        async def discard(attempt: Attempt, on_node: UnfetchedFiles) -> LeftoverResult:
             await self._record_remaining(attempt, None)
-            return CollectionResult(attempt.key, attempt.node)
+            return LeftoverResult(attempt.key, attempt.node)
 
         return await self._for_each_attempt(ids, discard)
 
     async def _for_each_attempt(
-        self, ids: Sequence[JobId], work: Callable[[Attempt, KeptFiles], Coroutine[Any, Any, CollectionResult]]
-    ) -> list[CollectionResult]:
-        async def one(attempt: Attempt) -> CollectionResult:
+        self, ids: Sequence[JobId], work: Callable[[Attempt, UnfetchedFiles], Coroutine[Any, Any, LeftoverResult]]
+    ) -> list[LeftoverResult]:
+        async def one(attempt: Attempt) -> LeftoverResult:
             async with self._slots:
                 try:
                     if earlier_error := self._unreachable.get((attempt.engine, attempt.node)):
@@ -86,21 +87,23 @@ class FileCollector:
                 except GridtuiError as error:
                     if isinstance(error, SshError):
                         self._unreachable[attempt.engine, attempt.node] = error
-                    return CollectionResult(attempt.key, attempt.node, left=attempt.kept, error=error)
+                    return LeftoverResult(attempt.key, attempt.node, remaining=attempt.kept, error=error)
 
         return await asyncio.gather(*(one(attempt) for attempt in find_leftovers(self._queue, ids) if attempt.kept))
 
-    async def _record_remaining(self, attempt: Attempt, remaining: KeptFiles | None) -> None:
+    async def _record_remaining(self, attempt: Attempt, remaining: UnfetchedFiles | None) -> None:
         """Record the remaining files, and remove the attempt from its node if there are none."""
         if remaining is None:
-            await self._engines.get(attempt.engine).forget(attempt.node, [attempt.key])
+            await self._engines.get(attempt.engine).remove(attempt.node, [attempt.key])
         self._queue.set_remaining_files(attempt.key, remaining)
 
-    async def _fetch(self, attempt: Attempt, on_node: KeptFiles, outputs: Sequence[str], into: str) -> CollectionResult:
+    async def _fetch(
+        self, attempt: Attempt, on_node: UnfetchedFiles, outputs: Sequence[str], into: str
+    ) -> LeftoverResult:
         key, node, kept = attempt.key, attempt.node, attempt.kept or on_node
         if not on_node.files:
             await self._record_remaining(attempt, None)
-            return CollectionResult(key, node, error=StagingError(f"{node} no longer has the files of job {key.id}"))
+            return LeftoverResult(key, node, error=StagingError(f"{node} no longer has the files of job {key.id}"))
         spec = self._queue.spec(key.id.number)
         directory = expand_placeholders(
             with_absolute_paths(replace(spec, into=into or spec.into or _DEFAULT_DIRECTORY)).into, key.id, spec.name
@@ -134,4 +137,7 @@ class FileCollector:
             moved = await asyncio.to_thread(move_into_place, directory, key, fetched, wanted, taken)
         remaining = subtract_fetched(on_node if whole else kept, fetched, counted)
         await self._record_remaining(attempt, remaining)
-        return CollectionResult(key, node, str(directory), moved, remaining)
+        return LeftoverResult(key, node, str(directory), moved, remaining)
+
+
+install_aliases(__name__)

@@ -42,7 +42,7 @@ class JobLogStore:
     def outputs(self, key: AttemptKey, spec: Spec) -> Path:
         """Return the directory for an attempt's outputs."""
         if spec.project and not spec.into:
-            is_sent = any(one.name == PROJECT_INPUT for one in spec.inputs)
+            is_sent = any(job_input.name == PROJECT_INPUT for job_input in spec.inputs)
             return Path(spec.project, "" if is_sent else expand_placeholders("job-{number}/{index}", key.id, ""))
         return expand_placeholders(spec.into, key.id, spec.name) if spec.into else self._path(key, "")
 

@@ -31,11 +31,11 @@ def prepare_project(spec: Spec, is_array: bool) -> Spec:
     """Add the inputs, outputs and sandbox that a project implies. Raises UsageError."""
     if not os.path.isdir(spec.project):
         raise UsageError(f"the project {clean(spec.project, 200)} is not a directory")
-    inputs = [one for one in spec.inputs if one.name != PROJECT_INPUT]
+    inputs = [job_input for job_input in spec.inputs if job_input.name != PROJECT_INPUT]
     if is_sent(spec.project):
         # Checkpoints of an earlier run are usually ignored files.
         found = {name for text in spec.checkpoints for name in glob.glob(text, root_dir=spec.project, recursive=True)}
-        names = {name.rstrip("/") for name in found} - {one.name for one in inputs}
+        names = {name.rstrip("/") for name in found} - {job_input.name for job_input in inputs}
         inputs += (
             Input(os.path.join(spec.project, name), name)
             for name in sorted(names)
@@ -68,7 +68,7 @@ def merge_changes(
         submitted, snapshot = queue.job(key.id).submitted, queue.spec(key.id.number).snapshot
     sent: dict[str, InputEntry] = {}
     with contextlib.suppress(InputError):
-        sent = {one.name: one for one in snapshots.load(snapshot)[0]} if snapshot else {}
+        sent = {entry.name: entry for entry in snapshots.load(snapshot)[0]} if snapshot else {}
     delivered: dict[str, int] = {}
     with contextlib.suppress(StateError, TypeError, KeyError):
         delivered = dict(files.read_json(record)["files"])
@@ -78,8 +78,8 @@ def merge_changes(
         with contextlib.suppress(OSError, InputError):
             match sent.get(name.rstrip("/")):
                 case InputFile(digest=digest, size=size, mode=mode):
-                    found = path.stat()
-                    is_alike = found.st_size == size and not (found.st_mode ^ mode) & 0o100
+                    result = path.stat()
+                    is_alike = result.st_size == size and not (result.st_mode ^ mode) & 0o100
                     return is_alike and digests(str(path))[0] == digest
                 case InputSymlink(target=target):
                     return os.readlink(path) == target
@@ -89,16 +89,16 @@ def merge_changes(
 
     def is_taken(name: str, place: str) -> bool:
         try:
-            found = os.lstat(into / place)
+            stat = os.lstat(into / place)
         except OSError:
             return False
         if (into / place).is_dir():
             return True
-        if delivered.get(place) == found.st_ctime_ns or is_same_file(bytes(arrived / name), bytes(into / place)):
+        if delivered.get(place) == stat.st_ctime_ns or is_same_file(bytes(arrived / name), bytes(into / place)):
             return False
         if place in sent:
             return not is_as_sent(into, place)
-        return place != name or found.st_ctime >= submitted
+        return place != name or stat.st_ctime >= submitted
 
     def find_taken(places: Mapping[bytes, bytes]) -> list[bytes]:
         return [name for name, place in places.items() if is_taken(os.fsdecode(name), os.fsdecode(place))]

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from ...errors import InputError, OutputError, StagingError
 from ...model import clean
-from ..model import Attempt, AttemptKey, JobId, KeptFiles, Spec
+from ..model import Attempt, AttemptKey, JobId, Spec, UnfetchedFiles
 from ..queue import Queue
 from ..staging import parse_patterns
 from ..staging.model import InputEntry, InputFile
@@ -45,14 +45,18 @@ class MovedFiles:
 def count_outputs(fetched: Sequence[str], spec: Spec, directory: Path, total: int) -> int:
     """Count the fetched files that are certainly part of the engine's `total`, which excludes unchanged inputs. Blocks."""
     files = [name for name in fetched if not name.endswith("/")]
-    sent = [name for name in files if any(name == one.name or name.startswith(f"{one.name}/") for one in spec.inputs)]
+    sent = [
+        name
+        for name in files
+        if any(name == job_input.name or name.startswith(f"{job_input.name}/") for job_input in spec.inputs)
+    ]
     sent = files if spec.project else sent
     counted = len(files) - len(sent)
     if counted < total and sent and spec.snapshot:
         from ..staging import snapshots
 
         with contextlib.suppress(InputError):  # without the snapshot, any of them may be an input
-            before = {one.name: one for one in snapshots.load(spec.snapshot)[0]}
+            before = {entry.name: entry for entry in snapshots.load(spec.snapshot)[0]}
             counted += sum(name not in before or _has_changed(directory / name, before[name]) for name in sent)
     return counted
 
@@ -68,7 +72,7 @@ def _has_changed(path: Path, before: InputEntry) -> bool:
     return False
 
 
-def subtract_fetched(kept: KeptFiles, fetched: Sequence[str], counted: int = 0) -> KeptFiles | None:
+def subtract_fetched(kept: UnfetchedFiles, fetched: Sequence[str], counted: int = 0) -> UnfetchedFiles | None:
     """Subtract the fetched files, of which `counted` are certainly part of `kept`.
 
     Errs on the high side, because an attempt without remaining files is deleted from its node.
@@ -79,10 +83,10 @@ def subtract_fetched(kept: KeptFiles, fetched: Sequence[str], counted: int = 0) 
     if kept.files > len(kept.names):
         files = kept.files - max(len(kept.names) - len(names), counted)
     # Sizes of single files are unknown.
-    return KeptFiles(names, files, kept.bytes if files == kept.files else 0) if files > 0 else None
+    return UnfetchedFiles(names, files, kept.bytes if files == kept.files else 0) if files > 0 else None
 
 
-def format_files(kept: KeptFiles) -> str:
+def format_files(kept: UnfetchedFiles) -> str:
     """Format files as `result.json, log.txt and 3 more`."""
     names = [clean(name, 60) for name in kept.names[:_MAX_NAMES]]
     more = kept.files - len(names)
@@ -94,12 +98,12 @@ def format_files(kept: KeptFiles) -> str:
 def find_leftovers(queue: Queue, ids: Iterable[JobId]) -> list[Attempt]:
     """Return ended attempts with files on nodes or renamed outputs, each job's newest first. Raises UsageError or StateError."""
     wanted = set(ids)
-    found = []
+    attempts = []
     for number in sorted({id.number for id in wanted}):
         queue.spec(number)
         whole = JobId(number) in wanted
-        found += [one for one in queue.leftovers(number) if whole or one.key.id in wanted]
-    return found
+        attempts += [attempt for attempt in queue.leftovers(number) if whole or attempt.key.id in wanted]
+    return attempts
 
 
 def incoming_directory(into: Path, key: AttemptKey) -> Path:
@@ -115,15 +119,15 @@ def move_into_place(
     files = [os.fsencode(name) for name in fetched if not name.endswith("/")]
     try:
         new_names = resolve_conflicts(files, parse_patterns(patterns), str(key.id), taken)
-        found = place_outputs(directory, into, [os.fsencode(name.rstrip("/")) for name in fetched], new_names)
+        outputs = place_outputs(directory, into, [os.fsencode(name.rstrip("/")) for name in fetched], new_names)
     except OSError as error:
         raise OutputError(f"{clean(str(into), 300)}: {(error.strerror or str(error)).lower()}") from error
     finally:
         shutil.rmtree(directory, ignore_errors=True)
-    if found.missing or not found.ok:
-        gone = [f"{clean(name, 300)} did not arrive" for name in found.missing]
-        raise StagingError("; ".join([*found.errors, *gone][:3]))
-    return MovedFiles(found.names, {os.fsdecode(old): os.fsdecode(new) for old, new in new_names.items()})
+    if outputs.missing or not outputs.ok:
+        gone = [f"{clean(name, 300)} did not arrive" for name in outputs.missing]
+        raise StagingError("; ".join([*outputs.errors, *gone][:3]))
+    return MovedFiles(outputs.names, {os.fsdecode(old): os.fsdecode(new) for old, new in new_names.items()})
 
 
 def deliver(
@@ -140,8 +144,8 @@ def deliver(
     return move_into_place(into, key, fetched, patterns, taken)
 
 
-def is_same_file(one: bytes, other: bytes) -> bool:
+def is_same_file(first: bytes, second: bytes) -> bool:
     """Whether two files have the same content, or two links the same target."""
-    if os.path.islink(one) or os.path.islink(other):
-        return os.path.islink(one) and os.path.islink(other) and os.readlink(one) == os.readlink(other)
-    return os.path.isfile(one) and os.path.isfile(other) and filecmp.cmp(one, other, shallow=False)
+    if os.path.islink(first) or os.path.islink(second):
+        return os.path.islink(first) and os.path.islink(second) and os.readlink(first) == os.readlink(second)
+    return os.path.isfile(first) and os.path.isfile(second) and filecmp.cmp(first, second, shallow=False)

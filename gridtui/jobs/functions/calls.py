@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import logging
 import math
 import shutil
@@ -22,11 +21,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..._base.fanout import Stop
 from ..._base.store import ensure_state_dir
-from ...errors import GridtuiError, LockedError, SpecError, UsageError
+from ...errors import GridtuiError, LockedError, UsageError
 from ..dispatch.routing import SCHEDULERS
 from ..files.logs import JobLogStore
 from ..model import ENDED, PLACED, AttemptKey, Input, Job, JobId, JobState, Spec, SubmissionStage
-from ..spec import Submission, parse_yaml
+from ..spec import Submission
+from ..spec.form import parse_keywords
 from ..spec.parsers import suggest_name
 from . import environments, payload, results
 from .environments import Environment, RunOnNodes
@@ -199,13 +199,14 @@ class FunctionCalls:
             self._environments[key] = time.monotonic(), found
         return found
 
-    async def _add_environment(self, one: Submission, requirements: str | Path | Sequence[str]) -> Submission:
-        spec = one.spec
-        found = await self.environment(requirements, spec.where)
-        sandbox = replace(spec.sandbox, mounts=(*spec.sandbox.mounts, found.mount))
-        where = f"({spec.where}) & ({found.where})" if spec.where else found.where
+    async def _add_environment(self, submission: Submission, requirements: str | Path | Sequence[str]) -> Submission:
+        spec = submission.spec
+        environment = await self.environment(requirements, spec.where)
+        sandbox = replace(spec.sandbox, mounts=(*spec.sandbox.mounts, environment.mount))
+        where = f"({spec.where}) & ({environment.where})" if spec.where else environment.where
         return replace(
-            one, spec=replace(spec, command=payload.COMMAND.format(found.python), where=where, sandbox=sandbox)
+            submission,
+            spec=replace(spec, command=payload.COMMAND.format(environment.python), where=where, sandbox=sandbox),
         )
 
     def _prune_payloads(self) -> None:
@@ -217,8 +218,10 @@ class FunctionCalls:
             with contextlib.suppress(OSError):
                 if (directory / NUMBERS_FILE).exists():
                     numbers = [int(number) for number in (directory / NUMBERS_FILE).read_text().split()]
-                    found = self._jobs.progress(numbers=numbers)
-                    needed = any(one.counts.get(JobState.SUCCEEDED, 0) < one.jobs for one in found)
+                    submissions = self._jobs.progress(numbers=numbers)
+                    needed = any(
+                        submission.counts.get(JobState.SUCCEEDED, 0) < submission.jobs for submission in submissions
+                    )
                 else:
                     needed = time.time() - directory.stat().st_mtime < 30 * 86400  # another process may be writing it
                 if not needed:
@@ -296,17 +299,17 @@ class FunctionCalls:
     async def _poll(self) -> None:
         """Resolve the futures of jobs that ended since the last poll."""
         pending: dict[int, list[_PendingCalls]] = defaultdict(list)
-        for one in self._pending:
-            pending[one.number].append(one)
+        for calls in self._pending:
+            pending[calls.number].append(calls)
         numbers = list(pending)
         for start in range(0, len(numbers), BATCH):
             changed = []
             for progress in self._jobs.progress(numbers=numbers[start : start + BATCH]):
                 ended = sum(progress.counts.get(state, 0) for state in ENDED)
-                for one in pending[progress.number]:
-                    if ended != one.ended:
-                        one.ended = ended
-                        changed.append(one)
+                for calls in pending[progress.number]:
+                    if ended != calls.ended:
+                        calls.ended = ended
+                        changed.append(calls)
                 is_new = progress.why not in ("", self._why) and progress.group is SubmissionStage.WAITING and not ended
                 if is_new and not self._jobs.list(numbers=numbers[:BATCH], states=PLACED, limit=1):
                     self._why = progress.why
@@ -315,20 +318,23 @@ class FunctionCalls:
                 await self._collect_results(changed)
 
     async def _collect_results(self, changed: Sequence[_PendingCalls]) -> None:
-        jobs = {job.id: job for job in self._jobs.list(numbers=list({one.number for one in changed}), states=ENDED)}
-        for one in changed:
-            ended = [jobs[id] for id in one.futures if id in jobs]
+        jobs = {
+            job.id: job
+            for job in self._jobs.list(numbers=list({pending_calls.number for pending_calls in changed}), states=ENDED)
+        }
+        for calls in changed:
+            ended = [jobs[id] for id in calls.futures if id in jobs]
             # Results can be large, so do not block the event loop.
-            outcomes = await asyncio.to_thread(_read_outcomes, self._jobs.queue_id, ended, one)
+            outcomes = await asyncio.to_thread(_read_outcomes, self._jobs.queue_id, ended, calls)
             for job, found in zip(ended, outcomes, strict=True):
-                for future, outcome in zip(one.futures.pop(job.id), found, strict=True):
+                for future, outcome in zip(calls.futures.pop(job.id), found, strict=True):
                     _resolve(future, outcome)
-            if not one.futures:
-                self._pending.discard(one)
+            if not calls.futures:
+                self._pending.discard(calls)
 
     def _fail_pending(self, error: Exception) -> None:
-        for one in self._pending:
-            for future in (future for bundled in one.futures.values() for future in bundled):
+        for calls in self._pending:
+            for future in (future for bundled in calls.futures.values() for future in bundled):
                 if not future.done():
                     future.set_exception(error)
                     future.exception()  # otherwise asyncio logs each future that is never awaited
@@ -338,7 +344,7 @@ class FunctionCalls:
         """Stop waiting for results. Jobs continue unless they were cancelled."""
         if self._following:
             await self.cancelled()
-            numbers = ", ".join(map(str, sorted({one.number for one in self._pending})))
+            numbers = ", ".join(map(str, sorted({calls.number for calls in self._pending})))
             self._fail_pending(
                 JobError(
                     "the fleet was closed before its jobs had ended", hint=f"get their results with results({numbers})"
@@ -369,7 +375,7 @@ class FunctionCalls:
         """Wait up to `CANCEL_TIMEOUT` seconds for cancelled jobs to end on their nodes."""
         until = time.monotonic() + CANCEL_TIMEOUT
         while any(
-            future.cancelled() for one in self._pending for bundled in one.futures.values() for future in bundled
+            future.cancelled() for calls in self._pending for bundled in calls.futures.values() for future in bundled
         ):
             if time.monotonic() > until:
                 return
@@ -393,18 +399,18 @@ class FunctionCalls:
         to_cancel = self._to_cancel
         wanted = {
             id
-            for one in self._pending
-            for id in to_cancel & one.futures.keys()
-            if not all(future.cancelled() for future in one.futures[id])
+            for calls in self._pending
+            for id in to_cancel & calls.futures.keys()
+            if not all(future.cancelled() for future in calls.futures[id])
         }
         self._jobs.cancel(list(to_cancel - wanted))
 
 
 def _make_payload_root() -> Path:
     """Return the directory with one subdirectory per `submit_calls`."""
-    found = ensure_state_dir() / "functions"
-    found.mkdir(mode=0o700, exist_ok=True)
-    return found
+    path = ensure_state_dir() / "functions"
+    path.mkdir(mode=0o700, exist_ok=True)
+    return path
 
 
 def _parse_options(options: Mapping[str, Any], name: str, jobs: Jobs, probed: bool) -> Submission:
@@ -412,21 +418,18 @@ def _parse_options(options: Mapping[str, Any], name: str, jobs: Jobs, probed: bo
     for word in ("run", "script", "jobs", "defaults", "array", "each"):
         if word in options:
             raise UsageError(f"unknown option {word}: each call is a job")
-    fields = {"run": payload.COMMAND.format(""), "name": suggest_name(name.strip("<>")) or "function"}
-    fields |= {key.replace("_", "-"): value for key, value in options.items() if value is not None}
-    try:
-        # JSON is valid YAML, so the job file parser provides validation and hints.
-        [found] = parse_yaml(json.dumps(fields, default=str, ensure_ascii=False), "options", Path.cwd())
-    except SpecError as error:
-        raise UsageError(error.message, hint=error.hint) from None
-    where = found.spec.where
+    submission = parse_keywords(
+        payload.COMMAND.format(""), {"name": suggest_name(name.strip("<>")) or "function"}, options
+    )
+    where = submission.spec.where
     # A scheduler's nodes need not be in the inventory, and its jobs may get Python from an image.
-    if probed and jobs.engine_for(found.spec) not in SCHEDULERS:
+    if probed and jobs.engine_for(submission.spec) not in SCHEDULERS:
         where = f"({where}) & {payload.WHERE}" if where else payload.WHERE
     # The payload never changes, so it needs no snapshot.
-    late = found.spec.late_inputs or not found.spec.inputs
+    late = submission.spec.late_inputs or not submission.spec.inputs
     return replace(
-        found, spec=replace(found.spec, where=where, outputs=(*found.spec.outputs, f"{RESULTS}/"), late_inputs=late)
+        submission,
+        spec=replace(submission.spec, where=where, outputs=(*submission.spec.outputs, f"{RESULTS}/"), late_inputs=late),
     )
 
 

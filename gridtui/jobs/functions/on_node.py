@@ -75,21 +75,21 @@ def restore_code(version: str, data: bytes, file: str, name: str, line: int, kno
     """Restore a code object. Bytecode from another Python version is unsafe to run, so recompile the source in that case."""
     if version == VERSION:
         return marshal.loads(data)  # type: ignore[no-any-return]  # noqa: S302
-    found = find_code(sources[file], file, name, line) if known else []
-    if len(found) != 1:
+    types = find_code(sources[file], file, name, line) if known else []
+    if len(types) != 1:
         raise ValueError(f"no source of `{name}` in {file}")
-    return found[0]
+    return types[0]
 
 
 def find_code(source: str, file: str, name: str, line: int) -> List[CodeType]:  # noqa: UP006
     """Return the functions with this name and first line."""
-    found, stack = [], [compile(source, file, "exec", dont_inherit=True)]
+    types, stack = [], [compile(source, file, "exec", dont_inherit=True)]
     while stack:
         code = stack.pop()
         if (code.co_name, code.co_firstlineno) == (name, line):
-            found.append(code)
-        stack += [one for one in code.co_consts if isinstance(one, CodeType)]
-    return found
+            types.append(code)
+        stack += [const for const in code.co_consts if isinstance(const, CodeType)]
+    return types
 
 
 class ResultPickler(pickle.Pickler):

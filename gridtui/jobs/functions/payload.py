@@ -67,23 +67,23 @@ def _is_installed(file: str | None) -> bool:
 
 
 def _find_own_modules() -> dict[str, ModuleType]:
-    found = sys.modules.copy().items()
-    return {name: module for name, module in found if getattr(module, "__name__", "") == name and is_own(module)}
+    items = sys.modules.copy().items()
+    return {name: module for name, module in items if getattr(module, "__name__", "") == name and is_own(module)}
 
 
 @contextmanager
 def send_own_code() -> Iterator[None]:
     """Pickle the caller's own modules by value within this context."""
     with _pickling:
-        found = _find_own_modules()
-        for name, module in found.items():
+        types = _find_own_modules()
+        for name, module in types.items():
             if _specs.setdefault(name, module.__spec__) is not module.__spec__:
                 _specs[name] = module.__spec__
                 linecache.checkcache(module.__file__)
                 _read_source.cache_clear()
                 _reduce_code.cache_clear()
         known = cloudpickle.list_registry_pickle_by_value()
-        own = [module for name, module in found.items() if name not in known]
+        own = [module for name, module in types.items() if name not in known]
         for module in own:
             cloudpickle.register_pickle_by_value(module)
         try:
@@ -193,9 +193,9 @@ def pack_arguments(jobs: Iterable[PackedCalls], limit: float) -> Iterator[tuple[
 
 def _join_block(block: list[PackedCalls]) -> tuple[list[int], bytes]:
     """Build a table of offsets, followed by the data."""
-    offsets = list(accumulate((len(one.data) for one in block[:-1]), initial=8 * len(block)))
-    data = b"".join((struct.pack(f"<{len(offsets)}Q", *offsets), *(one.data for one in block)))
-    return [one.calls for one in block], data
+    offsets = list(accumulate((len(calls.data) for calls in block[:-1]), initial=8 * len(block)))
+    data = b"".join((struct.pack(f"<{len(offsets)}Q", *offsets), *(calls.data for calls in block)))
+    return [calls.calls for calls in block], data
 
 
 @cache

@@ -49,7 +49,7 @@ class NodeReservation(NamedTuple):
 
 
 def explain(
-    lot: ReadyJobs,
+    submission: ReadyJobs,
     offers: Iterable[NodeOffer],
     match: NodeMatcher,
     now: float,
@@ -58,44 +58,45 @@ def explain(
     kept: Mapping[str, NodeReservation] = NOTHING,
 ) -> list[NodeExplanation]:
     """Return one explanation per node, by score and then name. `index` is the array element; `kept` has reservations by node."""
-    names = frozenset(match(lot.spec.where)) if lot.spec.where else None
+    names = frozenset(match(submission.spec.where)) if submission.spec.where else None
     offers = [offer if names is None or offer.node in names else _assume_open(offer) for offer in offers]
-    failed = lot.avoid.get(index, frozenset())
+    failed = submission.avoid.get(index, frozenset())
     obstacles = {
-        offer.node: find_obstacles(lot.spec, offer, names is None or offer.node in names, now) for offer in offers
+        offer.node: find_obstacles(submission.spec, offer, names is None or offer.node in names, now)
+        for offer in offers
     }
-    voters = lot.voters.get(index, frozenset())
+    voters = submission.voters.get(index, frozenset())
     for offer in offers:
         if offer.owned_by in voters:
             obstacles[offer.node].insert(0, _VOTED)
     # After a failure a job waits for other nodes, even full ones, if any are suitable.
     elsewhere = bool(failed) and any(
-        not find_obstacles(lot.spec, without_own_jobs(offer), names is None or offer.node in names, now)
+        not find_obstacles(submission.spec, without_own_jobs(offer), names is None or offer.node in names, now)
         for offer in offers
         if offer.node not in failed and offer.owned_by not in voters
     )
-    found = []
+    explanations = []
     for offer in offers:
         reason = obstacles[offer.node]
         if offer.node in failed and not reason and elsewhere:
             reason = ["an earlier attempt failed there"]
         if reservation := kept.get(offer.node):
-            if reservation.number == lot.number:
+            if reservation.number == submission.number:
                 reason = ["reserved for this job", *reason] if reason else []
-            elif not reason and find_obstacles(lot.spec, after_reserving(offer, reservation.needs), True, now):
+            elif not reason and find_obstacles(submission.spec, after_reserving(offer, reservation.needs), True, now):
                 reason = [f"reserved for job {reservation.number}"]
-        text = "; ".join(reason) or _describe_fit(lot, offer, inputs)
+        text = "; ".join(reason) or _describe_fit(submission, offer, inputs)
         text += f"; policy: {offer.policy}" if offer.policy else ""
-        found.append(
+        explanations.append(
             NodeExplanation(
-                offer.node, "no" if reason else "could", 0.0 if reason else _score(lot, offer, inputs), text
+                offer.node, "no" if reason else "could", 0.0 if reason else _score(submission, offer, inputs), text
             )
         )
-    found.sort(key=lambda one: (-one.score, one.node))
-    if found and found[0].answer == "could":
-        first = found[0]
-        found[0] = NodeExplanation(first.node, "chosen", first.score, first.reason)
-    return found
+    explanations.sort(key=lambda explanation: (-explanation.score, explanation.node))
+    if explanations and explanations[0].answer == "could":
+        first = explanations[0]
+        explanations[0] = NodeExplanation(first.node, "chosen", first.score, first.reason)
+    return explanations
 
 
 class _WaitCause(NamedTuple):
@@ -119,9 +120,9 @@ _MAX_DETAIL = 120
 _SLOTS_HINT = "gridtui_slots in the inventory sets the CPUs for jobs"
 
 
-def explain_wait(lot: ReadyJobs, offers: Sequence[NodeOffer], match: NodeMatcher, now: float) -> str:
+def explain_wait(submission: ReadyJobs, offers: Sequence[NodeOffer], match: NodeMatcher, now: float) -> str:
     """Explain in one line why none of a submission's jobs starts: causes (available nodes first), then a hint."""
-    spec, matching = lot.spec, ""
+    spec, matching = submission.spec, ""
     if not offers:
         return "the inventory has no nodes"
     if spec.where:
@@ -136,7 +137,7 @@ def explain_wait(lot: ReadyJobs, offers: Sequence[NodeOffer], match: NodeMatcher
         return reason
     groups: dict[tuple[bool, str], list[tuple[str, _WaitCause]]] = {}
     for offer in offers:
-        cause = _find_cause(lot, offer, now)
+        cause = _find_cause(submission, offer, now)
         if cause is None:
             return "other jobs are ahead in the queue"
         groups.setdefault((bool(offer.closed), cause.many), []).append((offer.node, cause))
@@ -181,14 +182,14 @@ def _too_large(needs: Needs, offers: Sequence[NodeOffer], matching: str) -> str:
     return ""
 
 
-def _find_cause(lot: ReadyJobs, offer: NodeOffer, now: float) -> _WaitCause | None:
+def _find_cause(submission: ReadyJobs, offer: NodeOffer, now: float) -> _WaitCause | None:
     """Return why the submission cannot run on the node now, or None if it can."""
-    needs = lot.spec.needs
-    if lot.voters and all(offer.owned_by in lot.voters.get(index, ()) for index in lot.ready):
+    needs = submission.spec.needs
+    if submission.voters and all(offer.owned_by in submission.voters.get(index, ()) for index in submission.ready):
         return _WaitCause("the result from {} needs another owner", "the results from {} need another owner")
-    found = find_obstacles(lot.spec, offer, True, now)
+    found = find_obstacles(submission.spec, offer, True, now)
     if not found:
-        if any(offer.node not in lot.avoid.get(index, ()) for index in lot.ready):
+        if any(offer.node not in submission.avoid.get(index, ()) for index in submission.ready):
             return None
         return _WaitCause("an earlier attempt failed on {}", "earlier attempts failed on {}")
     state, _, detail = offer.closed.partition(": ")
@@ -198,13 +199,13 @@ def _find_cause(lot: ReadyJobs, offer: NodeOffer, now: float) -> _WaitCause | No
         return _WaitCause("{} is being checked", "{} are being checked")
     if state in _CLOSED_HINTS:
         return _WaitCause(f"{{}} is {state}", f"{{}} are {state}", detail, _CLOSED_HINTS[state])
-    if offer.closed or choose_level(lot.spec.sandbox, offer.levels) is None or exceeded_limits(needs, offer):
+    if offer.closed or choose_level(submission.spec.sandbox, offer.levels) is None or exceeded_limits(needs, offer):
         return _generic_cause(found[0])
     if offer.cpus_open + EPSILON < needs.cpus <= offer.cpus + EPSILON:
         unplaced = offer.cpus - offer.cpus_placed
         if needs.cpus <= unplaced + EPSILON:
             if needs.cpus > unplaced - offer.cpus_reserved + EPSILON:
-                users = format_users(one for one in offer.reserved if one.cpus)
+                users = format_users(reservation for reservation in offer.reserved if reservation.cpus)
                 reserved = f"{format_cpus(offer.cpus_reserved)} of {format_cpus(offer.cpus)}"
                 return _WaitCause(
                     f"jobs of {users} hold {reserved} cpus on {{}}", "jobs of other users hold the cpus of {}"
@@ -223,9 +224,9 @@ def _find_cause(lot: ReadyJobs, offer: NodeOffer, now: float) -> _WaitCause | No
             return _WaitCause(
                 f"jobs hold {size(ours)} of {size(whole)} of memory on {{}}", "jobs hold the memory of {}"
             )
-        others = sum(one.memory for one in offer.reserved)
+        others = sum(reservation.memory for reservation in offer.reserved)
         if needs.memory <= free + ours + others:
-            users = format_users(one for one in offer.reserved if one.memory)
+            users = format_users(reservation for reservation in offer.reserved if reservation.memory)
             have = f"hold {size(others)} of {size(whole)} of memory"
             return _WaitCause(f"jobs of {users} {have} on {{}}", "jobs of other users hold the memory of {}")
         used = f"{size(whole - free - ours)} of {size(whole)}"
@@ -250,11 +251,11 @@ def _summarise(found: Sequence[tuple[str, _WaitCause]]) -> str:
     return f"{text}: {detail}" if detail else text
 
 
-def _score(lot: ReadyJobs, offer: NodeOffer, inputs: InputSizes) -> float:
+def _score(submission: ReadyJobs, offer: NodeOffer, inputs: InputSizes) -> float:
     near = 1.0 / (1 + input_distance(inputs, offer.holds)) if inputs else 1.0
     full = _fullness(offer)
     step = int(full * STEPS) / STEPS
-    capacity = step if lot.spec.pack else 1.0 - step
+    capacity = step if submission.spec.pack else 1.0 - step
     # Reliability, then inputs, then free capacity, as in `NodeIndex.choose_node`. Each outweighs the next.
     return round((0.0 if offer.shunned else 0.5) + 0.4 * near + 0.1 * capacity, 4)
 
@@ -263,19 +264,19 @@ def _fullness(offer: NodeOffer) -> float:
     return min(1.0, max(0.0, 1.0 - offer.cpus_open / offer.cpus)) if offer.cpus else 1.0
 
 
-def _describe_fit(lot: ReadyJobs, offer: NodeOffer, inputs: InputSizes) -> str:
+def _describe_fit(submission: ReadyJobs, offer: NodeOffer, inputs: InputSizes) -> str:
     parts = [f"{format_cpus(max(0.0, offer.cpus_free))} of {format_cpus(offer.cpus)} cpus free"]
-    if lot.spec.needs.memory and offer.memory_free is not None:
+    if submission.spec.needs.memory and offer.memory_free is not None:
         parts.append(f"{size(offer.memory_free)} of memory free")
-    if lot.spec.needs.gpus:
-        cards = find_candidates(lot.spec.needs, offer.gpus)
+    if submission.spec.needs.gpus:
+        cards = find_candidates(submission.spec.needs, offer.gpus)
         parts.append(f"{sum(not (gpu.taken or gpu.busy) for gpu in cards)} of {len(cards)} GPUs free")
     if inputs:
         cached = sum(bytes_ for digest, bytes_ in inputs.items() if digest in offer.holds)
         parts.append(f"holds {size(cached)} of {size(sum(inputs.values()))} of its inputs")
-    if lot.spec.idle is not None and offer.owner.idle is None:
+    if submission.spec.idle is not None and offer.owner.idle is None:
         parts.append("the node checks for user activity")
-    if (level := choose_level(lot.spec.sandbox, offer.levels)) is not None:
+    if (level := choose_level(submission.spec.sandbox, offer.levels)) is not None:
         parts.append(f"sandbox {level.word}")
     if offer.shunned:
         parts.append("last resort because of recent failures")

@@ -40,7 +40,7 @@ SPREAD_AFTER = 2.0
 
 
 def reserve_ahead(
-    lots: Sequence[ReadyJobs],
+    ready: Sequence[ReadyJobs],
     offers: Sequence[NodeOffer],
     match: NodeMatcher,
     now: float,
@@ -54,26 +54,32 @@ def reserve_ahead(
     held = _queue_shares(offers)
     if not held:
         return {}
-    lots, offers = _after_placements(lots, offers, placed)
+    ready, offers = _after_placements(ready, offers, placed)
     own_share = sum(offer.cpus_placed + GPU_WEIGHT * sum(gpu.taken for gpu in offer.gpus) for offer in offers)
     larger = {queue for queue, amount in held.items() if amount > own_share + EPSILON}
-    rivals = {offer.node: {one.queue for one in offer.reserved} & larger for offer in offers}
-    waiting = [lot for lot in lots[:MAX_JOBS] if not limit_obstacle(lot, licences)] if larger else []
-    for lot in nsmallest(
-        MAX_CANDIDATES, waiting, key=lambda lot: (-lot.priority, lot.running, lot.submitted, lot.number)
+    competing_queues = {offer.node: {reservation.queue for reservation in offer.reserved} & larger for offer in offers}
+    waiting = (
+        [submission for submission in ready[:MAX_JOBS] if not limit_obstacle(submission, licences)] if larger else []
+    )
+    for submission in nsmallest(
+        MAX_CANDIDATES,
+        waiting,
+        key=lambda submission: (-submission.priority, submission.running, submission.submitted, submission.number),
     ):
-        spec, needs = lot.spec, lot.spec.needs
-        names = match(spec.where) if spec.where else rivals
+        spec, needs = submission.spec, submission.spec.needs
+        names = match(spec.where) if spec.where else competing_queues
         # Each node's offer now, and after those jobs have ended.
         found = [
-            (one, _without_queues(one, rivals[one.node])) for one in offers if rivals[one.node] and one.node in names
+            (offer, _without_queues(offer, competing_queues[offer.node]))
+            for offer in offers
+            if competing_queues[offer.node] and offer.node in names
         ]
         found = [pair for pair in found if not find_obstacles(spec, pair[1], True, now)]
         if found:
             break
     else:
         return {}
-    failed = lot.avoid.get(lot.ready[0], frozenset())
+    failed = submission.avoid.get(submission.ready[0], frozenset())
     found.sort(
         key=lambda two: (
             two[0].node in failed,
@@ -82,15 +88,20 @@ def reserve_ahead(
             _expected_wait(two[0]),
         )
     )
-    alike = [one for one in waiting if one.spec.needs == needs and one.spec.where == spec.where]
-    wanted = sum(len(one.ready[: array_allowance(one)] if one.spec.at_once else one.ready) for one in alike)
+    alike = [
+        submission for submission in waiting if submission.spec.needs == needs and submission.spec.where == spec.where
+    ]
+    wanted = sum(
+        len(submission.ready[: array_allowance(submission)] if submission.spec.at_once else submission.ready)
+        for submission in alike
+    )
     if not _free_fraction(needs, found[0][0]):  # a large job that partly fits needs only one node
-        wanted *= 1 + int(max(0.0, now - max(lot.submitted, served)) / SPREAD_AFTER)
+        wanted *= 1 + int(max(0.0, now - max(submission.submitted, served)) / SPREAD_AFTER)
     wanted, cost, reservations = min(wanted, MAX_JOBS), job_weight(needs), dict[str, Reservation]()
     nodes = deque(later for _, later in found[:MAX_RESERVED_NODES])
     while nodes and wanted:
         offer = nodes.popleft()
-        largest = max(rivals[offer.node], key=held.__getitem__)
+        largest = max(competing_queues[offer.node], key=held.__getitem__)
         if own_share + EPSILON >= held[largest]:
             continue
         wanted, own_share = wanted - 1, own_share + cost
@@ -108,46 +119,51 @@ def _queue_shares(offers: Sequence[NodeOffer]) -> dict[str, float]:
     """Return each other queue's share in CPUs. Its next waiting job counts too, so that the order holds between two jobs."""
     held, upcoming = defaultdict[str, float](float), defaultdict[str, float](float)
     for offer in offers:
-        for one in offer.reserved:
-            amount = one.cpus + GPU_WEIGHT * len(one.gpus)
-            if one.ahead:
-                upcoming[one.queue] = max(upcoming[one.queue], amount)
+        for reservation in offer.reserved:
+            amount = reservation.cpus + GPU_WEIGHT * len(reservation.gpus)
+            if reservation.ahead:
+                upcoming[reservation.queue] = max(upcoming[reservation.queue], amount)
             else:
-                held[one.queue] += amount
+                held[reservation.queue] += amount
     for queue, amount in upcoming.items():
         held[queue] += amount
     return held
 
 
 def _after_placements(
-    lots: Sequence[ReadyJobs], offers: Sequence[NodeOffer], placed: Sequence[Placement]
+    ready: Sequence[ReadyJobs], offers: Sequence[NodeOffer], placed: Sequence[Placement]
 ) -> tuple[list[ReadyJobs], list[NodeOffer]]:
     """Return the jobs and offers that remain after the placements."""
-    by_number, by_node = {lot.number: lot for lot in lots}, {offer.node: offer for offer in offers}
-    for one in placed:
-        by_node[one.node] = after_reserving(by_node[one.node], by_number[one.id.number].spec.needs)
-    for number, count in Counter(one.id.number for one in placed).items():
-        lot = by_number[number]
-        by_number[number] = replace(lot, ready=lot.ready[count:], running=lot.running + count)
-    return [lot for lot in by_number.values() if lot.ready], list(by_node.values())
+    by_number, by_node = (
+        {submission.number: submission for submission in ready},
+        {offer.node: offer for offer in offers},
+    )
+    for placement in placed:
+        by_node[placement.node] = after_reserving(by_node[placement.node], by_number[placement.id.number].spec.needs)
+    for number, count in Counter(other.id.number for other in placed).items():
+        submission = by_number[number]
+        by_number[number] = replace(submission, ready=submission.ready[count:], running=submission.running + count)
+    return [submission for submission in by_number.values() if submission.ready], list(by_node.values())
 
 
 def _without_queues(offer: NodeOffer, queues: Collection[str]) -> NodeOffer:
     """Return the offer without the jobs of these queues and without earlier reservations."""
-    gone = [one for one in offer.reserved if one.queue in queues]
-    gpus = {index for one in gone for index in one.gpus}
+    gone = [reservation for reservation in offer.reserved if reservation.queue in queues]
+    gpus = {index for reservation in gone for index in reservation.gpus}
     free = offer.memory_free
     return replace(
         offer,
-        reserved=tuple(one for one in offer.reserved if not one.ahead and one.queue not in queues),
-        memory_free=None if free is None else free + sum(one.memory for one in gone),
+        reserved=tuple(
+            reservation for reservation in offer.reserved if not reservation.ahead and reservation.queue not in queues
+        ),
+        memory_free=None if free is None else free + sum(reservation.memory for reservation in gone),
         gpus=tuple(replace(gpu, busy=False, free=gpu.memory) if gpu.index in gpus else gpu for gpu in offer.gpus),
     )
 
 
 def _expected_wait(offer: NodeOffer) -> float:
     """Rank the expected wait: shorter with many running jobs, longer with many reservations."""
-    return sum(one.cpus if one.ahead else -one.cpus for one in offer.reserved)
+    return sum(reservation.cpus if reservation.ahead else -reservation.cpus for reservation in offer.reserved)
 
 
 def _free_fraction(needs: Needs, offer: NodeOffer) -> float:

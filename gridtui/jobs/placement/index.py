@@ -109,7 +109,7 @@ class GpuIndex:
         kinds = {_gpu_kind(needs): needs for needs in requests if needs.gpus}
         self._at = {kind: at for at, kind in enumerate(kinds)}
         self._requests = list(kinds.values())
-        self._left = [one.gpus for one in offers]
+        self._left = [offer.gpus for offer in offers]
         self._all = (1 << len(offers)) - 1
         with_gpus = [(at, gpus) for at, gpus in enumerate(self._left) if gpus]
         self._sets = [
@@ -213,36 +213,40 @@ class NodeIndex:
     def __init__(
         self,
         offers: Iterable[NodeOffer],
-        lots: Sequence[ReadyJobs],
+        ready: Sequence[ReadyJobs],
         match: NodeMatcher,
         now: float,
         inputs: Mapping[int, InputSizes] = MappingProxyType({}),
     ) -> None:
-        self.offers = offers = sorted(offers, key=lambda one: one.node)
+        self.offers = offers = sorted(offers, key=lambda offer: offer.node)
         self._match, self._now = match, now
-        self._number = {one.node: at for at, one in enumerate(offers)}
-        needs = [lot.spec.needs for lot in lots]
+        self._number = {offer.node: at for at, offer in enumerate(offers)}
+        needs = [submission.spec.needs for submission in ready]
         amounts = {need.cpus for need in needs}
-        self._cpus = CapacityIndex(amounts, [one.cpus_open for one in offers])
-        self._cpus_most = CapacityIndex(amounts, [one.cpus_most for one in offers])
+        self._cpus = CapacityIndex(amounts, [offer.cpus_open for offer in offers])
+        self._cpus_most = CapacityIndex(amounts, [offer.cpus_most for offer in offers])
         amounts = {need.memory for need in needs}
-        self._memory = CapacityIndex(amounts, [_or_unknown(one.memory_free) for one in offers])
-        self._memory_most = CapacityIndex(amounts, [_or_unknown(one.memory_free) + one.memory_placed for one in offers])
-        self._disk = CapacityIndex({need.disk for need in needs}, [_or_unknown(one.disk_free) for one in offers])
+        self._memory = CapacityIndex(amounts, [_or_unknown(offer.memory_free) for offer in offers])
+        self._memory_most = CapacityIndex(
+            amounts, [_or_unknown(offer.memory_free) + offer.memory_placed for offer in offers]
+        )
+        self._disk = CapacityIndex({need.disk for need in needs}, [_or_unknown(offer.disk_free) for offer in offers])
         self._gpus = GpuIndex(needs, offers)
-        self._locations = InputLocations(inputs.values(), [one.holds for one in offers])
-        self._job_slots = [one.room for one in offers]
-        self._open = self._set(at for at, one in enumerate(offers) if not one.closed)
-        self._with_slots = self._set(at for at, one in enumerate(offers) if one.room > 0)
-        shunned = self._set(at for at, one in enumerate(offers) if one.shunned)
+        self._locations = InputLocations(inputs.values(), [offer.holds for offer in offers])
+        self._job_slots = [offer.job_slots for offer in offers]
+        self._open = self._set(at for at, offer in enumerate(offers) if not offer.closed)
+        self._with_slots = self._set(at for at, offer in enumerate(offers) if offer.job_slots > 0)
+        shunned = self._set(at for at, offer in enumerate(offers) if offer.shunned)
         self._reliable = ~shunned if shunned else 0
-        self._steps_per_cpu = [STEPS / one.cpus if one.cpus else 0.0 for one in offers]
-        self._steps_per_byte = [STEPS / one.memory if one.memory else 0.0 for one in offers]
+        self._steps_per_cpu = [STEPS / offer.cpus if offer.cpus else 0.0 for offer in offers]
+        self._steps_per_byte = [STEPS / offer.memory if offer.memory else 0.0 for offer in offers]
         self._full = [self._step(at) for at in range(len(offers))]
         self._fullness = [0] * STEPS
         for at, step in enumerate(self._full):
             self._fullness[step] |= 1 << at
-        self._wall_limits = [(at, one.policy.wall) for at, one in enumerate(offers) if one.policy and one.policy.wall]
+        self._wall_limits = [
+            (at, offer.policy.wall) for at, offer in enumerate(offers) if offer.policy and offer.policy.wall
+        ]
         self._cache = _ProfileCache()
 
     def profile(self, spec: Spec, inputs: InputSizes | None) -> JobProfile:
@@ -260,10 +264,10 @@ class NodeIndex:
             sandbox.image != "",
             spec.idle,
         )
-        found = self._cache.profiles.get(key)
-        if found is None:
-            found = self._cache.profiles[key] = self._build_profile(spec)
-        return replace(found, preferred=self._locations.by_distance(inputs)) if inputs else found
+        job_profile = self._cache.profiles.get(key)
+        if job_profile is None:
+            job_profile = self._cache.profiles[key] = self._build_profile(spec)
+        return replace(job_profile, preferred=self._locations.by_distance(inputs)) if inputs else job_profile
 
     def _build_profile(self, spec: Spec) -> JobProfile:
         nodes, levels = self._sandboxed(spec.sandbox)
@@ -373,7 +377,7 @@ class NodeIndex:
             return -1
         if owners not in self._cache.owners:
             self._cache.owners[owners] = self._set(
-                at for at, one in enumerate(self.offers) if one.owned_by not in owners
+                at for at, offer in enumerate(self.offers) if offer.owned_by not in owners
             )
         return self._cache.owners[owners]
 
@@ -415,7 +419,7 @@ class NodeIndex:
         if found is None:
             known = {levels: choose_level(sandbox, levels) for levels in {offer.levels for offer in self.offers}}
             levels = [known[offer.levels] for offer in self.offers]
-            nodes = self._set(at for at, one in enumerate(levels) if one is not None)
+            nodes = self._set(at for at, level in enumerate(levels) if level is not None)
             found = self._cache.sandbox[sandbox] = (nodes, levels)
         return found
 
@@ -423,7 +427,9 @@ class NodeIndex:
         found = self._cache.idle.get(idle)
         if found is None:
             found = self._cache.idle[idle] = self._set(
-                at for at, one in enumerate(self.offers) if not one.closed and not idle_obstacle(idle, one, self._now)
+                at
+                for at, offer in enumerate(self.offers)
+                if not offer.closed and not idle_obstacle(idle, offer, self._now)
             )
         return found
 

@@ -15,6 +15,7 @@ from bisect import bisect_right
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
+from ..._base.compat import install_aliases
 from ...model import Node, Sample, Status, duration
 from ...monitor.probes.gpus import BUSY_PERCENT, Gpu
 from ..engines.protocol import NodeCapabilities, OwnerPolicy, Reservation
@@ -159,7 +160,7 @@ class NodeOffer:
     """Digests of the cached inputs."""
     jobs: int = 0
     """Jobs of this queue on the node."""
-    room: int = 16
+    job_slots: int = 16
     """How many more jobs the node accepts."""
     degraded: str = ""
     """Why jobs get a weaker sandbox than the node has installed, if they do."""
@@ -172,7 +173,7 @@ class NodeOffer:
     @property
     def cpus_reserved(self) -> float:
         """CPUs reserved by other queues."""
-        return sum(one.cpus for one in self.reserved)
+        return sum(reservation.cpus for reservation in self.reserved)
 
     @property
     def cpus_free(self) -> float:
@@ -199,12 +200,12 @@ def other_reservations(capabilities: NodeCapabilities | None, shares: Iterable[A
     if capabilities is None or not capabilities.reserved:
         return ()
     ours = {share.queue for share in shares}
-    return tuple(one for one in capabilities.reserved if one.queue not in ours)
+    return tuple(reservation for reservation in capabilities.reserved if reservation.queue not in ours)
 
 
 def running_cpus(reserved: Iterable[Reservation]) -> float:
     """Sum the CPUs that are reserved for running jobs."""
-    return sum(one.cpus for one in reserved if not one.ahead)
+    return sum(reservation.cpus for reservation in reserved if not reservation.ahead)
 
 
 def tolerated_load(cpus: float) -> float:
@@ -216,7 +217,7 @@ def build_offer(
     status: Status,
     shares: Iterable[Allocation] = (),
     *,
-    ground: NodeCapabilities | None,
+    capabilities: NodeCapabilities | None,
     barred: str = "",
     shunned: bool = False,
     suspect: bool = False,
@@ -224,7 +225,7 @@ def build_offer(
     others: LoadTrace | None = None,
     now: float,
 ) -> NodeOffer:
-    """Build a node's offer. `barred` is a reason to accept no jobs (drained, in quarantine); `ground` comes from the engine.
+    """Build a node's offer. `barred` is a reason to accept no jobs (drained, in quarantine); `capabilities` comes from the engine.
 
     Without `trace`, the load of recently ended jobs counts as background load. `others` is the trace of other queues; without it, their
     jobs are assumed to be long-running. A `suspect` node has returned a wrong result.
@@ -234,17 +235,17 @@ def build_offer(
     set_slots = configured_slots(status.node)
     cpus = set_slots if set_slots is not None else float(facts.cpus) if facts is not None else 0.0
     load = _background_load(sample, placed, trace) if sample is not None else 0.0
-    reserved = other_reservations(ground, placed)
+    reserved = other_reservations(capabilities, placed)
     if sample is not None:
         load = max(0.0, load - (others.load(sample.time) if others is not None else running_cpus(reserved)))
-    memory, memory_free = _total_and_free_memory(sample, placed, sum(one.memory for one in reserved))
+    memory, memory_free = _total_and_free_memory(sample, placed, sum(reservation.memory for reservation in reserved))
     max_jobs = 1 if suspect else max(16, math.ceil(MAX_JOBS_PER_CPU * cpus))
-    policy = ground.policy if ground is not None else None
+    policy = capabilities.policy if capabilities is not None else None
     if policy and policy.memory and memory_free is not None:
         memory_free = min(memory_free, policy.memory - sum(share.needs.memory for share in placed))
     return NodeOffer(
         node=status.node.name,
-        closed=barred or _closed_reason(status, cpus, ground, now),
+        closed=barred or _closed_reason(status, cpus, capabilities, now),
         shunned=shunned or suspect,
         cpus=cpus,
         cpus_placed=sum(share.needs.cpus for share in placed),
@@ -256,18 +257,18 @@ def build_offer(
         memory_free=memory_free,
         # A job writes until it ends, so its whole request stays reserved.
         disk_free=None
-        if ground is None or ground.disk is None
-        else ground.disk - sum(share.needs.disk for share in placed),
-        gpus=_offered_gpus(sample, placed, {index for one in reserved for index in one.gpus}),
-        levels=ground.levels if ground is not None else frozenset(),
-        owner=_owner_activity(sample, ground),
-        holds=ground.holds if ground is not None else frozenset(),
+        if capabilities is None or capabilities.disk is None
+        else capabilities.disk - sum(share.needs.disk for share in placed),
+        gpus=_offered_gpus(sample, placed, {index for reservation in reserved for index in reservation.gpus}),
+        levels=capabilities.levels if capabilities is not None else frozenset(),
+        owner=_owner_activity(sample, capabilities),
+        holds=capabilities.holds if capabilities is not None else frozenset(),
         jobs=len(placed),
-        room=max(0, max_jobs - len(placed)),
-        degraded=ground.degraded if ground is not None else "",
+        job_slots=max(0, max_jobs - len(placed)),
+        degraded=capabilities.degraded if capabilities is not None else "",
         owned_by=status.node.owner,
         policy=policy,
-        limits=ground.limits if ground is not None else None,
+        limits=capabilities.limits if capabilities is not None else None,
     )
 
 
@@ -345,7 +346,7 @@ def _offered_gpus(
 
     def offer(gpu: Gpu) -> OfferedGpu:
         # Reservations account for jobs. The sample may still show one that has ended.
-        users = tuple(dict.fromkeys(one.user or "a hidden user" for one in gpu.processes if not one.job))
+        users = tuple(dict.fromkeys(process.user or "a hidden user" for process in gpu.processes if not process.job))
         number, taken = gpu.number, gpu.number in held
         is_used = bool(users and held.get(number, 1.0)) or (not taken and (gpu.share or 0) > BUSY_PERCENT)
         busy = number in others or is_used or bool(gpu.problem)
@@ -366,3 +367,6 @@ def _owner_activity(sample: Sample | None, capabilities: NodeCapabilities | None
         # A user without an idle time may be active in a graphical session.
         idle = None if users else math.inf
     return OwnerActivity(idle, bool(sample.metrics.get("battery.on", 0.0)), opt_out)
+
+
+install_aliases(__name__)

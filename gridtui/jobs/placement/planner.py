@@ -23,7 +23,7 @@ from .rules import LicencePool, Licences, array_allowance
 class SubmissionTurn:
     """One submission's state during a round."""
 
-    lot: ReadyJobs
+    submission: ReadyJobs
     profile: JobProfile | None = None
     next: int = 0
     """Position of the next job in `lot.ready`."""
@@ -84,9 +84,9 @@ class TurnOrder:
         """`served` has the time of each user's last placement."""
         keys: dict[str, list[_SortKey]] = defaultdict(list)
         for turn in turns:
-            lot = turn.lot
-            key = (-lot.priority, lot.running, lot.submitted, lot.number, turn)
-            keys[lot.user].append(key)
+            submission = turn.submission
+            key = (-submission.priority, submission.running, submission.submitted, submission.number, turn)
+            keys[submission.user].append(key)
         queues = [(user, _UserQueue(mine)) for user, mine in keys.items()]
         self._users = [
             (usage.get(user, 0.0), max(queue.oldest, served.get(user, 0.0)), user, queue) for user, queue in queues
@@ -133,8 +133,8 @@ NODES_PER_RESERVATION = 10
 class Planner:
     """Plans placement rounds, and remembers reservations between them."""
 
-    def __init__(self, patience: float = RESERVE_AFTER) -> None:
-        self._patience = patience
+    def __init__(self, reserve_after: float = RESERVE_AFTER) -> None:
+        self._reserve_after = reserve_after
         self._kept: dict[int, str] = {}
         self._served: dict[str, float] = {}
 
@@ -145,7 +145,7 @@ class Planner:
 
     def plan(
         self,
-        lots: Sequence[ReadyJobs],
+        ready: Sequence[ReadyJobs],
         offers: Iterable[NodeOffer],
         match: NodeMatcher,
         usage: Mapping[str, float],
@@ -158,21 +158,21 @@ class Planner:
         `match` is called once per distinct selection. `usage` has the current CPUs per user, and `inputs` the input sizes by submission and
         digest.
         """
-        lots = [lot for lot in lots if lot.ready]
-        if not lots:
+        ready = [submission for submission in ready if submission.ready]
+        if not ready:
             self._kept = {}
             return []
-        node_index = NodeIndex(offers, lots, match, now, inputs)
+        node_index = NodeIndex(offers, ready, match, now, inputs)
         current = _PlacementRound(
-            node_index, now, self._patience, self._kept, self._served, inputs, LicencePool(licences)
+            node_index, now, self._reserve_after, self._kept, self._served, inputs, LicencePool(licences)
         )
-        placements = current.run(lots, usage)
+        placements = current.run(ready, usage)
         self._kept = current.kept
         return placements
 
 
 def plan(
-    lots: Sequence[ReadyJobs],
+    ready: Sequence[ReadyJobs],
     offers: Iterable[NodeOffer],
     match: NodeMatcher,
     usage: Mapping[str, float],
@@ -181,7 +181,7 @@ def plan(
     licences: Licences = NOTHING,
 ) -> list[Placement]:
     """Plan a single round, without earlier reservations."""
-    return Planner().plan(lots, offers, match, usage, now, inputs, licences)
+    return Planner().plan(ready, offers, match, usage, now, inputs, licences)
 
 
 class _PlacementRound:
@@ -189,16 +189,16 @@ class _PlacementRound:
         self,
         node_index: NodeIndex,
         now: float,
-        patience: float,
+        reserve_after: float,
         kept: Mapping[int, str],
         served: dict[str, float],
         inputs: Mapping[int, InputSizes],
         licences: LicencePool,
     ) -> None:
-        self._nodes, self._now, self._patience, self._before, self._inputs = (
+        self._nodes, self._now, self._reserve_after, self._before, self._inputs = (
             node_index,
             now,
-            patience,
+            reserve_after,
             kept,
             inputs,
         )
@@ -208,19 +208,19 @@ class _PlacementRound:
         self._placements: list[Placement] = []
         self.kept: dict[int, str] = {}
 
-    def run(self, lots: Sequence[ReadyJobs], usage: Mapping[str, float]) -> list[Placement]:
+    def run(self, ready: Sequence[ReadyJobs], usage: Mapping[str, float]) -> list[Placement]:
         used = dict(usage)
-        waiting = [SubmissionTurn(lot) for lot in lots]
-        for one in waiting:
-            if one.lot.spec.at_once:
-                one.allowance = array_allowance(one.lot)
+        waiting = [SubmissionTurn(submission) for submission in ready]
+        for submission_turn in waiting:
+            if submission_turn.submission.spec.at_once:
+                submission_turn.allowance = array_allowance(submission_turn.submission)
         if self._before:
-            self._resume({turn.lot.number: turn for turn in waiting}, used)
-            waiting = [turn for turn in waiting if turn.next < len(turn.lot.ready)]
+            self._resume({turn.submission.number: turn for turn in waiting}, used)
+            waiting = [turn for turn in waiting if turn.next < len(turn.submission.ready)]
         turns = TurnOrder((turn for turn in waiting if turn.allowance), used, self._served)
         while (turn := turns.next()) is not None:
-            if (requested := turn.lot.spec.licences) and not self._licences.suffice(requested):
-                due = self._waits_long(turn.lot) and turn.lot.number not in self.kept
+            if (requested := turn.submission.spec.licences) and not self._licences.suffice(requested):
+                due = self._waits_long(turn.submission) and turn.submission.number not in self.kept
                 if due and self._nodes.possible(self._profile(turn)):
                     self._licences.take(requested)  # otherwise small jobs take each released unit
                 turns.skip()
@@ -229,7 +229,7 @@ class _PlacementRound:
             if self._place(turn, profile):
                 if requested:
                     self._licences.take(requested)
-                turns.record_placement(profile.cost, last=not turn.allowance or turn.next >= len(turn.lot.ready))
+                turns.record_placement(profile.cost, last=not turn.allowance or turn.next >= len(turn.submission.ready))
             elif self._nodes.is_full():
                 for first in turns.next_per_user():
                     self._reserve_if_due(first)
@@ -240,39 +240,39 @@ class _PlacementRound:
 
     def _profile(self, turn: SubmissionTurn) -> JobProfile:
         if turn.profile is None:
-            turn.profile = self._nodes.profile(turn.lot.spec, self._inputs.get(turn.lot.number))
+            turn.profile = self._nodes.profile(turn.submission.spec, self._inputs.get(turn.submission.number))
         return turn.profile
 
     def _place(self, turn: SubmissionTurn, profile: JobProfile) -> bool:
         """Place the submission's next job, and return whether it fits."""
-        node_index, lot = self._nodes, turn.lot
+        node_index, submission = self._nodes, turn.submission
         nodes = fitting = node_index.fitting(profile)
         if not fitting:
             return False
-        if lot.avoid or lot.voters:
+        if submission.avoid or submission.voters:
             nodes = self._skip(turn, profile, fitting)
             if not nodes:
                 return False
-        index = lot.ready[turn.next]
+        index = submission.ready[turn.next]
         turn.next += 1
         turn.allowance -= 1
         node = node_index.choose_node(profile, fitting, nodes)
         level = profile.levels[node]
         assert level is not None
         gpus = node_index.take(profile, node)
-        self._served[lot.user] = self._now
+        self._served[submission.user] = self._now
         offer = node_index.offers[node]
-        limits = offer.limits and offer.limits.for_sandbox(lot.spec.sandbox)
-        self._placements.append(Placement(JobId(lot.number, index), offer.node, level, gpus, limits))
+        limits = offer.limits and offer.limits.for_sandbox(submission.spec.sandbox)
+        self._placements.append(Placement(JobId(submission.number, index), offer.node, level, gpus, limits))
         return True
 
     def _skip(self, turn: SubmissionTurn, profile: JobProfile, fitting: int) -> int:
         """Advance to the next job that has usable nodes, and return them. A job avoids nodes where it failed, if others exist."""
-        node_index, lot = self._nodes, turn.lot
-        while turn.next < len(lot.ready):
-            index = lot.ready[turn.next]
-            others = allowed = node_index.of_other_owners(lot.voters.get(index))
-            if failed := lot.avoid.get(index):
+        node_index, submission = self._nodes, turn.submission
+        while turn.next < len(submission.ready):
+            index = submission.ready[turn.next]
+            others = allowed = node_index.of_other_owners(submission.voters.get(index))
+            if failed := submission.avoid.get(index):
                 others &= ~node_index.node_set(failed)
             if nodes := fitting & others:
                 return nodes
@@ -284,13 +284,13 @@ class _PlacementRound:
     def _resume(self, waiting: Mapping[int, SubmissionTurn], used: dict[str, float]) -> None:
         """Serve the reservations of the previous round first. Those jobs have already had their turn."""
         for number, name in self._before.items():
-            if (turn := waiting.get(number)) is None or (user := turn.lot.user) in self._reserving_users:
+            if (turn := waiting.get(number)) is None or (user := turn.submission.user) in self._reserving_users:
                 continue
-            if not turn.allowance or not self._licences.suffice(turn.lot.spec.licences):
+            if not turn.allowance or not self._licences.suffice(turn.submission.spec.licences):
                 continue
             profile = self._profile(turn)
             if self._place(turn, profile):
-                self._licences.take(turn.lot.spec.licences)
+                self._licences.take(turn.submission.spec.licences)
             else:
                 nodes = self._possible(turn, profile)
                 if not nodes:
@@ -300,15 +300,21 @@ class _PlacementRound:
 
     def _possible(self, turn: SubmissionTurn, profile: JobProfile) -> int:
         """Return the nodes that are worth reserving for the submission's first job."""
-        return self._nodes.possible(profile) & self._nodes.of_other_owners(turn.lot.voters.get(turn.lot.ready[0]))
+        return self._nodes.possible(profile) & self._nodes.of_other_owners(
+            turn.submission.voters.get(turn.submission.ready[0])
+        )
 
-    def _waits_long(self, lot: ReadyJobs) -> bool:
-        return self._now - lot.submitted > self._patience
+    def _waits_long(self, submission: ReadyJobs) -> bool:
+        return self._now - submission.submitted > self._reserve_after
 
     def _reserve_if_due(self, turn: SubmissionTurn) -> bool:
         """Reserve a node if the submission has waited long and could run there later."""
-        lot = turn.lot
-        if len(self.kept) >= self._max_reservations or lot.user in self._reserving_users or not self._waits_long(lot):
+        submission = turn.submission
+        if (
+            len(self.kept) >= self._max_reservations
+            or submission.user in self._reserving_users
+            or not self._waits_long(submission)
+        ):
             return False
         profile = self._profile(turn)
         nodes = self._possible(turn, profile)
@@ -319,6 +325,6 @@ class _PlacementRound:
 
     def _reserve(self, turn: SubmissionTurn, profile: JobProfile, node: int) -> None:
         self._nodes.reserve(profile, node)
-        self._licences.take(turn.lot.spec.licences)  # otherwise a small job's licence cancels the reservation
-        self._reserving_users.add(turn.lot.user)
-        self.kept[turn.lot.number] = self._nodes.offers[node].node
+        self._licences.take(turn.submission.spec.licences)  # otherwise a small job's licence cancels the reservation
+        self._reserving_users.add(turn.submission.user)
+        self.kept[turn.submission.number] = self._nodes.offers[node].node

@@ -93,7 +93,7 @@ def choose_gpus(needs: Needs, gpus: Iterable[OfferedGpu]) -> tuple[int, ...] | N
         return -gpu.shared, used, gpu.memory or 0, gpu.index
 
     fitting = sorted(rank(gpu) for gpu in gpus if gpu_fits(needs, gpu))
-    return tuple(sorted(one[-1] for one in fitting[: needs.gpus])) if len(fitting) >= needs.gpus else None
+    return tuple(sorted(candidate[-1] for candidate in fitting[: needs.gpus])) if len(fitting) >= needs.gpus else None
 
 
 def take_gpus(gpus: Iterable[OfferedGpu], chosen: Container[int], share: float) -> tuple[OfferedGpu, ...]:
@@ -159,7 +159,7 @@ def without_own_jobs(offer: NodeOffer) -> NodeOffer:
         memory_free=None if offer.memory_free is None else offer.memory_free + offer.memory_placed,
         gpus=tuple(replace(gpu, taken=False, shared=0.0) for gpu in offer.gpus),
         jobs=0,
-        room=offer.room + offer.jobs,
+        job_slots=offer.job_slots + offer.jobs,
     )
 
 
@@ -192,20 +192,20 @@ def _find_shortages(needs: Needs, offer: NodeOffer) -> list[str]:
             found.append(f"needs {size(needs.disk)} of disk, {size(max(0, offer.disk_free))} free")
         elif not offer.closed:
             found.append("free disk space unknown")
-    if not offer.room and not offer.closed:
+    if not offer.job_slots and not offer.closed:
         found.append(f"has {offer.jobs} jobs, the maximum")
     return found
 
 
 def format_users(reserved: Iterable[Reservation]) -> str:
-    return ", ".join(sorted({one.user for one in reserved}))
+    return ", ".join(sorted({reservation.user for reservation in reserved}))
 
 
 def _describe_cpus(requested: float, offer: NodeOffer) -> str:
     of = "slots" if offer.slots else "total"
     parts = [f"{format_cpus(offer.cpus)} {of}", f"{format_cpus(offer.cpus_placed)} placed"]
     if offer.cpus_reserved:
-        by = format_users(one for one in offer.reserved if one.cpus)
+        by = format_users(reservation for reservation in offer.reserved if reservation.cpus)
         parts.append(f"{format_cpus(offer.cpus_reserved)} reserved by {by}")
     if not offer.slots:
         parts.append(f"background load {offer.load:.1f}")
@@ -219,8 +219,10 @@ def _describe_memory(requested: int, offer: NodeOffer) -> str:
         return f"needs {size(requested)} of memory, has {size(offer.memory)}"
     free, total = offer.memory_free or 0, offer.memory or 0
     parts = [f"{size(total)} total", f"{size(offer.memory_placed)} placed"]
-    if others := sum(one.memory for one in offer.reserved):
-        parts.append(f"{size(others)} reserved by {format_users(one for one in offer.reserved if one.memory)}")
+    if others := sum(reservation.memory for reservation in offer.reserved):
+        parts.append(
+            f"{size(others)} reserved by {format_users(reservation for reservation in offer.reserved if reservation.memory)}"
+        )
     parts.append(f"{size(max(0, total - free - offer.memory_placed - others))} used by other programs")
     return f"needs {size(requested)} of memory, {size(max(0, free))} free: {', '.join(parts)}"
 
@@ -261,7 +263,7 @@ def _describe_gpus(needs: Needs, offer: NodeOffer) -> str:
 
 
 def _describe_sandbox(sandbox: Sandbox, offer: NodeOffer) -> str:
-    has = ", ".join(one.word for one in sorted(offer.levels)) or "none"
+    has = ", ".join(level.word for level in sorted(offer.levels)) or "none"
     if sandbox.image:
         return f"cannot run containers; available: {has}"
     span = sandbox.least.word if sandbox.least == sandbox.most else f"{sandbox.least.word} to {sandbox.most.word}"
@@ -293,16 +295,16 @@ class LicenceUnits(NamedTuple):
 Licences = Mapping[str, LicenceUnits]
 
 
-def array_allowance(lot: ReadyJobs) -> int:
+def array_allowance(submission: ReadyJobs) -> int:
     """Return how many more jobs of a submission may start; -1 for no limit."""
-    return max(0, lot.spec.at_once - lot.running) if lot.spec.at_once else -1
+    return max(0, submission.spec.at_once - submission.running) if submission.spec.at_once else -1
 
 
-def limit_obstacle(lot: ReadyJobs, licences: Licences) -> str:
+def limit_obstacle(submission: ReadyJobs, licences: Licences) -> str:
     """Return the array or licence limit that blocks the submission, or "" if there is none."""
-    if not array_allowance(lot):
-        return f"array limit reached: {lot.running} of {lot.spec.at_once} running"
-    for name, needs in lot.spec.licences.items():
+    if not array_allowance(submission):
+        return f"array limit reached: {submission.running} of {submission.spec.at_once} running"
+    for name, needs in submission.spec.licences.items():
         if name not in licences:
             return f"licence {name}: not in the settings"
         total, used = licences[name]

@@ -89,7 +89,7 @@ class EngineRecords:
         return found
 
     def add_own_drains(self, engine: str, marked: Mapping[str, bool]) -> None:
-        self._write("REPLACE INTO engine_drain VALUES (?, ?, ?)", ((engine, *one) for one in marked.items()))
+        self._write("REPLACE INTO engine_drain VALUES (?, ?, ?)", ((engine, *pair) for pair in marked.items()))
 
     def drop_own_drains(self, engine: str, nodes: Iterable[str]) -> None:
         self._write("DELETE FROM engine_drain WHERE engine = ? AND node = ?", ((engine, node) for node in nodes))

@@ -77,15 +77,15 @@ def read_holder(directory: Path) -> DispatcherInfo | None:
         document = files.read_json(path)
         heartbeat = path.stat().st_mtime
         reasons = {str(name): str(reason) for name, reason in document.get("fleeting", {}).items()}
-        found = DispatcherInfo(
+        dispatcher = DispatcherInfo(
             int(document["pid"]), str(document["host"]), float(document["since"]), heartbeat, reasons
         )
     except (StateError, FileNotFoundError, AttributeError, KeyError, TypeError, ValueError):
         return None
-    if found.host == socket.gethostname():
+    if dispatcher.host == socket.gethostname():
         # A killed process leaves the file behind. The start time detects a reused pid.
-        return found if _start_time(found.pid) == document.get("born") else None
-    return found if time.time() - heartbeat < _HEARTBEAT_TIMEOUT else None
+        return dispatcher if _start_time(dispatcher.pid) == document.get("born") else None
+    return dispatcher if time.time() - heartbeat < _HEARTBEAT_TIMEOUT else None
 
 
 def read_last_heartbeat(directory: Path) -> float | None:

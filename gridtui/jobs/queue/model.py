@@ -97,7 +97,7 @@ class ReportActions:
 
     fetch: list[AttemptKey] = field(default_factory=list)
     """Ended attempts whose outputs and logs must be fetched and published."""
-    forget: list[AttemptKey] = field(default_factory=list)
+    remove: list[AttemptKey] = field(default_factory=list)
     """Stale or completed attempts to terminate and remove from their nodes."""
     keep: list[AttemptKey] = field(default_factory=list)
     """Completed attempts whose files stay on their nodes."""

@@ -90,19 +90,21 @@ def undrain(tx: QueueTransaction, node: str) -> None:
 
 def parse_restrictions(rows: Iterable[tuple[Any, ...]]) -> dict[str, NodeRestriction]:
     """Convert rows of COLUMNS, omitting unrestricted nodes."""
-    found = {}
+    restrictions = {}
     for name, drained, drained_why, why, quarantined, failures, bad, quarantines in rows:
         if drained or quarantined or failures or bad:
             reason = drained_why if drained else why
-            found[name] = NodeRestriction(name, bool(drained), reason, quarantined, failures, bad, quarantines)
-    return found
+            restrictions[name] = NodeRestriction(name, bool(drained), reason, quarantined, failures, bad, quarantines)
+    return restrictions
 
 
-def add_wrong_results(found: dict[str, NodeRestriction], rows: Iterable[tuple[Any, ...]]) -> dict[str, NodeRestriction]:
+def add_wrong_results(
+    restrictions: dict[str, NodeRestriction], rows: Iterable[tuple[Any, ...]]
+) -> dict[str, NodeRestriction]:
     """Add rows of WRONG_RESULTS to the restrictions."""
     for name, wrong, job, unchecked in rows:
-        known = found.get(name, NodeRestriction(name))
+        known = restrictions.get(name, NodeRestriction(name))
         reason = f"wrong result in job {job}" if wrong == 1 else f"{wrong} wrong results, the last in job {job}"
         reason += f"; {unchecked} of its results were accepted unchecked" if unchecked else ""
-        found[name] = replace(known, wrong_results=wrong, why=known.why if known.drained else reason)
-    return found
+        restrictions[name] = replace(known, wrong_results=wrong, why=known.why if known.drained else reason)
+    return restrictions

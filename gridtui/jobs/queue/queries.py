@@ -204,7 +204,7 @@ def select_dependencies(cursor: sqlite3.Cursor, number: int) -> list[JobDependen
 
 
 def _describe_dependencies(cursor: sqlite3.Cursor, number: int) -> str:
-    pending = [str(one.after.id) for one in select_dependencies(cursor, number) if one.met is None]
+    pending = [str(dependency.after.id) for dependency in select_dependencies(cursor, number) if dependency.met is None]
     more = f" and {len(pending) - 3} more" if len(pending) > 3 else ""
     return f"depends on {', '.join(pending[:3])}{more}"
 
@@ -357,7 +357,7 @@ def _build_progress(cursor: sqlite3.Cursor, row: tuple[Any, ...], outages: Mappi
     reason = "" if not counts[JobState.QUEUED] else _describe_dependencies(cursor, number) if waits else reason
     # The first job that an engine has represents the others.
     telling = (PendingState.HELD, PendingState.QUEUED, *(sorted(PLACED) if outages else ()))
-    if state := next((one for one in telling if counts[one]), None):
+    if state := next((candidate for candidate in telling if counts[candidate]), None):
         engine, why = cursor.execute(
             f"SELECT {attempt_column('engine')}, why FROM job INDEXED BY job_state WHERE number = ? AND state = ? LIMIT 1",
             (number, state),

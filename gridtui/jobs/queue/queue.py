@@ -25,12 +25,12 @@ from ..model import (
     Job,
     JobId,
     JobState,
-    KeptFiles,
-    Order,
     Placement,
     ReadyJobs,
     Spec,
+    StartRequest,
     SubmissionStage,
+    UnfetchedFiles,
 )
 from . import control, lease, nodes, queries, schema, submissions, transitions, verification
 from .engines import EngineRecords
@@ -50,7 +50,7 @@ from .ready import ReadyCache, SpecCache
 from .reports import apply_reports
 from .schema import MIGRATIONS
 from .transaction import STATES, QueueTransaction, element_of
-from .verification import Ballot, Vote
+from .verification import VerificationResult, Vote
 
 if TYPE_CHECKING:
     from ..spec import Submission
@@ -119,22 +119,28 @@ class Queue:
 
     def submit_all(self, batch: Sequence[Submission], *, user: str = "", now: float | None = None) -> list[int]:
         """Submit all or nothing, and return the numbers. `follows` may name earlier entries."""
-        if any(one.spec.engine not in ("", "ssh") for one in batch):
+        if any(other.spec.engine not in ("", "ssh") for other in batch):
             lease.require_support(self._directory, "engines", "choose an engine")
-        if any(one.spec.project or one.spec.checkpoints for one in batch):
+        if any(other.spec.project or other.spec.checkpoints for other in batch):
             lease.require_support(self._directory, "projects", "submit a project or checkpoints")
-        if any(one.spec.needs.gpu_share or one.spec.needs.gpu_id for one in batch):
+        if any(other.spec.needs.gpu_share or other.spec.needs.gpu_id for other in batch):
             lease.require_support(self._directory, "cards", "share or choose a GPU")
         user = user or _login()
         numbers: dict[str, int] = {}
         found = []
         with self._transaction(now) as tx:
-            for one in batch:
-                after = one.waits_for(numbers)
+            for submission in batch:
+                after = submission.waits_for(numbers)
                 number = submissions.submit(
-                    tx, one.spec, user=user, array=one.array, each=one.each, after=after, held=one.held
+                    tx,
+                    submission.spec,
+                    user=user,
+                    array=submission.array,
+                    each=submission.each,
+                    after=after,
+                    held=submission.held,
                 )
-                numbers[one.key] = number
+                numbers[submission.key] = number
                 found.append(number)
         self.wake()
         return found
@@ -195,11 +201,11 @@ class Queue:
             nodes.drain(tx, node, why)
         self.wake()
 
-    def undrain(self, node: str, *, forgive: bool = True) -> None:
-        """Resume placing jobs on a node, and end its quarantine. Without `forgive`, its wrong results still count."""
+    def undrain(self, node: str, *, clear_quarantine: bool = True) -> None:
+        """Resume placing jobs on a node, and end its quarantine. Without `clear_quarantine`, its wrong results still count."""
         with self._transaction() as tx:
             nodes.undrain(tx, node)
-            if forgive:
+            if clear_quarantine:
                 tx.cursor.execute("DELETE FROM reliability WHERE node = ? AND wrong > 0", (node,))
         self.wake()
 
@@ -240,16 +246,16 @@ class Queue:
         """Return the queued jobs without pending dependencies or retry delays, unordered. Cached after the first call."""
         if self._ready is None:
             self._ready = ReadyCache(self._database, self._specs)
-        return self._ready.lots(now)
+        return self._ready.list_submissions(now)
 
-    def place(self, placements: Sequence[Placement], now: float, engine: str = "") -> list[Order]:
+    def place(self, placements: Sequence[Placement], now: float, engine: str = "") -> list[StartRequest]:
         """Commit attempts and return their orders. Jobs that can no longer start are skipped."""
         if not placements:
             return []
         with self._transaction(now) as tx:
             return transitions.place(tx, placements, lambda number: self._specs.get(tx.cursor, number), engine)
 
-    def orders(self, keys: Sequence[AttemptKey]) -> list[Order]:
+    def orders(self, keys: Sequence[AttemptKey]) -> list[StartRequest]:
         """Rebuild the orders of placed attempts, to send them again."""
         with self._database.read() as cursor:
             tx = QueueTransaction(cursor, self.id, 0.0)
@@ -292,20 +298,20 @@ class Queue:
         self,
         done: Sequence[tuple[AttemptKey, str, bool, str]],
         now: float,
-        kept: Mapping[AttemptKey, KeptFiles] | None = None,
+        kept: Mapping[AttemptKey, UnfetchedFiles] | None = None,
         final: Collection[AttemptKey] = (),
-        ballots: Mapping[AttemptKey, Ballot] | None = None,
+        verifications: Mapping[AttemptKey, VerificationResult] | None = None,
     ) -> dict[AttemptKey, JobState]:
         """Complete ended attempts and return the new job states, omitting attempts that are no longer current.
 
         `done` has (key, output directory, whether the fetch succeeded, error or note). `kept` has the files that remain on nodes, and
-        `final` the failures that a retry would not fix. `ballots` has the decisions on verified jobs.
+        `final` the failures that a retry would not fix. `verifications` has the decisions on verified jobs.
         """
         if not done:
             return {}
         with self._transaction(now) as tx:
             return transitions.publish(
-                tx, done, kept, final, ballots or {}, lambda number: self._specs.get(tx.cursor, number)
+                tx, done, kept, final, verifications or {}, lambda number: self._specs.get(tx.cursor, number)
             )
 
     def votes(self, key: AttemptKey, node: str) -> tuple[list[Vote], bool]:
@@ -327,7 +333,9 @@ class Queue:
                 """ WHERE changed > ? AND stage = 'ended' AND instr(body, '"notify":true')""",
                 (after,),
             ).fetchall()
-            return change, [one for row in rows for one in queries.select_progress(cursor, {"numbers": row})]
+            return change, [
+                submission for row in rows for submission in queries.select_progress(cursor, {"numbers": row})
+            ]
 
     def mark_audited(self, attempts: Sequence[tuple[AttemptKey, str, str]]) -> None:
         with self._database.write() as cursor:
@@ -336,7 +344,7 @@ class Queue:
                 [(status == "running", key.id.number, element_of(key.id), key.attempt) for key, _, status in attempts],
             )
 
-    def set_remaining_files(self, key: AttemptKey, kept: KeptFiles | None) -> None:
+    def set_remaining_files(self, key: AttemptKey, kept: UnfetchedFiles | None) -> None:
         """Record the files that remain on an attempt's node."""
         with self._database.write() as cursor:
             cursor.execute(
@@ -474,8 +482,8 @@ class Queue:
 
     def node_restrictions(self) -> dict[str, NodeRestriction]:
         """Return the nodes that are drained, failing or in quarantine."""
-        found = nodes.parse_restrictions(self._database.rows(f"SELECT {nodes.COLUMNS} FROM node ORDER BY name"))
-        return nodes.add_wrong_results(found, self._database.rows(nodes.WRONG_RESULTS))
+        restrictions = nodes.parse_restrictions(self._database.rows(f"SELECT {nodes.COLUMNS} FROM node ORDER BY name"))
+        return nodes.add_wrong_results(restrictions, self._database.rows(nodes.WRONG_RESULTS))
 
     def dispatcher_info(self) -> DispatcherInfo | None:
         """Return the running dispatcher, if any."""

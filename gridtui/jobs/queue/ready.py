@@ -37,18 +37,18 @@ class SpecCache:
         self._by_body: dict[str, Spec] = {}
 
     def get(self, cursor: sqlite3.Cursor, number: int) -> Spec:
-        found = self._known.get(number)
-        if found is None:
+        spec = self._known.get(number)
+        if spec is None:
             (body,) = cursor.execute("SELECT body FROM spec WHERE number = ?", (number,)).fetchone()
-            found = self._by_body.get(body)
-            if found is None:
+            spec = self._by_body.get(body)
+            if spec is None:
                 if len(self._by_body) > 10_000:
                     self._by_body.clear()
-                found = self._by_body[body] = schema.decode_spec(body)
+                spec = self._by_body[body] = schema.decode_spec(body)
             if len(self._known) > 200_000:
                 self._known.clear()
-            self._known[number] = found
-        return found
+            self._known[number] = spec
+        return spec
 
     def forget(self, number: int) -> None:
         self._known.pop(number, None)
@@ -63,7 +63,7 @@ class ReadyCache:
         self._version = -1
         self._seen = -1
         """The latest change number that the cache reflects."""
-        self._lots: dict[int, ReadyJobs] = {}
+        self._submissions: dict[int, ReadyJobs] = {}
         self._ready: dict[int, array[int]] = {}
         """Ready indices of arrays, which are copied to `ReadyJobs.ready`."""
         self._stale: set[int] = set()
@@ -72,7 +72,7 @@ class ReadyCache:
         self._delayed: list[tuple[float, int, int]] = []
         """A heap of (not before, number, element)."""
 
-    def lots(self, now: float) -> list[ReadyJobs]:
+    def list_submissions(self, now: float) -> list[ReadyJobs]:
         """Return all ready jobs. The returned objects are never modified."""
         version = self._database.version()
         delay_over = bool(self._delayed) and is_due(self._delayed[0][0], now)
@@ -86,10 +86,10 @@ class ReadyCache:
                     self._read(cursor, number, now)
                 self._reload.clear()
         for number in self._stale:
-            if number in self._lots:
-                self._lots[number] = replace(self._lots[number], ready=self._ready[number][:])
+            if number in self._submissions:
+                self._submissions[number] = replace(self._submissions[number], ready=self._ready[number][:])
         self._stale.clear()
-        return list(self._lots.values())
+        return list(self._submissions.values())
 
     def _detect_changes(self, cursor: sqlite3.Cursor) -> None:
         """Mark the submissions that other processes changed."""
@@ -102,7 +102,7 @@ class ReadyCache:
             self._reload.update(number for (number,) in rows)
         if forgot > self._seen:
             # A submission that was cancelled and then pruned has no row.
-            self._reload |= self._lots.keys() - {number for (number,) in cursor.execute(ready)}
+            self._reload |= self._submissions.keys() - {number for (number,) in cursor.execute(ready)}
         self._seen = newest
 
     def _release_delayed(self, cursor: sqlite3.Cursor, now: float) -> None:
@@ -126,12 +126,14 @@ class ReadyCache:
                     ready.insert(position, element)
                     self._stale.add(number)
                 if avoid := _failed_nodes(cursor, number, element):
-                    lot = self._lots[number]
-                    self._lots[number] = replace(lot, avoid={**lot.avoid, **avoid})
-                if self._lots[number].spec.verify:
+                    submission = self._submissions[number]
+                    self._submissions[number] = replace(submission, avoid={**submission.avoid, **avoid})
+                if self._submissions[number].spec.verify:
                     voters.setdefault(number, {}).update(select_voters(cursor, number, element))
         for number, found in voters.items():
-            self._lots[number] = replace(self._lots[number], voters={**self._lots[number].voters, **found})
+            self._submissions[number] = replace(
+                self._submissions[number], voters={**self._submissions[number].voters, **found}
+            )
 
     def _read(self, cursor: sqlite3.Cursor, number: int, now: float) -> None:
         self._forget(number)
@@ -157,7 +159,7 @@ class ReadyCache:
         if not single:
             self._ready[number] = ready
         spec = self._specs.get(cursor, number)
-        self._lots[number] = ReadyJobs(
+        self._submissions[number] = ReadyJobs(
             number=number,
             user=user,
             priority=priority,
@@ -170,7 +172,7 @@ class ReadyCache:
         )
 
     def _forget(self, number: int) -> None:
-        self._lots.pop(number, None)
+        self._submissions.pop(number, None)
         self._ready.pop(number, None)
         self._stale.discard(number)
 
@@ -190,23 +192,23 @@ class ReadyCache:
             heapq.heappush(self._delayed, (not_before, number, element))
 
     def _dequeue(self, number: int, left: Sequence[int], counts: Mapping[StoredState, int] | None) -> None:
-        lot = self._lots.get(number)
-        if lot is None:
+        submission = self._submissions.get(number)
+        if submission is None:
             return
         ready = self._ready.get(number)
         if left and ready is not None:
             _remove(ready, left)
             self._stale.add(number)
-            if lot.voters:
+            if submission.voters:
                 placed = set(left)
-                voters = {index: owners for index, owners in lot.voters.items() if index not in placed}
-                lot = self._lots[number] = replace(lot, voters=voters)
+                voters = {index: owners for index, owners in submission.voters.items() if index not in placed}
+                submission = self._submissions[number] = replace(submission, voters=voters)
         if left and not ready:
             self._forget(number)
         elif counts is not None:
             running = sum(counts[state] for state in ACTIVE)
-            if running != lot.running:
-                self._lots[number] = replace(lot, running=running)
+            if running != submission.running:
+                self._submissions[number] = replace(submission, running=running)
 
 
 def _failed_nodes(

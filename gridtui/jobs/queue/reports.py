@@ -64,7 +64,7 @@ def apply_reports(tx: QueueTransaction, reports: Sequence[AttemptReport], engine
             if report.phase is not Phase.UNKNOWN:
                 # With stored files, RUNNING is outdated: the reply to a start may arrive after the end.
                 has_files = report.phase is not Phase.LOST and _has_files(tx, key)
-                (actions.keep if has_files else actions.forget).append(key)
+                (actions.keep if has_files else actions.remove).append(key)
         elif row.ended is not None:
             # Ended but not published, and reported again after a dispatcher restart.
             if report.phase is Phase.ENDED:
@@ -102,7 +102,7 @@ def _reinstate(
     """Make a lost attempt the current one."""
     if row.state in ACTIVE:
         close_attempt(tx, row, None, f"attempt {key.attempt} already succeeded", bad=False)
-        actions.forget.append(tx.key(row.number, row.element, row.attempt))
+        actions.remove.append(tx.key(row.number, row.element, row.attempt))
     elif row.state is JobState.QUEUED:
         tx.dequeued[row.number].append(row.element)
     tx.cursor.execute(
@@ -136,7 +136,7 @@ def _apply_report(tx: QueueTransaction, row: JobRow, report: AttemptReport, acti
     elif report.phase is Phase.LOST:
         record_loss(tx, row, report.why or "lost with its node", may_return=not row.self_placed)
         if row.self_placed:
-            actions.forget.append(report.key)  # before the scheduler can requeue it
+            actions.remove.append(report.key)  # before the scheduler can requeue it
     elif report.phase is Phase.UNKNOWN:
         if row.request == "cancel":
             finish_job(tx, row, JobState.CANCELLED, "cancelled")
@@ -211,14 +211,14 @@ def _record_end(tx: QueueTransaction, row: JobRow, report: AttemptReport, action
     reason = clean(report.why, 500) or (REASONS.get(report.cause, "") if report.cause else "")
     has_run = report.cause is Cause.EVICTED and not row.self_placed  # it is queued again once its files have arrived
     if (report.cause in REJECTED and not has_run) or report.cause is Cause.INVALID:
-        actions.forget.append(key)
+        actions.remove.append(key)
         if report.cause is Cause.BROKEN and not _shapes_sandbox(tx, row.number):
             nodes.record_sandbox_failure(tx, row.node, reason)
         occupied = report.cause is Cause.REFUSED and report.exit == OCCUPIED
         record_rejection(tx, row, report.cause, reason, occupied=occupied)
         return
     if report.cause is Cause.CANCELLED and not (row.node or row.started or report.elapsed or report.output):
-        actions.forget.append(key)  # it never left the engine's queue, so there is nothing to fetch
+        actions.remove.append(key)  # it never left the engine's queue, so there is nothing to fetch
         close_attempt(tx, row, report.cause, reason, bad=False)
         finish_job(tx, row, JobState.CANCELLED, "cancelled" if row.request == "cancel" else reason)
         return

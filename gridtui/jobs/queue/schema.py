@@ -233,8 +233,8 @@ def encode_spec(spec: Spec) -> str:
     document |= {
         **{name: dict(getattr(spec, name)) for name in _MAPPINGS},
         "needs": _shallow_dict(spec.needs),
-        "sandbox": {**_shallow_dict(spec.sandbox), "mounts": [_shallow_dict(one) for one in spec.sandbox.mounts]},
-        "inputs": [_shallow_dict(one) for one in spec.inputs],
+        "sandbox": {**_shallow_dict(spec.sandbox), "mounts": [_shallow_dict(mount) for mount in spec.sandbox.mounts]},
+        "inputs": [_shallow_dict(job_input) for job_input in spec.inputs],
         "idle": _encode_idle(spec.idle) if spec.idle else None,
         **({"verify": _shallow_dict(spec.verify)} if spec.verify else {}),
     }
@@ -272,7 +272,7 @@ def decode_spec(text: str) -> Spec:
         **values,
         needs=Needs(**document["needs"]),
         sandbox=Sandbox(**sandbox),
-        inputs=tuple(Input(**one) for one in document["inputs"]),
+        inputs=tuple(Input(**entry) for entry in document["inputs"]),
         idle=idle,
         verify=Verification(**document["verify"]) if "verify" in document else None,
     )

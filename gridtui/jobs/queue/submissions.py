@@ -34,13 +34,13 @@ _STATE_PHRASES = {
 def _add_dependencies(tx: QueueTransaction, number: int, after: Sequence[After]) -> str:
     """Store a new submission's dependencies, and return why they can never be met, or "". Raises UsageError."""
     pending, blocked = 0, ""
-    for one in dict.fromkeys(after):
-        if one.id.number >= number or not _exists(tx, one.id):
-            raise UsageError(f"unknown job {one.id} in dependency", hint="`gridtui job list` lists them")
-        met, reason = _evaluate_dependency(tx, one)
+    for dependency in dict.fromkeys(after):
+        if dependency.id.number >= number or not _exists(tx, dependency.id):
+            raise UsageError(f"unknown job {dependency.id} in dependency", hint="`gridtui job list` lists them")
+        met, reason = _evaluate_dependency(tx, dependency)
         tx.cursor.execute(
             "INSERT INTO awaited (number, target, element, how, met) VALUES (?, ?, ?, ?, ?)",
-            (number, one.id.number, one.id.index, one.how, met),
+            (number, dependency.id.number, dependency.id.index, dependency.how, met),
         )
         pending += met is None
         blocked = blocked or reason
@@ -100,10 +100,10 @@ def _cancel_blocked(tx: QueueTransaction, number: int, reason: str) -> None:
 
 def _exists(tx: QueueTransaction, id: JobId) -> bool:
     if id.index is None:
-        found = tx.cursor.execute("SELECT 1 FROM submission WHERE number = ?", (id.number,))
+        cursor = tx.cursor.execute("SELECT 1 FROM submission WHERE number = ?", (id.number,))
     else:
-        found = tx.cursor.execute("SELECT 1 FROM job WHERE number = ? AND element = ?", (id.number, element_of(id)))
-    return found.fetchone() is not None
+        cursor = tx.cursor.execute("SELECT 1 FROM job WHERE number = ? AND element = ?", (id.number, element_of(id)))
+    return cursor.fetchone() is not None
 
 
 def _evaluate_dependency(tx: QueueTransaction, after: After) -> tuple[bool | None, str]:

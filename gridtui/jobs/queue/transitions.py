@@ -13,17 +13,17 @@ from ..model import (
     Cause,
     JobId,
     JobState,
-    KeptFiles,
-    Order,
     Placement,
     ResultVerdict,
     SandboxLevel,
     Spec,
+    StartRequest,
+    UnfetchedFiles,
 )
 from . import nodes
 from .schema import to_utf8
 from .transaction import ACTIVE, STATES, QueueTransaction, StoredState, element_of
-from .verification import Ballot, record_ballot
+from .verification import VerificationResult, record_verification
 
 MAX_LOSSES = 20
 """Lost attempts and sandbox failures after which a job is given up."""
@@ -97,11 +97,11 @@ def load_row(tx: QueueTransaction, id: JobId) -> JobRow | None:
 
 def place(
     tx: QueueTransaction, placements: Sequence[Placement], spec: Callable[[int], Spec], engine: str
-) -> list[Order]:
+) -> list[StartRequest]:
     """Create attempts, skipping jobs that were cancelled, held or placed since planning."""
     orders = []
-    for one in placements:
-        number, element = one.id.number, element_of(one.id)
+    for placement in placements:
+        number, element = placement.id.number, element_of(placement.id)
         row = tx.cursor.execute(
             "SELECT j.state, j.not_before, j.item, s.awaited, s.cpus,"
             " (SELECT coalesce(max(attempt), 0) FROM attempt a WHERE a.number = j.number AND a.element = j.element)"
@@ -114,7 +114,7 @@ def place(
         if state != JobState.QUEUED or awaited or not is_due(not_before, tx.now):
             continue
         attempt += 1
-        gpus = " ".join(map(str, one.gpus))
+        gpus = " ".join(map(str, placement.gpus))
         tx.cursor.execute(
             "INSERT INTO attempt (number, element, attempt, node, cpus, level, gpus, placed, engine, self_placed, limits, unaudited)"
             " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 2)",
@@ -122,25 +122,27 @@ def place(
                 number,
                 element,
                 attempt,
-                one.node,
-                cpus if one.node else 0.0,
-                one.level,
+                placement.node,
+                cpus if placement.node else 0.0,
+                placement.level,
                 gpus,
                 tx.now,
                 engine,
-                not one.node,
-                json.dumps([one.limits.enforced, one.limits.why]) if one.limits else "",
+                not placement.node,
+                json.dumps([placement.limits.enforced, placement.limits.why]) if placement.limits else "",
             ),
         )
         tx.cursor.execute(
             "UPDATE job SET state = ?, attempt = ?, node = ?, exit = NULL, why = '', started = NULL, ended = NULL"
             " WHERE number = ? AND element = ?",
-            (JobState.STARTING, attempt, one.node, number, element),
+            (JobState.STARTING, attempt, placement.node, number, element),
         )
         tx.count_change(number, JobState.QUEUED, JobState.STARTING)
         tx.dequeued[number].append(element)
         key = tx.key(number, element, attempt)
-        orders.append(Order(key, spec(number), decode_item(item), one.node, one.level, one.gpus, engine))
+        orders.append(
+            StartRequest(key, spec(number), decode_item(item), placement.node, placement.level, placement.gpus, engine)
+        )
     return orders
 
 
@@ -210,9 +212,9 @@ def abandon(tx: QueueTransaction, keys: Sequence[AttemptKey], reason: str) -> No
 def publish(
     tx: QueueTransaction,
     done: Sequence[tuple[AttemptKey, str, bool, str]],
-    kept: Mapping[AttemptKey, KeptFiles] | None,
+    kept: Mapping[AttemptKey, UnfetchedFiles] | None,
     final: Collection[AttemptKey],
-    ballots: Mapping[AttemptKey, Ballot],
+    verifications: Mapping[AttemptKey, VerificationResult],
     spec: Callable[[int], Spec],
 ) -> dict[AttemptKey, JobState]:
     """Implement `Queue.publish`."""
@@ -241,8 +243,8 @@ def publish(
         if row.cause is Cause.EVICTED:
             states[key] = record_rejection(tx, row._replace(exit=None), row.cause, reason, occupied=False)
             continue
-        if (ballot := ballots.get(key)) and not failed:
-            states[key] = _apply_ballot(tx, row, key, ballot)
+        if (verification := verifications.get(key)) and not failed:
+            states[key] = _apply_verification(tx, row, key, verification)
             continue
         rule = spec(row.number).verify
         retries = (0 if key in final else row.retries) + (
@@ -252,16 +254,18 @@ def publish(
     return states
 
 
-def _apply_ballot(tx: QueueTransaction, row: JobRow, key: AttemptKey, ballot: Ballot) -> JobState:
-    record_ballot(tx, key, ballot)
+def _apply_verification(
+    tx: QueueTransaction, row: JobRow, key: AttemptKey, verification: VerificationResult
+) -> JobState:
+    record_verification(tx, key, verification)
     nodes.record_success(tx, row.node)
-    if ballot.verdict is ResultVerdict.UNDECIDED:
-        return finish_job(tx, row, JobState.FAILED, clean(ballot.note, 500))
-    if ballot.verdict is not ResultVerdict.PENDING:
+    if verification.verdict is ResultVerdict.UNDECIDED:
+        return finish_job(tx, row, JobState.FAILED, clean(verification.note, 500))
+    if verification.verdict is not ResultVerdict.PENDING:
         return finish_job(tx, row, JobState.SUCCEEDED, "")
     if row.request == "cancel":
         return finish_job(tx, row, JobState.CANCELLED, "cancelled")
-    return _requeue(tx, row._replace(exit=None), 0.0, clean(ballot.note, 500))
+    return _requeue(tx, row._replace(exit=None), 0.0, clean(verification.note, 500))
 
 
 def _finish_or_retry(tx: QueueTransaction, row: JobRow, succeeded: bool, failed: bool, reason: str) -> JobState:
@@ -287,15 +291,15 @@ def _failure_reason(row: JobRow) -> str:
     return f"signal {row.exit - 128}" if row.exit > 128 else f"exit status {row.exit}"
 
 
-def encode_files(kept: KeptFiles | None) -> str:
+def encode_files(kept: UnfetchedFiles | None) -> str:
     return json.dumps([kept.names, kept.files, kept.bytes]) if kept and kept.files else ""
 
 
-def decode_files(text: str) -> KeptFiles | None:
+def decode_files(text: str) -> UnfetchedFiles | None:
     if not text:
         return None
     names, files, size = json.loads(text)
-    return KeptFiles(tuple(names), files, size)
+    return UnfetchedFiles(tuple(names), files, size)
 
 
 def close_attempt(
@@ -352,9 +356,9 @@ def _requeue(
     return state
 
 
-def load_orders(tx: QueueTransaction, keys: Sequence[AttemptKey], spec: Callable[[int], Spec]) -> list[Order]:
+def load_orders(tx: QueueTransaction, keys: Sequence[AttemptKey], spec: Callable[[int], Spec]) -> list[StartRequest]:
     """Rebuild the orders of placed attempts."""
-    found = []
+    requests = []
     for key in keys:
         row = tx.cursor.execute(
             "SELECT j.state, j.item, CASE WHEN a.self_placed THEN '' ELSE a.node END, a.level, a.gpus, a.engine"
@@ -364,7 +368,7 @@ def load_orders(tx: QueueTransaction, keys: Sequence[AttemptKey], spec: Callable
         ).fetchone()
         if row and key.queue == tx.queue and row[0] in ACTIVE:
             gpus = tuple(map(int, row[4].split()))
-            found.append(
-                Order(key, spec(key.id.number), decode_item(row[1]), row[2], SandboxLevel(row[3]), gpus, row[5])
+            requests.append(
+                StartRequest(key, spec(key.id.number), decode_item(row[1]), row[2], SandboxLevel(row[3]), gpus, row[5])
             )
-    return found
+    return requests

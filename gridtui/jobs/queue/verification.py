@@ -32,7 +32,7 @@ class Vote(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Ballot:
+class VerificationResult:
     """What a new result means for its job."""
 
     vote: Vote
@@ -73,9 +73,9 @@ def is_reliable(cursor: sqlite3.Cursor, node: str) -> bool:
     return cursor.execute(query, (node, RELIABLE_AFTER)).fetchone() is not None
 
 
-def record_ballot(tx: QueueTransaction, key: AttemptKey, ballot: Ballot) -> None:
+def record_verification(tx: QueueTransaction, key: AttemptKey, verification: VerificationResult) -> None:
     """Store the verdicts of the job's results, and credit or blame their nodes."""
-    job, vote, verdict = (key.id.number, element_of(key.id)), ballot.vote, ballot.verdict
+    job, vote, verdict = (key.id.number, element_of(key.id)), verification.vote, verification.verdict
     where = "WHERE number = ? AND element = ? AND attempt = ?"
     tx.cursor.execute(
         f"UPDATE attempt SET owner = ?, result = ?, verdict = 'pending' {where}",
@@ -83,16 +83,16 @@ def record_ballot(tx: QueueTransaction, key: AttemptKey, ballot: Ballot) -> None
     )
     if verdict is ResultVerdict.PENDING:
         return
-    for one in select_votes(tx.cursor, key):
-        own = ResultVerdict.WRONG if one in ballot.wrong else verdict
+    for earlier_vote in select_votes(tx.cursor, key):
+        own = ResultVerdict.WRONG if earlier_vote in verification.wrong else verdict
         tx.cursor.execute(
             f"UPDATE attempt SET verdict = ?, fetched = CASE WHEN ? THEN '' ELSE fetched END {where}",
-            (own, one.attempt in ballot.copies, *job, one.attempt),
+            (own, earlier_vote.attempt in verification.copies, *job, earlier_vote.attempt),
         )
         if change := _CHANGES.get(own):
-            tx.cursor.execute("INSERT OR IGNORE INTO reliability (node) VALUES (?)", (one.node,))
+            tx.cursor.execute("INSERT OR IGNORE INTO reliability (node) VALUES (?)", (earlier_vote.node,))
             tx.cursor.execute(
-                f"UPDATE reliability SET {change} WHERE node = :node", {"node": one.node, "job": str(key.id)}
+                f"UPDATE reliability SET {change} WHERE node = :node", {"node": earlier_vote.node, "job": str(key.id)}
             )
 
 

@@ -13,7 +13,7 @@ BATCH = 500
 ProgressCallback = Callable[[Sequence[SubmissionProgress]], None]
 
 
-class JobWaiter:
+class AwaitedJobs:
     """Tracks the jobs of one `Jobs.wait` call."""
 
     def __init__(self, queue: Queue, ids: Sequence[JobId], on_progress: ProgressCallback | None) -> None:
@@ -23,7 +23,7 @@ class JobWaiter:
         for id in ids:
             queue.job(id) if id.index is not None else queue.spec(id.number)  # raises for an unknown job
         if not ids:
-            self._whole = {one.number for one in queue.active_submissions()}
+            self._whole = {submission.number for submission in queue.active_submissions()}
         self._known: dict[int, SubmissionProgress] = {}
         self._pending = sorted({*self._whole, *(id.number for id in self._single)})
         """Submissions that had not ended at the last check."""
@@ -32,11 +32,15 @@ class JobWaiter:
         """Whether all jobs have ended. Stops at the first batch with an unfinished submission."""
         changed = False
         while batch := self._pending[:BATCH]:
-            found = {one.number: one for one in self._queue.progress(numbers=batch)}
-            changed = changed or any(self._known.get(number) != one for number, one in found.items())
-            self._known.update(found)
+            submissions = {submission.number: submission for submission in self._queue.progress(numbers=batch)}
+            changed = changed or any(
+                self._known.get(number) != submission for number, submission in submissions.items()
+            )
+            self._known.update(submissions)
             self._pending = [
-                number for number in batch if number in found and found[number].group is not SubmissionStage.ENDED
+                number
+                for number in batch
+                if number in submissions and submissions[number].group is not SubmissionStage.ENDED
             ] + self._pending[BATCH:]
             if self._pending and self._pending[0] in batch:
                 break

@@ -24,7 +24,7 @@ from ...model import clean
 from ...ops.audit.masking import mask_secrets
 from ...ssh import Channel, Connection
 from ..engines.protocol import Reservation
-from ..model import AttemptKey, AttemptReport, Cause, KeptFiles, Order, Phase
+from ..model import AttemptKey, AttemptReport, Cause, Phase, StartRequest, UnfetchedFiles
 from ..summaries import summarise_command
 from . import wire
 from .command import build_scripts
@@ -161,12 +161,14 @@ class RunnerClient:
         return self._channel is not None and not self._ended.is_set()
 
     def folder(self, key: AttemptKey) -> str:
-        """Return the absolute spool directory of an attempt, valid until `keep` or `forget`."""
+        """Return the absolute spool directory of an attempt, valid until `keep` or `remove`."""
         return f"{self.greeting.home}/spool/{key}"
 
     # ---- requests ----
 
-    async def start(self, order: Order, launcher: str, inputs: str = "", slots: float | None = None) -> AttemptReport:
+    async def start(
+        self, order: StartRequest, launcher: str, inputs: str = "", slots: float | None = None
+    ) -> AttemptReport:
         """Start an attempt. Idempotent. Raises SshError.
 
         `launcher` and `inputs` are the sandbox and staging scripts. `slots` overrides the node's number of CPUs. Returns RUNNING (the end
@@ -201,9 +203,11 @@ class RunnerClient:
         answers = await asyncio.gather(*(self._ask(f"poll {args}") for args in wire.batch_keys(keys)))
         reports = [report for reply in answers for report in self._parse_reports(reply)]
         asked = set(keys)
-        found = {report.key: report for report in reports if report.key in asked}
-        self._running |= {key for key, report in found.items() if report.phase in (Phase.RUNNING, Phase.FROZEN)}
-        return list(await asyncio.gather(*map(self._attach_output, found.values())))
+        attempt_reports = {report.key: report for report in reports if report.key in asked}
+        self._running |= {
+            key for key, report in attempt_reports.items() if report.phase in (Phase.RUNNING, Phase.FROZEN)
+        }
+        return list(await asyncio.gather(*map(self._attach_output, attempt_reports.values())))
 
     async def reports(self) -> AsyncIterator[AttemptReport]:
         """Yield events to a single reader: ends (once each), freezes and losses. Raises SshError if the channel fails; stops after `close`.
@@ -228,7 +232,7 @@ class RunnerClient:
         """Freeze or resume attempts. Raises SshError."""
         await self._ask_in_batches("freeze" if frozen else "thaw", keys)
 
-    async def forget(self, keys: Sequence[AttemptKey]) -> None:
+    async def remove(self, keys: Sequence[AttemptKey]) -> None:
         """Remove attempts, killing those that run. Raises SshError."""
         self._running -= set(keys)
         await self._ask_in_batches("forget", keys)
@@ -237,7 +241,7 @@ class RunnerClient:
         """Remove ended attempts except for their files. `poll` no longer reports them. Raises SshError."""
         await self._ask_in_batches("keep", keys)
 
-    async def list_files(self, key: AttemptKey) -> tuple[str, KeptFiles]:
+    async def list_files(self, key: AttemptKey) -> tuple[str, UnfetchedFiles]:
         """Return the job directory of an ended attempt (empty if removed) and its remaining files. Raises SshError."""
         reply = [line.split(b" ", 1) for line in await self._ask(f"files {key}") if b" " in line]
         places = [place for place in ("spool", "kept") if [b"at", place.encode()] in reply]
@@ -398,7 +402,7 @@ class RunnerClient:
                 elif request.size < MAX_REPLY_BYTES:
                     request.size += len(line.rest) + 64
                     request.reply.append(line.rest)
-        elif reading := next((one for one in self._requests.values() if one.data is not None), None):
+        elif reading := next((request for request in self._requests.values() if request.data is not None), None):
             reading.size += len(line)
             if reading.data is not None and reading.size < 4 * MAX_READ_BYTES:
                 if not reading.done.done():

@@ -8,7 +8,7 @@ from functools import cache, lru_cache
 from pathlib import Path
 
 from ...ssh import quote
-from ..model import Order, SandboxLevel
+from ..model import SandboxLevel, StartRequest
 from ..spec import arrays, headers
 
 MAX_EXTRA_BYTES = 2000
@@ -32,7 +32,7 @@ class JobScripts:
     """One line of per-element variables, run before the command."""
 
 
-def build_scripts(order: Order, *, variables: bool = True) -> JobScripts:
+def build_scripts(order: StartRequest, *, variables: bool = True) -> JobScripts:
     """Build the scripts. Exports come first, so that the job's own text cannot affect how they are parsed.
 
     Without `variables`, the caller exports those of `build_variables`.
@@ -72,7 +72,7 @@ def _read_script(name: str) -> str:
     return Path(__file__).with_name(f"{name}.sh").read_text("utf-8")
 
 
-def build_variables(order: Order) -> list[str]:
+def build_variables(order: StartRequest) -> list[str]:
     """Return `name=value` pairs for this element and attempt."""
     key, needs = order.key, order.spec.needs
     pairs: dict[str, object] = {
@@ -98,7 +98,7 @@ def build_variables(order: Order) -> list[str]:
     return [f"{name}={value}" for name, value in pairs.items()]
 
 
-def _build_scheduler_variables(order: Order) -> dict[str, object]:
+def _build_scheduler_variables(order: StartRequest) -> dict[str, object]:
     """Return Slurm and PBS variables, only for scripts with such headers: programs use them to detect a scheduler."""
     found: dict[str, object] = {}
     marks = _find_schedulers(order.spec.command)

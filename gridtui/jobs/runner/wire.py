@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from ...errors import ShellError
 from ...model import clean
 from ..engines.protocol import OwnerPolicy, Reservation
-from ..model import AttemptKey, AttemptReport, Cause, Hours, KeptFiles, Order, Phase, SandboxLevel
+from ..model import AttemptKey, AttemptReport, Cause, Hours, Phase, SandboxLevel, StartRequest, UnfetchedFiles
 
 MAX_LINE_BYTES = 8192
 CHUNK_BYTES = 2000
@@ -139,11 +139,11 @@ def parse_report(rest: bytes, node: str) -> AttemptReport | None:
         memory=_parse_number(values.get("memory")),
         output=_parse_number(values.get("wrote")) or 0,
         files=_parse_number(values.get("files")),
-        silent=values.get("wrote") == "0",
+        no_output=values.get("wrote") == "0",
     )
 
 
-def parse_files(lines: Sequence[bytes]) -> KeptFiles:
+def parse_files(lines: Sequence[bytes]) -> UnfetchedFiles:
     """Parse a report's totals and file names. Reports of older runners have none."""
     first, *names = lines or (b"",)
     values = dict(
@@ -151,7 +151,7 @@ def parse_files(lines: Sequence[bytes]) -> KeptFiles:
     )
     files = _parse_number(values.get("files")) or 0
     shown = tuple(clean(name.decode("utf-8", "replace")) for name in names[:files])
-    return KeptFiles(shown, files, _parse_number(values.get("bytes")) or 0)
+    return UnfetchedFiles(shown, files, _parse_number(values.get("bytes")) or 0)
 
 
 def _parse_number(text: str | None) -> int | None:
@@ -167,7 +167,7 @@ def _parse_cpu(text: str) -> float | None:
     return None
 
 
-def encode_limits(order: Order, now: time.struct_time) -> str:
+def encode_limits(order: StartRequest, now: time.struct_time) -> str:
     """Encode the limits and idle policy for `start`, in centiseconds, bytes and thousandths."""
     spec = order.spec
     wall = "-" if spec.needs.wall is None else str(max(1, _round_finite(spec.needs.wall * 100)))
@@ -184,7 +184,7 @@ def _round_finite(value: float) -> int:
     return round(min(value, 1e12))  # `inf` stands for "never"
 
 
-def encode_needs(order: Order, slots: float | None) -> str:
+def encode_needs(order: StartRequest, slots: float | None) -> str:
     """Encode millicores, bytes, the node's millicores (`-` for all), `shared` for a part of a GPU, and GPU numbers."""
     requested = order.spec.needs
     # Round down and up, so that rounding never rejects jobs that exactly fill a node.

@@ -25,13 +25,13 @@ from functools import cache
 from pathlib import Path
 
 from ...ssh import quote
-from ..model import AttemptKey, JobId, Mount, Needs, Order, Sandbox, SandboxLevel, Spec
+from ..model import AttemptKey, JobId, Mount, Needs, Sandbox, SandboxLevel, Spec, StartRequest
 
 BASE_TASKS, TASKS_PER_CPU = 512, 256
 """Limit on processes and threads: enough for several threads per core, too few for a fork bomb to do harm."""
 
 
-def build_launcher(order: Order, level: SandboxLevel) -> str:
+def build_launcher(order: StartRequest, level: SandboxLevel) -> str:
     """Return the launcher. It is smaller than 25 kB unless there are many mounts."""
     variables, body = _build_parts(order, level)
     return variables + _read_common() + body
@@ -39,7 +39,7 @@ def build_launcher(order: Order, level: SandboxLevel) -> str:
 
 def _build_probe() -> bytes:
     spec = Spec("true", needs=Needs(memory=1 << 28), sandbox=Sandbox(image="gridtui-probe"))
-    order = Order(AttemptKey("00000000", JobId(1), 1), spec)
+    order = StartRequest(AttemptKey("00000000", JobId(1), 1), spec)
     functions = [f"level_shared() {{\n{_read_common()}}}\n"]
     for level in SandboxLevel:
         variables, body = _build_parts(order, level)
@@ -47,7 +47,7 @@ def _build_probe() -> bytes:
     return ("".join(functions) + read_fragment("available.sh") + read_fragment("probe.sh")).encode()
 
 
-def _build_parts(order: Order, level: SandboxLevel) -> tuple[str, str]:
+def _build_parts(order: StartRequest, level: SandboxLevel) -> tuple[str, str]:
     """Return the variable assignments and the level's own functions."""
     sandbox = order.spec.sandbox
     variables = compute_limits(order.spec.needs)
@@ -56,8 +56,8 @@ def _build_parts(order: Order, level: SandboxLevel) -> tuple[str, str]:
     if level is SandboxLevel.BWRAP:
         places = "".join(map(_check_mount_point, sandbox.mounts))
         targets = "".join(
-            f"case $1/ in {quote((one.inside or one.path).rstrip('/') + '/')}*) return ;; esac\n"
-            for one in sandbox.mounts
+            f"case $1/ in {quote((mount.inside or mount.path).rstrip('/') + '/')}*) return ;; esac\n"
+            for mount in sandbox.mounts
         )
         mounts = "".join(map(_format_bwrap_mount, sandbox.mounts))
         body = _fill_slots(body, {"places": places, "mounts": mounts, "targets": targets})

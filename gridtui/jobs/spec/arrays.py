@@ -37,10 +37,10 @@ class Indices(tuple[int, ...]):
 def parse_array(text: str) -> Indices:
     """Parse indices with an optional limit: `1-1000%8` runs eight jobs at once."""
     listed, percent, limit = text.partition("%")
-    found = Indices(parse_indices(listed))
+    indices = Indices(parse_indices(listed))
     if percent:
-        found.at_once = parsers.parse_integer(limit, 1, MAX_ARRAY_SIZE)
-    return found
+        indices.at_once = parsers.parse_integer(limit, 1, MAX_ARRAY_SIZE)
+    return indices
 
 
 def parse_indices(text: str, limit: int = MAX_ARRAY_SIZE) -> tuple[int, ...]:
@@ -105,16 +105,16 @@ def _parse_id_range(part: str, text: str) -> Sequence[JobId]:
     last = int(match[3]) if match[3] else number
     if last < number or last - number >= MAX_ARRAY_SIZE:
         raise UsageError(f"invalid job range `{clean(part, 60)}`", hint=_IDS_HINT)
-    return [JobId(one) for one in range(number, last + 1)]
+    return [JobId(each) for each in range(number, last + 1)]
 
 
 def parse_after(text: str) -> tuple[After, ...]:
     """Parse dependencies: `12`, `13.4:any`, `12,14:failed`."""
-    found = []
+    dependencies = []
     for part in text.split(","):
         name, condition = split_condition(part)
-        found += [After(one, condition) for one in _parse_id_range(name, text)]
-    return tuple(found)
+        dependencies += [After(id, condition) for id in _parse_id_range(name, text)]
+    return tuple(dependencies)
 
 
 def split_condition(text: str) -> tuple[str, AfterCondition]:
@@ -130,8 +130,8 @@ def split_condition(text: str) -> tuple[str, AfterCondition]:
         raise UsageError(f"unknown dependency condition `{clean(word, 40)}`", hint=hint) from None
 
 
-def format_after(one: After) -> str:
-    return str(one.id) if one.how is AfterCondition.OK else f"{one.id}:{one.how}"
+def format_after(dependency: After) -> str:
+    return str(dependency.id) if dependency.how is AfterCondition.OK else f"{dependency.id}:{dependency.how}"
 
 
 def parse_grid_parameter(text: str) -> tuple[str, tuple[str, ...]]:

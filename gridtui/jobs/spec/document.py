@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from ..._base.compat import install_aliases
 from ...errors import SelectionError, SpecError, UsageError
 from ...model import clean
 from ..model import AfterCondition, Idle
@@ -33,27 +34,27 @@ WarningCallback = Callable[[str], None]
 
 
 def parse_yaml(
-    text: str, source: str, folder: Path | None = None, warning: WarningCallback = lambda text: None
+    text: str, source: str, folder: Path | None = None, on_warning: WarningCallback = lambda text: None
 ) -> list[Submission]:
     """Parse a job file into submissions, in dependency order.
 
-    Paths are relative to `folder`, by default the directory of `source`. `warning` gets script headers that all engines ignore. Raises
+    Paths are relative to `folder`, by default the directory of `source`. `on_warning` gets script headers that all engines ignore. Raises
     SpecError, with further errors in `others`.
     """
-    reader = _JobFileParser(source, folder or Path(os.path.abspath(source)).parent, warning)
+    reader = _JobFileParser(source, folder or Path(os.path.abspath(source)).parent, on_warning)
     try:
-        found = reader.parse_document(compose(text, source))
+        submissions = reader.parse_document(compose(text, source))
     except InvalidYamlNode:
-        found = []
+        submissions = []
     if reader.problems:
-        reader.problems.sort(key=lambda one: (one.line or 0, one.column or 0))
+        reader.problems.sort(key=lambda error: (error.line or 0, error.column or 0))
         first, *others = reader.problems[:_MAX_ERRORS]
         first.others = tuple(others)
         raise first
-    return found
+    return submissions
 
 
-def read_yaml(path: Path, warning: WarningCallback = lambda text: None) -> list[Submission]:
+def read_yaml(path: Path, on_warning: WarningCallback = lambda text: None) -> list[Submission]:
     """Read and parse a job file. Raises SpecError, UsageError."""
     shown = clean(str(path), 200)
     try:
@@ -61,7 +62,7 @@ def read_yaml(path: Path, warning: WarningCallback = lambda text: None) -> list[
             content = stream.read(MAX_FILE_BYTES + 1)
     except OSError as error:
         raise UsageError(f"cannot read {shown}: {(error.strerror or '').lower()}") from None
-    return parse_yaml(decode_yaml(content, shown), shown, Path(os.path.abspath(path)).parent, warning)
+    return parse_yaml(decode_yaml(content, shown), shown, Path(os.path.abspath(path)).parent, on_warning)
 
 
 def decode_yaml(content: bytes, source: str) -> str:
@@ -82,9 +83,9 @@ def decode_yaml(content: bytes, source: str) -> str:
 class _JobFileParser(YamlNodeReader):
     """Parser that continues after an error, so that all errors are reported at once."""
 
-    def __init__(self, source: str, folder: Path, warning: WarningCallback) -> None:
+    def __init__(self, source: str, folder: Path, on_warning: WarningCallback) -> None:
         super().__init__(source, folder)
-        self.warning = warning
+        self.warning = on_warning
 
     def parse_document(self, root: Any) -> list[Submission]:
         if root is None:
@@ -116,7 +117,7 @@ class _JobFileParser(YamlNodeReader):
     def iter_jobs(self, node: Any) -> Iterator[tuple[str, Any]]:
         """Yield (name, node) from a mapping or a list of jobs."""
         if node.id == "sequence":
-            pairs = [(self.name_list_item(index, one), one) for index, one in enumerate(node.value, 1)]
+            pairs = [(self.name_list_item(index, item), item) for index, item in enumerate(node.value, 1)]
             key_nodes = list(node.value)
         else:
             read = self.read_mapping(node, "`jobs`")
@@ -148,7 +149,7 @@ class _JobFileParser(YamlNodeReader):
         """Sort topologically, keeping the order of the file where possible."""
         positions = {key: position for position, key in enumerate(found)}
         keys = list(found)
-        pending = {key: {name for name, _ in one.follows} for key, (_, one) in found.items()}
+        pending = {key: {name for name, _ in submission.follows} for key, (_, submission) in found.items()}
         followers: dict[str, list[str]] = {key: [] for key in found}
         for key, names in pending.items():
             for name in names:
@@ -199,7 +200,7 @@ class _JobFileParser(YamlNodeReader):
 
     def parse_command(self, node: Any) -> str:
         if node.id == "sequence":
-            return shlex.join(self.read_text(one, "a word of `run`") for one in node.value)
+            return shlex.join(self.read_text(item, "a word of `run`") for item in node.value)
         text = self.read_text(node, "run")
         if not text.strip():
             self.fail(node, "the command is empty", "")
@@ -259,7 +260,7 @@ class _JobFileParser(YamlNodeReader):
         if field.shape is FieldShape.PAIRS:
             return dict(self.parse_pairs(field, node))
         if field.shape is FieldShape.MANY:
-            return tuple(self.parse_scalar(field, one) for one in self.read_list(node))
+            return tuple(self.parse_scalar(field, item) for item in self.read_list(node))
         return self.parse_scalar(field, node)
 
     def parse_scalar(self, field: JobField, node: Any) -> Any:
@@ -295,8 +296,8 @@ class _JobFileParser(YamlNodeReader):
     ) -> tuple[Any, tuple[tuple[str, AfterCondition], ...]]:
         found: list[Any] = []
         follows: list[tuple[str, AfterCondition]] = []
-        for one in self.read_list(node):
-            for part in self.read_text(one, "after").split(","):
+        for item in self.read_list(node):
+            for part in self.read_text(item, "after").split(","):
                 try:
                     name, condition = arrays.split_condition(part)
                     if name in keys:
@@ -304,9 +305,9 @@ class _JobFileParser(YamlNodeReader):
                     elif name[:1].isdecimal():
                         found += arrays.parse_after(part)
                     else:
-                        self.fail(one, f"unknown job `{clean(name, 60)}`", self.suggest(name, tuple(keys)))
+                        self.fail(item, f"unknown job `{clean(name, 60)}`", self.suggest(name, tuple(keys)))
                 except UsageError as error:
-                    self.fail(one, error.message, error.hint)
+                    self.fail(item, error.message, error.hint)
         return tuple(found), tuple(follows)
 
     def parse_grid(self, node: Any) -> Iterator[tuple[str, tuple[str, ...]]]:
@@ -314,7 +315,7 @@ class _JobFileParser(YamlNodeReader):
         for key, (key_node, value) in self.read_mapping(node, "`grid`").items():
             try:
                 if value.id == "sequence":
-                    yield arrays.check_grid_parameter(key, [self.read_text(one, key) for one in value.value])
+                    yield arrays.check_grid_parameter(key, [self.read_text(item, key) for item in value.value])
                 else:
                     yield arrays.check_grid_parameter(key, arrays.parse_grid_values(self.read_text(value, key)))
             except UsageError as error:
@@ -323,13 +324,13 @@ class _JobFileParser(YamlNodeReader):
     def parse_arguments(self, node: Any) -> str | tuple[str, ...]:
         """Return shell text, or a list of separate arguments."""
         if node.id == "sequence":
-            return tuple(self.read_text(one, "an argument") for one in node.value)
+            return tuple(self.read_text(item, "an argument") for item in node.value)
         return self.read_text(node, "arguments")
 
     def parse_items(self, node: Any) -> tuple[str, ...]:
         try:
             if node.id == "sequence":
-                found = tuple(self.read_text(one, "an item") for one in node.value)
+                found = tuple(self.read_text(item, "an item") for item in node.value)
             else:
                 found = read_items(parsers.make_absolute(self.read_text(node, "each"), self.folder))
             submission.check_items(found)
@@ -364,3 +365,6 @@ def read_items(path: Path) -> tuple[str, ...]:
         return submission.decode_items(path.read_bytes(), shown)
     except OSError as error:
         raise UsageError(f"cannot read items from {shown}: {(error.strerror or '').lower()}") from None
+
+
+install_aliases(__name__)

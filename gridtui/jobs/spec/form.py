@@ -2,26 +2,28 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from ...errors import UsageError
+from ...errors import SpecError, UsageError
 from . import document, parsers
+from .arrays import format_indices
 from .fields import FIELDS, FieldShape, JobField
 from .submission import Submission, build_submission, find_mistakes, store_value
 
 _OPTIONS = {field.flag: field for field in FIELDS.values()} | {"-w": FIELDS["where"]}
 
 
-def parse_form(texts: Mapping[str, str], folder: Path, warning: Callable[[str], None]) -> list[Submission]:
+def parse_form(texts: Mapping[str, str], folder: Path, on_warning: Callable[[str], None]) -> list[Submission]:
     """The keys are `command`, `options`, `file` and those of `FIELDS`. Empty texts are ignored. Blocks. Raises GridtuiError."""
     given = {key: text for key, text in texts.items() if text.strip()}
     if "file" in given:
-        return _read_file(given, folder, warning)
+        return _read_file(given, folder, on_warning)
     command = given.pop("command", "")
     values: dict[str, Any] = {}
     for key, text in given.items():
@@ -35,10 +37,29 @@ def parse_form(texts: Mapping[str, str], folder: Path, warning: Callable[[str], 
     if not command:
         raise UsageError("a job needs a command or a job file")
     values.setdefault("name", parsers.suggest_command_name(command))
-    found = build_submission(command, values, folder)
-    for mistake in find_mistakes(found.spec, folder):
-        warning(mistake)
-    return [found]
+    submission = build_submission(command, values, folder)
+    for mistake in find_mistakes(submission.spec, folder):
+        on_warning(mistake)
+    return [submission]
+
+
+def parse_keywords(command: str, defaults: Mapping[str, object], keywords: Mapping[str, object]) -> Submission:
+    """Parse Python keywords, which are the fields of a job file with `_` for `-`. Raises UsageError."""
+    from .document import parse_yaml
+
+    def encode(value: object) -> object:
+        return list(value) if isinstance(value, Iterable) and not isinstance(value, bytes) else str(value)
+
+    fields = {"run": command, **defaults}
+    fields |= {key.replace("_", "-"): value for key, value in keywords.items() if value is not None}
+    if isinstance(indices := fields.get("array"), Iterable) and not isinstance(indices, str):
+        fields["array"] = format_indices(list(indices))
+    try:
+        # JSON is valid YAML, so the job file parser provides validation and hints.
+        [submission] = parse_yaml(json.dumps(fields, default=encode, ensure_ascii=False), "options", Path.cwd())
+    except SpecError as error:
+        raise UsageError(error.message, hint=error.hint) from None
+    return submission
 
 
 def _split_text(key: str, text: str) -> Iterator[tuple[JobField, str]]:
@@ -68,18 +89,23 @@ def _parse_option(word: str, following: Iterator[str]) -> tuple[JobField, str]:
     return field, value
 
 
-def _read_file(given: Mapping[str, str], folder: Path, warning: Callable[[str], None]) -> list[Submission]:
+def _read_file(given: Mapping[str, str], folder: Path, on_warning: Callable[[str], None]) -> list[Submission]:
     """Read a job file. `where` further restricts each of its jobs."""
     if others := [key for key in given if key not in ("file", "where")]:
         raise UsageError(f"cannot combine `{others[0]}` with a job file", hint="set it in the file")
     path = parsers.make_absolute(given["file"], folder)
     if not os.path.isfile(path):  # reading a pipe or the terminal would never end
         raise UsageError(f"cannot find job file {parsers.quote_input(given['file'])}")
-    found = document.read_yaml(path, warning)
+    submissions = document.read_yaml(path, on_warning)
     if "where" not in given:
-        return found
+        return submissions
     where = FIELDS["where"].read(given["where"], folder)
     return [
-        replace(one, spec=replace(one.spec, where=f"({one.spec.where}) & ({where})" if one.spec.where else where))
-        for one in found
+        replace(
+            submission,
+            spec=replace(
+                submission.spec, where=f"({submission.spec.where}) & ({where})" if submission.spec.where else where
+            ),
+        )
+        for submission in submissions
     ]

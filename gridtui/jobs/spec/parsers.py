@@ -47,7 +47,7 @@ def parse_gpus(text: str) -> float:
 
 def parse_gpu_ids(text: str) -> str:
     ids = [part.strip() for part in text.split(",")]
-    if not all(re.fullmatch(r"(amd|[1-9]?[0-9]:)?[1-9]?[0-9]", one) for one in ids):
+    if not all(re.fullmatch(r"(amd|[1-9]?[0-9]:)?[1-9]?[0-9]", id) for id in ids):
         raise UsageError(
             f"invalid GPU {quote_input(text)}", hint="use the column GPU of `gridtui gpus`: `0,2`, `amd0` or `1:3`"
         )
@@ -281,8 +281,8 @@ def parse_mount(text: str) -> Mount:
     return Mount(path, "" if inside == path else inside, writable)
 
 
-def format_mount(one: Mount) -> str:
-    return ":".join([one.path, *([one.inside] if one.inside else []), *(["rw"] if one.writable else [])])
+def format_mount(mount: Mount) -> str:
+    return ":".join([mount.path, *([mount.inside] if mount.inside else []), *(["rw"] if mount.writable else [])])
 
 
 def parse_sandbox(text: str) -> tuple[SandboxLevel, SandboxLevel]:

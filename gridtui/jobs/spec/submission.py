@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any
 
+from ..._base.compat import install_aliases
 from ...errors import SpecError, UsageError
 from ...model import clean
 from ..model import (
@@ -50,11 +51,11 @@ class Submission:
     follows: tuple[tuple[str, AfterCondition], ...] = ()
     """Dependencies within the same job file, by `key`."""
     requirements: str = ""
-    """Python packages for `Fleet.equip` to install."""
+    """Python packages for `Fleet.prepare_environments` to install."""
     sbatch: tuple[SbatchOption, ...] = ()
     """Options of sbatch without an equivalent, until `for_engine` resolves them."""
 
-    def for_engine(self, engine: str, warning: Callable[[str], None]) -> Submission:
+    def for_engine(self, engine: str, on_warning: Callable[[str], None]) -> Submission:
         """Turn `sbatch` into engine options for Slurm, and into warnings for other engines. Raises UsageError."""
         if not self.sbatch:
             return self
@@ -64,7 +65,7 @@ class Submission:
             if isinstance(option.otherwise, SpecError):
                 raise option.otherwise
             if option.otherwise:
-                warning(option.otherwise)
+                on_warning(option.otherwise)
         return replace(self, sbatch=())
 
     def waits_for(self, numbers: Mapping[str, int]) -> tuple[After, ...]:
@@ -79,12 +80,12 @@ class Submission:
 
 def _add_sbatch_options(spec: Spec, options: Sequence[SbatchOption]) -> Spec:
     """The command line overrides the job's engine options, which override `#SBATCH` lines."""
-    header, given = [one for one in options if one.line], [one for one in options if not one.line]
+    header, given = [option for option in options if option.line], [option for option in options if not option.line]
     found = {**_combine_options(header, spec.needs), **spec.engine_options, **_combine_options(given, spec.needs)}
     if found.get("ntasks") == "1":
         del found["ntasks"]
     counted_by_slurm = {
-        re.split("[@:]", part)[0] for one in options if one.name == "licenses" for part in one.value.split(",")
+        re.split("[@:]", part)[0] for option in options if option.name == "licenses" for part in option.value.split(",")
     }
     licences = {name: count for name, count in spec.licences.items() if name not in counted_by_slurm}
     return replace(spec, engine_options=found, licences=licences)
@@ -92,12 +93,12 @@ def _add_sbatch_options(spec: Spec, options: Sequence[SbatchOption]) -> Spec:
 
 def _combine_options(options: Sequence[SbatchOption], needs: Needs) -> dict[str, str]:
     """`needs` has the last word on memory and the number of GPUs."""
-    found = {one.name: one.value for one in options if one.name not in ("", "gres")}
+    found = {option.name: option.value for option in options if option.name not in ("", "gres")}
     if needs.memory:
         found.pop("mem", "")
     if found.get("mem-per-cpu") != f"{needs.memory / max(needs.cpus, 1) / 2**20:.10g}M":
         found.pop("mem-per-cpu", "")
-    resources = {one.value.partition(":")[0]: one.value for one in options if one.name == "gres"}
+    resources = {option.value.partition(":")[0]: option.value for option in options if option.name == "gres"}
     if (gpu := resources.pop("gpu", "")) and needs.gpus:
         resources["gpu"] = f"{gpu}:{needs.gpus}"
     if resources:
@@ -138,7 +139,7 @@ def build_submission(command: str, values: Mapping[str, Any], folder: Path) -> S
         if not script.normalise_text(command).startswith("#!"):
             raise UsageError("arguments need a script that begins with `#!`")
         if not isinstance(arguments, str):
-            arguments = " ".join(parsers.quote_argument(one, grid) for one in arguments)
+            arguments = " ".join(parsers.quote_argument(argument, grid) for argument in arguments)
     spec = Spec(
         command,
         name=known.get("name", ""),
@@ -213,7 +214,7 @@ def find_mistakes(spec: Spec, folder: Path) -> Iterator[str]:
     """Yield a warning if the command is a local file that is not sent, or if an output looks like a log file."""
     word = spec.command.split(maxsplit=1)[0]
     name = word.removeprefix("./")
-    sent = any(name == one.name or name.startswith(f"{one.name}/") for one in spec.inputs)
+    sent = any(name == job_input.name or name.startswith(f"{job_input.name}/") for job_input in spec.inputs)
     if word.startswith("./") and os.path.isfile(folder / name) and not sent and not spec.project:
         yield f"{word} is not sent to the node; add --input {name}"
     for pattern in spec.outputs:
@@ -276,14 +277,15 @@ def _check_requirements(known: Mapping[str, Any]) -> str:
 def _check_input_names(inputs: tuple[Input, ...]) -> tuple[Input, ...]:
     """Return `inputs`. Raises UsageError if their names overlap."""
     names: dict[PurePosixPath, Input] = {}
-    for one in inputs:
-        path = PurePosixPath(one.name)
+    for job_input in inputs:
+        path = PurePosixPath(job_input.name)
         for other in (path, *path.parents):
             if other in names:
                 raise UsageError(
-                    f"duplicate input name `{clean(str(path), 60)}`", hint=f"rename one: {clean(one.path, 60)}:NAME"
+                    f"duplicate input name `{clean(str(path), 60)}`",
+                    hint=f"rename one: {clean(job_input.path, 60)}:NAME",
                 )
-        names[path] = one
+        names[path] = job_input
     for path in names:
         if any(path in other.parents for other in names):
             raise UsageError(f"the input `{clean(str(path), 60)}` would contain another input")
@@ -291,11 +293,11 @@ def _check_input_names(inputs: tuple[Input, ...]) -> tuple[Input, ...]:
 
 
 def _check_inputs_exist(inputs: tuple[Input, ...]) -> None:
-    for one in inputs:
-        if not os.path.exists(one.path):
-            whole = f"{one.path}:{one.name}"
+    for job_input in inputs:
+        if not os.path.exists(job_input.path):
+            whole = f"{job_input.path}:{job_input.name}"
             hint = f"for a `:` in the path itself write {clean(whole, 100)}:NAME" if os.path.lexists(whole) else ""
-            raise UsageError(f"the input {clean(one.path, 200)} does not exist", hint=hint)
+            raise UsageError(f"the input {clean(job_input.path, 200)} does not exist", hint=hint)
 
 
 def decode_items(content: bytes, source: str) -> tuple[str, ...]:
@@ -340,3 +342,6 @@ def check_items(found: Sequence[str]) -> None:
 def build_idle(values: Mapping[str, Any]) -> Idle:
     """Build the idle policy from values of `fields.IDLE`."""
     return Idle(**{name: value for name, value in values.items() if value is not None})
+
+
+install_aliases(__name__)

@@ -66,8 +66,8 @@ class YamlNodeReader:
         explicit: dict[str, tuple[Any, Any]] = {}
         for key_node, value in node.value:
             if key_node.tag == f"{_CORE_TAG}merge":
-                for one in self.read_list(value):
-                    merged = {**self.read_mapping(one, "the value of `<<`", depth + 1), **merged}
+                for item in self.read_list(value):
+                    merged = {**self.read_mapping(item, "the value of `<<`", depth + 1), **merged}
                 continue
             key = self.read_text(key_node, "a key")
             if key in explicit:

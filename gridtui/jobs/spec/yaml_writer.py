@@ -56,7 +56,7 @@ def _format_fields(spec: Spec, array: Sequence[int], each: Sequence[str], after:
         "each": [] if spec.grid else list(each),
         "grid": arrays.collapse_grid(each) if spec.grid else {},
         "at-once": spec.at_once or "",
-        "after": [arrays.format_after(one) for one in after],
+        "after": [arrays.format_after(dependency) for dependency in after],
         "where": spec.where,
         "engine": spec.engine,
         "engine-options": dict(spec.engine_options),
@@ -72,7 +72,9 @@ def _format_fields(spec: Spec, array: Sequence[int], each: Sequence[str], after:
         "labels": dict(spec.labels),
         "env": dict(spec.env),
         "licences": dict(spec.licences),
-        "inputs": [f"{one.path}:{one.name}" for one in spec.inputs if one.name != PROJECT_INPUT],
+        "inputs": [
+            f"{job_input.path}:{job_input.name}" for job_input in spec.inputs if job_input.name != PROJECT_INPUT
+        ],
         "outputs": [] if spec.project and spec.outputs == PROJECT_OUTPUTS else list(spec.outputs),
         "project": spec.project,
         "checkpoints": list(spec.checkpoints),
@@ -100,7 +102,7 @@ def _format_sandbox(sandbox: Sandbox) -> Mapping[str, Any]:
         "sandbox": "" if implied else level,
         "network": sandbox.network or "",
         "image": sandbox.image,
-        "mounts": [parsers.format_mount(one) for one in sandbox.mounts],
+        "mounts": [parsers.format_mount(mount) for mount in sandbox.mounts],
     }
 
 

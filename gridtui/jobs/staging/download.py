@@ -165,7 +165,7 @@ def _locate_received(incoming: Path, link: MasterConnection) -> Path:
 
 def _make_private(folder: Path) -> None:
     """Restrict a directory to this user, because it receives unchecked files."""
-    found = os.lstat(folder)
-    if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.geteuid():
+    result = os.lstat(folder)
+    if not stat.S_ISDIR(result.st_mode) or result.st_uid != os.geteuid():
         raise StagingError(f"{clean(str(folder), 300)} is not a directory that you own")
     os.chmod(folder, 0o700)

@@ -72,11 +72,11 @@ def _make_link_directory(sources: Mapping[str, str | bytes]) -> Iterator[Path]:
 
 def _remove_stale_directories() -> None:
     """Remove directories left by killed processes."""
-    for found in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*-*"):
-        pid = found.name.removeprefix(_PREFIX).split("-")[0]
+    for path in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*-*"):
+        pid = path.name.removeprefix(_PREFIX).split("-")[0]
         with suppress(OSError):
-            if pid.isdigit() and found.lstat().st_uid == os.geteuid() and not Path(f"/proc/{pid}").exists():
-                shutil.rmtree(found, ignore_errors=True)
+            if pid.isdigit() and path.lstat().st_uid == os.geteuid() and not Path(f"/proc/{pid}").exists():
+                shutil.rmtree(path, ignore_errors=True)
 
 
 class InputChangedError(InputError):

@@ -86,7 +86,7 @@ def _find_matched_parent(name: bytes, patterns: Sequence[OutputPattern]) -> byte
     """Return the topmost parent directory that matches a pattern, or the name itself."""
     parts = name.split(b"/")
     above = (b"/".join(parts[:length]) for length in range(1, len(parts)))
-    return next((one for one in above if any(pattern.matches(os.fsdecode(one)) for pattern in patterns)), name)
+    return next((parent for parent in above if any(pattern.matches(os.fsdecode(parent)) for pattern in patterns)), name)
 
 
 def apply_renames(name: bytes, renames: Mapping[bytes, bytes]) -> bytes:
@@ -139,12 +139,12 @@ class _OutputMover:
     def move(self, name: bytes, last: bool) -> None:
         """`last` means that no requested name is below this one."""
         try:
-            found = os.lstat(os.path.join(self._arrived, name))
-            if stat.S_ISDIR(found.st_mode):
+            result = os.lstat(os.path.join(self._arrived, name))
+            if stat.S_ISDIR(result.st_mode):
                 if self._ensure_directory(name) and last:
                     self.names.append(f"{os.fsdecode(apply_renames(name, self._renames))}/")
             elif self._ensure_directory(os.path.dirname(name)):
-                self._move_file(name, found)
+                self._move_file(name, result)
         except FileNotFoundError:
             self.missing.append(name)
         except OSError as error:
@@ -170,17 +170,17 @@ class _OutputMover:
                 return False
         return True
 
-    def _move_file(self, name: bytes, found: os.stat_result) -> None:
+    def _move_file(self, name: bytes, result: os.stat_result) -> None:
         source, destination = os.path.join(self._arrived, name), self._locate(name)
-        if stat.S_ISLNK(found.st_mode):
+        if stat.S_ISLNK(result.st_mode):
             target = os.readlink(source)
             if not link_stays_inside(os.fsdecode(name), os.fsdecode(target)):
                 self._add_error(name, f"link points outside the job directory, to {clean(target, 200)}")
                 return
             self._retarget_link(name, source, target)
-        elif stat.S_ISREG(found.st_mode):
-            os.chmod(source, stat.S_IMODE(found.st_mode) & 0o777 | 0o600)
-            self.size += found.st_size
+        elif stat.S_ISREG(result.st_mode):
+            os.chmod(source, stat.S_IMODE(result.st_mode) & 0o777 | 0o600)
+            self.size += result.st_size
         else:
             self._add_error(name, "not a file, directory or link")
             return

@@ -58,10 +58,10 @@ def scan_inputs(inputs: Sequence[Input], digest: DigestFunction) -> tuple[tuple[
     """Return the entries of the job directory, parents first, and a local path for each digest. Raises InputError."""
     seen: dict[str, InputEntry] = {}
     sources: dict[str, str] = {}
-    for one in inputs:
-        for entry, source in _scan_input(one, digest):
+    for job_input in inputs:
+        for entry, source in _scan_input(job_input, digest):
             before = seen.get(entry.name)
-            if before is not None and one.name == PROJECT_INPUT:
+            if before is not None and job_input.name == PROJECT_INPUT:
                 continue  # it comes last, and the other inputs win
             if before is not None and not (isinstance(before, InputDirectory) and isinstance(entry, InputDirectory)):
                 raise InputError(f"duplicate input name {clean(entry.name, 300)}")
@@ -81,27 +81,27 @@ def scan_inputs(inputs: Sequence[Input], digest: DigestFunction) -> tuple[tuple[
     return tuple(seen.values()), sources
 
 
-def _scan_input(one: Input, digest: DigestFunction) -> Iterator[tuple[InputEntry, str]]:
-    parts = one.name.split("/")
+def _scan_input(job_input: Input, digest: DigestFunction) -> Iterator[tuple[InputEntry, str]]:
+    parts = job_input.name.split("/")
     for length in range(1, len(parts)):
         yield InputDirectory("/".join(parts[:length]), 0o755), ""
     try:
-        found = os.stat(one.path)  # follow a link that is given as the input
-        if one.name == PROJECT_INPUT:
-            yield from _scan_project(os.path.realpath(one.path), digest)
-        elif stat.S_ISDIR(found.st_mode):
-            yield from _scan_directory(os.path.realpath(one.path), one.name, found, digest)
+        result = os.stat(job_input.path)  # follow a link that is given as the input
+        if job_input.name == PROJECT_INPUT:
+            yield from _scan_project(os.path.realpath(job_input.path), digest)
+        elif stat.S_ISDIR(result.st_mode):
+            yield from _scan_directory(os.path.realpath(job_input.path), job_input.name, result, digest)
         else:
-            yield _scan_file(one.path, one.name, digest)
+            yield _scan_file(job_input.path, job_input.name, digest)
     except OSError as error:
-        raise _translate_error(error, one.path) from None
+        raise _translate_error(error, job_input.path) from None
 
 
 def _scan_directory(
-    path: str, name: str, found: os.stat_result, digest: DigestFunction
+    path: str, name: str, result: os.stat_result, digest: DigestFunction
 ) -> Iterator[tuple[InputEntry, str]]:
     # Directories get u+rwx, or the job's user could never remove them from the node.
-    stack = [(path, name, found.st_mode)]
+    stack = [(path, name, result.st_mode)]
     while stack:
         folder, relative, mode = stack.pop()
         yield InputDirectory(relative, stat.S_IMODE(mode) & 0o777 | 0o700), folder
@@ -255,21 +255,21 @@ class DigestCache:
 
     def __call__(self, path: str) -> tuple[str, os.stat_result]:
         """Return a file's digest and status. Raises InputError, OSError."""
-        found = os.stat(path)
+        stat = os.stat(path)
         with self._lock:
             known = self._known.get(path)
-        if known and known[0] == _fingerprint(found):
-            return known[1], found
-        digest, found = read_stable(path, self.hash_stream)
-        if time.time() - max(found.st_mtime, found.st_ctime) > _MIN_AGE:
+        if known and known[0] == _fingerprint(stat):
+            return known[1], stat
+        digest, stat = read_stable(path, self.hash_stream)
+        if time.time() - max(stat.st_mtime, stat.st_ctime) > _MIN_AGE:
             with self._lock:
                 if len(self._known) >= _MAX_CACHED:
                     self._known.clear()
-                self._known[path] = _fingerprint(found), digest
-                if found.st_size >= MIN_STORED_BYTES:
+                self._known[path] = _fingerprint(stat), digest
+                if stat.st_size >= MIN_STORED_BYTES:
                     self._new[path] = self._known[path]
-        return digest, found
+        return digest, stat
 
 
-def _fingerprint(found: os.stat_result) -> str:
-    return f"{found.st_dev} {found.st_ino} {found.st_size} {found.st_mtime_ns} {found.st_ctime_ns}"
+def _fingerprint(stat: os.stat_result) -> str:
+    return f"{stat.st_dev} {stat.st_ino} {stat.st_size} {stat.st_mtime_ns} {stat.st_ctime_ns}"

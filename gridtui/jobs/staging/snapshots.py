@@ -61,17 +61,17 @@ async def attach_snapshots(submissions: Sequence[Submission]) -> AsyncIterator[l
 
     Late inputs get no snapshot. If a submission has dependencies or a missing input, the snapshot is taken when its first job can start.
     """
-    wanted = [one.spec.inputs if _can_snapshot_now(one) else () for one in submissions]
+    wanted = [submission.spec.inputs if _can_snapshot_now(submission) else () for submission in submissions]
     async with take_snapshots(wanted) as found:
         yield [
-            replace(one, spec=replace(one.spec, snapshot=found[inputs]))
-            for one, inputs in zip(submissions, wanted, strict=True)
+            replace(submission, spec=replace(submission.spec, snapshot=found[inputs]))
+            for submission, inputs in zip(submissions, wanted, strict=True)
         ]
 
 
-def _can_snapshot_now(one: Submission) -> bool:
-    late = one.spec.late_inputs or one.after or one.follows
-    return not late and all(os.path.exists(item.path) for item in one.spec.inputs)
+def _can_snapshot_now(submission: Submission) -> bool:
+    late = submission.spec.late_inputs or submission.after or submission.follows
+    return not late and all(os.path.exists(item.path) for item in submission.spec.inputs)
 
 
 @contextlib.asynccontextmanager
@@ -111,19 +111,19 @@ def load(snapshot: str) -> tuple[tuple[InputEntry, ...], dict[str, str]]:
         raise InputError(error.message, hint=RESUBMIT_HINT) from error
     if document is None:
         raise InputError("the inputs of the job are no longer stored", hint=RESUBMIT_HINT)
-    found = [InputFile(*one) for one in document["files"]]
+    input_files = [InputFile(*entry) for entry in document["files"]]
     folders, links = (
-        (InputDirectory(*one) for one in document["folders"]),
-        (InputSymlink(*one) for one in document["links"]),
+        (InputDirectory(*entry) for entry in document["folders"]),
+        (InputSymlink(*entry) for entry in document["links"]),
     )
-    sources = {one.digest: f"{root}/objects/{one.digest}" for one in found}
-    return (*folders, *found, *links), sources | document["sources"]
+    sources = {file.digest: f"{root}/objects/{file.digest}" for file in input_files}
+    return (*folders, *input_files, *links), sources | document["sources"]
 
 
 def list_files(snapshot: str) -> list[InputFile] | None:
     """Return the files of a snapshot for display; None if it is not stored."""
     with contextlib.suppress(InputError):
-        return [one for one in load(snapshot)[0] if isinstance(one, InputFile)]
+        return [entry for entry in load(snapshot)[0] if isinstance(entry, InputFile)]
     return None
 
 
@@ -203,13 +203,13 @@ class _SnapshotWriter:
         self._digests.check()
         if os.stat(path).st_size < MIN_STORED_BYTES:
             # Read only once: with 10,000 small files, opening them takes most of the time.
-            content, found = read_stable(path, FileIO.readall)
-            return self.store("objects", content), found
+            content, stat = read_stable(path, FileIO.readall)
+            return self.store("objects", content), stat
         self._digests.load()
         for _ in range(READ_ATTEMPTS):
-            digest, found = self._digests(path)
-            if found.st_size > MAX_COPY_BYTES or self._is_stored(f"objects/{digest}") or self._copy(path, digest):
-                return digest, found
+            digest, stat = self._digests(path)
+            if stat.st_size > MAX_COPY_BYTES or self._is_stored(f"objects/{digest}") or self._copy(path, digest):
+                return digest, stat
         raise make_unstable_error(path)
 
     def store(self, folder: str, content: bytes) -> str:
@@ -268,14 +268,16 @@ def _sync(path: str, sync: Callable[[int], int | None] = os.fsync) -> None:
 
 def _serialise(entries: Sequence[InputEntry], sources: Mapping[str, str]) -> bytes:
     """Serialise a snapshot. ASCII escapes preserve names that are not UTF-8."""
-    found = [one for one in entries if isinstance(one, InputFile)]
+    files = [entry for entry in entries if isinstance(entry, InputFile)]
     document = {
         "schema": 1,
-        "folders": [(one.name, one.mode) for one in entries if isinstance(one, InputDirectory)],
-        "files": [(one.name, one.mode, one.digest, one.size) for one in found],
-        "links": [(one.name, one.target) for one in entries if isinstance(one, InputSymlink)],
+        "folders": [(entry.name, entry.mode) for entry in entries if isinstance(entry, InputDirectory)],
+        "files": [(file.name, file.mode, file.digest, file.size) for file in files],
+        "links": [(entry.name, entry.target) for entry in entries if isinstance(entry, InputSymlink)],
         # Files too large to copy. Resolve links now, since they may change.
-        "sources": {one.digest: os.path.realpath(sources[one.digest]) for one in found if one.size > MAX_COPY_BYTES},
+        "sources": {
+            file.digest: os.path.realpath(sources[file.digest]) for file in files if file.size > MAX_COPY_BYTES
+        },
     }
     return json.dumps(document, separators=(",", ":")).encode()
 

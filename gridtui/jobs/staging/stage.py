@@ -115,7 +115,7 @@ class Stage:
                     self._manifests[source] = last
                     while (
                         len(self._manifests) > 1
-                        and sum(len(one.entries) for one in self._manifests.values()) > _MAX_CACHED_ENTRIES
+                        and sum(len(manifest.entries) for manifest in self._manifests.values()) > _MAX_CACHED_ENTRIES
                     ):
                         del self._manifests[next(iter(self._manifests))]
                 self._digests.save()
@@ -137,39 +137,39 @@ class Stage:
         Raises SshError, StagingError, InputError. Only InputError is the job's fault, so another node would not help.
         """
         if snapshot:
-            found = await self.manifest(inputs, snapshot)
-            await self._send_snapshot(node, found, on_progress)
-            return found
+            manifest = await self.manifest(inputs, snapshot)
+            await self._send_snapshot(node, manifest, on_progress)
+            return manifest
         for _ in range(_SEND_ATTEMPTS):
-            found = await self.manifest(inputs)
+            manifest = await self.manifest(inputs)
             try:
-                await self.send(node, found, on_progress=on_progress)
+                await self.send(node, manifest, on_progress=on_progress)
             except InputChangedError as error:
                 changed = error
             else:
-                return found
+                return manifest
         raise InputError(f"{changed.message}, {_SEND_ATTEMPTS} times")
 
-    async def _send_snapshot(self, node: Node, found: Manifest, on_progress: ProgressCallback | None) -> None:
+    async def _send_snapshot(self, node: Node, manifest: Manifest, on_progress: ProgressCallback | None) -> None:
         """Send a snapshot. It has no copy of large files, so a changed one is available only if the node has cached it."""
         cached = self._get_cache(node).digests
         large = {
             digest: path
-            for digest, path in found.sources.items()
-            if found.digests[digest] > snapshots.MAX_COPY_BYTES and digest not in cached
+            for digest, path in manifest.sources.items()
+            if manifest.digests[digest] > snapshots.MAX_COPY_BYTES and digest not in cached
         }
         gone: Mapping[str, str] = {}
         if large:
             async with self._scan_lock:
                 gone = await asyncio.to_thread(self._find_changed, large)
         try:
-            left = {digest: size for digest, size in found.digests.items() if digest not in gone}
-            await self.send(node, replace(found, digests=left), on_progress=on_progress)
+            left = {digest: size for digest, size in manifest.digests.items() if digest not in gone}
+            await self.send(node, replace(manifest, digests=left), on_progress=on_progress)
         except InputChangedError as error:
             raise InputError(error.message, hint=snapshots.RESUBMIT_HINT) from None
         cached = self._get_cache(node).digests
         for digest, path in gone.items():
-            if found.id not in cached:
+            if manifest.id not in cached:
                 raise StagingError(f"{node.name}: the input cache has changed")  # its content is unknown now
             if digest not in cached:
                 raise InputError(

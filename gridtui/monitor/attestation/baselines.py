@@ -41,7 +41,7 @@ def load_baseline(node: str) -> Baseline | None:
         return None
     try:
         values = {int(pcr): str(value) for pcr, value in data["values"].items()}
-        events = {int(pcr): [BootEvent(*map(str, one)) for one in own] for pcr, own in data["events"].items()}
+        events = {int(pcr): [BootEvent(*map(str, event)) for event in own] for pcr, own in data["events"].items()}
         return Baseline(str(data["key"]), values, events, float(data["time"]))
     except (KeyError, TypeError, ValueError, AttributeError):
         raise StateError(f"{_path(node)} is damaged", hint=f"fix: gridtui attest --forget -w {node}") from None

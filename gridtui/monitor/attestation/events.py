@@ -134,11 +134,14 @@ def explain_difference(pcr: int, before: Sequence[BootEvent] | None, after: Sequ
     if before is None or after is None:
         when = "at the enrolment" if before is None else "now"
         return [f"{title}: cause unknown, because the event log was missing or did not match the quote {when}"]
-    matcher = difflib.SequenceMatcher(None, [one.digest for one in before], [one.digest for one in after])
+    matcher = difflib.SequenceMatcher(None, [event.digest for event in before], [event.digest for event in after])
     lines = []
     for operation, old_start, old_end, new_start, new_end in matcher.get_opcodes():
         if operation != "equal":
-            old, new = [one.text for one in before[old_start:old_end]], [one.text for one in after[new_start:new_end]]
+            old, new = (
+                [event.text for event in before[old_start:old_end]],
+                [event.text for event in after[new_start:new_end]],
+            )
             if len(old) == len(new):  # earlier releases stored tagged events without their description
                 old = [now if was == "event 0x6" else was for was, now in zip(old, new, strict=True)]
             lines += [f"removed {text}" for text in old if text not in new]

@@ -120,8 +120,8 @@ def _format_time(when: float, now: float | None) -> str:
     return time.strftime(form, then)
 
 
-def _pluralise(value: float, one: str, many: str) -> str:
-    return f"{int(value)} {one if value == 1 else many}"
+def _pluralise(value: float, singular: str, many: str) -> str:
+    return f"{int(value)} {singular if value == 1 else many}"
 
 
 def _join_names(names: Iterable[str]) -> str:

@@ -105,7 +105,7 @@ def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float) -> Verdict:
     if not found:
         is_current = verdict.mute is None and verdict.acknowledged == acknowledged.keys()
         return verdict if is_current else replace(verdict, mute=None, acknowledged=frozenset(acknowledged))
-    mute = min(found, key=lambda one: _RANK.index(one.kind))
+    mute = min(found, key=lambda mute: _RANK.index(mute.kind))
     maintenance = verdict.maintenance or mute.kind is MuteKind.MAINTENANCE
     return replace(verdict, mute=mute, maintenance=maintenance, acknowledged=frozenset())
 
@@ -172,7 +172,7 @@ def _write_mute(mute: Mute) -> dict[str, Any]:
 def _read_mute(item: Any) -> Mute | None:
     if not isinstance(item, dict):
         return None
-    kind = next((one for one in MuteKind if one.value == item.get("hush")), None)
+    kind = next((kind for kind in MuteKind if kind.value == item.get("hush")), None)
     node, where, since = item.get("node"), item.get("place"), read_number(item.get("since"))
     if kind is None or not isinstance(node, str) or not isinstance(where, str) or since is None:
         return None

@@ -27,13 +27,13 @@ def read_objects(
     metric: str, value: float, parts: Mapping[str, Any], is_watched: Callable[[str], object]
 ) -> Mapping[str, Reading]:
     """Return the readings of a measured metric by object. The object is '' if the sample names none."""
-    found: Mapping[str, Reading] | None = parts.get("readings", {}).get(metric)
+    readings: Mapping[str, Reading] | None = parts.get("readings", {}).get(metric)
     if metric in _GAUGES:
-        found = _read_gauge(metric, parts) or None
+        readings = _read_gauge(metric, parts) or None
     elif metric == "units.failed" and (names := [name for name, _ in _list_items(parts, "units", "name")]):
         count = value - sum(not is_watched(name) for name in names)  # the thresholds are on the number of units
-        found = {name: Reading(count, f"{name} has failed") for name in names}
-    return {"": Reading(value)} if found is None else found
+        readings = {name: Reading(count, f"{name} has failed") for name in names}
+    return {"": Reading(value)} if readings is None else readings
 
 
 def _list_items(parts: Mapping[str, Any], part: str, attribute: str) -> list[tuple[str, Any]]:
@@ -43,16 +43,16 @@ def _list_items(parts: Mapping[str, Any], part: str, attribute: str) -> list[tup
 
 def _read_gauge(metric: str, parts: Mapping[str, Any]) -> dict[str, Reading]:
     part, name_of, value_of = _GAUGES[metric]
-    found: dict[str, Reading] = {}
+    readings: dict[str, Reading] = {}
     for index, (name, item) in enumerate(_list_items(parts, part, name_of)):
         value = getattr(item, value_of, None)
         # Read-only images are normally full; the metric ignores them too.
         if not isinstance(value, int | float) or not math.isfinite(value) or getattr(item, "read_only", False):
             continue
         key, shown = (str(index), f"GPU {index} ({name})") if part == "gpus" else (name, name)
-        if key not in found or value > found[key].value:  # the sensors of equal disks share a name
-            found[key] = Reading(value, describe_violation(metric, value, shown))
-    return found
+        if key not in readings or value > readings[key].value:  # the sensors of equal disks share a name
+            readings[key] = Reading(value, describe_violation(metric, value, shown))
+    return readings
 
 
 def is_fine_when_absent(metric: str, name: str) -> bool:

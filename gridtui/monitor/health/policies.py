@@ -4,12 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
-from ...errors import SettingsError, UsageError
+from ...errors import SelectionError, SettingsError, UsageError
 from ...model import Reason, State, Verdict, amounts, clean, join_key, split_key
 from ...model.metrics import CHECK, METRICS
 from .causes import CONTROLLER
 from .rules import FLAPPING, PROBE, REACH
+
+if TYPE_CHECKING:
+    from ...inventory import Inventory
+    from ...settings import Settings
 
 ANY = "any"
 _FIELDS = ("nodes", "problem", "warn", "crit")
@@ -28,7 +33,7 @@ class Policy:
     def covers(self, reason: Reason) -> bool:
         return not reason.soft and self.rule in (ANY, reason.rule, reason.key)
 
-    def judge(self, count: int, total: int) -> State:
+    def evaluate(self, count: int, total: int) -> State:
         for state, limit, percent in self.limits:
             if 100 * count > limit * total if percent else count > limit:
                 return state
@@ -92,11 +97,11 @@ def evaluate_policies(members: Mapping[Policy, Iterable[str]], verdicts: Mapping
     results = []
     for policy, names in members.items():
         if checked := [verdicts[name] for name in names if name in verdicts]:
-            affected = [one for one in checked if one.reasons and any(map(policy.covers, one.reasons))]
-            matching = tuple(one.node for one in affected if counts(one))
-            state = policy.judge(len(matching), len(checked))
-            hidden = state is not policy.judge(len(affected), len(checked))
-            unknown = not all(one.known for one in checked)
+            affected = [verdict for verdict in checked if verdict.reasons and any(map(policy.covers, verdict.reasons))]
+            matching = tuple(verdict.node for verdict in affected if counts(verdict))
+            state = policy.evaluate(len(matching), len(checked))
+            hidden = state is not policy.evaluate(len(affected), len(checked))
+            unknown = not all(verdict.known for verdict in checked)
             results.append(PolicyResult(policy, state, matching, len(checked), hidden, unknown))
     return results
 
@@ -110,3 +115,28 @@ def find_covered(results: Iterable[PolicyResult], verdicts: Mapping[str, Verdict
         for reason in verdicts[name].reasons
         if result.policy.covers(reason)
     }
+
+
+def bind_policies(settings: Settings, inventory: Inventory) -> tuple[dict[Policy, list[str]], list[str]]:
+    """Return the members of each policy, and warnings. Raises SettingsError.
+
+    The settings serve all inventories, so an unknown group only disables its policy; the nodes' own alerts then count.
+    """
+    from ...inventory import select
+
+    members, warnings = {}, []
+    for name, table in settings.policies.items():
+        policy = parse_policy(name, table)
+        try:
+            chosen = select(policy.nodes)
+        except SelectionError as error:
+            raise SettingsError(f"policies.{policy.name}.nodes: {error.message}", hint=error.hint) from None
+        if chosen.needs or "state" in chosen.fields:
+            raise SettingsError(
+                f"policies.{policy.name}.nodes cannot depend on live values", hint="use names, groups and labels"
+            )
+        try:
+            members[policy] = chosen.resolve(inventory)
+        except SelectionError as error:
+            warnings.append(f"policy {policy.name} is ignored: {error}")
+    return members, warnings

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from ..._base.compat import install_aliases
 from ...errors import SshError
 from ...model import NOTHING, Layer, PingMethod, Reach, Reason, State, Verdict, worst
 from .causes import CONTROLLER, is_down
@@ -69,7 +70,7 @@ class CheckReport:
     seconds: float
     nodes: tuple[NodeReport, ...] = ()
     """In inventory order."""
-    here: NodeReport | None = None
+    controller: NodeReport | None = None
     """The controller, if it has a problem or had one in the previous run."""
 
     left_out: tuple[str, ...] = ()
@@ -79,7 +80,7 @@ class CheckReport:
     @property
     def all(self) -> tuple[NodeReport, ...]:
         """The controller, if reported, followed by the nodes."""
-        return (self.here, *self.nodes) if self.here else self.nodes
+        return (self.controller, *self.nodes) if self.controller else self.nodes
 
     @property
     def state(self) -> State:
@@ -181,9 +182,12 @@ def group_alerts(verdicts: Iterable[Verdict]) -> AlertGroups:
         else:
             unhealthy[verdict.node] = verdict
     # A parent may recover just before its children; they are then in no entry.
-    found = [Alert(verdict, tuple(behind.pop(name, ()))) for name, verdict in unhealthy.items()]
-    found.sort(key=_alert_key)
+    alerts = [Alert(verdict, tuple(behind.pop(name, ()))) for name, verdict in unhealthy.items()]
+    alerts.sort(key=_alert_key)
     return AlertGroups(
-        tuple(alert for alert in found if alert.verdict.alert),
-        tuple(alert for alert in found if not alert.verdict.alert),
+        tuple(alert for alert in alerts if alert.verdict.alert),
+        tuple(alert for alert in alerts if not alert.verdict.alert),
     )
+
+
+install_aliases(__name__)

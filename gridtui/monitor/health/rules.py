@@ -187,9 +187,9 @@ class Rules:
     def __post_init__(self) -> None:
         zones, limits = {}, {}
         for name, rule in self.metrics.items():
-            own = {key: one for key, one in self.objects.items() if one.metric == name}
+            own = {key: rule for key, rule in self.objects.items() if rule.metric == name}
             zones[name] = _zone(rule, *own.values())
-            texts = [_format_limits(rule), *(f"{key} {_format_limits(one)}" for key, one in own.items())]
+            texts = [_format_limits(rule), *(f"{key} {_format_limits(rule)}" for key, rule in own.items())]
             limits[name] = ", ".join(texts)
         object.__setattr__(self, "zones", zones)
         object.__setattr__(self, "limits", limits)
@@ -323,18 +323,18 @@ def rules_by_node(
 ) -> dict[str, Rules]:
     """Return each node's rules by name. Nodes with equal configuration share one object. Raises SettingsError."""
     shared: dict[object, Rules] = {}
-    found = {}
+    rules = {}
     for node in nodes:
         key = str(node.thresholds), node.maintenance, node.checks, node.ping_only
         if key not in shared:
             shared[key] = rules_for(node, settings, warn, crit, live)
-        found[node.name] = shared[key]
-    return found
+        rules[node.name] = shared[key]
+    return rules
 
 
 def parse_thresholds(arguments: Iterable[str], option: str = "--warn") -> dict[str, Range | None]:
     """Parse arguments such as `disk=80`, `disk:/boot=99`, `mem.free=8G:` or `load.cpu=off`. Raises UsageError."""
-    found: dict[str, Range | None] = {}
+    limits: dict[str, Range | None] = {}
     for argument in arguments:
         name, equals, text = argument.rpartition("=")
         name = name.strip()
@@ -343,10 +343,10 @@ def parse_thresholds(arguments: Iterable[str], option: str = "--warn") -> dict[s
         if error := _explain_key(name):
             raise UsageError(f"{option} {argument}: {error[0]}", hint=error[1])
         try:
-            found[name] = None if _is_off(text) else Range.parse(text, _get_unit(name))
+            limits[name] = None if _is_off(text) else Range.parse(text, _get_unit(name))
         except ValueError as error:
             raise UsageError(f"{option} {argument}: {error}") from None
-    return found
+    return limits
 
 
 def _explain_key(key: str, *others: str) -> tuple[str, str] | None:

@@ -118,7 +118,7 @@ def find_problems(
         return all(reason.key != key[1] for reason in verdict.reasons)
 
     return Findings(
-        {one.key: one for one in problems if sees(one.rule)},
+        {problem.key: problem for problem in problems if sees(problem.rule)},
         is_fine,
         frozenset(name for name, verdict in verdicts.items() if verdict.blamed),
     )
@@ -126,23 +126,29 @@ def find_problems(
 
 def track(known: dict[Key, Problem], findings: Findings, now: float) -> None:
     """Update `known`. If a problem returns before its recovery was announced, its occurrences are counted."""
-    for key, found in findings.problems.items():
+    for key, problem in findings.problems.items():
         old = known.get(key)
         if old is None:
-            if not found.muted:
-                known[key] = replace(found)
+            if not problem.muted:
+                known[key] = replace(problem)
             continue
-        old.closed = found.closed
-        if found.muted:
+        old.closed = problem.closed
+        if problem.muted:
             old.muted, old.pending, old.resolved = True, False, 0.0
             if not old.announced:
                 del known[key]
             continue
         if old.resolved:
             old.earlier, old.earlier_seconds = old.earlier + 1, old.earlier_seconds + old.resolved - old.since
-            old.since, old.resolved, old.pending = max(found.since, old.resolved), 0.0, True
-        if old.pending or old.muted or old.state is not found.state:
-            old.state, old.text, old.behind, old.muted, old.pending = found.state, found.text, found.behind, False, True
+            old.since, old.resolved, old.pending = max(problem.since, old.resolved), 0.0, True
+        if old.pending or old.muted or old.state is not problem.state:
+            old.state, old.text, old.behind, old.muted, old.pending = (
+                problem.state,
+                problem.text,
+                problem.behind,
+                False,
+                True,
+            )
     for key, old in tuple(known.items()):
         if key in findings.problems or old.resolved:
             continue
@@ -152,8 +158,8 @@ def track(known: dict[Key, Problem], findings: Findings, now: float) -> None:
             del known[key]
 
 
-def list_news(known: Mapping[Key, Problem]) -> list[Problem]:
-    return [one for one in known.values() if one.pending or one.resolved]
+def list_unsent_changes(known: Mapping[Key, Problem]) -> list[Problem]:
+    return [problem for problem in known.values() if problem.pending or problem.resolved]
 
 
 def close_removed(known: Mapping[Key, Problem], nodes: Container[str], now: float) -> None:
@@ -164,31 +170,31 @@ def close_removed(known: Mapping[Key, Problem], nodes: Container[str], now: floa
 
 def list_urgent(known: Mapping[Key, Problem]) -> list[Problem]:
     """Return the news that no rate limit may hold: the first CRITICAL of a node, and that it is down."""
-    alarmed = {one.subject for one in known.values() if one.known_critical}
+    alarmed = {problem.subject for problem in known.values() if problem.known_critical}
     return [
-        one
-        for one in known.values()
-        if one.pending and one.state is State.CRITICAL and not (one.resolved or one.known_critical)
-        if one.rule == REACH or one.subject not in alarmed
+        problem
+        for problem in known.values()
+        if problem.pending and problem.state is State.CRITICAL and not (problem.resolved or problem.known_critical)
+        if problem.rule == REACH or problem.subject not in alarmed
     ]
 
 
-def mark_announced(known: dict[Key, Problem], news: Iterable[Problem], now: float) -> None:
-    for one in news:
-        if one.resolved:
-            del known[one.key]
+def mark_announced(known: dict[Key, Problem], unsent_changes: Iterable[Problem], now: float) -> None:
+    for problem in unsent_changes:
+        if problem.resolved:
+            del known[problem.key]
         else:
-            one.pending, one.announced, one.known_critical = False, now, one.state is State.CRITICAL
-            one.earlier, one.earlier_seconds = 0, 0.0
+            problem.pending, problem.announced, problem.known_critical = False, now, problem.state is State.CRITICAL
+            problem.earlier, problem.earlier_seconds = 0, 0.0
 
 
 def list_overdue(known: Mapping[Key, Problem], findings: Findings, before: float) -> list[Problem]:
     """Return the critical problems that were announced `before` a time, still exist, and are not acknowledged or escalated."""
     return [
-        one
-        for key, one in known.items()
-        if one.state is State.CRITICAL and 0 < one.announced <= before and key in findings.problems
-        if not (one.pending or one.muted or one.escalated)
+        problem
+        for key, problem in known.items()
+        if problem.state is State.CRITICAL and 0 < problem.announced <= before and key in findings.problems
+        if not (problem.pending or problem.muted or problem.escalated)
     ]
 
 
@@ -197,12 +203,16 @@ def compose(
 ) -> Message:
     """Build one message, with one line per cause and per event, worst first. The title only says what it is about."""
     groups: dict[tuple[object, ...], list[Problem]] = {}
-    for one in problems:
+    for problem in problems:
         cause = (
-            one.subject if " " in one.subject else generalise_error(one.text, one.subject) if one.rule == REACH else ""
+            problem.subject
+            if " " in problem.subject
+            else generalise_error(problem.text, problem.subject)
+            if problem.rule == REACH
+            else ""
         )
-        ending = one.resolved and (one.closed or True)
-        groups.setdefault((ending, one.state, one.key[1], cause, one.earlier), []).append(one)
+        ending = problem.resolved and (problem.closed or True)
+        groups.setdefault((ending, problem.state, problem.key[1], cause, problem.earlier), []).append(problem)
     lines = [*map(_describe, groups.values())]
     lines += ((state, text.partition("; " if text.startswith("job ") else ": ")[0], text) for state, text in events)
     lines.sort(key=lambda line: (State.CRITICAL, State.WARNING, State.UNKNOWN, State.OK).index(line[0]))
@@ -221,17 +231,17 @@ def _describe(group: Sequence[Problem]) -> tuple[State, str, str]:
     word = first.state.name if not first.resolved else "CLOSED" if first.closed else "RESOLVED"
     topic = "down" if first.rule == REACH and " " not in first.subject else f"{first.rule} {first.object}".strip()
     title = f"{word} {subject}" + f" ({topic})" * bool(topic)
-    text = clean(first.text, 800) + " (and similar)" * any(one.text != first.text for one in group)
+    text = clean(first.text, 800) + " (and similar)" * any(problem.text != first.text for problem in group)
     if len(group) > 1:
-        text += f"; nodes: {_fold(one.subject for one in group)}"
+        text += f"; nodes: {_fold(problem.subject for problem in group)}"
     if first.resolved:
-        lasted = duration(max(one.earlier_seconds + one.resolved - one.since for one in group))
+        lasted = duration(max(problem.earlier_seconds + problem.resolved - problem.since for problem in group))
         how = f"{first.earlier + 1} times, {lasted} in total" if first.earlier else f"after {lasted}"
         return State.OK, title, f"{word} {subject}, {first.closed or how}; was: {text}"
-    if behind := sum(one.behind for one in group):
+    if behind := sum(problem.behind for problem in group):
         text += f"; {behind} more unreachable as a result"
     if first.earlier:
-        lasted = duration(max(one.earlier_seconds for one in group))
+        lasted = duration(max(problem.earlier_seconds for problem in group))
         text += f"; it ended and came back {'once' if first.earlier == 1 else f'{first.earlier} times'}, after {lasted} in total"
     verb = ":" if not text.startswith("down: ") else " is" if len(group) == 1 else " are"
     return first.state, title, f"{word} {subject}{verb} {text}"

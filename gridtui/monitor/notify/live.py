@@ -22,9 +22,8 @@ from ...events import MessageLogged
 from ...inventory import Inventory
 from ...model import State, Verdict
 from ...settings import NotifySettings, Settings, state_folder
-from ..check import bind_policies
 from ..health import CONTROLLER, CheckReport
-from ..health.policies import Policy, PolicyResult, evaluate_policies
+from ..health.policies import Policy, PolicyResult, bind_policies, evaluate_policies
 from .alerts import Message, find_problems
 from .outbox import Outbox
 
@@ -67,7 +66,9 @@ def add_report(
     outbox: Outbox, inventory: Inventory, report: CheckReport, selection: str = "", thresholds: Sequence[str] = ()
 ) -> list[Message]:
     """Track the result of a check. With `thresholds` of its own (`METRIC=RANGE`), it has its own problems."""
-    verdicts = {CONTROLLER: Verdict(CONTROLLER, State.OK, report.time)} | {one.name: one.verdict for one in report.all}
+    verdicts = {CONTROLLER: Verdict(CONTROLLER, State.OK, report.time)} | {
+        node_report.name: node_report.verdict for node_report in report.all
+    }
     scope, own = _scope(inventory), {re.split("[:=]", text)[0].strip() for text in thresholds}
     with ExitStack() as stack:
         try:
@@ -133,8 +134,8 @@ class LiveNotifier:
         is_warm, is_fine = time.time() >= self._warm_at, findings.is_fine
         waiting = {name for name in monitor.nodes if not monitor.watch(name).is_complete}
         findings = replace(findings, is_fine=lambda key: is_warm and key[0] not in waiting and is_fine(key))
-        problems = {key: (one.state, one.muted) for key, one in findings.problems.items()}
-        if not self._is_due((problems, [one.matching for one in policies], findings.explained)):
+        problems = {key: (problem.state, problem.muted) for key, problem in findings.problems.items()}
+        if not self._is_due((problems, [policy.matching for policy in policies], findings.explained)):
             return
         outbox = await asyncio.to_thread(Outbox, settings)
         if outbox.services:
@@ -165,10 +166,12 @@ class LiveNotifier:
             for text in warnings:
                 self._report_once(text)
         results = evaluate_policies(self._bound[1], verdicts)
-        for one in results:
-            if one.state is not self._policy_states.get(one.policy.name, State.OK):
-                self._policy_states[one.policy.name] = one.state
-                self._log(f"policy {one.policy.name}: {one.state.name}; {one.text}", one.state is not State.OK)
+        for result in results:
+            if result.state is not self._policy_states.get(result.policy.name, State.OK):
+                self._policy_states[result.policy.name] = result.state
+                self._log(
+                    f"policy {result.policy.name}: {result.state.name}; {result.text}", result.state is not State.OK
+                )
         return results
 
     def _is_due(self, current: object) -> bool:

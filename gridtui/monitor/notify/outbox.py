@@ -58,7 +58,7 @@ class NotifyState:
             **{item.name: getattr(self, item.name) for item in fields(self)},
             "problems": {scope: list(map(asdict, known.values())) for scope, known in self.problems.items() if known},
             "messages": list(map(asdict, self.messages)),
-            "failures": {id: asdict(one) for id, one in self.failures.items()},
+            "failures": {id: asdict(failure) for id, failure in self.failures.items()},
         }
 
     @classmethod
@@ -68,15 +68,15 @@ class NotifyState:
 
         return cls(
             {
-                scope: {problem.key: problem for problem in (build(Problem, one) for one in known)}
+                scope: {problem.key: problem for problem in (build(Problem, entry) for entry in known)}
                 for scope, known in document["problems"].items()
             },
             [(State(state), text) for state, text in document["events"]],
             dict(document["jobs"]),
             [(float(at), critical) for at, critical in document["sent"]],
             int(document["count"]),
-            [build(Message, one) for one in document["messages"]],
-            {id: ServiceFailure(**one) for id, one in document["failures"].items()},
+            [build(Message, entry) for entry in document["messages"]],
+            {id: ServiceFailure(**entry) for id, entry in document["failures"].items()},
         )
 
 
@@ -85,9 +85,9 @@ def _add_objects(document: dict[str, Any]) -> dict[str, Any]:
     with suppress(KeyError, TypeError, AttributeError):  # reported by `read`
         document["problems"] = {
             scope: [
-                one | {"object": name, "known_critical": one["state"] == State.CRITICAL and not one["pending"]}
-                for one in known
-                for name in find_stored_objects(one["rule"], one["text"])
+                entry | {"object": name, "known_critical": entry["state"] == State.CRITICAL and not entry["pending"]}
+                for entry in known
+                for name in find_stored_objects(entry["rule"], entry["text"])
             ]
             for scope, known in document["problems"].items()
         }
@@ -101,9 +101,9 @@ class Outbox:
         """A dry run stores nothing."""
         self.settings, self._clock, self.dry_run = settings, clock, dry_run
         listed = services.read_services(settings)
-        self.services = [one for one in listed if one.tag not in HEARTBEATS]
-        self.heartbeats = [one for one in listed if one.tag in HEARTBEATS]
-        if self.services and all(one.tag for one in self.services):
+        self.services = [service for service in listed if service.tag not in HEARTBEATS]
+        self.heartbeats = [service for service in listed if service.tag in HEARTBEATS]
+        if self.services and all(service.tag for service in self.services):
             raise SettingsError(f"{settings.path} has only escalation services", hint="add a URL without a tag")
         try:
             self._quiet = amounts.parse_hours(settings.quiet_hours) if settings.quiet_hours else None
@@ -148,48 +148,52 @@ class Outbox:
             alerts.track(known, findings, now)
             messages = self._announce(state, known, now)
             overdue = alerts.list_overdue(known, findings, now - self.settings.escalate_after)
-            if overdue and any(one.tag == ESCALATION for one in self.services) and not self._is_quiet(now, True):
+            if (
+                overdue
+                and any(service.tag == ESCALATION for service in self.services)
+                and not self._is_quiet(now, True)
+            ):
                 prefix = f"Not acknowledged for {duration(self.settings.escalate_after)}: "
                 messages.append(self._queue(state, alerts.compose(overdue, (), now, prefix), ESCALATION))
-                for one in overdue:
-                    one.escalated = True
+                for problem in overdue:
+                    problem.escalated = True
             return messages
 
-    def add_jobs(self, ended: Mapping[str, tuple[float, State, str]], complete: bool, hurry: bool) -> None:
+    def add_jobs(self, ended: Mapping[str, tuple[float, State, str]], complete: bool, send_now: bool) -> None:
         """Announce submissions, given by key with their end time, unless that was done before.
 
-        If `ended` is `complete`, others are forgotten. `hurry` ignores the rate limit, for a process that ends.
+        If `ended` is `complete`, others are forgotten. `send_now` ignores the rate limit, for a process that ends.
         """
         with self._edit() as state:
-            state.events += [(one, text) for key, (at, one, text) in ended.items() if state.jobs.get(key) != at]
+            state.events += [(other, text) for key, (at, other, text) in ended.items() if state.jobs.get(key) != at]
             state.jobs = ({} if complete else state.jobs) | {key: at for key, (at, *_) in ended.items()}
-            self._announce(state, {}, self._clock(), hurry)
+            self._announce(state, {}, self._clock(), send_now)
 
     def _announce(
-        self, state: NotifyState, known: dict[Key, Problem], now: float, hurry: bool = False
+        self, state: NotifyState, known: dict[Key, Problem], now: float, send_now: bool = False
     ) -> list[Message]:
-        news = alerts.list_news(known)
-        if not (news or state.events):
+        unsent_changes = alerts.list_unsent_changes(known)
+        if not (unsent_changes or state.events):
             return []
         state.sent = [(at, urgent) for at, urgent in state.sent if 0 <= now - at < self.settings.period]
-        critical = any(one.state is State.CRITICAL and not one.resolved for one in news)
+        critical = any(problem.state is State.CRITICAL and not problem.resolved for problem in unsent_changes)
         counted = [
             at for at, urgent in state.sent if urgent or not critical
         ]  # warnings must not delay a critical alert
         events, limit = state.events, self.settings.limit
-        if len(counted) >= limit and not hurry:
-            news, events = alerts.list_urgent(known), []
-        if self._is_quiet(now, critical) or not (news or events):
+        if len(counted) >= limit and not send_now:
+            unsent_changes, events = alerts.list_urgent(known), []
+        if self._is_quiet(now, critical) or not (unsent_changes or events):
             return []
         state.sent.append((now, critical))
         note = ""
-        if len(state.sent) >= limit and known and not hurry:
+        if len(state.sent) >= limit and known and not send_now:
             until = time.strftime("%H:%M", time.localtime(state.sent[-limit][0] + self.settings.period + 59))
             note = f"Further changes are held until {until}, except the first CRITICAL of a node."
-        messages = [self._queue(state, alerts.compose(news, events, now, note=note))]
-        if ended := [one for one in news if one.resolved and one.escalated]:
+        messages = [self._queue(state, alerts.compose(unsent_changes, events, now, note=note))]
+        if ended := [problem for problem in unsent_changes if problem.resolved and problem.escalated]:
             messages.append(self._queue(state, alerts.compose(ended, (), now), ESCALATION))
-        alerts.mark_announced(known, news, now)
+        alerts.mark_announced(known, unsent_changes, now)
         if events:
             state.events = []
         return messages
@@ -209,7 +213,9 @@ class Outbox:
 
     def list_receivers(self, message: Message) -> list[Service]:
         """Return the services that still have to get a message. A corrected URL counts as a new service."""
-        return [one for one in self.services if one.tag == message.tag and one.id not in message.delivered]
+        return [
+            service for service in self.services if service.tag == message.tag and service.id not in message.delivered
+        ]
 
     def deliver(self, now: bool = False) -> list[str]:
         """Send what is due, or with `now` everything, and return the new errors. Does nothing while another process delivers."""
@@ -231,7 +237,7 @@ class Outbox:
         if failure.attempts and not (now or failure.is_due(self._clock())):
             return ""
         error, allowed = "", 1 + (failure.attempts >= SKIP_AFTER)
-        for message in [one for one in state.messages if service in self.list_receivers(one)]:
+        for message in [message for message in state.messages if service in self.list_receivers(message)]:
             if failed := services.send(service, message.title, message.body, message.state, self.settings.timeout):
                 error, allowed = failed, allowed - 1
             else:
@@ -249,15 +255,17 @@ class Outbox:
             for message in state.messages:
                 if message.id == id:
                     message.delivered.append(service.id)
-            state.messages = [one for one in state.messages if self.list_receivers(one)]
+            state.messages = [message for message in state.messages if self.list_receivers(message)]
 
     def is_failing(self) -> bool:
-        return bool(self.services) and not self.read().failures.keys().isdisjoint(one.id for one in self.services)
+        return bool(self.services) and not self.read().failures.keys().isdisjoint(
+            service.id for service in self.services
+        )
 
     def ping(self, tag: str) -> list[str]:
         """Request the heartbeat URLs of one tag, and return the errors."""
-        errors = ((one, services.ping(one)) for one in self.heartbeats if one.tag == tag)
-        return [f"cannot request the heartbeat URL {one.label}: {error}" for one, error in errors if error]
+        errors = ((service, services.ping(service)) for service in self.heartbeats if service.tag == tag)
+        return [f"cannot request the heartbeat URL {service.label}: {error}" for service, error in errors if error]
 
 
 def diagnose(settings: Settings) -> Sequence[tuple[bool, str, str]]:

@@ -60,9 +60,9 @@ def read_services(settings: NotifySettings) -> list[Service]:
 
 
 def _parse_line(line: str, path: Path, number: int) -> Service:
-    if not (found := _LINE.fullmatch(line)):
+    if not (match := _LINE.fullmatch(line)):
         raise SettingsError(f"{path}, line {number}: invalid URL", hint="write one Apprise URL per line")
-    tag, url, scheme = (found[1] or "").lower(), found[2], found[3].lower()
+    tag, url, scheme = (match[1] or "").lower(), match[2], match[3].lower()
     if tag not in ("", ESCALATION, *HEARTBEATS):
         raise SettingsError(
             f"{path}, line {number}: unknown tag", hint=f"use {', '.join((ESCALATION, *HEARTBEATS))}, or no tag"

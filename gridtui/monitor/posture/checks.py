@@ -184,7 +184,7 @@ def _network_ports(scan: Scan) -> list[ListeningPort] | Unsupported:
     return [
         port
         for port in scan.ports
-        if port.world and not port.fleeting and (port.protocol, port.port) not in CLIENTS
+        if port.public and not port.fleeting and (port.protocol, port.port) not in CLIENTS
         if not (port.protocol == "tcp" and (port.port in own or port.process == "sshd" or port.unit in SSHD))
     ]
 
@@ -245,7 +245,7 @@ def no_firewall6(scan: Scan) -> CheckResult:
     if isinstance(ports, Unsupported):
         return ports
     if isinstance(scan.ports, Unsupported) or not any(
-        port.world and (":" in port.address or port.address == "*") for port in scan.ports
+        port.public and (":" in port.address or port.address == "*") for port in scan.ports
     ):
         return ""
     return f"{part.by} does not filter IPv6"
@@ -257,13 +257,13 @@ def exposed_services(scan: Scan) -> CheckResult:
         return services
     if isinstance(scan.ports, Unsupported):
         return scan.ports
-    reached = {port.unit for port in scan.ports if port.world and port.unit.endswith(".service")}
+    reached = {port.unit for port in scan.ports if port.public and port.unit.endswith(".service")}
     # Without root, other users' processes and their units are hidden.
-    if not scan.privileged and any(port.world and not port.process for port in scan.ports):
+    if not scan.privileged and any(port.public and not port.process for port in scan.ports):
         return Unsupported(NEEDS_ROOT)
     # sshd needs full privileges by design.
-    found = [one for one in services.units if one.unit in reached - SSHD and one.exposure >= EXPOSED]
-    return _join_names(f"{one.unit} ({one.exposure:.1f} of 10)" for one in found)
+    found = [service for service in services.units if service.unit in reached - SSHD and service.exposure >= EXPOSED]
+    return _join_names(f"{service.unit} ({service.exposure:.1f} of 10)" for service in found)
 
 
 # ---- updates ----

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
 
+from ..._base.compat import install_aliases
 from ...model import NOTHING, Unsupported
 
 
@@ -43,7 +44,7 @@ class ListeningPort:
     address: str
     """`0.0.0.0`, `::`, `*` (both) or a specific address."""
     port: int
-    world: bool
+    public: bool
     """Whether it is bound to a non-loopback address. Firewalls are not considered."""
     process: str = ""
     """Program name; '' for another user's process when scanned without root."""
@@ -156,21 +157,21 @@ class PostureDrift:
     before: float
     """Time of the previous scan, in seconds since the epoch."""
     appeared: tuple[Finding, ...] = ()
-    mended: tuple[Finding, ...] = ()
+    resolved: tuple[Finding, ...] = ()
     """Findings fixed since the previous scan."""
     opened: tuple[ListeningPort, ...] = ()
     closed: tuple[ListeningPort, ...] = ()
     changed: tuple[SettingChange, ...] = ()
 
     def __bool__(self) -> bool:
-        return bool(self.appeared or self.mended or self.opened or self.closed or self.changed)
+        return bool(self.appeared or self.resolved or self.opened or self.closed or self.changed)
 
     @property
     def worse(self) -> tuple[str, ...]:
         """One line per regression: new findings, unless accepted or `fleeting`, and ports opened to the network. The metric `posture.drift`
         counts them."""
         found = [finding.title for finding in self.appeared if not (finding.fleeting or finding.accepted)]
-        return (*found, *(f"{port} opened" for port in self.opened if port.world))
+        return (*found, *(f"{port} opened" for port in self.opened if port.public))
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,3 +190,6 @@ class PostureReport:
     """True if just scanned, False if stored."""
     seconds: float = 0.0
     bytes: int = 0
+
+
+install_aliases(__name__)

@@ -55,13 +55,13 @@ def _ss(line: bytes, units: Mapping[bytes, str]) -> ListeningPort | None:
     match = _SS.fullmatch(line)
     if not match:
         return None
-    address, world = _address(match[2])
+    address, public = _address(match[2])
     number = int(match[3])
     if not address or not 0 < number < 65536:
         return None
     user = _USER.match(match[4] or b"")
     process, unit = (clean(user[1], 32), units.get(user[2], "")) if user else ("", "")
-    return ListeningPort(match[1].decode("ascii"), address, number, world, process, unit)
+    return ListeningPort(match[1].decode("ascii"), address, number, public, process, unit)
 
 
 def _units(text: bytes) -> dict[bytes, str]:

@@ -43,12 +43,12 @@ def _apt(rows: list[bytes], age: float | None) -> Updates | Unsupported:
     lists = [line[5:] for line in rows if line.startswith(b"list ")]
     if not any(line.endswith(b"_Packages") or b"_Packages." in line for line in lists):
         return Unsupported("no package lists: apt-get update never ran")
-    found = [match for line in rows if (match := _INST.fullmatch(line))]
-    security = sorted({match[1].decode("ascii") for match in found if _SECURITY.search(match[3])})
+    matches = [match for line in rows if (match := _INST.fullmatch(line))]
+    security = sorted({match[1].decode("ascii") for match in matches if _SECURITY.search(match[3])})
     # Sources without a security suite mix security updates with all others.
     source = any(b"security" in line.lower() for line in lists)
     return Updates(
-        "apt", tuple(security[:MAX_PACKAGES]), len({match[1] for match in found}) - len(security), age, source
+        "apt", tuple(security[:MAX_PACKAGES]), len({match[1] for match in matches}) - len(security), age, source
     )
 
 

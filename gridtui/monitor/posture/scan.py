@@ -191,13 +191,17 @@ def from_json(document: object) -> Scan | None:
     return scan if isinstance(scan, Scan) else None
 
 
+_STORED_NAMES = {"public": "world"}
+"""The fields that have another key in the file."""
+
+
 def _write(value: Any) -> Any:
     if isinstance(value, Unsupported):
         return {"unsupported": value.why}
     if isinstance(value, NotApplicable):
         return {"absent": value.why}
     if is_dataclass(value):
-        return {item.name: _write(getattr(value, item.name)) for item in fields(value)}
+        return {_STORED_NAMES.get(item.name, item.name): _write(getattr(value, item.name)) for item in fields(value)}
     if isinstance(value, tuple):
         return [_write(item) for item in value]
     if isinstance(value, Mapping):
@@ -226,7 +230,8 @@ def _read(kind: Any, value: Any) -> Any:
         if not isinstance(value, dict):
             raise TypeError(value)
         hints = _hints(kind)
-        return kind(**{name: _read(hints[name], item) for name, item in value.items()})
+        names = {_STORED_NAMES.get(name, name): name for name in hints}
+        return kind(**{names[key]: _read(hints[names[key]], item) for key, item in value.items()})
     if kind is float and isinstance(value, int) and not isinstance(value, bool):
         return float(value)
     if type(value) is not kind:

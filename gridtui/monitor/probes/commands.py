@@ -63,16 +63,16 @@ def strip_noise(stdout: bytes) -> bytes | None:
 
 def parse_disks(output: bytes, before: Readings) -> Readings:
     """A sleeping disk keeps its previous reading."""
-    found = {}
+    readings = {}
     _, *pieces = re.split(rb"^@disk (.{1,100})\n", output, flags=re.M)
     for name, text in zip(map(clean, pieces[::2]), pieces[1::2], strict=True):
         with suppress(ValueError, TypeError, KeyError, AttributeError, RecursionError):
-            if reading := _judge_disk(name, json.loads(text)) or before.get(name):
-                found[name] = reading
-    return found
+            if reading := _evaluate_disk(name, json.loads(text)) or before.get(name):
+                readings[name] = reading
+    return readings
 
 
-def _judge_disk(name: str, disk: dict[str, Any]) -> Reading | None:
+def _evaluate_disk(name: str, disk: dict[str, Any]) -> Reading | None:
     log = disk.get("nvme_smart_health_information_log", {})
     raw = {row["id"]: row["raw"]["value"] for row in disk.get("ata_smart_attributes", {}).get("table", ())}
     passed = disk.get("smart_status", {}).get("passed")
@@ -94,21 +94,21 @@ def _judge_disk(name: str, disk: dict[str, Any]) -> Reading | None:
 def parse_containers(output: bytes, before: Readings, now: float) -> Readings:
     """List the containers that have a problem, except those of jobs. `now` is the node's time."""
     lines = output.decode(errors="replace").split("\n")
-    found = dict.fromkeys(before if "@incomplete" in lines else (), Reading(math.nan))
+    readings = dict.fromkeys(before if "@incomplete" in lines else (), Reading(math.nan))
     for line in lines:
         with suppress(ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
             name, restarts, terminal, policy, text = line.split(" ", 4)
             name, state = clean(name.removeprefix("/"), 100), json.loads(text)
             is_service = policy not in ("=", "=no") or name in before
-            problem = _judge_container(state, int(restarts), is_service, terminal == "true", now)
+            problem = _evaluate_container(state, int(restarts), is_service, terminal == "true", now)
             if problem and not name.startswith("gridtui-"):
-                found[name] = Reading(1.0, f"container {name} {problem}")
-            elif name in found and math.isnan(found[name].value):
-                del found[name]
-    return found
+                readings[name] = Reading(1.0, f"container {name} {problem}")
+            elif name in readings and math.isnan(readings[name].value):
+                del readings[name]
+    return readings
 
 
-def _judge_container(state: dict[str, Any], restarts: int, is_service: bool, has_terminal: bool, now: float) -> str:
+def _evaluate_container(state: dict[str, Any], restarts: int, is_service: bool, has_terminal: bool, now: float) -> str:
     def age(field: str) -> float:
         return now - datetime.fromisoformat(state[field]).timestamp()
 
@@ -133,16 +133,16 @@ def _judge_container(state: dict[str, Any], restarts: int, is_service: bool, has
 
 
 def parse_mounts(output: bytes) -> Readings:
-    found = {}
+    readings = {}
     for kind, point, detail in re.findall(rb"^(missing|hung|failed) (/\S*) ?(.*)$", output, re.M):
         name = clean(unescape(point), 256).rstrip("/") or "/"
         if kind == b"missing":
-            found[name] = Reading(1.0 if detail == b"nofail" else 2.0, f"{name} is in /etc/fstab, but not mounted")
+            readings[name] = Reading(1.0 if detail == b"nofail" else 2.0, f"{name} is in /etc/fstab, but not mounted")
         elif kind == b"hung":
-            found[name] = Reading(2.0, f"{name} hangs: no reply within 5 s")
+            readings[name] = Reading(2.0, f"{name} hangs: no reply within 5 s")
         elif not re.search(rb"ermission denied|not permitted|[Kk]ey |No such file", detail):  # another user's
-            found[name] = Reading(2.0, f"{name} cannot be read: {clean(detail, 80)}")
-    return found
+            readings[name] = Reading(2.0, f"{name} cannot be read: {clean(detail, 80)}")
+    return readings
 
 
 def parse_plugin(name: str, status: int, output: bytes, stderr: bytes) -> tuple[Reading, dict[str, float]]:

@@ -73,7 +73,7 @@ def containers_command(nonce: str, *, sudo: bool = False) -> str:
 
 def parse_containers(nonce: str, stdout: bytes) -> Containers:
     """Parse the command's output. Never raises; truncated output is reported in `errors`."""
-    found: dict[tuple[str, str], Container] = {}
+    containers: dict[tuple[str, str], Container] = {}
     engines: list[str] = []
     errors: dict[str, str] = {}
     engine = ""
@@ -98,14 +98,14 @@ def parse_containers(nonce: str, stdout: bytes) -> Containers:
                 engines += [engine] if engine not in engines else []
                 errors.pop(engine, None)
         elif engine and not failed:
-            if one := _container(engine, line):
-                found.setdefault((one.id, one.name), one)  # `docker` may be an alias of podman
+            if container := _container(engine, line):
+                containers.setdefault((container.id, container.name), container)  # `docker` may be an alias of podman
         elif engine:
             output.append(line)
     close()
     if not complete:
         errors["answer"] = "incomplete reply from the node"
-    ordered = sorted(found.values(), key=lambda one: not one.running)
+    ordered = sorted(containers.values(), key=lambda other: not other.running)
     return Containers(tuple(ordered), tuple(engines), tuple(errors.values()))
 
 
@@ -113,7 +113,7 @@ def _container(engine: str, line: bytes) -> Container | None:
     fields = line.split(b"\t")
     if len(fields) < 4 or not re.fullmatch(rb"[0-9a-f]{6,64}", fields[0]):
         return None
-    id, name, image, status, ports = (clean(one, 200) for one in (*fields, b"")[:5])
+    id, name, image, status, ports = (clean(field, 200) for field in (*fields, b"")[:5])
     return Container(engine, id[:12], name, image, status, ports)
 
 

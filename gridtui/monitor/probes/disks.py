@@ -76,13 +76,13 @@ def parse(
     after = counters(text, devices or Devices())
     if not after and _LINE.search(b"\n" + text) is None:
         return malformed(text) if text.strip() else Unsupported("no disks")
-    found: list[Disk] = []
+    disks: list[Disk] = []
     for name, new in list(after.items())[:MAX_DEVICES]:
         out: dict[str, float] = {}
         if before is not None and seconds > 0:
             measure(out, before, {name: new}, seconds)
-        found.append(Disk(clean(name, 64), out.get("disk.read"), out.get("disk.write"), out.get("disk.busy")))
-    return tuple(found)
+        disks.append(Disk(clean(name, 64), out.get("disk.read"), out.get("disk.write"), out.get("disk.busy")))
+    return tuple(disks)
 
 
 PROBE = Probe("disks", Tier.FAST, parse, files=("/proc/diskstats",))

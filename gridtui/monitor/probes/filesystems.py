@@ -70,7 +70,7 @@ def list_mounts(text: bytes) -> list[tuple[str, str, bool]]:
 
 def parse(mounts: bytes, figures: bytes) -> tuple[FileSystem, ...] | Unsupported:
     """Match mount points with their `stat -f` lines, which have the same order but may have gaps."""
-    found: list[FileSystem] = []
+    systems: list[FileSystem] = []
     at = 0
     listed = [match for line in lines(mounts, MAX_MOUNTS) if (match := _MOUNT.fullmatch(line))]
     for match in listed:
@@ -84,7 +84,7 @@ def parse(mounts: bytes, figures: bytes) -> tuple[FileSystem, ...] | Unsupported
         block, blocks, unused, free, inodes, inodes_free = map(int, numbers.groups())
         if not blocks:
             continue
-        found.append(
+        systems.append(
             FileSystem(
                 clean(name, 256),
                 clean(kind, 32),
@@ -97,12 +97,12 @@ def parse(mounts: bytes, figures: bytes) -> tuple[FileSystem, ...] | Unsupported
                 min(inodes_free, inodes) if inodes else None,
             )
         )
-    if not found:
+    if not systems:
         if listed:
             return malformed(figures) if figures.strip() else Unsupported("`stat -f` returned no output")
         return Unsupported("no local file system")
-    writable = {item.device for item in found if not item.read_only}
-    return tuple(item for item in found if not (item.read_only and item.device in writable))
+    writable = {item.device for item in systems if not item.read_only}
+    return tuple(item for item in systems if not (item.read_only and item.device in writable))
 
 
 def metrics(value: tuple[FileSystem, ...]) -> Mapping[str, float]:

@@ -117,10 +117,10 @@ def parse(
     nvidia: bytes, amd: bytes, pci: bytes = b"", apps: bytes = b"", owners: bytes = b""
 ) -> tuple[Gpu, ...] | Unsupported:
     """Parse the sections that `_SETUP` prints. Each may be empty."""
-    found, reason = _parse_nvidia(nvidia, pci) if nvidia.strip() else ([], "no GPU")
-    found = _add_xml(found, apps) if b"<gpu id" in apps else _add_apps(found, apps)
-    found += _parse_amd(amd, secondary=bool(found))
-    return tuple(_add_owners(found[:MAX_GPUS], owners)) if found else Unsupported(reason)
+    gpus, reason = _parse_nvidia(nvidia, pci) if nvidia.strip() else ([], "no GPU")
+    gpus = _add_xml(gpus, apps) if b"<gpu id" in apps else _add_apps(gpus, apps)
+    gpus += _parse_amd(amd, secondary=bool(gpus))
+    return tuple(_add_owners(gpus[:MAX_GPUS], owners)) if gpus else Unsupported(reason)
 
 
 # ---- NVIDIA ----
@@ -132,11 +132,11 @@ def _parse_nvidia(text: bytes, pci: bytes) -> tuple[list[Gpu], str]:
     status = _STATUS.fullmatch(last)
     if status is None or status[1] in (b"124", b"137"):
         return [_build_broken("", _HUNG)], ""
-    found = [gpu for line in listed[:MAX_GPUS] if (gpu := _parse_card(line))]
+    gpus = [gpu for line in listed[:MAX_GPUS] if (gpu := _parse_card(line))]
     for line in listed:
         if b"determine the device handle" in line:
             bus = _find_bus(line)
-            found = [gpu for gpu in found if not bus or gpu.bus != bus] + [
+            gpus = [gpu for gpu in gpus if not bus or gpu.bus != bus] + [
                 _build_broken(bus, _LOST if bus else f"a GPU {_LOST}")
             ]
     # Cards for virtual machines or under nouveau are not the driver's business.
@@ -146,15 +146,15 @@ def _parse_nvidia(text: bytes, pci: bytes) -> tuple[list[Gpu], str]:
     }
     # The reason is on standard output: `NVIDIA-SMI has failed because ...`, `No devices were found`.
     message = clean(b" ".join(listed).strip(), 200) or f"nvidia-smi exited with status {status[1].decode()}"
-    if not found and (on_bus or b"version mismatch" in text) and not (b"No devices" in text and all(on_bus.values())):
+    if not gpus and (on_bus or b"version mismatch" in text) and not (b"No devices" in text and all(on_bus.values())):
         other = f"nvidia-smi fails: {message.rstrip('.')}; fix: look for NVRM in dmesg, then reboot"
         return [_build_broken("", next((fault for sign, fault in _DRIVER_FAULTS if sign in text), other))], ""
     # A card that the driver has started is only hidden from this login, as by Slurm. One lost card can fail the query for all.
-    if all(gpu.bus for gpu in found) and any(not gpu.problem for gpu in found):
+    if all(gpu.bus for gpu in gpus) and any(not gpu.problem for gpu in gpus):
         absent = "is on the PCI bus, but nvidia-smi does not list it; fix: look for NVRM in dmesg, then reboot"
-        known = {gpu.bus for gpu in found}
-        found += [_build_broken(bus, absent) for bus, started in on_bus.items() if not started and bus not in known]
-    return found, message
+        known = {gpu.bus for gpu in gpus}
+        gpus += [_build_broken(bus, absent) for bus, started in on_bus.items() if not started and bus not in known]
+    return gpus, message
 
 
 def _build_broken(bus: str, problem: str) -> Gpu:
@@ -222,28 +222,26 @@ def _add_xml(cards: list[Gpu], text: bytes) -> list[Gpu]:
         return [match[1] if (match := re.search(rb"<%s>(.*?)(?: MiB)?<" % tag, element)) else b"" for tag in tags]
 
     elements = {_find_bus(element[:30]): element for element in text.split(b"<gpu id")[1 : MAX_GPUS + 1]}
-    ids, found = (b"gpu_instance_id", b"compute_instance_id"), []
+    ids, gpus = (b"gpu_instance_id", b"compute_instance_id"), []
     for card in cards:
         devices, *rest = elements.get(card.bus, b"").split(b"<process_info>", MAX_PROCESSES)
         processes = [
-            (read(one, *ids), _build_process(*read(one, b"pid", b"used_memory", b"process_name")))
-            for one in rest
-            if re.search(rb"<pid>\d{1,9}<", one) and b"<type>G<" not in one
+            (read(other, *ids), _build_process(*read(other, b"pid", b"used_memory", b"process_name")))
+            for other in rest
+            if re.search(rb"<pid>\d{1,9}<", other) and b"<type>G<" not in other
         ]
         instances = devices.split(b"<mig_device>")[1:100]
         if not instances:
-            found.append(replace(card, processes=tuple(process for _, process in processes)))
+            gpus.append(replace(card, processes=tuple(process for _, process in processes)))
             continue
         if card.problem == _NO_INSTANCES:
             card = replace(card, state=State.OK, problem="")
         for number, element in enumerate(instances):
             total, used, free = (_bytes(_plain(value)) for value in read(element, b"total", b"used", b"free"))
             own = tuple(process for place, process in processes if place == read(element, *ids))
-            found.append(
-                replace(card, instance=number, memory=total, memory_used=used, memory_free=free, processes=own)
-            )
+            gpus.append(replace(card, instance=number, memory=total, memory_used=used, memory_free=free, processes=own))
             card = replace(card, celsius=None, watts=None)  # count them once
-    return found
+    return gpus
 
 
 def _plain(field: bytes) -> float | None:
@@ -275,7 +273,7 @@ def _parse_amd(text: bytes, secondary: bool) -> list[Gpu]:
         for node, minor in re.findall(rb"/nodes/(\d+)/properties:drm_render_minor (\d+)", text)
     }
     users = re.findall(rb"/kfd/proc/(\d{1,9})/vram_(\d+):([1-9]\d{0,14})$", text, re.M)[:MAX_PROCESSES]
-    found: list[Gpu] = []
+    gpus: list[Gpu] = []
     for _, files in sorted(cards.items(), key=lambda item: int(item[0]))[:MAX_GPUS]:
         if files.get(b"vendor") != b"0x1002":
             continue
@@ -283,7 +281,7 @@ def _parse_amd(text: bytes, secondary: bool) -> list[Gpu]:
         celsius = decimal(files.get(b"temp1_input", b""))
         watts = _plain(files.get(b"power1_average", files.get(b"power1_input", b"")))
         own_id = minors.get(files.get(b"dev", b""))
-        found.append(
+        gpus.append(
             Gpu(
                 clean(files.get(b"product_name") or b"AMD GPU " + files.get(b"device", b""), 64).strip(),
                 "",
@@ -293,7 +291,7 @@ def _parse_amd(text: bytes, secondary: bool) -> list[Gpu]:
                 None if total is None or used is None else max(0, int(total) - int(used)),
                 None if celsius is None else celsius / 1000,
                 None if watts is None else watts / 1e6,
-                len(found),
+                len(gpus),
                 _find_bus(files.get(b"PCI_SLOT_NAME", b"")),
                 secondary=secondary,
                 # Only APUs have the northbridge's voltage (amdgpu_pm.c), and not all of them.
@@ -301,7 +299,7 @@ def _parse_amd(text: bytes, secondary: bool) -> list[Gpu]:
                 processes=tuple(GpuProcess(int(pid), int(size)) for pid, id, size in users if id == own_id),
             )
         )
-    return found
+    return gpus
 
 
 # ---- both ----
@@ -327,7 +325,7 @@ def _add_owners(cards: Iterable[Gpu], text: bytes) -> list[Gpu]:
     return [
         replace(
             gpu,
-            processes=tuple(one for one in map(describe, gpu.processes) if not _DESKTOP.match(one.command)),
+            processes=tuple(process for process in map(describe, gpu.processes) if not _DESKTOP.match(process.command)),
             claims=tuple(
                 (job.decode(), clean(user, 32)) for job, user, held in claims if b"%d" % gpu.number in held.split(b"+")
             ),

@@ -73,13 +73,13 @@ def parse(
         return Unsupported("no /proc/net/dev")
     if not text.startswith(b"Inter-|"):
         return malformed(text)
-    found: list[Interface] = []
+    interfaces: list[Interface] = []
     for name, new in list(counters(text, devices or Devices()).items())[:MAX_DEVICES]:
         out: dict[str, float] = {}
         if before is not None and seconds > 0:
             measure(out, before, {name: new}, seconds)
-        found.append(Interface(clean(name, 64), out.get("net.rx"), out.get("net.tx"), out.get("net.errors")))
-    return tuple(found)
+        interfaces.append(Interface(clean(name, 64), out.get("net.rx"), out.get("net.tx"), out.get("net.errors")))
+    return tuple(interfaces)
 
 
 PROBE = Probe("network", Tier.FAST, parse, files=("/proc/net/dev",))

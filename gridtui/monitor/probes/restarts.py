@@ -20,14 +20,14 @@ def parse(text: bytes) -> RuleReadings | Unsupported:
     """Parse paragraphs of properties, followed by `status N`."""
     if not text.endswith(b"status 0"):
         return Unsupported("systemctl failed" if text else "no systemd")
-    found = {}
+    readings = {}
     for paragraph in text.split(b"\n\n", 1000)[:1000]:
         name = re.search(rb"^Id=(\S{1,256})$", paragraph, re.M)
         count = re.search(rb"^NRestarts=([1-9]\d{0,9})$", paragraph, re.M)
         if name and count and re.search(rb"^ActiveState=(?:active|activating|deactivating)$", paragraph, re.M):
             unit = clean(name[1])
-            found[unit] = Reading(float(count[1]), f"{unit} keeps restarting ({int(count[1])} restarts)")
-    return {"units.restarts": found}
+            readings[unit] = Reading(float(count[1]), f"{unit} keeps restarting ({int(count[1])} restarts)")
+    return {"units.restarts": readings}
 
 
 # $U is the list of the probe `units`. A getty restarts at every logout.

@@ -103,15 +103,15 @@ def parse_list(output: bytes) -> tuple[Service, ...]:
     """Parse the reply to `list`. Raises ProbeError."""
     loaded, installed = _split(output, 2)
     files = dict(_FILE.findall(installed))
-    found = {}
+    services = {}
     for line in loaded.split("\n"):
         if (match := _LOADED.fullmatch(line)) and (match[2], match[3]) != ("not-found", "inactive"):
-            found[match[1]] = _listed(match[1], match[3], match[4], files.get(match[1], ""), match[5][:300])
+            services[match[1]] = _listed(match[1], match[3], match[4], files.get(match[1], ""), match[5][:300])
     # systemd unloads stopped units that nothing refers to. Before version 245, aliases are listed as enabled or static.
     for name, boot in files.items():
-        if name not in found and boot == "disabled" and "@." not in name:
-            found[name] = _listed(name, "inactive", "dead", boot, "")
-    return tuple(found.values())
+        if name not in services and boot == "disabled" and "@." not in name:
+            services[name] = _listed(name, "inactive", "dead", boot, "")
+    return tuple(services.values())
 
 
 @lru_cache(4096)  # most nodes have the same units

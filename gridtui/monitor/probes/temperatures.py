@@ -55,12 +55,12 @@ def parse(text: bytes) -> tuple[Temperature, ...] | Unsupported:
             labels[kind, number, index] = clean(value, 32)
         elif _MILLI.fullmatch(value) and _LOWEST < (celsius := int(value) / 1000) < _HIGHEST:
             (limits if what == b"crit" else inputs)[kind, number, index or b""] = celsius
-    found: list[Temperature] = []
+    temperatures: list[Temperature] = []
     for (kind, number, index), celsius in list(inputs.items())[:MAX_SENSORS]:
         base = names.get((kind, number)) or f"{kind.decode().rpartition('/')[2]}{number.decode()}"
         label = labels.get((kind, number, index)) or (f"temp{index.decode()}" if index else "")
-        found.append(Temperature(f"{base} {label}".strip(), celsius, limits.get((kind, number, index))))
-    return tuple(filter(is_connected, found)) or Unsupported("no temperature sensors")
+        temperatures.append(Temperature(f"{base} {label}".strip(), celsius, limits.get((kind, number, index))))
+    return tuple(filter(is_connected, temperatures)) or Unsupported("no temperature sensors")
 
 
 def metrics(value: tuple[Temperature, ...]) -> Mapping[str, float]:

@@ -36,8 +36,8 @@ def parse(text: bytes) -> tuple[Unit, ...] | Unsupported:
         return malformed(last)
     if status[1] != b"0":
         return Unsupported(f"systemctl exited with status {status[1].decode()}")
-    found = [match for line in listed if (match := _UNIT.fullmatch(line.rstrip()))]
-    return tuple(Unit(clean(match[1], 256), clean(match[3] or b"", 256)) for match in found[:MAX_UNITS])
+    matches = [match for line in listed if (match := _UNIT.fullmatch(line.rstrip()))]
+    return tuple(Unit(clean(match[1], 256), clean(match[3] or b"", 256)) for match in matches[:MAX_UNITS])
 
 
 def metrics(value: tuple[Unit, ...]) -> Mapping[str, float]:

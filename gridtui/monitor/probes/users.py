@@ -50,9 +50,9 @@ def parse(who: bytes, sessions: bytes, terminals: bytes) -> tuple[LoginSession, 
                 idle[match[3]] = max(0.0, float(int(now[1]) - int(match[1])))
             owner[match[3]] = match[2].decode("ascii")
     # Deduplicate by terminal: a logind-based `who` guesses it by time and can assign it to several connections.
-    found = {entry[:2]: _session(*entry, idle) for entry in (*_who(rest), *_logind(sessions))}
-    if found or head == b"utmp yes" or sessions.strip():
-        return tuple(found.values())[:MAX_SESSIONS]
+    login_sessions = {entry[:2]: _session(*entry, idle) for entry in (*_who(rest), *_logind(sessions))}
+    if login_sessions or head == b"utmp yes" or sessions.strip():
+        return tuple(login_sessions.values())[:MAX_SESSIONS]
     return tuple(
         _session(f"uid {uid}".encode(), name, b"", idle)
         for name, uid in list(owner.items())[:MAX_SESSIONS]

@@ -107,13 +107,13 @@ class PrometheusSource:
         reader = self._reader
         listing = await run_detached(reader.list_targets)
         if reader.inventory and reader.reload:
-            found = await run_detached(lambda: reader.build_inventory(listing))
-            if found != reader.inventory:
-                reader.inventory = found
+            inventory = await run_detached(lambda: reader.build_inventory(listing))
+            if inventory != reader.inventory:
+                reader.inventory = inventory
                 await reader.reload()
         self._wake.clear()
         nodes = list(self._nodes.values())
-        exams = await run_detached(lambda: reader.read(listing, [one.node for one in nodes]))
+        exams = await run_detached(lambda: reader.read(listing, [node.node for node in nodes]))
         async for node in self._walk(nodes):
             node.observe(exam := exams[node.node.name], reader.choose_interval(listing, exam))
         if self._first:

@@ -140,7 +140,7 @@ class PrometheusReader:
                 scrapes.append(Scrape(key, kind, 0.0 if kind == "gone" else value, labels))
 
         self._client.query(self._queries.build_targets(), now, add)
-        names |= self._recall_names({one.key for one in scrapes if one.state != "up"} - names.keys(), now)
+        names |= self._recall_names({scrape.key for scrape in scrapes if scrape.state != "up"} - names.keys(), now)
         targets = find_targets(scrapes, names, self._client.host)
         if all(target.state == "gone" for target in targets.values()):
             hint = "wait for the first scrape, or check prometheus.selector and prometheus.label"

@@ -165,7 +165,7 @@ def _read_filesystems(series: NodeSeries) -> tuple[filesystems.FileSystem, ...]:
     unused, free, inodes, inodes_free, read_only = (
         series.index(name, "mountpoint") for name in ("free_bytes", "avail_bytes", "files", "files_free", "readonly")
     )
-    found = [
+    systems = [
         filesystems.FileSystem(
             clean(mount, 256),
             clean(labels.get("fstype", ""), 32),
@@ -181,7 +181,7 @@ def _read_filesystems(series: NodeSeries) -> tuple[filesystems.FileSystem, ...]:
         if (mount := labels.get("mountpoint", "")) in free and size > 0
     ]
     distinct: dict[tuple[str, int], filesystems.FileSystem] = {}  # bind mounts count once
-    for item in sorted(found, key=lambda item: (item.read_only, len(item.mount), item.mount)):
+    for item in sorted(systems, key=lambda item: (item.read_only, len(item.mount), item.mount)):
         distinct.setdefault((item.device, item.size), item)
     return tuple(distinct.values())
 

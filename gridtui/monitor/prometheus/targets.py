@@ -80,23 +80,28 @@ def find_targets(
     for scrape in scrapes:
         if scrape.key[0] and (scrape.key in names or is_presumed(scrape)):
             grouped.setdefault(scrape.key[0], []).append(scrape)
-    found = []
+    targets = []
     for key, group in sorted(grouped.items()):
         group = [scrape for scrape in group if scrape.state != "gone"] or group
         # The same replica each time, so that a pair does not deliver two samples per interval, unless it lags.
         newest = max(scrape.time for scrape in group)
         best = min(
-            group, key=lambda one: (_STATES.index(one.state), one.time < newest - 45, sorted(one.labels.items()))
+            group,
+            key=lambda scrape: (_STATES.index(scrape.state), scrape.time < newest - 45, sorted(scrape.labels.items())),
         )
         nodenames = frozenset(name.lower() for scrape in group for name in names.get(scrape.key, ()) if name)
         host = split_instance(key)[0]
         if host in LOOPBACK and not (server in LOOPBACK and nodenames <= {_get_hostname()}):
             host = min(nodenames.difference(LOOPBACK), default="")  # the loopback address of another machine
         labels = min(sorted(scrape.labels.items()) for scrape in group)
-        found.append(ExporterTarget(key, host, nodenames, dict(labels), best.state, best.time))
+        targets.append(ExporterTarget(key, host, nodenames, dict(labels), best.state, best.time))
     # A relabelled target leaves its old series behind.
-    current = {name for target in found if target.state != "gone" for name in (target.host, *target.nodenames)}
-    return {one.key: one for one in found if one.state != "gone" or current.isdisjoint((one.host, *one.nodenames))}
+    current = {name for target in targets if target.state != "gone" for name in (target.host, *target.nodenames)}
+    return {
+        target.key: target
+        for target in targets
+        if target.state != "gone" or current.isdisjoint((target.host, *target.nodenames))
+    }
 
 
 def _get_hostname() -> str:
@@ -144,7 +149,7 @@ def match_targets(nodes: Collection[Node], targets: Collection[ExporterTarget], 
         ),
         (list_names, lambda target: set(_shorten(target.nodenames)).difference(LOOPBACK)),
     )
-    doubts: dict[str, set[str]] = {}
+    ambiguous: dict[str, set[str]] = {}
     for of_node, of_target in steps:
         if not (nodes := [node for node in nodes if node.name not in matched]):
             break
@@ -155,15 +160,15 @@ def match_targets(nodes: Collection[Node], targets: Collection[ExporterTarget], 
                 index.setdefault(word, []).append(target.key)
         wanted = {node.name: {key for word in of_node(node) for key in index.get(word, ())[:16]} for node in nodes}
         for name, candidates in wanted.items():
-            candidates &= doubts.get(name, candidates)
+            candidates &= ambiguous.get(name, candidates)
         # Aliases with the same login are one machine.
         claims = Counter(key for key, _ in {(key, login_key(node)[1:]) for node in nodes for key in wanted[node.name]})
         for name, candidates in wanted.items():
             if len(candidates) == 1 and claims[min(candidates)] == 1:
                 matched[name] = list(candidates)
             elif candidates:
-                doubts[name] = candidates
-    return {name: [*sorted(candidates), ""] for name, candidates in doubts.items()} | matched
+                ambiguous[name] = candidates
+    return {name: [*sorted(candidates), ""] for name, candidates in ambiguous.items()} | matched
 
 
 def build_nodes(targets: Collection[ExporterTarget], label: str) -> tuple[list[Node], list[str]]:

@@ -33,8 +33,8 @@ class _Anonymiser:
 
     def __init__(self, names: Iterable[str]) -> None:
         every = list(names)
-        cells = max(2, len(str(len(every))))
-        self._nodes = {name: f"node{number:0{cells}}" for number, name in enumerate(every, 1)}
+        width = max(2, len(str(len(every))))
+        self._nodes = {name: f"node{number:0{width}}" for number, name in enumerate(every, 1)}
         self._numbers = {name: number for number, name in enumerate(every, 1)}
         self._placeholders: dict[str, dict[str, str]] = {}
 
@@ -138,7 +138,7 @@ def _copy(
         ids = packing.pack([array("I", numbers).tobytes()])
         spans = [(max(since, begin), min(until, end), ids) for begin, end in recording.spans]
         cursor.executemany(
-            "INSERT INTO spans (since, until, nodes) VALUES (?, ?, ?)", [one for one in spans if one[0] < one[1]]
+            "INSERT INTO spans (since, until, nodes) VALUES (?, ?, ?)", [span for span in spans if span[0] < span[1]]
         )
         for name, states in recording.states(names, since, since).items():
             for time, (verdict, reach) in states:

@@ -257,7 +257,7 @@ class Recorder:
         batch.until, batch.nodes = self._clock(), self._nodes.values()
         self._batch = WriteBatch()
         self._pending.append(batch)
-        while len(self._pending) > 1 and sum(len(one.slots) for one in self._pending) > MAX_PENDING_SLOTS:
+        while len(self._pending) > 1 and sum(len(batch.slots) for batch in self._pending) > MAX_PENDING_SLOTS:
             oldest = self._pending.pop(0)
             following = self._pending[0]
             following.events[:0] = oldest.events

@@ -211,12 +211,12 @@ class Recording:
                 (start, codec.unpack(body, width)[:count]) for number, start, count, body in rows if number == span
             ]
             begin = blocks[0][0] // 90 * 90  # aligned to the slots of all tiers
-            end = max(start + len(one) for start, one in blocks)
+            end = max(start + len(item) for start, item in blocks)
             if not 0 <= end - begin <= 1 << 20:
                 raise StateError(f"{self.path} is damaged: invalid journal length")
             every = [bytes(width)] * (-(-(end - begin) // 90) * 90)
-            for start, one in blocks:
-                every[start - begin : start - begin + len(one)] = one
+            for start, block in blocks:
+                every[start - begin : start - begin + len(block)] = block
             together = b"".join(every)
             for index, node in enumerate(order):
                 if node in ids:

@@ -233,6 +233,6 @@ def read_facts(node: str, data: Mapping[str, Any]) -> Facts:
         elif hint in (int, float) and isinstance(value, int | float) and math.isfinite(value):
             values[name] = hint(value)
         elif isinstance(value, list):
-            texts = [clean(str(one)) for one in value]
+            texts = [clean(str(item)) for item in value]
             values[name] = frozenset(texts) if name == "capabilities" else tuple(texts)
     return Facts(node, **values)

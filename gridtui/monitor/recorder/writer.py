@@ -211,9 +211,9 @@ class RecordingWriter:
             (span, first, first + SLOTS_PER_HOUR),
         )
         for start, count, body in rows:
-            for offset, one in enumerate(codec.unpack(body, width)[:count], start - first):
+            for offset, record in enumerate(codec.unpack(body, width)[:count], start - first):
                 if offset < SLOTS_PER_HOUR:
-                    slots[offset] = one
+                    slots[offset] = record
         return _Hour(span, hour, nodes, width, b"".join(slots))
 
     def _pieces(self, node: int, hour: int, span: int, columns: Sequence[bytes]) -> list[tuple[object, ...]]:

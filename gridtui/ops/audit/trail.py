@@ -44,6 +44,8 @@ class AuditTrail:
         identities = (node.identity for node in fleet.nodes.values() if "identity" not in node.encrypted)
         self._signer = SshSigner(fleet.settings.audit.key, list(filter(None, dict.fromkeys(identities)))[:3])
         self._warning = ""
+        self.written: set[int] = set()
+        """The numbers of the last entry of each of this process's writes."""
 
     @contextlib.asynccontextmanager
     async def record(
@@ -88,7 +90,7 @@ class AuditTrail:
         """Record that an interactive session is about to open. Blocks."""
         self._signer.login_keys |= self._list_login_keys()
         with contextlib.suppress(GridtuiError):
-            log.append([AuditRecord("shell", what, {"opened": [name]})], self._signer.sign)
+            self.written.add(log.append([AuditRecord("shell", what, {"opened": [name]})], self._signer.sign).number)
 
     async def verify(self, nodes: Sequence[Node]) -> AuditReport:
         """Check the chains and signatures of all logs, and compare them with the heads on `nodes`. Raises StateError or SettingsError.
@@ -122,6 +124,7 @@ class AuditTrail:
         try:
             # Shielded, so that a cancelled run still gets its entry.
             head = await asyncio.shield(asyncio.to_thread(log.append, records, self._signer.sign if signed else None))
+            self.written.add(head.number)
             if signed and head.signature == UNSIGNED and self._signer.key not in ("", DISABLED):
                 warning = f"cannot sign the audit log with {self._signer.key}; fix: ssh-add, or correct audit.key"
         except GridtuiError as error:

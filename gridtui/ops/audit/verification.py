@@ -203,7 +203,7 @@ async def verify_logs(
             await pool.connect(login)
             async with slots:
                 found[login.name, login.user] = [
-                    one for one in await witnesses.read_heads(pool, login) if one.log in paths
+                    head for head in await witnesses.read_heads(pool, login) if head.log in paths
                 ]
         except SshError as error:
             result.unreachable[login.name] = str(error)
@@ -213,7 +213,8 @@ async def verify_logs(
         for (node, _), heads in found.items():
             # A copy is normally older than what the nodes have seen.
             limit = comparison.report.entries if log.is_imported(path) else float("inf")
-            if not all([comparison.add(node, one) for one in heads if one.log == path.stem and one.number <= limit]):  # noqa: C419 # each is added
+            agrees = [comparison.add(node, head) for head in heads if head.log == path.stem and head.number <= limit]
+            if not all(agrees):
                 result.false_witnesses.add(node)
         comparison.conclude(log.read_lines(path))
         return comparison.report
@@ -228,9 +229,9 @@ async def verify_logs(
     async def store_missing(node: Node) -> None:
         stored = set(found[node.name, node.user])
         if heads := [
-            one.last_signed
-            for one in result.logs
-            if one.last_signed not in stored and one.last_signed and not one.problems
+            log.last_signed
+            for log in result.logs
+            if log.last_signed not in stored and log.last_signed and not log.problems
         ]:
             await witnesses.store_heads(await witnesses.connect(pool, node), heads)
 

@@ -131,10 +131,10 @@ class NodeFiles:
 
         async def examine(node: str) -> None:
             try:
-                found = await self.read(node, path, sudo, verb="hash")
-                if not re.fullmatch(rb"[0-9a-f]{64}  -\n", found.data):
+                content = await self.read(node, path, sudo, verb="hash")
+                if not re.fullmatch(rb"[0-9a-f]{64}  -\n", content.data):
                     raise FileError("failed", "unexpected reply from the node")
-                on_version(FileVersion(node, found.data[:64].decode(), found.entry))
+                on_version(FileVersion(node, content.data[:64].decode(), content.entry))
             except FileError as error:
                 state = error.code if error.code in ("missing", "unreachable") else "unreadable"
                 on_version(FileVersion(node, state=state, reason=error.message))

@@ -83,7 +83,7 @@ class DownloadRun:
         # Small files need no second login, and rsync would trust the false sizes in /proc and /sys.
         direct = isinstance(source, FileContent) and source.entry.size <= 1 << 20
         if not direct:
-            result = (await self._pull(plan, names=[download.node], told=on_progress))[download.node]
+            result = (await self._pull(plan, names=[download.node], on_progress=on_progress))[download.node]
             download.bytes, error = result.size, "" if result.ok else result.error or str(result.status)
         if isinstance(source, FileContent) and (direct or error):  # this needs no rsync or SFTP, and sudo may ask
             await self._copy_parts(download, source, arrived)

@@ -89,12 +89,12 @@ class FileReader(SourceReader):
                     if file.inode not in self._positions:
                         await self._read_backlog(file, files.values())
                 self.has_backlog = True
-            problems |= {one.name: "unsupported" for one in self._positions.values() if one.binary}
+            problems |= {position.name: "unsupported" for position in self._positions.values() if position.binary}
             problem = "; ".join(f"{_PROBLEMS[kind]}: {_label(path)}" for path, kind in problems.items())
             self.set_state("failed" if problem else "ready", problem)
             if not self.query.follow:
                 return
-            if not any(_CHUNK <= one.offset < one.file.size for one in self._positions.values()):
+            if not any(_CHUNK <= position.offset < position.file.size for position in self._positions.values()):
                 await asyncio.sleep(self.context.interval)
 
     async def _list(self, patterns: Iterable[str]) -> tuple[dict[str, _ListedFile], dict[str, str]]:
@@ -143,7 +143,7 @@ class FileReader(SourceReader):
                 f"{duration(self._shell.now() - lines[-1].time)} old; lines may be missing; fix: read it with -n"
             )
         if not (complete or extra or full):
-            await self._report_rotations(file, since, {one.path for one in files})
+            await self._report_rotations(file, since, {file.path for file in files})
 
     async def _report_rotations(self, file: _ListedFile, since: float, listed: Collection[str]) -> None:
         rows = re.findall(rb"^(\d{1,11}) (.+)$", await self._shell.call("rotations", file.path), re.M)
@@ -152,7 +152,7 @@ class FileReader(SourceReader):
             self.inform(f"{_label(file.path)} was rotated in this period; not read: {', '.join(names)}")
 
     async def _read_changes(self, files: dict[str, _ListedFile]) -> None:
-        rotated = [one.file.path for one in self._positions.values() if one.rotated]
+        rotated = [position.file.path for position in self._positions.values() if position.rotated]
         known = files | (await self._list(rotated))[0] if rotated else files
         for inode, position in list(self._positions.items()):
             file = known.get(inode)
@@ -160,7 +160,7 @@ class FileReader(SourceReader):
                 continue
             if not (file and await self._advance(position, file)):
                 await self._find_rotated(position)
-        behind = {one.name for one in self._positions.values() if one.offset < one.file.size}
+        behind = {position.name for position in self._positions.values() if position.offset < position.file.size}
         for file in files.values():
             if file.inode in self._positions or _label(file.path) in behind:
                 continue
@@ -180,7 +180,7 @@ class FileReader(SourceReader):
             if file.size >= position.offset
             and (file.inode == old.inode or (position.overlap and file.inode not in self._positions))
         ]
-        for file in sorted(candidates, key=lambda one: (one.inode != old.inode, -one.modified))[:4]:
+        for file in sorted(candidates, key=lambda file: (file.inode != old.inode, -file.modified))[:4]:
             if await self._advance(position, file):
                 del self._positions[old.inode]
                 self._positions[file.inode] = position

@@ -50,14 +50,16 @@ class LogMerger:
 
     def take(self, until: float) -> Iterator[LogLine]:
         """Remove the lines that arrived until this monotonic time, and later arrivals that belong before them."""
-        due = (one.lines[-1].time for arrivals in self._waiting.values() for one in arrivals if one.at <= until)
+        due = (
+            arrival.lines[-1].time for arrivals in self._waiting.values() for arrival in arrivals if arrival.at <= until
+        )
         newest = max(due, default=-1.0)
         runs = []
         for source, arrivals in list(self._waiting.items()):
             run: list[LogLine] = []
             while arrivals:
                 first = arrivals[0]
-                some = first.lines if first.at <= until else [*takewhile(lambda one: one.time <= newest, first.lines)]
+                some = first.lines if first.at <= until else [*takewhile(lambda line: line.time <= newest, first.lines)]
                 run += some
                 first.lines = first.lines[len(some) :]
                 if first.lines:

@@ -40,7 +40,7 @@ class ReaderContext:
 
     query: LogQuery
     merger: LogMerger
-    told: Callable[[LogNotice], None]
+    on_notice: Callable[[LogNotice], None]
     lines: int
     """The most lines in the backlog of a source."""
     memory: int
@@ -66,10 +66,10 @@ class SourceReader:
     def set_state(self, kind: NoticeKind, text: str = "") -> None:
         if (state := LogNotice(self.node, self.source, kind, clean(text, 500))) != self.state:
             self.state = state
-            self.context.told(state)
+            self.context.on_notice(state)
 
     def inform(self, text: str, dropped: int = 0) -> None:
-        self.context.told(LogNotice(self.node, self.source, "info", clean(text, 500), dropped))
+        self.context.on_notice(LogNotice(self.node, self.source, "info", clean(text, 500), dropped))
 
     def convert_since(self, shell: LogShell) -> float:
         """Return the start of the period by the node's clock; 0 without one."""

@@ -44,10 +44,10 @@ class LogStream:
         nodes: Callable[[], Mapping[str, Node]],
         pool: Pool,
         sudo: bool,
-        told: Callable[[LogNotice], None] | None,
+        on_notice: Callable[[LogNotice], None] | None,
     ) -> None:
         self._query, self._names, self._nodes, self._pool, self._sudo = query, names, nodes, pool, sudo
-        self._told = told
+        self._notify = on_notice
         self._inventory = nodes()
         self._context = ReaderContext(
             query,
@@ -67,7 +67,7 @@ class LogStream:
         delay = DELAY + (context.interval if query.files else 0)
         try:
             for name in dict.fromkeys(self._names):
-                self._containers[name] = {one for one in query.containers if not _is_pattern(one)}
+                self._containers[name] = {container for container in query.containers if not _is_pattern(container)}
                 if reads_journal(query):
                     self._start(JournalReader(context, name))
                 if query.files:
@@ -118,8 +118,8 @@ class LogStream:
     def _on_notice(self, notice: LogNotice) -> None:
         if notice.kind in ("ready", "failed"):
             self._progress = time.monotonic()
-        if self._told:
-            self._told(notice)
+        if self._notify:
+            self._notify(notice)
 
     def _start(self, reader: SourceReader) -> None:
         if node := self._nodes().get(reader.node):
@@ -164,8 +164,14 @@ class LogStream:
 
     async def _start_matches(self, pattern: ContainerReader, connection: Connection) -> None:
         listed = await list_containers(connection, self._sudo)
-        matches = [one for one in listed.found if fnmatchcase(one.name, pattern.name) and one.name[:1].isalnum()]
-        names = {one.name for one in matches if one.running} or {one.name for one in matches}
+        matches = [
+            container
+            for container in listed.found
+            if fnmatchcase(container.name, pattern.name) and container.name[:1].isalnum()
+        ]
+        names = {container.name for container in matches if container.running} or {
+            container.name for container in matches
+        }
         started = self._containers[pattern.node]
         if not names:
             raise ProbeError("; ".join(listed.errors) or f"no container matches {pattern.name}")

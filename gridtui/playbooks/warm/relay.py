@@ -205,8 +205,8 @@ class WarmRelay:
 
     async def _answer(self, request: Mapping[str, str], data: bytes) -> Reply:
         if not request["command"]:  # reset_connection, reboot, wait_for_connection: the playbook wants new logins
-            for one in self._links.get(request["host"], ()):
-                one.cold = True
+            for workers in self._links.get(request["host"], ()):
+                workers.cold = True
             return _DECLINED
         link, parsed = self._find(request), parse_command(request["command"])
         if not link or not parsed or not await self._connect(link):

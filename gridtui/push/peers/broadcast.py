@@ -23,16 +23,16 @@ async def broadcast(
     nodes: Sequence[Node],
     pool: Pool,
     settings: SshSettings,
-    told: OnTransferProgress | None = None,
+    on_progress: OnTransferProgress | None = None,
     *,
-    ended: Callable[[TransferResult], None] | None = None,
-    say: Callable[[str], None] | None = None,
+    on_result: Callable[[TransferResult], None] | None = None,
+    on_notice: Callable[[str], None] | None = None,
     stop: Stop | None = None,
     timeout: float | None = None,
 ) -> list[TransferResult]:
     """Push to all nodes, through their neighbours where possible, and return the results in node order.
 
-    `told` receives progress, `ended` each result, and `say` a line whenever a node's feeder changes or a node falls back.
+    `on_progress` receives progress, `on_result` each result, and `on_notice` a line whenever a node's feeder changes or a node falls back.
     `timeout` limits the whole run, in seconds. Raises UsageError if a source is missing.
     """
     guard.check_sources(plan)
@@ -44,9 +44,9 @@ async def broadcast(
     def time_left() -> float | None:
         return max(0.1, timeout - relay.elapsed) if timeout else None
 
-    on_note = say or (lambda _: None)
-    fanout: FanOut[TransferResult] = FanOut(nodes, unfinished, on_result=ended, stop=stop)
-    relay = Relay(plan, pool, settings, fanout, told or (lambda _: None), on_note)
+    on_note = on_notice or (lambda _: None)
+    fanout: FanOut[TransferResult] = FanOut(nodes, unfinished, on_result=on_result, stop=stop)
+    relay = Relay(plan, pool, settings, fanout, on_progress or (lambda _: None), on_note)
     with fanout.deadline(timeout or None), contextlib.suppress(HaltedError):
         try:
             _check_plan(plan)
@@ -63,7 +63,14 @@ async def broadcast(
                 names = ", ".join(node.name for node in direct if relay.fallbacks[node.name] == reason)
                 on_note(f"{names}: sending directly: {reason}")
             await TransferRun(
-                plan, direct, settings, pool=pool, timeout=time_left(), told=told, ended=fanout.record, stop=stop
+                plan,
+                direct,
+                settings,
+                pool=pool,
+                timeout=time_left(),
+                on_progress=on_progress,
+                on_result=fanout.record,
+                stop=stop,
             ).finish()
 
         fanout.raise_if_halted()

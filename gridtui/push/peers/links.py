@@ -303,10 +303,12 @@ async def measure_latencies(
 
 def _choose_pairs(members: Sequence[RelayMember]) -> list[tuple[RelayMember, RelayMember]]:
     if len(members) <= _FULL_MESH:
-        return [(one, other) for one in members for other in members if one is not other]
+        return [(member, other) for member in members for other in members if member is not other]
     steps = [step for step in range(-_NEIGHBOURS, _NEIGHBOURS + 1) if step]
-    around = [(one, members[(index + step) % len(members)]) for index, one in enumerate(members) for step in steps]
-    return [(one, other) for one, other in dict.fromkeys(around) if one is not other]
+    around = [
+        (member, members[(index + step) % len(members)]) for index, member in enumerate(members) for step in steps
+    ]
+    return [(member, other) for member, other in dict.fromkeys(around) if member is not other]
 
 
 def _address_key(member: RelayMember) -> tuple[int, bytes]:

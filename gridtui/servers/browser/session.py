@@ -83,5 +83,5 @@ def format_notice(text: str) -> bytes:
     return f"\x1bc{text}\r\n".encode()
 
 
-def _clamp(cells: int) -> int:
-    return min(max(cells, 1), MAX_CELLS)
+def _clamp(width: int) -> int:
+    return min(max(width, 1), MAX_CELLS)

@@ -9,10 +9,10 @@ import math
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 
+from ...fleet.gpus import list_cards
 from ...model import MuteKind, State
 from ...model.metrics import CHECK, METRICS, Metric
 from ...monitor.health import CheckReport, NodeReport
-from ...ops.gpus import list_cards
 
 # Unit -> suffix and divisor. Dividing makes 91 % exactly 0.91.
 _UNITS: Mapping[str, tuple[str, float]] = {
@@ -90,7 +90,7 @@ def build_families(report: CheckReport, *, live: bool = False) -> Iterator[Metri
         (
             "gridtui_here_state",
             "State of the controller: 0 OK, 1 WARNING, 2 CRITICAL.",
-            report.here.verdict.state if report.here else State.OK,
+            report.controller.verdict.state if report.controller else State.OK,
         ),
     ):
         family = MetricFamily(name, text)
@@ -176,7 +176,9 @@ def _build_cards(report: CheckReport) -> tuple[MetricFamily, ...]:
         total.add(gpu.memory, labels)
         used.add(gpu.memory_used, labels)
         heat.add(gpu.celsius, labels)
-        for user in sorted({one.user for one in gpu.processes}):
-            amounts = [one.memory for one in gpu.processes if one.user == user and one.memory is not None]
+        for user in sorted({process.user for process in gpu.processes}):
+            amounts = [
+                process.memory for process in gpu.processes if process.user == user and process.memory is not None
+            ]
             held.add(sum(amounts) if amounts else None, labels + _build_labels(user=user))
     return families

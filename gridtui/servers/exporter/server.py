@@ -14,13 +14,12 @@ from prometheus_client.registry import Collector
 
 from ...errors import GridtuiError, SelectionError
 from ...events import MessageLogged
-from ...fleet.core import Fleet
+from ...fleet import Fleet
 from ...inventory.reload import InventoryWatch
 from ...inventory.selections import Selection
 from ...model import Status
-from ...monitor.check import bind_policies
 from ...monitor.health import CheckReport, NodeReport
-from ...monitor.health.policies import evaluate_policies
+from ...monitor.health.policies import bind_policies, evaluate_policies
 from ...monitor.state import copy_metrics, trip_metrics
 from .families import build_families
 from .file_sd import join_address

@@ -10,12 +10,13 @@ from typing import TYPE_CHECKING
 
 from ... import inventory as inventories
 from ...errors import UsageError
+from ...fleet.grid import AsyncGrid
 from ...inventory import Inventory
 from ...model import Node
 from ...ops.logs import LogQuery
 
 if TYPE_CHECKING:
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
     from ...playbooks import Playbook
 
 KINDS = ("exec", "push", "jobs")
@@ -36,7 +37,7 @@ class AccessOptions:
     """The user's options, as on the command line."""
 
     where: str = ""
-    leave: str = ""
+    exclude: str = ""
     allow: Sequence[str] = ()
     """`KIND` or `KIND=SELECTION`."""
     allow_local: bool = False
@@ -49,8 +50,8 @@ class AgentAccess:
     """A fleet and the limits of its use. Raises UsageError or SelectionError for invalid options."""
 
     def __init__(self, fleet: Fleet, options: AccessOptions, warn: Callable[[str], None]) -> None:
-        self.fleet = fleet
-        visible = _resolve_fixed(options.where, options.leave, fleet.inventory)
+        self.fleet, self.grid = fleet, AsyncGrid(fleet)
+        visible = _resolve_fixed(options.where, options.exclude, fleet.inventory)
         if not visible:
             raise UsageError("no node is selected", hint="correct -w or -x")
         self.inventory = _restrict(fleet.inventory, visible)
@@ -114,10 +115,10 @@ class AgentAccess:
         return names
 
 
-def _resolve_fixed(where: str, leave: str, inventory: Inventory) -> set[str]:
-    names = inventories.combine_selections(where, leave).bind(inventory).static
+def _resolve_fixed(where: str, exclude: str, inventory: Inventory) -> set[str]:
+    names = inventories.combine_selections(where, exclude).bind(inventory).static
     if names is None:
-        text = " ! ".join(filter(None, (where, leave)))
+        text = " ! ".join(filter(None, (where, exclude)))
         raise UsageError(
             f"cannot limit an agent to `{text}`: nodes report these values", hint="use names, groups or labels"
         )

@@ -14,7 +14,7 @@ from pydantic import AfterValidator, Field
 from ...errors import UsageError
 from ...exec import ExecResult, Task
 from ...model import Node, clean, size
-from ...push import TransferOptions, TransferPlan, TransferResult
+from ...push import TransferResult
 from .access import AgentAccess, fold
 from .tools import (
     MAX_EXCERPT,
@@ -79,19 +79,21 @@ class CommandOutput(NodeEntry):
 async def exec(access: AgentAccess, arguments: ExecArguments) -> Change[CommandOutput]:
     """Run a shell command on nodes, after confirmation. Identical output is folded; failures come first."""
     names = await access.choose_granted("exec", arguments.where)
-    task = Task(arguments.command, timeout=arguments.timeout, limit=min(1 << 20, MAX_OUTPUT // len(names)))
+    command = Task(arguments.command).command  # an invalid one is refused before the user is asked
 
     async def apply() -> Findings[CommandOutput]:
-        return await asyncio.to_thread(_report_output, await access.fleet.exec(task, names=names))
+        limit = min(1 << 20, MAX_OUTPUT // len(names))
+        results = await access.grid.on(names).run(command, timeout=arguments.timeout, max_output=limit)
+        return await asyncio.to_thread(_report_output, {name: result.details for name, result in results.items()})
 
     targets = describe_targets(access.fleet.nodes[name] for name in names)
-    return Change(f"Run on {targets}, for at most {arguments.timeout} s:{quote_command(task.command)}", apply)
+    return Change(f"Run on {targets}, for at most {arguments.timeout} s:{quote_command(command)}", apply)
 
 
 def _report_output(results: Mapping[str, ExecResult]) -> Findings[CommandOutput]:
     groups = group_names(
-        (name, replace(one, node="", seconds=0.0, error=one.error.removeprefix(f"{name}: ")))
-        for name, one in sorted(results.items(), key=lambda pair: pair[1].ok)
+        (name, replace(result, node="", seconds=0.0, error=result.error.removeprefix(f"{name}: ")))
+        for name, result in sorted(results.items(), key=lambda pair: pair[1].ok)
     )
     limit = min(MAX_EXCERPT, max(500, MAX_RESULT // 2 // len(groups)))
 
@@ -102,15 +104,15 @@ def _report_output(results: Mapping[str, ExecResult]) -> Findings[CommandOutput]
     entries = [
         CommandOutput(
             nodes=fold(names),
-            status=one.status,
-            exit=one.exit,
-            stdout=shorten(one.stdout, one.truncated),
-            stderr=shorten(one.stderr, one.truncated),
-            error=one.error + ("; the command may still be running" if one.left else ""),
+            status=result.status,
+            exit=result.exit,
+            stdout=shorten(result.stdout, result.truncated),
+            stderr=shorten(result.stderr, result.truncated),
+            error=result.error + ("; the command may still be running" if result.left else ""),
         )
-        for one, names in groups.items()
+        for result, names in groups.items()
     ]
-    return Findings(count_statuses({name: one.status for name, one in results.items()}), entries)
+    return Findings(count_statuses({name: result.status for name, result in results.items()}), entries)
 
 
 class PushArguments(ChangeArguments):
@@ -132,20 +134,24 @@ async def push(access: AgentAccess, arguments: PushArguments) -> Change[Transfer
     assert access.push_root
     root = access.push_root
     source, files = await asyncio.to_thread(_scan_source, root, arguments.source)
-    plan = TransferPlan((source,), arguments.destination)
-    dry = await access.fleet.push(replace(plan, options=TransferOptions(dry_run=True)), names=names)
+
+    async def copy(dry_run: bool) -> dict[str, TransferResult]:
+        results = await access.grid.on(names).push(source, arguments.destination, dry_run=dry_run)
+        return {name: result.details for name, result in results.items()}
+
+    dry = await copy(dry_run=True)
 
     async def apply() -> Findings[Transfer]:
         if await asyncio.to_thread(_scan_source, root, arguments.source) != (source, files):
             raise UsageError(
                 f"cannot push {arguments.source}: it has changed since the preview", hint="call push again"
             )
-        return _report_transfers(await access.fleet.push(plan, names=names))
+        return _report_transfers(await copy(dry_run=False))
 
     targets = describe_targets(access.fleet.nodes[name] for name in names)
-    preview, most = _report_transfers(dry), max(one.size for one in dry.values())
-    effect = f"up to {max(one.files for one in dry.values())} files and {size(most)} per node; {preview.summary}"
-    description = f"Copy to {targets}:\nfrom: {clean(source)}\nto: {plan.destination}\ndry run: {effect}"
+    preview, most = _report_transfers(dry), max(result.size for result in dry.values())
+    effect = f"up to {max(result.files for result in dry.values())} files and {size(most)} per node; {preview.summary}"
+    description = f"Copy to {targets}:\nfrom: {clean(source)}\nto: {arguments.destination}\ndry run: {effect}"
     return Change(description, apply, preview.entries)
 
 
@@ -156,19 +162,26 @@ def _scan_source(root: Path, source: str) -> tuple[str, dict[str, tuple[int, int
         raise UsageError(f"cannot push {source}: it is outside {root}, or behind a symbolic link")
     below = (os.path.join(parent, name) for parent, folders, files in os.walk(path) for name in (*folders, *files))
     try:
-        found = {name: os.lstat(name) for name in (str(path), *below)}
+        stats = {name: os.lstat(name) for name in (str(path), *below)}
     except OSError as error:
         raise UsageError(f"cannot push {source}: {error.strerror}") from None
     contents = source.endswith(("/", "/.")) or source == "."
-    return f"{path}{'/' * contents}", {name: (one.st_ino, one.st_size, one.st_ctime_ns) for name, one in found.items()}
+    return f"{path}{'/' * contents}", {
+        name: (stat.st_ino, stat.st_size, stat.st_ctime_ns) for name, stat in stats.items()
+    }
 
 
 def _report_transfers(results: Mapping[str, TransferResult]) -> Findings[Transfer]:
     entries = fold_entries(
-        (name, Transfer(status=one.status, files=one.files, changes=excerpt("\n".join(one.changes)), error=one.error))
-        for name, one in sorted(results.items(), key=lambda pair: pair[1].ok)
+        (
+            name,
+            Transfer(
+                status=result.status, files=result.files, changes=excerpt("\n".join(result.changes)), error=result.error
+            ),
+        )
+        for name, result in sorted(results.items(), key=lambda pair: pair[1].ok)
     )
-    return Findings(count_statuses({name: one.status for name, one in results.items()}), entries)
+    return Findings(count_statuses({name: result.status for name, result in results.items()}), entries)
 
 
 TOOLS = (Tool(exec, "exec"), Tool(push, "push"))

@@ -47,8 +47,10 @@ async def _query(
 
 
 def _summarise(entries: dict[str, Sequence[E]]) -> Findings[E]:
-    statuses = {name: "failed" if any(one.error for one in found) else "read" for name, found in entries.items()}
-    return Findings(count_statuses(statuses), fold_entries((name, one) for name in entries for one in entries[name]))
+    statuses = {name: "failed" if any(entry.error for entry in found) else "read" for name, found in entries.items()}
+    return Findings(
+        count_statuses(statuses), fold_entries((name, entry) for name in entries for entry in entries[name])
+    )
 
 
 class ProcessArguments(Arguments):
@@ -73,14 +75,14 @@ async def processes(access: AgentAccess, arguments: ProcessArguments) -> Finding
         found = await list_processes(connection, MAX_PROCESSES)
         return (
             ProcessEntry(
-                pid=one.pid,
-                name=one.name,
-                user=one.user,
-                state=one.state,
-                cpu=f"{one.cpu:.0f} %",
-                memory=size(one.memory),
+                pid=process.pid,
+                name=process.name,
+                user=process.user,
+                state=process.state,
+                cpu=f"{process.cpu:.0f} %",
+                memory=size(process.memory),
             )
-            for one in sorted(found, key=lambda one: -getattr(one, arguments.sort))[: arguments.count]
+            for process in sorted(found, key=lambda other: -getattr(other, arguments.sort))[: arguments.count]
         )
 
     return await _query(access, arguments.where, ProcessEntry, read)
@@ -112,16 +114,16 @@ async def unit_status(access: AgentAccess, arguments: UnitArguments) -> Findings
         found = [services.parse_show(reply.stdout)] if arguments.unit else services.parse_list(reply.stdout)
         return (
             UnitEntry(
-                unit=one.name,
-                state=one.state,
-                detail=one.detail,
-                at_boot=one.boot,
-                since="" if one.age is None else f"{duration(one.age)} ago",
-                restarts=one.restarts or 0,
-                memory=size(one.memory) if one.memory else "",
+                unit=service.name,
+                state=service.state,
+                detail=service.detail,
+                at_boot=service.boot,
+                since="" if service.age is None else f"{duration(service.age)} ago",
+                restarts=service.restarts or 0,
+                memory=size(service.memory) if service.memory else "",
             )
-            for one in found
-            if arguments.unit or one.state == "failed"
+            for service in found
+            if arguments.unit or service.state == "failed"
         )
 
     return await _query(access, arguments.where, UnitEntry, read)
@@ -145,7 +147,7 @@ async def disk_usage(access: AgentAccess, arguments: Selected) -> Findings[DiskE
     ).items():
         found = exam.sample.parts.get("filesystems") if exam and exam.sample else None
         if isinstance(found, tuple):
-            entries[name] = [_describe_disk(one) for one in sorted(found, key=lambda one: -one.percent)]
+            entries[name] = [_describe_disk(disk) for disk in sorted(found, key=lambda item: -item.percent)]
         else:
             entries[name] = [DiskEntry(error=found.why if found else (exam and exam.reach.error) or "no reply in time")]
     return _summarise(entries)

@@ -196,7 +196,7 @@ async def job_cancel(access: AgentAccess, arguments: CancelArguments) -> Change[
     async def apply() -> Findings[JobEntry]:
         nodes = [fleet.nodes[name].for_jobs() for name in names]
         async with fleet.audit.record("job", f"cancel {job.id}", nodes) as statuses:
-            changed = await fleet.jobs.when_unlocked(lambda: fleet.jobs.cancel([job.id]))
+            changed = await access.grid.job(str(job.id)).cancel(wait=False)
             statuses.update(dict.fromkeys(names, "ok" if changed else "unchanged"))
         now = fleet.jobs.show(job.id).job
         summary = f"job {job.id}: {now.state}"

@@ -13,11 +13,11 @@ from pydantic import Field
 
 from ...errors import UsageError
 from ...events import MessageLogged, NodeRebooted, VerdictChanged
+from ...fleet.gpus import drop_arguments, format_holder, read_board
 from ...model import State, Verdict, amounts, size
 from ...model.metrics import METRICS
 from ...monitor.health import CheckReport, NodeReport
 from ...monitor.recorder import RECORDED, Recording
-from ...ops.gpus import drop_arguments, format_holder, read_board
 from ...ops.logs import LogNotice, LogQuery
 from ...playbooks import PlaybookPlan
 from ...playbooks.model import PlaybookEvent, TaskResult, TaskState
@@ -62,7 +62,9 @@ async def list_nodes(access: AgentAccess, arguments: Selected) -> Findings[NodeS
         )
 
     names = await access.choose(arguments.where)
-    return Findings(count_statuses(dict.fromkeys(names, "nodes")), fold_entries((one, describe(one)) for one in names))
+    return Findings(
+        count_statuses(dict.fromkeys(names, "nodes")), fold_entries((name, describe(name)) for name in names)
+    )
 
 
 class Health(NodeEntry):
@@ -76,7 +78,9 @@ async def check(access: AgentAccess, arguments: Selected) -> Findings[Health]:
     report = await _check(access, arguments.where)
     counts = ", ".join(f"{count} {kind}" for kind, count in report.counts.items() if count)
     ordered = sorted(report.all, key=lambda node: _WORST_FIRST.index(node.verdict.state))
-    return Findings(f"{report.state.name}: {counts}", fold_entries((one.name, _describe(one)) for one in ordered))
+    return Findings(
+        f"{report.state.name}: {counts}", fold_entries((report.name, _describe(report)) for report in ordered)
+    )
 
 
 async def _check(access: AgentAccess, where: str) -> CheckReport:
@@ -125,7 +129,7 @@ async def explain(access: AgentAccess, arguments: OneNode) -> Findings[Explanati
         **_describe(node).model_dump(exclude={"nodes"}),
         address=access.inventory.nodes[arguments.node].public("address"),
         failed_layer=node.layer or "",
-        violated={one.rule: limits[one.rule] for one in node.verdict.reasons if one.rule in limits},
+        violated={reason.rule: limits[reason.rule] for reason in node.verdict.reasons if reason.rule in limits},
         metrics={name: _format_metric(name, value) for name, value in node.metrics.items() if math.isfinite(value)},
     )
     return Findings(f"{arguments.node} is {entry.state}", [entry])
@@ -207,7 +211,7 @@ async def gpus(access: AgentAccess, arguments: GpuArguments) -> Findings[GpuEntr
                 load=load,
                 memory=memory,
                 temperature=temperature,
-                processes=tuple(", ".join(cell or "-" for cell in format_holder(one)) for one in card.holders),
+                processes=tuple(", ".join(cell or "-" for cell in format_holder(process)) for process in card.holders),
                 problem=card.describe(),
             )
             entries.append((card.node, entry))
@@ -237,10 +241,10 @@ async def posture(access: AgentAccess, arguments: PostureArguments) -> Findings[
         grades[name] = f"grade {scan.grade}" if scan and scan.grade else "not graded"
         if report.error:
             found.append((0, name, PostureFinding(severity="error", title=report.error.removeprefix(f"{name}: "))))
-        for one in scan.counted if scan else ():
-            fix = f"playbook {one.playbook}" if one.playbook else one.advice
-            values = {"severity": one.severity.word, "title": one.title, "evidence": one.seen, "fix": fix}
-            found.append((-one.severity, name, first.setdefault(one.id, PostureFinding.model_validate(values))))
+        for finding in scan.counted if scan else ():
+            fix = f"playbook {finding.playbook}" if finding.playbook else finding.advice
+            values = {"severity": finding.severity.word, "title": finding.title, "evidence": finding.seen, "fix": fix}
+            found.append((-finding.severity, name, first.setdefault(finding.id, PostureFinding.model_validate(values))))
     found.sort(key=lambda row: row[0])
     summary = count_statuses(grades)
     if scans := [report.posture for report in reports.values() if report.posture]:
@@ -277,19 +281,21 @@ async def logs(access: AgentAccess, arguments: LogArguments) -> Findings[LogEntr
     count = min(arguments.lines, max(1, MAX_LOG_LINES // len(names)))
     query = LogQuery(arguments.units, arguments.files, arguments.containers, arguments.priority, since, count)
     notices: list[LogNotice] = []
-    async with aclosing(access.fleet.logs(query, names=names, told=notices.append)) as batches:
+    async with aclosing(access.fleet.logs(query, names=names, on_notice=notices.append)) as batches:
         lines = [line async for batch in batches for line in batch]
     same: dict[tuple[str, str], list[tuple[float, str]]] = {}
     for line in reversed(lines):
         same.setdefault((line.source, line.text), []).append((line.time, line.node))
-    notices = [one for one in notices if one.kind != "ready"]
+    notices = [notice for notice in notices if notice.kind != "ready"]
     pairs: list[tuple[str, LogEntry]] = []
     for (source, text), seen in same.items():
         entry = LogEntry(source=source, text=text, time=format_time(max(seen)[0]), count=len(seen))
         pairs += [(name, entry) for _, name in seen]
     # Last, so that many unreachable nodes do not displace the lines. The summary names them.
-    pairs += [(one.node, LogEntry(source=f"{one.source} ({one.kind})", text=one.text)) for one in notices]
-    statuses = dict.fromkeys(names, "read") | {one.node: one.kind for one in notices if one.kind != "info"}
+    pairs += [
+        (notice.node, LogEntry(source=f"{notice.source} ({notice.kind})", text=notice.text)) for notice in notices
+    ]
+    statuses = dict.fromkeys(names, "read") | {notice.node: notice.kind for notice in notices if notice.kind != "info"}
     summary = f"{len(lines)} lines, at most {count} per node and source; {count_statuses(statuses)}"
     return Findings(summary, await asyncio.to_thread(fold_entries, pairs))
 
@@ -377,12 +383,12 @@ async def playbook_dry_run(access: AgentAccess, arguments: PlaybookArguments) ->
             changed[event.node].append(event.task)
 
     plan = PlaybookPlan((access.playbooks[arguments.playbook],), check=True)
-    result = await access.fleet.playbook(plan, names=changed, told=collect)
+    result = await access.fleet.playbook(plan, names=changed, on_progress=collect)
     if result.error:
         raise UsageError(f"cannot run playbook {arguments.playbook}: {result.error}")
     entries = {
-        name: PlaybookEntry(status=one.status, would_change=tuple(changed.get(name, ())), error=one.error)
-        for name, one in result.outcomes.items()
+        name: PlaybookEntry(status=outcome.status, would_change=tuple(changed.get(name, ())), error=outcome.error)
+        for name, outcome in result.outcomes.items()
     }
     statuses = count_statuses({name: entry.status for name, entry in entries.items()})
     return Findings(f"dry run; {statuses}", fold_entries(entries.items()))

@@ -15,16 +15,16 @@ from ... import inventory as inventories
 from ... import ping
 from ..._base import store
 from ...errors import HostKeyError, LockedError, LoginError, StateError
+from ...fleet.check import CheckState, conclude_check, identify_check, plan_posture
 from ...model import Node, Sample, Status
 from ...monitor import health
-from ...monitor.check import CheckState, conclude_check, identify_check, plan_posture
 from ...monitor.monitor import MAX_SAMPLE_AGE
 from ...monitor.oneshot import PING_COUNT, Examination
 from ...monitor.posture_schedule import PostureSchedule
 from ...monitor.state import MonitoredNode, get_eager_metrics
 
 if TYPE_CHECKING:
-    from ...fleet.core import Fleet
+    from ...fleet import Fleet
     from ...monitor import Monitor
 
 MAX_DIRECT = 50
@@ -67,13 +67,13 @@ class LiveChecks:
     def has_other_keys(self, names: Iterable[str], agent: str) -> bool:
         """Whether a client with this SSH agent, or with a prompt for passphrases, may log in where the monitor cannot."""
         errors = [watch.setup_error if watch.reach.failed else None for watch in map(self._monitor.watch, names)]
-        rejected = [one for one in errors if isinstance(one, LoginError) and not isinstance(one, HostKeyError)]
+        rejected = [error for error in errors if isinstance(error, LoginError) and not isinstance(error, HostKeyError)]
         return bool(rejected) and (len(rejected) == len(errors) or agent not in ("", os.environ.get("SSH_AUTH_SOCK")))
 
     async def check(
         self,
         where: str,
-        leave: str,
+        exclude: str,
         warn: Thresholds,
         crit: Thresholds,
         *,
@@ -86,7 +86,7 @@ class LiveChecks:
     ) -> health.CheckReport:
         """Like `Fleet.check`. Without `all_metrics`, the costly ones are left out unless they have a rule. Raises CheckDeclined."""
         fleet, inventory, started = self._fleet, self._fleet.inventory, time.time()
-        chosen = inventories.combine_selections(where, leave, inventory)
+        chosen = inventories.combine_selections(where, exclude, inventory)
         names, rules = fleet.candidates(chosen), self._get_rules(warn, crit)
         watches = list(map(self._monitor.watch, names))
         facts = inventories.RequiredData.FACTS in chosen.needs
@@ -110,7 +110,7 @@ class LiveChecks:
         if chosen.needs:
             statuses: dict[str, Status] = {name: fleet.build_status(name, exam) for name, exam in exams.items()}
             exams = {name: exams[name] for name in chosen.resolve(inventory, statuses.get) if name in exams}
-        cached = self._get_state(where, leave)
+        cached = self._get_state(where, exclude)
         stored = cached.state
         stored.begin_run()
         stored.posture = self._posture
@@ -136,9 +136,9 @@ class LiveChecks:
             self._rules = nodes, health.rules_by_node(nodes.values(), settings)
         return self._rules[1]
 
-    def _get_state(self, where: str, leave: str) -> _CachedState:
+    def _get_state(self, where: str, exclude: str) -> _CachedState:
         """Return the state of a selection, reading it only if a direct check has replaced the file."""
-        path = CheckState.locate(identify_check(self._fleet, where, leave))
+        path = CheckState.locate(identify_check(self._fleet, where, exclude))
         cached = self._states.pop(path.name, None)
         if cached is None or cached.stamp != _read_stamp(path):
             cached = _CachedState(CheckState(path), _read_stamp(path))
@@ -194,7 +194,7 @@ class LiveChecks:
 
     async def close(self) -> None:
         self._closing.set()
-        await asyncio.gather(*(one.save for one in self._states.values() if one.save))
+        await asyncio.gather(*(state.save for state in self._states.values() if state.save))
 
 
 def _read_stamp(path: Path) -> int:

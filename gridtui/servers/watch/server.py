@@ -17,7 +17,7 @@ from ..._base.cancellation import time_limit
 from ..._base.store.files import translate_errors
 from ...errors import GridtuiError, LockedError, StateError
 from ...events import MessageLogged, NodeRebooted, VerdictChanged
-from ...fleet.core import Fleet
+from ...fleet import Fleet
 from ...inventory.reload import InventoryWatch
 from ...model import State
 from ...monitor.attached import share_nodes

@@ -152,9 +152,9 @@ class ConfigFiles:
         block = self._add(around)
         for raw in text.split("\n"):
             line = raw.strip()
-            if not line or line[0] == "#" or not (found := _LINE.fullmatch(line)):
+            if not line or line[0] == "#" or not (match := _LINE.fullmatch(line)):
                 continue
-            keyword, rest = found[1].lower(), found[2]
+            keyword, rest = match[1].lower(), match[2]
             if keyword in ("host", "match"):
                 self._heads.append((keyword, rest))
             if keyword == "host":
@@ -230,8 +230,8 @@ def _base(path: Path) -> Path:
 
 def _split_patterns(text: str) -> Patterns | None:
     """Split a value up to a comment. Returns None for quoting other than one double-quoted word."""
-    if found := re.fullmatch(r'"([^"\\]+)"', text):
-        return (found[1],)
+    if match := re.fullmatch(r'"([^"\\]+)"', text):
+        return (match[1],)
     if set("\"'\\") & set(text):
         return None
     words = text.split()

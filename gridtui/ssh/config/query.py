@@ -80,8 +80,10 @@ def build_query(node: Node, settings: SshSettings, *, fresh: bool = False) -> Co
     """Collect a node's configuration lines without running ssh. `fresh` checks the files for changes now. Raises ResolveError."""
     file = config_file_args(node, settings)
     paths = [Path(name) for name in file[1:] if name != "none"] if file else [_user_file(), files.SYSTEM]
-    found = files.read(paths, fresh=fresh)
-    return ConfigQuery(node, file, found.host_config(node.address, _user_and_port(node), _inventory_lines(node)), found)
+    config_files = files.read(paths, fresh=fresh)
+    return ConfigQuery(
+        node, file, config_files.host_config(node.address, _user_and_port(node), _inventory_lines(node)), config_files
+    )
 
 
 def find_cached(query: ConfigQuery) -> Options | None:
@@ -284,13 +286,13 @@ def _parse_error(stderr: bytes, arguments: list[str]) -> ResolveError:
     lines = [text for line in stderr.split(b"\n") if (text := clean(line.strip(), 300))]
     first = next(iter(lines), "ssh_config: ssh failed without a message")
     evidence = Evidence(command=" ".join(["ssh", "-G", *arguments]), stderr=" ⏎ ".join(lines[-5:]))
-    if found := re.match(r"(.+?):? line ([0-9]+): (.*)", " ".join(lines[-2:-1]) or first):
-        place = "SSH options of the inventory" if found[1] == "command-line" else f"{found[1]}:{found[2]}"
-        return ResolveError(f"{place}: {found[3]}", evidence=evidence)
-    if found := re.match(r"Bad owner or permissions on (.*)", first):
+    if match := re.match(r"(.+?):? line ([0-9]+): (.*)", " ".join(lines[-2:-1]) or first):
+        place = "SSH options of the inventory" if match[1] == "command-line" else f"{match[1]}:{match[2]}"
+        return ResolveError(f"{place}: {match[3]}", evidence=evidence)
+    if match := re.match(r"Bad owner or permissions on (.*)", first):
         return ResolveError(
-            f"{found[1]}: not trusted because other users can write to it",
-            hint=f"fix: chmod 600 {found[1]}",
+            f"{match[1]}: not trusted because other users can write to it",
+            hint=f"fix: chmod 600 {match[1]}",
             evidence=evidence,
         )
     return ResolveError(f"ssh_config: {first}", evidence=evidence)

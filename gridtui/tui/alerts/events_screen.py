@@ -8,6 +8,7 @@ from textual import on
 from textual.binding import BindingType
 
 from ...events import Event
+from ...monitor.event_text import event_time, is_alarm, label_before
 from ..actions import bindings
 from ..kit.lines import Lines
 from ..kit.table import TableColumn
@@ -26,7 +27,7 @@ class EventsScreen(TablePage[Event]):
             TableColumn("TIME", lambda event: (event_text.format_time(event, self._now), "dim")),
             TableColumn("NODE", lambda event: (event.node or "gridtui", "text")),
             TableColumn("EVENT", event_text.format_kind),
-            TableColumn("BEFORE", lambda event: (event_text.format_before(event), "faint"), optional=True),
+            TableColumn("BEFORE", lambda event: (label_before(event), "faint"), optional=True),
             TableColumn("WHY", lambda event: (event_text.explain(event, self._now), "text"), min_width=36),
         ]
         super().__init__(columns, id)
@@ -45,7 +46,7 @@ class EventsScreen(TablePage[Event]):
         if not changed and self.rows:
             self.show()
             return
-        events = list(filter(event_text.is_alarm if self._alarms else event_text.is_listed, self.context.fleet.log()))
+        events = list(filter(is_alarm if self._alarms else event_text.is_listed, self.context.fleet.log()))
         follow = self.table.cursor >= self.table.count - 1
         empty = "no alerts in the log" if self._alarms else "no events yet: changes of state and reboots appear here"
         self.set_rows(events, empty, len(events) if follow else None)
@@ -62,7 +63,7 @@ class EventsScreen(TablePage[Event]):
 
     @property
     def selected_time(self) -> float | None:
-        return event_text.event_time(event) if (event := self.table.selected) else None
+        return event_time(event) if (event := self.table.selected) else None
 
     @property
     def selected_nodes(self) -> list[str]:

@@ -58,13 +58,13 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
         self.set_focus(box)
         self._preview()
 
-    def _description(self, cells: int) -> list[StyledText]:
+    def _description(self, width: int) -> list[StyledText]:
         node_set = self.context.fleet.fold(self._names)
-        lines = wrap_styled(text.plain(node_set), cells, "strong")
+        lines = wrap_styled(text.plain(node_set), width, "strong")
         if self._kind is MuteKind.ACKNOWLEDGED:
             return [
                 *lines,
-                *wrap_styled("The alert returns if the problem gets worse or a new one appears.", cells, "dim"),
+                *wrap_styled("The alert returns if the problem gets worse or a new one appears.", width, "dim"),
             ]
         keys = " ".join(map(self.context.key, ("shorter", "longer")))
         suggestions: StyledText = (
@@ -75,7 +75,7 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
             return [*lines, suggestions]
         return [
             *lines,
-            *wrap_styled("Still monitored, but no alerts and no new jobs. The duration is optional.", cells, "dim"),
+            *wrap_styled("Still monitored, but no alerts and no new jobs. The duration is optional.", width, "dim"),
             suggestions,
         ]
 
@@ -83,7 +83,7 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
     def _preview(self) -> None:
         value, now = self.query_one("#typed", Input).value, self.context.clock()
         self.query_one("#preview", Panel).show(
-            lambda cells: _wrap_spans(alerts_text.preview_mute(self._kind, value, now), cells)
+            lambda width: _wrap_spans(alerts_text.preview_mute(self._kind, value, now), width)
         )
 
     @on(Input.Submitted, "#typed")
@@ -112,5 +112,5 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
             self.dismiss(None)
 
 
-def _wrap_spans(spans: StyledText, cells: int) -> list[StyledText]:
-    return [part for value, role in spans for part in wrap_styled(value, cells, role)]
+def _wrap_spans(spans: StyledText, width: int) -> list[StyledText]:
+    return [part for value, role in spans for part in wrap_styled(value, width, role)]

@@ -32,10 +32,10 @@ class AlertNotifier:
         self._last_title = ""
 
     def update(
-        self, statuses: Iterable[Status], clock: Callable[[], float] = time.monotonic, here: Verdict | None = None
+        self, statuses: Iterable[Status], clock: Callable[[], float] = time.monotonic, controller: Verdict | None = None
     ) -> None:
-        """Count the alerts and ring if one is new. A node's first verdict never rings. `here` is the controller's own alert."""
-        active, known = [here.node] if here else [], [CONTROLLER]
+        """Count the alerts and ring if one is new. A node's first verdict never rings. `controller` is the controller's own alert."""
+        active, known = [controller.node] if controller else [], [CONTROLLER]
         for status in statuses:
             verdict = status.verdict  # 0.2 µs per healthy node
             if verdict.state is State.OK:

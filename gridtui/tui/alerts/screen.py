@@ -121,10 +121,10 @@ class AlertLines(Lines):
 
     def parts(self, index: int) -> StyledText:
         row = self._rows[index]
-        cells = max(1, self.scrollable_content_region.width - 2)
+        width = max(1, self.scrollable_content_region.width - 2)
         if isinstance(row, AlertSection):
-            return format_row(row, self._column, self._now, cells, opened=row.key not in self._folded)
-        return format_row(row, self._column, self._now, cells, row.node in self._opened)
+            return format_row(row, self._column, self._now, width, opened=row.key not in self._folded)
+        return format_row(row, self._column, self._now, width, row.node in self._opened)
 
     def heading(self, y: int) -> StyledText:
         return (("  ", "header"), *text.format_titles(self._column, self.scrollable_content_region.width - 2))
@@ -209,8 +209,10 @@ class AlertsScreen(Page):
         mutes = context.fleet.mutes()
         if changed or mutes != self._mutes:
             status = context.feed.status
-            here = context.fleet.controller
-            self._alerts = grouped([*([here] if here else []), *(status(name).verdict for name in context.fleet.nodes)])
+            controller = context.fleet.controller
+            self._alerts = grouped(
+                [*([controller] if controller else []), *(status(name).verdict for name in context.fleet.nodes)]
+            )
             self._mutes = mutes
             self._resolved = [
                 alert

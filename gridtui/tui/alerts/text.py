@@ -76,25 +76,25 @@ AlertRow = Alert | DependentNode | Mute | ResolvedAlert | AlertSection
 
 def find_resolved(events: Iterable[Event]) -> list[ResolvedAlert]:
     """The resolved alerts, newest first. If monitoring was off, an alert resolves when its node is next found healthy."""
-    found, last = [], dict[str, Verdict]()
+    alerts, last = [], dict[str, Verdict]()
     for event in events:
         if isinstance(event, VerdictChanged):
             before = event.before if event.before.known else last.get(event.node, event.before)
             if event.after.state is State.OK is not before.state and before.known and before.blamed is None:
-                found.append(ResolvedAlert(before, event.time))
+                alerts.append(ResolvedAlert(before, event.time))
             last[event.node] = event.after if event.after.known else before
-    return found[: -MAX_RESOLVED - 1 : -1]
+    return alerts[: -MAX_RESOLVED - 1 : -1]
 
 
 def build_rows(
-    found: AlertGroups, mutes: Sequence[Mute], resolved: Sequence[ResolvedAlert], opened: Set[str], folded: Set[str]
+    groups: AlertGroups, mutes: Sequence[Mute], resolved: Sequence[ResolvedAlert], opened: Set[str], folded: Set[str]
 ) -> list[AlertRow]:
     """`opened` holds the expanded parents, `folded` the keys of the collapsed sections."""
-    lines: list[AlertRow] = _entries(found.active, opened)
-    unhealthy = {alert.node for alert in (*found.active, *found.muted)}
+    lines: list[AlertRow] = _entries(groups.active, opened)
+    unhealthy = {alert.node for alert in (*groups.active, *groups.muted)}
     healthy = [mute for mute in mutes if mute.node not in unhealthy]
     parts: Sequence[tuple[AlertSection, Sequence[AlertRow]]] = (
-        (AlertSection(MUTED_TITLE, len(found.muted) + len(healthy)), [*_entries(found.muted, opened), *healthy]),
+        (AlertSection(MUTED_TITLE, len(groups.muted) + len(healthy)), [*_entries(groups.muted, opened), *healthy]),
         (AlertSection(RESOLVED_TITLE, len(resolved)), resolved),
     )
     for heading, part in parts:
@@ -103,9 +103,9 @@ def build_rows(
     return lines
 
 
-def _entries(found: Iterable[Alert], opened: Set[str]) -> list[AlertRow]:
+def _entries(alerts: Iterable[Alert], opened: Set[str]) -> list[AlertRow]:
     lines: list[AlertRow] = []
-    for alert in found:
+    for alert in alerts:
         lines.append(alert)
         if alert.node in opened:
             lines += [DependentNode(name, alert.node) for name in alert.behind]
@@ -122,19 +122,19 @@ def row_key(row: AlertRow) -> RowKey:
     return type(row), row.node, row.time if isinstance(row, ResolvedAlert) else 0.0
 
 
-def format_summary(found: AlertGroups, mutes: Sequence[Mute], resolved: int) -> list[StyledText]:
+def format_summary(groups: AlertGroups, mutes: Sequence[Mute], resolved: int) -> list[StyledText]:
     """The numbers of active, muted and resolved alerts."""
     # The total is in the corner, as on every screen.
-    first: list[StyledText] = [] if found.active else [(("no alerts", "strong"),)]
-    kinds = Counter(_kind(alert.verdict) for alert in found.active)
+    first: list[StyledText] = [] if groups.active else [(("no alerts", "strong"),)]
+    kinds = Counter(_kind(alert.verdict) for alert in groups.active)
     first += [
         ((f"{GLYPHS[kind]} {kinds[kind]} {STATE_LABELS[kind]}", ROLES[kind]),) for kind in StateKind if kinds[kind]
     ]
-    if behind := sum(len(alert.behind) for alert in (*found.active, *found.muted)):
+    if behind := sum(len(alert.behind) for alert in (*groups.active, *groups.muted)):
         first.append(((f"{GLYPHS[StateKind.EXPLAINED]} {behind} {STATE_LABELS[StateKind.EXPLAINED]}", "dim"),))
     counts = dict.fromkeys(MuteKind, 0)
-    unhealthy = {alert.node for alert in (*found.active, *found.muted)}
-    for alert in found.muted:
+    unhealthy = {alert.node for alert in (*groups.active, *groups.muted)}
+    for alert in groups.muted:
         counts[alert.verdict.mute.hush if alert.verdict.mute else MuteKind.MAINTENANCE] += 1
     for mute in mutes:
         counts[mute.hush] += mute.node not in unhealthy
@@ -149,22 +149,22 @@ def format_summary(found: AlertGroups, mutes: Sequence[Mute], resolved: int) -> 
 # ---- lines ----
 
 
-def _join_columns(name: int, cells: int, node: Span, state: Span, age: Span, since: Span) -> StyledText:
+def _join_columns(name: int, width: int, node: Span, state: Span, age: Span, since: Span) -> StyledText:
     """The columns before WHY. Narrow screens show only the glyph of the state."""
     return (
         (text.fit(node[0], name) + "  ", node[1]),
-        (state[0][0] if cells < 60 else text.fit(state[0], 14), state[1]),
+        (state[0][0] if width < 60 else text.fit(state[0], 14), state[1]),
         (text.fit(age[0], 8, right=True) + "  ", age[1]),
-        (text.fit(since[0], 13 if cells >= 100 else 0), since[1]),
+        (text.fit(since[0], 13 if width >= 100 else 0), since[1]),
     )
 
 
-def format_titles(name: int, cells: int) -> StyledText:
-    titles = ("NODE", "STATE" if cells >= 60 else " ", "AGE", "SINCE")
-    return (*_join_columns(name, cells, *((title, "header") for title in titles)), ("WHY", "header"))
+def format_titles(name: int, width: int) -> StyledText:
+    titles = ("NODE", "STATE" if width >= 60 else " ", "AGE", "SINCE")
+    return (*_join_columns(name, width, *((title, "header") for title in titles)), ("WHY", "header"))
 
 
-def format_row(row: AlertRow, name: int, now: float, cells: int, opened: bool = False) -> StyledText:
+def format_row(row: AlertRow, name: int, now: float, width: int, opened: bool = False) -> StyledText:
     """Format a row for a width of `cells`, with `name` cells for the node name."""
     fold = "▾" if opened else "▸"
     if isinstance(row, AlertSection):
@@ -172,21 +172,21 @@ def format_row(row: AlertRow, name: int, now: float, cells: int, opened: bool = 
     if isinstance(row, DependentNode):
         values = (f"  {row.node}", f"{GLYPHS[StateKind.EXPLAINED]} {STATE_LABELS[StateKind.EXPLAINED]}", "", "")
         return (
-            *_join_columns(name, cells, *((value, "dim") for value in values)),
+            *_join_columns(name, width, *((value, "dim") for value in values)),
             (text.plain(f"behind {row.parent}"), "dim"),
         )
     role = _role(row.verdict) if isinstance(row, Alert) and row.verdict.alert else "dim"
     active = role != "dim"
     parts = _join_columns(
         name,
-        cells,
+        width,
         (row.node, "strong") if active else (f"  {row.node}", "text"),
         (_state(row), role),
         (text.age(now - _since(row)), "dim"),
         (_clock(_since(row), now), "dim"),
     )
     behind = f"  {fold} {plural(len(row.behind), 'node')} behind it" if isinstance(row, Alert) and row.behind else ""
-    why = fit_causes(_list_causes(row), max(20, cells - text.total_width(parts) - len(behind)))
+    why = fit_causes(_list_causes(row), max(20, width - text.total_width(parts) - len(behind)))
     note = _format_note(row, now)
     return (*parts, (why, "text" if active else "dim"), (behind, "accent"), (note and f"; {note}", "dim"))
 

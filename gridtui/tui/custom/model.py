@@ -104,9 +104,9 @@ def _parse_parameter(name: str, value: object) -> tuple[str, ...]:
     if name in (*NODE_PLACEHOLDERS, *TARGET_PLACEHOLDERS):
         raise UsageError(f"parameter `{name}` has the name of a built-in placeholder", hint="rename it")
     choices = value if isinstance(value, list) else [value]
-    if not choices or not all(type(one) in (str, int, float) and str(one).isprintable() for one in choices):
+    if not choices or not all(type(choice) in (str, int, float) and str(choice).isprintable() for choice in choices):
         raise UsageError(f"parameter `{name}` must be a default on one line, or a list of choices")
-    return tuple(str(one).strip() for one in choices)
+    return tuple(str(choice).strip() for choice in choices)
 
 
 def split_assignments(line: str) -> dict[str, str]:
@@ -119,7 +119,7 @@ def split_assignments(line: str) -> dict[str, str]:
 
 def split_choices(line: str) -> dict[str, list[str]]:
     """Parse `level=err|info pattern='a|b'`: a quoted `|` is text. Raises UsageError."""
-    marked = re.sub(r"""(\\.|'[^']*'|"(?:\\.|[^"\\])*")|\|""", lambda found: found[1] or "\0", line)
+    marked = re.sub(r"""(\\.|'[^']*'|"(?:\\.|[^"\\])*")|\|""", lambda match: match[1] or "\0", line)
     return {name: value.split("\0") for name, value in split_assignments(marked).items()}
 
 

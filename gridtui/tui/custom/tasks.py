@@ -123,6 +123,6 @@ async def run_in_terminal(context: DashboardContext, task: CustomTask, pause: bo
         if status:
             errors[name] = f"exit {status}"
     context.fleet.refresh(started)
-    context.activity.record_change(task.command, started, errors, kind=ActivityKind.CUSTOM)
+    context.activity.record_change(task.command, started, errors, kind=ActivityKind.CUSTOM, audited=not task.local)
     if errors:
         context.app.warn(plain(f"{context.fleet.fold(errors)}: {'; '.join(dict.fromkeys(errors.values()))}"))

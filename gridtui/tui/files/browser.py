@@ -214,8 +214,8 @@ class FilesScreen(TablePage[FileEntry]):
 
     def action_open_path(self) -> None:
         def complete(typed: str) -> list[Completion]:
-            found = [entry for entry in self._listing.entries if typed and entry.name.startswith(typed)]
-            return [Completion(entry.name, entry.name) for entry in found if entry.name.isprintable()]
+            entries = [entry for entry in self._listing.entries if typed and entry.name.startswith(typed)]
+            return [Completion(entry.name, entry.name) for entry in entries if entry.name.isprintable()]
 
         def answered(values: FormValues | None) -> None:
             if values:

@@ -84,7 +84,7 @@ class DownloadScreen(TablePage[NodeDownload]):
         return "download"
 
     def summary(self) -> list[StyledText]:
-        saved, total = sum(bool(one.saved and not one.error) for one in self.rows), len(self.rows)
+        saved, total = sum(bool(download.saved and not download.error) for download in self.rows), len(self.rows)
         result = f"saved from {saved} of {text.plural(total, 'node')}", "ok" if saved == total else "text"
         return [format_location("", self._run.path, self.size.width), (result,)]
 

@@ -168,7 +168,7 @@ class FileReviewScreen(TextPage):
         try:
             how = "" if await files.write(before, self._data, sudo) else " in place"
         except FileError as error:
-            context.activity.record_change(description, [before.node], str(error))
+            context.activity.record_change(description, [before.node], str(error), audited=True)
             if error.code != "changed":
                 raise
             self._current = await files.read(before.node, before.path, sudo)
@@ -180,7 +180,7 @@ class FileReviewScreen(TextPage):
             if isinstance(self._source, SavedEdit) and not self._conflict and self._source in files.edits:
                 files.edits.pop()  # the next undo goes further back
                 files.edits.remove(self._source)
-            context.activity.record_change(description, [before.node])
+            context.activity.record_change(description, [before.node], audited=True)
             context.app.notify(plain(f"saved {before.node}:{path}{how}"))
         self._on_saved()
         await self._finish()

@@ -20,7 +20,7 @@ from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.lines import Lines
 from ..kit.output import OutputLines, OutputText
 from ..kit.text import StyledText
-from ..page import DetailPage, SearchablePage
+from ..page import DetailPage, OutputSearch
 
 
 class SudoSwitch:
@@ -39,9 +39,9 @@ def format_name(name: str) -> str:
     return text.plain(escape_text(name))
 
 
-def format_location(node: str, path: str, cells: int) -> StyledText:
+def format_location(node: str, path: str, width: int) -> StyledText:
     """`node:/path` in about half of the width. A long path loses its start."""
-    shown, space = format_name(path), max(12, cells // 2)
+    shown, space = format_name(path), max(12, width // 2)
     if (excess := text.width(shown) - space) > 0:
         shown = "…" + text.window(shown, excess + 1, space)
     return ((f"{text.plain(node)}:" if node else "", "accent"), (shown, "strong"))
@@ -93,20 +93,24 @@ class FileLines(OutputLines):
         self.shift(0)
 
 
-class TextPage(SearchablePage, DetailPage):
+class TextPage(DetailPage):
     """A summary line, searchable text, a detail line and the key bar."""
 
     def __init__(self) -> None:
         super().__init__()
+        self._search = OutputSearch(self, self._find)
         self.view = FileLines(id="list")
 
     def summary(self) -> list[StyledText]:
         raise NotImplementedError
 
+    def controllers(self) -> Sequence[object]:
+        return (*super().controllers(), self._search)
+
     def compose(self) -> ComposeResult:
         yield TextLine("raised", cut=True, id="summary")
         yield self.view
-        yield self.search_box()
+        yield self._search.build_box()
         yield TextLine("raised", cut=True, id="detail")
         yield KeyBar(key_bar_actions(self.scope), self.context.keys, id="keys")
 
@@ -132,7 +136,7 @@ class TextPage(SearchablePage, DetailPage):
     def _clear_message(self) -> None:
         self.show_message("")
 
-    def _find(self, step: int, including: bool = False) -> None:
+    def _find(self, step: int, including: bool) -> None:
         view = self.view
         if not view.needle:
             return

@@ -133,7 +133,7 @@ class FileVersionsScreen(TablePage[VersionRow]):
             names = [version.node for version in group]
             state = _STATES.get(group[0].state) or (("▲ differs", "warning") if rows else (f"● {common}", "ok"))
             details = dict.fromkeys(
-                one.entry.permissions if one.entry else text.strip_address(one.reason) for one in group
+                version.entry.permissions if version.entry else text.strip_address(version.reason) for version in group
             )
             role = "warning" if len(details) > 1 and group[0].digest else "dim"
             detail = text.plain(", ".join(details)), role
@@ -161,7 +161,7 @@ class FileVersionsScreen(TablePage[VersionRow]):
         common, other = contents = await asyncio.gather(*map(self._read, rows))
         if common.more or other.more:
             raise FileError("large", f"larger than {size(PART_SIZE)}")
-        if [hash_content(one.data) for one in contents] != [one.first.digest for one in rows]:
+        if [hash_content(content.data) for content in contents] != [row.first.digest for row in rows]:
             raise FileError(
                 "changed", f"the file has changed; press {self.context.key('reload_file')} to compare again"
             )

@@ -104,7 +104,7 @@ class FileScreen(TextPage):
         self._actions = FileActions(self, content.node, sudo, lambda _: path, lambda: self._load(self._file.part))
 
     def controllers(self) -> Sequence[object]:
-        return (self._actions,)
+        return (*super().controllers(), self._actions)
 
     @property
     def breadcrumb(self) -> str:

@@ -99,14 +99,14 @@ class FleetColumn:
     about: str = ""
     """The description in the column dialog."""
 
-    def align(self, content: str, cells: int) -> str:
+    def align(self, content: str, width: int) -> str:
         """Place a title or total above the column's numbers."""
-        return text.fit(content.rjust(self.min_width) if self.right else content, cells)
+        return text.fit(content.rjust(self.min_width) if self.right else content, width)
 
 
-def format_bar(percent: float | None, cells: int, role: str = "") -> StyledText:
+def format_bar(percent: float | None, width: int, role: str = "") -> StyledText:
     """A bar coloured by its value, unless it has a `role`."""
-    filled, rest = text.bar(percent, cells)
+    filled, rest = text.bar(percent, width)
     return ((filled, role or usage_role(percent)), (rest, "track"))
 
 
@@ -148,10 +148,10 @@ def _hide_flat(line: str) -> str:
 def _history_column(name: str, priority: int, default_from: int, *metrics: str, least: float = 0.0) -> FleetColumn:
     """A sparkline of a percentage or, with the `least` top of its scale, of a sum of rates."""
 
-    def cell(data: CellData, cells: int) -> StyledText:
-        series = [data.history(metric)[-cells:] for metric in metrics]
+    def cell(data: CellData, width: int) -> StyledText:
+        series = [data.history(metric)[-width:] for metric in metrics]
         values = series[0] if len(series) == 1 else [sum(some) for some in zip(*series, strict=False)]
-        line = text.ticks(values, cells, None if least else 100.0, least)
+        line = text.ticks(values, width, None if least else 100.0, least)
         return ((_hide_flat(line), "faint" if data.stale else "flow0"),)
 
     about = f"history of {name[:-1]}"
@@ -165,23 +165,23 @@ def _role(data: CellData, name: str, value: float | None) -> str:
     for reason in data.status.verdict.reasons:
         if reason.soft or reason.rule == "gpu.temp":  # no column shows that value
             continue
-        if (found := _WORD.match(reason.rule)) and found.group() == noun:
+        if (match := _WORD.match(reason.rule)) and match.group() == noun:
             return STATE_ROLES[reason.state]
     return "text"
 
 
-def _state(data: CellData, cells: int) -> StyledText:
+def _state(data: CellData, width: int) -> StyledText:
     state = data.state
     label = STATE_LABELS[state.kind] if state.kind is StateKind.EXPLAINED else state.label
     label = label.removesuffix(f": {Layer.EXPORTER}")  # too wide, and the only layer of its source
     role = "dim" if state.kind is StateKind.UP else state.role
-    return ((state.glyph, state.role), (text.fit(f" {label}", cells - 1), role))
+    return ((state.glyph, state.role), (text.fit(f" {label}", width - 1), role))
 
 
-def _name(data: CellData, cells: int) -> StyledText:
+def _name(data: CellData, width: int) -> StyledText:
     kind = data.state.kind
     role = "strong" if kind <= StateKind.WARNING else "dim" if data.state.no_data else "text"
-    return ((text.fit(INDENT * data.depth + data.status.node.name, cells), role),)
+    return ((text.fit(INDENT * data.depth + data.status.node.name, width), role),)
 
 
 def _age_key(status: Status) -> float | None:
@@ -190,31 +190,31 @@ def _age_key(status: Status) -> float | None:
     return -verdict.problem_since if verdict.since and verdict.known and verdict.state is not State.OK else None
 
 
-def _age(data: CellData, cells: int) -> StyledText:
+def _age(data: CellData, width: int) -> StyledText:
     key = _age_key(data.status)
-    return ((text.fit("" if key is None else rounding.age(data.now + key), cells, right=True), "dim"),)
+    return ((text.fit("" if key is None else rounding.age(data.now + key), width, right=True), "dim"),)
 
 
-def _rtt(data: CellData, cells: int) -> StyledText:
+def _rtt(data: CellData, width: int) -> StyledText:
     trips = data.status.trips
     if trips.method is PingMethod.LOCAL:
-        return ((text.fit("local", cells, right=True), "dim"),)
+        return ((text.fit("local", width, right=True), "dim"),)
     if trips.last is None and trips.sent:
-        return ((text.fit("lost", cells, right=True), "critical" if trips.received else "faint"),)
-    return ((text.fit(rounding.round_trip(trips.last), cells, right=True), _role(data, "rtt", trips.last)),)
+        return ((text.fit("lost", width, right=True), "critical" if trips.received else "faint"),)
+    return ((text.fit(rounding.round_trip(trips.last), width, right=True), _role(data, "rtt", trips.last)),)
 
 
-def _spark(data: CellData, cells: int) -> StyledText:
-    line = _hide_flat(text.spark(data.trips, cells, MIN_RTT_RANGE))
+def _spark(data: CellData, width: int) -> StyledText:
+    line = _hide_flat(text.spark(data.trips, width, MIN_RTT_RANGE))
     if text.LOST not in line:
         return ((line, "flow0"),)
     return tuple((part, "critical" if part[0] == text.LOST else "flow0") for part in re.findall(r"×+|[^×]+", line))
 
 
-def _loss(data: CellData, cells: int) -> StyledText:
+def _loss(data: CellData, width: int) -> StyledText:
     trips = data.status.trips
     loss = 0.0 if trips.method is PingMethod.LOCAL else trips.loss
-    return ((text.fit(rounding.loss(loss), cells, right=True), "dim" if loss < 1 else _role(data, "loss", loss)),)
+    return ((text.fit(rounding.loss(loss), width, right=True), "dim" if loss < 1 else _role(data, "loss", loss)),)
 
 
 def format_labels(status: Status) -> str:
@@ -222,26 +222,26 @@ def format_labels(status: Status) -> str:
     return " ".join(f"{name}={value}" for name, value in status.node.labels.items())
 
 
-def _labels(data: CellData, cells: int) -> StyledText:
-    return ((text.fit(format_labels(data.status), cells), "dim"),)
+def _labels(data: CellData, width: int) -> StyledText:
+    return ((text.fit(format_labels(data.status), width), "dim"),)
 
 
-def _reason(data: CellData, cells: int) -> StyledText:
+def _reason(data: CellData, width: int) -> StyledText:
     if not (causes := list_causes(data.status, data.state)):
-        return ((" " * cells, "dim"),)
+        return ((" " * width, "dim"),)
     verdict = data.status.verdict
     # A muted node keeps its state, but its reason is dimmed.
     quiet = verdict.mute is not None or data.state.kind is StateKind.UP
     lead = f" {MUTE_GLYPHS[verdict.mute.hush]} " if verdict.mute is not None else " "
-    return ((text.fit(lead + fit_causes(causes, cells - len(lead)), cells), "dim" if quiet else data.state.role),)
+    return ((text.fit(lead + fit_causes(causes, width - len(lead)), width), "dim" if quiet else data.state.role),)
 
 
-def _posture(data: CellData, cells: int) -> StyledText:
+def _posture(data: CellData, width: int) -> StyledText:
     posture = data.posture
     if posture is None or posture.score is None or posture.grade is None:
-        return ((" " * cells, "faint"),)
+        return ((" " * width, "faint"),)
     role = "dim" if data.state.no_data else GRADE_ROLES[posture.grade]
-    return ((text.fit(f"{posture.score} {posture.grade}", cells, right=True), role),)
+    return ((text.fit(f"{posture.score} {posture.grade}", width, right=True), role),)
 
 
 def _posture_key(status: Status) -> None:
@@ -330,10 +330,10 @@ class TableLayout:
     def at(self, x: int) -> FleetColumn | None:
         """The column under the cell `x`."""
         left = GUTTER
-        for column, cells in self.columns:
-            if left <= x < left + cells + self.gap:
+        for column, width in self.columns:
+            if left <= x < left + width + self.gap:
                 return column
-            left += cells + self.gap
+            left += width + self.gap
         return None
 
 
@@ -373,8 +373,8 @@ def _share_width(columns: Sequence[FleetColumn], width: int, gap: int, name: int
         if grows:
             # Text uses any remaining space, but a bar or a state needs all of its width.
             most = {"name": min(name, widths.get("name", 0) + space), "why": widths.get("why", 0) + space}
-            step = {key: min(cells, most.get(key, cells)) for key, cells in step.items() if key in widths}
-        if (needed := sum(cells - widths.get(key, -gap) for key, cells in step.items())) <= space:
+            step = {key: min(width, most.get(key, width)) for key, width in step.items() if key in widths}
+        if (needed := sum(width - widths.get(key, -gap) for key, width in step.items())) <= space:
             widths |= step
             space -= needed
     if last := next((key for key in ("labels", "why", "trips") if key in widths), None):

@@ -75,9 +75,9 @@ def curve_role(number: int) -> str:
     return f"curve{number % MAX_NODES}"
 
 
-def format_legend(names: Sequence[str], states: Sequence[DisplayState], cells: int, chosen: int) -> list[StyledText]:
+def format_legend(names: Sequence[str], states: Sequence[DisplayState], width: int, chosen: int) -> list[StyledText]:
     """`A ● web01` for each node, with the selected one in brackets."""
-    space = max(4, cells // max(1, len(names)) - 7)
+    space = max(4, width // max(1, len(names)) - 7)
     chunks: list[StyledText] = []
     for number, (name, state) in enumerate(zip(names, states, strict=True)):
         words = text.plain(name)
@@ -94,15 +94,15 @@ def format_legend(names: Sequence[str], states: Sequence[DisplayState], cells: i
     return chunks
 
 
-def _column_width(cells: int, nodes: int) -> int:
-    return max(8, min(44, (cells - LABEL_WIDTH) // max(1, nodes)))
+def _column_width(width: int, nodes: int) -> int:
+    return max(8, min(44, (width - LABEL_WIDTH) // max(1, nodes)))
 
 
 def value_rows(
-    statuses: Sequence[Status], scores: Sequence[float | None], cells: int, chosen: int = 0
+    statuses: Sequence[Status], scores: Sequence[float | None], width: int, chosen: int = 0
 ) -> list[StyledText]:
     """One row per metric, with each node's value and its distance from the median."""
-    column = _column_width(cells, len(statuses))
+    column = _column_width(width, len(statuses))
     lines = [_header(statuses, column, chosen)]
     states = [display_state(status) for status in statuses]
     lines.append(
@@ -139,9 +139,9 @@ def _row(metric: DisplayMetric, found: Sequence[float | None], column: int) -> S
     median = statistics.median(known)
     best = _best(metric, known)
     parts: list[Span] = [(text.fit(metric.title, LABEL_WIDTH), "dim")]
-    cells = min(_VALUE_WIDTH, column - 1)
+    width = min(_VALUE_WIDTH, column - 1)
     for value in found:
-        shown = text.fit(metric.form(value), cells, right=True)
+        shown = text.fit(metric.form(value), width, right=True)
         parts.append((shown, "faint" if value is None else "text"))
         words, role = "", "dim"
         if value is not None and len(known) > 1:
@@ -149,7 +149,7 @@ def _row(metric: DisplayMetric, found: Sequence[float | None], column: int) -> S
                 words, role = f" {BEST}", "ok"
             else:
                 words, role = f" {difference(metric, value, median)}", _difference_role(metric, value, median)
-        parts.append((text.fit(words, column - cells - 1) + " ", role))
+        parts.append((text.fit(words, column - width - 1) + " ", role))
     return tuple(parts)
 
 
@@ -190,9 +190,9 @@ def _difference_role(metric: DisplayMetric, value: float, median: float) -> str:
 # ---- facts ----
 
 
-def fact_rows(statuses: Sequence[Status], cells: int) -> list[StyledText]:
+def fact_rows(statuses: Sequence[Status], width: int) -> list[StyledText]:
     """One row per differing fact, then the names of identical ones. Lists omit the items that all nodes share."""
-    column = _column_width(cells, len(statuses))
+    column = _column_width(width, len(statuses))
     lines: list[StyledText] = []
     same: list[str] = []
     for title, read in _FACTS:
@@ -205,8 +205,8 @@ def fact_rows(statuses: Sequence[Status], cells: int) -> list[StyledText]:
     if not lines:
         lines.append((("no known differences", "dim"),))
     if same:
-        rest = text.wrap(f"identical: {', '.join(same)}", max(8, cells))
-        lines += [((one, "faint"),) for one in rest]
+        rest = text.wrap(f"identical: {', '.join(same)}", max(8, width))
+        lines += [((line, "faint"),) for line in rest]
     return lines
 
 
@@ -337,8 +337,8 @@ class CompareScreen(Page):
         for metric in WITH_HISTORY:
             self._draw(metric)
         chosen = self.chosen
-        self.query_one("#values", Panel).show(lambda cells: value_rows(statuses, scores, cells, chosen))
-        self.query_one("#facts", Panel).show(lambda cells: fact_rows(statuses, cells))
+        self.query_one("#values", Panel).show(lambda width: value_rows(statuses, scores, width, chosen))
+        self.query_one("#facts", Panel).show(lambda width: fact_rows(statuses, width))
 
     def _draw(self, metric: DisplayMetric) -> None:
         fleet = self.context.fleet

@@ -276,7 +276,7 @@ def _operands(typed: str, index: SelectionIndex) -> list[tuple[str, str, bool]]:
         for word, description in best_matches(typed, ((name, _format_count(n)) for name, n in index.groups.items()))
     ]
     if typed:
-        found = [*bare[:4], *(one for one in found if one not in bare)]
+        found = [*bare[:4], *(suggestion for suggestion in found if suggestion not in bare)]
     exact = typed if _is_field(typed, index) else ""
     comparing = (
         [(f"{typed}{op}", description, False) for op, description in _comparisons(typed, index).items()]
@@ -285,7 +285,7 @@ def _operands(typed: str, index: SelectionIndex) -> list[tuple[str, str, bool]]:
     )
     rest = [(word, description, ends.get(word, True)) for word, description in found]
     given = {word for word, _, _ in comparing}
-    return [*comparing, *(one for one in rest if one[0] not in given)][:MAX_COMPLETIONS]
+    return [*comparing, *(suggestion for suggestion in rest if suggestion[0] not in given)][:MAX_COMPLETIONS]
 
 
 def _all_operands(typed: str, index: SelectionIndex) -> Iterator[tuple[str, str, bool]]:

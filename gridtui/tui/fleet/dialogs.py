@@ -42,18 +42,18 @@ class ViewLines(Lines):
         return self._views[self.cursor][0] if self._views else None
 
     def seek(self, name: str) -> None:
-        for index, (one, _) in enumerate(self._views):
-            if one == name:
+        for index, (view_name, _) in enumerate(self._views):
+            if view_name == name:
                 self.move_cursor(index)
 
     def parts(self, index: int) -> StyledText:
         name, view = self._views[index]
-        cells = max((text.width(one) for one, _ in self._views), default=0)
-        cells = min(cells, max(8, self.size.width // 3))
-        space = max(0, self.size.width - 3 - cells - 2)
+        width = max((text.width(view_name) for view_name, _ in self._views), default=0)
+        width = min(width, max(8, self.size.width // 3))
+        space = max(0, self.size.width - 3 - width - 2)
         more = "  (settings)" if name in self._settings else ""
         return (
-            (text.fit(name, cells) + "  ", "strong"),
+            (text.fit(name, width) + "  ", "strong"),
             (text.fit(describe_view(view) + more, space), "dim"),
         )
 
@@ -187,7 +187,7 @@ class ColumnLines(Lines):
         """Toggle the selected column. Return False if it is the only one left."""
         name = self.selected
         if name not in self.chosen:
-            self.chosen = [one for one in self.names if one in self.chosen or one == name]
+            self.chosen = [other for other in self.names if other in self.chosen or other == name]
         elif len(self.chosen) > 1:
             self.chosen.remove(name)
         else:
@@ -199,7 +199,7 @@ class ColumnLines(Lines):
         here, there = self.cursor, self.cursor + step
         if 0 <= there < len(self.names):
             self.names[here], self.names[there] = self.names[there], self.names[here]
-            self.chosen = [one for one in self.names if one in self.chosen]
+            self.chosen = [name for name in self.names if name in self.chosen]
             self.move_cursor(there)
 
     def parts(self, index: int) -> StyledText:

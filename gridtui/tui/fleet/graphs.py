@@ -37,9 +37,9 @@ class FleetGraphs(Horizontal):
     def compose(self) -> ComposeResult:
         yield from self._plots.values()
 
-    def show(self, fleet: FleetSource, node: str | None, cells: int, lines: int) -> None:
+    def show(self, fleet: FleetSource, node: str | None, width: int, lines: int) -> None:
         """`lines` is the free height."""
-        count = cells // MIN_WIDTH if lines >= MIN_HEIGHT and fleet.nodes else 0
+        count = width // MIN_WIDTH if lines >= MIN_HEIGHT and fleet.nodes else 0
         shown, now = (id(fleet), count, min(lines, MAX_HEIGHT), node), time.monotonic()
         self.display = count > 0
         if not count or (shown == self._shown and now < self._due):
@@ -47,7 +47,7 @@ class FleetGraphs(Horizontal):
         if shown[:3] != self._shown[:3] or now >= self._due:
             names = _METRICS[fleet.ping_method in (PingMethod.LOCAL, PingMethod.NONE) :][:count]
             self._means = {
-                name: _average([fleet.history(one, BY_NAME[name].series) for one in fleet.nodes]) for name in names
+                name: _average([fleet.history(node, BY_NAME[name].series) for node in fleet.nodes]) for name in names
             }
             # At the start, each sample is news.
             self._due = now + (INTERVAL if sum(value == value for value in self._means[names[0]]) > 10 else 0)

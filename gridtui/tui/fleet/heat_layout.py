@@ -86,7 +86,7 @@ def tile_sizes(longest: int, value: int) -> tuple[TileSize, ...]:
     )
 
 
-def arrange_tiles(lines: Sequence[Line], metric: DisplayMetric, cells: int, height: int) -> TileGrid:
+def arrange_tiles(lines: Sequence[Line], metric: DisplayMetric, width: int, height: int) -> TileGrid:
     """Place all nodes in `cells` cells and, if that is possible, `height` rows."""
     blocks: list[tuple[GroupHeader | None, list[str]]] = []
     longest = widest = 0
@@ -99,30 +99,30 @@ def arrange_tiles(lines: Sequence[Line], metric: DisplayMetric, cells: int, heig
         else:
             blocks.append((line, []))
             widest = max(widest, text.width(line.label))
-    label = min(widest + metric.cells + 5, max(8, cells // 3)) if widest else 0
-    found = TileGrid(TileSize(1), 1, label, ())
+    label = min(widest + metric.cells + 5, max(8, width // 3)) if widest else 0
+    grid = TileGrid(TileSize(1), 1, label, ())
     for tile in tile_sizes(longest, metric.cells):
-        columns = max(1, (cells - label - 1) // tile.cells)
+        columns = max(1, (width - label - 1) // tile.cells)
         count = sum(max(1, -(-len(names) // columns)) for _, names in blocks)
-        found = TileGrid(tile, columns, label, ())
-        if count <= height and label + tile.cells < cells:
+        grid = TileGrid(tile, columns, label, ())
+        if count <= height and label + tile.cells < width:
             break
     rows: list[TileRow] = []
     for group, names in blocks:
-        rows.append(TileRow(names[: found.columns], group))
-        rows += [TileRow(names[at : at + found.columns]) for at in range(found.columns, len(names), found.columns)]
-    room = min(4, height // max(1, len(rows)))
-    return TileGrid(found.tile, found.columns, label, rows, room if found.tile.name and room >= 3 else 1)
+        rows.append(TileRow(names[: grid.columns], group))
+        rows += [TileRow(names[at : at + grid.columns]) for at in range(grid.columns, len(names), grid.columns)]
+    max_lines = min(4, height // max(1, len(rows)))
+    return TileGrid(grid.tile, grid.columns, label, rows, max_lines if grid.tile.name and max_lines >= 3 else 1)
 
 
-def same_positions(one: TileGrid, other: TileGrid) -> bool:
+def same_positions(tile_grid: TileGrid, other: TileGrid) -> bool:
     """Whether all nodes and headers have the same positions. Group totals may differ."""
 
     def positions(grid: TileGrid) -> object:
         rows = [(row.names, row.group and row.group.key) for row in grid.rows]
         return grid.tile, grid.columns, grid.label, grid.lines, rows
 
-    return positions(one) == positions(other)
+    return positions(tile_grid) == positions(other)
 
 
 def format_tile(
@@ -141,16 +141,16 @@ def format_tile(
         glyph, role = BARS[step], shade(step)
         surface, label = role, metric.form(value)
     is_value = role == surface
-    if ailing := state.kind in (StateKind.CRITICAL, StateKind.WARNING):
+    if unhealthy := state.kind in (StateKind.CRITICAL, StateKind.WARNING):
         role, surface = state.role, _STATE_SURFACES[state.role]
     parts = [(glyph * size.bars, role, surface)]
     if size.name:
-        name_role = state.role if ailing else "dim" if state.no_data else "text"
+        name_role = state.role if unhealthy else "dim" if state.no_data else "text"
         parts.append((" " + text.fit(name, size.name), name_role, surface))
     if size.value:
         if is_value:  # the shades are too faint for digits
-            role = state.role if ailing and not size.name else "text"
-            if ailing and text.width(label) + 2 <= size.value:
+            role = state.role if unhealthy and not size.name else "text"
+            if unhealthy and text.width(label) + 2 <= size.value:
                 label = f"{state.glyph} {label}"
         parts.append((" " + text.fit(label, size.value, right=True), role, surface))
     return tuple(parts)
@@ -164,12 +164,12 @@ def format_card(
     first = format_tile(status.node.name, state, value, metric, scale, grid.tile)
     if grid.lines == 1:
         return [first]
-    (_, role, surface), cells = first[0], grid.tile.cells - 1
+    (_, role, surface), width = first[0], grid.tile.cells - 1
     share = None if value is None or metric.name == "state" or state.no_data else 100 * scale.share(value)
-    filled, rest = text.bar(share, cells)
+    filled, rest = text.bar(share, width)
     bar = ((filled, role, surface), (rest, "track", surface))
-    cause = fit_causes(list_causes(status, state), cells)
-    why = ((text.fit(cause, cells), "dim", surface),)
+    cause = fit_causes(list_causes(status, state), width)
+    why = ((text.fit(cause, width), "dim", surface),)
     return [first, bar, why] if grid.lines > 3 else [first, why if cause else bar]
 
 
@@ -178,11 +178,11 @@ def shade(step: int) -> str:
     return f"flow{step}"
 
 
-def format_label(row: TileRow, metric: DisplayMetric, cells: int) -> StyledText:
+def format_label(row: TileRow, metric: DisplayMetric, width: int) -> StyledText:
     """The group's name and mean, or padding in rows without a header."""
     group = row.group
     if group is None:
-        return ((" " * cells, "dim"),)
+        return ((" " * width, "dim"),)
     worst = min(group.counts, default=StateKind.UP)
     total = sum(group.counts.values())
     mean = group.means.get(metric.name)
@@ -192,9 +192,9 @@ def format_label(row: TileRow, metric: DisplayMetric, cells: int) -> StyledText:
         summary = f"{group.counts.get(StateKind.UP, 0)}/{total}"
     else:
         summary = str(total)
-    space = cells - 4 - metric.cells
+    space = width - 4 - metric.cells
     if space < 4:
-        return ((" " + text.fit(group.label, cells - 4), "title"), (f" {GLYPHS[worst]} ", ROLES[worst]))
+        return ((" " + text.fit(group.label, width - 4), "title"), (f" {GLYPHS[worst]} ", ROLES[worst]))
     return (
         (" " + text.fit(group.label, space - 1) + " ", "title"),
         (f"{GLYPHS[worst]} ", ROLES[worst]),
@@ -202,12 +202,12 @@ def format_label(row: TileRow, metric: DisplayMetric, cells: int) -> StyledText:
     )
 
 
-def format_legend(metric: DisplayMetric, scale: Scale, cells: int, kinds: Sequence[StateKind] = ()) -> StyledText:
+def format_legend(metric: DisplayMetric, scale: Scale, width: int, kinds: Sequence[StateKind] = ()) -> StyledText:
     """The metric, its scale and the symbols for missing values."""
     parts: list[Span] = [(" ", "text"), (metric.title, "title")]
     if metric.name == "state":
         steps = [((f"  {GLYPHS[kind]}", ROLES[kind]), (f" {STATE_LABELS[kind]}", "dim")) for kind in kinds]
-        return _append_while_fits(parts, [part for pair in steps for part in pair], cells)
+        return _append_while_fits(parts, [part for pair in steps for part in pair], width)
     ends = (f"  {metric.form(scale.low)} ", f" {metric.form(scale.high)}")
     bars = [(BARS[step], shade(step)) for step in range(STEPS)]
     compact = [(ends[0], "dim"), *bars, (ends[1], "dim")]
@@ -220,14 +220,14 @@ def format_legend(metric: DisplayMetric, scale: Scale, cells: int, kinds: Sequen
         if kind in (StateKind.DOWN, StateKind.PENDING, StateKind.EXPLAINED):
             signs += [(f"  {GLYPHS[kind]}", ROLES[kind]), (f" {STATE_LABELS[kind]}", "faint")]
     for attempt in ([*full, *signs], [*compact, *signs], compact):
-        if text.total_width(parts) + text.total_width(attempt) <= cells:
+        if text.total_width(parts) + text.total_width(attempt) <= width:
             return (*parts, *attempt)
-    return _append_while_fits(parts, compact, cells)
+    return _append_while_fits(parts, compact, width)
 
 
-def _append_while_fits(parts: list[Span], more: Sequence[Span], cells: int) -> StyledText:
+def _append_while_fits(parts: list[Span], more: Sequence[Span], width: int) -> StyledText:
     for part in more:
-        if text.total_width(parts) + text.width(part[0]) > cells:
+        if text.total_width(parts) + text.width(part[0]) > width:
             break
         parts.append(part)
     return tuple(parts)

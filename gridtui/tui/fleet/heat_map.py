@@ -111,11 +111,11 @@ class HeatMap(Lines):
         return fit_scale(self._metric, values), tuple(sorted(kinds))
 
     def _lay_out(self, here: str | None, group: str | None) -> None:
-        cells, height = self.scrollable_content_region.width or 80, max(1, self.size.height - self.HEADER_LINES)
-        before, self._grid = self._grid, heat_layout.arrange_tiles(self._lines, self._metric, cells, height)
-        place = self._grid.place(here) if here is not None else self._row(lambda one: one.key == group)
+        width, height = self.scrollable_content_region.width or 80, max(1, self.size.height - self.HEADER_LINES)
+        before, self._grid = self._grid, heat_layout.arrange_tiles(self._lines, self._metric, width, height)
+        place = self._grid.place(here) if here is not None else self._row(lambda header: header.key == group)
         if place is None and here is not None:
-            place = self._row(lambda one: one.folded and here in one.members)
+            place = self._row(lambda header: header.folded and here in header.members)
         row, column = place or (min(self.cursor, max(0, len(self._grid.rows) - 1)), self._column)
         self._column = self._clamped(row, column)
         if here is not None and place is None:
@@ -217,26 +217,26 @@ class HeatMap(Lines):
         return heat_layout.format_legend(self._metric, self._scale, self.size.width, self._kinds)
 
     def render_line(self, y: int) -> Strip:
-        colours, cells = palette(self.app), self.size.width
+        colours, width = palette(self.app), self.size.width
         index, part = divmod(y - self.HEADER_LINES + self.scroll_offset.y, self._grid.lines)
         if y < self.HEADER_LINES or index >= len(self._grid.rows):
             return super().render_line(y)
         if index not in self._rows:
             self._rows[index] = self._build_row(index)
         if part >= len(self._rows[index]):
-            return strip((), colours, cells)
+            return strip((), colours, width)
         rendered = self._rows[index][part]
         markers = "".join([MARK if not part and self._marked(name) else " " for name in self._grid.rows[index].names])
         here = self._column if index == self.cursor else None
-        key = (rendered, markers, here, self.has_focus, cells, colours)
+        key = (rendered, markers, here, self.has_focus, width, colours)
         cached = self._strips.get(y)
         if cached is not None and cached[0] == key:
             return cached[1]
-        line = self._tiles(rendered, markers, here, colours, cells)
+        line = self._tiles(rendered, markers, here, colours, width)
         self._strips[y] = key, line
         return line
 
-    def _tiles(self, rendered: RenderedRow, markers: str, here: int | None, colours: Palette, cells: int) -> Strip:
+    def _tiles(self, rendered: RenderedRow, markers: str, here: int | None, colours: Palette, width: int) -> Strip:
         label, tiles = rendered
         style = colours.style
         lone = here is not None and not tiles
@@ -254,14 +254,14 @@ class HeatMap(Lines):
                 segments.append(Segment(marker, style("accent")))
             segments += [Segment(text, style(role, surface if here != at else under)) for text, role, surface in parts]
             used += self._grid.tile.cells
-        if here is not None and tiles and here == len(tiles) - 1 and used < cells:
+        if here is not None and tiles and here == len(tiles) - 1 and used < width:
             segments.append(Segment("▐", style("primary", under)))
             used += 1
-        if used < cells:
-            segments.append(Segment(" " * (cells - used), style("text")))
-            used = cells
+        if used < width:
+            segments.append(Segment(" " * (width - used), style("text")))
+            used = width
         line = Strip(segments, used)
-        return line if used == cells else line.crop(0, cells)
+        return line if used == width else line.crop(0, width)
 
     def watch_scroll_y(self, old_value: float, new_value: float) -> None:
         super().watch_scroll_y(old_value, new_value)

@@ -78,26 +78,26 @@ def cell_span(seconds: float) -> float:
     return float(math.ceil(seconds - 1e-9)) if seconds <= 60 else round_interval(seconds)
 
 
-def bucket_values(values: Sequence[float], interval: float, now: float, cells: int, step: float) -> list[float | None]:
+def bucket_values(values: Sequence[float], interval: float, now: float, width: int, step: float) -> list[float | None]:
     """Bucket the latest values into `cells` cells of `step` seconds, ending at `now`.
 
     Cells start at multiples of `step`, so a value stays in its cell and the timeline scrolls by whole cells.
     """
-    out: list[float | None] = [None] * cells
-    if interval <= 0 or step <= 0 or cells <= 0 or not values:
+    out: list[float | None] = [None] * width
+    if interval <= 0 or step <= 0 or width <= 0 or not values:
         return out
     # Mapping NaN to -inf allows a plain `max`, which is ten times faster than comparing in a loop.
     worst = [value if value == value else -math.inf for value in values]
     newest = math.floor(now / interval)
     oldest = newest - len(worst) + 1
     ratio = step / interval
-    first = math.floor(now / step) - cells + 1
+    first = math.floor(now / step) - width + 1
     start = math.ceil(first * ratio - 1e-9)
     # Skip the cells before the oldest value.
     skip = max(0, math.floor((oldest - 1) / ratio) - first - 1)
     if skip:
         start = math.ceil((first + skip) * ratio - 1e-9)
-    for cell in range(min(skip, cells), cells):
+    for cell in range(min(skip, width), width):
         end = math.ceil((first + cell + 1) * ratio - 1e-9)
         if start > newest:
             break
@@ -135,7 +135,7 @@ def arrange_board(width: int, longest: int, metric: DisplayMetric) -> BoardLayou
     for column in _DROP_ORDER:
         if rest - name - len(names) * cells >= max(MIN_TIMELINE_WIDTH, 0.4 * width):
             break
-        names = [one for one in names if one != column]
+        names = [name for name in names if name != column]
     name = max(4, min(name, rest - MIN_TIMELINE_WIDTH)) if not names else name
     space = rest - name - len(names) * cells
     return BoardLayout(width, name, names, cells, max(0, space))
@@ -151,7 +151,7 @@ def format_titles(layout: BoardLayout, step: float) -> StyledText:
 def format_row(
     name: str,
     state: DisplayState,
-    found: HistoryStats,
+    stats: HistoryStats,
     line: Timeline,
     metric: DisplayMetric,
     scale: Scale,
@@ -163,7 +163,7 @@ def format_row(
     indent = (INDENT * depth)[: layout.name // 2]
     parts: list[Span] = [(f"{indent}{state.glyph} ", state.role)]
     parts.append((text.fit(name, layout.name - len(indent)), "dim" if state.no_data else "text"))
-    parts += [_format_stat(column, state, found, metric, layout, local) for column in layout.stats]
+    parts += [_format_stat(column, state, stats, metric, layout, local) for column in layout.stats]
     parts.append(("  ", "text"))
     lost = "faint" if state.no_data else "critical"
     run, role = "", ""
@@ -185,15 +185,15 @@ def format_row(
 
 
 def _format_stat(
-    column: str, state: DisplayState, found: HistoryStats, metric: DisplayMetric, layout: BoardLayout, local: bool
+    column: str, state: DisplayState, stats: HistoryStats, metric: DisplayMetric, layout: BoardLayout, local: bool
 ) -> Span:
     if column == "loss":
-        if found.lost is None or local:
+        if stats.lost is None or local:
             return text.fit(text.UNKNOWN, layout.cells, right=True), "faint"
-        label = rounding.loss(found.lost)
-        role = "faint" if state.no_data else "dim" if found.lost < 1 else "critical" if found.lost >= 20 else "warning"
+        label = rounding.loss(stats.lost)
+        role = "faint" if state.no_data else "dim" if stats.lost < 1 else "critical" if stats.lost >= 20 else "warning"
         return text.fit(label, layout.cells, right=True), role
-    values = {"now": found.now, "min": found.minimum, "med": found.median, "p95": found.p95, "max": found.maximum}
+    values = {"now": stats.now, "min": stats.minimum, "med": stats.median, "p95": stats.p95, "max": stats.maximum}
     value = values[column]
     label, role = metric.form(value), "faint" if value is None or state.no_data else "text"
     if column == "now":
@@ -202,7 +202,7 @@ def _format_stat(
         elif local and metric.name == "rtt":
             label, role = "local", "dim"
         elif value == math.inf:
-            role = "critical" if found.maximum is not None else "faint"
+            role = "critical" if stats.maximum is not None else "faint"
     elif value is not None and not state.no_data:
         role = "dim"
     return text.fit(label, layout.cells, right=True), role
@@ -274,7 +274,7 @@ class LatencyBoard(FleetLines):
 
     def _measure(self, names: Sequence[str]) -> None:
         """Update the scale and the time span of a cell."""
-        series, cells = self._metric.series, max(1, self._board_layout.timeline)
+        series, width = self._metric.series, max(1, self._board_layout.timeline)
         values: list[float] = []
         longest, least = 0.0, 1e9
         self._values = {name: self._history(name, series) for name in names}
@@ -283,7 +283,7 @@ class LatencyBoard(FleetLines):
                 interval = self._interval(name, self._metric.name)
                 longest, least = max(longest, len(found) * interval), min(least, interval)
                 values += found
-        step = cell_span(max(longest / cells, min(least, 1.0)))
+        step = cell_span(max(longest / width, min(least, 1.0)))
         measured = fit_scale(self._metric, values)
         if (step, measured) != (self._step, self._scale):
             self._step, self._scale = step, measured
@@ -296,13 +296,13 @@ class LatencyBoard(FleetLines):
             return format_group(line, self._metric, layout)
         status, series = self._status(line), self._metric.series
         values = self._values[line] if line in self._values else self._history(line, series)
-        found = compute_stats(values)
+        stats = compute_stats(values)
         timeline = bucket_values(
             values, self._interval(line, self._metric.name), self._clock(), layout.timeline, self._step
         )
         local = status.trips.method is PingMethod.LOCAL
         state, depth = display_state(status), self._depths[index]
-        return format_row(line, state, found, timeline, self._metric, self._scale, layout, local, depth)
+        return format_row(line, state, stats, timeline, self._metric, self._scale, layout, local, depth)
 
     def heading(self, y: int) -> StyledText:
         if y:

@@ -313,14 +313,14 @@ def group_paths(nodes: Mapping[str, Node]) -> dict[str, tuple[str, ...]]:
         if group not in above:
             mine = holds[group]
             candidates = nodes[next(iter(mine))].groups
-            parent = smallest(one for one in candidates if one in useful and holds[one] > mine)
+            parent = smallest(candidate for candidate in candidates if candidate in useful and holds[candidate] > mine)
             above[group] = (*path(parent), group) if parent is not None else (group,)
         return above[group]
 
     return {
         name: path(innermost)
         for name, node in nodes.items()
-        if (innermost := smallest(one for one in node.groups if one in useful)) is not None
+        if (innermost := smallest(group for group in node.groups if group in useful)) is not None
     }
 
 

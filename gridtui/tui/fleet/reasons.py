@@ -51,16 +51,16 @@ def list_causes(status: Status, state: DisplayState) -> list[str]:
     return [format_cause(reason.text) for reason in verdict.reasons[: 1 if state.no_data else None]]
 
 
-def fit_causes(causes: list[str], cells: int) -> str:
+def fit_causes(causes: list[str], width: int) -> str:
     """All causes if they fit, otherwise the first and the number of others."""
     causes = [shorten_cause(cause) for cause in causes]
     if not causes:
         return ""
-    if text.width(whole := "; ".join(causes)) <= cells:
+    if text.width(whole := "; ".join(causes)) <= width:
         return whole
     more = f" +{len(causes) - 1}" if len(causes) > 1 else ""
-    first, cells = causes[0], cells - len(more)
+    first, width = causes[0], width - len(more)
     for pattern, replacement in _ABBREVIATIONS:
-        if text.width(first) > cells:
+        if text.width(first) > width:
             first = pattern.sub(replacement, first)
-    return text.fit(first, cells).rstrip() + more
+    return text.fit(first, width).rstrip() + more

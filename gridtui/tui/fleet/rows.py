@@ -41,18 +41,18 @@ def node_row(
     unused = 0
     why = BY_NAME["why"]
     explained = not data.state.no_data or any(column is why for column, _ in layout.columns)
-    for column, cells in layout.columns:
+    for column, width in layout.columns:
         if data.state.no_data and column.live:
-            unused += cells + layout.gap
+            unused += width + layout.gap
             continue
         # The error of an unreachable node takes the place of its values if WHY is too narrow or absent.
-        if unused and column is why and why.cell(data, cells)[0][0].endswith("…"):
-            cells += unused
+        if unused and column is why and why.cell(data, width)[0][0].endswith("…"):
+            width += unused
         elif unused:
             parts += ((" " * unused, "text"),) if explained else (*why.cell(data, unused - layout.gap), gap)
             explained = True
         unused = 0
-        parts += (*column.cell(data, cells), gap)
+        parts += (*column.cell(data, width), gap)
     if not explained:
         parts += why.cell(data, layout.width - GUTTER - text.total_width(parts))
     return _merge_spans(parts, layout.width - GUTTER)
@@ -69,9 +69,9 @@ def group_row(group: GroupHeader, layout: TableLayout, now: float = 0.0) -> Styl
     if all(column.name != "name" for column, _ in layout.columns) and layout.columns:
         values[layout.columns[0][0].name] = (f"{values['state'][0][0]} {group.label}", "title")
     parts: list[Span] = []
-    for column, cells in layout.columns:
+    for column, width in layout.columns:
         value, role = values.get(column.name) or (_format_total(group, column.total), "dim")
-        parts.append((column.align(value, cells) + " " * layout.gap, role))
+        parts.append((column.align(value, width) + " " * layout.gap, role))
     return _merge_spans(parts, layout.width - GUTTER)
 
 
@@ -101,12 +101,12 @@ def _format_total(group: GroupHeader, total: ColumnTotal | None) -> str:
 def header_row(layout: TableLayout, sort: str, descending: bool) -> StyledText:
     """The column titles, with an arrow at the sort column."""
     parts: list[Span] = []
-    for column, cells in layout.columns:
-        title = column.title if cells > 1 else ""
+    for column, width in layout.columns:
+        title = column.title if width > 1 else ""
         role = "header"
         if column.name == sort:
             title, role = f"{'▼' if descending else '▲'}{title}", "header-sort"
-        parts.append((column.align(title, cells) + " " * layout.gap, role))
+        parts.append((column.align(title, width) + " " * layout.gap, role))
     return _merge_spans(parts, layout.width - GUTTER)
 
 
@@ -126,10 +126,10 @@ def group_cells(group: GroupHeader) -> list[tuple[str, str]]:
     return [(title, text.plain(value)) for title, value in cells if value]
 
 
-def _merge_spans(parts: Sequence[Span], cells: int) -> StyledText:
+def _merge_spans(parts: Sequence[Span], width: int) -> StyledText:
     """Merge adjacent spans of the same role, which paints faster, and pad or truncate to `cells`."""
     joined: list[Span] = []
-    left = cells
+    left = width
     for content, role in parts:
         if left <= 0:
             break

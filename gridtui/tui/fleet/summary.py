@@ -26,13 +26,13 @@ METHODS = {
 """The label of each ping method, and the reason for using it."""
 
 
-def format_status(banner: str, now: float, cells: int, alerts: int = 0, read_only: bool = False) -> list[StyledText]:
+def format_status(banner: str, now: float, width: int, alerts: int = 0, read_only: bool = False) -> list[StyledText]:
     """The top right corner: read-only notice, banner (at most a third of the line), unacknowledged alerts and clock."""
     chunks: list[StyledText] = []
     if read_only:
         chunks.append(((" read-only ", "banner"),))
     if banner:
-        space = max(16, cells // 3)
+        space = max(16, width // 3)
         chunks.append(((f" {banner if text.width(banner) <= space else text.fit(banner, space)} ", "banner"),))
     if alerts:
         chunks.append(((plural(alerts, "alert"), "critical"),))
@@ -144,15 +144,18 @@ def describe_node(status: Status, now: float) -> list[StyledText]:
     return chunks
 
 
-def describe_group(one: GroupHeader, worst: Status | None, now: float) -> list[StyledText]:
+def describe_group(header: GroupHeader, worst: Status | None, now: float) -> list[StyledText]:
     """A group's node counts by state, and its worst node."""
-    if one.gateway:
-        title = text.plain(f"{one.title} behind {one.gateway}")
-        return [((title, "strong"),), ((text.plain(", ".join(one.members)), "dim"),)]
-    number = sum(one.counts.values())
+    if header.gateway:
+        title = text.plain(f"{header.title} behind {header.gateway}")
+        return [((title, "strong"),), ((text.plain(", ".join(header.members)), "dim"),)]
+    number = sum(header.counts.values())
     chunks: list[StyledText] = [
-        ((text.plain(one.title), "title"), (f"  {plural(number, 'node')}", "text")),
-        *(((f"{GLYPHS[kind]} {one.counts[kind]} {STATE_LABELS[kind]}", ROLES[kind]),) for kind in sorted(one.counts)),
+        ((text.plain(header.title), "title"), (f"  {plural(number, 'node')}", "text")),
+        *(
+            ((f"{GLYPHS[kind]} {header.counts[kind]} {STATE_LABELS[kind]}", ROLES[kind]),)
+            for kind in sorted(header.counts)
+        ),
     ]
     if worst is not None:
         first, *rest = describe_node(worst, now)

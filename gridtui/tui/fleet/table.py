@@ -197,8 +197,8 @@ class FleetTable(FleetLines):
         super().on_resize(event)
 
     def lay_out(self) -> None:
-        cells = self.scrollable_content_region.width or self.column_layout.width  # no width while another pane is shown
-        self.column_layout = arrange_columns(cells, self.name_width, self.hidden_columns, self._only, self._sort)
+        width = self.scrollable_content_region.width or self.column_layout.width  # no width while another pane is shown
+        self.column_layout = arrange_columns(width, self.name_width, self.hidden_columns, self._only, self._sort)
         self._line_cache.clear()
         self._strips.clear()
         self.refresh()

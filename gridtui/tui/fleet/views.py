@@ -52,7 +52,7 @@ def parse_view(document: object, where: str) -> SavedView:
             raise SettingsError(f"{where}.{name}: unknown setting", hint=suggest(str(name), known))
         default = known[name]
         if isinstance(default, tuple):
-            if not isinstance(value, list | tuple) or not all(isinstance(one, str) for one in value):
+            if not isinstance(value, list | tuple) or not all(isinstance(entry, str) for entry in value):
                 raise SettingsError(f"{where}.{name} must be a list of strings")
             value = tuple(value)
         elif type(value) is not type(default):
@@ -67,9 +67,9 @@ def parse_view(document: object, where: str) -> SavedView:
         ("look", (view.look,), LAYOUTS),
         ("metric", (view.metric,) if view.metric else (), tuple(metrics.BY_NAME)),
     ):
-        for one in given:
-            if one not in valid:
-                raise SettingsError(f"{where}.{what}: unknown value `{text.plain(one)}`", hint=suggest(one, valid))
+        for item in given:
+            if item not in valid:
+                raise SettingsError(f"{where}.{what}: unknown value `{text.plain(item)}`", hint=suggest(item, valid))
     return view
 
 

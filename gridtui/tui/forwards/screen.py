@@ -29,13 +29,13 @@ def _format_state(forward: PortForward) -> Span:
 
 _COLUMNS: tuple[TableColumn[PortForward], ...] = (
     TableColumn("STATE", _format_state),
-    TableColumn("LOCAL", lambda one: (one.address, "accent")),
-    TableColumn("NODE", lambda one: (one.node, "strong"), min_width=10),
-    TableColumn("TARGET", lambda one: (one.target, "text")),
-    TableColumn("CLIENTS", lambda one: (str(one.clients), "text"), right=True, optional=True),
-    TableColumn("SENT", lambda one: (text.amount(one.sent), "dim"), right=True, optional=True),
-    TableColumn("RECEIVED", lambda one: (text.amount(one.received), "dim"), right=True, optional=True),
-    TableColumn("ERROR", lambda one: (text.strip_address(one.error), "warning"), optional=True),
+    TableColumn("LOCAL", lambda forward: (forward.address, "accent")),
+    TableColumn("NODE", lambda forward: (forward.node, "strong"), min_width=10),
+    TableColumn("TARGET", lambda forward: (forward.target, "text")),
+    TableColumn("CLIENTS", lambda forward: (str(forward.clients), "text"), right=True, optional=True),
+    TableColumn("SENT", lambda forward: (text.amount(forward.sent), "dim"), right=True, optional=True),
+    TableColumn("RECEIVED", lambda forward: (text.amount(forward.received), "dim"), right=True, optional=True),
+    TableColumn("ERROR", lambda forward: (text.strip_address(forward.error), "warning"), optional=True),
 )
 
 

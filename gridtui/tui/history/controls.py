@@ -24,7 +24,7 @@ from ..kit.themes import palette, strip
 from ..page import Page
 
 if TYPE_CHECKING:
-    from .source import Replay
+    from ..replay import Replay
 DEFAULT_REWIND = 600.0
 """A replay starts this many seconds before the end, or `EVENT_LEAD` seconds before the selected event."""
 EVENT_LEAD = 30.0
@@ -35,24 +35,24 @@ JUMP_STEPS = 30
 REPLAY_KEYS: frozenset[str] = frozenset(action.name for action in actions_for("replay"))
 
 
-def timeline_cell(cells: int, since: float, until: float, when: float) -> int:
-    return max(0, min(cells - 1, round((when - since) / max(1.0, until - since) * (cells - 1))))
+def timeline_cell(width: int, since: float, until: float, when: float) -> int:
+    return max(0, min(width - 1, round((when - since) / max(1.0, until - since) * (width - 1))))
 
 
-def draw_timeline(cells: int, head: int, marks: Container[int]) -> list[Span]:
+def draw_timeline(width: int, head: int, marks: Container[int]) -> list[Span]:
     """The timeline: `━` past, `●` current position, `─` future, `!` alerts."""
     parts: list[Span] = []
-    for x in range(cells):
+    for x in range(width):
         if x == head:
-            one = ("●", "accent")
+            cell = ("●", "accent")
         elif x in marks:
-            one = ("!", "critical")
+            cell = ("!", "critical")
         else:
-            one = ("━", "bar") if x < head else ("─", "track")
-        if parts and parts[-1][1] == one[1]:
-            parts[-1] = (parts[-1][0] + one[0], one[1])
+            cell = ("━", "bar") if x < head else ("─", "track")
+        if parts and parts[-1][1] == cell[1]:
+            parts[-1] = (parts[-1][0] + cell[0], cell[1])
         else:
-            parts.append(one)
+            parts.append(cell)
     return parts
 
 
@@ -163,7 +163,7 @@ class ReplayControls:
             self._start_replay(at)
 
     def _start_replay(self, at: Callable[[Replay], float]) -> None:
-        from .source import Replay
+        from ..replay import Replay
 
         try:
             path = self._feed.source.recording

@@ -126,11 +126,11 @@ class PatchLines(Lines):
         self._wrapped: list[Span] = []
 
     def on_resize(self, event: events.Resize) -> None:
-        cells = max(8, event.size.width - 5)
+        width = max(8, event.size.width - 5)
         self._wrapped = [
             ((line[:2] if at == 0 else "  ") + piece, role)
             for line, role in self._source
-            for at, piece in enumerate(chop_cells(line[2:], cells) if line and role != "dim" else [line[2:]])
+            for at, piece in enumerate(chop_cells(line[2:], width) if line and role != "dim" else [line[2:]])
         ]
         self.screen.query_one("#box").styles.height = len(self._wrapped) + 3
         self.reload_lines(len(self._wrapped))

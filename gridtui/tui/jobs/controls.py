@@ -75,7 +75,9 @@ def toggle_drain(context: DashboardContext, node: str, on_message: MessageCallba
     drain = known is None or not (known.drained or known.quarantined or known.wrong_results)
     with queue.reading():
         host = context.fleet.nodes.get(node)
-        engines = " or ".join(one for one in queue.jobs.engine_names() if one != "ssh" and accepts_engine(host, one))
+        engines = " or ".join(
+            name for name in queue.jobs.engine_names() if name != "ssh" and accepts_engine(host, name)
+        )
     if drain:
         done = f"{text.plain(node)} is drained; its running jobs continue"
         lines = [(node, "strong"), ("The node gets no new jobs; running jobs continue.", "text")]

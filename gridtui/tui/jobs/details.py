@@ -35,9 +35,9 @@ DEPENDENCY_LABELS = {
 }
 
 
-def _labelled_lines(label: str, content: str, cells: int, role: str = "text") -> list[StyledText]:
+def _labelled_lines(label: str, content: str, width: int, role: str = "text") -> list[StyledText]:
     """A label followed by sanitised, wrapped text."""
-    first, *rest = text.wrap(text.plain(content), max(8, cells - LABEL_WIDTH))
+    first, *rest = text.wrap(text.plain(content), max(8, width - LABEL_WIDTH))
     head = (text.fit(label, LABEL_WIDTH), "dim")
     return [(head, (first, role)), *((((" " * LABEL_WIDTH), "dim"), (line, role)) for line in rest)]
 
@@ -72,11 +72,11 @@ def format_state(job: Job, now: float) -> list[StyledText]:
 # ---- attempts ----
 
 
-def format_attempts(found: Sequence[Attempt], chosen: int, now: float, cells: int) -> list[StyledText]:
+def format_attempts(attempts: Sequence[Attempt], chosen: int, now: float, width: int) -> list[StyledText]:
     """One line per attempt, newest first: node, sandbox level, duration, result and resource usage."""
     lines: list[StyledText] = []
-    node = min(max(8, cells - 32), 24, max((text.width(attempt.node) for attempt in found), default=0))
-    for attempt in sorted(found, key=lambda attempt: -attempt.key.attempt)[: MAX_LINES - 2]:
+    node = min(max(8, width - 32), 24, max((text.width(attempt.node) for attempt in attempts), default=0))
+    for attempt in sorted(attempts, key=lambda attempt: -attempt.key.attempt)[: MAX_LINES - 2]:
         label, role = format_result(attempt)
         seconds = (
             None if attempt.started is None else (attempt.ended if attempt.ended is not None else now) - attempt.started
@@ -101,9 +101,9 @@ def format_attempts(found: Sequence[Attempt], chosen: int, now: float, cells: in
             (attempt.why, role),
         ):
             if note:
-                lines += [((" " * 4, "dim"), (line, style)) for line in text.wrap(text.plain(note), max(8, cells - 4))]
-    if len(found) > MAX_LINES - 2:
-        lines.append(((f" and {len(found) - MAX_LINES + 2} earlier", "faint"),))
+                lines += [((" " * 4, "dim"), (line, style)) for line in text.wrap(text.plain(note), max(8, width - 4))]
+    if len(attempts) > MAX_LINES - 2:
+        lines.append(((f" and {len(attempts) - MAX_LINES + 2} earlier", "faint"),))
     return lines
 
 
@@ -128,18 +128,18 @@ def _format_usage(attempt: Attempt) -> str:
     return ", ".join(part for part in (cpu, memory) if part)
 
 
-def format_reasons(job: Job, cells: int) -> list[StyledText]:
+def format_reasons(job: Job, width: int) -> list[StyledText]:
     """The job's whole reason, if the top of the screen may show only its start."""
     clauses = text.plain(job.why).split("; ")
     if len(clauses) <= MAX_CLAUSES if job.state in job_text.WAITING else job.attempt or not job.why:
         return []
-    return [((line, "text"),) for clause in clauses for line in text.wrap(clause, max(8, cells))]
+    return [((line, "text"),) for clause in clauses for line in text.wrap(clause, max(8, width))]
 
 
 # ---- requirements ----
 
 
-def format_requirements(spec: Spec, cells: int, engine: str = "") -> list[StyledText]:
+def format_requirements(spec: Spec, width: int, engine: str = "") -> list[StyledText]:
     needs, box = spec.needs, spec.sandbox
     resources = [f"{needs.cpus:g} CPU{'' if needs.cpus == 1 else 's'}"]
     resources += [f"{in_bytes(needs.memory)} of memory"] if needs.memory else []
@@ -147,38 +147,38 @@ def format_requirements(spec: Spec, cells: int, engine: str = "") -> list[Styled
         each = f" with {in_bytes(needs.gpu_memory)} free" if needs.gpu_memory else ""
         resources.append(format_gpus(needs) + each)
     resources += [f"{in_bytes(needs.disk)} of disk"] if needs.disk else []
-    lines = _labelled_lines("resources", ", ".join(resources), cells)
+    lines = _labelled_lines("resources", ", ".join(resources), width)
     if needs.wall is not None:
-        lines += _labelled_lines("time limit", text.age(needs.wall), cells)
+        lines += _labelled_lines("time limit", text.age(needs.wall), width)
     if spec.where:
-        lines += _labelled_lines("where", spec.where, cells, "accent")
+        lines += _labelled_lines("where", spec.where, width, "accent")
     levels = box.least.word if box.least == box.most else f"{box.least.word} to {box.most.word}"
     chosen = "only if the owner requires one" if box.weakest else "strongest available"
     sandbox = [levels if (box.least, box.most) != (SandboxLevel.PLAIN, SandboxLevel.CONTAINER) else chosen]
     sandbox += ["with network" if box.network else "no network"]
     if engine := notable_engine(engine or spec.engine):
         sandbox = [f"decided by {engine}"]
-        lines += _labelled_lines("engine", f"{engine} {format_options(spec.engine_options)}".rstrip(), cells)
+        lines += _labelled_lines("engine", f"{engine} {format_options(spec.engine_options)}".rstrip(), width)
     sandbox += [f"image {box.image}"] if box.image else []
     sandbox += [f"{item.path}{' (writable)' if item.writable else ''}" for item in box.mounts]
-    lines += _labelled_lines("sandbox", ", ".join(sandbox), cells)
+    lines += _labelled_lines("sandbox", ", ".join(sandbox), width)
     if spec.idle is not None:
-        lines += _labelled_lines("idle only", _idle(spec.idle), cells)
+        lines += _labelled_lines("idle only", _idle(spec.idle), width)
     if spec.pack:
-        lines += _labelled_lines("placement", "fills one node before the next", cells)
+        lines += _labelled_lines("placement", "fills one node before the next", width)
     if spec.retries:
-        lines += _labelled_lines("retries", str(spec.retries), cells)
+        lines += _labelled_lines("retries", str(spec.retries), width)
     if spec.checkpoints:
-        lines += _labelled_lines("checkpoint", " ".join(spec.checkpoints), cells)
+        lines += _labelled_lines("checkpoint", " ".join(spec.checkpoints), width)
     if spec.verify:
-        lines += _labelled_lines("verify", describe_verification(spec.verify), cells)
+        lines += _labelled_lines("verify", describe_verification(spec.verify), width)
     if spec.labels:
-        lines += _labelled_lines("labels", ", ".join(f"{name}={value}" for name, value in spec.labels.items()), cells)
+        lines += _labelled_lines("labels", ", ".join(f"{name}={value}" for name, value in spec.labels.items()), width)
     if spec.env:
-        lines += _labelled_lines("variables", ", ".join(spec.env), cells)  # only names: values may be secret
+        lines += _labelled_lines("variables", ", ".join(spec.env), width)  # only names: values may be secret
     if spec.inputs:
         lines += _truncate(
-            [line for item in spec.inputs for line in _labelled_lines("input", _input(item.name, item.path), cells)]
+            [line for item in spec.inputs for line in _labelled_lines("input", _input(item.name, item.path), width)]
         )
     return lines
 
@@ -196,20 +196,20 @@ def _idle(idle: Idle) -> str:
     return ", ".join(content)
 
 
-def format_command(spec: Spec, item: str, cells: int) -> list[StyledText]:
+def format_command(spec: Spec, item: str, width: int) -> list[StyledText]:
     """The command, or the start of a long script."""
     lines: list[StyledText] = []
     for line in spec.command.splitlines()[: 2 * MAX_LINES]:
-        lines += [((part, "text"),) for part in text.wrap(text.plain(line.expandtabs(4)), max(8, cells))]
+        lines += [((part, "text"),) for part in text.wrap(text.plain(line.expandtabs(4)), max(8, width))]
     if item:
-        lines += _labelled_lines("item", item, cells, "accent")
+        lines += _labelled_lines("item", item, width, "accent")
     return _truncate(lines)
 
 
 # ---- dependencies and outputs ----
 
 
-def format_dependencies(shown: JobDetails, cells: int) -> list[StyledText]:
+def format_dependencies(shown: JobDetails, width: int) -> list[StyledText]:
     lines: list[StyledText] = []
     for dependency in shown.after[:MAX_LINES]:
         glyph, role = {None: ("○", "dim"), True: ("●", "ok"), False: ("✖", "critical")}[dependency.met]
@@ -217,22 +217,22 @@ def format_dependencies(shown: JobDetails, cells: int) -> list[StyledText]:
         lines += _labelled_lines(
             f"{glyph} {dependency.after.id}",
             content if dependency.met is not False else f"{content}, which is now impossible",
-            cells,
+            width,
             role,
         )
     return lines
 
 
-def format_outputs(shown: JobDetails, chosen: Attempt | None, cells: int) -> list[StyledText]:
+def format_outputs(shown: JobDetails, chosen: Attempt | None, width: int) -> list[StyledText]:
     spec = shown.spec
     lines: list[StyledText] = []
     if spec.outputs:
-        lines += _labelled_lines("patterns", " ".join(spec.outputs), cells)
-        lines += _labelled_lines("into", spec.into or spec.project, cells)
+        lines += _labelled_lines("patterns", " ".join(spec.outputs), width)
+        lines += _labelled_lines("into", spec.into or spec.project, width)
     if chosen is not None and chosen.fetched:
-        lines += _labelled_lines("fetched", chosen.fetched, cells, "strong")
+        lines += _labelled_lines("fetched", chosen.fetched, width, "strong")
     elif spec.outputs and shown.job.state in ENDED:
-        lines += _labelled_lines("fetched", "nothing", cells, "dim")
+        lines += _labelled_lines("fetched", "nothing", width, "dim")
     if chosen is not None and chosen.kept:
-        lines += _labelled_lines("on node", format_files(chosen.kept), cells, "warning")
+        lines += _labelled_lines("on node", format_files(chosen.kept), width, "warning")
     return lines

@@ -42,7 +42,10 @@ def _current_directory() -> Path:
 
 def _complete_inputs(typed: str) -> list[Completion]:
     head, blank, last = typed.rpartition(" ")
-    return [replace(one, text=head + blank + one.text.replace(" ", "\\ ")) for one in complete_path(last)]
+    return [
+        replace(completion, text=head + blank + completion.text.replace(" ", "\\ "))
+        for completion in complete_path(last)
+    ]
 
 
 def _complete_options(typed: str) -> list[Completion]:
@@ -100,22 +103,25 @@ class SubmitForm:
         context.app.push_screen(FormScreen("Submit a job", fields, self._submit, self._preview), self._closed)
 
     async def _parse(self, values: FormValues, warnings: list[str]) -> list[Submission]:
-        found = await asyncio.to_thread(parse_form, values, _current_directory(), warnings.append)
-        if (count := sum(one.count for one in found)) > MAX_JOBS:
+        submissions = await asyncio.to_thread(parse_form, values, _current_directory(), warnings.append)
+        if (count := sum(submission.count for submission in submissions)) > MAX_JOBS:
             raise UsageError(f"too many jobs: {count:,}, the limit is {MAX_JOBS:,}", hint="use `gridtui job submit`")
         engine_for = self._context.queue.jobs.engine_for
-        return [one.for_engine(engine_for(one.spec), warnings.append) if one.sbatch else one for one in found]
+        return [
+            submission.for_engine(engine_for(submission.spec), warnings.append) if submission.sbatch else submission
+            for submission in submissions
+        ]
 
     async def _preview(self, values: FormValues) -> Sequence[Span]:
         await asyncio.sleep(PREVIEW_DELAY)
         warnings: list[str] = []
         if not values["command"] and not values["file"]:
             values = {**values, "command": "true"}
-        found = await self._parse(values, warnings)
-        first = found[0].spec
+        submissions = await self._parse(values, warnings)
+        first = submissions[0].spec
         lines = [(warning, "warning") for warning in warnings[:2]]
-        if (count := sum(one.count for one in found)) > 1:
-            lines.append((f"{count:,} jobs" + (f"; the first is {first.name}" if found[1:] else ""), "text"))
+        if (count := sum(submission.count for submission in submissions)) > 1:
+            lines.append((f"{count:,} jobs" + (f"; the first is {first.name}" if submissions[1:] else ""), "text"))
         # Only these fields decide the placement.
         spec = Spec("true", where=first.where, needs=first.needs, sandbox=first.sandbox, idle=first.idle)
         spec = replace(spec, licences=first.licences, engine=first.engine, engine_options=first.engine_options)
@@ -142,13 +148,13 @@ class SubmitForm:
 
     async def _submit(self, values: FormValues) -> None:
         context = self._context
-        found: Sequence[Submission] = await self._parse(values, [])
-        if any(one.requirements for one in found):  # takes minutes, and may ask for a passphrase
+        submissions: Sequence[Submission] = await self._parse(values, [])
+        if any(submission.requirements for submission in submissions):  # takes minutes, and may ask for a passphrase
             raise UsageError("cannot install `requirements` from the dashboard", hint="use `gridtui job submit`")
         jobs = context.queue.jobs
         before, jobs.on_warning = jobs.on_warning, context.app.warn
         try:
-            self._submitted = list(zip(await jobs.submit_all(found), found, strict=True))
+            self._submitted = list(zip(await jobs.submit_all(submissions), submissions, strict=True))
         finally:
             jobs.on_warning = before
         context.queue.invalidate()
@@ -178,7 +184,7 @@ class DownloadForm:
         jobs = self._jobs = context.queue.jobs
         some = jobs.list(numbers=[id.number], limit=1) if id.index is None else ()
         self._details = jobs.show(some[0].id if some else id)
-        self._left = [one for one in jobs.leftovers([id]) if one.kept]
+        self._left = [attempt for attempt in jobs.leftovers([id]) if attempt.kept]
 
     def open(self) -> None:
         job, spec = self._details.job, self._details.spec
@@ -196,8 +202,8 @@ class DownloadForm:
             lines = [(f"Saves the log{'' if job.state in ENDED else ' so far'} as job-{job.id}.log.", "text")]
         else:
             lines = [(f"Saves the log of each started job as job-{self._id}.INDEX.log.", "text")]
-        files = plural(sum(one.kept.files for one in self._left if one.kept), "file")
-        nodes = self._context.fleet.fold({one.node for one in self._left})
+        files = plural(sum(attempt.kept.files for attempt in self._left if attempt.kept), "file")
+        nodes = self._context.fleet.fold({attempt.node for attempt in self._left})
         if values.get("content") == EVERYTHING:
             lines.append((f"Moves {files} from {nodes} to this machine.", "text"))
         elif self._left:

@@ -13,6 +13,7 @@ from textual.message import Message
 
 from ...errors import GridtuiError
 from ...jobs.model import Job, JobId, JobState, SubmissionStage
+from ...jobs.summaries import overall_state
 from ...model import clean
 from ..kit import text
 from ..kit.completion import Completion, Word, best_matches
@@ -23,8 +24,8 @@ from .state import QueueSnapshot
 from .text import PENDING, JobTab
 
 if TYPE_CHECKING:
+    from ...jobs import Jobs
     from ...jobs.queue import SubmissionProgress
-    from ..feed import JobSource
 
 Segment = TypeVar("Segment", bound=Hashable)
 Row = TypeVar("Row")
@@ -99,10 +100,10 @@ class SubmissionSource(JobListSource):
     def load(self, segment: Any, first: int, count: int) -> Sequence[SubmissionRow]:
         """Uses two queries: the submissions, then the jobs of those that are not arrays."""
         jobs = self._queue.jobs
-        found = jobs.progress(group=segment, limit=count, skip=first, words=self.words)
-        single = [submission.number for submission in found if not submission.array]
+        submissions = jobs.progress(group=segment, limit=count, skip=first, words=self.words)
+        single = [submission.number for submission in submissions if not submission.array]
         known = {job.id.number: job for job in jobs.list(numbers=single)} if single else {}
-        return [SubmissionRow(submission, known.get(submission.number)) for submission in found]
+        return [SubmissionRow(submission, known.get(submission.number)) for submission in submissions]
 
     def id(self, row: Any) -> JobId:
         entry: SubmissionRow = row
@@ -112,11 +113,11 @@ class SubmissionSource(JobListSource):
         entry: SubmissionRow = row
         return entry.job
 
-    def titles(self, cells: int) -> StyledText:
-        return job_text.submission_titles(job_text.submission_layout(cells))
+    def titles(self, width: int) -> StyledText:
+        return job_text.submission_titles(job_text.submission_layout(width))
 
-    def row(self, row: Any, cells: int) -> StyledText:
-        return job_text.format_submission(row.progress, row.job, self._clock(), job_text.submission_layout(cells))
+    def row(self, row: Any, width: int) -> StyledText:
+        return job_text.format_submission(row.progress, row.job, self._clock(), job_text.submission_layout(width))
 
 
 class ElementSource(JobListSource):
@@ -130,8 +131,8 @@ class ElementSource(JobListSource):
         self.command = ""
 
     def read(self) -> None:
-        found = self._queue.jobs.progress(numbers=[self.number])
-        self.progress = found[0] if found else None
+        submissions = self._queue.jobs.progress(numbers=[self.number])
+        self.progress = submissions[0] if submissions else None
 
     def size(self, segment: Any) -> int:
         state: JobState = segment
@@ -159,11 +160,11 @@ class ElementSource(JobListSource):
         job: Job = row
         return job
 
-    def titles(self, cells: int) -> StyledText:
-        return job_text.element_titles(job_text.element_layout(cells))
+    def titles(self, width: int) -> StyledText:
+        return job_text.element_titles(job_text.element_layout(width))
 
-    def row(self, row: Any, cells: int) -> StyledText:
-        return job_text.format_element(row, self._clock(), job_text.element_layout(cells))
+    def row(self, row: Any, width: int) -> StyledText:
+        return job_text.format_element(row, self._clock(), job_text.element_layout(width))
 
 
 class PagedRows(Generic[Segment, Row]):
@@ -228,7 +229,7 @@ def complete_filter(line: str, words: Iterable[Word]) -> list[Completion]:
     ]
 
 
-def filter_suggestions(jobs: JobSource) -> list[Word]:
+def filter_suggestions(jobs: Jobs) -> list[Word]:
     """The states, and the users, names and labels of the newest submissions. Raises GridtuiError."""
 
     users: dict[str, str] = {}
@@ -269,7 +270,7 @@ class JobLines(NodeLines):
         job = self._source.job(row)
         about = job or row.progress
         values = {
-            "state": job.state if job else job_text.overall_state(row.progress.counts),
+            "state": job.state if job else overall_state(row.progress.counts),
             "job": str(self._source.id(row)),
             "name": about.name,
             "user": about.user,

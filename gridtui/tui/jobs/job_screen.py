@@ -25,7 +25,7 @@ from ..kit.output import OutputLines, OutputTail
 from ..kit.panel import Panel
 from ..kit.table import Table
 from ..kit.text import StyledText
-from ..page import SearchablePage
+from ..page import OutputSearch
 from . import details, placement
 from .controls import JobPage
 from .text import WAITING, format_engine_id
@@ -42,13 +42,14 @@ PLACEMENT_INTERVAL, POLLED_PLACEMENT_INTERVAL = 3.0, 30.0
 _OUTPUT_ACTIONS = frozenset({"search", "next_match", "previous_match", "shift_left", "shift_right"})
 
 
-class JobScreen(SearchablePage, JobPage):
+class JobScreen(JobPage):
     """Shows the table of nodes while the job waits, otherwise the output of the newest or the selected attempt."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("job")]
 
     def __init__(self, id: JobId) -> None:
         super().__init__()
+        self._search = OutputSearch(self, self._find)
         self.job_id = id
         self._details: JobDetails | None = None
         self._streamed_attempt: int | None = None
@@ -65,6 +66,9 @@ class JobScreen(SearchablePage, JobPage):
     def breadcrumb(self) -> str:
         return f"job {self.job_id}"
 
+    def controllers(self) -> Sequence[object]:
+        return (*super().controllers(), self._search)
+
     def compose(self) -> ComposeResult:
         yield TextLine("raised", cut=True, id="summary")
         with Horizontal(id="body"):
@@ -74,7 +78,7 @@ class JobScreen(SearchablePage, JobPage):
             with Vertical(id="log"):
                 yield TextLine(cut=True, id="head")
                 yield OutputLines(id="output")
-                yield self.search_box()
+                yield self._search.build_box()
             with VerticalScroll(id="facts"):
                 yield Panel("Selected nodes", id="row")
                 yield Panel("Dependencies", id="after")
@@ -87,7 +91,7 @@ class JobScreen(SearchablePage, JobPage):
         yield KeyBar(key_bar_actions("job"), self.context.keys, id="keys")
 
     def on_mount(self) -> None:
-        self.set_focus(self._output)
+        self.set_focus(self._search.output)
         self.set_interval(REDRAW_INTERVAL, self._tick)
 
     def on_screen_resume(self) -> None:
@@ -148,13 +152,13 @@ class JobScreen(SearchablePage, JobPage):
     def _show_panels(self, shown: JobDetails, now: float) -> None:
         attempt = self._attempt()
         chosen = attempt.key.attempt if attempt is not None else 0
-        self._panel("attempts").show(lambda cells: details.format_attempts(shown.attempts, chosen, now, cells))
-        self._panel("after").show(lambda cells: details.format_dependencies(shown, cells))
+        self._panel("attempts").show(lambda width: details.format_attempts(shown.attempts, chosen, now, width))
+        self._panel("after").show(lambda width: details.format_dependencies(shown, width))
         self._panel("row").show(self._format_selected_row)
-        self._panel("why").show(lambda cells: details.format_reasons(shown.job, cells))
-        self._panel("command").show(lambda cells: details.format_command(shown.spec, shown.job.item, cells))
-        self._panel("asks").show(lambda cells: details.format_requirements(shown.spec, cells, shown.job.engine))
-        self._panel("outputs").show(lambda cells: details.format_outputs(shown, attempt, cells))
+        self._panel("why").show(lambda width: details.format_reasons(shown.job, width))
+        self._panel("command").show(lambda width: details.format_command(shown.spec, shown.job.item, width))
+        self._panel("asks").show(lambda width: details.format_requirements(shown.spec, width, shown.job.engine))
+        self._panel("outputs").show(lambda width: details.format_outputs(shown, attempt, width))
 
     def _panel(self, name: str) -> Panel:
         return self.query_one(f"#{name}", Panel)
@@ -202,13 +206,13 @@ class JobScreen(SearchablePage, JobPage):
             await asyncio.sleep(OUTPUT_RETRY_DELAY)
 
     def _has_ended(self, number: int) -> bool:
-        found = self._details.attempts if self._details is not None else ()
-        return any(attempt.key.attempt == number and attempt.ended is not None for attempt in found)
+        attempts = self._details.attempts if self._details is not None else ()
+        return any(attempt.key.attempt == number and attempt.ended is not None for attempt in attempts)
 
     def _tick(self) -> None:
         if not self.is_active or self._streamed_attempt is None:
             return
-        output = self._output
+        output = self._search.output
         # A key may have moved the cursor before `_moved` got the message.
         at_end = self._drawn < 0 or output.cursor >= output.count - 1
         if self._tail.changes != self._drawn:
@@ -219,7 +223,7 @@ class JobScreen(SearchablePage, JobPage):
 
     @on(Lines.Moved)
     def _moved(self) -> None:
-        output = self._output
+        output = self._search.output
         self._following = output.cursor >= output.count - 1
         self._show_head()
         if self._shows_nodes:
@@ -242,11 +246,11 @@ class JobScreen(SearchablePage, JobPage):
             self.show_message("no output to search: the job has not started", "text")
         else:
             self._switch_view(False)
-            super().action_search()
+            self._search.action_search()
 
-    def _find(self, step: int, including: bool = False) -> None:
+    def _find(self, step: int, including: bool) -> None:
         """Go to the next match, wrapping around."""
-        lines, page = self._output, self._output.page
+        lines, page = self._search.output, self._search.output.page
         if not lines.needle:
             self.show_message("no search text", "text")
             return
@@ -261,8 +265,8 @@ class JobScreen(SearchablePage, JobPage):
         self.show_message("")
 
     def action_back(self) -> None:
-        if self._search_box.display:
-            self._close_search()
+        if self._search.box.display:
+            self._search.close()
         else:
             super().action_back()
 
@@ -282,11 +286,11 @@ class JobScreen(SearchablePage, JobPage):
         self._next_explanation, self._placement_error = 0.0, ""
         if nodes != self._shows_nodes:
             self.set_class(nodes, "-nodes")
-            if self.focused is self._search_box:
-                self._close_search()
+            if self.focused is self._search.box:
+                self._search.close()
                 self.context.app.drop_typing()
             if not isinstance(self.focused, Input):
-                self.set_focus(self._table if nodes else self._output)
+                self.set_focus(self._table if nodes else self._search.output)
 
     def _show_sentence(self, shown: JobDetails) -> None:
         context, widget = self.context, self.query_one("#sentence", Static)
@@ -295,13 +299,13 @@ class JobScreen(SearchablePage, JobPage):
         if sentence != widget.content:
             widget.update(sentence)
 
-    def _format_selected_row(self, cells: int) -> list[StyledText]:
+    def _format_selected_row(self, width: int) -> list[StyledText]:
         """The whole row, if the table truncates it."""
         table, row = self._table, self._table.selected
         if row is None or not self._shows_nodes or not any("…" in span for span, _ in table.parts(table.cursor)):
             return []
         spans = ((row.folded, "strong"), (row.reason, "text"))
-        return [line for content, role in spans for line in wrap_styled(text.plain(content), cells, role)]
+        return [line for content, role in spans for line in wrap_styled(text.plain(content), width, role)]
 
     def _update_placement(self) -> None:
         if self._details and self._shows_nodes and not self._explaining and time.monotonic() >= self._next_explanation:
@@ -355,7 +359,7 @@ class JobScreen(SearchablePage, JobPage):
     def action_follow(self) -> None:
         self._following = not self._following
         if self._following:
-            self._output.follow()
+            self._search.output.follow()
         self.show()
 
     def action_older_attempt(self) -> None:

@@ -209,7 +209,9 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
             self._outdated.clear()
             jobs, now = await self._read_queue(), self.context.clock()
             self._poll()
-            restricted = {name: one.closed(now) for name, one in self.context.queue.availability.items()}
+            restricted = {
+                name: restriction.closed(now) for name, restriction in self.context.queue.availability.items()
+            }
             listings = dict(self.listings)
             rows = await asyncio.to_thread(build_rows, listings, jobs, restricted)
             self._totals = await asyncio.to_thread(format_totals, rows)
@@ -218,7 +220,7 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
                 return  # the page is being removed
             if columns != self.table.columns:
                 self.table.set_columns(columns)
-            waiting = any(one == EngineListing() for one in listings.values())
+            waiting = any(listing == EngineListing() for listing in listings.values())
             empty = f"no engine has listed a node: press {self.context.key('refresh_nodes')} to ask again"
             self.set_rows(rows, "loading …" if waiting else empty)
 
@@ -232,17 +234,19 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
 
     def summary(self) -> list[StyledText]:
         count = f"{len(self.table.rows):,} of " * bool(self.filter) + f"{len(self.rows):,}"
-        engines = text.plain(", ".join(one.nodes[0].engine for one in self.listings.values() if one.nodes))
+        engines = text.plain(", ".join(listing.nodes[0].engine for listing in self.listings.values() if listing.nodes))
         return [(("nodes ", "title"), (count, "text")), *self._totals, ((engines, "dim"),)]
 
     def show(self) -> None:
         notes: list[Span] = []
-        for engine, one in self.listings.items():
-            if one.error:
-                age = "" if one.time is None else f" (last reply {text.age(self.context.clock() - one.time)} ago)"
-                lines = text.wrap(text.plain(one.error + age), max(8, self.size.width - 2))
+        for engine, listing in self.listings.items():
+            if listing.error:
+                age = (
+                    "" if listing.time is None else f" (last reply {text.age(self.context.clock() - listing.time)} ago)"
+                )
+                lines = text.wrap(text.plain(listing.error + age), max(8, self.size.width - 2))
                 notes += [(line, "warning") for line in (*lines[:2], " ".join(lines[2:])) if line]
-            elif one.time is None and self.rows:
+            elif listing.time is None and self.rows:
                 notes.append((f"asking {text.plain(engine)} …", "dim"))
         self._notes.styles.height = len(notes)
         self._notes.show(*(([(note,)], ()) for note in notes))

@@ -47,14 +47,14 @@ COLUMNS: Sequence[TableColumn[PlacementRow]] = (
 
 
 def group_nodes(
-    found: Iterable[NodeExplanation], where: str, fold: Callable[[Iterable[str]], str]
+    explanations: Iterable[NodeExplanation], where: str, fold: Callable[[Iterable[str]], str]
 ) -> list[PlacementRow]:
     """Eligible nodes by score, then the most common obstacles. Nodes outside `where` form the last row, whatever else they lack."""
     mismatch = f"does not match `{where}`"
     groups: dict[tuple[str, str], list[str]] = {}
-    for one in sorted(found, key=lambda one: -one.score):
-        key = ("excluded", mismatch) if mismatch in one.reason else (one.answer, one.reason)
-        groups.setdefault(key, []).append(one.node)
+    for explanation in sorted(explanations, key=lambda node_explanation: -node_explanation.score):
+        key = ("excluded", mismatch) if mismatch in explanation.reason else (explanation.answer, explanation.reason)
+        groups.setdefault(key, []).append(explanation.node)
     rows = [PlacementRow(answer, reason, nodes, fold(nodes)) for (answer, reason), nodes in groups.items()]
     return sorted(rows, key=lambda row: (list(ANSWERS).index(row.answer), -len(row.nodes) * (row.answer == "no")))
 
@@ -77,7 +77,7 @@ def describe_wait(shown: JobDetails, dispatched: bool, release_key: str) -> str:
         return f"Placed on {job.node}; the table shows where it would fit now."
     if not dispatched:
         return "Waiting for a dispatcher: start one with `gridtui job dispatch`."
-    if pending := [one.after for one in shown.after if one.met is None]:
+    if pending := [dependency.after for dependency in shown.after if dependency.met is None]:
         more = f", and for {text.plural(len(pending) - 1, 'other job')}" if pending[1:] else ""
         return f"Waiting for job {pending[0].id} to {_VERBS[pending[0].how]}{more}."
     if job.why:

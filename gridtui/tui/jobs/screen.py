@@ -12,6 +12,7 @@ from textual.binding import BindingType
 from textual.widgets import Input
 
 from ...jobs.model import Job, JobId, JobState
+from ...jobs.summaries import overall_state
 from ..actions import bindings
 from ..context import DashboardContext
 from ..fleet.controls import LARGE_FILTER_DELAY
@@ -233,7 +234,7 @@ class JobsScreen(JobPage):
         return "no jobs yet" + ("" if self.context.read_only else f": press {self.context.key('submit')} to submit one")
 
     def _describe_submission(self, progress: SubmissionProgress, job: Job | None) -> list[StyledText]:
-        state = job_text.overall_state(progress.counts)
+        state = overall_state(progress.counts)
         title = f"{progress.number}{'[]' if progress.array else ''} {text.plain(progress.name)}".rstrip()
         chunks: list[StyledText] = [((f"{job_text.GLYPHS[state]} ", job_text.ROLES[state]), (title, "strong"))]
         if job is not None:

@@ -21,9 +21,10 @@ from ...model import Status
 from ...settings import configured_engines
 
 if TYPE_CHECKING:
+    from ...jobs import Jobs
     from ...jobs.model import Job, JobState, SubmissionStage
     from ...jobs.queue import DispatcherInfo, NodeRestriction
-    from ..feed import FleetSource, JobSource
+    from ..feed import FleetSource
 
 USAGE_STEP = 10
 """Seconds per step of the usage history."""
@@ -144,7 +145,7 @@ def _store_steps(history: dict[int, float], now: float, values: Iterable[tuple[i
 class QueueSnapshot:
     """Queue totals shared by all screens. A failed read sets `error` and leaves the previous data."""
 
-    def __init__(self, jobs: Callable[[], JobSource], clock: Callable[[], float]) -> None:
+    def __init__(self, jobs: Callable[[], Jobs], clock: Callable[[], float]) -> None:
         self._jobs = jobs
         self._clock = clock
         self._next_read = 0.0
@@ -167,7 +168,7 @@ class QueueSnapshot:
         return self._cluster[1]
 
     @property
-    def jobs(self) -> JobSource:
+    def jobs(self) -> Jobs:
         return self._jobs()
 
     def due(self) -> bool:
@@ -224,7 +225,7 @@ class QueueSnapshot:
 class BackgroundDispatcher:
     """Dispatches jobs while the dashboard runs. Start it after the fleet, and stop it before the fleet closes."""
 
-    def __init__(self, jobs: Callable[[], JobSource]) -> None:
+    def __init__(self, jobs: Callable[[], Jobs]) -> None:
         self._jobs = jobs
         self._task: asyncio.Task[None] | None = None
         self._stop = Stop()

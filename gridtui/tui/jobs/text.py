@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from ...jobs.model import ENDED, PLACED, Job, JobState, SubmissionStage
-from ...jobs.summaries import format_engine, notable_engine
+from ...jobs.summaries import format_engine, notable_engine, overall_state
 from ..kit import text
 from ..kit.text import Span, StyledText
 
@@ -86,14 +86,6 @@ def count_states(counts: Mapping[JobState, int], states: frozenset[JobState]) ->
     return sum(count for state, count in counts.items() if state in states)
 
 
-def overall_state(counts: Mapping[JobState, int]) -> JobState:
-    """The state that represents a submission: active before waiting, and a failure only once all jobs have ended."""
-    present = [state for state in GLYPHS if counts.get(state)]
-    if not all(state in ENDED for state in present):
-        present = [state for state in present if state not in ENDED]
-    return present[0] if present else JobState.QUEUED
-
-
 def percent_ended(counts: Mapping[JobState, int]) -> float | None:
     job_count = total(counts)
     return 100.0 * count_states(counts, ENDED) / job_count if job_count else None
@@ -144,17 +136,17 @@ class SubmissionLayout:
     note: int
 
 
-def submission_layout(cells: int) -> SubmissionLayout:
+def submission_layout(width: int) -> SubmissionLayout:
     """The reason gets the space that is left, and the counts yield to it."""
-    state = 12 if cells >= 70 else 2
-    job = 8 if cells >= 50 else 6
-    name = 28 if cells >= 150 else 16 if cells >= 100 else 12
-    user = 9 if cells >= 110 else 0
-    bar = 22 if cells >= 180 else 12 if cells >= 100 else 6
-    counts = 7 if cells >= 150 else 0
-    priority = 6 if cells >= 100 else 0
-    age = 9 if cells >= 60 else 0
-    note = cells - state - job - name - user - bar - 6 - counts * len(_COUNTS) - priority - age
+    state = 12 if width >= 70 else 2
+    job = 8 if width >= 50 else 6
+    name = 28 if width >= 150 else 16 if width >= 100 else 12
+    user = 9 if width >= 110 else 0
+    bar = 22 if width >= 180 else 12 if width >= 100 else 6
+    counts = 7 if width >= 150 else 0
+    priority = 6 if width >= 100 else 0
+    age = 9 if width >= 60 else 0
+    note = width - state - job - name - user - bar - 6 - counts * len(_COUNTS) - priority - age
     return SubmissionLayout(state, job, name, user, bar, counts, priority, age, max(0, note))
 
 
@@ -250,15 +242,15 @@ class ElementLayout:
     note: int
 
 
-def element_layout(cells: int) -> ElementLayout:
-    state = 12 if cells >= 60 else 2
-    job = 14 if cells >= 50 else 10
-    node = 24 if cells >= 110 else 14 if cells >= 60 else 9
-    attempt = 5 if cells >= 70 else 0
-    exit = 6 if cells >= 50 else 0
-    elapsed = 9 if cells >= 60 else 0
+def element_layout(width: int) -> ElementLayout:
+    state = 12 if width >= 60 else 2
+    job = 14 if width >= 50 else 10
+    node = 24 if width >= 110 else 14 if width >= 60 else 9
+    attempt = 5 if width >= 70 else 0
+    exit = 6 if width >= 50 else 0
+    elapsed = 9 if width >= 60 else 0
     return ElementLayout(
-        state, job, node, attempt, exit, elapsed, max(0, cells - state - job - node - attempt - exit - elapsed)
+        state, job, node, attempt, exit, elapsed, max(0, width - state - job - node - attempt - exit - elapsed)
     )
 
 
@@ -282,13 +274,13 @@ def format_element(job: Job, now: float, layout: ElementLayout) -> StyledText:
         (text.fit(str(job.id), layout.job - 1) + " ", "strong"),
         (text.fit(job.node, layout.node - 1) + " ", "text"),
     ]
-    for content, cells, role in (
+    for content, width, role in (
         (str(job.attempt) if job.attempt else "", layout.attempt, "warning" if job.attempt > 1 else "dim"),
         ("" if job.exit is None else str(job.exit), layout.exit, "critical" if job.exit else "dim"),
         ("" if seconds is None else text.age(seconds), layout.elapsed, "dim"),
     ):
-        if cells:
-            parts.append((text.fit(content, cells - 1, right=True) + " ", role))
+        if width:
+            parts.append((text.fit(content, width - 1, right=True) + " ", role))
     reason = text.plain(job.why)
     content = "  ".join(part for part in (text.plain(job.item), reason) if part)
     parts.append((text.fit(content, layout.note), "critical" if state in FAILED_STATES and reason else "dim"))
@@ -323,12 +315,16 @@ def format_tabs(views: Sequence[JobTab], chosen: int, sizes: Sequence[int]) -> l
 
 
 def format_dispatcher(
-    found: DispatcherInfo | None, own_pid: int, now: float, error: str, disabled: str
+    dispatcher: DispatcherInfo | None, own_pid: int, now: float, error: str, disabled: str
 ) -> list[StyledText]:
     """The dispatcher and a warning if its heartbeat is late. `disabled` is the reason why this dashboard does not dispatch."""
-    if found is not None:
-        age = now - found.beat
-        process = "this dashboard" if found.pid == own_pid else f"process {found.pid} on {text.plain(found.host)}"
+    if dispatcher is not None:
+        age = now - dispatcher.beat
+        process = (
+            "this dashboard"
+            if dispatcher.pid == own_pid
+            else f"process {dispatcher.pid} on {text.plain(dispatcher.host)}"
+        )
         late: list[StyledText] = [((f"no heartbeat for {text.age(age)}", "warning"),)] if age > STALE_HEARTBEAT else []
         return [(("dispatched by ", "dim"), (process, "text")), *late]
     reason = error or disabled
@@ -338,20 +334,18 @@ def format_dispatcher(
 # ---- node screen ----
 
 
-def format_node_jobs(
-    found: Sequence[Job], standing: NodeRestriction | None, now: float, cells: int
-) -> list[StyledText]:
+def format_node_jobs(jobs: Sequence[Job], standing: NodeRestriction | None, now: float, width: int) -> list[StyledText]:
     """A node's jobs, preceded by the reason if it accepts no new ones."""
     lines: list[StyledText] = []
     if standing is not None and (closed := standing.closed(now)):
-        lines.append((("no new jobs  ", "warning"), (text.fit(closed, max(0, cells - 13)), "text")))
-    for job in found:
+        lines.append((("no new jobs  ", "warning"), (text.fit(closed, max(0, width - 13)), "text")))
+    for job in jobs:
         seconds = run_time(job, now)
         lines.append(
             (
                 (text.fit(f"{GLYPHS[job.state]} {job.state}", 12), ROLES[job.state]),
                 (text.fit(str(job.id), 13) + " ", "strong"),
-                (text.fit(job.name, max(8, min(30, cells - 52))) + " ", "text"),
+                (text.fit(job.name, max(8, min(30, width - 52))) + " ", "text"),
                 (text.fit(job.user, 9) + " ", "dim"),
                 (text.fit(f"{job.cpus:g} CPU{'' if job.cpus == 1 else 's'}", 8), "dim"),
                 (text.fit("" if seconds is None else text.age(seconds), 7, right=True), "dim"),

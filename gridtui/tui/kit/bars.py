@@ -178,15 +178,15 @@ class TextLine(Widget):
 
     def render_line(self, y: int) -> Strip:
         colours = palette(self.app)
-        cells = self.size.width
+        width = self.size.width
         if y >= len(self._rows):
-            return strip((), colours, cells, self._surface)
+            return strip((), colours, width, self._surface)
         left, right = self._rows[y]
-        return strip(_pack(left, right, cells, self._cut), colours, cells, self._surface)
+        return strip(_pack(left, right, width, self._cut), colours, width, self._surface)
 
 
-def _pack(left: Sequence[StyledText], right: Sequence[StyledText], cells: int, cut: bool) -> StyledText:
-    space = cells - 2
+def _pack(left: Sequence[StyledText], right: Sequence[StyledText], width: int, cut: bool) -> StyledText:
+    space = width - 2
     end = fit_right(right, space, sum(total_width(chunk) + GAP for chunk in left))
     space -= total_width(end)
     if right and space > 0:
@@ -207,7 +207,7 @@ def _pack(left: Sequence[StyledText], right: Sequence[StyledText], cells: int, c
         space -= need
         first = False
     used = total_width(out) + total_width(end) + 1
-    return (*out, (" " * max(0, cells - used), "text"), *end, (" ", "text"))
+    return (*out, (" " * max(0, width - used), "text"), *end, (" ", "text"))
 
 
 def fit_right(right: Sequence[StyledText], space: int, wanted: int) -> list[Span]:

@@ -173,8 +173,8 @@ class BaseApp(App[int]):
             lay_out = partial(type(child)._screen_resized, child)
             child._screen_resized = partial(self._resized, child, lay_out)  # type: ignore[method-assign]
             # Textual sets the size classes after the first paint, and then styles and paints the screen again.
-            for cells, steps in zip(self.size, (child.HORIZONTAL_BREAKPOINTS, child.VERTICAL_BREAKPOINTS), strict=True):
-                child.add_class(*[name for least, name in sorted(steps or ()) if cells >= least][-1:], update=False)
+            for width, steps in zip(self.size, (child.HORIZONTAL_BREAKPOINTS, child.VERTICAL_BREAKPOINTS), strict=True):
+                child.add_class(*[name for least, name in sorted(steps or ()) if width >= least][-1:], update=False)
         super()._register_child(parent, child, before, after)
 
     def _resized(self, screen: Screen[object], lay_out: Callable[[Size], None], size: Size) -> None:

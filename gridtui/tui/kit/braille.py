@@ -22,21 +22,21 @@ STEPS = 7
 def round_interval(seconds: float) -> float:
     """Round up to a tick interval."""
     return next(
-        (float(one) for one in TICK_INTERVALS if one >= seconds * (1 - 1e-9)),
+        (float(interval) for interval in TICK_INTERVALS if interval >= seconds * (1 - 1e-9)),
         TICK_INTERVALS[-1] * math.ceil(seconds / TICK_INTERVALS[-1]),
     )
 
 
-def time_axis(cells: int, step: float, minimum: int = 11, corner: str = "┐") -> str:
+def time_axis(width: int, step: float, minimum: int = 11, corner: str = "┐") -> str:
     """A time axis of `cells` cells of `step` seconds each, ending at `now`. `corner` is the tick character."""
-    line = [" "] * cells
-    if cells < 4 or step <= 0:
+    line = [" "] * width
+    if width < 4 or step <= 0:
         return "".join(line)
     line[-4:] = "now" + corner
     gap = round_interval(step * minimum)
-    free = cells - 4
-    for number in range(1, cells):
-        at = cells - 1 - round(number * gap / step)
+    free = width - 4
+    for number in range(1, width):
+        at = width - 1 - round(number * gap / step)
         label = f"−{format_tick(number * gap)}{corner}"
         start = at - len(label) + 1
         if start < 0:
@@ -76,16 +76,16 @@ def _is_round(value: float, binary: bool) -> bool:
         if math.log2(value) % 1 == 0:
             return True
     mantissa = value / math.pow(10.0, math.floor(math.log10(value) + 1e-9))
-    return any(abs(mantissa - one) < 1e-6 * one for one in _ROUND)
+    return any(abs(mantissa - step) < 1e-6 * step for step in _ROUND)
 
 
-def draw_curve(values: Sequence[float], cells: int, rows: int, low: float, high: float, fill: bool = False) -> DotGrid:
+def draw_curve(values: Sequence[float], width: int, rows: int, low: float, high: float, fill: bool = False) -> DotGrid:
     """Draw the latest values right-aligned, one per dot column.
 
     NaN leaves a gap. `fill` also fills the area below the line. Values are clamped to `low`..`high`.
     """
-    grid: DotGrid = [[0] * cells for _ in range(rows)]
-    dots_x, dots_y = cells * 2, rows * 4
+    grid: DotGrid = [[0] * width for _ in range(rows)]
+    dots_x, dots_y = width * 2, rows * 4
     recent = values[-dots_x:] if dots_x > 0 else ()
     top = dots_y - 1
     if top < 0:

@@ -137,12 +137,12 @@ class CellWriter:
         self._parts.append(min(ways, key=len))
         self._x, self._y = x, y
 
-    def write(self, text: str, pen: Pen, cells: int | None) -> None:
+    def write(self, text: str, pen: Pen, width: int | None) -> None:
         """`cells` is how far the cursor moves, if that is certain."""
         if pen != self._pen:
             self._select(pen)
         self._parts.append(text)
-        self._x = self._width if cells is None else self._x + cells
+        self._x = self._width if width is None else self._x + width
 
     def move_lines(self, count: int, deleted: int, inserted: int) -> None:
         """Delete lines and insert as many, which scrolls the lines in between."""

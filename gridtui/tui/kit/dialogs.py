@@ -82,7 +82,7 @@ class SecretScreen(Dialog[str | None]):
 
     def on_mount(self) -> None:
         self.query_one("#words", Panel).show(
-            lambda cells: [*wrap_styled(self._prompt, cells), (("Enter to submit, Esc to cancel.", "dim"),)]
+            lambda width: [*wrap_styled(self._prompt, width), (("Enter to submit, Esc to cancel.", "dim"),)]
         )
         self.set_focus(self.query_one(SecretInput))
 
@@ -115,8 +115,8 @@ class ConfirmScreen(Dialog[bool | None]):
             yield Panel(self._title, id="words")
 
     def on_mount(self) -> None:
-        def page(cells: int) -> list[StyledText]:
-            lines = [line for content, role in self._lines for line in wrap_styled(text.plain(content), cells, role)]
+        def page(width: int) -> list[StyledText]:
+            lines = [line for content, role in self._lines for line in wrap_styled(text.plain(content), width, role)]
             return [*lines, (), self._keys]
 
         self.query_one("#words", Panel).show(page)
@@ -135,11 +135,11 @@ class ConfirmScreen(Dialog[bool | None]):
             self.dismiss(False)
 
 
-def wrap_styled(content: str, cells: int, role: str = "text") -> list[StyledText]:
+def wrap_styled(content: str, width: int, role: str = "text") -> list[StyledText]:
     """Wrap sanitised text, and truncate it after `MAX_WRAPPED_LINES`."""
-    lines = text.wrap(content, max(8, cells))
+    lines = text.wrap(content, max(8, width))
     if len(lines) > MAX_WRAPPED_LINES:
-        lines = [*lines[: MAX_WRAPPED_LINES - 1], text.fit(lines[MAX_WRAPPED_LINES - 1] + " …" * cells, cells)]
+        lines = [*lines[: MAX_WRAPPED_LINES - 1], text.fit(lines[MAX_WRAPPED_LINES - 1] + " …" * width, width)]
     return [((line, role),) for line in lines]
 
 

@@ -155,7 +155,7 @@ class TerminalInput:
         text = _CURSOR_REPORT.sub("", text)
         if marks := _PASTE_MARK.findall(text):
             self._pasting = marks[-1] == "0"
-        self._held = found[0] if (found := _UNFINISHED.search(text)) else ""
+        self._held = match[0] if (match := _UNFINISHED.search(text)) else ""
         if text := text.removesuffix(self._held):
             yield from self._parser.feed(text)
 

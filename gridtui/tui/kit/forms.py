@@ -61,10 +61,10 @@ class FieldInput(PrintableInput):
 
     async def list_completions(self) -> list[Completion]:
         typed, field = self.value, self.field
-        found = [Completion(choice, choice) for choice in field.choices]
+        completions = [Completion(choice, choice) for choice in field.choices]
         if field.complete is not None:
-            found += await asyncio.to_thread(field.complete, typed)
-        return [one for one in found if one.text.startswith(typed)]
+            completions += await asyncio.to_thread(field.complete, typed)
+        return [completion for completion in completions if completion.text.startswith(typed)]
 
 
 class FormScreen(Dialog[FormValues | None]):
@@ -116,7 +116,9 @@ class FormScreen(Dialog[FormValues | None]):
         if isinstance(box := self.focused, FieldInput):
             if box.field.choices:
                 lines.append(("← → " + "  ".join(box.field.choices), "accent"))
-            elif words := [one.word for one in await box.list_completions() if one.text != box.value]:
+            elif words := [
+                completion.word for completion in await box.list_completions() if completion.text != box.value
+            ]:
                 lines.append((fit("  ".join(words), max(20, box.size.width)), "accent"))
         try:
             lines += await self._preview(self.values) if self._preview else ()
@@ -126,13 +128,13 @@ class FormScreen(Dialog[FormValues | None]):
 
     def _show_note(self, *lines: Span) -> None:
         self.query_one(Panel).show(
-            lambda cells: [line for content, role in lines for line in wrap_styled(plain(content), cells, role)] or [()]
+            lambda width: [line for content, role in lines for line in wrap_styled(plain(content), width, role)] or [()]
         )
 
     async def action_complete_field(self) -> None:
         """Complete the text as far as it is unambiguous. If that adds nothing, go to the next field."""
         if isinstance(box := self.focused, FieldInput) and box.value:
-            common = commonprefix([one.text for one in await box.list_completions()])  # noqa: RUF071 - by character
+            common = commonprefix([completion.text for completion in await box.list_completions()])  # noqa: RUF071 - by character
             if len(common) > len(box.value):
                 box.value, box.cursor_position = common, len(common)
                 return
@@ -225,9 +227,11 @@ class MenuScreen(Dialog[None]):
         self.set_focus(self.query_one(MenuLines))
 
     def on_key(self, event: events.Key) -> None:
-        if event.key not in self.active_bindings and (found := [one for one in self.entries if one.key == event.key]):
+        if event.key not in self.active_bindings and (
+            entries := [entry for entry in self.entries if entry.key == event.key]
+        ):
             event.stop()
-            self._choose(found[0])
+            self._choose(entries[0])
 
     def on_click(self, event: events.Click) -> None:
         if event.widget is self:

@@ -95,9 +95,9 @@ class FrameBuffer:
                     _rewrite(writer, y, new, features)
                     budget -= 2 * self.width
                 else:
-                    found = _update(y, old, new, features)
-                    budget -= _cost(found)
-                    runs += found
+                    cell_runs = _update(y, old, new, features)
+                    budget -= _cost(cell_runs)
+                    runs += cell_runs
                 self._shown[y], self._painted[y] = new.copy(), self._frame
             self.pending.discard(y)
             self.urgent.discard(y)
@@ -173,10 +173,10 @@ def _in_order(runs: list[_CellRun], features: TerminalFeatures) -> Iterator[_Cel
         run = left.pop(start, None)
         while run is not None:
             yield run
-            pen, y, x, _, cells = run
+            pen, y, x, _, width = run
             run = None
             for back in range(4 * features.vertical_tab):
-                run = run or left.pop((pen, y + 1, x + cells - back), None)
+                run = run or left.pop((pen, y + 1, x + width - back), None)
 
 
 def _update(y: int, old: list[Cell], new: list[Cell], features: TerminalFeatures) -> list[_CellRun]:
@@ -214,9 +214,9 @@ def _changes(y: int, old: list[Cell], new: list[Cell], features: TerminalFeature
 
 
 def _encode(pen: Pen, y: int, x: int, text: str, features: TerminalFeatures) -> _CellRun:
-    cells = len(text.rstrip(" ")) or 1
-    if features.erase and len(text) - cells > MOVE_BYTES and not blank(pen)[1].attributes:
-        return _CellRun(pen, y, x, features.shorten(text[:cells]) + sequence(len(text) - cells, "X"), cells)
+    width = len(text.rstrip(" ")) or 1
+    if features.erase and len(text) - width > MOVE_BYTES and not blank(pen)[1].attributes:
+        return _CellRun(pen, y, x, features.shorten(text[:width]) + sequence(len(text) - width, "X"), width)
     return _CellRun(pen, y, x, features.shorten(text), len(text))
 
 

@@ -97,7 +97,10 @@ class Candidates(Widget):
         if at >= len(self._completions):
             return strip((), colours, cells, "raised")
         completion, selected = self._completions[at], at == self._chosen
-        longest = max(width(plain(one.word)) for one in self._completions[self._first : self._first + self.size.height])
+        longest = max(
+            width(plain(completion.word))
+            for completion in self._completions[self._first : self._first + self.size.height]
+        )
         space = max(8, min(longest, cells // 2, 44))
         count = f" {at + 1}/{len(self._completions)} " if selected else " "
         about = fit(completion.help, max(0, cells - 4 - space - len(count)))
@@ -309,7 +312,7 @@ class Prompt(PrintableInput):
     def load_history(self, text: Sequence[str]) -> None:
         """Prepend lines from earlier sessions, oldest first."""
         known = set(self._history)
-        older = [one for one in text if one not in known and one.isprintable()]
+        older = [entry for entry in text if entry not in known and entry.isprintable()]
         self._history[:0] = older
         self._at += len(older)
 

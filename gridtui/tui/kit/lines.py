@@ -232,22 +232,22 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
     def render_line(self, y: int) -> Strip:
         colours = palette(self.app)
         index = y - self.HEADER_LINES + self.scroll_offset.y
-        cells = self.scrollable_content_region.width
+        width = self.scrollable_content_region.width
         if y < self.HEADER_LINES:
-            return strip(self.heading(y), colours, cells, "raised")
+            return strip(self.heading(y), colours, width, "raised")
         if index >= self._count:
-            return strip((("  ", "text"), *self.placeholder) if not self._count and not index else (), colours, cells)
+            return strip((("  ", "text"), *self.placeholder) if not self._count and not index else (), colours, width)
         parts = self._line_cache.get(index)
         if parts is None:
             parts = self._line_cache[index] = self.parts(index)
         selected = index == self._cursor
         surface = ("cursor" if self.has_focus else "cursor-blurred") if selected else self.surface(index)
         marker = self.marker(index)
-        key = (parts, surface, cells, colours, marker)
+        key = (parts, surface, width, colours, marker)
         cached = self._strips.get(y)
         if cached is not None and cached[0] == key:
             return cached[1]
-        line = self._draw(parts, colours, cells, surface, selected, marker)
+        line = self._draw(parts, colours, width, surface, selected, marker)
         self._strips[y] = key, line
         return line
 
@@ -408,5 +408,5 @@ class ColumnTitles(Widget):
         self._titles = titles
 
     def render_line(self, y: int) -> Strip:
-        cells = self.size.width
-        return strip((("  ", "header"), *self._titles(cells - 3)), palette(self.app), cells, "raised")
+        width = self.size.width
+        return strip((("  ", "header"), *self._titles(width - 3)), palette(self.app), width, "raised")

@@ -59,15 +59,15 @@ class OutputText:
         found = [place for place in places if (place - start) * step > 0]
         return (found[0] if step > 0 else found[-1]) if found else None
 
-    def parts(self, index: int, start: int, cells: int, needle: str = "") -> StyledText:
+    def parts(self, index: int, start: int, width: int, needle: str = "") -> StyledText:
         """The cells from `start` to `start + cells` of a line, with search matches highlighted."""
         role, line = self._at(index)
         if role == "diff":
             role = _DIFF_ROLES.get(str(line[:1]), "text")
-        content = _sanitise(line, (start + cells + 1) * _MAX_BYTES_PER_CELL)
-        shown = text.window(content, start, cells)
-        if text.width(content.rstrip()) > start + cells:
-            shown = text.window(content, start, cells - 1) + "…"
+        content = _sanitise(line, (start + width + 1) * _MAX_BYTES_PER_CELL)
+        shown = text.window(content, start, width)
+        if text.width(content.rstrip()) > start + width:
+            shown = text.window(content, start, width - 1) + "…"
         if not needle or not shown:
             return ((shown, role),)
         return tuple(_highlight(shown, needle, role))
@@ -135,9 +135,9 @@ def from_diff(common: OutputGroup, other: OutputGroup) -> OutputText:
 
 def from_running(running: Mapping[str, bytes]) -> OutputText:
     """The latest line of each running node."""
-    cells = min(24, max(map(text.width, map(text.plain, running)), default=0))
+    width = min(24, max(map(text.width, map(text.plain, running)), default=0))
     return OutputText(
-        [("text", [f"{text.fit(name, cells)}  {sanitise_line(line[:1000])}" for name, line in running.items()])]
+        [("text", [f"{text.fit(name, width)}  {sanitise_line(line[:1000])}" for name, line in running.items()])]
     )
 
 
@@ -168,8 +168,8 @@ class OutputLines(Lines):
         self._redraw()
 
     def parts(self, index: int) -> StyledText:
-        cells = max(1, self.scrollable_content_region.width - 2)
-        return self.page.parts(index, self._start, cells, self.needle)
+        width = max(1, self.scrollable_content_region.width - 2)
+        return self.page.parts(index, self._start, width, self.needle)
 
     def cells(self, index: int) -> list[tuple[str, str]]:
         return [("line", self.page.line(index))]

@@ -54,16 +54,16 @@ class Panel(Widget):
 
     def render_line(self, y: int) -> Strip:
         colours = palette(self.app)
-        cells = self.size.width
+        width = self.size.width
         if y == 0:
-            return strip(((f" {self._title}", "title"),), colours, cells)
+            return strip(((f" {self._title}", "title"),), colours, width)
         if y > len(self._lines):
-            return strip((), colours, cells)
-        return strip(((" ", "text"), *self._lines[y - 1]), colours, cells)
+            return strip((), colours, width)
+        return strip(((" ", "text"), *self._lines[y - 1]), colours, width)
 
 
-def count_columns(cells: int) -> int:
-    return max(1, min(MAX_COLUMNS, (cells + GAP) // (MIN_COLUMN_WIDTH + GAP)))
+def count_columns(width: int) -> int:
+    return max(1, min(MAX_COLUMNS, (width + GAP) // (MIN_COLUMN_WIDTH + GAP)))
 
 
 def place_panels(

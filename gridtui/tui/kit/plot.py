@@ -82,12 +82,12 @@ class Plot(Widget):
             self.refresh()
 
     def render_line(self, y: int) -> Strip:
-        cells, rows = self.size
-        key = (palette(self.app), cells, rows)
+        width, rows = self.size
+        key = (palette(self.app), width, rows)
         if key != self._key:
             self._key = key
-            self._strips = self._draw(cells, rows)
-        return self._strips[y] if y < len(self._strips) else strip((), palette(self.app), cells)
+            self._strips = self._draw(width, rows)
+        return self._strips[y] if y < len(self._strips) else strip((), palette(self.app), width)
 
     def _draw(self, cells: int, height: int) -> list[Strip]:
         colours = palette(self.app)
@@ -104,7 +104,7 @@ class Plot(Widget):
             lines.append([(" " * (LABEL_WIDTH + 1), "faint"), (times, "faint")])
         return [strip(parts, colours, cells) for parts in lines[:height]]
 
-    def _legend(self, cells: int) -> list[Span]:
+    def _legend(self, width: int) -> list[Span]:
         """The name and latest value of each curve, or only the names if space is short."""
         # Sort by letter, because the drawing order changes.
         parts: list[Span] = []
@@ -113,7 +113,7 @@ class Plot(Widget):
             called = " ".join(filter(None, (curve.mark, curve.name)))
             parts.append((f"  {called} " if called else " ", curve.role))
             parts.append((self._format(last), "strong"))
-        fits = total_width(parts) <= cells
+        fits = total_width(parts) <= width
         return parts if fits or len(self._curves) < 2 else parts[::2]
 
     def _body(self, window: Sequence[Sequence[float]], columns: int, rows: int) -> list[list[Span]]:
@@ -155,7 +155,7 @@ class Plot(Widget):
                 parts.append((braille.row_text(grids[0][row]), self._curves[0].role))
             else:
                 parts += _merge_curves(
-                    [grid[row] for grid in grids], [one.role for one in self._curves], marks.get(row, {})
+                    [grid[row] for grid in grids], [curve.role for curve in self._curves], marks.get(row, {})
                 )
             lines.append(parts)
         return lines
@@ -186,7 +186,9 @@ class Plot(Widget):
 def _fit_window(series: Sequence[Sequence[float]], dots: int, interval: float) -> tuple[list[Sequence[float]], float]:
     """Return the latest values for `dots` columns, and the seconds per column. A short history is stretched to use the width."""
     recent = [values[-dots:] for values in series]
-    known = (len(values) - next((at for at, one in enumerate(values) if one == one), len(values)) for values in recent)
+    known = (
+        len(values) - next((at for at, value in enumerate(values) if value == value), len(values)) for values in recent
+    )
     count = min(dots, max([math.ceil(MIN_SPAN / interval), *known]))
     if count == dots:
         return recent, interval

@@ -133,7 +133,7 @@ class InputHistory:
         self._lines[line] = kept
         self._trim()
         if self._save is not None and (kept or before):
-            self._save([one for one, stored in self._lines.items() if stored])
+            self._save([line for line, stored in self._lines.items() if stored])
 
     def reset(self) -> None:
         """End browsing, so that `older` starts at the latest line again."""

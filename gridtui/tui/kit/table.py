@@ -27,18 +27,18 @@ class TableColumn(Generic[RowT]):
     """Dropped if space is short, the rightmost first."""
 
 
-def fit_columns(columns: Sequence[TableColumn[RowT]], wanted: Sequence[int], cells: int) -> list[int]:
+def fit_columns(columns: Sequence[TableColumn[RowT]], wanted: Sequence[int], width: int) -> list[int]:
     """The width of each column, 0 if it is dropped. The widest columns are truncated first."""
     widths = [min(need, column.min_width) for column, need in zip(columns, wanted, strict=True)]
 
     def free() -> int:
-        return cells + GAP - sum(one + GAP for one in widths if one)
+        return width + GAP - sum(other + GAP for other in widths if other)
 
     for at in reversed(range(len(columns))):
         if columns[at].optional and free() < 0:
             widths[at] = 0
     for _ in range(free()):
-        if not (short := [at for at, one in enumerate(widths) if 0 < one < wanted[at]]):
+        if not (short := [at for at, other in enumerate(widths) if 0 < other < wanted[at]]):
             break
         widths[min(short, key=widths.__getitem__)] += 1
     return widths
@@ -96,10 +96,10 @@ class Table(Lines, Generic[RowT]):
 
     def _join(self, cell: Callable[[TableColumn[RowT]], Span]) -> StyledText:
         spans: list[Span] = []
-        for column, cells in zip(self.columns, self._widths, strict=False):
-            if cells:
+        for column, column_width in zip(self.columns, self._widths, strict=False):
+            if column_width:
                 content, role = cell(column)
-                spans.append((" " * (GAP if spans else 0) + fit(content, cells, column.right), role))
+                spans.append((" " * (GAP if spans else 0) + fit(content, column_width, column.right), role))
         return tuple(spans)
 
     def heading(self, y: int) -> StyledText:

@@ -125,23 +125,23 @@ def age(value: float | None) -> str:
     return f"{days}d {hours}h" if days < 100 else f"{days}d"
 
 
-def bar(value: float | None, cells: int) -> tuple[str, str]:
+def bar(value: float | None, width: int) -> tuple[str, str]:
     """A percentage bar as (filled, rest). Line weight makes it readable without colour."""
     if value is None or math.isnan(value):
-        return "", " " * cells
-    halves = round(max(0.0, min(100.0, value)) / 100 * cells * 2)
+        return "", " " * width
+    halves = round(max(0.0, min(100.0, value)) / 100 * width * 2)
     if value > 0 and not halves:
         halves = 1
     filled = "━" * (halves // 2) + "╸" * (halves % 2)
-    return filled, "─" * (cells - len(filled))
+    return filled, "─" * (width - len(filled))
 
 
-def spark(values: Sequence[float], cells: int, least: float = 0.0) -> str:
+def spark(values: Sequence[float], width: int, least: float = 0.0) -> str:
     """A right-aligned sparkline of the latest values. Infinity is `LOST`, NaN a blank.
 
     The scale runs from the smallest value to at least twice that value, and spans at least `least`. A steady series therefore stays flat.
     """
-    recent = values[-cells:] if cells > 0 else ()
+    recent = values[-width:] if width > 0 else ()
     known = [value for value in recent if -math.inf < value < math.inf]
     low = min(known, default=0.0)
     span = max(max(known, default=0.0) - low, low, least, 1e-9)
@@ -150,33 +150,33 @@ def spark(values: Sequence[float], cells: int, least: float = 0.0) -> str:
             " " if value != value else LOST if value == math.inf else _TICKS[min(6, int((value - low) / span * 6.999))]
             for value in recent
         ]
-    ).rjust(cells)
+    ).rjust(width)
 
 
-def ticks(values: Sequence[float], cells: int, high: float | None = None, least: float = 1.0) -> str:
+def ticks(values: Sequence[float], width: int, high: float | None = None, least: float = 1.0) -> str:
     """A right-aligned sparkline from zero to `high` (default: the largest value), but at least to `least`. NaN is a blank."""
-    recent = values[-cells:] if cells > 0 else ()
+    recent = values[-width:] if width > 0 else ()
     top = high if high is not None else max((value for value in recent if value == value), default=least)
     top = max(top, least)
     return "".join(
         [" " if value != value else _TICKS[min(6, max(0, int(value / top * 6.999)))] for value in recent]
-    ).rjust(cells)
+    ).rjust(width)
 
 
 def _missing(value: float | None) -> bool:
     return value is None or math.isnan(value)
 
 
-def window(text: str, start: int, cells: int) -> str:
+def window(text: str, start: int, width: int) -> str:
     """Up to `cells` cells of sanitised text, from cell `start`. A wide character that is cut at the left becomes a space."""
     if text.isascii():
-        return text[start : start + cells]
+        return text[start : start + width]
     at = used = 0
     shown: list[str] = []
     for char in text:
         needed = cell_len(char)
         if at >= start:
-            if used + needed > cells:
+            if used + needed > width:
                 break
             shown.append(char)
             used += needed

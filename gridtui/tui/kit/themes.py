@@ -240,9 +240,9 @@ class Palette:
             return fallback
 
 
-def contrast(one: Color, other: Color) -> float:
+def contrast(color: Color, other: Color) -> float:
     """The contrast ratio of two colours, 1 to 21 (WCAG 2.2)."""
-    dark, bright = sorted((_luminance(one), _luminance(other)))
+    dark, bright = sorted((_luminance(color), _luminance(other)))
     return (bright + 0.05) / (dark + 0.05)
 
 
@@ -256,7 +256,7 @@ def _luminance(colour: Color) -> float:
 
 def _ensure_contrast(fore: Color, back: Color, minimum: float) -> Color:
     """Blend a colour towards white or black until it has the minimum contrast."""
-    pole = max((Color(255, 255, 255), Color(0, 0, 0)), key=lambda one: contrast(one, back))
+    pole = max((Color(255, 255, 255), Color(0, 0, 0)), key=lambda color: contrast(color, back))
     return next(
         (nearer for step in range(50) if contrast(nearer := fore.blend(pole, step / 50), back) >= minimum),
         pole,

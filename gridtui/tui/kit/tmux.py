@@ -84,10 +84,10 @@ async def new_window(argv: Sequence[str], name: str, variables: Mapping[str, str
     """Run a command in a new window; `behind` does not switch to it. Raises UsageError."""
     command = [*(["-d"] if behind else []), "-P", "-F", "#{window_id} #{pane_pid}", "-n", window_name(name)]
     reply = await _tmux("new-window", *command, "/bin/sh", "-c", window_script(argv, window_name(name), variables))
-    found = re.fullmatch(r"(@\d+) (\d+)\s*", reply)
-    if found is None:
+    match = re.fullmatch(r"(@\d+) (\d+)\s*", reply)
+    if match is None:
         raise UsageError("unexpected reply from tmux")
-    return TmuxWindow(found[1], int(found[2]))
+    return TmuxWindow(match[1], int(match[2]))
 
 
 async def select_window(window: TmuxWindow) -> None:

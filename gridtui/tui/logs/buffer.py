@@ -115,7 +115,7 @@ class LogBuffer:
 
 def format_rows(rows: Iterable[LogRow]) -> str:
     lines = (row.line for row in rows)
-    return "".join(f"{format_time(one.time)} {clean(one.node)} {one.source}: {one.text}\n" for one in lines)
+    return "".join(f"{format_time(line.time)} {clean(line.node)} {line.source}: {line.text}\n" for line in lines)
 
 
 def save_rows(rows: Iterable[LogRow], path: str) -> str:

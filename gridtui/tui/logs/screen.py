@@ -127,7 +127,7 @@ class LogsScreen(DetailPage):
         try:
             if query.files and (reason := self.context.browser_refusal("follow_file")):
                 raise UsageError(reason)
-            async with aclosing(fleet.logs(query, names=self.names, told=self._on_notice)) as batches:
+            async with aclosing(fleet.logs(query, names=self.names, on_notice=self._on_notice)) as batches:
                 async for batch in batches:
                     self.buffer.add(batch)
                     self._stale = True
@@ -156,7 +156,7 @@ class LogsScreen(DetailPage):
         self._stale = False
         if not self.lines.paused:
             self.buffer.flush()
-        ready = {one.node for one in self._states.values() if one.kind == "ready"}
+        ready = {notice.node for notice in self._states.values() if notice.kind == "ready"}
         connecting = self._show_problems()
         if self.buffer.rows:
             empty = f"nothing matches `{self.subview}`"
@@ -174,9 +174,9 @@ class LogsScreen(DetailPage):
         """Return the number of nodes that are still connecting."""
         fleet = self.context.fleet
         found = {
-            (one.node, f"unreachable: {strip_address(one.text)}" if one.kind == "unreachable" else one.text)
-            for one in self._states.values()
-            if one.text
+            (notice.node, f"unreachable: {strip_address(notice.text)}" if notice.kind == "unreachable" else notice.text)
+            for notice in self._states.values()
+            if notice.text
         }
         silent = set(self.names) - {node for node, _ in self._states}
         down = {name for name in silent if name in fleet.nodes and fleet.status(name).reach.failed}

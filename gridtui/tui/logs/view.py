@@ -47,9 +47,9 @@ class LogLines(Lines):
 
     def set_marks(self, filtered: LogFilter, highlighted: LogFilter) -> None:
         self._marks = [
-            (re.compile("|".join(map(re.escape, one.words)), re.IGNORECASE), role)
-            for one, role in ((filtered, "key"), (highlighted, "match"))
-            if one.words
+            (re.compile("|".join(map(re.escape, log_filter.words)), re.IGNORECASE), role)
+            for log_filter, role in ((filtered, "key"), (highlighted, "match"))
+            if log_filter.words
         ]
 
     def row_index(self, index: int) -> int:
@@ -94,7 +94,7 @@ class LogLines(Lines):
         cells = self.size.width - 3  # cursor, marker and scrollbar
         source = max(map(width, self._sources.values())) if len(self._sources) > 1 else 0
         self._columns = (12 if cells >= _WIDE else 8, min(self._node_cells, cells // 5), min(source, cells // 8))
-        self._text_cells = max(4, cells - sum(one + 2 for one in self._columns if one))
+        self._text_cells = max(4, cells - sum(column + 2 for column in self._columns if column))
 
     def _step(self, row: LogRow) -> int:
         """The number of characters that surely fit on a line."""
@@ -110,9 +110,9 @@ class LogLines(Lines):
             (self._sources.get(line.source, line.source), "dim"),
         )
         spans = [
-            (fit("" if piece else label, cells) + "  ", role)
-            for (label, role), cells in zip(labels, self._columns, strict=True)
-            if cells
+            (fit("" if piece else label, width) + "  ", role)
+            for (label, role), width in zip(labels, self._columns, strict=True)
+            if width
         ]
         if self.wrapped:
             return (*spans, *self._mark(row, piece * self._step(row), self._step(row)))
@@ -121,10 +121,10 @@ class LogLines(Lines):
 
     def _format_time(self, when: float) -> str:
         """The time of day for today's lines, otherwise the date."""
-        text, cells = format_time(when), self._columns[0]
+        text, width = format_time(when), self._columns[0]
         if text[:10] == format_time(self._clock())[:10]:
-            return text[11 : 11 + cells]
-        return time.strftime("%b %d %H:%M" if cells > 8 else "%b %d", time.localtime(when))
+            return text[11 : 11 + width]
+        return time.strftime("%b %d %H:%M" if width > 8 else "%b %d", time.localtime(when))
 
     def _mark(self, row: LogRow, start: int, length: int) -> list[Span]:
         text, priority = row.text[start : start + length], row.line.priority

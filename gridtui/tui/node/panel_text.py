@@ -131,13 +131,13 @@ class PanelSpec:
     height: int = 0
     """The least lines in the overview, so that a late result does not move the other panels."""
 
-    def overview_lines(self, data: PanelData, cells: int) -> list[StyledText]:
+    def overview_lines(self, data: PanelData, width: int) -> list[StyledText]:
         """The first `max_lines` rows, and a count of the rest."""
-        rows = self.rows(data, cells)
+        rows = self.rows(data, width)
         if not rows:
             return []
         lines = [row.parts for row in rows[: self.max_lines]]
-        if self.header is not None and (head := self.header(data, cells)):
+        if self.header is not None and (head := self.header(data, width)):
             lines.insert(0, head)
         if len(rows) > self.max_lines:
             lines.append(((f"and {len(rows) - self.max_lines} more", "faint"),))
@@ -151,7 +151,7 @@ def sample_key(data: PanelData) -> Sample | None:
 
 def status_rows(formatter: Callable[[Status, int], list[StyledText]]) -> Callable[[PanelData, int], list[PanelRow]]:
     """Adapt a formatter that needs only the status to `PanelSpec.rows`."""
-    return lambda data, cells: [PanelRow(parts) for parts in formatter(data.status, cells)]
+    return lambda data, width: [PanelRow(parts) for parts in formatter(data.status, width)]
 
 
 def probe_value(status: Status, name: str) -> Any:
@@ -173,10 +173,10 @@ def format_pair(name: str, value: str, role: str = "text", label: int = 10) -> S
 
 
 def format_gauge(
-    name: str, value: float | None, cells: int, more: str = "", label: int = 10, reserve: int = 12, role: str = ""
+    name: str, value: float | None, width: int, more: str = "", label: int = 10, reserve: int = 12, role: str = ""
 ) -> StyledText:
     """A name, a bar and a percentage, followed by `more`, which gets `reserve` cells so that all bars have one length."""
-    space = max(4, min(24, cells - label - 6 - reserve))
+    space = max(4, min(24, width - label - 6 - reserve))
     filled, rest = text.bar(value, space)
     number = text.fit(text.percent(value), 5, right=True)
     return (
@@ -188,11 +188,11 @@ def format_gauge(
     )
 
 
-def wrap_pair(name: str, words: Iterable[str], cells: int, label: int = 10) -> list[StyledText]:
+def wrap_pair(name: str, words: Iterable[str], width: int, label: int = 10) -> list[StyledText]:
     """Wrap words into lines, with the name before the first line."""
     found: list[str] = [""]
     for word in map(text.plain, words):
-        if found[-1] and text.width(found[-1]) + text.width(word) + 1 > cells - label:
+        if found[-1] and text.width(found[-1]) + text.width(word) + 1 > width - label:
             found.append("")
         found[-1] = f"{found[-1]} {word}".strip()
     return [format_pair(name if not index else "", line, label=label) for index, line in enumerate(found)]

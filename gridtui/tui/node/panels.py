@@ -27,27 +27,27 @@ def _if_measured(
     name: str, rows: Callable[[PanelData, int], list[PanelRow]]
 ) -> Callable[[PanelData, int], list[PanelRow]]:
     """The rows of a panel that is hidden unless the probe `name` has a value."""
-    return lambda data, cells: rows(data, cells) if is_measured(data.status, name) else []
+    return lambda data, width: rows(data, width) if is_measured(data.status, name) else []
 
 
-def _cores_rows(data: PanelData, cells: int) -> list[PanelRow]:
+def _cores_rows(data: PanelData, width: int) -> list[PanelRow]:
     # Only this panel shows "not measured yet".
     return (
-        resource_panels.cpu_rows(data, cells) if data.status.sample is None or is_measured(data.status, "cpu") else []
+        resource_panels.cpu_rows(data, width) if data.status.sample is None or is_measured(data.status, "cpu") else []
     )
 
 
-def _connection_rows(data: PanelData, cells: int) -> list[PanelRow]:
+def _connection_rows(data: PanelData, width: int) -> list[PanelRow]:
     """The overview has one line, because the page is about the node."""
     trips = data.status.trips
     if data.expanded or trips.avg is None:
-        return [PanelRow(line) for line in format_connection(data.status, cells)]
+        return [PanelRow(line) for line in format_connection(data.status, width)]
     loss = (f", {text.percent(trips.loss)} lost" if trips.loss else "", "warning")
     return [PanelRow(((f"{text.seconds(trips.avg)} ± {text.seconds(trips.jitter)}", "text"), loss))]
 
 
-def _jobs_rows(data: PanelData, cells: int) -> list[PanelRow]:
-    return [PanelRow(line) for line in format_node_jobs(data.jobs, data.availability, data.now, cells)]
+def _jobs_rows(data: PanelData, width: int) -> list[PanelRow]:
+    return [PanelRow(line) for line in format_node_jobs(data.jobs, data.availability, data.now, width)]
 
 
 PANELS: tuple[PanelSpec, ...] = (
@@ -115,11 +115,11 @@ PANELS: tuple[PanelSpec, ...] = (
 )
 
 
-def _journal_rows(data: PanelData, cells: int) -> list[PanelRow]:
+def _journal_rows(data: PanelData, width: int) -> list[PanelRow]:
     result = data.journal
     if result is None:
         return []
-    return [PanelRow(((result.message, result.role),))] if result.message else journal_rows(result.value, cells)
+    return [PanelRow(((result.message, result.role),))] if result.message else journal_rows(result.value, width)
 
 
 JOURNAL = PanelSpec("journal", "Journal", _journal_rows, lambda view: (view.unit, view.journal))

@@ -26,23 +26,29 @@ if TYPE_CHECKING:
     from ...monitor.probes import Process
 
 SORT_ORDERS: Mapping[str, tuple[Callable[[Process], Any], bool]] = {
-    "cpu": (lambda one: (one.cpu, one.memory), True),
-    "mem": (lambda one: (one.memory, one.cpu), True),
-    "time": (lambda one: (one.seconds, one.cpu), True),
-    "pid": (lambda one: one.pid, False),
-    "name": (lambda one: ((one.command or one.name).lower(), one.pid), False),
+    "cpu": (lambda process: (process.cpu, process.memory), True),
+    "mem": (lambda process: (process.memory, process.cpu), True),
+    "time": (lambda process: (process.seconds, process.cpu), True),
+    "pid": (lambda process: process.pid, False),
+    "name": (lambda process: ((process.command or process.name).lower(), process.pid), False),
 }
 """The sort key of each column, and whether it sorts in descending order."""
 CELLS: Mapping[str, Callable[[Process], Span]] = {
-    "PID": lambda one: (str(one.pid), "dim"),
-    "USER": lambda one: (one.user, "dim"),
-    "S": lambda one: (one.state, "ok" if one.state == "R" else "warning" if one.state in "DTZ" else "dim"),
-    "CPU": lambda one: (text.percent(one.cpu), "faint" if one.cpu < 0.5 else "text" if one.cpu < 90 else "strong"),
-    "MEM": lambda one: (text.amount(one.memory), "text" if one.memory else "faint"),
-    "TIME": lambda one: (text.age(one.seconds), "dim"),
-    "THR": lambda one: (str(one.threads), "dim"),
-    "NI": lambda one: (str(one.nice or ""), "dim"),
-    "COMMAND": lambda one: (one.command, "text") if one.command else (one.name, "dim"),
+    "PID": lambda process: (str(process.pid), "dim"),
+    "USER": lambda process: (process.user, "dim"),
+    "S": lambda process: (
+        process.state,
+        "ok" if process.state == "R" else "warning" if process.state in "DTZ" else "dim",
+    ),
+    "CPU": lambda process: (
+        text.percent(process.cpu),
+        "faint" if process.cpu < 0.5 else "text" if process.cpu < 90 else "strong",
+    ),
+    "MEM": lambda process: (text.amount(process.memory), "text" if process.memory else "faint"),
+    "TIME": lambda process: (text.age(process.seconds), "dim"),
+    "THR": lambda process: (str(process.threads), "dim"),
+    "NI": lambda process: (str(process.nice or ""), "dim"),
+    "COMMAND": lambda process: (process.command, "text") if process.command else (process.name, "dim"),
 }
 _COLUMNS = (
     *(("PID", 7, 0), ("USER", 10, 60), ("S", 1, 60), ("CPU", 5, 0), ("MEM", 6, 0)),
@@ -53,9 +59,9 @@ MAX_INDENT = 48
 """Cells of tree lines. Deeper processes are not indented further."""
 
 
-def sort_processes(found: Sequence[Process], order: str, reverse: bool) -> list[Process]:
+def sort_processes(processes: Sequence[Process], order: str, reverse: bool) -> list[Process]:
     key, largest = SORT_ORDERS[order]
-    return sorted(found, key=key, reverse=largest != reverse)
+    return sorted(processes, key=key, reverse=largest != reverse)
 
 
 def next_order(order: tuple[str, bool], step: int) -> tuple[str, bool]:
@@ -80,15 +86,18 @@ def process_key(process: Process) -> str:
     return f"{process.pid}.{process.started}"
 
 
-def build_tree(found: Sequence[Process]) -> list[tuple[Process, str]]:
+def build_tree(processes: Sequence[Process]) -> list[tuple[Process, str]]:
     """Put each process below its parent, with the lines that lead to it. Siblings keep their order."""
     children: dict[int, list[Process]] = {}
-    for process in found:
+    for process in processes:
         children.setdefault(process.parent, []).append(process)
-    pids = {process.pid for process in found}
+    pids = {process.pid for process in processes}
     rows: dict[int, tuple[Process, str]] = {}
     # Every process is tried as a root in the end: PID reuse during a reading can produce a cycle.
-    stack = [(root, "", "") for root in reversed([*(one for one in found if one.parent not in pids), *found])]
+    stack = [
+        (root, "", "")
+        for root in reversed([*(process for process in processes if process.parent not in pids), *processes])
+    ]
     while stack:
         process, branch, indent = stack.pop()
         if process.pid not in rows:
@@ -100,7 +109,7 @@ def build_tree(found: Sequence[Process]) -> list[tuple[Process, str]]:
     return list(rows.values())
 
 
-def process_titles(data: PanelData, cells: int) -> StyledText:
+def process_titles(data: PanelData, width: int) -> StyledText:
     """The column titles, with an arrow on the sort column; empty if there is no list."""
     if data.processes is None or data.processes.message:
         return ()
@@ -109,19 +118,19 @@ def process_titles(data: PanelData, cells: int) -> StyledText:
         arrow = sort_arrow(title, data.order)
         return arrow + title, "header-sort" if arrow else "header"
 
-    return (*_fit_columns(heading, cells), heading("COMMAND"))
+    return (*_fit_columns(heading, width), heading("COMMAND"))
 
 
-def process_rows(data: PanelData, cells: int) -> Sequence[PanelRow]:
+def process_rows(data: PanelData, width: int) -> Sequence[PanelRow]:
     result = data.processes
     if result is None:
         return []
     if result.message:
         return [PanelRow(((result.message, result.role),))]
-    found = sort_processes(result.value or (), *data.order)
+    processes = sort_processes(result.value or (), *data.order)
     return LazyRows(
-        build_tree(found) if data.tree and data.expanded else [(process, "") for process in found],
-        lambda row: _line(row[0] if data.expanded else replace(row[0], command=row[0].name), row[1], cells, data.shift),
+        build_tree(processes) if data.tree and data.expanded else [(process, "") for process in processes],
+        lambda row: _line(row[0] if data.expanded else replace(row[0], command=row[0].name), row[1], width, data.shift),
         lambda row: search_text(row[0]),
         lambda row: process_key(row[0]),
     )
@@ -134,10 +143,10 @@ def _fit_columns(cell: Callable[[str], Span], cells: int) -> Iterator[Span]:
             yield text.fit(content, width, right=title != "USER") + " ", role
 
 
-def _line(process: Process, branch: str, cells: int, shift: int) -> StyledText:
+def _line(process: Process, branch: str, width: int, shift: int) -> StyledText:
     command, role = CELLS["COMMAND"](process)
-    command = ("…" if shift else "") + text.window(text.plain(command), shift, cells)
-    return (*_fit_columns(lambda title: CELLS[title](process), cells), (branch, "faint"), (command, role))
+    command = ("…" if shift else "") + text.window(text.plain(command), shift, width)
+    return (*_fit_columns(lambda title: CELLS[title](process), width), (branch, "faint"), (command, role))
 
 
 class SignalLines(Lines):
@@ -164,7 +173,7 @@ class SignalScreen(Dialog[str | None]):
             yield SignalLines(id="signals")
 
     def on_mount(self) -> None:
-        self.query_one("#words", Panel).show(lambda cells: wrap_styled(self._description, cells))
+        self.query_one("#words", Panel).show(lambda width: wrap_styled(self._description, width))
         self.set_focus(self.query_one(SignalLines))
 
     @on(Lines.Chosen)
@@ -214,7 +223,7 @@ def ask_signal(context: DashboardContext, node: str, process: Process, on_sent: 
             context.activity.record_change(f"{signal} to {target}", [node], str(error))
             context.app.notify(str(error), severity="error")
             return
-        context.activity.record_change(f"{signal} to {target}", [node], "" if done.ok else done.text)
+        context.activity.record_change(f"{signal} to {target}", [node], "" if done.ok else done.text, audited=True)
         context.app.notify(f"{signal} to {target}: {done.text}", severity="information" if done.ok else "error")
         if done.ok:
             on_sent()

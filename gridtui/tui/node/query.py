@@ -61,15 +61,15 @@ class NodeQuery:
             self._on_change()
         try:
             value = await asyncio.wait_for(query(), QUERY_TIMEOUT)
-            found = QueryResult(value) if value or not if_empty else QueryResult(message=if_empty)
+            result = QueryResult(value) if value or not if_empty else QueryResult(message=if_empty)
         except GridtuiError as error:
-            found = QueryResult(message=text.plain(str(error)))
+            result = QueryResult(message=text.plain(str(error)))
         except TimeoutError:
-            found = QueryResult(message=f"the node did not answer in {QUERY_TIMEOUT:.0f} s")
+            result = QueryResult(message=f"the node did not answer in {QUERY_TIMEOUT:.0f} s")
         finally:
             if generation == self._generation:
                 self._in_progress = False
         if generation == self._generation:
             now = time.monotonic()
-            self.result, self.rested_at = found, now + REST_FACTOR * (now - started)
+            self.result, self.rested_at = result, now + REST_FACTOR * (now - started)
             self._on_change()

@@ -19,7 +19,7 @@ _CORE_WIDTH = 17
 _TICKS = "▁▂▃▄▅▆▇"
 
 
-def format_cpu(status: Status, cells: int, expanded: bool = False) -> list[StyledText]:
+def format_cpu(status: Status, width: int, expanded: bool = False) -> list[StyledText]:
     """CPU time by kind, the load, then each core. If `expanded`, every core gets a bar."""
     value = probe_value(status, "cpu")
     if lines := format_missing(status, value, "CPU figures"):
@@ -33,18 +33,18 @@ def format_cpu(status: Status, cells: int, expanded: bool = False) -> list[Style
     metrics = status.sample.metrics if status.sample else {}
     loads = "  ".join(text.number(metrics.get(name)) for name in ("load", "load5", "load15"))
     lines.append(format_pair("load", f"{loads}   on {value.count} CPUs", label=5))
-    return lines + format_cores(value.cores, cells, expanded)
+    return lines + format_cores(value.cores, width, expanded)
 
 
-def format_cores(found: Sequence[Any], cells: int, expanded: bool = False) -> list[StyledText]:
+def format_cores(found: Sequence[Any], width: int, expanded: bool = False) -> list[StyledText]:
     """Bars in as many columns as fit, or one glyph per core if there are too many."""
     if not found:
         return []
-    columns = max(1, min(8 if expanded else 4, cells // _CORE_WIDTH))
+    columns = max(1, min(8 if expanded else 4, width // _CORE_WIDTH))
     rows = -(-len(found) // columns)
     if rows > MAX_BAR_LINES and not expanded:
-        return _core_blocks(found, cells)
-    cell = cells // columns
+        return _core_blocks(found, width)
+    cell = width // columns
     lines: list[StyledText] = []
     for row in range(rows):
         parts: list[Span] = []
@@ -56,9 +56,9 @@ def format_cores(found: Sequence[Any], cells: int, expanded: bool = False) -> li
     return lines
 
 
-def _core_blocks(found: Sequence[Any], cells: int) -> list[StyledText]:
+def _core_blocks(found: Sequence[Any], width: int) -> list[StyledText]:
     """`  0 ▁▁▃▇▁▁▁▂ ▁▁▁▁▁▅▁▁`: each line starts with the number of its first core."""
-    each = max(1, (cells - 5) // 9) * 8
+    each = max(1, (width - 5) // 9) * 8
     lines: list[StyledText] = []
     for start in range(0, len(found), each):
         line = found[start : start + each]
@@ -71,34 +71,34 @@ def _core_glyph(core: Any) -> str:
     return text.UNKNOWN if core.share is None else _TICKS[min(6, int(core.share / 100 * 6.999))]
 
 
-def cpu_rows(data: PanelData, cells: int) -> list[PanelRow]:
-    return [PanelRow(parts) for parts in format_cpu(data.status, cells, data.expanded)]
+def cpu_rows(data: PanelData, width: int) -> list[PanelRow]:
+    return [PanelRow(parts) for parts in format_cpu(data.status, width, data.expanded)]
 
 
-def format_memory(status: Status, cells: int) -> list[StyledText]:
+def format_memory(status: Status, width: int) -> list[StyledText]:
     metrics = status.sample.metrics if status.sample else {}
     value = probe_value(status, "memory")
     if lines := format_missing(status, value, "memory figures"):
         return lines
-    lines = [format_gauge("memory", metrics.get("mem"), cells, "of " + in_bytes(value.total))]
+    lines = [format_gauge("memory", metrics.get("mem"), width, "of " + in_bytes(value.total))]
     lines.append(
         format_pair("", f"{in_bytes(value.available)} free, {in_bytes(value.cached + value.buffers)} caches", "dim")
     )
     if value.swap_total:
-        lines.append(format_gauge("swap", metrics.get("swap"), cells, "of " + in_bytes(value.swap_total)))
+        lines.append(format_gauge("swap", metrics.get("swap"), width, "of " + in_bytes(value.swap_total)))
     else:
         lines.append(format_pair("swap", "none", "dim"))
     return lines
 
 
-def format_pressure(status: Status, cells: int) -> list[StyledText]:
+def format_pressure(status: Status, width: int) -> list[StyledText]:
     """The share of the last 10 s in which some tasks waited, and in which all did."""
     value = probe_value(status, "pressure")
     if lines := format_missing(status, value, "pressure information"):
         return lines
     kinds = (("cpu", value.cpu, None), ("memory", value.memory, value.memory_full), ("io", value.io, value.io_full))
     return [
-        format_gauge(name, some, cells, f"all {text.percent(full)}" if (full or 0) >= 0.5 else "")
+        format_gauge(name, some, width, f"all {text.percent(full)}" if (full or 0) >= 0.5 else "")
         for name, some, full in kinds
         if some is not None
     ]
@@ -122,7 +122,7 @@ def format_network(status: Status, cells: int) -> list[StyledText]:
     return lines
 
 
-def format_connection(status: Status, cells: int) -> list[StyledText]:
+def format_connection(status: Status, width: int) -> list[StyledText]:
     """Round-trip times, the cost of a sample and the clock offset."""
     trips = status.trips
     lines: list[StyledText] = []
@@ -144,7 +144,7 @@ def format_connection(status: Status, cells: int) -> list[StyledText]:
             summary = f"from Prometheus {text.plain(sample.parts.get('target', ''))}"
         lines += [
             format_pair("sample" if not at else "", part)
-            for at, part in enumerate(text.wrap(summary, max(12, cells - 10)))
+            for at, part in enumerate(text.wrap(summary, max(12, width - 10)))
         ]
         if (clock := sample.metrics.get("clock")) is not None:
             lines.append(format_pair("clock", _format_clock_offset(clock)))
@@ -158,7 +158,7 @@ def _format_clock_offset(clock: float) -> str:
     return f"{text.seconds(abs(clock))} {'ahead' if clock > 0 else 'behind'}"
 
 
-def format_temperatures(status: Status, cells: int) -> list[StyledText]:
+def format_temperatures(status: Status, width: int) -> list[StyledText]:
     """Sensors, hottest first."""
     value = probe_value(status, "temperatures")
     if lines := format_missing(status, value, "sensors"):
@@ -167,14 +167,14 @@ def format_temperatures(status: Status, cells: int) -> list[StyledText]:
     for sensor in sorted(value, key=lambda sensor: -sensor.celsius):
         limit = f" critical at {text.degrees(sensor.critical)}" if sensor.critical else ""
         role = "critical" if sensor.critical and sensor.celsius >= sensor.critical else "text"
-        name = text.fit(sensor.sensor, max(8, min(26, cells - 24)))
+        name = text.fit(sensor.sensor, max(8, min(26, width - 24)))
         lines.append(
             ((name, "dim"), (f" {text.fit(text.degrees(sensor.celsius), 5, right=True)}", role), (limit, "faint"))
         )
     return lines
 
 
-def format_gpus(status: Status, cells: int) -> list[StyledText]:
+def format_gpus(status: Status, width: int) -> list[StyledText]:
     """Each GPU's use, memory, temperature and power."""
     value = probe_value(status, "gpus")
     if lines := format_missing(status, value, "GPU"):
@@ -182,19 +182,19 @@ def format_gpus(status: Status, cells: int) -> list[StyledText]:
     lines = []
     for number, gpu in enumerate(value):
         lines.append(((f"{number} ", "dim"), (text.plain(gpu.name), "text")))
-        lines.append(format_gauge("  use", gpu.share, cells, f"{text.degrees(gpu.celsius)} {text.number(gpu.watts)} W"))
+        lines.append(format_gauge("  use", gpu.share, width, f"{text.degrees(gpu.celsius)} {text.number(gpu.watts)} W"))
         if gpu.memory:
             used = None if gpu.memory_used is None else 100 * gpu.memory_used / gpu.memory
-            lines.append(format_gauge("  memory", used, cells, f"of {in_bytes(gpu.memory)}"))
+            lines.append(format_gauge("  memory", used, width, f"of {in_bytes(gpu.memory)}"))
     return lines
 
 
-def format_disks(status: Status, cells: int) -> list[StyledText]:
+def format_disks(status: Status, width: int) -> list[StyledText]:
     """Each disk's throughput and utilisation."""
     value = probe_value(status, "disks")
     if lines := format_missing(status, value, "disks"):
         return lines
-    name = max(8, min(16, cells - 30))
+    name = max(8, min(16, width - 30))
     return [
         (
             (text.fit(disk.name, name), "dim"),
@@ -205,36 +205,38 @@ def format_disks(status: Status, cells: int) -> list[StyledText]:
     ]
 
 
-def filesystem_rows(data: PanelData, cells: int) -> list[PanelRow]:
+def filesystem_rows(data: PanelData, width: int) -> list[PanelRow]:
     """Local file systems, fullest first."""
     value = probe_value(data.status, "filesystems")
     if lines := format_missing(data.status, value, "local file systems"):
         return [PanelRow(parts) for parts in lines]
     fullest = sorted(value, key=lambda filesystem: -filesystem.percent)
     longest = max((text.width(filesystem.mount) for filesystem in fullest[:MAX_LINES]), default=8)
-    label = max(8, min(20 if cells < 80 else 40, longest + 1, cells // 3))
-    found, reasons = [], data.status.verdict.reasons
-    roles = {one.object: STATE_ROLES[one.state] for one in reasons if one.rule == "disk" and not one.soft}
+    label = max(8, min(20 if width < 80 else 40, longest + 1, width // 3))
+    rows, reasons = [], data.status.verdict.reasons
+    roles = {
+        reason.object: STATE_ROLES[reason.state] for reason in reasons if reason.rule == "disk" and not reason.soft
+    }
     for filesystem in fullest:
         more = f"{in_bytes(filesystem.free)} free"
-        if cells >= 80:
+        if width >= 80:
             more += f" of {in_bytes(filesystem.size)}, {filesystem.type}"
         if filesystem.read_only:
             more = f"read-only, {more}"
         if filesystem.inodes_percent is not None and filesystem.inodes_percent > max(50.0, filesystem.percent):
             more = f"inodes {text.percent(filesystem.inodes_percent)}, {more}"
-        found.append(
+        rows.append(
             PanelRow(
                 format_gauge(
                     filesystem.mount,
                     filesystem.percent,
-                    cells,
+                    width,
                     more,
                     label,
-                    max(12, cells // 3),
+                    max(12, width // 3),
                     roles.get(filesystem.mount, ""),
                 ),
                 filesystem.mount,
             )
         )
-    return found
+    return rows

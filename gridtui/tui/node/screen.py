@@ -421,10 +421,10 @@ class NodeScreen(Page):
         self.context.navigator.open_posture(self.node)
 
     def action_drain(self) -> None:
-        def say(message: str, role: str) -> None:
+        def show_message(message: str, role: str) -> None:
             self._toast(message, "error" if role == "critical" else "information")
 
-        toggle_drain(self.context, self.node, say)
+        toggle_drain(self.context, self.node, show_message)
 
     def action_jobs(self) -> None:
         self.context.navigator.open_jobs()

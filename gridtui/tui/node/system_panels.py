@@ -38,7 +38,7 @@ _STATE_GLYPHS = {State.CRITICAL: "◆", State.WARNING: "▲", State.UNKNOWN: "?"
 _LEVELS = {State.CRITICAL: "critical", State.WARNING: "warning", State.UNKNOWN: "unknown", State.OK: "ok"}
 
 
-def format_facts(status: Status, cells: int) -> list[StyledText]:
+def format_facts(status: Status, width: int) -> list[StyledText]:
     known = status.facts
     if known is None:
         return [(("not known yet", "faint"),)]
@@ -55,14 +55,14 @@ def format_facts(status: Status, cells: int) -> list[StyledText]:
         ("memory", in_bytes(known.memory) if known.memory else ""),
         ("shell", known.shell),
     )
-    lines = [line for name, value in rows if value for line in wrap_pair(name, value.split(), cells)]
+    lines = [line for name, value in rows if value for line in wrap_pair(name, value.split(), width)]
     lines += [format_pair("GPU", text.plain(name)) for name in known.gpus[:4]]
     if known.capabilities:
-        lines += wrap_pair("supports", sorted(known.capabilities), cells)
+        lines += wrap_pair("supports", sorted(known.capabilities), width)
     return lines
 
 
-def format_inventory(status: Status, cells: int) -> list[StyledText]:
+def format_inventory(status: Status, width: int) -> list[StyledText]:
     node = status.node
     rows = (
         ("address", node.public("address") + (f":{node.public('port')}" if node.port else "")),
@@ -71,19 +71,19 @@ def format_inventory(status: Status, cells: int) -> list[StyledText]:
     )
     lines = [format_pair(name, text.plain(value)) for name, value in rows if value]
     if node.groups:
-        lines += wrap_pair("groups", node.groups, cells)
+        lines += wrap_pair("groups", node.groups, width)
     if node.labels and "labels" not in node.encrypted:
-        lines += wrap_pair("labels", [f"{name}={value}" for name, value in node.labels.items()], cells)
+        lines += wrap_pair("labels", [f"{name}={value}" for name, value in node.labels.items()], width)
     return lines
 
 
-def format_unsupported(status: Status, cells: int) -> list[StyledText]:
+def format_unsupported(status: Status, width: int) -> list[StyledText]:
     """The probes that the node does not support, with the reasons."""
     lines: list[StyledText] = []
     for name, title in _PROBE_TITLES.items():
         value = probe_value(status, name)
         if isinstance(value, Unsupported):
-            lines += wrap_pair(title, (value.why or "not on this node").split(), cells, label=14)
+            lines += wrap_pair(title, (value.why or "not on this node").split(), width, label=14)
     return lines
 
 
@@ -91,7 +91,7 @@ def is_measured(status: Status, name: str) -> bool:
     return not isinstance(probe_value(status, name), Unsupported | None)
 
 
-def containers_rows(data: PanelData, cells: int) -> list[PanelRow]:
+def containers_rows(data: PanelData, width: int) -> list[PanelRow]:
     """One row per container, running ones first, or the reason why there are none."""
     result = data.containers
     if result is None:
@@ -99,28 +99,28 @@ def containers_rows(data: PanelData, cells: int) -> list[PanelRow]:
     if result.message:
         return [PanelRow(((result.message, result.role),))]
     value = result.value
-    found: list[PanelRow] = []
-    name = min(cells // 3, max((text.width(one.name) + 1 for one in value.found), default=0))
-    image = min(cells // 3, max((text.width(one.image) + 1 for one in value.found), default=0))
+    rows: list[PanelRow] = []
+    name = min(width // 3, max((text.width(container.name) + 1 for container in value.found), default=0))
+    image = min(width // 3, max((text.width(container.image) + 1 for container in value.found), default=0))
     for container in value.found:
         glyph, role = ("●", "ok") if container.running else ("○", "dim")
         parts = [(f"{glyph} ", role), (text.fit(container.name, name) + " ", "strong" if container.running else "dim")]
-        if cells >= 60:
+        if width >= 60:
             parts.append((text.fit(container.image, image) + " ", "text"))
         parts.append((text.plain(container.status), "text" if container.running else "dim"))
-        if cells >= 60:
+        if width >= 60:
             parts.append((f"  {text.plain(container.ports)}" if container.ports else "", "faint"))
             parts.append((f"  {container.engine}" if len(value.engines) > 1 else "", "faint"))
-        found.append(PanelRow(tuple(parts), container.id, container))
-    found += [PanelRow(((text.plain(error), "warning"),)) for error in value.errors]
-    if not found:
+        rows.append(PanelRow(tuple(parts), container.id, container))
+    rows += [PanelRow(((text.plain(error), "warning"),)) for error in value.errors]
+    if not rows:
         words = (
             f"{' and '.join(value.engines)}: no containers"
             if value.engines
             else "neither docker nor podman is installed"
         )
-        found.append(PanelRow(((words, "dim"),)))
-    return found
+        rows.append(PanelRow(((words, "dim"),)))
+    return rows
 
 
 def events_rows(data: PanelData, cells: int) -> Sequence[PanelRow]:
@@ -141,9 +141,9 @@ def units_rows(data: PanelData, cells: int) -> list[PanelRow]:
     """Failed units, and whether a reboot is required."""
     status = data.status
     value = probe_value(status, "units")
-    found = [PanelRow(parts) for parts in format_missing(status, value, "systemd")]
-    if not found:
-        found = [
+    rows = [PanelRow(parts) for parts in format_missing(status, value, "systemd")]
+    if not rows:
+        rows = [
             PanelRow(
                 (("✖ ", "warning"), (text.plain(unit.name), "warning"), (f"  {text.plain(unit.text)}", "dim")),
                 unit.name,
@@ -153,23 +153,23 @@ def units_rows(data: PanelData, cells: int) -> list[PanelRow]:
     due = probe_value(status, "reboot")
     if getattr(due, "required", False):
         reasons = ", ".join(due.reasons[:4])
-        found.append(
+        rows.append(
             PanelRow((("a reboot is required", "warning"), (f": {text.plain(reasons)}" if reasons else "", "dim")))
         )
-    return found
+    return rows
 
 
-def journal_rows(result: Journal, cells: int) -> list[PanelRow]:
+def journal_rows(result: Journal, width: int) -> list[PanelRow]:
     """A unit's state, then its journal, oldest first. Long lines are wrapped."""
-    found = [PanelRow(parts) for parts in _format_unit_state(result)]
+    rows = [PanelRow(parts) for parts in _format_unit_state(result)]
     if result.error:
-        found.append(PanelRow(((text.plain(result.error), "warning"),)))
+        rows.append(PanelRow(((text.plain(result.error), "warning"),)))
     for line in result.lines:
-        first, *rest = text.wrap(line, max(20, cells))
+        first, *rest = text.wrap(line, max(20, width))
         stamp, blank, words = first.partition(" ")
-        found.append(PanelRow(((stamp + blank, "faint"), (words, "text")) if words else ((first, "text"),)))
-        found += [PanelRow(((f"  {more}", "text"),)) for more in rest]
-    return found
+        rows.append(PanelRow(((stamp + blank, "faint"), (words, "text")) if words else ((first, "text"),)))
+        rows += [PanelRow(((f"  {more}", "text"),)) for more in rest]
+    return rows
 
 
 def _format_unit_state(result: Journal) -> Sequence[StyledText]:
@@ -202,24 +202,24 @@ def format_users(status: Status, cells: int) -> list[StyledText]:
     return lines
 
 
-def _format_reason(reason: Reason, cells: int) -> list[StyledText]:
+def _format_reason(reason: Reason, width: int) -> list[StyledText]:
     role = STATE_ROLES[reason.state]
-    found = wrap_pair("", reason.text.split(), cells, label=2)
+    found = wrap_pair("", reason.text.split(), width, label=2)
     glyph = f"{_STATE_GLYPHS[reason.state]} "
     return [((glyph if not index else "  ", role), (parts[-1][0], role)) for index, parts in enumerate(found)]
 
 
-def problem_rows(data: PanelData, cells: int) -> list[PanelRow]:
+def problem_rows(data: PanelData, width: int) -> list[PanelRow]:
     """Each problem with its rule and threshold. Unlike the summary, this never truncates: a host key fingerprint is useful only in full."""
     details = {id(detail.reason): detail for detail in data.explanations}
     by_rule = {(detail.reason.key, detail.reason.state): detail for detail in data.explanations}
     mute = data.status.verdict.mute
-    found: list[PanelRow] = []
+    rows: list[PanelRow] = []
     if mute is not None:
         label = f"{MUTE_GLYPHS[mute.hush]} {text.plain(describe_mute(mute, data.now))}"
-        found += [PanelRow(((line, "accent"),)) for line in text.wrap(label, max(20, cells))]
+        rows += [PanelRow(((line, "accent"),)) for line in text.wrap(label, max(20, width))]
     for reason in data.status.verdict.reasons:
-        found += [PanelRow(parts, reason.rule) for parts in _format_reason(reason, cells)]
+        rows += [PanelRow(parts, reason.rule) for parts in _format_reason(reason, width)]
         detail = details.get(id(reason)) or by_rule.get((reason.key, reason.state))
         words = [f"rule {text.plain(reason.key)}, {_LEVELS[reason.state]}"]
         if detail is not None and detail.range is not None:
@@ -232,9 +232,9 @@ def problem_rows(data: PanelData, cells: int) -> list[PanelRow]:
             words.append(_format_sample_count(reason, detail.count, detail.needed))
         elif reason.soft:
             words.append("pending")
-        folded = text.wrap(", ".join(words), max(20, cells - 2))
-        found += [PanelRow(((f"  {line}", "dim"),), reason.rule) for line in folded]
-    return found
+        folded = text.wrap(", ".join(words), max(20, width - 2))
+        rows += [PanelRow(((f"  {line}", "dim"),), reason.rule) for line in folded]
+    return rows
 
 
 def _format_threshold(rule: str, limit: Range) -> str:

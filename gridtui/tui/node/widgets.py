@@ -74,7 +74,7 @@ class NodePanel(Panel, can_focus=True):
         if cache_key == self._cache_key:
             return
         self._cache_key = cache_key
-        self.show(lambda cells: self.spec.overview_lines(data, cells))
+        self.show(lambda width: self.spec.overview_lines(data, width))
         if not self.display and self.has_focus:
             self.screen.focus_next()
 
@@ -282,14 +282,14 @@ class ExpandedPanel(Vertical):
 
     def set_data(self, data: PanelData) -> None:
         self._data = data
-        spec, cells = self.spec, self.lines.size.width - 3
-        if spec is None or cells <= 0:
+        spec, width = self.spec, self.lines.size.width - 3
+        if spec is None or width <= 0:
             return
-        cache_key = spec.cache_key(data), data.status.node.name, cells, self._words
+        cache_key = spec.cache_key(data), data.status.node.name, width, self._words
         if cache_key == self._cache_key:
             return
         self._cache_key = cache_key
-        all_rows = spec.rows(data, cells)
+        all_rows = spec.rows(data, width)
         shown = filter_rows(all_rows, self._words)
         title = f"Journal of {text.plain(data.unit)}" if spec.name == "journal" else spec.title
         count = f"{len(shown):,} of {len(all_rows):,} match {' '.join(self._words)}" if self._words else ""
@@ -299,7 +299,7 @@ class ExpandedPanel(Vertical):
                 [((f"{len(all_rows):,}" if spec.show_count and all_rows and all_rows[0].key else "", "dim"),)],
             )
         )
-        head = spec.header(data, cells) if spec.header else ()
+        head = spec.header(data, width) if spec.header else ()
         line = self.query_one("#expanded-head", TextLine)
         line.display = bool(head)
         line.show(([((" ", "text"), *head)], ()))
@@ -319,12 +319,12 @@ class ExpandedPanel(Vertical):
 
     @on(Lines.Moved)
     def _show_command(self) -> None:
-        line, cells = self.query_one("#expanded-detail", TextLine), max(8, self.size.width - 2)
+        line, width = self.query_one("#expanded-detail", TextLine), max(8, self.size.width - 2)
         line.set_class(self.process is not None, "-shown")
         if process := self.process:
             command = text.plain(process.command) or "no command line"
-            first = text.window(command, 0, cells)
-            line.show(*(([((part, "text"),)], ()) for part in (first, fit(command[len(first) :], cells))))
+            first = text.window(command, 0, width)
+            line.show(*(([((part, "text"),)], ()) for part in (first, fit(command[len(first) :], width))))
 
     @on(ExpandedLines.Resized)
     def _resized(self) -> None:

@@ -11,30 +11,27 @@ from textual.binding import BindingType
 from textual.containers import Vertical, VerticalScroll
 
 from ...errors import GridtuiError
-from ...monitor.posture.model import PostureReport
+from ...monitor.posture.model import Finding, PostureReport
 from ...playbooks.model import PlaybookPlan
 from ..actions import bindings
 from ..kit import text
-from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.lines import Lines
 from ..kit.panel import Panel
-from ..kit.table import Table
 from ..kit.text import StyledText
-from ..page import DetailPage
+from ..page import TablePage
 from . import text as posture_text
 
 
-class PostureScreen(DetailPage):
+class PostureScreen(TablePage[Finding]):
     """Shows the cached report immediately, and checks the node if the report is missing or stale."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("posture")]
     HORIZONTAL_BREAKPOINTS = [(0, "-narrow"), (80, "-wide")]  # noqa: RUF012 - as declared by Textual
 
     def __init__(self, name: str) -> None:
-        super().__init__()
+        super().__init__(posture_text.COLUMNS, lambda finding: finding.id)
         self.node = name
         self._checking: set[str] = set()
-        self._list = Table(posture_text.COLUMNS, lambda finding: finding.id, id="list")
 
     @property
     def selected_nodes(self) -> Sequence[str]:
@@ -44,9 +41,7 @@ class PostureScreen(DetailPage):
     def breadcrumb(self) -> str:
         return f"posture of {self.node}"
 
-    def compose(self) -> ComposeResult:
-        yield TextLine("raised", cut=True, id="summary")
-        yield self._list
+    def compose_details(self) -> ComposeResult:
         with VerticalScroll(id="body"):
             with Vertical():
                 yield Panel("Details", id="seen")
@@ -54,11 +49,6 @@ class PostureScreen(DetailPage):
             with Vertical():
                 yield Panel("Listening ports", id="ports")
                 yield Panel("Not checked", id="unknowns")
-        yield TextLine("raised", cut=True, id="detail")
-        yield KeyBar(key_bar_actions("posture"), self.context.keys, id="keys")
-
-    def on_mount(self) -> None:
-        self.set_focus(self._list)
 
     def on_screen_resume(self) -> None:
         self._check_if_stale()
@@ -69,7 +59,7 @@ class PostureScreen(DetailPage):
             self.action_recheck()
 
     def applies(self, action: str) -> bool:
-        nodes, finding = self.context.fleet.nodes, self._list.selected
+        nodes, finding = self.context.fleet.nodes, self.table.selected
         if action == "fix":
             return self.node in nodes and finding is not None and bool(finding.playbook)
         if action == "recheck":
@@ -77,40 +67,42 @@ class PostureScreen(DetailPage):
         return action not in ("next_node", "previous_node") or len(nodes) > 1
 
     def copy_choices(self) -> Sequence[tuple[str, str]]:
-        if (finding := self._list.selected) is None:
+        if (finding := self.table.selected) is None:
             return ()
         values = {"evidence": finding.seen, "advice": finding.advice, "id": finding.id}
         return [(label, text.plain(value)) for label, value in values.items()]
 
-    def show(self) -> None:
+    @property
+    def _report(self) -> PostureReport:
+        return self.context.posture.report(self.node) or PostureReport(self.node)
+
+    def summary(self) -> list[StyledText]:
         context = self.context
-        now = context.clock()
-        report = context.posture.report(self.node) or PostureReport(self.node)
-        posture = report.posture
-        chunks = posture_text.format_summary(report, now)
+        chunks = posture_text.format_summary(self._report, context.clock())
         if self.node not in context.fleet.nodes:
             chunks.insert(0, (("no longer in the inventory", "warning"),))
         elif self.node in self._checking:
             chunks.insert(0, (("checking…", "accent"),))
-        title = ((text.plain(self.node), "title"),)
-        self.query_one("#summary", TextLine).show(([title, *chunks], self.status_chunks()))
-        findings = self._list
-        findings.placeholder = (("no findings", "ok") if posture else ("not checked yet", "dim"),)
-        findings.set_rows(posture.findings if posture is not None else ())
+        return [((text.plain(self.node), "title"),), *chunks]
+
+    def show(self) -> None:
+        report, now, findings = self._report, self.context.clock(), self.table
+        posture = report.posture
+        self.fill(posture.findings if posture else (), "no findings" if posture else "not checked yet")
         findings.styles.max_height = max(1, findings.count) + findings.HEADER_LINES
         finding = findings.selected
         self.query_one("#seen", Panel).show(
-            lambda cells: posture_text.format_details(finding, cells) if finding else []
+            lambda width: posture_text.format_details(finding, width) if finding else []
         )
-        self.query_one("#drift", Panel).show(lambda cells: posture_text.format_drift(report, now, cells))
+        self.query_one("#drift", Panel).show(lambda width: posture_text.format_drift(report, now, width))
         self.query_one("#unknowns", Panel).show(
-            lambda cells: posture_text.format_unknowns(posture, cells) if posture else []
+            lambda width: posture_text.format_unknowns(posture, width) if posture else []
         )
-        self.query_one("#ports", Panel).show(lambda cells: posture_text.format_ports(posture, cells) if posture else [])
-        self.show_detail()
+        self.query_one("#ports", Panel).show(lambda width: posture_text.format_ports(posture, width) if posture else [])
+        super().show()
 
     def default_detail(self) -> list[StyledText]:
-        finding = self._list.selected
+        finding = self.table.selected
         if finding is None or not finding.playbook or finding.accepted:
             return (
                 [(("no playbook fixes this finding", "dim"),)] if finding is not None and not finding.accepted else []
@@ -123,10 +115,6 @@ class PostureScreen(DetailPage):
                 (f" on {text.plain(self.node)}", "text"),
             )
         ]
-
-    @on(Lines.Moved)
-    def _moved(self) -> None:
-        self.show_message("")
 
     @on(Lines.Chosen)
     def _chosen(self) -> None:
@@ -153,7 +141,7 @@ class PostureScreen(DetailPage):
     # ---- keys ----
 
     def action_fix(self) -> None:
-        finding = self._list.selected
+        finding = self.table.selected
         if finding is None or self.node not in self.context.fleet.nodes:
             return
         if not finding.playbook:
@@ -177,10 +165,6 @@ class PostureScreen(DetailPage):
         if other is not None and other != self.node:
             self.node = other
             self.set_message("")
-            self._list.move_cursor(0)
+            self.table.move_cursor(0)
             self._check_if_stale()
             self.show()
-
-    def action_back(self) -> None:
-        if self.is_active:  # the key may repeat before the screen closes
-            self.dismiss(None)

@@ -37,16 +37,16 @@ def format_summary(report: PostureReport, now: float) -> list[StyledText]:
             chunks.append((("score ", "dim"), (f"{posture.score} {posture.grade}", GRADE_ROLES[posture.grade])))
         else:
             chunks.append((("no score", "dim"),))
-        found = posture.counted
+        findings = posture.counted
         counts = {
-            severity: sum(item.severity is severity for item in found) for severity in sorted(Severity, reverse=True)
+            severity: sum(item.severity is severity for item in findings) for severity in sorted(Severity, reverse=True)
         }
         chunks += [
             ((f"{GLYPHS[severity]} {count} {severity.word}", ROLES[severity]),)
             for severity, count in counts.items()
             if count
         ]
-        if not found:
+        if not findings:
             chunks.append((("no findings", "ok"),))
         chunks.append(((f"{posture.confidence}% checked", "dim"),))
         if not posture.privileged:
@@ -68,9 +68,9 @@ def format_fleet_summary(reports: Sequence[PostureReport]) -> str:
     return f"posture of {plural(len(reports), 'node')}: {', '.join(content)}"
 
 
-def format_details(finding: Finding, cells: int) -> list[StyledText]:
+def format_details(finding: Finding, width: int) -> list[StyledText]:
     """A finding's evidence and fix."""
-    lines: list[StyledText] = [((item, "text"),) for item in text.wrap(text.plain(finding.seen), cells)]
+    lines: list[StyledText] = [((item, "text"),) for item in text.wrap(text.plain(finding.seen), width)]
     if finding.accepted:
         lines.append((("accepted in the inventory", "dim"),))
     if finding.playbook:
@@ -79,52 +79,52 @@ def format_details(finding: Finding, cells: int) -> list[StyledText]:
             ((f"  {text.plain(name)}: {text.plain(str(value))}", "dim"),) for name, value in finding.variables.items()
         ]
     elif finding.advice:
-        lines += [((item, "accent"),) for item in text.wrap(text.plain(finding.advice), cells)]
+        lines += [((item, "accent"),) for item in text.wrap(text.plain(finding.advice), width)]
     lines.append((("id ", "faint"), (text.plain(finding.id), "faint")))
     return lines
 
 
-def format_drift(report: PostureReport, now: float, cells: int) -> list[StyledText]:
+def format_drift(report: PostureReport, now: float, width: int) -> list[StyledText]:
     """The changes since the previous report."""
-    found: PostureDrift | None = report.drift
+    drift: PostureDrift | None = report.drift
     if report.posture is None:
         return []
-    if found is None:
+    if drift is None:
         return [(("no earlier report to compare with", "dim"),)]
-    since = f"previous report {text.age(now - found.before)} ago"
-    if not found:
+    since = f"previous report {text.age(now - drift.before)} ago"
+    if not drift:
         return [((f"none; {since}", "dim"),)]
     lines: list[StyledText] = [((since, "dim"),)]
-    lines += [(("+ ", "critical"), (text.plain(item.title), "text")) for item in found.appeared]
-    lines += [(("✔ ", "ok"), (text.plain(item.title), "text"), (" fixed", "dim")) for item in found.mended]
+    lines += [(("+ ", "critical"), (text.plain(item.title), "text")) for item in drift.appeared]
+    lines += [(("✔ ", "ok"), (text.plain(item.title), "text"), (" fixed", "dim")) for item in drift.resolved]
     lines += [
-        (("+ ", "warning" if item.world else "dim"), (f"{text.plain(str(item))} opened", "text"))
-        for item in found.opened
+        (("+ ", "warning" if item.public else "dim"), (f"{text.plain(str(item))} opened", "text"))
+        for item in drift.opened
     ]
-    lines += [(("- ", "dim"), (f"{text.plain(str(item))} closed", "text")) for item in found.closed]
-    for change in found.changed:
-        first, *rest = text.wrap(text.plain(str(change)), max(8, cells - 2)) or [""]
+    lines += [(("- ", "dim"), (f"{text.plain(str(item))} closed", "text")) for item in drift.closed]
+    for change in drift.changed:
+        first, *rest = text.wrap(text.plain(str(change)), max(8, width - 2)) or [""]
         lines += [(("~ ", "accent"), (first, "text")), *((("  " + part, "text"),) for part in rest)]
     return lines
 
 
-def format_unknowns(posture: Posture, cells: int) -> list[StyledText]:
+def format_unknowns(posture: Posture, width: int) -> list[StyledText]:
     """The checks that could not run, with the reasons."""
     lines: list[StyledText] = []
     for item in posture.unknowns:
         more = " (needs root)" if item.permission and "root" not in item.why else ""
         content = f"{text.plain(item.title)}: {text.plain(item.why)}{more}"
-        lines += [((part, "dim"),) for part in text.wrap(content, cells)]
+        lines += [((part, "dim"),) for part in text.wrap(content, width)]
     return lines
 
 
-def format_ports(posture: Posture, cells: int) -> list[StyledText]:
+def format_ports(posture: Posture, width: int) -> list[StyledText]:
     """The listening ports, externally reachable ones first."""
     if not isinstance(posture.ports, tuple):
         return [((text.plain(posture.ports.why) or "unknown", "faint"),)]
     lines: list[StyledText] = []
-    ports: list[ListeningPort] = sorted(posture.ports, key=lambda item: (not item.world, item.protocol, item.port))
+    ports: list[ListeningPort] = sorted(posture.ports, key=lambda item: (not item.public, item.protocol, item.port))
     for item in ports[:24]:
         content = f"{text.plain(str(item))}{f'  {text.plain(item.unit)}' if item.unit else ''}"
-        lines.append(((text.fit(content, cells), "text" if item.world else "dim"),))
+        lines.append(((text.fit(content, width), "text" if item.public else "dim"),))
     return lines + ([((f"and {len(ports) - 24} more", "faint"),)] if len(ports) > 24 else [])

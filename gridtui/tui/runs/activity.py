@@ -1,6 +1,6 @@
 """Activity entries: their model, formatting and storage.
 
-Pushes, shells, custom commands and manual changes have no other log, so they are stored in `deeds.json` in the state directory, which all dashboards share.
+Changes that the audit log lacks, such as a mute or a drain, are stored in `deeds.json` in the state directory, which all dashboards share.
 The storage functions block and belong in a thread. Damaged entries are skipped.
 """
 
@@ -27,9 +27,9 @@ from . import playbook_text, results
 RUNNING = results.RUNNING
 
 STATUS_STYLES: Mapping[str, tuple[str, str]] = {
-    **{str(one): (job_text.GLYPHS[one], job_text.ROLES[one]) for one in job_text.GLYPHS},
-    **{str(one): (playbook_text.GLYPHS[one], playbook_text.ROLES[one]) for one in playbook_text.GLYPHS},
-    **{str(one): (results.GLYPHS[one], results.ROLES[one]) for one in results.GLYPHS},
+    **{str(state): (job_text.GLYPHS[state], job_text.ROLES[state]) for state in job_text.GLYPHS},
+    **{str(status): (playbook_text.GLYPHS[status], playbook_text.ROLES[status]) for status in playbook_text.GLYPHS},
+    **{str(glyph): (results.GLYPHS[glyph], results.ROLES[glyph]) for glyph in results.GLYPHS},
     playbook_text.WOULD_CHANGE: ("■", "warning"),
     "open": (RUNNING, "accent"),
     "stopped": ("‖", "warning"),
@@ -109,8 +109,8 @@ TABS = ("all", "running", *map(str, ActivityKind))
 
 def select_entries(entries: Iterable[Activity], tab: str) -> list[Activity]:
     """The entries of a tab: running, waiting, then ended ones, each newest first."""
-    found = [item for item in entries if tab == "all" or (item.running if tab == "running" else item.kind == tab)]
-    return sorted(found, key=lambda item: (not item.running, not item.waiting, -item.started))
+    activities = [item for item in entries if tab == "all" or (item.running if tab == "running" else item.kind == tab)]
+    return sorted(activities, key=lambda item: (not item.running, not item.waiting, -item.started))
 
 
 def count_statuses(content: Iterable[str]) -> tuple[tuple[str, int], ...]:
@@ -122,26 +122,26 @@ def count_statuses(content: Iterable[str]) -> tuple[tuple[str, int], ...]:
 # ---- list ----
 
 
-def format_titles(cells: int) -> StyledText:
+def format_titles(width: int) -> StyledText:
     """The titles of the columns that fit."""
-    started, what, ended = _layout(cells)
+    started, what, ended = _layout(width)
     content = "  " + text.fit("TIME" if started == _TIME_WIDTH else "AGE", started) + " "
     content += text.fit("KIND", _KIND_WIDTH) + text.fit("WHAT", what) + " "
-    if cells >= 60:
+    if width >= 60:
         content += text.fit("ON", _COUNT_WIDTH) + text.fit("TOOK", _DURATION_WIDTH, True) + "  "
     return ((content + text.fit("RESULT", ended), "header"),)
 
 
-def _layout(cells: int) -> tuple[int, int, int]:
+def _layout(width: int) -> tuple[int, int, int]:
     """The widths of the time, description and result columns."""
-    started = _TIME_WIDTH if cells >= 90 else 5
-    space = cells - 2 - started - 1 - _KIND_WIDTH - 1 - (_COUNT_WIDTH + _DURATION_WIDTH + 2 if cells >= 60 else 0)
+    started = _TIME_WIDTH if width >= 90 else 5
+    space = width - 2 - started - 1 - _KIND_WIDTH - 1 - (_COUNT_WIDTH + _DURATION_WIDTH + 2 if width >= 60 else 0)
     what = max(4, min(64, space // 2))
     return started, what, max(0, space - what)
 
 
-def format_entry(entry: Activity, now: float, cells: int) -> StyledText:
-    started, what, space = _layout(cells)
+def format_entry(entry: Activity, now: float, width: int) -> StyledText:
+    started, what, space = _layout(width)
     glyph, role = entry_glyph(entry)
     parts: list[Span] = [
         (f"{glyph} ", role),
@@ -149,7 +149,7 @@ def format_entry(entry: Activity, now: float, cells: int) -> StyledText:
         (text.fit(entry.kind, _KIND_WIDTH), "accent" if entry.running else "text"),
         (text.fit(text.plain(entry.description), what) + " ", "strong"),
     ]
-    if cells >= 60:
+    if width >= 60:
         parts.append((text.fit(_format_targets(entry), _COUNT_WIDTH), "text"))
         parts.append((text.fit(_format_duration(entry, now), _DURATION_WIDTH, True) + "  ", "dim"))
     result = _format_result(entry)
@@ -185,8 +185,8 @@ def entry_glyph(entry: Activity) -> Span:
     return STATUS_STYLES.get(entry.status_counts[0][0], ("●", "ok")) if entry.status_counts else ("·", "dim")
 
 
-def _format_start(entry: Activity, now: float, cells: int) -> str:
-    if cells < _TIME_WIDTH:
+def _format_start(entry: Activity, now: float, width: int) -> str:
+    if width < _TIME_WIDTH:
         return text.age(max(0.0, now - entry.started)).split()[0]
     start = time.localtime(entry.started)
     return time.strftime("%H:%M:%S" if time.localtime(now)[:3] == start[:3] else "%b %d", start)
@@ -231,27 +231,27 @@ def _format_result(entry: Activity) -> list[Span]:
 
 
 def format_details(
-    entry: Activity, fold: Callable[[Iterable[str]], str], groups: Mapping[str, Sequence[str]], cells: int
+    entry: Activity, fold: Callable[[Iterable[str]], str], groups: Mapping[str, Sequence[str]], width: int
 ) -> list[StyledText]:
     """The description, time, user and results of an entry. `groups` maps each status to its nodes."""
-    lines: list[StyledText] = [((item, "strong"),) for item in text.wrap(text.plain(entry.description), cells)[:4]]
+    lines: list[StyledText] = [((item, "strong"),) for item in text.wrap(text.plain(entry.description), width)[:4]]
     stamp = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(entry.started))
     when = f"{entry.kind}, {'since' if entry.running or entry.waiting else 'at'} {stamp}{f', by {text.plain(entry.user)}' if entry.user else ''}"
-    lines.append(((text.fit(when, min(cells, text.width(when))), "dim"),))
+    lines.append(((text.fit(when, min(width, text.width(when))), "dim"),))
     if not groups and entry.status_counts:
         lines.append(tuple(format_counts(entry)))
     if entry.note:
-        lines += [((item, "dim" if entry.ok else "warning"),) for item in text.wrap(text.plain(entry.note), cells)]
+        lines += [((item, "dim" if entry.ok else "warning"),) for item in text.wrap(text.plain(entry.note), width)]
     order = sorted(groups, key=lambda status: (status in OK_STATUSES, -len(groups[status])))
     for status in order:
         glyph, role = STATUS_STYLES.get(status, ("✖", "critical"))
         head = f"{glyph} {len(groups[status])} {status} "
-        space = max(8, cells - text.width(head))
+        space = max(8, width - text.width(head))
         first, *rest = text.wrap(text.plain(fold(groups[status])), space) or [""]
         lines.append(((head, role), (first, "accent")))
         lines += [((" " * text.width(head), "text"), (item, "accent")) for item in rest[:3]]
     if not groups and entry.names:
-        content = text.fit(text.plain(fold(entry.names)), cells - 3)
+        content = text.fit(text.plain(fold(entry.names)), width - 3)
         lines.append((("on ", "dim"), (content, "accent")))
     return lines
 

@@ -1,15 +1,18 @@
-"""Collect activity entries from the audit logs, and from the sources that have more detail on this user's own changes.
+"""Collect the entries of the activity screen.
 
-Those are this dashboard, the joblog, stored playbook runs, the job queue and other dashboards.
+The audit logs list the changes on nodes. This dashboard's own entries, the joblog and stored playbook runs take the place of the records
+for which they have more detail. The job queue and the activity file add what changes no node.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Container, Hashable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
@@ -18,8 +21,11 @@ from ...errors import GridtuiError
 from ...exec import Task
 from ...exec import log as joblog
 from ...jobs.model import ENDED, PLACED, SubmissionStage
+from ...model import clean
 from ...ops.audit import AuditRecord
 from ...ops.audit import log as audit_log
+from ...ops.audit.entries import STARTED
+from ...ops.audit.masking import MAX_TEXT, mask_secrets
 from ...playbooks.model import Playbook, PlaybookPlan, PlaybookResult
 from ..feed import StatusFeed
 from ..jobs import text
@@ -43,8 +49,6 @@ MAX_SUBMISSIONS = 50
 """Per group: running, waiting, ended."""
 AUDIT_BYTES = 256 << 10
 """Read from the end of each audit log."""
-CLOCK_MARGIN = 2.0
-"""Seconds by which two sources may disagree on the time of one change."""
 POLL_INTERVAL = 2.0
 """Minimum seconds between two polls."""
 POLL_BACKOFF = 20
@@ -65,7 +69,7 @@ class ActivityLog:
         self._stored_entries: Sequence[Activity] = ()
         """The entries from the activity file, including this dashboard's."""
         self._audited: Sequence[Activity] = ()
-        self._saved_keys: set[tuple[object, ...]] = set()
+        self._unsaved: list[Activity] = []
         self._save_task: asyncio.Task[None] | None = None
         self._state: tuple[object, ...] = ()
         self._next = 0.0
@@ -101,10 +105,12 @@ class ActivityLog:
         error: str | Mapping[str, str] = "",
         *,
         kind: ActivityKind = ActivityKind.CHANGE,
+        audited: bool = False,
     ) -> None:
         """Record a change on the nodes `names`, such as "restart nginx". The description is stored: no secrets.
 
         `error` is the reason why the whole change failed, or maps each node on which it failed to the reason.
+        An `audited` change is not stored, because the audit log has it.
         """
         names = tuple(names)
         if isinstance(error, str):
@@ -117,35 +123,23 @@ class ActivityLog:
         entry = Activity(object(), kind, description, self._feed.now(), names, len(names))
         self._changes.append(replace(entry, status_counts=counts, failed=failed, note=note))
         del self._changes[:-MAX_ENTRIES]
-        self.save()
-
-    # ---- storage ----
-
-    def save(self) -> None:
-        """Store the finished entries that have no other log, in the background."""
-        if self._save_task is None or self._save_task.done():
+        if not audited:
+            self._unsaved.append(self._changes[-1])
+        if self._unsaved and (self._save_task is None or self._save_task.done()):
             self._save_task = asyncio.create_task(self._save())
 
     async def close(self) -> None:
-        """Finish writing. Shells that are still open in their own windows are stored as open."""
+        """Finish writing."""
         if self._save_task is not None:
             await self._save_task
-        await self._save(closing=True)
 
-    async def _save(self, closing: bool = False) -> None:
-        while new := [item for item in self._own_entries() if self._needs_saving(item, closing)]:
-            self._saved_keys.update(map(activity.entry_key, new))
+    async def _save(self) -> None:
+        while self._unsaved:
+            entries, self._unsaved = self._unsaved, []
             try:
-                await asyncio.to_thread(activity.store_entries, [replace(item, running=False) for item in new])
+                await asyncio.to_thread(activity.store_entries, entries)
             except GridtuiError as error:
                 self._storage.report_error("deeds", error)
-
-    def _needs_saving(self, entry: Activity, closing: bool) -> bool:
-        return (
-            entry.kind in activity.STORED_KINDS
-            and activity.entry_key(entry) not in self._saved_keys
-            and (closing or not entry.running)
-        )
 
     # ---- other sources ----
 
@@ -174,7 +168,7 @@ class ActivityLog:
         if state != self._state:
             self._state = state  # set first, so that a damaged file is reported once
             self._logged, self._logged_entries, self._stored_entries = await asyncio.to_thread(self._read_files)
-            self._audited = await asyncio.to_thread(_read_audit_entries)
+            self._audited = await asyncio.to_thread(_read_audit_entries, self._feed.source.audit.written)
         return changed
 
     def _read_files(self) -> tuple[Sequence[joblog.LoggedRun], Sequence[tuple[Path, Activity]], Sequence[Activity]]:
@@ -210,11 +204,21 @@ class ActivityLog:
         own = {operation.log for operation in self._operations if isinstance(operation, ExecOperation)}
         own |= {operation.folder for operation in self._operations if isinstance(operation, PlaybookOperation)}
         known = set(map(activity.entry_key, entries))
-        entries += [
+        details = [
             entry for place, entry in self._logged_entries if place not in own and not self._is_running_here(entry)
         ]
-        entries += [entry for entry in self._stored_entries if activity.entry_key(entry) not in known]
-        entries += _without_duplicates(self._audited, entries)
+        entries += details + _without_details(self._audited, details)
+        # Earlier releases also stored their pushes and shells.
+        since = min((entry.started for entry in self._audited if not entry.note), default=math.inf)
+        entries += [
+            entry
+            for entry in self._stored_entries
+            if activity.entry_key(entry) not in known
+            and (
+                entry.kind not in (ActivityKind.PUSH, ActivityKind.SHELL)
+                or entry.started + (entry.seconds or 0) < since
+            )
+        ]
         return entries + [_submission_entry(item) for item in self._jobs]
 
     def _own_entries(self) -> list[Activity]:
@@ -299,47 +303,60 @@ def operation_from_log(logged: joblog.LoggedRun) -> ExecOperation:
     return operation
 
 
-def _read_audit_entries() -> list[Activity]:
-    """Omits this user's jobs, which the queue lists."""
+def _read_audit_entries(written: Container[int]) -> list[Activity]:
+    """Omits this user's jobs, which the queue lists, and the entries that this dashboard has `written`."""
     own = audit_log.own_path().stem
     records = [
-        one for one in audit_log.read_records(AUDIT_BYTES) if one.results and (one.log, one.kind) != (own, "job")
+        record
+        for record in audit_log.read_records(AUDIT_BYTES)
+        if record.results and not (record.log == own and (record.kind == "job" or record.number in written))
     ]
     return [
         Activity(
-            ("audit", one.log, one.start or one.number),
+            ("audit", record.log, record.start or record.number),
             ActivityKind.AUDIT,
-            f"{one.kind} {one.what}",
-            one.time,
-            tuple(one.nodes),
-            len(one.nodes),
-            one.seconds,
-            status_counts=count_statuses(status for status, names in one.results.items() for _ in names),
-            failed=tuple(one.failed),
-            user=one.user,
-            note="" if one.log == own else f"by {one.user}",
-            source=one,
+            f"{record.kind} {record.what}",
+            record.time,
+            tuple(record.nodes),
+            len(record.nodes),
+            record.seconds,
+            status_counts=count_statuses(status for status, names in record.results.items() for _ in names),
+            failed=tuple(record.failed),
+            user=record.user,
+            note="" if record.log == own else f"by {record.user}",
+            source=record,
         )
-        for one in records[-MAX_ENTRIES:]
+        for record in records[-MAX_ENTRIES:]
     ]
 
 
-def _without_duplicates(audited: Iterable[Activity], entries: Sequence[Activity]) -> list[Activity]:
-    """Omit this user's audit entries that another source has: of the same kind and time, on the same nodes or more."""
-    found = []
-    for one in audited:
-        kinds = (cast("AuditRecord", one.source).kind, ActivityKind.CHANGE, ActivityKind.CUSTOM)
-        begin, end = one.started - CLOCK_MARGIN, one.started + (one.seconds or 0.0) + CLOCK_MARGIN
-        overlapping = (
-            other
-            for other in entries
-            if other.kind in kinds
-            and other.started <= end
-            and (other.running or other.started + (other.seconds or 0.0) >= begin)
+def _without_details(audited: Sequence[Activity], details: Iterable[Activity]) -> list[Activity]:
+    """Omit one of this user's audit records for each entry of `details` that describes the same change and results."""
+    counts = Counter(_identify_change(entry.source) for entry in details)
+    remaining = []
+    for entry in reversed(audited):
+        if not entry.note and counts[key := _identify_change(entry.source)]:
+            counts[key] -= 1
+        else:
+            remaining.append(entry)
+    return remaining[::-1]
+
+
+def _identify_change(source: object) -> Hashable:
+    """Return what the audit log and the other logs both know about a change."""
+    if isinstance(source, AuditRecord):
+        what = source.what.partition(" -")[0] if source.kind == "playbook" else source.what  # without the options
+        return (
+            source.kind,
+            what,
+            frozenset((name, status) for status, names in source.results.items() for name in names),
         )
-        if one.note or not any(set(one.names).issubset(other.names) for other in overlapping):
-            found.append(one)
-    return found
+    if isinstance(source, joblog.LoggedRun):
+        what = clean(mask_secrets(f"{'sudo ' * source.sudo}{source.command}"), MAX_TEXT)
+        return "exec", what, frozenset((result.node, str(result.status)) for result in source.outcomes)
+    run = cast("StoredRun", source)
+    statuses = dict.fromkeys(run.nodes, STARTED) if run.outcomes is None else run.outcomes
+    return "dry run" if run.check else "playbook", " ".join(run.playbooks), frozenset(statuses.items())
 
 
 def _longest(logged: joblog.LoggedRun) -> float:

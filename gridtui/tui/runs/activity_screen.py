@@ -139,19 +139,19 @@ class ActivityScreen(NodeListPage):
         self.query_one(Panel).show(self._details)
         self.show_detail()
 
-    def _details(self, cells: int) -> Sequence[StyledText]:
+    def _details(self, width: int) -> Sequence[StyledText]:
         """The details of the selected entry. Cached, and throttled while it runs, because folding 5,000 names takes 10 ms."""
         entry = self._selected_entry()
         if entry is None:
             return []
         now = time.perf_counter()
-        cached = self._details_cache if self._details_cache is not None and self._details_cache[1] == cells else None
+        cached = self._details_cache if self._details_cache is not None and self._details_cache[1] == width else None
         recent = entry.running and now < self._details_valid_until
         if cached is not None and (cached[0] == entry or (recent and cached[0].id == entry.id)):
             return cached[2]
         activity_log, fold = self.context.activity, self.context.fleet.fold
-        lines = activity.format_details(entry, fold, activity_log.nodes_by_status(entry), cells)
-        self._details_cache = entry, cells, lines
+        lines = activity.format_details(entry, fold, activity_log.nodes_by_status(entry), width)
+        self._details_cache = entry, width, lines
         self._details_valid_until = now + DETAILS_BACKOFF * (time.perf_counter() - now)
         return lines
 

@@ -33,42 +33,42 @@ ROLLBACK_WINDOWS = (60.0, 120.0, 300.0, 600.0, 30.0)
 """The rollback windows in seconds that the key cycles through."""
 
 
-def format_playbook(playbook: Playbook, position: int, longest: int, cells: int) -> StyledText:
+def format_playbook(playbook: Playbook, position: int, longest: int, width: int) -> StyledText:
     """A list row: position among the marked playbooks, name, flags and title."""
-    name = max(8, min(longest, cells // 3 if cells < 60 else 24))
+    name = max(8, min(longest, width // 3 if width < 60 else 24))
     mark = f"{position} " if position else "  "
     signs = (
         ("▲" if playbook.cuts else " ") + ("↶" if playbook.undoable else " ") + " ",
         "warning" if playbook.cuts else "dim",
     )
     origin = "" if playbook.shipped else "own: "
-    space = cells - 2 - name - 1 - 3
+    space = width - 2 - name - 1 - 3
     parts: list[Span] = [(text.fit(mark, 2), "accent"), (text.fit(playbook.name, name) + " ", "strong"), signs]
     if space > 0:
         parts.append((text.fit(origin + playbook.title, space), "text"))
     return tuple(parts)
 
 
-def describe_playbook(playbook: Playbook, cells: int) -> list[StyledText]:
+def describe_playbook(playbook: Playbook, width: int) -> list[StyledText]:
     lines: list[StyledText] = [
         ((text.plain(playbook.name), "strong"), ("" if playbook.shipped else "  your own", "accent"))
     ]
-    lines += [((part, "text"),) for part in text.wrap(text.plain(playbook.title), cells) if part]
+    lines += [((part, "text"),) for part in text.wrap(text.plain(playbook.title), width) if part]
     if playbook.cuts:
         content = "▲ may cut SSH access: runs in batches, with automatic rollback unless confirmed"
-        lines += [((part, "warning"),) for part in text.wrap(content, cells)]
+        lines += [((part, "warning"),) for part in text.wrap(content, width)]
     if playbook.undoable:
         lines.append((("↶ can be undone", "ok"),))
     paragraphs = [part for part in playbook.description.splitlines() if part != playbook.title]
     if any(paragraphs):
         lines.append(())
         for paragraph in paragraphs:
-            lines += [((part, "dim"),) for part in text.wrap(text.plain(paragraph), cells)]
-    lines += [(), *(((part, "faint"),) for part in text.wrap(text.plain(str(playbook.path)), cells)), ()]
+            lines += [((part, "dim"),) for part in text.wrap(text.plain(paragraph), width)]
+    lines += [(), *(((part, "faint"),) for part in text.wrap(text.plain(str(playbook.path)), width)), ()]
     return lines
 
 
-def format_options(plan: PlaybookPlan, key: Callable[[str], str], cells: int) -> list[StyledText]:
+def format_options(plan: PlaybookPlan, key: Callable[[str], str], width: int) -> list[StyledText]:
     """Each option with its key and its value."""
     cuts = any(playbook.cuts for playbook in plan.playbooks)
     usual = "a canary first (may cut SSH access)" if cuts else "all nodes at once"
@@ -89,7 +89,7 @@ def format_options(plan: PlaybookPlan, key: Callable[[str], str], cells: int) ->
     lines: list[StyledText] = []
     for action, name, value, otherwise in rows:
         content = text.plain(value) if value else otherwise
-        first, *rest = text.wrap(content, max(8, cells - 16)) or [""]
+        first, *rest = text.wrap(content, max(8, width - 16)) or [""]
         role = "accent" if value else "dim"
         lines.append(((text.fit(key(action), 4), "key"), (text.fit(name, 11) + " ", "text"), (first, role)))
         lines += [((" " * 16, "text"), (part, role)) for part in rest]
@@ -239,10 +239,10 @@ class PlaybooksScreen(DetailPage):
         )
         self.query_one("#chosen", TitledPane).set_title(", ".join(playbook.name for playbook in chosen))
         about, options = self.query_one("#about", Panel), self.query_one("#how", Panel)
-        about.show(lambda cells: [line for playbook in chosen for line in describe_playbook(playbook, cells)])
+        about.show(lambda width: [line for playbook in chosen for line in describe_playbook(playbook, width)])
         key = self.context.key
         plan = replace(self._plan, playbooks=chosen)
-        options.show(lambda cells: format_options(plan, key, cells) if chosen else [])
+        options.show(lambda width: format_options(plan, key, width) if chosen else [])
 
     def _summarise(self) -> None:
         context = self.context

@@ -13,9 +13,8 @@ from textual.binding import BindingType
 from textual.containers import Horizontal
 from textual.widgets import Input, Static
 
-from ... import exec as execs
 from ...errors import StateError, UsageError
-from ...exec import summary
+from ...exec import ExecPlan, ExecResult, ExecRun, Stop, Task, log, summary
 from ...exec.misplaced import find_misplaced
 from ...model import Node
 from ...ssh import Pool
@@ -26,7 +25,7 @@ from ..kit.inputs import Prompt
 from ..kit.lines import Lines
 from ..kit.output import OutputLines
 from ..kit.text import StyledText
-from ..page import SearchablePage
+from ..page import OutputSearch
 from . import results as result_text
 from .operations import CustomTask, ExecOperation, preview_task
 from .pane import TitledPane
@@ -40,20 +39,24 @@ LOCAL_FANOUT = 16
 """Concurrent processes of a custom command on this machine."""
 
 
-def _is_local(task: execs.Task | None) -> bool:
+def _is_local(task: Task | None) -> bool:
     return isinstance(task, CustomTask) and task.local
 
 
-class ExecScreen(SearchablePage, RunScreen):
+class ExecScreen(RunScreen):
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("exec")]
     NOUN = "exec"
 
     def __init__(self) -> None:
         super().__init__()
+        self._search = OutputSearch(self, self._find)
         self._sudo = False
         self._timeout: float | None = None
         self._diff = False
         self._shown: tuple[object, ...] = ()
+
+    def controllers(self) -> Sequence[object]:
+        return (*super().controllers(), self._search)
 
     def compose(self) -> ComposeResult:
         yield TextLine("raised", cut=True, id="summary")
@@ -64,7 +67,7 @@ class ExecScreen(SearchablePage, RunScreen):
             yield Static(id="prompt-target", markup=False)
             yield Prompt("shell command", id="command")
             yield Static(id="options", markup=False)
-        yield self.search_box()
+        yield self._search.build_box()
         yield KeyBar(key_bar_actions("exec"), self.context.keys, id="keys")
 
     def on_mount(self) -> None:
@@ -90,7 +93,7 @@ class ExecScreen(SearchablePage, RunScreen):
         return self.operation.results if isinstance(self.operation, ExecOperation) else ExecResults()
 
     @property
-    def _exec_task(self) -> execs.Task | None:
+    def _exec_task(self) -> Task | None:
         return self.operation.task if isinstance(self.operation, ExecOperation) else None
 
     @property
@@ -122,10 +125,10 @@ class ExecScreen(SearchablePage, RunScreen):
     def results_title(self) -> str:
         return f"Results on {THIS_MACHINE}" if _is_local(self._exec_task) else super().results_title()
 
-    def current_task(self) -> execs.Task | None:
+    def current_task(self) -> Task | None:
         """The command that is being typed, otherwise the typed one whose results are shown."""
         if typed := self.query_one(Prompt).value.strip():
-            return execs.Task(typed, sudo=self._sudo, timeout=self._timeout)
+            return Task(typed, sudo=self._sudo, timeout=self._timeout)
         return None if isinstance(self._exec_task, CustomTask) else self._exec_task
 
     def applies(self, action: str) -> bool:
@@ -135,7 +138,7 @@ class ExecScreen(SearchablePage, RunScreen):
             case "search":
                 return bool(self._results.outcomes)
             case "next_match" | "previous_match":
-                return bool(self._output.needle)
+                return bool(self._search.output.needle)
             case "diff":
                 return self._diff or sum(group.ran for group in self._results.groups()) > 1
             case "rerun":
@@ -165,7 +168,9 @@ class ExecScreen(SearchablePage, RunScreen):
         groups = results.groups()
         self._groups.set_groups(groups, results.running)
         self.query_one("#results", TitledPane).fit_height(self._groups.count)
-        counts = result_text.format_counts((one.status for one in results.outcomes.values()), len(results.running))
+        counts = result_text.format_counts(
+            (result.status for result in results.outcomes.values()), len(results.running)
+        )
         different: list[StyledText] = [((f"{len(groups)} different outcomes", "dim"),)] if len(groups) > 1 else []
         self.show_lines(counts + self.elapsed_chunks(), different)
         self._show_output()
@@ -195,13 +200,13 @@ class ExecScreen(SearchablePage, RunScreen):
             replaced = self._shown != (RUNNING_KEY,)
             self._shown = (RUNNING_KEY,)
             page = output.from_running(results.running) if key == RUNNING_KEY else output.OutputText([])
-            self._output.set_output(page, replaced)
+            self._search.output.set_output(page, replaced)
         else:
             compared = self._diff and common is not None and common is not group and group.ran
             shown = (group, common if compared else None)
             if shown != self._shown:
                 self._shown = shown
-                self._output.set_output(self._page(group, common if compared else None), True)
+                self._search.output.set_output(self._page(group, common if compared else None), True)
         self._head(group, common)
 
     def _page(self, group: ExecResultGroup, common: ExecResultGroup | None) -> output.OutputText:
@@ -225,7 +230,7 @@ class ExecScreen(SearchablePage, RunScreen):
         recent = [line for line in reversed(self.context.activity.commands()) if line.isprintable()]
         hint: list[StyledText] = [((f"{self.context.key('older')} recalls them", "dim"),)] if recent else []
         self.query_one("#lower", TitledPane).set_title("Recent commands" if recent else "Examples", hint)
-        self._output.set_output(output.OutputText([("text", recent or EXAMPLES)]), False)
+        self._search.output.set_output(output.OutputText([("text", recent or EXAMPLES)]), False)
 
     @on(Input.Changed, "#command")
     @on(events.DescendantFocus)
@@ -252,20 +257,20 @@ class ExecScreen(SearchablePage, RunScreen):
         """Run a command on the current targets. As on the command line, `--` before it allows words that name nodes."""
         if command.startswith("-- "):
             command = command[3:].lstrip()
-        elif found := find_misplaced(command.split(), self.context.fleet.inventory):
-            named = text.plain(found.options[-1])
+        elif correction := find_misplaced(command.split(), self.context.fleet.inventory):
+            named = text.plain(correction.options[-1])
             self.show_message(
                 f"nothing was run: mark nodes to select them; to pass `{named}` to the command, begin with `-- `"
             )
             return
         try:
-            self.run_task(execs.Task(command, sudo=self._sudo, timeout=self._timeout), self.names)
+            self.run_task(Task(command, sudo=self._sudo, timeout=self._timeout), self.names)
         except UsageError as error:
             self.show_message(error.message)
 
-    def run_task(self, task: execs.Task, names: Sequence[str], *, retry: bool = False, ask: bool | None = None) -> None:
+    def run_task(self, task: Task, names: Sequence[str], *, retry: bool = False, ask: bool | None = None) -> None:
         """Run a task. A `retry` keeps the results of the other nodes, and `ask` forces or skips the confirmation."""
-        stop, local = execs.Stop(), _is_local(task)
+        stop, local = Stop(), _is_local(task)
         names = tuple(names if local else self._known(names))
         title = "Run this command again?" if retry or ask else "Run this command?"
         if retry and isinstance(task, CustomTask) and task.confirm:
@@ -273,7 +278,7 @@ class ExecScreen(SearchablePage, RunScreen):
         run = partial(self._execute, task, names, stop, retry)
         self.request_run(title, names, preview_task(task, names), stop, run, ask=ask, local=local)
 
-    async def _execute(self, task: execs.Task, names: Sequence[str], stop: execs.Stop, again: bool) -> None:
+    async def _execute(self, task: Task, names: Sequence[str], stop: Stop, again: bool) -> None:
         prompt = self.query_one(Prompt)
         prompt.reset_text()
         if not isinstance(task, CustomTask):
@@ -294,8 +299,8 @@ class ExecScreen(SearchablePage, RunScreen):
             await (self._exec_locally if _is_local(task) else fleet.exec)(
                 task,
                 names=names,
-                lines=lambda node, stream, lines: results.on_output(node, lines),
-                ended=results.add,
+                on_lines=lambda node, stream, lines: results.on_output(node, lines),
+                on_result=results.add,
                 ask=self.context.prompter.ask_secret,
                 stop=stop,
             )
@@ -304,19 +309,17 @@ class ExecScreen(SearchablePage, RunScreen):
         if isinstance(task, CustomTask):
             return  # the joblog holds one command for all nodes, which `exec --retry-failed` would run
         try:
-            operation.log = execs.log.write(
+            operation.log = log.write(
                 task, [results.outcomes[name] for name in names], started, fleet.inventory.sources
             )
         except StateError as error:
             self.set_message(f"{error}; `gridtui exec --retry-failed` cannot retry this run", "warning")
 
-    async def _exec_locally(
-        self, task: execs.Task, *, names: Sequence[str], **callbacks: Any
-    ) -> dict[str, execs.ExecResult]:
+    async def _exec_locally(self, task: Task, *, names: Sequence[str], **callbacks: Any) -> dict[str, ExecResult]:
         self.context.fleet.require_writable()
         nodes = [Node(name, "localhost", local=True) for name in names]
         async with Pool(self.context.fleet.settings.ssh) as pool:
-            return await execs.ExecRun(task, nodes, pool, execs.ExecPlan(LOCAL_FANOUT), **callbacks).finish()
+            return await ExecRun(task, nodes, pool, ExecPlan(LOCAL_FANOUT), **callbacks).finish()
 
     # ---- keys ----
 
@@ -326,8 +329,8 @@ class ExecScreen(SearchablePage, RunScreen):
         self.focus_input()
 
     def action_close(self) -> None:
-        if self._search_box.display:
-            self._close_search()
+        if self._search.box.display:
+            self._search.close()
         elif self.focused is self.query_one(Prompt) and (self._results.outcomes or self.running):
             self.focus_results()
         else:
@@ -344,7 +347,7 @@ class ExecScreen(SearchablePage, RunScreen):
     def action_unfold(self) -> None:
         if self.operation is None:
             self.focus_input()
-            self.query_one(Prompt).insert_text_at_cursor(self._output.page.line(self._output.cursor))
+            self.query_one(Prompt).insert_text_at_cursor(self._search.output.page.line(self._search.output.cursor))
         self._groups.toggle_group()
         self.show()
 
@@ -364,9 +367,9 @@ class ExecScreen(SearchablePage, RunScreen):
 
     # ---- search ----
 
-    def _find(self, step: int, including: bool = False) -> None:
+    def _find(self, step: int, including: bool) -> None:
         """Go to the next match in the visible output, then in the other groups, wrapping around."""
-        lines = self._output
+        lines = self._search.output
         self.set_message("")
         if not lines.needle:
             self.set_message("no search text", "text")
@@ -390,7 +393,7 @@ class ExecScreen(SearchablePage, RunScreen):
             group = groups[(at + step * distance) % len(groups)]
             compared = common if self._diff and common is not group and group.ran else None
             page = self._page(group, compared)
-            found = page.find(self._output.needle, 0 if step > 0 else page.count - 1, step, including=True)
+            found = page.find(self._search.output.needle, 0 if step > 0 else page.count - 1, step, including=True)
             if found is not None:
                 return group.key, found
         return None

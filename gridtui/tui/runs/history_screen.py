@@ -13,12 +13,11 @@ from textual.binding import BindingType
 from ...errors import GridtuiError
 from ..actions import bindings
 from ..kit import text
-from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.lines import Lines
 from ..kit.panel import Panel
-from ..kit.table import Table, TableColumn
+from ..kit.table import TableColumn
 from ..kit.text import Span, StyledText, plural
-from ..page import DetailPage
+from ..page import TablePage
 from .activity import Activity, entry_glyph, format_counts, format_details
 from .activity_log import stored_run_entry
 from .pane import TitledPane
@@ -31,11 +30,10 @@ def _format_result(entry: Activity) -> Span:
     return "".join(content for content, _ in format_counts(entry)).rstrip() or entry.note, entry_glyph(entry)[1]
 
 
-class RunsScreen(DetailPage):
+class RunsScreen(TablePage[Activity]):
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("runs")]
 
     def __init__(self) -> None:
-        super().__init__()
         columns: list[TableColumn[Activity]] = [
             TableColumn(
                 "TIME", lambda run: (time.strftime("%Y-%m-%d %H:%M", time.localtime(run.started)), "dim"), optional=True
@@ -45,57 +43,45 @@ class RunsScreen(DetailPage):
             TableColumn("NODES", lambda run: (f"{run.count:,}", "text"), right=True),
             TableColumn("RESULT", _format_result, min_width=36),
         ]
-        self._list = Table(columns, lambda run: run.id, id="list")
-        self._list.placeholder = (("no stored runs: every playbook run and dry run is listed here", "dim"),)
+        super().__init__(columns, lambda run: run.id)
 
     @property
     def breadcrumb(self) -> str:
         return "runs"
 
-    def compose(self) -> ComposeResult:
-        yield TextLine("raised", cut=True, id="summary")
-        yield self._list
+    def compose_details(self) -> ComposeResult:
         yield TitledPane(Panel(""), title="Details", id="about")
-        yield TextLine(cut=True, id="detail")
-        yield KeyBar(key_bar_actions("runs"), self.context.keys, id="keys")
-
-    def on_mount(self) -> None:
-        self.set_focus(self._list)
 
     def on_screen_resume(self) -> None:
         try:
-            runs = self.context.fleet.playbook_runs()
-            self._list.set_rows([stored_run_entry(run) for run in reversed(runs)])
+            entries = [stored_run_entry(run) for run in reversed(self.context.fleet.playbook_runs())]
+            self.set_rows(entries, "no stored runs: every playbook run and dry run is listed here")
         except GridtuiError as error:
-            self.set_message(str(error))
-        self.show()
+            self.show_message(str(error))
+
+    def summary(self) -> list[StyledText]:
+        return [((plural(len(self.rows), "stored run"), "title"),)]
 
     def show(self) -> None:
-        context, entry = self.context, self._list.selected
-        self._list.update_lines()
-        first: StyledText = ((plural(self._list.count, "stored run"), "title"),)
-        self.query_one("#summary", TextLine).show(([first], self.status_chunks()))
+        context, entry = self.context, self.table.selected
+        self.table.update_lines()
         self.query_one("#about").visible = entry is not None
         if entry is not None:
             groups = context.activity.nodes_by_status(entry)
-            self.query_one(Panel).show(lambda cells: format_details(entry, context.fleet.fold, groups, cells))
-        self.show_detail()
+            self.query_one(Panel).show(lambda width: format_details(entry, context.fleet.fold, groups, width))
+        super().show()
 
     def default_detail(self) -> list[StyledText]:
         return [((text.plain(str(run.folder)), "dim"),)] if (run := self._selected_run()) else []
 
     def applies(self, action: str) -> bool:
-        return action != "open_run" or self._list.selected is not None
+        return action != "open_run" or self.table.selected is not None
 
     def copy_choices(self) -> Sequence[tuple[str, str | Callable[[], str]]]:
         return [("run id", run.run), ("directory", str(run.folder))] if (run := self._selected_run()) else []
 
     def _selected_run(self) -> StoredRun | None:
-        return cast("StoredRun", entry.source) if (entry := self._list.selected) else None
-
-    @on(Lines.Moved)
-    def _moved(self) -> None:
-        self.show_message("")
+        return cast("StoredRun", entry.source) if (entry := self.table.selected) else None
 
     @on(Lines.Chosen)
     def action_open_run(self) -> None:
@@ -113,7 +99,3 @@ class RunsScreen(DetailPage):
             await self.context.navigator.open_stored_run(run)
         except GridtuiError as error:
             self.show_message(str(error))
-
-    def action_back(self) -> None:
-        if self.is_active:  # the key may repeat before the screen closes
-            self.dismiss(None)

@@ -16,8 +16,8 @@ from .playbook_state import PlaybookRunState
 from .results import ExecResults
 
 if TYPE_CHECKING:
-    from ... import push as pushes
     from ...playbooks.model import PlaybookPlan
+    from ...push import TransferPlan, TransferProgress, TransferResult
 
 MAX_PREVIEW_LINES = 10
 """Leaves room for the nodes and the keys in a confirmation."""
@@ -177,11 +177,11 @@ class ExecOperation(Operation):
 class PushOperation(Operation):
     KIND = ActivityKind.PUSH
 
-    def __init__(self, plan: pushes.TransferPlan, peers: bool, names: Sequence[str], started: float) -> None:
+    def __init__(self, plan: TransferPlan, peers: bool, names: Sequence[str], started: float) -> None:
         super().__init__(names, started)
         self.plan, self.peers = plan, peers
-        self.progress: dict[str, pushes.TransferProgress] = {}
-        self.done: dict[str, pushes.TransferResult] = {}
+        self.progress: dict[str, TransferProgress] = {}
+        self.done: dict[str, TransferResult] = {}
 
     @property
     def dry(self) -> bool:
@@ -193,23 +193,23 @@ class PushOperation(Operation):
     def statuses(self) -> Mapping[str, str]:
         return {name: transfer_status(outcome, self.dry) for name, outcome in self.done.items()}
 
-    def on_progress(self, progress: pushes.TransferProgress) -> None:
+    def on_progress(self, progress: TransferProgress) -> None:
         self.progress[progress.node] = progress
 
-    def on_result(self, outcome: pushes.TransferResult) -> None:
-        from ... import push as pushes
+    def on_result(self, outcome: TransferResult) -> None:
+        from ...push import TransferProgress, TransferStage
 
         self.done[outcome.node] = outcome
         before = self.progress.get(outcome.node)
         total = max(outcome.size, before.bytes if before else 0)
-        self.progress[outcome.node] = pushes.TransferProgress(
-            outcome.node, pushes.TransferStage.DONE, total, total, files=outcome.files, feeder=outcome.feeder
+        self.progress[outcome.node] = TransferProgress(
+            outcome.node, TransferStage.DONE, total, total, files=outcome.files, feeder=outcome.feeder
         )
 
     def percent_done(self, ended: int) -> float | None:
-        from ... import push as pushes
+        from ...push import summary
 
-        return transfer_percent(pushes.summary.sum_progress(self.progress, len(self.names)))
+        return transfer_percent(summary.sum_progress(self.progress, len(self.names)))
 
 
 class PlaybookOperation(Operation):
@@ -250,17 +250,17 @@ class PlaybookOperation(Operation):
         }
 
 
-def describe_transfer(plan: pushes.TransferPlan) -> str:
+def describe_transfer(plan: TransferPlan) -> str:
     return f"{' '.join(plan.sources)} → {plan.destination}{' (dry run)' if plan.options.dry_run else ''}"
 
 
-def transfer_status(result: pushes.TransferResult, dry: bool) -> str:
+def transfer_status(result: TransferResult, dry: bool) -> str:
     if not (dry and result.ok):
         return str(result.status)
     return playbook_text.WOULD_CHANGE if result.changes else "matching"
 
 
-def transfer_percent(progress: pushes.TransferProgress | None) -> float | None:
+def transfer_percent(progress: TransferProgress | None) -> float | None:
     """None while the total size is unknown."""
     if progress is None or not progress.total:
         return None

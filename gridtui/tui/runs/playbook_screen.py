@@ -150,8 +150,8 @@ class PlaybookScreen(RunScreen):
             result = await self.context.fleet.playbook(
                 plan,
                 names=names,
-                told=run_state.on_progress,
-                ended=run_state.on_result,
+                on_progress=run_state.on_progress,
+                on_result=run_state.on_result,
                 ask=prompter.ask_secret,
                 stop=stop,
                 confirm_losses=confirm_losses,
@@ -423,12 +423,14 @@ class PlaybookScreen(RunScreen):
         if self.plan is not None and self.plan.become_password:
             password = await context.prompter.ask_secret("[sudo] password for all nodes")
         where = context.fleet.fold(names)
-        settled = await context.fleet.rollback_playbook(run, where, password=password, told=run_state.on_progress)
+        settled = await context.fleet.rollback_playbook(
+            run, where, password=password, on_progress=run_state.on_progress
+        )
         for name, result in settled.items():
-            if result.fate in playbook_text.ROLLBACK_STATUSES:
+            if result.status in playbook_text.ROLLBACK_STATUSES:
                 run_state.on_result(
                     PlaybookOutcome(
-                        name, playbook_text.ROLLBACK_STATUSES[result.fate], error=result.error, layer=result.layer
+                        name, playbook_text.ROLLBACK_STATUSES[result.status], error=result.error, layer=result.layer
                     )
                 )
 

@@ -94,11 +94,11 @@ class TaskGridLayout:
     grid: int
 
 
-def grid_layout(cells: int, longest: int, tasks: int) -> TaskGridLayout:
+def grid_layout(width: int, longest: int, tasks: int) -> TaskGridLayout:
     """Divide a row's width. The task glyphs have priority over the current task's name."""
-    state = 15 if cells >= 90 else 2
-    name = max(6, min(longest, 12 if cells < 70 else 16 if cells < 110 else 28))
-    space = cells - state - name - 1 - _COUNT_WIDTH * len(_COUNTS) - 1
+    state = 15 if width >= 90 else 2
+    name = max(6, min(longest, 12 if width < 70 else 16 if width < 110 else 28))
+    space = width - state - name - 1 - _COUNT_WIDTH * len(_COUNTS) - 1
     preferred = max(10, tasks)
     task = max(0, space - (preferred + 9) // 10 * 10 - 1)
     if task < 10:

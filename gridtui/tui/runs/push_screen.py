@@ -16,10 +16,10 @@ from textual.binding import BindingType
 from textual.containers import Horizontal
 from textual.widgets import Input, Static
 
-from ... import push as pushes
 from ...errors import UsageError
 from ...model import size
 from ...ops.files.model import DirectoryListing
+from ...push import Stop, TransferOptions, TransferPlan, TransferResult, TransferStatus, guard, summary
 from ..actions import bindings
 from ..kit import text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
@@ -35,7 +35,7 @@ from .paths import PathPrompt, list_local
 from .run_screen import THIS_MACHINE, RunScreen
 from .transfers import TransferLines, changes_page, format_titles, format_total
 
-_SORT_RANKS = {pushes.TransferStatus.OK: 2, pushes.TransferStatus.SKIPPED: 1}
+_SORT_RANKS = {TransferStatus.OK: 2, TransferStatus.SKIPPED: 1}
 
 
 class PushScreen(RunScreen):
@@ -52,7 +52,7 @@ class PushScreen(RunScreen):
     def compose(self) -> ComposeResult:
         yield TextLine("raised", cut=True, id="summary")
         table = TransferLines(id="table")
-        yield TitledPane(ColumnTitles(lambda cells: format_titles(cells, table.dry)), table, id="results")
+        yield TitledPane(ColumnTitles(lambda width: format_titles(width, table.dry)), table, id="results")
         yield TitledPane(OutputLines(id="output"), id="lower")
         yield TextLine(cut=True, id="detail")
         with Horizontal(classes="prompt"):
@@ -86,7 +86,7 @@ class PushScreen(RunScreen):
         return self.operation if isinstance(self.operation, PushOperation) else None
 
     @property
-    def _done(self) -> Mapping[str, pushes.TransferResult]:
+    def _done(self) -> Mapping[str, TransferResult]:
         return self._pushed.done if self._pushed is not None else {}
 
     # ---- display ----
@@ -99,7 +99,7 @@ class PushScreen(RunScreen):
             return "dry run: " + ", ".join(
                 f"{count} {status}" for status, count in self._pushed.to_activity().status_counts
             )
-        return pushes.summary.format_headline(list(self._done.values()), self.elapsed)
+        return summary.format_headline(list(self._done.values()), self.elapsed)
 
     def focus_results(self) -> None:
         self._table.can_focus = True
@@ -128,7 +128,7 @@ class PushScreen(RunScreen):
         names = self.operation_nodes() if pushed is not None else ()
         if not self.running:
             # Failures first, then changes; the sort is stable.
-            ranks = {name: (_SORT_RANKS.get(one.status, 0), not one.changes) for name, one in done.items()}
+            ranks = {name: (_SORT_RANKS.get(result.status, 0), not result.changes) for name, result in done.items()}
             names = sorted(names, key=lambda name: ranks.get(name, (1, True)))
         titles = self.query_one(ColumnTitles)
         titles.set_class(pushed is None, "-hidden")
@@ -143,9 +143,9 @@ class PushScreen(RunScreen):
                 glyph, role = STATUS_STYLES[status]
                 counts.append(((f"{glyph} {count} {status}", role),))
             if self.running and not pushed.dry:
-                counts.append(format_total(pushes.summary.sum_progress(pushed.progress, len(names))))
+                counts.append(format_total(summary.sum_progress(pushed.progress, len(names))))
             elif done and not pushed.dry:
-                counts.append((("sent ", "dim"), (size(sum(one.size for one in done.values())), "text")))
+                counts.append((("sent ", "dim"), (size(sum(result.size for result in done.values())), "text")))
         self.show_lines(counts + self.elapsed_chunks())
         self._show_lower()
 
@@ -190,7 +190,7 @@ class PushScreen(RunScreen):
             return [((f"{text.plain(name)} {done.status}", role),), ((done.error, "text"),)]
         if self.applies("apply") and not isinstance(self.focused, Prompt):
             return [(("nothing was changed yet: ", "text"), (self.context.key("apply"), "key"), (" to apply", "text"))]
-        errors = pushes.summary.format_failures(self._done.values(), self.context.fleet.fold)
+        errors = summary.format_failures(self._done.values(), self.context.fleet.fold)
         return [((text.plain(content), results.ROLES[status]),) for status, content in errors]
 
     @on(Lines.Moved)
@@ -216,19 +216,17 @@ class PushScreen(RunScreen):
                 paths = [os.path.expanduser(word) for word in shlex.split(sources.value)]
             except ValueError as error:
                 raise UsageError(f"invalid sources: {str(error).lower()}") from None
-            plan = pushes.TransferPlan(
-                tuple(paths), destination.value.strip(), options=pushes.TransferOptions(dry_run=dry)
-            )
-            pushes.guard.check_sources(plan)
+            plan = TransferPlan(tuple(paths), destination.value.strip(), options=TransferOptions(dry_run=dry))
+            guard.check_sources(plan)
         except UsageError as error:
             self.show_message(str(error))
             return
         self._request("Push this?", plan, self.names, self._peers)
 
     def _request(
-        self, title: str, plan: pushes.TransferPlan, names: Sequence[str], peers: bool, ask: bool | None = None
+        self, title: str, plan: TransferPlan, names: Sequence[str], peers: bool, ask: bool | None = None
     ) -> None:
-        stop, names, dry = pushes.Stop(), self._known(names), plan.options.dry_run
+        stop, names, dry = Stop(), self._known(names), plan.options.dry_run
         run = partial(self._execute, plan, names, peers, stop)
         self.request_run(
             title, names, [(describe_transfer(plan), "strong")], stop, run, ask=not dry and ask, harmless=dry
@@ -240,7 +238,7 @@ class PushScreen(RunScreen):
         self.query_one("#destination", Prompt).value = destination
         self._typed()
 
-    async def _execute(self, plan: pushes.TransferPlan, names: Sequence[str], peers: bool, stop: pushes.Stop) -> None:
+    async def _execute(self, plan: TransferPlan, names: Sequence[str], peers: bool, stop: Stop) -> None:
         for prompt in self.query(Prompt):
             prompt.reset_text()
         operation = PushOperation(plan, peers, names, self.context.clock())
@@ -252,9 +250,9 @@ class PushScreen(RunScreen):
                 plan,
                 names=names,
                 via_peers=peers and not operation.dry,
-                say=lambda content: self.set_message(content, "dim"),
-                told=operation.on_progress,
-                ended=operation.on_result,
+                on_notice=lambda content: self.set_message(content, "dim"),
+                on_progress=operation.on_progress,
+                on_result=operation.on_result,
                 stop=stop,
             )
         )

@@ -268,8 +268,8 @@ class ResultGroupLines(NodeLines):
     def _preview(self, group: ExecResultGroup) -> str:
         return group.preview(next(iter(self._groups.values())))
 
-    def _node(self, name: str, cells: int) -> StyledText:
-        return ((fit(f"        {plain(name)}", cells), "dim"),)
+    def _node(self, name: str, width: int) -> StyledText:
+        return ((fit(f"        {plain(name)}", width), "dim"),)
 
     def _set(self, group: ExecResultGroup) -> str:
         cached = self._folded.get(group.key)

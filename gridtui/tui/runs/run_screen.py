@@ -351,7 +351,6 @@ class RunScreen(NodeListPage):
         finally:
             if self.operation is not None and self.operation.running:
                 self.operation.finish(self.context.clock())
-                self.context.activity.save()
             self._stop = None
         self.show()
         if not self.is_active:

@@ -79,9 +79,9 @@ def describe_result(done: TransferResult | None) -> str:
 
 def explain_change(line: str) -> str:
     """Translate one of rsync's itemised changes, `YXcstpoguax NAME` (rsync(1), --itemize-changes)."""
-    if (found := re.fullmatch(r"([<>ch.])[fdLDS](\S{9}) (.*)", line)) is None:
+    if (match := re.fullmatch(r"([<>ch.])[fdLDS](\S{9}) (.*)", line)) is None:
         return line
-    update, flags, name = found.groups()
+    update, flags, name = match.groups()
     if "+" in flags:
         return f"+ new         {name}"
     details = ", ".join(word for flag, word in _ATTRIBUTES.items() if flag in flags)
@@ -161,8 +161,8 @@ class TransferLines(SingleNodeLines):
 
     def parts(self, index: int) -> StyledText:
         name = self._names[index]
-        cells = max(1, self.scrollable_content_region.width - 2)
-        return format_row(name, self._progress.get(name), self._done.get(name), cells, self.dry)
+        width = max(1, self.scrollable_content_region.width - 2)
+        return format_row(name, self._progress.get(name), self._done.get(name), width, self.dry)
 
     def cells(self, index: int) -> list[tuple[str, str]]:
         done = self._done.get(name := self._names[index])

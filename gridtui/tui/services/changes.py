@@ -83,10 +83,10 @@ def preview_change(
     lines = [(f"{sudo}systemctl {verb} {join(service.name for service in services)}", "accent")]
     if verb != "reset-failed" and any(service.affects_access for service in services):
         lines.append(("▲ This may cut SSH access. Without SSH, it cannot be undone.", "critical"))
-    if verb in ("stop", "restart") and (units := join(unit for one in services for unit in one.dependants)):
+    if verb in ("stop", "restart") and (units := join(unit for service in services for unit in service.dependants)):
         undo = " Undo does not start them." if verb == "stop" else ""
         lines.append((f"Also {verb}s dependent units: {units}.{undo}", "warning"))
-    if verb == "stop" and (units := join(unit for one in services for unit in one.triggers)):
+    if verb == "stop" and (units := join(unit for service in services for unit in service.triggers)):
         lines.append((f"{units} can start it again.", "warning"))
     if verb == "stop" and any(service.boot == "transient" for service in services):
         lines.append(("This removes the transient unit and cannot be undone.", "warning"))
@@ -115,12 +115,12 @@ async def apply_change(
         on_result(node, result)
 
     try:
-        await context.fleet.services.change(verb, unit, targets, ask=context.prompter.ask_secret, ended=ended)
+        await context.fleet.services.change(verb, unit, targets, ask=context.prompter.ask_secret, on_result=ended)
     except GridtuiError as error:
         errors = dict.fromkeys(targets, str(error))
     finally:
         errors = {node: error for node, error in errors.items() if error}
-        context.activity.record_change(f"{verb} {unit}", targets, errors)
+        context.activity.record_change(f"{verb} {unit}", targets, errors, audited=True)
     outcome = f"failed on {len(errors)} of" if errors else "done on"
     lines = [f"{verb} {unit}: {outcome} {plural(len(targets), 'node')}", *group_nodes(errors, context.fleet.fold, 2)]
     context.app.notify("; ".join(lines), severity="error" if errors else "information")

@@ -106,7 +106,10 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
         return rows
 
     def search_text(self, row: UnitSummary) -> str:
-        return " ".join(f"{one.name} {one.state} {one.detail} {one.boot} {one.description}" for one in row.variants)
+        return " ".join(
+            f"{service.name} {service.state} {service.detail} {service.boot} {service.description}"
+            for service in row.variants
+        )
 
     def summary(self) -> list[StyledText]:
         counts = [((f"{count} {state}", style_state(state)[2]),) for state, count in self._counts.items()]

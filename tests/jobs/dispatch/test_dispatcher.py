@@ -19,8 +19,7 @@ import pytest
 from gridtui._base.fanout import Stop
 from gridtui._base.store.database import Database
 from gridtui.errors import ConnectError, EngineError, OutputError, StateError
-from gridtui.jobs.dispatch import dispatcher
-from gridtui.jobs.dispatch import engine_loop as driver
+from gridtui.jobs.dispatch import dispatcher, engine_loop
 from gridtui.jobs.dispatch import fetch as publisher
 from gridtui.jobs.dispatch import place as scheduler
 from gridtui.jobs.dispatch import poll as poller
@@ -37,13 +36,13 @@ from gridtui.jobs.model import (
     Input,
     JobId,
     JobState,
-    KeptFiles,
     Needs,
-    Order,
     Phase,
     Placement,
     SandboxLevel,
     Spec,
+    StartRequest,
+    UnfetchedFiles,
 )
 from gridtui.jobs.queue import Queue, WakeSocket, transitions
 from gridtui.jobs.queue.schema import MIGRATIONS
@@ -233,11 +232,13 @@ async def test_a_flood_of_reports_uses_no_memory(queue: Queue, world: World, gri
         await async_until(lambda: state(queue, number) is JobState.RUNNING)
         [held] = [held for machine in world.machines.values() for held in machine.spool.values()]
         report = world.report(world.machines[queue.job(JobId(number)).node], held)
-        made._driver("ssh")._inbox.add_reports(
+        made._get_engine_loop("ssh")._inbox.add_reports(
             replace(report, phase=phase) for _ in range(5000) for phase in (Phase.FROZEN, Phase.RUNNING)
         )
-        assert len(made._driver("ssh")._inbox.reports) == 1
-        made._driver("ssh")._inbox.add_reports([replace(report, phase=Phase.ENDED, exit=3, cause=Cause.EXIT), report])
+        assert len(made._get_engine_loop("ssh")._inbox.reports) == 1
+        made._get_engine_loop("ssh")._inbox.add_reports(
+            [replace(report, phase=Phase.ENDED, exit=3, cause=Cause.EXIT), report]
+        )
         await async_until(lambda: state(queue, number) is JobState.FAILED)
 
 
@@ -248,7 +249,7 @@ async def test_a_poll_that_predates_a_resent_order_is_ignored(
     asked, gate = asyncio.Event(), asyncio.Event()
     real_start, real_poll, starts, held = MemoryEngine.start, MemoryEngine.poll, 0, False
 
-    async def start(self: MemoryEngine, orders: Sequence[Order]) -> Sequence[AttemptReport]:
+    async def start(self: MemoryEngine, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
         nonlocal starts
         starts += 1
         return [] if starts == 1 else await real_start(self, orders)
@@ -267,8 +268,8 @@ async def test_a_poll_that_predates_a_resent_order_is_ignored(
     number = queue.submit(Spec("sleep 600", where="n1"))
     async with dispatching(queue, world, grid) as made:
         await asked.wait()
-        [attempt] = made._driver("ssh")._tracker
-        made._driver("ssh").launcher.send([attempt])
+        [attempt] = made._get_engine_loop("ssh")._tracker
+        made._get_engine_loop("ssh").start_step.send([attempt])
         await async_until(lambda: state(queue, number) is JobState.RUNNING)
         gate.set()
         await asyncio.sleep(0.1)
@@ -401,7 +402,7 @@ async def test_a_job_moves_to_another_node_if_start_raises(
     queue: Queue, world: World, grid: FakeFleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def start(
-        self: MemoryEngine, orders: Sequence[Order], real: Any = MemoryEngine.start
+        self: MemoryEngine, orders: Sequence[StartRequest], real: Any = MemoryEngine.start
     ) -> Sequence[AttemptReport]:
         if orders[0].node == "n1":
             raise KeyError(orders[0].key)
@@ -434,7 +435,7 @@ async def test_the_dispatcher_survives_a_failing_engine(
     number = queue.submit(Spec("cat x", inputs=(Input(str(tmp_path / "in"), "x"),)))
     async with dispatching(queue, world, grid):
         with monkeypatch.context() as broken:
-            for name in ("inputs", "start", "poll", "ground", "changes", "fetch", "forget"):
+            for name in ("inputs", "start", "poll", "capabilities", "changes", "fetch", "remove"):
                 broken.setattr(MemoryEngine, name, fails)
             await async_until(lambda: {node for node, _ in grid.alarms} == {None, *NAMES})
             await asyncio.sleep(0.1)
@@ -466,7 +467,9 @@ async def test_outputs_stay_on_their_nodes_until_they_can_be_written_here(
     made = queue.submit(Spec("echo made > result", outputs=("result",), into=str(tmp_path / "into")))
     printed = queue.submit(Spec("echo said"))
     async with dispatching(queue, world, grid) as dispatcher:
-        await async_until(lambda: dispatcher._drivers and len(dispatcher._driver("ssh")._publisher._unwritable) == 2)
+        await async_until(
+            lambda: dispatcher._engine_loops and len(dispatcher._get_engine_loop("ssh")._fetch_step._unwritable) == 2
+        )
         await asyncio.sleep(0.2)  # ten tries
         assert not ended(queue)
         assert sum(len(machine.spool) for machine in world.machines.values()) == 2, "it is still on its node"
@@ -498,7 +501,7 @@ async def test_a_job_whose_outputs_can_never_be_written_here_can_be_cancelled(
         await async_until(lambda: ended(queue))
     assert (state(queue, number), queue.job(JobId(number)).why) == ("cancelled", "/results: permission denied")
     [attempt] = queue.attempts(JobId(number))
-    assert attempt.kept == KeptFiles(("result",), 1, 5)
+    assert attempt.kept == UnfetchedFiles(("result",), 1, 5)
     assert [machine.name for machine in world.machines.values() if machine.kept] == [attempt.node]
     assert len(grid.alarms) == 1
 
@@ -506,7 +509,7 @@ async def test_a_job_whose_outputs_can_never_be_written_here_can_be_cancelled(
 async def test_an_attempt_that_never_started_is_not_fetched(
     queue: Queue, world: World, grid: FakeFleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def start(self: MemoryEngine, orders: Sequence[Order]) -> Sequence[AttemptReport]:
+    async def start(self: MemoryEngine, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
         return [
             AttemptReport(one.key, Phase.ENDED, one.node, cause=Cause.EXIT, why="input /x: no such file")
             for one in orders
@@ -527,8 +530,10 @@ async def test_a_dispatcher_that_starts_again_takes_over(
         await async_until(lambda: state(queue, runs) is JobState.RUNNING)
     (tmp_path / "go").touch()
     lost = queue.submit(Spec("echo hello"))
-    [lot] = queue.ready_jobs(time.time())
-    queue.place([Placement(JobId(lot.number), "n2", SandboxLevel.PLAIN)], time.time())  # committed, and never sent
+    [submission] = queue.ready_jobs(time.time())
+    queue.place(
+        [Placement(JobId(submission.number), "n2", SandboxLevel.PLAIN)], time.time()
+    )  # committed, and never sent
     async with dispatching(queue, world, grid):
         await async_until(lambda: ended(queue))
     assert [state(queue, number) for number in (runs, lost)] == ["succeeded"] * 2
@@ -894,10 +899,10 @@ async def test_a_log_that_could_not_be_stored_is_fetched(
         raise StateError("the state folder cannot be written: No space left on device")
 
     monkeypatch.setattr(JobLogStore, "write", write)
-    spoken, silent = queue.submit(Spec("echo hi")), queue.submit(Spec("true"))
+    spoken, unanswered = queue.submit(Spec("echo hi")), queue.submit(Spec("true"))
     async with dispatching(queue, world, grid):
         await async_until(lambda: ended(queue))
-    assert [state(queue, number) for number in (spoken, silent)] == ["succeeded", "succeeded"]
+    assert [state(queue, number) for number in (spoken, unanswered)] == ["succeeded", "succeeded"]
     assert JobLogStore(queue.id).log(queue.attempts(JobId(spoken))[0].key).read_text() == "hi\n"
 
 
@@ -964,7 +969,7 @@ async def test_an_unreachable_node_does_not_block_other_fetches(
 @pytest.mark.slow
 async def test_many_short_jobs(queue: Queue, world: World, grid: FakeFleet) -> None:
     """More than one batch."""
-    number = queue.submit(Spec("true"), array=range(1, driver.BATCH_SIZE + 21))
+    number = queue.submit(Spec("true"), array=range(1, engine_loop.BATCH_SIZE + 21))
     async with dispatching(queue, world, grid):
         await async_until(lambda: ended(queue), timeout=60)
     assert {job.state for job in queue.jobs(numbers=[number])} == {JobState.SUCCEEDED}

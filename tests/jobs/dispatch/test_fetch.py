@@ -15,7 +15,7 @@ from gridtui.jobs import engines, jobs
 from gridtui.jobs.dispatch import dispatcher
 from gridtui.jobs.dispatch import fetch as publisher
 from gridtui.jobs.jobs import Jobs
-from gridtui.jobs.model import Attempt, Input, JobId, KeptFiles, Spec
+from gridtui.jobs.model import Attempt, Input, JobId, Spec, UnfetchedFiles
 from gridtui.jobs.queue import Queue, transitions
 from tests.jobs.engines.memory import MemoryEngine, World
 
@@ -107,7 +107,7 @@ async def test_a_remaining_file_that_cannot_be_fetched(
     assert str(one.error) == "cannot fetch a from n1: only special files or links outside the job's directory"
     [one] = await here.fetch([found.key.id], outputs=["b"], into=str(tmp_path / "into"))
     assert str(one.error) == "no file matches b; n1 has a"
-    assert one.left == found.kept and not list((tmp_path / "into").iterdir())
+    assert one.remaining == found.kept and not list((tmp_path / "into").iterdir())
 
 
 async def test_a_job_that_leaves_nothing_costs_no_message(
@@ -127,16 +127,16 @@ async def test_files_stay_until_they_are_fetched_or_discarded(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     found = await run(here, Spec("mkdir d; echo new > a; echo b > d/b; ln -s a l; exit 3", retries=1))
-    assert found.kept == KeptFiles(("a", "d/b", "l"), 3, 10)
+    assert found.kept == UnfetchedFiles(("a", "d/b", "l"), 3, 10)
     (tmp_path / "job-1").mkdir()
     (tmp_path / "job-1" / "a").write_text("mine\n")
     id = found.key.id
     [part, old] = await here.fetch([id], outputs=["d/*"])
-    assert part.left == KeptFiles(("a", "l"), 2) and part.error is None
-    assert old.left == KeptFiles(("a", "l"), 2), "identical files are not renamed"
+    assert part.remaining == UnfetchedFiles(("a", "l"), 2) and part.error is None
+    assert old.remaining == UnfetchedFiles(("a", "l"), 2), "identical files are not renamed"
     [whole, old] = await here.fetch([JobId(1), id])
-    assert whole.brought and whole.brought.names == ("a-1", "l") and whole.left is None
-    assert whole.brought.note == "a renamed to a-1: the name was taken"
+    assert whole.fetched and whole.fetched.names == ("a-1", "l") and whole.remaining is None
+    assert whole.fetched.note == "a renamed to a-1: the name was taken"
     folder = tmp_path / "job-1"
     assert {path.name: path.read_text() for path in folder.iterdir() if path.is_file()} == {
         "a": "mine\n",
@@ -156,12 +156,12 @@ async def test_more_files_than_listed_names(here: Jobs, nodes: World, tmp_path: 
     (tmp_path / "in").write_text("sent\n")
     spec = Spec("touch $(seq 10 39) 7 8 .h", inputs=(Input(str(tmp_path / "in"), "in"),), outputs=("[1-3]?",))
     found = await run(here, spec)
-    assert found.kept == KeptFiles((".h",), 3)
+    assert found.kept == UnfetchedFiles((".h",), 3)
     into = tmp_path / "into"
     [part] = await here.fetch([found.key.id], outputs=["7"], into=str(into))
-    assert part.left == KeptFiles((".h",), 3), "the file may not be among the counted ones"
+    assert part.remaining == UnfetchedFiles((".h",), 3), "the file may not be among the counted ones"
     [rest] = await here.fetch([found.key.id], into=str(into))
-    assert rest.left is None and empty(nodes)
+    assert rest.remaining is None and empty(nodes)
     assert {"7", "8", ".h"} <= {path.name for path in into.iterdir()}
 
 
@@ -177,7 +177,7 @@ async def test_new_files_in_an_input_directory_are_outputs(here: Jobs, nodes: Wo
     found = await run(here, spec)
     assert found.kept and found.kept.files == 30
     [whole] = await here.fetch([found.key.id])
-    assert whole.left is None and empty(nodes)
+    assert whole.remaining is None and empty(nodes)
 
 
 async def test_changed_inputs_are_fetched(here: Jobs, nodes: World, tmp_path: Path) -> None:
@@ -192,7 +192,7 @@ async def test_changed_inputs_are_fetched(here: Jobs, nodes: World, tmp_path: Pa
     found = await run(here, spec)
     assert found.kept and found.kept.files == 30
     [whole] = await here.fetch([found.key.id])
-    assert whole.left is None and empty(nodes)
+    assert whole.remaining is None and empty(nodes)
 
 
 async def test_an_unreachable_node_keeps_its_files(here: Jobs, nodes: World, tmp_path: Path) -> None:
@@ -200,7 +200,7 @@ async def test_an_unreachable_node_keeps_its_files(here: Jobs, nodes: World, tmp
     nodes.machines["n1"].reachable = False
     for results in (await here.fetch([found.key.id], into=str(tmp_path / "into")), await here.discard([found.key.id])):
         [one] = results
-        assert isinstance(one.error, SshError) and one.left == found.kept
+        assert isinstance(one.error, SshError) and one.remaining == found.kept
     assert here.show(found.key.id).attempts[0].kept == found.kept
     nodes.machines["n1"].reachable = True
     nodes.machines["n1"].kept.clear()  # the node needed the space

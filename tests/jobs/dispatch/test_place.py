@@ -9,10 +9,10 @@ from functools import partial
 import pytest
 
 from gridtui.jobs.dispatch.context import AttemptTracker
-from gridtui.jobs.dispatch.place import Scheduler
+from gridtui.jobs.dispatch.place import PlaceStep
 from gridtui.jobs.engines import NodeCapabilities
 from gridtui.jobs.engines.protocol import Reservation
-from gridtui.jobs.model import AttemptKey, JobId, Needs, Order, ReadyJobs, SandboxLevel, Spec
+from gridtui.jobs.model import AttemptKey, JobId, Needs, ReadyJobs, SandboxLevel, Spec, StartRequest
 from gridtui.jobs.placement import MAX_SAMPLE_AGE, NodeOffer
 from gridtui.jobs.queue import NodeRestriction
 from gridtui.model import Status
@@ -45,14 +45,14 @@ class Bench:
         self.grid, self.tracker = Still(), AttemptTracker()
         self.engine = MemoryEngine(world)
         self.grounds = dict.fromkeys(self.grid.nodes, NodeCapabilities(frozenset({SandboxLevel.PLAIN}), 1 << 30))
-        self.engine.ground = lambda node: replace(self.grounds[node])  # type: ignore[method-assign]
+        self.engine.capabilities = lambda node: replace(self.grounds[node])  # type: ignore[method-assign]
         self.standing: dict[str, NodeRestriction] = {}
-        self.scheduler = Scheduler(self.engine, self.grid, self.tracker)
+        self.scheduler = PlaceStep(self.engine, self.grid, self.tracker)
         self.put()
 
     def offers(self, now: float = NOW) -> list[NodeOffer]:
         found = self.scheduler.offers(self.grid.nodes, self.standing, now)
-        assert found == Scheduler(self.engine, self.grid, self.tracker).offers(self.grid.nodes, self.standing, now)
+        assert found == PlaceStep(self.engine, self.grid, self.tracker).offers(self.grid.nodes, self.standing, now)
         return found
 
     def status(self, **values: object) -> None:
@@ -60,7 +60,7 @@ class Bench:
 
     def put(self) -> None:
         key = AttemptKey("c0ffee00", JobId(len(self.tracker) + 1), 1)
-        order = Order(key, Spec("true", needs=Needs(cpus=1, memory=1 << 20)), node="n1")
+        order = StartRequest(key, Spec("true", needs=Needs(cpus=1, memory=1 << 20)), node="n1")
         self.tracker.add(order, "ann", 0.0, NOW - 10)
 
     def sampled(self) -> None:
@@ -108,15 +108,15 @@ def test_a_stale_sample_is_reported_with_its_age(bench: Bench) -> None:
 
 def test_shared_nodes_are_reserved_and_released(bench: Bench) -> None:
     """Nothing is reserved until another queue fills the nodes."""
-    lots = [ReadyJobs(9, "ann", 0, Spec("true", needs=Needs(cpus=1)), NOW, range(9))]
-    plan = partial(bench.scheduler.plan, lots, bench.grid.nodes, bench.standing, {}, NOW)
-    assert bench.scheduler.reserve_ahead(lots, plan(), NOW) == {}
+    ready = [ReadyJobs(9, "ann", 0, Spec("true", needs=Needs(cpus=1)), NOW, range(9))]
+    plan = partial(bench.scheduler.plan, ready, bench.grid.nodes, bench.standing, {}, NOW)
+    assert bench.scheduler.reserve_ahead(ready, plan(), NOW) == {}
     others = {"n1": Reservation("aaaa0000", "alice", 3), "n2": Reservation("aaaa0000", "alice", 4)}
     for name, one in others.items():
         bench.grounds[name] = replace(bench.grounds[name], reserved=(one,))
     placed = plan()
     assert not placed
-    assert bench.scheduler.reserve_ahead(lots, placed, NOW) == {
+    assert bench.scheduler.reserve_ahead(ready, placed, NOW) == {
         "n1": Reservation("", "", 1),
         "n2": Reservation("", "", 2),
     }

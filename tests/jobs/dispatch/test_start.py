@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from gridtui.jobs.dispatch import start as launcher
+from gridtui.jobs.dispatch import start
 from gridtui.jobs.model import After, AfterCondition, Input, JobId, JobState, Spec
 from gridtui.jobs.queue import Queue, transitions
 from gridtui.jobs.staging import snapshots
@@ -69,7 +69,7 @@ async def test_inputs_that_cannot_be_copied_for_a_while(
     def full(*_: object, **__: object) -> Any:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    monkeypatch.setattr(launcher, "SNAPSHOT_RETRY", 0.1)
+    monkeypatch.setattr(start, "SNAPSHOT_RETRY", 0.1)
     monkeypatch.setattr(transitions, "retry_delay", lambda tries: 0.1)
     (tmp_path / "in").write_text("in")
     number = queue.submit(Spec("cat in", inputs=(Input(str(tmp_path / "in"), "in"),)))

@@ -51,8 +51,8 @@ def decide(rule, results, more_owners=True):
     ],
 )
 def test_votes(quorum, runs, results, more_owners, verdict, wrong):
-    ballot = decide(Verification(quorum, runs), results, more_owners)
-    assert (ballot.verdict, "".join(one.node for one in ballot.wrong)) == (verdict, wrong)
+    verification = decide(Verification(quorum, runs), results, more_owners)
+    assert (verification.verdict, "".join(one.node for one in verification.wrong)) == (verdict, wrong)
 
 
 def test_the_digest_covers_names_contents_and_links_but_not_the_log(tmp_path):
@@ -110,15 +110,15 @@ def test_the_digest_of_a_function_covers_what_the_caller_will_read(tmp_path, fir
 def run_job(queue, results):
     id = JobId(queue.submit(VERIFIED))
     for count, word in enumerate(results.split(), 1):
-        assert [dict(lot.voters) for lot in queue.ready_jobs(1.0)] == [
+        assert [dict(submission.voters) for submission in queue.ready_jobs(1.0)] == [
             {None: set(results[: 3 * (count - 1) : 3])} if count > 1 else {}
         ]
         (order,) = queue.place([Placement(id, word[0], SandboxLevel.PLAIN)], 1.0, "ssh")
         queue.apply_reports([AttemptReport(order.key, Phase.ENDED, word[0], 0, Cause.EXIT)], 1.0, "ssh")
-        ballot = count_votes(
+        verification = count_votes(
             Verification(), queue.votes(order.key, "")[0], Vote(count, word[0], word[0], word[1]), True
         )
-        queue.publish([(order.key, "", True, "")], 1.0, ballots={order.key: ballot})
+        queue.publish([(order.key, "", True, "")], 1.0, verifications={order.key: verification})
     assert queue.attempts(id)[-1].verdict is ResultVerdict.CONFIRMED
 
 
@@ -142,7 +142,7 @@ def test_reliability_is_earned_lost_and_regained():
         for _ in range(3):
             run_job(queue, "aY bX cX")
         run_job(queue, "aX bX")
-        queue.undrain("a", forgive=False)  # as after a reboot
+        queue.undrain("a", clear_quarantine=False)  # as after a reboot
         assert state() == (False, "in quarantine: 3 wrong results, the last in job 114")
 
 
@@ -158,9 +158,9 @@ def test_no_owner_runs_a_job_twice_and_the_explanation_agrees(seed):
     voters = {index: frozenset(generator.sample("abc", generator.randint(0, 3))) for index in range(12)}
     avoid = {index: frozenset({f"n{generator.randrange(5)}"}) for index in range(0, 12, 3)}
     owners = {offer.node: offer.owned_by for offer in offers}
-    lot = ReadyJobs(1, "u", 0, VERIFIED, 0.0, range(12), voters=voters, avoid=avoid)
+    submission = ReadyJobs(1, "u", 0, VERIFIED, 0.0, range(12), voters=voters, avoid=avoid)
     assert not [
-        one for one in plan([lot], offers, lambda _: owners, {}, 1.0) if owners[one.node] in voters[one.id.index]
+        one for one in plan([submission], offers, lambda _: owners, {}, 1.0) if owners[one.node] in voters[one.id.index]
     ]
     for index in range(12):
         single = ReadyJobs(1, "u", 0, VERIFIED, 0.0, [index], voters=voters, avoid=avoid)

@@ -30,11 +30,11 @@ from gridtui.jobs.model import (
     Input,
     JobId,
     Needs,
-    Order,
     Phase,
     Sandbox,
     SandboxLevel,
     Spec,
+    StartRequest,
 )
 from tests.waiting import async_until
 
@@ -69,12 +69,14 @@ class Bench:
     """Reports contain short logs."""
     patience: float = 30.0
 
-    def order(self, command: str, **values: Any) -> Order:
+    def order(self, command: str, **values: Any) -> StartRequest:
         """The next job's first attempt."""
         number = next(iter(self.numbers))
-        return Order(AttemptKey(QUEUE, JobId(number), 1), Spec(command, **self.defaults | values), node=self.node)
+        return StartRequest(
+            AttemptKey(QUEUE, JobId(number), 1), Spec(command, **self.defaults | values), node=self.node
+        )
 
-    def array(self, command: str, indices: Iterable[int], **values: Any) -> list[Order]:
+    def array(self, command: str, indices: Iterable[int], **values: Any) -> list[StartRequest]:
         first = self.order(command, **values)
         return [
             replace(first, key=AttemptKey(QUEUE, JobId(first.key.id.number, index), 1), item=f"{index} {HOSTILE}")
@@ -129,7 +131,7 @@ class Watcher:
 
     async def log(self, report):
         """Return the log of an ended attempt, as the dispatcher gets it."""
-        if self._bench.tails or report.silent or 0 < len(report.tail) == report.output:
+        if self._bench.tails or report.no_output or 0 < len(report.tail) == report.output:
             assert report.output == len(report.tail)
             return report.tail
         with tempfile.TemporaryDirectory() as folder:
@@ -191,7 +193,7 @@ class EngineContract:
         order = bench.order(f"echo ran >> {effects}; echo begun; exec sleep 600")
         await asyncio.gather(*(engine.engine.start([order]) for _ in range(4)))
         await engine.read(order.key, 6)
-        await engine.engine.end(bench.node, [order.key], grace=1)
+        await engine.engine.terminate(bench.node, [order.key], grace=1)
         await engine.until(order.key, Phase.ENDED)
         [report] = await engine.engine.start([order])
         assert report.phase is Phase.ENDED
@@ -206,15 +208,15 @@ class EngineContract:
         for number, order in enumerate(orders):
             report = await engine.until(order.key, Phase.ENDED)
             assert (report.exit, await engine.log(report)) == (0, b"%d\n" % number)
-        await engine.engine.forget(bench.node, [order.key for order in orders])
+        await engine.engine.remove(bench.node, [order.key for order in orders])
 
     async def test_a_missing_attempt_is_unknown(self, bench: Bench, engine: Watcher) -> None:
         order = bench.order("true")
         report = await engine.poll(order.key)
         assert report is not None and (report.key, report.phase) == (order.key, Phase.UNKNOWN)
-        assert not bench.node or engine.engine.ground(bench.node) is not None
-        await engine.engine.end(bench.node, [order.key], grace=1)
-        await engine.engine.forget(bench.node, [order.key])
+        assert not bench.node or engine.engine.capabilities(bench.node) is not None
+        await engine.engine.terminate(bench.node, [order.key], grace=1)
+        await engine.engine.remove(bench.node, [order.key])
         with contextlib.suppress(EngineError):
             assert await engine.engine.read(bench.node, order.key, 0, 10) == b""
 
@@ -227,7 +229,7 @@ class EngineContract:
             found = {report.key: report for report in await second.engine.poll(bench.node, [])}
             assert found[order.key].phase is Phase.RUNNING, "without being asked for it"
             assert await second.read(order.key, 6) == b"begun\n"
-            await second.engine.end(bench.node, [order.key], grace=1)
+            await second.engine.terminate(bench.node, [order.key], grace=1)
             report = await second.until(order.key, Phase.ENDED)
             assert_cancelled(bench, report, 143)
 
@@ -235,7 +237,7 @@ class EngineContract:
         order = bench.order("trap '' TERM; echo begun; while :; do sleep 1; done")
         await engine.engine.start([order])
         await engine.read(order.key, 6)
-        await engine.engine.end(bench.node, [order.key], grace=0.5)
+        await engine.engine.terminate(bench.node, [order.key], grace=0.5)
         report = await engine.until(order.key, Phase.ENDED)
         assert_cancelled(bench, report, 137)
 
@@ -303,7 +305,7 @@ class EngineContract:
             assert report is not None and report.phase is Phase.UNKNOWN
         assert list(await engine.engine.fetch(node, order.key, ("out/*",), into, log, 1000)) == ["out/a"]
         assert (into / "out" / "a").read_text() == "2\n2\n" and log.read_text() == "said\n"
-        await engine.engine.forget(bench.node, [order.key, nothing.key])
+        await engine.engine.remove(bench.node, [order.key, nothing.key])
         assert (await keeping.files(node, order.key)).files == 0
         with pytest.raises(EngineError):
             await engine.engine.fetch(node, order.key, ("out/*",), into, log, 1000)
@@ -317,7 +319,7 @@ class EngineContract:
         await engine.engine.start([ended, runs])
         await engine.until(ended.key, Phase.ENDED)
         await engine.read(runs.key, 6)
-        await engine.engine.forget(bench.node, [ended.key, runs.key])
+        await engine.engine.remove(bench.node, [ended.key, runs.key])
         engine.reported.clear()
         for order in (ended, runs):
             await engine.until(order.key, Phase.UNKNOWN)
@@ -336,20 +338,20 @@ class EngineContract:
         async with asyncio.timeout(2 * bench.patience):
             assert list(await engine.engine.start([during])) == []
             assert list(await engine.engine.poll(bench.node, [before.key, during.key])) == []
-            assert engine.engine.ground(bench.node) is None
-            await engine.engine.end(bench.node, [before.key], grace=1)
+            assert engine.engine.capabilities(bench.node) is None
+            await engine.engine.terminate(bench.node, [before.key], grace=1)
             await engine.engine.freeze(bench.node, [before.key], True)
-            await engine.engine.forget(bench.node, [before.key])
+            await engine.engine.remove(bench.node, [before.key])
             if bench.node:
                 with pytest.raises((EngineError, SshError)):
                     await engine.engine.read(bench.node, before.key, 0, 10)
             else:
-                assert engine.engine.trouble("")
+                assert engine.engine.last_error("")
         bench.away(False)
         engine.reported.clear()
         await engine.until(during.key, Phase.UNKNOWN)
         await engine.until(before.key, Phase.RUNNING)
-        await engine.engine.forget(bench.node, [before.key])
+        await engine.engine.remove(bench.node, [before.key])
 
 
 class ClusterContract(EngineContract):
@@ -370,19 +372,19 @@ class ClusterContract(EngineContract):
                 assert await second.log(report) == f"input\n{order.item} {report.node}".encode()
                 ids.add(report.engine_id)
             assert len(ids) == len(orders)
-            await second.engine.forget("", [order.key for order in orders])
+            await second.engine.remove("", [order.key for order in orders])
         assert bench.run is None or sorted(bench.run(f"cat {effects}").split()) == ["0", "7", "8", "999999"]
 
     async def test_one_element_can_be_cancelled(self, bench, engine):
         first, second = bench.array(LONG, (1, 2))
         await engine.engine.start([first, second])
         await engine.read(first.key, 6)
-        await engine.engine.end("", [first.key], grace=1)
+        await engine.engine.terminate("", [first.key], grace=1)
         assert (await engine.until(first.key, Phase.ENDED)).cause is Cause.CANCELLED
-        await engine.engine.forget("", [first.key])
+        await engine.engine.remove("", [first.key])
         assert await engine.read(second.key, 6) == b"begun\n"
         assert (await engine.poll(second.key)).phase is Phase.RUNNING
-        await engine.engine.forget("", [second.key])
+        await engine.engine.remove("", [second.key])
 
     async def test_a_job_waits_with_a_reason_for_its_drained_node(self, bench, engine):
         name = [one.name for one in await engine.engine.list_nodes() if one.cpus and not one.closed][-1]
@@ -395,7 +397,7 @@ class ClusterContract(EngineContract):
             await engine.engine.validate(waits)
             await engine.engine.start([waits, cancelled])
             assert (await engine.until(waits.key, Phase.WAITING)).why
-            await engine.engine.end("", [cancelled.key], grace=1)
+            await engine.engine.terminate("", [cancelled.key], grace=1)
             assert (await engine.until(cancelled.key, Phase.ENDED)).cause is Cause.CANCELLED
             if getattr(engine.engine, "can_hold", True):
                 await engine.engine.freeze("", [waits.key], True)
@@ -405,7 +407,7 @@ class ClusterContract(EngineContract):
             await engine.engine.drain(name, False, "")
         report = await engine.until(waits.key, Phase.ENDED)
         assert (report.exit, report.node) == (0, name)
-        await engine.engine.forget("", [waits.key, cancelled.key])
+        await engine.engine.remove("", [waits.key, cancelled.key])
 
     async def test_an_impossible_job_is_rejected(self, bench, engine):
         order = bench.order("true", engine_options={"no such\noption": "1"})
@@ -419,4 +421,4 @@ class ClusterContract(EngineContract):
         await engine.engine.start([order])
         report = await engine.until(order.key, Phase.ENDED)
         assert (report.cause, await engine.log(report)) == (Cause.WALL, b"begun\n")
-        await engine.engine.forget("", [order.key])
+        await engine.engine.remove("", [order.key])

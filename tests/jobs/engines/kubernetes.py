@@ -89,7 +89,7 @@ class KubernetesContract(ClusterContract):
         async with watched(bench) as second:
             assert (await second.until(order.key, Phase.ENDED)).exit == 0
             await second.engine.fetch("", order.key, ("out",), tmp_path, tmp_path / "log", 16 << 20)
-            await second.engine.forget("", [order.key])
+            await second.engine.remove("", [order.key])
         assert [(tmp_path / "out").read_bytes() == data, (tmp_path / "log").read_bytes() == data[:2000000]] == [
             True
         ] * 2
@@ -148,7 +148,7 @@ class KubernetesContract(ClusterContract):
             await first.engine.validate(other)
             await first.engine.start(orders)
             await await_reason(first, other, "FailedCreate: exceeded quota: none")
-            await first.engine.end("", [cancelled.key], grace=1)
+            await first.engine.terminate("", [cancelled.key], grace=1)
             assert (await first.until(cancelled.key, Phase.ENDED)).cause is Cause.CANCELLED
         await api.call("DELETE", "resourcequotas/none")
         assert await async_until(get_exits, timeout=300) == [7, 143]
@@ -164,7 +164,7 @@ class KubernetesContract(ClusterContract):
         ]
         assert sorted(keys) == [str(order.key) for order in orders]
         await await_reason(engine, orders[-1], "Unschedulable: 0/")
-        await engine.engine.forget("", [order.key for order in orders])
+        await engine.engine.remove("", [order.key for order in orders])
         await await_no_leftovers(api)
 
 

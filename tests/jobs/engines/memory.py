@@ -19,14 +19,24 @@ from typing import ClassVar
 
 from gridtui.errors import ConnectError, EngineError
 from gridtui.jobs.engines.protocol import Engine, NodeCapabilities
-from gridtui.jobs.model import AttemptKey, AttemptReport, Cause, JobId, KeptFiles, Order, Phase, SandboxLevel, Spec
+from gridtui.jobs.model import (
+    AttemptKey,
+    AttemptReport,
+    Cause,
+    JobId,
+    Phase,
+    SandboxLevel,
+    Spec,
+    StartRequest,
+    UnfetchedFiles,
+)
 
 
 @dataclass(eq=False)
 class SpooledAttempt:
     """An attempt on a node."""
 
-    order: Order
+    order: StartRequest
     folder: Path
     process: asyncio.subprocess.Process | None = None
     phase: Phase = Phase.RUNNING
@@ -82,7 +92,7 @@ class World:
     def lost(self) -> bool:
         return self.rng.random() < self.loss
 
-    async def start(self, machine: Machine, order: Order) -> AttemptReport:
+    async def start(self, machine: Machine, order: StartRequest) -> AttemptReport:
         self.starts[order.key] += 1
         if order.key in machine.spool:
             return self.report(machine, machine.spool[order.key])
@@ -144,7 +154,7 @@ class World:
             output=len(output),
             tail=output if len(output) <= 4096 else b"",
             files=len(held.left),
-            silent=not output,
+            no_output=not output,
         )
 
     def reboot(self, name: str) -> None:
@@ -169,7 +179,7 @@ class World:
 
 class MemoryEngine:
     name: ClassVar[str] = "memory"
-    places: ClassVar[bool] = True
+    self_placing: ClassVar[bool] = False
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -188,7 +198,7 @@ class MemoryEngine:
     async def inputs(self, spec: Spec) -> Mapping[str, int]:
         return {item.path: 1 for item in spec.inputs}
 
-    async def start(self, orders: Sequence[Order]) -> Sequence[AttemptReport]:
+    async def start(self, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
         found = []
         for order in orders:
             await asyncio.sleep(0)
@@ -209,7 +219,7 @@ class MemoryEngine:
         found = [self.world.report(machine, held) for held in machine.spool.values()]
         return found + [AttemptReport(key, Phase.UNKNOWN, node) for key in keys if key not in machine.spool]
 
-    def ground(self, node: str) -> NodeCapabilities | None:
+    def capabilities(self, node: str) -> NodeCapabilities | None:
         if node not in self._answered:
             return None
         machine = self.world.machines[node]
@@ -219,7 +229,7 @@ class MemoryEngine:
         while True:
             yield await self.reports.get()
 
-    async def end(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
+    async def terminate(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
         with contextlib.suppress(ConnectError):
             for held in self._held(node, keys):
                 held.ended = True
@@ -266,12 +276,12 @@ class MemoryEngine:
             names.append(str(path.relative_to(work)))
         return names
 
-    async def files(self, node: str, key: AttemptKey) -> KeptFiles:
+    async def files(self, node: str, key: AttemptKey) -> UnfetchedFiles:
         machine = self._machine(node)
         held = machine.spool.get(key) or machine.kept.get(key)
         left = held.left if held else []
         names = tuple(str(path.relative_to(held.folder / "work")) for path in left[:20]) if held else ()
-        return KeptFiles(names, len(left), sum(path.stat().st_size for path in left))
+        return UnfetchedFiles(names, len(left), sum(path.stat().st_size for path in left))
 
     async def keep(self, node: str, keys: Sequence[AttemptKey]) -> None:
         with contextlib.suppress(ConnectError):
@@ -280,7 +290,7 @@ class MemoryEngine:
                 if key in machine.spool and machine.spool[key].phase is Phase.ENDED:
                     machine.kept[key] = machine.spool.pop(key)
 
-    async def forget(self, node: str, keys: Sequence[AttemptKey]) -> None:
+    async def remove(self, node: str, keys: Sequence[AttemptKey]) -> None:
         with contextlib.suppress(ConnectError):
             machine = self._machine(node)
             for key in keys:

@@ -7,14 +7,14 @@ import time
 from dataclasses import dataclass, replace
 
 from gridtui.errors import EngineError, UsageError
-from gridtui.jobs.model import AttemptReport, Cause, EngineNode, Order, Phase
+from gridtui.jobs.model import AttemptReport, Cause, EngineNode, Phase, StartRequest
 
 from .memory import MemoryEngine, World
 
 
 @dataclass
 class ClusterJob:
-    order: Order
+    order: StartRequest
     id: str
     node: str = ""
     held: str = ""
@@ -44,7 +44,7 @@ class MemoryCluster:
                 order = job.order
                 if job.node and order.spec.needs.wall and time.monotonic() - job.started > order.spec.needs.wall:
                     job.cause = Cause.WALL
-                    await self.nodes.end(job.node, [key], grace=0)
+                    await self.nodes.terminate(job.node, [key], grace=0)
                 if (
                     self.paused
                     or job.node
@@ -64,7 +64,7 @@ class MemoryCluster:
         job = self.jobs[key]
         node, job.node = job.node, ""
         self.closed[node] = "down"
-        await self.nodes.forget(node, [key])
+        await self.nodes.remove(node, [key])
 
     def report(self, key):
         """Like most schedulers, it does not know the size of a log."""
@@ -74,7 +74,7 @@ class MemoryCluster:
             machine = self.world.machines[job.node]
             report = self.world.report(machine, machine.spool[key])
             cause = report.cause and (job.cause or report.cause)
-            return replace(report, cause=cause, output=0, tail=b"", silent=False, engine_id=job.id)
+            return replace(report, cause=cause, output=0, tail=b"", no_output=False, engine_id=job.id)
         if job.cause:
             return AttemptReport(key, Phase.ENDED, cause=job.cause, engine_id=job.id)
         return AttemptReport(
@@ -88,23 +88,23 @@ class MemoryCluster:
 
 
 class MemoryClusterEngine:
-    name, places, can_hold = "batch", False, True
+    name, self_placing, can_hold = "batch", True, True
 
     def __init__(self, cluster):
         self.cluster = cluster
 
-    def trouble(self, node):
+    def last_error(self, node):
         return "connection refused" if self.cluster.down else ""
 
     def _connect(self):
         if self.cluster.down:
-            raise EngineError(self.trouble(""))
+            raise EngineError(self.last_error(""))
         return self.cluster
 
     def _find(self, keys):
         return [(key, self.cluster.jobs[key]) for key in keys if key in self.cluster.jobs and not self.cluster.down]
 
-    def ground(self, node):
+    def capabilities(self, node):
         return None
 
     async def inputs(self, spec):
@@ -143,10 +143,10 @@ class MemoryClusterEngine:
                     seen[key] = report
                     yield report
 
-    async def end(self, node, keys, *, grace):
+    async def terminate(self, node, keys, *, grace):
         for key, job in self._find(keys):
             if job.node:
-                await self.cluster.nodes.end(job.node, [key], grace=grace)
+                await self.cluster.nodes.terminate(job.node, [key], grace=grace)
             else:
                 job.cause = Cause.CANCELLED
 
@@ -174,12 +174,12 @@ class MemoryClusterEngine:
             del self.cluster.jobs[key]
             await self.cluster.nodes.keep(job.node, [key])
 
-    async def forget(self, node, keys):
+    async def remove(self, node, keys):
         await asyncio.sleep(0.05)  # longer than a dispatcher's last round
         for key, _ in self._find(keys):
             del self.cluster.jobs[key]
         for name in () if self.cluster.down else self.cluster.closed:
-            await self.cluster.nodes.forget(name, keys)
+            await self.cluster.nodes.remove(name, keys)
 
     async def list_nodes(self):
         return [EngineNode(self.name, name, "idle", closed, 2, 2) for name, closed in self._connect().closed.items()]

@@ -148,7 +148,7 @@ async def test_an_omitted_report_is_no_outage_and_calls_cover_all_nodes(site, mo
     async with site.dispatching():
         await async_until(lambda: site.jobs.counts() == {"running": 2})
         monkeypatch.setattr(MemoryClusterEngine, "poll", poll)
-        monkeypatch.setattr(MemoryClusterEngine, "end", end)
+        monkeypatch.setattr(MemoryClusterEngine, "terminate", end)
         site.jobs.cancel(ids)
         await async_until(lambda: poll.call_count > 3 and end.called)
     assert {call.args[0] for call in poll.call_args_list} == {""} and not site.warnings
@@ -158,7 +158,7 @@ async def test_an_omitted_report_is_no_outage_and_calls_cover_all_nodes(site, mo
 async def test_a_start_without_reports_shows_the_trouble(site, monkeypatch):
     start = AsyncMock(return_value=[])
     monkeypatch.setattr(MemoryClusterEngine, "start", start)
-    monkeypatch.setattr(MemoryClusterEngine, "trouble", lambda *_: "disk full" * start.called)
+    monkeypatch.setattr(MemoryClusterEngine, "last_error", lambda *_: "disk full" * start.called)
     async with site.dispatching():
         await site.until(await site.submit(), "starting", "disk full")
 
@@ -190,7 +190,7 @@ async def test_a_requeue_is_recorded(site):
     id, chunks = await site.submit(site.gated), []
 
     async def follow():
-        async for chunk in site.jobs.logs(id, follow=True, silent=site.warnings.append):
+        async for chunk in site.jobs.logs(id, follow=True, on_unreachable=site.warnings.append):
             chunks.append(chunk)  # noqa: PERF401 - read meanwhile
 
     async with site.dispatching():

@@ -11,7 +11,7 @@ import pytest
 from gridtui.errors import EngineError
 from gridtui.jobs.engines import archives, wrapper
 from gridtui.jobs.engines.login import LoginHost, NodeNames
-from gridtui.jobs.model import AttemptKey, Cause, Input, JobId, Needs, Order, Spec
+from gridtui.jobs.model import AttemptKey, Cause, Input, JobId, Needs, Spec, StartRequest
 from gridtui.model import Node
 from gridtui.settings import SshSettings
 from tests.jobs.engines.test_ssh import Nodes
@@ -26,7 +26,7 @@ def shell(request):
 
 
 def start(shell, folder, spec):
-    orders = [Order(AttemptKey(KEY.queue, JobId(1, 3), 1), spec), Order(KEY, spec, ODD)]
+    orders = [StartRequest(AttemptKey(KEY.queue, JobId(1, 3), 1), spec), StartRequest(KEY, spec, ODD)]
     script = wrapper.build_wrapper(orders)
     assert b"\r\n" not in script
     (folder / "wrapper").write_bytes(script)
@@ -58,7 +58,7 @@ def finish(process, folder):
 )
 def test_wrapper(shell, tmp_path, spec, log, status, cause):
     printed, report = finish(start(shell, tmp_path, spec), tmp_path)
-    assert (printed.decode(), report.exit, report.cause, report.silent, report.files) == (
+    assert (printed.decode(), report.exit, report.cause, report.no_output, report.files) == (
         log,
         status,
         cause,

@@ -11,19 +11,19 @@ import pytest
 from gridtui.errors import ConnectError, EngineError, StateError
 from gridtui.jobs.engines import guarded
 from gridtui.jobs.engines.guarded import GuardedEngine
-from gridtui.jobs.model import AttemptKey, AttemptReport, JobId, Order, Phase, Spec
+from gridtui.jobs.model import AttemptKey, AttemptReport, JobId, Phase, Spec, StartRequest
 
 KEY = AttemptKey("c0ffee00", JobId(1), 1)
-ORDER = Order(KEY, Spec("true"), node="n1")
+ORDER = StartRequest(KEY, Spec("true"), node="n1")
 
 CALLS: dict[str, Callable[[GuardedEngine], Coroutine[Any, Any, object]]] = {
     "start": lambda engine: engine.start([ORDER]),
     "poll": lambda engine: engine.poll("n1", [KEY]),
-    "end": lambda engine: engine.end("n1", [KEY], grace=1),
+    "terminate": lambda engine: engine.terminate("n1", [KEY], grace=1),
     "freeze": lambda engine: engine.freeze("n1", [KEY], True),
     "read": lambda engine: engine.read("n1", KEY, 0, 1),
     "fetch": lambda engine: engine.fetch("n1", KEY, (), Path("into"), Path("log"), 1),
-    "forget": lambda engine: engine.forget("n1", [KEY]),
+    "remove": lambda engine: engine.remove("n1", [KEY]),
 }
 
 
@@ -31,7 +31,7 @@ class Failing:
     """An engine that raises what it was given."""
 
     name = "failing"
-    places = True
+    self_placing = False
 
     def __init__(self, *errors: BaseException) -> None:
         self.errors = list(errors)
@@ -42,7 +42,7 @@ class Failing:
 
         return call
 
-    def ground(self, node: str) -> object:
+    def capabilities(self, node: str) -> object:
         raise self.errors[0]
 
     async def changes(self) -> AsyncIterator[AttemptReport]:
@@ -88,7 +88,7 @@ async def test_gridtui_errors_keep_their_message() -> None:
 
 async def test_failed_queries_return_empty_results() -> None:
     bench = Bench(RuntimeError("no"))
-    assert bench.engine.ground("n1") is None
+    assert bench.engine.capabilities("n1") is None
     assert await bench.engine.inputs(Spec("true")) == {}
     await bench.engine.close()
     assert [node for node, _ in bench.reported] == ["n1", None, None]

@@ -13,7 +13,7 @@ import pytest
 from gridtui.errors import EngineError, UsageError
 from gridtui.jobs.engines.htcondor import status
 from gridtui.jobs.engines.htcondor.submit import build_commands, pack_batch
-from gridtui.jobs.model import AttemptKey, Hours, Idle, JobId, Mount, Needs, Order, Sandbox, SandboxLevel, Spec
+from gridtui.jobs.model import AttemptKey, Hours, Idle, JobId, Mount, Needs, Sandbox, SandboxLevel, Spec, StartRequest
 from gridtui.settings import HtcondorSettings, JobSettings
 
 KEY = AttemptKey("c0ffee00", JobId(7, 3), 1)
@@ -87,7 +87,7 @@ def test_needs_nodes_and_options_are_translated(monkeypatch):
     options = {"Requirements": "A || B", "RANK": "2"}
     spec = Spec("true", name="$$(x)\n", needs=needs, idle=Idle(hours=Hours(60, 30)), engine_options=options)
     settings = JobSettings(htcondor=HtcondorSettings(options={"rank": "1", "+Site": '"x"'}))
-    commands = build_commands(Order(KEY, spec, allowed=("a", '"$(b)')), settings, {"a.example": "a"})
+    commands = build_commands(StartRequest(KEY, spec, allowed=("a", '"$(b)')), settings, {"a.example": "a"})
     expected = {
         "request_cpus": 2,
         "request_memory": 2,
@@ -118,11 +118,11 @@ def test_needs_nodes_and_options_are_translated(monkeypatch):
 )
 def test_rejected(values):
     with pytest.raises(UsageError):
-        build_commands(Order(KEY, Spec("true", **values)), JobSettings(), {})
+        build_commands(StartRequest(KEY, Spec("true", **values)), JobSettings(), {})
 
 
 def test_the_job_sees_the_inventory_name_and_its_files_are_packed(tmp_path):
-    order = Order(KEY, Spec("echo $GRIDTUI_NODE | tee out; exit 3"))
+    order = StartRequest(KEY, Spec("echo $GRIDTUI_NODE | tee out; exit 3"))
     archive = pack_batch("b", [order], JobSettings(), {"a.example": "it's"})
     subprocess.run(["tar", "-xf", "-"], input=archive, cwd=tmp_path, check=True)
     assert subprocess.run(["sh", "run.sh", "0", "a.example"], cwd=tmp_path, capture_output=True).returncode == 3

@@ -91,7 +91,7 @@ class TestFakeCluster(KubernetesContract):
         for _ in range(2):
             assert all(report.phase is Phase.WAITING for report in await engine.engine.start([order]))
         assert len(fake.objects["jobs"]) == 1
-        await engine.engine.forget("", [order.key])
+        await engine.engine.remove("", [order.key])
         assert (await engine.poll(order.key)).phase is Phase.UNKNOWN and not fake.faults
         await await_no_leftovers(api)
 
@@ -99,8 +99,8 @@ class TestFakeCluster(KubernetesContract):
         orders = bench.array("true", range(20), engine_options={"node-selector": "no=such"})
         await engine.engine.start(orders)
         fake.requests.clear()
-        await engine.engine.end("", [order.key for order in orders], grace=1)
-        await engine.engine.forget("", [order.key for order in orders])
+        await engine.engine.terminate("", [order.key for order in orders], grace=1)
+        await engine.engine.remove("", [order.key for order in orders])
         changes = [one for one in fake.requests if not one.startswith("GET")]
         assert len(changes) == 6 and not any("/pods" in one for one in changes), "deleting 1,000 pods takes a minute"
         await await_no_leftovers(api)
@@ -116,19 +116,19 @@ class TestFakeCluster(KubernetesContract):
     async def test_renewed_credentials_are_used(self, bench, engine, fake):
         key = bench.order("true").key
         fake.token = "second"
-        assert await engine.poll(key) is None and "rejected the credentials" in engine.engine.trouble("")
+        assert await engine.poll(key) is None and "rejected the credentials" in engine.engine.last_error("")
         reply = json.dumps({"status": {"token": "second"}})
         fake.write_kubeconfig(
             {"exec": {"apiVersion": "client.authentication.k8s.io/v1", "command": "echo", "args": [reply]}}
         )
-        assert await engine.poll(key) and not engine.engine.trouble("")
+        assert await engine.poll(key) and not engine.engine.last_error("")
 
     async def test_another_context_does_not_lose_jobs(self, bench, engine, fake):
         await engine.engine.start([order := bench.order(LONG)])
         fake.write_kubeconfig({"token": fake.token}, context="other")
         async with watched(bench) as second:
-            assert await second.poll(order.key) is None and "context fake" in second.engine.trouble("")
-            await engine.engine.forget("", [order.key])
+            assert await second.poll(order.key) is None and "context fake" in second.engine.last_error("")
+            await engine.engine.remove("", [order.key])
             assert await second.poll(order.key)
 
     async def test_rights_in_the_namespace_are_enough(self, bench, engine, fake):
@@ -145,7 +145,7 @@ class TestFakeCluster(KubernetesContract):
         async def get_trouble():
             async with watched(bench) as one:
                 assert not await one.engine.start([bench.order("true")])
-                return one.engine.trouble("")
+                return one.engine.last_error("")
 
         for cluster, text in (
             ({"insecure-skip-tls-verify": True}, "not verified"),

@@ -10,7 +10,19 @@ import pytest
 from gridtui.errors import UsageError
 from gridtui.jobs.engines.kubernetes import manifests, transfers
 from gridtui.jobs.engines.kubernetes.reports import PodState, build_nodes, build_report, parse_job, parse_quantity
-from gridtui.jobs.model import AttemptKey, Cause, Idle, JobId, Mount, Needs, Order, Phase, Sandbox, SandboxLevel, Spec
+from gridtui.jobs.model import (
+    AttemptKey,
+    Cause,
+    Idle,
+    JobId,
+    Mount,
+    Needs,
+    Phase,
+    Sandbox,
+    SandboxLevel,
+    Spec,
+    StartRequest,
+)
 from gridtui.settings import JobSettings, KubernetesSettings
 from tests.jobs.engines.fake_kubernetes import Refused, check_schema
 
@@ -18,7 +30,7 @@ KEY, BATCH = AttemptKey("c0ffee00", JobId(1), 1), "0123456789abcdef"
 
 
 def build_job(**values):
-    order = Order(KEY, Spec("true", **values), allowed=("a", "b"), excluded=("b",))
+    order = StartRequest(KEY, Spec("true", **values), allowed=("a", "b"), excluded=("b",))
     settings = JobSettings(kubernetes=KubernetesSettings(options={"priority-class": "low", "runtime-class": "kata"}))
     return manifests.build_job([order], "gridtui-c0ffee00-1-1", manifests.build_pod(order, settings, BATCH))
 

@@ -15,7 +15,7 @@ from gridtui.jobs.dispatch import dispatcher
 from gridtui.jobs.dispatch import poll as poller
 from gridtui.jobs.dispatch.cluster import start as launcher
 from gridtui.jobs.dispatch.place import plan_round_robin
-from gridtui.jobs.model import AttemptKey, AttemptReport, Cause, JobId, JobState, Order, Phase, ReadyJobs, Spec
+from gridtui.jobs.model import AttemptKey, AttemptReport, Cause, JobId, JobState, Phase, ReadyJobs, Spec, StartRequest
 from gridtui.jobs.queue import Queue
 from tests.jobs.engines.memory import MemoryEngine, World
 from tests.waiting import async_until
@@ -30,14 +30,14 @@ HOSTS = ("c1", "c2")
 class Elsewhere(MemoryEngine):
     """A cluster with its own queue."""
 
-    places: ClassVar[bool] = False
+    self_placing: ClassVar[bool] = True
 
-    def __init__(self, world: World, waiting: dict[AttemptKey, Order]) -> None:
+    def __init__(self, world: World, waiting: dict[AttemptKey, StartRequest]) -> None:
         super().__init__(world)
         self.waiting = waiting
         self.most = 0
 
-    async def start(self, orders: Sequence[Order]) -> Sequence[AttemptReport]:
+    async def start(self, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
         for order in orders:
             assert order.node == ""
             self.waiting[order.key] = order
@@ -60,18 +60,18 @@ class Elsewhere(MemoryEngine):
                 found += [one for one in there if one.key == key] or [AttemptReport(key, Phase.UNKNOWN)]
         return found
 
-    async def end(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
+    async def terminate(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
         if node:
-            await super().end(node, keys, grace=grace)
+            await super().terminate(node, keys, grace=grace)
         for key in keys:
             if self.waiting.pop(key, None):
                 self.reports.put_nowait(AttemptReport(key, Phase.ENDED, cause=Cause.CANCELLED))
 
-    async def forget(self, node: str, keys: Sequence[AttemptKey]) -> None:
+    async def remove(self, node: str, keys: Sequence[AttemptKey]) -> None:
         for key in keys:
             self.waiting.pop(key, None)
         if node:
-            await super().forget(node, keys)
+            await super().remove(node, keys)
 
 
 @pytest.fixture(autouse=True)
@@ -97,14 +97,14 @@ def queue() -> Iterator[Queue]:
 
 
 async def test_the_engine_gets_a_few_jobs_at_a_time_and_reports_their_nodes(queue: Queue, world: World) -> None:
-    grid, waiting = FakeFleet(("n1",)), dict[AttemptKey, Order]()
+    grid, waiting = FakeFleet(("n1",)), dict[AttemptKey, StartRequest]()
     number = queue.submit(Spec("echo $GRIDTUI_INDEX"), array=range(1, 21))
     stop, engine = Stop(), Elsewhere(world, waiting)
     with queue.lease() as waker:
         made = build_dispatcher(queue, waker, engine, grid)
         task = asyncio.create_task(made.run(stop))
         await async_until(lambda: len(waiting) == 5)
-        there = made._driver("ssh")._tracker.node("")
+        there = made._get_engine_loop("ssh")._tracker.node("")
         since = there.last_contact
         await async_until(
             lambda: there.last_contact > since + 0.3
@@ -135,7 +135,7 @@ async def test_the_engine_gets_a_few_jobs_at_a_time_and_reports_their_nodes(queu
     assert state(queue, queue.submit(Spec("true"))) is JobState.QUEUED
 
 
-def lots(ready: Mapping[int, int]) -> list[ReadyJobs]:
+def build(ready: Mapping[int, int]) -> list[ReadyJobs]:
     return [
         ReadyJobs(number, "ann", 0, Spec("true"), 0.0, range(1, count + 1) if count else (None,))
         for number, count in ready.items()
@@ -153,7 +153,7 @@ def lots(ready: Mapping[int, int]) -> list[ReadyJobs]:
     ],
 )
 def test_each_submission_in_turn(ready: Mapping[int, int], room: int, found: Sequence[str]) -> None:
-    placements = plan_round_robin(lots(ready), room)
+    placements = plan_round_robin(build(ready), room)
     assert [str(one.id) for one in placements] == list(found)
     assert {one.node for one in placements} <= {""}
     assert JobId(1) not in [one.id for one in placements]

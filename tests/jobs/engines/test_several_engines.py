@@ -14,8 +14,7 @@ from gridtui import Fleet
 from gridtui._base.store.database import Database
 from gridtui.errors import EngineError, InventoryError, UsageError
 from gridtui.jobs import JobId, Needs, Spec, engines
-from gridtui.jobs.dispatch import start as launcher
-from gridtui.jobs.dispatch import survey, validation
+from gridtui.jobs.dispatch import start, survey, validation
 from gridtui.jobs.functions import calls
 from gridtui.jobs.model import ENDED, After, AfterCondition, Placement, SandboxLevel
 from gridtui.jobs.queue import Queue, transitions
@@ -111,7 +110,7 @@ async def test_changing_the_default_engine_runs_nothing_twice(site, tmp_path, mo
     assert [(job.engine, job.attempt) for job in site.jobs.list()] == [(before, 1), (after, 1)]
     assert site.world.ran + site.cluster.world.ran == {id: 1, later: 1}
     [result] = await site.jobs.fetch([id], into=str(tmp_path / "out"))
-    assert result.brought.names == ("result",)
+    assert result.fetched.names == ("result",)
 
 
 async def test_a_dispatcher_with_other_settings_does_not_bypass_the_scheduler(site):
@@ -170,7 +169,7 @@ async def test_a_node_that_prometheus_lacks_is_closed(site, monkeypatch):
 @pytest.mark.parametrize("seed", range(3))
 async def test_random_requests_outages_and_crashes(site, monkeypatch, seed):
     monkeypatch.setattr(transitions, "retry_delay", lambda _: 0)
-    monkeypatch.setattr(launcher, "RESEND_AFTER", 0.2)
+    monkeypatch.setattr(start, "RESEND_AFTER", 0.2)
     rng, jobs, cluster, cancelled = random.Random(seed), site.jobs, site.cluster, set()
     first, failing = await site.submit(array=range(8), at_once=3), await site.submit("false", range(3), retries=1)
     await site.submit(array=range(2), engine="ssh")

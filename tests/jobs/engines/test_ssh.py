@@ -32,7 +32,7 @@ class Nodes:
         self._pool: Pool | None = None
 
     @asynccontextmanager
-    async def holding(self) -> AsyncIterator[Pool]:
+    async def hold_connections(self) -> AsyncIterator[Pool]:
         async with Pool(self.settings.ssh) as pool:
             yield pool
 

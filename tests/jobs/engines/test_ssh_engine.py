@@ -10,7 +10,7 @@ from typing import Any, cast
 import pytest
 
 from gridtui.jobs.engines import ssh
-from gridtui.jobs.model import AttemptKey, Input, JobId, Order, Spec
+from gridtui.jobs.model import AttemptKey, Input, JobId, Spec, StartRequest
 from gridtui.model import Node
 from gridtui.settings import Settings, SshSettings
 
@@ -40,12 +40,12 @@ async def test_cancel_during_an_input_transfer(tmp_path: Path, monkeypatch: pyte
         nodes={"here": Node("here", "here", local=True)}, settings=Settings(ssh=SshSettings(config="none"))
     )
     engine = ssh.SshEngine(cast(Any, here))
-    starting = asyncio.create_task(engine.start([Order(KEY, spec, node="here")]))
+    starting = asyncio.create_task(engine.start([StartRequest(KEY, spec, node="here")]))
     while not engine.progress:  # noqa: ASYNC110 - there is no event for this
         await asyncio.sleep(0.001)
     starting.cancel()
     await asyncio.gather(starting, return_exceptions=True)
     assert engine._stage
-    await engine._stage.bring(here.nodes["here"], spec.inputs)  # wait for the transfer
+    await engine._stage.send_inputs(here.nodes["here"], spec.inputs)  # wait for the transfer
     assert engine.progress == {}
     await engine.close()

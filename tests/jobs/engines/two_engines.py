@@ -11,10 +11,7 @@ import pytest
 from gridtui import Fleet, inventory
 from gridtui._base.fanout import Stop
 from gridtui.jobs import JobId, Jobs, Spec, engines
-from gridtui.jobs.dispatch import dispatcher
-from gridtui.jobs.dispatch import fetch as publisher
-from gridtui.jobs.dispatch import place as scheduler
-from gridtui.jobs.dispatch import poll as poller
+from gridtui.jobs.dispatch import dispatcher, fetch, place, poll
 from tests.jobs.fake_fleet import FakeFleet
 from tests.waiting import async_until
 
@@ -99,11 +96,11 @@ async def site(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     for module, name, seconds in (
         (dispatcher, "TICK", 0.02),
-        (poller, "POLL_INTERVAL", 0.05),
-        (poller, "POLL_RETRY", 0.02),
-        (publisher, "RETRY_DELAY", 0.0),
-        (scheduler, "REASON_DELAY", 0.0),
-        (scheduler, "REASON_MAX_AGE", 0.0),
+        (poll, "POLL_INTERVAL", 0.05),
+        (poll, "POLL_RETRY", 0.02),
+        (fetch, "RETRY_DELAY", 0.0),
+        (place, "REASON_DELAY", 0.0),
+        (place, "REASON_MAX_AGE", 0.0),
     ):
         monkeypatch.setattr(module, name, seconds)
     site, real = Site(tmp_path), engines.create_engine

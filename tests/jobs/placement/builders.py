@@ -23,12 +23,12 @@ def node(name: str = "n1", cpus: float = 4, memory: int | None = 8 * GB, **more:
         "disk_free": 100 * GB,
         "levels": ALL,
         "owner": OwnerActivity(math.inf),
-        "room": 1000,
+        "job_slots": 1000,
     }
     return NodeOffer(name, cpus=cpus, **(given | more))
 
 
-def lot(
+def submission(
     number: int = 1,
     count: int = 0,
     *,

@@ -21,7 +21,7 @@ from gridtui.jobs.placement import (
     idle_obstacle,
 )
 
-from .builders import GB, NOW, lot, node, nothing
+from .builders import GB, NOW, node, nothing, submission
 
 GPUS = (
     OfferedGpu(0, 24 * GB, 24 * GB, taken=True),
@@ -67,7 +67,7 @@ GPUS = (
         ),
         ({"where": "@render"}, node("n9"), "does not match `@render`"),
         ({}, node(closed="drained: new disk"), "drained: new disk"),
-        ({}, node(room=0, jobs=96), "has 96 jobs, the maximum"),
+        ({}, node(job_slots=0, jobs=96), "has 96 jobs, the maximum"),
         (
             {"sandbox": Sandbox(least=SandboxLevel.SYSTEMD)},
             node(levels=frozenset({SandboxLevel.PLAIN, SandboxLevel.BWRAP})),
@@ -83,7 +83,7 @@ GPUS = (
     ],
 )
 def test_obstacles(asked: dict[str, Any], offer: NodeOffer, reason: str) -> None:
-    (why,) = explain(lot(**asked), [offer], lambda _: frozenset({"n1"}), NOW)
+    (why,) = explain(submission(**asked), [offer], lambda _: frozenset({"n1"}), NOW)
     assert (why.node, why.answer, why.score, why.reason) == (offer.node, "no", 0.0, reason)
 
 
@@ -94,7 +94,9 @@ def test_the_chosen_node_comes_first() -> None:
         node("ill", 64, shunned=True, holds=frozenset({"x"})),
         node("full", 4, cpus_placed=4),
     ]
-    explanations = explain(lot(needs=Needs(cpus=1, memory=GB)), offers, nothing, NOW, inputs={"x": 2 * GB, "y": 1})
+    explanations = explain(
+        submission(needs=Needs(cpus=1, memory=GB)), offers, nothing, NOW, inputs={"x": 2 * GB, "y": 1}
+    )
     assert [(why.node, why.answer) for why in explanations] == [
         ("near", "chosen"),
         ("far", "could"),
@@ -109,7 +111,7 @@ def test_the_chosen_node_comes_first() -> None:
 
 
 def test_an_earlier_failure_is_explained() -> None:
-    one = lot(count=3, avoid={2: frozenset({"a"})})
+    one = submission(count=3, avoid={2: frozenset({"a"})})
     explanations = explain(one, [node("a"), node("b")], nothing, NOW, 2)
     assert [(why.node, why.answer, why.reason) for why in explanations][1] == (
         "a",
@@ -245,24 +247,24 @@ UNDRAIN = "; `gridtui job undrain` ends the drain"
 )
 def test_wait_reasons(asked: dict[str, Any], offers: list[NodeOffer], why: str) -> None:
     found = {name: asked.pop(name) for name in ("ready", "avoid") if name in asked}
-    assert explain_wait(replace(lot(**asked), **found), offers, lambda _: frozenset(), NOW) == why
+    assert explain_wait(replace(submission(**asked), **found), offers, lambda _: frozenset(), NOW) == why
 
 
 def test_reservations_are_explained() -> None:
     """Both to the job that has the reservation and to those that it blocks."""
     full = node("n1", cpus_placed=3)
     kept = {"n1": NodeReservation(7, Needs(cpus=4, memory=4 * GB))}
-    large = explain(lot(7, needs=Needs(cpus=4)), [full, node("n2", cpus_placed=4)], nothing, NOW, kept=kept)
+    large = explain(submission(7, needs=Needs(cpus=4)), [full, node("n2", cpus_placed=4)], nothing, NOW, kept=kept)
     assert [(why.node, why.answer, why.reason.split(":")[0]) for why in large] == [
         ("n1", "no", "reserved for this job; needs 4 cpus, 1 free"),
         ("n2", "no", "needs 4 cpus, 0 free"),
     ]
-    [small] = explain(lot(8), [full], nothing, NOW, kept=kept)
+    [small] = explain(submission(8), [full], nothing, NOW, kept=kept)
     assert (small.answer, small.reason) == ("no", "reserved for job 7")
-    [beside] = explain(lot(8), [node("n1", cpus=16)], nothing, NOW, kept=kept)
+    [beside] = explain(submission(8), [node("n1", cpus=16)], nothing, NOW, kept=kept)
     assert beside.answer == "chosen"
     gpu = {"n1": NodeReservation(7, Needs(gpus=1))}
-    [other] = explain(lot(8, needs=Needs(gpus=1)), [node("n1", gpus=GPUS[3:])], nothing, NOW, kept=gpu)
+    [other] = explain(submission(8, needs=Needs(gpus=1)), [node("n1", gpus=GPUS[3:])], nothing, NOW, kept=gpu)
     assert other.reason == "reserved for job 7"
-    [free] = explain(lot(7, needs=Needs(gpus=1)), [node("n1", gpus=GPUS[3:])], nothing, NOW, kept=gpu)
+    [free] = explain(submission(7, needs=Needs(gpus=1)), [node("n1", gpus=GPUS[3:])], nothing, NOW, kept=gpu)
     assert free.answer == "chosen"

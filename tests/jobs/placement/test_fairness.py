@@ -14,7 +14,7 @@ from gridtui.jobs.engines.protocol import Reservation
 from gridtui.jobs.model import Needs, ReadyJobs
 from gridtui.jobs.placement import LicenceUnits, NodeOffer, OfferedGpu, Planner, reserve_ahead
 
-from .builders import GB, NOW, lot, node, nothing
+from .builders import GB, NOW, node, nothing, submission
 
 BEAT, LOOK = 10, 2
 
@@ -27,32 +27,32 @@ def full(name: str, queue: str = "ada", **more: Any) -> NodeOffer:
     return node(name, reserved=(held(queue),), **more)
 
 
-def rooms(lots: Sequence[ReadyJobs], offers: Sequence[NodeOffer], now: float = NOW, **more: Any) -> dict[str, float]:
-    found = reserve_ahead(lots, offers, nothing, now, **more)
-    return {name: room.cpus for name, room in found.items()}
+def rooms(ready: Sequence[ReadyJobs], offers: Sequence[NodeOffer], now: float = NOW, **more: Any) -> dict[str, float]:
+    found = reserve_ahead(ready, offers, nothing, now, **more)
+    return {name: job_slots.cpus for name, job_slots in found.items()}
 
 
 def test_half_of_what_another_queue_has_is_reserved_and_no_more() -> None:
     offers = [full("a"), full("b")]
-    assert rooms([lot(count=99)], offers) == {"a": 2, "b": 2}
-    assert rooms([lot(count=99)], [*offers, node("c", cpus_placed=4)]) == {"a": 1, "b": 1}
-    assert rooms([lot(count=99)], [*offers, node("c", 8, cpus_placed=8)]) == {}
-    assert rooms([lot()], [node("a", cpus_placed=4)]) == {}, "a queue alone"
+    assert rooms([submission(count=99)], offers) == {"a": 2, "b": 2}
+    assert rooms([submission(count=99)], [*offers, node("c", cpus_placed=4)]) == {"a": 1, "b": 1}
+    assert rooms([submission(count=99)], [*offers, node("c", 8, cpus_placed=8)]) == {}
+    assert rooms([submission()], [node("a", cpus_placed=4)]) == {}, "a queue alone"
     assert rooms([], offers) == {}
-    assert rooms([lot(count=99)], [node("a", 1, reserved=(held("ada", 1),))]) == {"a": 1}, (
+    assert rooms([submission(count=99)], [node("a", 1, reserved=(held("ada", 1),))]) == {"a": 1}, (
         "turns, where there is one CPU"
     )
 
 
 def test_a_reservation_spreads_to_more_nodes_over_time() -> None:
     offers = [full(name) for name in "abcdefgh"]
-    assert [len(rooms([lot()], offers, NOW + after)) for after in (0, 2, 6, 60)] == [1, 2, 4, 8]
-    assert len(rooms([lot()], offers, NOW + 60, served=NOW + 59)) == 1
-    assert rooms([lot()], offers, before=("g",)) == {"g": 1}, "it stays where it is"
+    assert [len(rooms([submission()], offers, NOW + after)) for after in (0, 2, 6, 60)] == [1, 2, 4, 8]
+    assert len(rooms([submission()], offers, NOW + 60, served=NOW + 59)) == 1
+    assert rooms([submission()], offers, before=("g",)) == {"g": 1}, "it stays where it is"
 
 
 def test_a_large_job_gets_one_node() -> None:
-    large = lot(needs=Needs(cpus=4))
+    large = submission(needs=Needs(cpus=4))
     offers = [full("a"), node("b", reserved=(held("ada", 3),)), full("c")]
     assert rooms([large], offers, NOW + 600) == {"b": 4}
 
@@ -60,27 +60,27 @@ def test_a_large_job_gets_one_node() -> None:
 @pytest.mark.parametrize(
     ("waits", "offers"),
     [
-        (lot(needs=Needs(gpus=1)), [full("a")]),
-        (lot(needs=Needs(cpus=5)), [full("a")]),
-        (lot(needs=Needs(memory=9 * GB)), [full("a")]),
-        (lot(), [full("a", closed="drained")]),
-        (lot(), [full("a", load=4.0)]),
+        (submission(needs=Needs(gpus=1)), [full("a")]),
+        (submission(needs=Needs(cpus=5)), [full("a")]),
+        (submission(needs=Needs(memory=9 * GB)), [full("a")]),
+        (submission(), [full("a", closed="drained")]),
+        (submission(), [full("a", load=4.0)]),
     ],
 )
 def test_nothing_is_reserved_where_the_job_could_not_run(waits: ReadyJobs, offers: list[NodeOffer]) -> None:
     assert rooms([waits], offers) == {}
-    assert rooms([waits, lot(2)], [*offers, full("b")]), "the next one can"
+    assert rooms([waits, submission(2)], [*offers, full("b")]), "the next one can"
 
 
 def test_nothing_is_reserved_for_jobs_that_wait_for_a_licence() -> None:
-    waits = replace(lot(), spec=replace(lot().spec, licences={"matlab": 1}))
+    waits = replace(submission(), spec=replace(submission().spec, licences={"matlab": 1}))
     assert rooms([waits], [full("a")], licences={"matlab": LicenceUnits(1, 1)}) == {}
 
 
 def test_gpus_and_memory_are_reserved_as_well() -> None:
     gpus = (OfferedGpu(0, 8 * GB, 8 * GB, busy=True), OfferedGpu(1, 8 * GB, 0, busy=True))
     offer = node("a", memory_free=0, gpus=gpus, reserved=(held("ada", 1, memory=8 * GB, gpus=(1,)),))
-    found = reserve_ahead([lot(needs=Needs(1, 2 * GB, 1, 4 * GB))], [offer], nothing, NOW)
+    found = reserve_ahead([submission(needs=Needs(1, 2 * GB, 1, 4 * GB))], [offer], nothing, NOW)
     assert found == {"a": Reservation("", "", 1, 2 * GB, (1,))}
 
 
@@ -100,7 +100,9 @@ class Grid:
         for owner, cpus, _ in self.jobs[name]:
             running[owner] += int(cpus)
         before = [
-            replace(room, queue=owner) for owner, (when, room) in there.items() if owner != queue and when < since
+            replace(job_slots, queue=owner)
+            for owner, (when, job_slots) in there.items()
+            if owner != queue and when < since
         ]
         return (*(held(owner, cpus) for owner, cpus in running.items() if owner != queue), *before)
 
@@ -127,11 +129,13 @@ class Queue:
             node(name, cpus, reserved=self.known[name], cpus_placed=self.running(grid, name))
             for name, cpus in grid.cpus.items()
         ]
-        lots = [lot(count=min(self.jobs, 50), needs=Needs(self.needs), submitted=NOW + self.arrives)] * bool(self.jobs)
-        placed = self.planner.plan(lots, offers, nothing, {}, now)
+        ready = [submission(count=min(self.jobs, 50), needs=Needs(self.needs), submitted=NOW + self.arrives)] * bool(
+            self.jobs
+        )
+        placed = self.planner.plan(ready, offers, nothing, {}, now)
         self.served = now if placed else self.served
         if second % LOOK == 0:
-            found = reserve_ahead(lots, offers, nothing, now, placed=placed, served=self.served, before=self.asked)
+            found = reserve_ahead(ready, offers, nothing, now, placed=placed, served=self.served, before=self.asked)
             busy = {one.node for one in placed}
             for name in (self.asked | found.keys()) - busy:
                 since, _ = grid.ahead[name].pop(self.name, (second, None))

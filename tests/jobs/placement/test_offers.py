@@ -49,7 +49,7 @@ def status(
 
 
 def made(of: Status, *shares: Allocation, **more: Any) -> NodeOffer:
-    given: dict[str, Any] = {"ground": GROUND, "now": NOW}
+    given: dict[str, Any] = {"capabilities": GROUND, "now": NOW}
     return build_offer(of, shares, **given | more)
 
 
@@ -73,8 +73,12 @@ def test_an_idle_node_offers_all_of_itself() -> None:
         (status(maintenance=True), {}, "in maintenance"),
         (status(age=61), {}, "last measured 1 min ago"),
         (status(cpus=0), {}, "CPU count not known yet"),
-        (status(), {"ground": None}, "capabilities not known yet"),
-        (status(), {"ground": NodeCapabilities(frozenset(), closed="/etc/gridtui/no-jobs")}, "/etc/gridtui/no-jobs"),
+        (status(), {"capabilities": None}, "capabilities not known yet"),
+        (
+            status(),
+            {"capabilities": NodeCapabilities(frozenset(), closed="/etc/gridtui/no-jobs")},
+            "/etc/gridtui/no-jobs",
+        ),
         (status(failed=Layer.TCP), {"barred": "drained: new disk"}, "drained: new disk"),
         (status(age=59), {}, ""),
         (status(age=290, interval=100), {}, ""),
@@ -135,7 +139,7 @@ def test_free_memory_excludes_reservations_that_are_not_visible_yet(
 
 
 def test_unmeasured_resources_are_not_offered() -> None:
-    found = made(status(mem_free=math.nan), ground=NodeCapabilities(frozenset()))
+    found = made(status(mem_free=math.nan), capabilities=NodeCapabilities(frozenset()))
     assert (found.memory_free, found.disk_free, found.gpus) == (None, None, ())
     assert made(status(mem_total=math.nan)).memory is None
     assert made(status(users=math.nan)).owner.idle is None
@@ -166,22 +170,22 @@ def test_reservations_of_other_queues_are_subtracted_once() -> None:
     gpus = (Gpu("A", "GPU-a", 0.0, 24 * GB, 0, 24 * GB, index=0), Gpu("B", "GPU-b", 0.0, 24 * GB, 0, 24 * GB, index=1))
     others = Reservation("aaaa0000", "alice", 3.0, 16 * GB, (1,))
     mine = Reservation("bbbb0000", "bob", 2.0, 8 * GB)
-    ground = NodeCapabilities(frozenset({SandboxLevel.PLAIN}), reserved=(others, mine))
+    capabilities = NodeCapabilities(frozenset({SandboxLevel.PLAIN}), reserved=(others, mine))
     share = Allocation(Needs(cpus=2, memory=8 * GB), since=NOW, queue="bbbb0000")
-    found = made(status(cpus=12, parts={"gpus": gpus}), share, ground=ground)
+    found = made(status(cpus=12, parts={"gpus": gpus}), share, capabilities=capabilities)
     assert (found.reserved, found.cpus_free, found.cpus_open, found.cpus_most) == ((others,), 7, 7, 9)
     assert found.memory_free == 40 * GB and [gpu.busy for gpu in found.gpus] == [False, True]
     # Resources that show in the load or in used memory are not counted again.
-    assert made(status(load=3.0), ground=ground).cpus_free == 7
-    assert made(status(load=7.0), ground=ground).cpus_free == 5
-    assert made(status(mem_free=20 * GB), share, ground=ground).memory_free == 12 * GB
-    assert made(status(variables={"gridtui_slots": 6}), share, ground=ground).cpus_open == 1
+    assert made(status(load=3.0), capabilities=capabilities).cpus_free == 7
+    assert made(status(load=7.0), capabilities=capabilities).cpus_free == 5
+    assert made(status(mem_free=20 * GB), share, capabilities=capabilities).memory_free == 12 * GB
+    assert made(status(variables={"gridtui_slots": 6}), share, capabilities=capabilities).cpus_open == 1
 
 
 def test_disk_and_job_slots_are_reserved() -> None:
-    found = made(status(), Allocation(Needs(disk=20 * GB), since=NOW - 9), ground=GROUND)
+    found = made(status(), Allocation(Needs(disk=20 * GB), since=NOW - 9), capabilities=GROUND)
     assert found.disk_free == 30 * GB
-    assert found.room == 12 * 8 - 1 and made(status(cpus=1)).room == 16
+    assert found.job_slots == 12 * 8 - 1 and made(status(cpus=1)).job_slots == 16
 
 
 class Kernel:
@@ -210,7 +214,7 @@ def test_a_trace_separates_job_load_from_background_load(changes: list[tuple[int
         trace.record(cpus, now)
         now += 5 * steps
         kernel.until(now, others + cpus)
-        found = build_offer(status(load=kernel.load), (), ground=GROUND, trace=trace, now=NOW)
+        found = build_offer(status(load=kernel.load), (), capabilities=GROUND, trace=trace, now=NOW)
         assert kernel.load - trace.load(now) == pytest.approx(others, abs=0.2)
         assert found.node == "n1"
         cpus = next_cpus
@@ -224,7 +228,7 @@ def test_a_trace_is_asked_for_the_time_of_the_sample() -> None:
     trace.record(0, NOW - 1)
     assert trace.load(NOW - 2) == pytest.approx(4, abs=0.01)
     assert trace.load(NOW + 59) == pytest.approx(4 / math.e, abs=0.01)
-    just_ended = build_offer(status(load=4.3), (), ground=GROUND, trace=trace, now=NOW)
+    just_ended = build_offer(status(load=4.3), (), capabilities=GROUND, trace=trace, now=NOW)
     assert just_ended.load == pytest.approx(0.37, abs=0.02), "the load of ended jobs is not background load"
 
 
@@ -243,8 +247,8 @@ def test_cpus_of_another_queues_ended_job_are_free_at_once() -> None:
     trace = LoadTrace()
     trace.record(12, NOW - 600)
     full = NodeCapabilities(frozenset({SandboxLevel.PLAIN}), reserved=(Reservation("aaaa0000", "alice", 12),))
-    assert made(status(load=12.0), ground=full, others=trace).cpus_open == 0
+    assert made(status(load=12.0), capabilities=full, others=trace).cpus_open == 0
     trace.record(8, NOW - 5)
     left = replace(full, reserved=(Reservation("aaaa0000", "alice", 8), Reservation("cccc0000", "cy", 1, ahead=True)))
-    found = made(status(load=8 + 4 * math.exp(-5 / 60)), ground=left, others=trace)
+    found = made(status(load=8 + 4 * math.exp(-5 / 60)), capabilities=left, others=trace)
     assert found.cpus_open == 3 and found.load < 0.01

@@ -16,7 +16,7 @@ from gridtui.jobs.model import Idle, Needs, Placement, ReadyJobs, Sandbox, Sandb
 from gridtui.jobs.placement import LicenceUnits, NodeOffer, OfferedGpu, OwnerActivity, Planner, explain, plan
 from gridtui.jobs.placement.rules import find_obstacles
 
-from .builders import GB, NOW, lot, node
+from .builders import GB, NOW, node, submission
 
 pytestmark = pytest.mark.slow
 
@@ -70,7 +70,7 @@ def offers(draw: st.DrawFn) -> list[NodeOffer]:
                 gpus=draw(gpus),
                 levels=draw(st.sampled_from([frozenset({SandboxLevel.PLAIN}), frozenset(SandboxLevel), frozenset()])),
                 owner=draw(st.sampled_from([OwnerActivity(math.inf), OwnerActivity(3.0), OwnerActivity()])),
-                room=draw(st.sampled_from([0, 2, 1000])),
+                job_slots=draw(st.sampled_from([0, 2, 1000])),
                 holds=draw(st.sampled_from([frozenset(), frozenset({"x"})])),
             )
         )
@@ -78,9 +78,9 @@ def offers(draw: st.DrawFn) -> list[NodeOffer]:
 
 
 @st.composite
-def lots(draw: st.DrawFn) -> list[ReadyJobs]:
+def submissions(draw: st.DrawFn) -> list[ReadyJobs]:
     return [
-        lot(
+        submission(
             number,
             draw(st.sampled_from([0, 1, 3, 40])),
             user=draw(st.sampled_from(USERS)),
@@ -108,12 +108,12 @@ def given_to(offer: NodeOffer, mine: Sequence[tuple[Needs, Placement]]) -> NodeO
         memory_free=None if offer.memory_free is None else offer.memory_free - memory,
         disk_free=None if offer.disk_free is None else offer.disk_free - sum(need.disk for need, _ in mine),
         gpus=tuple(replace(gpu, taken=gpu.taken or gpu.index in taken) for gpu in offer.gpus),
-        room=offer.room - len(mine),
+        job_slots=offer.job_slots - len(mine),
     )
 
 
 @settings(max_examples=100, deadline=None)
-@given(lots(), offers(), st.dictionaries(st.sampled_from(USERS), st.floats(0, 50)))
+@given(submissions(), offers(), st.dictionaries(st.sampled_from(USERS), st.floats(0, 50)))
 def test_every_placement_is_allowed_when_its_turn_comes(
     queued: list[ReadyJobs], there: list[NodeOffer], usage: dict[str, float]
 ) -> None:
@@ -134,11 +134,11 @@ def test_every_placement_is_allowed_when_its_turn_comes(
         state[placed.node] = given_to(offer, [(of.spec.needs, placed)])
     for after, before in zip(state.values(), there, strict=True):
         assert after.cpus_placed <= max(before.cpus_placed, before.cpus) + 1e-6
-        assert after.room >= 0
+        assert after.job_slots >= 0
 
 
 @settings(max_examples=60, deadline=None)
-@given(lots(), offers(), st.lists(st.tuples(st.integers(0, 3), st.integers(0, 3)), min_size=6, max_size=6))
+@given(submissions(), offers(), st.lists(st.tuples(st.integers(0, 3), st.integers(0, 3)), min_size=6, max_size=6))
 def test_array_and_licence_limits_hold(
     queued: list[ReadyJobs], there: list[NodeOffer], asked: list[tuple[int, int]]
 ) -> None:
@@ -155,7 +155,7 @@ def test_array_and_licence_limits_hold(
 
 
 @settings(max_examples=60, deadline=None)
-@given(lots(), offers())
+@given(submissions(), offers())
 def test_unplaced_jobs_fit_nowhere(queued: list[ReadyJobs], there: list[NodeOffer]) -> None:
     """Except for reservations and avoided nodes."""
     queued = [replace(one, avoid={}, submitted=NOW) for one in queued]
@@ -173,7 +173,7 @@ def test_unplaced_jobs_fit_nowhere(queued: list[ReadyJobs], there: list[NodeOffe
 
 
 @settings(max_examples=60, deadline=None)
-@given(lots(), offers(), st.randoms(use_true_random=False))
+@given(submissions(), offers(), st.randoms(use_true_random=False))
 def test_the_plan_does_not_depend_on_input_order(queued: list[ReadyJobs], there: list[NodeOffer], dice: object) -> None:
     shuffled, other = list(queued), list(there)
     dice.shuffle(shuffled)  # type: ignore[attr-defined]
@@ -183,7 +183,7 @@ def test_the_plan_does_not_depend_on_input_order(queued: list[ReadyJobs], there:
 
 
 @settings(max_examples=60, deadline=None)
-@given(lots(), offers())
+@given(submissions(), offers())
 def test_explain_and_plan_agree_on_one_job(queued: list[ReadyJobs], there: list[NodeOffer]) -> None:
     for one in queued:
         alone = replace(one, ready=one.ready[:1])
@@ -198,7 +198,7 @@ def test_explain_and_plan_agree_on_one_job(queued: list[ReadyJobs], there: list[
 
 
 @settings(max_examples=100, deadline=None)
-@given(lots(), offers())
+@given(submissions(), offers())
 def test_a_job_that_fits_alone_is_placed_when_all_is_free(queued: list[ReadyJobs], there: list[NodeOffer]) -> None:
     empty = [
         replace(
@@ -206,7 +206,7 @@ def test_a_job_that_fits_alone_is_placed_when_all_is_free(queued: list[ReadyJobs
             closed="",
             cpus_placed=0.0,
             load=0.0,
-            room=1000,
+            job_slots=1000,
             gpus=tuple(replace(gpu, taken=False, busy=False, free=gpu.memory) for gpu in offer.gpus),
         )
         for offer in there
@@ -230,7 +230,7 @@ def test_users_end_up_as_even_as_their_queues_allow(
     arrays: list[tuple[str, int]], cpus: list[int], usage: dict[str, float]
 ) -> None:
     """With 1-CPU jobs, a user with waiting jobs is at most one job behind any user who was served."""
-    queued = [lot(number, count, user=user) for number, (user, count) in enumerate(arrays, 1)]
+    queued = [submission(number, count, user=user) for number, (user, count) in enumerate(arrays, 1)]
     placed = plan(queued, [node(f"n{at}", size) for at, size in enumerate(cpus)], match, usage, NOW)
     users = {one.number: one.user for one in queued}
     got = Counter(users[one.id.number] for one in placed)
@@ -248,7 +248,7 @@ def test_users_end_up_as_even_as_their_queues_allow(
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.integers(1, 40), min_size=2, max_size=5), st.integers(1, 40))
 def test_arrays_of_one_user_take_turns(counts: list[int], cpus: int) -> None:
-    queued = [lot(number, count) for number, count in enumerate(counts, 1)]
+    queued = [submission(number, count) for number, count in enumerate(counts, 1)]
     placed = plan(queued, [node("n1", cpus)], match, {}, NOW)
     got = Counter(one.id.number for one in placed)
     for one in queued:
@@ -270,9 +270,9 @@ def test_a_large_job_does_not_starve(cpus: list[int], large: int, crowd: int, se
     large = min(large, max(cpus))
     names = [f"n{index}" for index in range(len(cpus))]
     running = {name: [f"other{index % crowd}" for index in range(size)] for name, size in zip(names, cpus, strict=True)}
-    planner = Planner(patience=300)
-    big = lot(1, user="ann", needs=Needs(cpus=large), submitted=NOW)
-    small = [lot(2 + index, 1000, user=f"other{index}", submitted=NOW - 9999) for index in range(crowd)]
+    planner = Planner(reserve_after=300)
+    big = submission(1, user="ann", needs=Needs(cpus=large), submitted=NOW)
+    small = [submission(2 + index, 1000, user=f"other{index}", submitted=NOW - 9999) for index in range(crowd)]
     for step in range(200):
         for name in names:
             if running[name] and dice.random() < 0.5:

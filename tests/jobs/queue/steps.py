@@ -6,11 +6,11 @@ from gridtui.jobs.model import (
     AttemptReport,
     Cause,
     JobId,
-    Order,
     Phase,
     Placement,
     SandboxLevel,
     Spec,
+    StartRequest,
 )
 from gridtui.jobs.queue import Queue
 
@@ -18,7 +18,7 @@ NOW = 1_000_000.0
 TRUE = Spec("true")
 
 
-def start(queue: Queue, *ids: JobId, node: str = "n1", now: float = NOW) -> list[Order]:
+def start(queue: Queue, *ids: JobId, node: str = "n1", now: float = NOW) -> list[StartRequest]:
     orders = queue.place([Placement(id, node, SandboxLevel.BWRAP, (0, 2)) for id in ids], now)
     queue.apply_reports(
         [AttemptReport(order.key, Phase.RUNNING, node, level=SandboxLevel.PLAIN) for order in orders], now
@@ -26,7 +26,7 @@ def start(queue: Queue, *ids: JobId, node: str = "n1", now: float = NOW) -> list
     return orders
 
 
-def finish(queue: Queue, *orders: Order, exit: int = 0, cause: Cause = Cause.EXIT, now: float = NOW) -> None:
+def finish(queue: Queue, *orders: StartRequest, exit: int = 0, cause: Cause = Cause.EXIT, now: float = NOW) -> None:
     taken = queue.apply_reports(
         [AttemptReport(one.key, Phase.ENDED, one.node, exit=exit, cause=cause) for one in orders], now
     )
@@ -42,4 +42,4 @@ def states(queue: Queue, number: int) -> list[str]:
 
 
 def ready(queue: Queue, now: float = NOW) -> dict[int, list[int | None]]:
-    return {lot.number: list(lot.ready) for lot in queue.ready_jobs(now)}
+    return {submission.number: list(submission.ready) for submission in queue.ready_jobs(now)}

@@ -144,7 +144,11 @@ class QueueComparison(RuleBasedStateMachine):
 
     def place(self, rng: random.Random) -> None:
         share = rng.choice((0.3, 1.0))
-        ids = [JobId(lot.number, index) for lot in self.queue.ready_jobs(self.now) for index in lot.ready]
+        ids = [
+            JobId(submission.number, index)
+            for submission in self.queue.ready_jobs(self.now)
+            for index in submission.ready
+        ]
         chosen = [id for id in ids if rng.random() < share]
         # Add outdated placements.
         chosen += [self.some_id(rng, whole=False) for _ in range(2)]
@@ -170,7 +174,7 @@ class QueueComparison(RuleBasedStateMachine):
                 expected.append((other, "forget"))
             expected.append((report.key, self.reference.take(report, self.now)))
         assert taken.fetch == [key for key, what in expected if what == "fetch"]
-        assert taken.forget == [key for key, what in expected if what == "forget"]
+        assert taken.remove == [key for key, what in expected if what == "forget"]
 
     def publish(self, rng: random.Random) -> None:
         over = [key for key in self.keys if (job := self.reference.current(key)) and job.over]
@@ -219,20 +223,25 @@ class QueueComparison(RuleBasedStateMachine):
 
     # Not an invariant: the hard case is several changes by other connections between two reads.
     def look(self, rng: random.Random) -> None:
-        lots = self.queue.ready_jobs(self.now)
-        assert {JobId(lot.number, index) for lot in lots for index in lot.ready} == self.reference.ready(self.now)
-        assert all(lot.ready and list(lot.ready) == sorted(lot.ready, key=lambda i: i or 0) for lot in lots)
+        ready = self.queue.ready_jobs(self.now)
+        assert {
+            JobId(submission.number, index) for submission in ready for index in submission.ready
+        } == self.reference.ready(self.now)
+        assert all(
+            submission.ready and list(submission.ready) == sorted(submission.ready, key=lambda i: i or 0)
+            for submission in ready
+        )
         # The updated cache equals a fresh one.
         fresh = opened(self.folder)
-        anew = {lot.number: lot for lot in fresh.ready_jobs(self.now)}
+        anew = {submission.number: submission for submission in fresh.ready_jobs(self.now)}
         fresh.close()
-        assert {lot.number for lot in lots} == anew.keys()
-        for lot in lots:
-            again = anew[lot.number]
-            assert (lot.running, lot.priority, lot.spec, list(lot.ready)) == (
+        assert {submission.number for submission in ready} == anew.keys()
+        for submission in ready:
+            again = anew[submission.number]
+            assert (submission.running, submission.priority, submission.spec, list(submission.ready)) == (
                 *(again.running, again.priority, again.spec, list(again.ready)),
             )
-            assert all(lot.avoid.get(index) == again.avoid.get(index) for index in lot.ready)
+            assert all(submission.avoid.get(index) == again.avoid.get(index) for index in submission.ready)
 
     @invariant()
     def jobs_are_alike(self) -> None:

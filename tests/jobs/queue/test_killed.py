@@ -97,7 +97,9 @@ def test_two_submit_and_cancel_while_a_third_dispatches(tmp_path: Path) -> None:
     with Queue.open(tmp_path) as queue:
         while any(other.poll() is None for other in others) or queue.groups().keys() - {SubmissionStage.ENDED}:
             now += 1000.0
-            ready = [JobId(lot.number, index) for lot in queue.ready_jobs(now) for index in lot.ready]
+            ready = [
+                JobId(submission.number, index) for submission in queue.ready_jobs(now) for index in submission.ready
+            ]
             for order in queue.place([Placement(id, "n1", SandboxLevel.PLAIN) for id in ready], now):
                 assert order.key.id not in live, "on two nodes at once"
                 live[order.key.id] = order.key
@@ -107,7 +109,7 @@ def test_two_submit_and_cancel_while_a_third_dispatches(tmp_path: Path) -> None:
                 AttemptReport(key, Phase.ENDED, "n1", exit=rng.choice((0, 0, 1)), cause=Cause.EXIT) for key in keys
             ]
             taken = queue.apply_reports(reports, now)
-            assert set(taken.fetch) == set(keys) and not taken.forget
+            assert set(taken.fetch) == set(keys) and not taken.remove
             for key, state in queue.publish([(key, "", True, "") for key in taken.fetch], now).items():
                 del live[key.id]
                 successes[key.id] += state is JobState.SUCCEEDED

@@ -165,7 +165,7 @@ def test_old_submissions_are_pruned(queue: Queue) -> None:
     run(queue, JobId(late, 1), JobId(late, 2), now=NOW + 86400)
     run(queue, JobId(open_one, 1))
     assert queue.prune(NOW + 86400 * 1.5, days=1) == [old]
-    assert queue.apply_reports([AttemptReport(order.key, Phase.ENDED, exit=0)], NOW).forget == [order.key]
+    assert queue.apply_reports([AttemptReport(order.key, Phase.ENDED, exit=0)], NOW).remove == [order.key]
     assert queue.attempts(JobId(old)) == [] and queue.counts() == {JobState.SUCCEEDED: 3, JobState.QUEUED: 1}
     assert queue.prune(NOW, days=9, most=2) == [] and queue.prune(NOW, days=9, most=1) == [late]
     assert [one.number for one in queue.progress()] == [open_one]

@@ -48,7 +48,7 @@ def test_a_hundred_thousand_elements_are_small_in_memory(queue: Queue) -> None:
 def test_alike_submissions_share_one_specification(queue: Queue) -> None:
     for _ in range(3):
         queue.submit(Spec("true", env={"A": "b"}))
-    assert len({id(lot.spec) for lot in queue.ready_jobs(NOW)}) == 1
+    assert len({id(submission.spec) for submission in queue.ready_jobs(NOW)}) == 1
 
 
 def test_a_job_cancelled_during_its_retry_delay_is_not_ready(queue: Queue) -> None:

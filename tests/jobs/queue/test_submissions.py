@@ -18,12 +18,12 @@ from gridtui.jobs.model import (
     JobState,
     Mount,
     Needs,
-    Order,
     Placement,
     ReadyJobs,
     Sandbox,
     SandboxLevel,
     Spec,
+    StartRequest,
 )
 from gridtui.jobs.queue import Queue, schema
 from tests.jobs.queue.steps import NOW, TRUE, ready
@@ -59,10 +59,12 @@ def test_a_submission_round_trips(queue: Queue) -> None:
     one = queue.job(JobId(1, 3))
     assert (one.user, one.name, one.priority, one.cpus, one.labels) == ("eva", "na'me?", 7, 2.5, spec.labels)
     assert (one.state, one.submitted, one.attempt, one.node) == (JobState.QUEUED, NOW, 0, "")
-    (lot,) = queue.ready_jobs(NOW)
-    assert lot == ReadyJobs(1, "eva", 7, spec, NOW, lot.ready)
+    (submission,) = queue.ready_jobs(NOW)
+    assert submission == ReadyJobs(1, "eva", 7, spec, NOW, submission.ready)
     (order,) = queue.place([Placement(JobId(1, 3), "n1", SandboxLevel.BWRAP, (1,))], NOW)
-    assert order == Order(AttemptKey(queue.id, JobId(1, 3), 1), spec, "\udcff\u2028", "n1", SandboxLevel.BWRAP, (1,))
+    assert order == StartRequest(
+        AttemptKey(queue.id, JobId(1, 3), 1), spec, "\udcff\u2028", "n1", SandboxLevel.BWRAP, (1,)
+    )
 
 
 def test_a_single_job_has_no_index(queue: Queue) -> None:

@@ -12,13 +12,13 @@ from gridtui.jobs.model import (
     Cause,
     JobId,
     JobState,
-    KeptFiles,
-    Order,
     Phase,
     Placement,
     SandboxLevel,
     Spec,
+    StartRequest,
     SubmissionStage,
+    UnfetchedFiles,
 )
 from gridtui.jobs.queue import Queue
 from tests.jobs.queue.steps import NOW, TRUE, finish, ready, run, start, states
@@ -56,7 +56,7 @@ def test_an_attempt_from_beginning_to_end(queue: Queue) -> None:
         False,
     )
     assert queue.orders([order.key]) == [] and queue.placed() == []
-    assert queue.apply_reports([end], NOW + 70).forget == [order.key]
+    assert queue.apply_reports([end], NOW + 70).remove == [order.key]
 
 
 @pytest.mark.parametrize(
@@ -106,8 +106,8 @@ def test_placement_learns_the_failed_nodes(queue: Queue, tmp_path: Path) -> None
     run(queue, JobId(number, 1), node="n2", exit=1, now=NOW + 10)
     with Queue.open(tmp_path) as fresh:
         for one in (queue, fresh):
-            (lot,) = one.ready_jobs(NOW + 99)
-            assert lot.avoid == {1: {"n1", "n2"}}
+            (submission,) = one.ready_jobs(NOW + 99)
+            assert submission.avoid == {1: {"n1", "n2"}}
 
 
 @pytest.mark.parametrize("phase", [Phase.LOST, Phase.UNKNOWN])
@@ -143,7 +143,7 @@ def test_evictions_are_unlimited(queue: Queue) -> None:
         (order,) = start(queue, JobId(number), now=now)
         now += 100
         taken = queue.apply_reports([AttemptReport(order.key, Phase.ENDED, cause=Cause.EVICTED, exit=143)], now)
-        assert taken.forget == [] and taken.fetch == [order.key]
+        assert taken.remove == [] and taken.fetch == [order.key]
         queue.publish([(order.key, "/out", True, "")], now)
     assert states(queue, number) == ["queued"] and ready(queue, now) == {number: [None]}
 
@@ -165,11 +165,11 @@ def test_a_node_that_others_have_reserved_is_asked_again_soon(queue: Queue) -> N
         (order,) = start(queue, JobId(number), node="n1", now=now)
         queue.apply_reports([AttemptReport(order.key, Phase.ENDED, "n1", cause=Cause.REFUSED, exit=75)], now)
         now += 1
-        (lot,) = queue.ready_jobs(now)
-        assert not lot.avoid, "the job did not fail there"
+        (submission,) = queue.ready_jobs(now)
+        assert not submission.avoid, "the job did not fail there"
 
 
-def lost(queue: Queue, *, again: bool) -> tuple[Order, Order | None]:
+def lost(queue: Queue, *, again: bool) -> tuple[StartRequest, StartRequest | None]:
     """A job whose attempt was lost with its node; and its next one on another node."""
     number = queue.submit(Spec("true", outputs=("x",)))
     (old,) = start(queue, JobId(number), node="n1")
@@ -177,7 +177,7 @@ def lost(queue: Queue, *, again: bool) -> tuple[Order, Order | None]:
     return old, start(queue, JobId(number), node="n2")[0] if again else None
 
 
-def ended(order: Order, exit: int = 0, cause: Cause = Cause.EXIT, node: str = "") -> AttemptReport:
+def ended(order: StartRequest, exit: int = 0, cause: Cause = Cause.EXIT, node: str = "") -> AttemptReport:
     return AttemptReport(order.key, Phase.ENDED, node or order.node, exit=exit, cause=cause)
 
 
@@ -191,12 +191,12 @@ def test_a_stale_attempt_never_publishes(queue: Queue) -> None:
         AttemptReport(old.key, Phase.UNKNOWN, "n1"),
     ]
     taken = queue.apply_reports(old_copy, NOW)
-    assert (taken.fetch, taken.forget) == ([], [old.key, old.key])
+    assert (taken.fetch, taken.remove) == ([], [old.key, old.key])
     assert queue.publish([(old.key, "/old", True, "")], NOW) == {}
     assert queue.mark_lost([old.key], "again", NOW) == []
     finish(queue, new)
     assert states(queue, 1) == ["succeeded"]
-    assert queue.apply_reports([ended(old)], NOW).forget == [old.key]
+    assert queue.apply_reports([ended(old)], NOW).remove == [old.key]
 
 
 @pytest.mark.parametrize("again", [False, True])
@@ -205,11 +205,11 @@ def test_the_result_of_a_returning_node_is_accepted(queue: Queue, other: Queue, 
     old, new = lost(queue, again=again)
     other.ready_jobs(NOW)
     taken = queue.apply_reports([ended(old)], NOW + 5)
-    assert (taken.fetch, taken.forget) == ([old.key], [new.key] if new else [])
+    assert (taken.fetch, taken.remove) == ([old.key], [new.key] if new else [])
     assert ready(queue) == ready(other) == {}
     assert [one.attempt.key for one in queue.placed()] == [old.key]
     if new:
-        assert queue.apply_reports([ended(new)], NOW + 5).forget == [new.key]
+        assert queue.apply_reports([ended(new)], NOW + 5).remove == [new.key]
         assert queue.publish([(new.key, "/new", True, "")], NOW + 6) == {}
     assert queue.publish([(old.key, "/old", True, "")], NOW + 6) == {old.key: JobState.SUCCEEDED}
     job = queue.job(JobId(1))
@@ -241,9 +241,9 @@ def test_numbers_of_attempts_are_never_given_twice(queue: Queue) -> None:
 def test_a_cancelled_job_is_not_reinstated(queue: Queue) -> None:
     old, _ = lost(queue, again=False)
     queue.cancel([JobId(1)], NOW)
-    assert queue.apply_reports([ended(old)], NOW).forget == [old.key]
+    assert queue.apply_reports([ended(old)], NOW).remove == [old.key]
     queue.retry([JobId(1)], NOW)
-    assert queue.apply_reports([ended(old)], NOW).forget == [old.key], "it runs again: its inputs may have changed"
+    assert queue.apply_reports([ended(old)], NOW).remove == [old.key], "it runs again: its inputs may have changed"
     assert states(queue, 1) == ["queued"]
 
 
@@ -252,7 +252,7 @@ def test_only_lost_attempts_are_reinstated(queue: Queue, cause: Cause) -> None:
     number = queue.submit(Spec("true", retries=3))
     (old,) = start(queue, JobId(number))
     finish(queue, old, exit=1, cause=cause)
-    assert queue.apply_reports([ended(old)], NOW).forget == [old.key]
+    assert queue.apply_reports([ended(old)], NOW).remove == [old.key]
     assert states(queue, number) == ["queued"]
 
 
@@ -273,12 +273,12 @@ def test_an_outdated_report_removes_no_files(queue: Queue) -> None:
     queue.submit(TRUE)
     (order,) = start(queue, JobId(1))
     queue.apply_reports([AttemptReport(order.key, Phase.ENDED, "n1", exit=0, cause=Cause.EXIT)], NOW)
-    queue.publish([(order.key, "", True, "")], NOW, {order.key: KeptFiles(("a",), 1)})
+    queue.publish([(order.key, "", True, "")], NOW, {order.key: UnfetchedFiles(("a",), 1)})
     for phase in (Phase.RUNNING, Phase.ENDED):
         taken = queue.apply_reports([AttemptReport(order.key, phase, "n1")], NOW)
-        assert (taken.keep, taken.forget) == ([order.key], [])
+        assert (taken.keep, taken.remove) == ([order.key], [])
     queue.set_remaining_files(order.key, None)
-    assert queue.apply_reports([AttemptReport(order.key, Phase.RUNNING, "n1")], NOW).forget == [order.key]
+    assert queue.apply_reports([AttemptReport(order.key, Phase.RUNNING, "n1")], NOW).remove == [order.key]
 
 
 def test_keys_of_other_queues_are_not_touched(queue: Queue) -> None:

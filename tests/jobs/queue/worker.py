@@ -45,7 +45,9 @@ def main(folder: Path, seed: int, count: int) -> None:
                     if queue.job(id).state is JobState.CANCELLED:
                         say("cancelled", id)
         elif what < 0.5:
-            ready = [JobId(lot.number, index) for lot in queue.ready_jobs(now) for index in lot.ready][:10]
+            ready = [
+                JobId(submission.number, index) for submission in queue.ready_jobs(now) for index in submission.ready
+            ][:10]
             for order in queue.place([Placement(id, "n1", SandboxLevel.PLAIN) for id in ready], now):
                 say("placed", order.key)
         else:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from gridtui.jobs.model import AttemptKey, AttemptReport, Order
+from gridtui.jobs.model import AttemptKey, AttemptReport, StartRequest
 from gridtui.jobs.runner import VERSION, RunnerClient, build_script
 from gridtui.ssh.local import LocalConnection
 from tests import leftovers
@@ -98,7 +98,7 @@ async def ended(runner: RunnerClient, key: AttemptKey, seconds: float = 30) -> A
     raise AssertionError("closed")
 
 
-async def run(runner: RunnerClient, order: Order, launcher: str = LAUNCHER, inputs: str = "") -> AttemptReport:
+async def run(runner: RunnerClient, order: StartRequest, launcher: str = LAUNCHER, inputs: str = "") -> AttemptReport:
     """Start it and wait for its end."""
     report = await runner.start(order, launcher, inputs)
     return await ended(runner, order.key) if report.phase.value == "running" else report

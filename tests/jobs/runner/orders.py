@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 from typing import Any
 
-from gridtui.jobs.model import AttemptKey, JobId, Needs, Order, Spec
+from gridtui.jobs.model import AttemptKey, JobId, Needs, Spec, StartRequest
 
 QUEUE = "0123abcd"
 
@@ -26,7 +26,7 @@ _numbers = itertools.count(1)
 
 def order(
     command: str = "true", *, key: AttemptKey | None = None, item: str = "", index: int | None = None, **values: Any
-) -> Order:
+) -> StartRequest:
     """Return an order with a unique key. It reserves nothing by default, since this machine may have one CPU."""
     spec = Spec(command, **{"needs": Needs(cpus=0), **values})
-    return Order(key or AttemptKey(QUEUE, JobId(next(_numbers), index), 1), spec, item=item, node="here")
+    return StartRequest(key or AttemptKey(QUEUE, JobId(next(_numbers), index), 1), spec, item=item, node="here")

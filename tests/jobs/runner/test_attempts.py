@@ -173,7 +173,7 @@ async def test_forget_kills_and_removes_a_running_job(runner: RunnerClient, home
     wanted = order("trap '' TERM; mkdir -p a/b; chmod 0 a/b; echo $$ >self; sleep 1000")
     await runner.start(wanted, LAUNCHER)
     pid = await happens(home / "spool" / str(wanted.key) / "work" / "self")
-    await runner.forget([wanted.key])
+    await runner.remove([wanted.key])
     await async_until(lambda: not (home / "spool" / str(wanted.key)).exists())
     assert not lives(pid)
     assert [one.phase for one in await runner.poll([wanted.key])] == [Phase.UNKNOWN]
@@ -187,7 +187,7 @@ async def test_forget_during_the_start_leaves_no_process(runner: RunnerClient, h
     for _ in range(20):
         wanted = order(f"echo $$ >>{began}; exec sleep 1000")
         await runner.start(wanted, LAUNCHER)
-        await runner.forget([wanted.key])
+        await runner.remove([wanted.key])
     await async_until(lambda: not os.listdir(home / "spool"))
     await async_until(lambda: not any(map(lives, began.read_text().split())))
 
@@ -196,7 +196,7 @@ async def test_forgotten_attempts_are_unknown(runner: RunnerClient, home: Path) 
     reports = [await run(runner, order()) for _ in range(3)]
     keys = [report.key for report in reports]
     assert {one.key for one in await runner.poll()} == set(keys)
-    await runner.forget(keys[:2])
+    await runner.remove(keys[:2])
     assert [one.phase for one in await runner.poll(keys)] == [Phase.UNKNOWN, Phase.UNKNOWN, Phase.ENDED]
     await runner.terminate(keys, 0)
     await runner.freeze(keys, True)

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from gridtui.jobs.engines.protocol import Reservation
-from gridtui.jobs.model import AttemptKey, AttemptReport, Cause, Needs, Order, Phase
+from gridtui.jobs.model import AttemptKey, AttemptReport, Cause, Needs, Phase, StartRequest
 from gridtui.jobs.runner import RunnerClient
 from gridtui.ssh.local import LocalConnection
 from tests.waiting import async_until
@@ -38,12 +38,12 @@ async def other(
     await other.close()
 
 
-def asks(queue: str, command: str = "exec sleep 1000", gpus: tuple[int, ...] = (), **needs: Any) -> Order:
+def asks(queue: str, command: str = "exec sleep 1000", gpus: tuple[int, ...] = (), **needs: Any) -> StartRequest:
     made = order(command, needs=Needs(**{"cpus": 0, **needs}))
-    return Order(AttemptKey(queue, made.key.id, 1), made.spec, node="here", gpus=gpus)
+    return StartRequest(AttemptKey(queue, made.key.id, 1), made.spec, node="here", gpus=gpus)
 
 
-async def start(runner: RunnerClient, wanted: Order, slots: float | None = None) -> AttemptReport:
+async def start(runner: RunnerClient, wanted: StartRequest, slots: float | None = None) -> AttemptReport:
     """Return the report once the job runs or is rejected."""
     await runner.start(wanted, LAUNCHER, slots=slots)
     folder = Path(runner.folder(wanted.key))

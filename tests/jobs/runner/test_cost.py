@@ -109,6 +109,6 @@ async def test_processes_per_job_and_poll(
     assert len(await runner.poll()) == 1021
     await runner.beat()
     assert counted.take() == {"df": 1}
-    await runner.forget([AttemptKey(QUEUE, JobId(10**8 + number), 1) for number in range(1000)])
+    await runner.remove([AttemptKey(QUEUE, JobId(10**8 + number), 1) for number in range(1000)])
     assert [report.phase for report in await runner.poll([key])] == [Phase.UNKNOWN]
     await runner.close()

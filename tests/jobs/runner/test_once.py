@@ -17,7 +17,7 @@ from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
 from gridtui.errors import SshError
-from gridtui.jobs.model import AttemptKey, AttemptReport, Cause, Needs, Order
+from gridtui.jobs.model import AttemptKey, AttemptReport, Cause, Needs, StartRequest
 from gridtui.jobs.model import Phase as Stands
 from gridtui.jobs.runner import RunnerClient
 from gridtui.ssh.local import LocalConnection
@@ -72,7 +72,7 @@ class World:
             runner = self.runners.get(QUEUE)
             return runner if runner and runner is not broken else await self.open(QUEUE)
 
-    async def start(self, wanted: Order, queue: str) -> AttemptReport | None:
+    async def start(self, wanted: StartRequest, queue: str) -> AttemptReport | None:
         runner = self.runners.get(queue) or await self.open(queue)
         with contextlib.suppress(SshError):
             return await runner.start(wanted, LAUNCHER)
@@ -194,7 +194,7 @@ async def test_an_attempt_is_known_from_its_start_on(runner: RunnerClient) -> No
         assert report.phase is Stands.RUNNING
 
 
-async def keeper(home: Path, wanted: Order) -> int:
+async def keeper(home: Path, wanted: StartRequest) -> int:
     file = home / "spool" / str(wanted.key) / "keeper"
     await async_until(lambda: file.exists() and file.read_text().endswith("\n"))
     return int(file.read_text().split()[0])
@@ -216,7 +216,7 @@ async def test_a_keeper_that_is_killed_is_a_loss_and_takes_the_job_with_it(runne
     assert (report.phase, report.why) == (Stands.LOST, "its supervisor process died")
     await async_until(lambda: not lives(own.read_text().strip()))  # SIGKILL takes effect asynchronously
     assert (await runner.start(wanted, LAUNCHER)).phase is Stands.LOST
-    await runner.forget([wanted.key])
+    await runner.remove([wanted.key])
     await async_until(lambda: not (home / "spool" / str(wanted.key)).exists())
 
 

@@ -74,7 +74,7 @@ async def test_keep_retains_only_the_files(runner: RunnerClient, home: Path) -> 
     assert folder == str(home / "kept" / str(report.key) / "work")
     assert (Path(folder) / "result").read_text() == "1\n" and left.files == 2
     await async_until(lambda: sorted(os.listdir(home / "kept" / str(report.key))) == ["report", "work"])
-    await runner.forget([report.key, runs.key])
+    await runner.remove([report.key, runs.key])
     await async_until(lambda: not os.listdir(home / "kept") and not os.listdir(home / "spool"))
     assert (await runner.list_files(report.key))[0] == ""
 

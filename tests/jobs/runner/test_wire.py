@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from gridtui.errors import ShellError
 from gridtui.jobs.engines.protocol import Reservation
-from gridtui.jobs.model import AttemptKey, Cause, Hours, Idle, JobId, KeptFiles, Needs, Phase, SandboxLevel
+from gridtui.jobs.model import AttemptKey, Cause, Hours, Idle, JobId, Needs, Phase, SandboxLevel, UnfetchedFiles
 from gridtui.jobs.runner.wire import (
     ReplyLine,
     ReplySplitter,
@@ -182,4 +182,4 @@ def test_remaining_files() -> None:
     found = parse_files(lines)
     assert (found.files, found.bytes, found.names[0], len(found.names)) == (3, 70, "a/b", 3)
     assert "\x01" not in found.names[1]
-    assert parse_files([]) == parse_files([b"exit=0 cause=exit why=", b"   "]) == KeptFiles()
+    assert parse_files([]) == parse_files([b"exit=0 cause=exit why=", b"   "]) == UnfetchedFiles()

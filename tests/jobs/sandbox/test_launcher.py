@@ -13,7 +13,7 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from gridtui.jobs import sandbox
-from gridtui.jobs.model import AttemptKey, JobId, Mount, Needs, Order, Sandbox, SandboxLevel, Spec
+from gridtui.jobs.model import AttemptKey, JobId, Mount, Needs, Sandbox, SandboxLevel, Spec, StartRequest
 from gridtui.jobs.sandbox.script import compute_limits, read_fragment
 
 from .keeper import keep
@@ -23,8 +23,8 @@ shells = pytest.mark.parametrize("shell", SHELLS)
 ECHO = "#!/bin/sh\nfor word; do printf '%s\\0' \"$word\"; done\n"
 
 
-def order(needs: Needs = Needs(), box: Sandbox = Sandbox(), gpus: tuple[int, ...] = ()) -> Order:  # noqa: B008 - both are frozen
-    return Order(AttemptKey("0abcdef0", JobId(1, 2), 3), Spec("true", needs=needs, sandbox=box), gpus=gpus)
+def order(needs: Needs = Needs(), box: Sandbox = Sandbox(), gpus: tuple[int, ...] = ()) -> StartRequest:  # noqa: B008 - both are frozen
+    return StartRequest(AttemptKey("0abcdef0", JobId(1, 2), 3), Spec("true", needs=needs, sandbox=box), gpus=gpus)
 
 
 @shells
@@ -374,7 +374,7 @@ def test_ulimit_applies_without_a_cgroup(tmp_path: Path) -> None:
     assert os.path.isdir(tmp_path / "spool" / "job" / "tmp")
 
 
-ORDER = Order(AttemptKey("1ab00001", JobId(1), 1), Spec("true"), node="here")
+ORDER = StartRequest(AttemptKey("1ab00001", JobId(1), 1), Spec("true"), node="here")
 DRIVE = """
 job=$PWD work=$PWD/work unit=gridtui-test
 . ./launcher

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from gridtui.events import MessageLogged, VerdictChanged
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.model import State
 from gridtui.monitor.health import CONTROLLER
 

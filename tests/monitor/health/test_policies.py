@@ -7,9 +7,8 @@ import pytest
 from gridtui import inventory
 from gridtui.errors import SettingsError
 from gridtui.model import State, Verdict
-from gridtui.monitor.check import bind_policies
 from gridtui.monitor.health import CONTROLLER, CheckReport, NodeReport
-from gridtui.monitor.health.policies import evaluate_policies, parse_policy
+from gridtui.monitor.health.policies import bind_policies, evaluate_policies, parse_policy
 from gridtui.settings import Settings
 from tests.monitor.notify.test_outbox import acknowledged, disk, down
 

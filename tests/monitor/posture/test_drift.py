@@ -34,7 +34,10 @@ def test_a_port_that_was_opened_and_closed() -> None:
         "tcp *:80 (nginx) opened",
     )
     back = drift(after, replace(GOOD, firewall=Firewall(False, False)))
-    assert back.closed == (WEB,) and [finding.id for finding in back.mended] == ["ports-unfiltered", "services-exposed"]
+    assert back.closed == (WEB,) and [finding.id for finding in back.resolved] == [
+        "ports-unfiltered",
+        "services-exposed",
+    ]
     assert back.worse == () and back
 
 

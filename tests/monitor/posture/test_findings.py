@@ -205,7 +205,7 @@ def test_inapplicable_checks_do_not_count() -> None:
         ({"sshd": sshd(permitrootlogin="yes")}, "ssh-root-password", None),
         ({"ports": (REDIS,)}, "ports-dangerous", None),
         ({"ports": (REDIS,)}, "ports-unfiltered", None),
-        ({"ports": (replace(REDIS, world=False, address="127.0.0.1"),), "firewall": Firewall(False, False)}, "ports-dangerous", None),
+        ({"ports": (replace(REDIS, public=False, address="127.0.0.1"),), "firewall": Firewall(False, False)}, "ports-dangerous", None),
         ({"ports": (ListeningPort("udp", "0.0.0.0", 41641, True), ListeningPort("udp", "0.0.0.0", 68, True)), "firewall": Firewall(False, False)}, "ports-unfiltered", None),
         ({"ports": (replace(SSH_PORT, port=2222),), "firewall": Firewall(False, False)}, "ports-unfiltered", None),
         ({"ports": (ListeningPort("tcp", "0.0.0.0", 2222, True),), "sshd": sshd(port="22 2222"), "firewall": Firewall(False, False)}, "ports-unfiltered", None),

@@ -15,10 +15,9 @@ import pytest
 
 from gridtui._base import store
 from gridtui.errors import LockedError, NewerFormatError, ShellError, StateError
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.model import Node
-from gridtui.monitor import posture_scans as postures
-from gridtui.monitor import posture_schedule
+from gridtui.monitor import posture_scans, posture_schedule
 from gridtui.monitor.posture_scans import PostureReply, PostureRound, PostureStore, get_accepted, open_store
 from gridtui.settings import PostureSettings, Settings
 from gridtui.ssh.connection import Channel, Completed, Receiver
@@ -136,7 +135,7 @@ def test_nodes_that_left_the_inventory_are_forgotten(file: Path) -> None:
 
 
 def test_a_writer_that_does_not_end(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(postures, "_LOCK_TIMEOUT", 0.2)
+    monkeypatch.setattr(posture_scans, "_LOCK_TIMEOUT", 0.2)
     record = PostureStore(NODES, file)
     record.add("a", GOOD)
     with store.lock(file.stem), pytest.raises(LockedError):
@@ -292,7 +291,7 @@ def test_checks_of_this_machine(file: Path, monkeypatch: pytest.MonkeyPatch) -> 
 @pytest.mark.slow
 def test_check_imports_posture_only_when_due() -> None:
     code = (
-        "import sys, gridtui.fleet.core, gridtui.monitor, gridtui.monitor.check\n"
+        "import sys, gridtui.fleet.interface, gridtui.monitor, gridtui.fleet.check\n"
         "print(*(name for name in sys.modules if name.startswith('gridtui.monitor.posture') or name == 'gridtui.monitor.posture_scans'))"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)

@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 
 from gridtui.errors import UsageError
+from gridtui.fleet import gpus
 from gridtui.jobs import sandbox
 from gridtui.jobs.model import Needs, Sandbox, SandboxLevel, Spec
 from gridtui.jobs.placement import plan
@@ -20,11 +21,10 @@ from gridtui.monitor.gpus import MAX_GAP, track_idle
 from gridtui.monitor.health import CheckReport, NodeReport
 from gridtui.monitor.probes import Tier
 from gridtui.monitor.probes.gpus import Gpu, GpuProcess, read_faults
-from gridtui.ops import gpus
 from gridtui.servers.exporter.families import build_families
 from tests.lab import fake_gpus
 
-from ...jobs.placement.builders import NOW, lot, nothing
+from ...jobs.placement.builders import NOW, nothing, submission
 from ...jobs.placement.builders import node as empty_offer
 from ...jobs.placement.test_offers import made, status
 from ...jobs.sandbox.keeper import keep
@@ -67,7 +67,7 @@ def offer(parts, name="n1"):
 def place(parts, needs, count=9):
     return [
         ",".join(map(name_gpu, one.gpus))
-        for one in plan([lot(1, count, needs=needs)], [offer(parts)], nothing, {}, NOW)
+        for one in plan([submission(1, count, needs=needs)], [offer(parts)], nothing, {}, NOW)
     ]
 
 
@@ -160,7 +160,7 @@ def test_faults_are_named_and_only_working_free_cards_get_jobs(tmp_path, cards, 
     assert len(problems) == bool(problem) and problem in "".join(problems)
     assert place(parts, Needs(gpus=1)) == usable
     if not usable:
-        assert problem in find_obstacles(lot(needs=Needs(gpus=1)).spec, offer(parts), True, NOW)[0]
+        assert problem in find_obstacles(submission(needs=Needs(gpus=1)).spec, offer(parts), True, NOW)[0]
 
 
 def test_a_node_without_gpus_runs_nothing(tmp_path):
@@ -175,7 +175,7 @@ def test_cards_are_shared_or_chosen_on_request(tmp_path):
     parts = sample(tmp_path, [{}, {}, APU])
     assert place(parts, Needs(gpus=0.25)) == ["0"] * 4 + ["1"] * 4
     assert place(parts, Needs(gpu_id="amd0")) == ["amd0"] and place(parts, Needs(gpu_id="1,0")) == ["0,1"]
-    lots = [lot(1, 3, needs=Needs(gpus=0.3), priority=1), lot(2, 9, needs=Needs(gpus=1))]
+    lots = [submission(1, 3, needs=Needs(gpus=0.3), priority=1), submission(2, 9, needs=Needs(gpus=1))]
     placed = plan(lots, [offer(parts, "a"), offer(parts, "b")], nothing, {}, NOW)
     assert [(one.node, *one.gpus) for one in placed[:3]] == [("a", 0)] * 3
     assert sorted((one.node, *one.gpus) for one in placed[3:]) == [("a", 1), ("b", 0), ("b", 1)]

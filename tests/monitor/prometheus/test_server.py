@@ -196,9 +196,9 @@ async def test_conditions_without_data_are_rejected(site: Site) -> None:
     site.scrape("a")
     site.write("b:9100", "up 0")
     fleet = site.open("a", "b", "c")
-    for leave, error in {"users>0": "`users` is not available", "cpu>50": "cannot test `cpu` on b,c"}.items():
+    for exclude, error in {"users>0": "`users` is not available", "cpu>50": "cannot test `cpu` on b,c"}.items():
         with pytest.raises(SelectionError, match=error):
-            await fleet.choose(leave=leave)
+            await fleet.choose(exclude=exclude)
     with pytest.raises(SelectionError, match="`rtt` is not available"):
         await fleet.check(crit=health.parse_thresholds(["rtt=1ms"]))
     assert await fleet.choose("state=up", "cpu>50") == await fleet.choose("cpu<50") == ["a"]
@@ -219,9 +219,9 @@ async def test_monitoring(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
         for metric, value in {"cpu": 25, "mem": 25, "net.rx": 300, "temp": 50}.items():
             assert fleet.history("a", metric)[0] == pytest.approx(value, rel=1e-4)
         assert display_state(fleet.status("b")).label == "unknown"
-        for leave in ("has=docker", "cpu>1"):
+        for exclude in ("has=docker", "cpu>1"):
             with pytest.raises(SelectionError, match="Prometheus"):
-                await fleet.choose(leave=leave)
+                await fleet.choose(exclude=exclude)
         assert await fleet.top("b")  # connects although it is not scraped
         site.scrape("a", f"{FULL}\nnode_boot_time_seconds {site.now - 25}", [20])
         await async_until(lambda: fleet.status("a").verdict.reasons, timeout=110)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from gridtui.events import MessageLogged, VerdictChanged
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.monitor.recorder import Recording
 from gridtui.settings import HistorySettings, Intervals, Settings
 from tests.waiting import async_until

@@ -9,7 +9,7 @@ class OfflineTrail(AuditTrail):
 
     def __init__(self, fleet):
         self._fleet, self._signer, self._warning = fleet, SshSigner(DISABLED), ""
-        self._list_login_keys = dict
+        self._list_login_keys, self.written = dict, set()
 
     async def _connect_witnesses(self, nodes, stack):
         return []

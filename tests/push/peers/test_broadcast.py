@@ -55,7 +55,7 @@ async def test_copy_and_delete(cluster: Cluster, tmp_path: Path, size: int, via:
         fill(tmp_path / name / "target" / "extra", 1)
     notes: list[str] = []
     plan = TransferPlan((f"{source.parent}/",), "target", options=TransferOptions(delete=True))
-    results = await broadcast(plan, *cluster, say=notes.append)
+    results = await broadcast(plan, *cluster, on_notice=notes.append)
     assert [(one.status, one.via, one.deleted) for one in results] == [(TransferStatus.OK, via, 1)] * 2, notes
     assert sum(bool(one.feeder) for one in results) == relayed, notes
     for name in "ab":

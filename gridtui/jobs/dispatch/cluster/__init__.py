@@ -1,8 +1,8 @@
 """The dispatcher's side of self-placing engines, whose scheduler chooses the nodes.
 
 constraints   the nodes that a job may use
-launcher      hands jobs over as arrays
-poller        polls the scheduler, and reports its outages
+start         hands jobs over as arrays
+poll          polls the scheduler, and reports its outages
 requests      cancels, holds and releases
 drains        forwards drains
 """

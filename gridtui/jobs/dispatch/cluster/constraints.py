@@ -38,7 +38,7 @@ class NodeConstraints:
         self._engine, self._fleet = engine, fleet
         self._allowed: dict[str, tuple[str, ...]] = {}
         now = time.time()
-        closed = {name: one.closed(now) for name, one in queue.node_restrictions().items()}
+        closed = {name: restriction.closed(now) for name, restriction in queue.node_restrictions().items()}
         for name, node in fleet.nodes.items():
             if node.maintenance or fleet.status(name).verdict.maintenance:
                 closed[name] = "in maintenance"
@@ -82,17 +82,19 @@ class NodeConstraints:
 
     def explain(self, spec: Spec, nodes: Sequence[EngineNode], current: str, limit: str) -> list[NodeExplanation]:
         """Explain each node of the scheduler. The job is on the node `current`, or blocked by `limit`, if these are given."""
-        allowed, found = set(self.allowed(spec.where)), []
+        allowed, explanations = set(self.allowed(spec.where)), []
         for node in nodes:
             unmatched = f"does not match `{spec.where}`" if spec.where.strip() and node.name not in allowed else ""
             obstacles = self.excluded.get(node.name) or node.closed, unmatched, *_find_shortages(spec.needs, node)
             if node.name == current:
-                found.append(NodeExplanation(node.name, "chosen", 1.0, f"chosen by {self._engine}"))
+                explanations.append(NodeExplanation(node.name, "chosen", 1.0, f"chosen by {self._engine}"))
             elif reason := limit or "; ".join(filter(None, obstacles)):
-                found.append(NodeExplanation(node.name, "no", 0.0, reason))
+                explanations.append(NodeExplanation(node.name, "no", 0.0, reason))
             else:
-                found.append(NodeExplanation(node.name, "could", 0.5, f"{node.state}; {self._engine} chooses the node"))
-        return sorted(found, key=lambda one: (-one.score, one.node))
+                explanations.append(
+                    NodeExplanation(node.name, "could", 0.5, f"{node.state}; {self._engine} chooses the node")
+                )
+        return sorted(explanations, key=lambda explanation: (-explanation.score, explanation.node))
 
 
 def _find_shortages(needs: Needs, node: EngineNode) -> Iterator[str]:

@@ -10,14 +10,14 @@ from collections import defaultdict
 from ....errors import GridtuiError
 from ....model import clean
 from ...model import AttemptKey, AttemptReport, Phase
-from .. import poll as poller
+from .. import poll
 from ..context import DispatchContext, TrackedAttempt, loop_time
 
 MAX_BACKOFF = 4
 """Factor by which the delay between polls grows while an outage or an unconfirmed request lasts."""
 
 
-class ClusterPoller:
+class ClusterPollStep:
     """Polls in the background and puts the reports in the inbox."""
 
     def __init__(self, context: DispatchContext) -> None:
@@ -74,12 +74,15 @@ class ClusterPoller:
         if self._leftovers and self._empty and not self._tracker:
             self._context.queue.engines.drop_use(self._engine.name)
             self._leftovers = False
-        unsure = any(not one.in_flight and (not one.started or one.cancel_sent_at is not None) for one in self._tracker)
-        if needed and (self.outage or self._next_poll or unsure or self._engine.trouble("")):
-            delay = poller.POLL_RETRY * min(max(1, self._retries), MAX_BACKOFF)
+        unsure = any(
+            not attempt.in_flight and (not attempt.started or attempt.cancel_sent_at is not None)
+            for attempt in self._tracker
+        )
+        if needed and (self.outage or self._next_poll or unsure or self._engine.last_error("")):
+            delay = poll.POLL_RETRY * min(max(1, self._retries), MAX_BACKOFF)
         else:
             self._retries = 0
-            delay = min(poller.POLL_INTERVAL, lost_after / 4) if needed or self._leftovers else math.inf
+            delay = min(poll.POLL_INTERVAL, lost_after / 4) if needed or self._leftovers else math.inf
         if loop_time() - self._polled_at >= delay:
             self._due.set()
         if self.outage != self._reported and (needed or self._reported):
@@ -90,17 +93,22 @@ class ClusterPoller:
         self._unavailable_for = self._unavailable_for + elapsed if self.outage else 0.0
         if self._unavailable_for <= lost_after:
             return {}
-        cancelled = [one.order.key for one in self._tracker if one.cancel_sent_at is not None]
+        cancelled = [attempt.order.key for attempt in self._tracker if attempt.cancel_sent_at is not None]
         return {"": cancelled} if cancelled else {}
 
     async def _poll(self) -> None:
-        asked_at, asked = loop_time(), {one: one.send_task for one in self._tracker if not one.in_flight}
+        asked_at, asked = (
+            loop_time(),
+            {attempt: attempt.send_task for attempt in self._tracker if not attempt.in_flight},
+        )
         handovers, idle = self._handovers, not self._tracker
         try:
             reports = await self._query(list(asked))
-            expected = any(one.order.key in self._tracker and one.send_task is task for one, task in asked.items())
-            silent = expected and not self._engine.ignores_nodes  # others always explain an outage
-            reason = "" if reports else self._engine.trouble("") or ("no response" if silent else "")
+            expected = any(
+                attempt.order.key in self._tracker and attempt.send_task is task for attempt, task in asked.items()
+            )
+            unanswered = expected and not self._engine.ignores_nodes  # others always explain an outage
+            reason = "" if reports else self._engine.last_error("") or ("no response" if unanswered else "")
         except GridtuiError as error:
             reports, reason = [], clean(str(error), 300)
         if self.outage and not reason:
@@ -116,16 +124,16 @@ class ClusterPoller:
         self._context.add_replies(reports, asked_at)
 
     async def _query(self, attempts: list[TrackedAttempt]) -> list[AttemptReport]:
-        found = {one.key: one for one in await poller.poll_attempts(self._context, "", attempts)}
-        if self._engine.ignores_nodes or (not found and self._engine.trouble("")):
-            return list(found.values())
+        reports = {report.key: report for report in await poll.poll_attempts(self._context, "", attempts)}
+        if self._engine.ignores_nodes or (not reports and self._engine.last_error("")):
+            return list(reports.values())
         # Engines for the released protocol may report an attempt only when they are asked about its node.
         missing: dict[str, list[TrackedAttempt]] = defaultdict(list)
         for attempt in attempts:
             key = attempt.order.key
-            if attempt.node and key in self._tracker and (key not in found or found[key].phase is Phase.UNKNOWN):
-                found.pop(key, None)
+            if attempt.node and key in self._tracker and (key not in reports or reports[key].phase is Phase.UNKNOWN):
+                reports.pop(key, None)
                 missing[attempt.node].append(attempt)
         for node, there in missing.items():
-            found |= {one.key: one for one in await poller.poll_attempts(self._context, node, there)}
-        return list(found.values())
+            reports |= {report.key: report for report in await poll.poll_attempts(self._context, node, there)}
+        return list(reports.values())

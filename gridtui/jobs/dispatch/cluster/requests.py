@@ -7,22 +7,22 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from ....errors import EngineError
-from .. import start as launcher
+from .. import start
 from ..context import LOCK_RETRY, DispatchContext, TrackedAttempt, loop_time
-from .poll import ClusterPoller
+from .poll import ClusterPollStep
 
 
-class ClusterRequestSender(launcher.RequestSender):
+class ClusterRequestStep(start.RequestStep):
     """Repeats a hold or release until the scheduler has answered it, and shows a refusal."""
 
-    def __init__(self, context: DispatchContext, poller: ClusterPoller) -> None:
+    def __init__(self, context: DispatchContext, poll_step: ClusterPollStep) -> None:
         super().__init__(context)
-        self._poller = poller
+        self._poll_step = poll_step
         self._busy: set[TrackedAttempt] = set()
         """Each attempt has one request at a time, so that a release cannot overtake its hold."""
 
     def _send_holds(self, now: float) -> None:
-        if self._poller.outage:
+        if self._poll_step.outage:
             return
         # Waiting and running attempts go separately: a user may be permitted to hold, but not to suspend.
         groups: dict[tuple[str, bool, bool], list[TrackedAttempt]] = defaultdict(list)
@@ -30,7 +30,7 @@ class ClusterRequestSender(launcher.RequestSender):
             for attempt in filter(None, map(self._tracker.get, keys)):
                 if attempt in self._busy or not attempt.started or attempt.ended:
                     continue
-                recent = attempt.hold_sent_at is not None and now - attempt.hold_sent_at < launcher.RESEND_AFTER
+                recent = attempt.hold_sent_at is not None and now - attempt.hold_sent_at < start.RESEND_AFTER
                 if not (hold and (attempt.frozen or recent)):
                     groups[self._engine.address(attempt.node), attempt.engine_queued, hold].append(attempt)
         for (node, _, hold), attempts in groups.items():
@@ -38,17 +38,17 @@ class ClusterRequestSender(launcher.RequestSender):
             self._context.spawn(self._request(node, attempts, hold))
 
     async def _request(self, node: str, attempts: Sequence[TrackedAttempt], hold: bool) -> None:
-        keys, refusal = [one.order.key for one in attempts], ""
+        keys, refusal = [attempt.order.key for attempt in attempts], ""
         try:
             try:
                 await self._engine.freeze(node, keys, hold)
             except EngineError as error:
-                refusal = launcher.describe_refusal(hold, error)
-            if self._engine.trouble("") or not await self._poller.refresh():
+                refusal = start.describe_refusal(hold, error)
+            if self._engine.last_error("") or not await self._poll_step.refresh():
                 return
             while any((key, "") in self._context.inbox.reports for key in keys):  # noqa: ASYNC110 - until they are applied
                 await asyncio.sleep(LOCK_RETRY)
-            refused = [one.order.key for one in attempts if refusal and one.frozen != hold]
+            refused = [attempt.order.key for attempt in attempts if refusal and attempt.frozen != hold]
             for attempt in attempts:
                 attempt.hold_sent_at = loop_time() if hold and not refusal else None
             answered = (refused, "hold") if hold else (keys, "release")

@@ -17,10 +17,10 @@ from ....errors import GridtuiError
 from ...model import Placement, ReadyJobs
 from ...placement import limit_obstacle
 from ..context import DispatchContext, TrackedAttempt, loop_time
-from ..place import Scheduler, plan_round_robin
-from ..start import OrderSender
+from ..place import PlaceStep, plan_round_robin
+from ..start import StartSender
 from .constraints import NodeConstraints, is_live
-from .poll import ClusterPoller
+from .poll import ClusterPollStep
 
 MAX_ARRAY = 1000
 """Elements per `start`, and waiting attempts per submission. Slurm's default MaxArraySize is 1001."""
@@ -47,16 +47,16 @@ class _ArrayThrottle:
     reason: str
 
 
-class ClusterLauncher:
+class ClusterStartStep:
     """Commits attempts without a node and sends their orders. Methods raise StateError."""
 
     has_plan = False
     """A plan never outlasts its round."""
 
-    def __init__(self, context: DispatchContext, scheduler: Scheduler, poller: ClusterPoller) -> None:
-        self._context, self._scheduler, self._poller = context, scheduler, poller
+    def __init__(self, context: DispatchContext, place_step: PlaceStep, poll_step: ClusterPollStep) -> None:
+        self._context, self._place_step, self._poll_step = context, place_step, poll_step
         self._queue, self._engine, self._tracker = context.queue, context.engine, context.tracker
-        self._orders = OrderSender(context)
+        self._orders = StartSender(context)
         self._planned: list[Placement] = []
         self._users: dict[int, str] = {}
         self._unsent: dict[TrackedAttempt, None] = {}
@@ -70,46 +70,49 @@ class ClusterLauncher:
         self._listed_at = -math.inf
         self._created_at = loop_time()
 
-    def plan(self, lots: Sequence[ReadyJobs]) -> None:
+    def plan(self, ready: Sequence[ReadyJobs]) -> None:
         """Choose the jobs to hand over in this round."""
         self._planned, self._constraints, self._obstacles = [], None, {}
-        self._poller.jobs_waiting = bool(lots)
-        if not lots or len(self._starts) >= MAX_STARTS:
+        self._poll_step.jobs_waiting = bool(ready)
+        if not ready or len(self._starts) >= MAX_STARTS:
             return
-        pending = [one for one in self._tracker if one.engine_queued or not one.started]
-        waiting = Counter(one.order.key.id.number for one in pending)
-        eligible = {one.order.key.id.number for one in pending if not one.frozen}
-        unconfirmed = {one.order.key.id.number for one in pending if not one.started}
-        share = max(1, min(MAX_ARRAY, SHARED_CAPACITY // len(eligible | {lot.number for lot in lots})))
-        licences, chosen, total = self._scheduler.licences(), list[ReadyJobs](), 0
-        for lot in sorted(lots, key=lambda lot: (-lot.priority, lot.number)):
-            room = share - waiting[lot.number]
-            if room < min(share / 2, len(lot.ready)) or (
-                len(eligible) >= MAX_SUBMISSIONS and lot.number not in eligible
+        pending = [attempt for attempt in self._tracker if attempt.engine_queued or not attempt.started]
+        waiting = Counter(attempt.order.key.id.number for attempt in pending)
+        eligible = {attempt.order.key.id.number for attempt in pending if not attempt.frozen}
+        unconfirmed = {attempt.order.key.id.number for attempt in pending if not attempt.started}
+        share = max(1, min(MAX_ARRAY, SHARED_CAPACITY // len(eligible | {submission.number for submission in ready})))
+        licences, chosen, total = self._place_step.licences(), list[ReadyJobs](), 0
+        for submission in sorted(ready, key=lambda submission: (-submission.priority, submission.number)):
+            free_slots = share - waiting[submission.number]
+            if free_slots < min(share / 2, len(submission.ready)) or (
+                len(eligible) >= MAX_SUBMISSIONS and submission.number not in eligible
             ):
                 continue
-            if limit_obstacle(lot, licences) or self._find_obstacle(lot.spec.where):
+            if limit_obstacle(submission, licences) or self._find_obstacle(submission.spec.where):
                 continue
-            if throttle := self._throttles.get(lot.number):
-                if loop_time() < throttle.until or lot.number in unconfirmed:
+            if throttle := self._throttles.get(submission.number):
+                if loop_time() < throttle.until or submission.number in unconfirmed:
                     continue
-                room = min(room, throttle.size)
+                free_slots = min(free_slots, throttle.size)
                 throttle.size *= 2
-                if throttle.size > min(MAX_ARRAY, 2 * len(lot.ready)):
-                    del self._throttles[lot.number]
-            chosen.append(replace(lot, ready=lot.ready[:room]))
-            eligible.add(lot.number)
+                if throttle.size > min(MAX_ARRAY, 2 * len(submission.ready)):
+                    del self._throttles[submission.number]
+            chosen.append(replace(submission, ready=submission.ready[:free_slots]))
+            eligible.add(submission.number)
             total += len(chosen[-1].ready)
             if total >= MAX_ARRAY or len(chosen) + len(self._starts) >= MAX_STARTS:
                 self._context.inbox.has_work.set()
                 break
-        self._planned, self._users = plan_round_robin(chosen, total, licences), {lot.number: lot.user for lot in chosen}
+        self._planned, self._users = (
+            plan_round_robin(chosen, total, licences),
+            {submission.number: submission.user for submission in chosen},
+        )
 
     def place(self, limit: int) -> None:
         """Commit the whole plan, because `limit` would split arrays, and send all orders that can be sent."""
         now = time.time()
         if self._planned:
-            self._poller.record_handover()
+            self._poll_step.record_handover()
         for order in self._queue.place(self._planned, now, self._engine.name):
             self._unsent[self._tracker.add(order, self._users[order.key.id.number], loop_time(), now)] = None
         arrays: dict[int, list[TrackedAttempt]] = defaultdict(list)
@@ -125,7 +128,10 @@ class ClusterLauncher:
     def send(self, attempts: Sequence[TrackedAttempt]) -> None:
         """Send orders again under the same keys: a submission that timed out may still arrive."""
         self._queue.set_start_progress(
-            {one.order.key: self._find_obstacle(one.order.spec.where) or one.start_error for one in attempts}
+            {
+                attempt.order.key: self._find_obstacle(attempt.order.spec.where) or attempt.start_error
+                for attempt in attempts
+            }
         )
         self._unsent |= dict.fromkeys(attempts)
 
@@ -145,21 +151,23 @@ class ClusterLauncher:
         self._starts.add(task)
         task.add_done_callback(self._starts.discard)
 
-    def explain(self, lots: Sequence[ReadyJobs]) -> Iterator[tuple[int, str]]:
+    def explain(self, ready: Sequence[ReadyJobs]) -> Iterator[tuple[int, str]]:
         """Yield why each submission is not handed over."""
-        for lot in lots:
-            reason = limit_obstacle(lot, self._scheduler.licences()) or self._find_obstacle(lot.spec.where)
-            if throttle := self._throttles.get(lot.number):
+        for submission in ready:
+            reason = limit_obstacle(submission, self._place_step.licences()) or self._find_obstacle(
+                submission.spec.where
+            )
+            if throttle := self._throttles.get(submission.number):
                 reason = reason or throttle.reason
-            yield lot.number, reason or f"earlier jobs are waiting in {self._engine.name}"
+            yield submission.number, reason or f"earlier jobs are waiting in {self._engine.name}"
 
     def _current_constraints(self) -> NodeConstraints:
         self._constraints = self._constraints or NodeConstraints(self._engine.name, self._context.fleet, self._queue)
         return self._constraints
 
     def _find_obstacle(self, where: str) -> str:
-        if self._poller.outage or not self._poller.checked:
-            return self._poller.outage or f"the engine {self._engine.name} is being checked"
+        if self._poll_step.outage or not self._poll_step.checked:
+            return self._poll_step.outage or f"the engine {self._engine.name} is being checked"
         if where not in self._obstacles:
             self._obstacles[where] = self._check_nodes(where)
         return self._obstacles[where]

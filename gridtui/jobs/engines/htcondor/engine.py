@@ -17,11 +17,12 @@ from pathlib import Path
 from typing import ClassVar
 
 from ...._base.cancellation import time_limit
+from ...._base.compat import install_aliases
 from ...._base.store import write
 from ....errors import EngineError, InputError, OutputError, SshError, UsageError
 from ....model import clean
 from ....settings import state_folder
-from ...model import AttemptKey, AttemptReport, Cause, EngineNode, KeptFiles, Order, Phase, Spec
+from ...model import AttemptKey, AttemptReport, Cause, EngineNode, Phase, Spec, StartRequest, UnfetchedFiles
 from .. import archives
 from ..login import LoginHost, NodeNames
 from ..protocol import NodeSource
@@ -56,7 +57,7 @@ class HtcondorEngine:
     """Implements `Engine`, `ClusterEngine` and `FileStoringEngine`."""
 
     name: ClassVar[str] = "htcondor"
-    places: ClassVar[bool] = False
+    self_placing: ClassVar[bool] = True
 
     def __init__(self, nodes: NodeSource, queue: str = "") -> None:
         self._nodes, self._queue = nodes, queue
@@ -69,19 +70,19 @@ class HtcondorEngine:
         """Why clusters are idle, the least recently analysed first."""
         self._named_at = self._explained_at = -math.inf
         self._reports: dict[AttemptKey, AttemptReport] = {}
-        self._trouble, self._pinned = "", False
+        self._last_error, self._pinned = "", False
         self._query_lock, self._changed = asyncio.Lock(), asyncio.Event()
 
     async def inputs(self, spec: Spec) -> Mapping[str, int]:
         return {}
 
-    def ground(self, node: str) -> None:
+    def capabilities(self, node: str) -> None:
         return None
 
-    def trouble(self, node: str) -> str:
-        return self._trouble
+    def last_error(self, node: str) -> str:
+        return self._last_error
 
-    async def validate(self, order: Order) -> None:
+    async def validate(self, order: StartRequest) -> None:
         order, batch = replace(order, spec=replace(order.spec, inputs=())), _name_batch()
         await self._ask("check", batch, input=pack_batch(batch, [order], self._nodes.settings.jobs, {}), queue="check")
         machines = await self._list_machines() if order.spec.idle else {}
@@ -90,25 +91,25 @@ class HtcondorEngine:
                 "this HTCondor pool has no policy for --idle", hint="omit it; the pool's own policy applies"
             )
 
-    async def start(self, orders: Sequence[Order]) -> Sequence[AttemptReport]:
-        groups: dict[object, dict[AttemptKey, Order]] = defaultdict(dict)
+    async def start(self, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
+        groups: dict[object, dict[AttemptKey, StartRequest]] = defaultdict(dict)
         for order in orders:
             groups[order.key.id.number, order.allowed, order.excluded][order.key] = order
-        found: dict[AttemptKey, AttemptReport] = {}
+        reports: dict[AttemptKey, AttemptReport] = {}
         try:
             await self._pin_login(replace=False)
             for group in groups.values():
                 if rejection := await self._submit(list(group.values())):
                     cause, why = rejection
-                    found |= {key: AttemptReport(key, Phase.ENDED, cause=cause, why=clean(why, 300)) for key in group}
+                    reports |= {key: AttemptReport(key, Phase.ENDED, cause=cause, why=clean(why, 300)) for key in group}
             # A rejection counts only for keys that HTCondor does not have: condor_submit can fail after its commit.
-            found |= await self._query()
+            reports |= await self._query()
         except (SshError, EngineError) as error:
-            self._trouble = str(error)
+            self._last_error = str(error)
             return ()
-        return [found[order.key] for order in orders if order.key in found]
+        return [reports[order.key] for order in orders if order.key in reports]
 
-    async def _submit(self, orders: Sequence[Order]) -> tuple[Cause, str] | None:
+    async def _submit(self, orders: Sequence[StartRequest]) -> tuple[Cause, str] | None:
         """Submit one cluster, or return why that is not possible."""
         batch, settings = _name_batch(), self._nodes.settings.jobs
         await self._update_names()
@@ -136,11 +137,11 @@ class HtcondorEngine:
     async def poll(self, node: str, keys: Sequence[AttemptKey]) -> Sequence[AttemptReport]:
         try:
             await self._pin_login(replace=not keys)
-            found = await self._query()
+            reports = await self._query()
         except (SshError, EngineError) as error:
-            self._trouble = str(error)
+            self._last_error = str(error)
             return ()
-        return [*found.values(), *(AttemptReport(key, Phase.UNKNOWN) for key in keys if key not in found)]
+        return [*reports.values(), *(AttemptReport(key, Phase.UNKNOWN) for key in keys if key not in reports)]
 
     async def _pin_login(self, *, replace: bool) -> None:
         """Refuse another user or access point while attempts exist: they would seem lost there, and run again."""
@@ -182,10 +183,10 @@ class HtcondorEngine:
             await self._update_names()
             reply = await self._ask("status", status.JOB_ATTRIBUTES)
             reports = await asyncio.to_thread(status.parse_status, reply, lambda name: self._names.get(name, name))
-            reports |= await self._explain([one for one in reports.values() if one.why.startswith("Idle")])
+            reports |= await self._explain([report for report in reports.values() if report.why.startswith("Idle")])
             if reports != self._reports:
                 self._changed.set()
-            self._reports, self._trouble = reports, ""
+            self._reports, self._last_error = reports, ""
             return reports
 
     async def _explain(self, idle: Sequence[AttemptReport]) -> dict[AttemptKey, AttemptReport]:
@@ -198,17 +199,21 @@ class HtcondorEngine:
             self._explained_at = time.monotonic()
             due = [*(ids.keys() - known.keys()), *known][:MAX_EXPLAINED]
             try:
-                found = status.parse_obstacles(await self._ask("explain", status.OBSTACLE, *(ids[one] for one in due)))
+                found = status.parse_obstacles(
+                    await self._ask("explain", status.OBSTACLE, *(ids[due_key] for due_key in due))
+                )
             except EngineError as error:
                 found = dict.fromkeys(due, str(error))
             for cluster in due:
                 known.pop(cluster, None)
                 known[cluster] = found.get(cluster, "")
         return {
-            one.key: replace(one, why=f"{one.why}: {text}") for one in idle if (text := known.get(_cluster_of(one)))
+            report.key: replace(report, why=f"{report.why}: {text}")
+            for report in idle
+            if (text := known.get(_cluster_of(report)))
         }
 
-    async def end(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
+    async def terminate(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
         """The grace period was fixed at submission."""
         await self._control("cancel", keys)
 
@@ -218,8 +223,8 @@ class HtcondorEngine:
     async def keep(self, node: str, keys: Sequence[AttemptKey]) -> None:
         await self._control("keep", keys)
 
-    async def forget(self, node: str, keys: Sequence[AttemptKey]) -> None:
-        await self._control("forget", keys)
+    async def remove(self, node: str, keys: Sequence[AttemptKey]) -> None:
+        await self._control("remove", keys)
 
     async def _control(self, verb: str, keys: Sequence[AttemptKey]) -> None:
         try:
@@ -229,13 +234,13 @@ class HtcondorEngine:
             raise
         except (SshError, EngineError):
             return  # the dispatcher repeats a request that had no effect
-        if verb not in ("keep", "forget"):
+        if verb not in ("keep", "remove"):
             self._changed.set()
 
     async def read(self, node: str, key: AttemptKey, offset: int, limit: int) -> bytes:
         return await self._ask("log", str(key), str(offset), str(limit), queue=key.queue)
 
-    async def files(self, node: str, key: AttemptKey) -> KeptFiles:
+    async def files(self, node: str, key: AttemptKey) -> UnfetchedFiles:
         return parse_files(await self._ask("result", str(key), queue=key.queue))
 
     async def fetch(
@@ -317,3 +322,6 @@ def _name_batch() -> str:
 
 def _cluster_of(report: AttemptReport) -> str:
     return report.engine_id.partition(".")[0]
+
+
+install_aliases(__name__)

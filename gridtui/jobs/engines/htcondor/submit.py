@@ -15,7 +15,7 @@ from ....errors import UsageError
 from ....model import clean
 from ....settings import JobSettings
 from ....ssh import quote
-from ...model import Idle, Order, Sandbox, SandboxLevel
+from ...model import Idle, Sandbox, SandboxLevel, StartRequest
 from ...staging.patterns import build_find_arguments, parse_patterns
 from ..wrapper import build_wrapper
 
@@ -35,7 +35,7 @@ def read_script(name: str) -> str:
     return Path(__file__).with_name(name).read_text("utf-8")
 
 
-def pack_batch(batch: str, orders: Sequence[Order], settings: JobSettings, names: Mapping[str, str]) -> bytes:
+def pack_batch(batch: str, orders: Sequence[StartRequest], settings: JobSettings, names: Mapping[str, str]) -> bytes:
     """Return the directory `batch` as a tar file. `names` has the inventory's name of each machine. Raises UsageError."""
     commands = build_commands(orders[0], settings, names)
     lines = [f"{name} = {value}" for name, value in commands.items()]
@@ -54,7 +54,7 @@ def pack_batch(batch: str, orders: Sequence[Order], settings: JobSettings, names
     return stream.getvalue()
 
 
-def _build_starter(order: Order, names: Mapping[str, str]) -> str:
+def _build_starter(order: StartRequest, names: Mapping[str, str]) -> str:
     spec = order.spec
     cases = "".join(f"{quote(theirs)}) set -- {quote(ours)} ;; " for theirs, ours in names.items() if theirs != ours)
     outputs = f"gt_pack {quote(*build_find_arguments(parse_patterns(spec.outputs))[:-1])}" if spec.outputs else ":"
@@ -65,7 +65,7 @@ def _build_starter(order: Order, names: Mapping[str, str]) -> str:
     )
 
 
-def build_commands(order: Order, settings: JobSettings, names: Mapping[str, str]) -> dict[str, object]:
+def build_commands(order: StartRequest, settings: JobSettings, names: Mapping[str, str]) -> dict[str, object]:
     """Return the submit commands. Raises UsageError."""
     spec, needs = order.spec, order.spec.needs
     options = _check_options(settings.htcondor.options) | _check_options(spec.engine_options)

@@ -15,7 +15,7 @@ from collections.abc import Collection, Sequence
 from ...._base.store import write
 from ....errors import ConnectError, EngineError, UsageError
 from ....settings import JobSettings
-from ...model import AttemptKey, Order
+from ...model import AttemptKey, StartRequest
 from ..wrapper import build_wrapper
 from . import manifests
 from .api import GROUPS, MAX_TRIES, ApiClient, ApiRefusal, Json, tolerate
@@ -34,7 +34,7 @@ PERMISSIONS = {
 """Required in the namespace; network policies only for jobs without a network."""
 
 
-def _build_script(orders: Sequence[Order]) -> tuple[Sequence[Order], bytes]:
+def _build_script(orders: Sequence[StartRequest]) -> tuple[Sequence[StartRequest], bytes]:
     """Return as many of the first orders as fit into a ConfigMap, and their script."""
     while len(script := build_wrapper(orders)) > MAX_CONFIG:
         if len(orders) == 1:
@@ -43,7 +43,7 @@ def _build_script(orders: Sequence[Order]) -> tuple[Sequence[Order], bytes]:
     return orders, script
 
 
-async def check_order(api: ApiClient, settings: JobSettings, order: Order) -> None:
+async def check_order(api: ApiClient, settings: JobSettings, order: StartRequest) -> None:
     """Check permissions, and let the server try the Job and its pod. Raises UsageError or ApiRefusal."""
     batch = secrets.token_hex(8)
     pod = manifests.build_pod(order, settings, batch)
@@ -127,7 +127,7 @@ class BatchStore:
     def find(self, keys: Collection[AttemptKey]) -> list[tuple[JobBatch, list[int]]]:
         """Return the positions of the known keys in each batch."""
         wanted = set(keys)
-        found = [(one, [at for at, key in one.keys.items() if key in wanted]) for one in self.batches.values()]
+        found = [(batch, [at for at, key in batch.keys.items() if key in wanted]) for batch in self.batches.values()]
         return [pair for pair in found if pair[1]]
 
     async def locate(self, keys: Collection[AttemptKey]) -> list[tuple[JobBatch, list[int]]]:
@@ -136,17 +136,17 @@ class BatchStore:
             await self.refresh()
         return self.find(keys)
 
-    def find_new(self, orders: Sequence[Order]) -> list[Order]:
+    def find_new(self, orders: Sequence[StartRequest]) -> list[StartRequest]:
         known = {key for batch in self.batches.values() for key in batch.keys.values()}
         return [order for order in orders if order.key not in known]
 
-    async def submit(self, orders: Sequence[Order], template: Order) -> None:
+    async def submit(self, orders: Sequence[StartRequest], template: StartRequest) -> None:
         """Create Jobs for those orders of one submission that have none. `template` has the nodes."""
         number, conflicts = template.key.id.number, 0
         async with self._submissions[number]:
             await self.refresh(number)
             while conflicts < MAX_TRIES and (new := self.find_new(orders)):
-                sequence = 1 + max((one.sequence for one in self._find_submission(number).values()), default=0)
+                sequence = 1 + max((batch.sequence for batch in self._find_submission(number).values()), default=0)
                 try:
                     await self._create(new, template, f"gridtui-{self._queue}-{number}-{sequence}")
                 except ApiRefusal as error:
@@ -155,15 +155,15 @@ class BatchStore:
                     conflicts += 1
                     await self.refresh(number)
 
-    async def _create(self, orders: Sequence[Order], template: Order, name: str) -> None:
+    async def _create(self, orders: Sequence[StartRequest], template: StartRequest, name: str) -> None:
         batch, number = secrets.token_hex(8), template.key.id.number
         pod = manifests.build_pod(template, self._settings, batch)
         orders, script = await asyncio.to_thread(_build_script, orders)
         await _try_job(self._api, manifests.build_job(orders, name, pod))
         files = {"wrapper": script}
         if template.spec.inputs:
-            room = MAX_CONFIG - len(script)
-            if inputs := await asyncio.to_thread(self.local.pack, template.spec, number, batch, room):
+            max_bytes = MAX_CONFIG - len(script)
+            if inputs := await asyncio.to_thread(self.local.pack, template.spec, number, batch, max_bytes):
                 files["inputs.tar"] = inputs
             else:
                 pod = manifests.build_pod(template, self._settings, batch, uploads=True)
@@ -207,7 +207,7 @@ class BatchStore:
 
     async def delete_forgotten(self) -> None:
         """Delete Jobs without attempts. The last one of a submission includes what interrupted requests left."""
-        for batch in [one for one in self.batches.values() if not one.keys]:
+        for batch in [batch for batch in self.batches.values() if not batch.keys]:
             async with self._submissions[batch.number]:
                 if batch.id not in self.batches:
                     continue

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from ....errors import ConnectError, EngineError, UsageError
 from ....model import clean
-from ...model import EngineNode, Order
+from ...model import EngineNode, StartRequest
 from ..login import NodeNames
 from ..protocol import NodeSource
 from .api import ApiClient, Json, tolerate
@@ -51,8 +51,11 @@ class PodWatch:
 
     async def _load(self) -> str:
         items, version = await self._api.list_all("pods", labelSelector=self._selector)
-        found = {pod.uid: pod for pod in map(parse_pod, items)}
-        for pod in [*(replace(old, gone=True) for old in self.pods.values() if old.uid not in found), *found.values()]:
+        states = {pod.uid: pod for pod in map(parse_pod, items)}
+        for pod in [
+            *(replace(old, gone=True) for old in self.pods.values() if old.uid not in states),
+            *states.values(),
+        ]:
             self._store(pod)
         self._current = True
         return version
@@ -95,7 +98,7 @@ class ClusterNodes:
         addresses, self._hostnames = {}, {}
         for node in nodes:
             name = node["metadata"]["name"]
-            addresses[name] = [one["address"] for one in node.get("status", {}).get("addresses", ())]
+            addresses[name] = [entry["address"] for entry in node.get("status", {}).get("addresses", ())]
             self._hostnames[name] = node["metadata"].get("labels", {}).get(HOSTNAME, name)
         self.names, self._valid_until = NodeNames(self._source.nodes, addresses), time.monotonic() + NAMES_LIFETIME
         return nodes
@@ -113,10 +116,10 @@ class ClusterNodes:
         pods = None
         with tolerate(403):
             pods, _ = await self._api.list_all("/pods", fieldSelector=_ACTIVE)
-        found = await asyncio.to_thread(build_nodes, nodes, pods)
-        return [replace(node, name=self.names.to_inventory(node.name)) for node in found]
+        engine_nodes = await asyncio.to_thread(build_nodes, nodes, pods)
+        return [replace(node, name=self.names.to_inventory(node.name)) for node in engine_nodes]
 
-    async def translate(self, order: Order) -> Order:
+    async def translate(self, order: StartRequest) -> StartRequest:
         """Replace the order's inventory names with host name labels. Raises UsageError."""
 
         def convert(names: Sequence[str]) -> tuple[str, ...]:

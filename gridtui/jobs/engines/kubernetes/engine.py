@@ -11,9 +11,20 @@ from dataclasses import replace
 from pathlib import Path
 
 from ...._base.cancellation import time_limit
+from ...._base.compat import install_aliases
 from ....errors import ConnectError, EngineError, InputError, OutputError, UsageError
 from ....model import clean
-from ...model import AttemptKey, AttemptReport, Cause, EngineNode, KeptFiles, Order, Phase, SandboxLevel, Spec
+from ...model import (
+    AttemptKey,
+    AttemptReport,
+    Cause,
+    EngineNode,
+    Phase,
+    SandboxLevel,
+    Spec,
+    StartRequest,
+    UnfetchedFiles,
+)
 from ..protocol import NodeCapabilities, NodeSource
 from .api import ApiClient, ApiRefusal, KubeconfigError, tolerate
 from .batches import BatchStore, check_order
@@ -36,7 +47,7 @@ class KubernetesEngine:
     """Runs attempts as pods of indexed Jobs."""
 
     name = "kubernetes"
-    places = False
+    self_placing = True
     can_hold = False
 
     def __init__(self, nodes: NodeSource, queue: str = "") -> None:
@@ -46,12 +57,12 @@ class KubernetesEngine:
         self._watch = PodWatch(self._api, queue, self._handle_change)
         self._stores: dict[str, BatchStore] = {}
         self._store = self._get_store(queue)
-        self._trouble: str | None = None
+        self._last_error: str | None = None
         """None before the first contact."""
         self._warnings: dict[str, str] = {}
         self._changed: dict[tuple[str, int], None] = {}
         self._has_changes = asyncio.Event()
-        self._chores: dict[tuple[str, str], asyncio.Task[None]] = {}
+        self._pod_tasks: dict[tuple[str, str], asyncio.Task[None]] = {}
         """Running uploads and deletions, by kind and pod."""
         self._upload_slots = asyncio.Semaphore(MAX_UPLOADS)
         self._upload_errors: dict[str, str] = {}
@@ -66,24 +77,24 @@ class KubernetesEngine:
         return self._stores[queue]
 
     @contextlib.contextmanager
-    def _record_trouble(self) -> Iterator[None]:
+    def _record_error(self) -> Iterator[None]:
         try:
             yield
         except (ConnectError, EngineError) as error:
-            self._trouble = str(error)
+            self._last_error = str(error)
         else:
-            self._trouble = ""
+            self._last_error = ""
 
-    def trouble(self, node: str) -> str:
-        return self._trouble or ""
+    def last_error(self, node: str) -> str:
+        return self._last_error or ""
 
-    def ground(self, node: str) -> NodeCapabilities | None:
-        return NodeCapabilities(frozenset({SandboxLevel.CONTAINER})) if self._trouble == "" else None
+    def capabilities(self, node: str) -> NodeCapabilities | None:
+        return NodeCapabilities(frozenset({SandboxLevel.CONTAINER})) if self._last_error == "" else None
 
     async def inputs(self, spec: Spec) -> Mapping[str, int]:
         return {}
 
-    async def validate(self, order: Order) -> None:
+    async def validate(self, order: StartRequest) -> None:
         try:
             await check_order(self._api, self._settings.jobs, await self._nodes.translate(order))
         except (ApiRefusal, KubeconfigError) as error:
@@ -97,12 +108,12 @@ class KubernetesEngine:
         self._settings.guard.allow_changes()
         await self._nodes.cordon(node, drained, reason)
 
-    async def start(self, orders: Sequence[Order]) -> Sequence[AttemptReport]:
-        groups: dict[object, list[Order]] = defaultdict(list)
+    async def start(self, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
+        groups: dict[object, list[StartRequest]] = defaultdict(list)
         for order in orders:
             groups[order.key.id.number, order.allowed, order.excluded].append(order)
         reports: list[AttemptReport] = []
-        with self._record_trouble():
+        with self._record_error():
             await self._store.refresh()  # an attempt is rejected only if it is known not to exist
             for group in groups.values():
                 reports += await self._submit(group)
@@ -110,24 +121,24 @@ class KubernetesEngine:
             batches = self._store.find([order.key for order in orders])
             await self._watch.synchronize(list(self._store.batches.values()))
             reports += [self._report(batch, at) for batch, positions in batches for at in positions]
-            self._start_chores(*self._watch.pods.values())
+            self._start_pod_tasks(*self._watch.pods.values())
         return reports
 
-    async def _submit(self, orders: Sequence[Order]) -> list[AttemptReport]:
+    async def _submit(self, orders: Sequence[StartRequest]) -> list[AttemptReport]:
         """Return the rejections."""
         try:
             await self._store.submit(orders, await self._nodes.translate(orders[0]))
         except (UsageError, ApiRefusal, InputError, OutputError) as error:
             cause = Cause.REFUSED if _is_temporary(error) else Cause.INVALID
             return [
-                AttemptReport(order.key, Phase.ENDED, cause=cause, why=clean(str(error), 500), silent=True)
+                AttemptReport(order.key, Phase.ENDED, cause=cause, why=clean(str(error), 500), no_output=True)
                 for order in self._store.find_new(orders)
             ]
         return []
 
     async def poll(self, node: str, keys: Sequence[AttemptKey]) -> Sequence[AttemptReport]:
         reports: dict[AttemptKey, AttemptReport] = {}
-        with self._record_trouble():
+        with self._record_error():
             await self._store.refresh()
             with contextlib.suppress(ApiRefusal):
                 await self._store.delete_forgotten()
@@ -135,7 +146,7 @@ class KubernetesEngine:
             batches = list(self._store.batches.values())
             await self._watch.synchronize(batches)
             await self._read_warnings(batches)
-            self._start_chores(*self._watch.pods.values())
+            self._start_pod_tasks(*self._watch.pods.values())
             reports = {key: AttemptReport(key, Phase.UNKNOWN) for key in keys}
             for listed in batches:
                 if current := self._store.batches.get(listed.id):
@@ -165,7 +176,7 @@ class KubernetesEngine:
 
     def _handle_change(self, pod: PodState) -> None:
         self._announce(pod.batch, pod.position)
-        self._start_chores(pod)
+        self._start_pod_tasks(pod)
         if pod.started or pod.gone:
             self._upload_errors.pop(pod.uid, None)
 
@@ -181,7 +192,7 @@ class KubernetesEngine:
                 if (batch := self._store.batches.get(id)) and position in batch.keys:
                     yield self._report(batch, position)
 
-    def _start_chores(self, *pods: PodState) -> None:
+    def _start_pod_tasks(self, *pods: PodState) -> None:
         """Send inputs to pods that wait for them, and delete pods of forgotten attempts. Each poll repeats what failed."""
         for pod in pods:
             if pod.gone or pod.deadline or not (batch := self._store.batches.get(pod.batch)):
@@ -193,11 +204,11 @@ class KubernetesEngine:
                 self._spawn(("upload", pod.uid), self._upload(batch, pod))
 
     def _spawn(self, name: tuple[str, str], work: Coroutine[None, None, None]) -> None:
-        if name in self._chores:
+        if name in self._pod_tasks:
             work.close()
         else:
-            self._chores[name] = asyncio.create_task(work)
-            self._chores[name].add_done_callback(lambda _: self._chores.pop(name))
+            self._pod_tasks[name] = asyncio.create_task(work)
+            self._pod_tasks[name].add_done_callback(lambda _: self._pod_tasks.pop(name))
 
     async def _delete_unwanted(self, batch: JobBatch) -> None:
         with contextlib.suppress(ConnectError, EngineError):
@@ -213,16 +224,18 @@ class KubernetesEngine:
         else:
             await asyncio.sleep(5)  # the pod's status lags; do not send them twice
 
-    async def end(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
+    async def terminate(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
         slots = asyncio.Semaphore(MAX_SIGNALS)
 
         async def stop(pod: PodState) -> None:
             """Signal the job, because deleting the pod would lose its log and outputs."""
-            with contextlib.suppress(ConnectError, EngineError, TimeoutError):  # it has ended, or `end` is repeated
+            with contextlib.suppress(
+                ConnectError, EngineError, TimeoutError
+            ):  # it has ended, or `terminate` is repeated
                 async with slots, time_limit(SIGNAL_TIMEOUT):
                     await self._api.execute(pod.name, "job", [*SCRIPT, "stop_job", str(math.ceil(grace))])
 
-        with self._record_trouble():
+        with self._record_error():
             running: list[PodState] = []
             for batch, positions in await self._store.locate(keys):
                 pods = await self._store.list_pods(batch, positions)
@@ -236,7 +249,7 @@ class KubernetesEngine:
             await asyncio.gather(*map(stop, running))
 
     async def freeze(self, node: str, keys: Sequence[AttemptKey], frozen: bool) -> None:
-        if frozen and not self._trouble:
+        if frozen and not self._last_error:
             raise EngineError("the engine kubernetes cannot hold a job that it has accepted")
 
     async def _open(self, key: AttemptKey) -> PodFiles | None:
@@ -263,12 +276,12 @@ class KubernetesEngine:
             return ()
         return await asyncio.to_thread(store.local.unpack, key, patterns, into) if patterns else ()
 
-    async def files(self, node: str, key: AttemptKey) -> KeptFiles:
+    async def files(self, node: str, key: AttemptKey) -> UnfetchedFiles:
         local = self._get_store(key.queue).local
         if kept := await asyncio.to_thread(local.list_kept, key):
             return kept
         pod = await self._open(key)
-        return await pod.save_written(local, key) if pod and pod.available else KeptFiles()
+        return await pod.save_written(local, key) if pod and pod.available else UnfetchedFiles()
 
     async def keep(self, node: str, keys: Sequence[AttemptKey]) -> None:
         """Delete the pods whose files are on this machine. The others stay, and are reported again."""
@@ -281,7 +294,7 @@ class KubernetesEngine:
 
         await asyncio.gather(*(self._run_until_close(release(key)) for key in keys))
 
-    async def forget(self, node: str, keys: Sequence[AttemptKey]) -> None:
+    async def remove(self, node: str, keys: Sequence[AttemptKey]) -> None:
         async def remove(store: BatchStore) -> None:
             await asyncio.to_thread(store.local.discard, keys)
             with contextlib.suppress(ConnectError):  # the next poll reports them again
@@ -313,8 +326,11 @@ class KubernetesEngine:
         await self._watch.close()
         if self._removals:
             await asyncio.wait(self._removals, timeout=CLOSE_TIMEOUT)
-        tasks = [*self._removals, *self._chores.values()]
+        tasks = [*self._removals, *self._pod_tasks.values()]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         await self._api.close()
+
+
+install_aliases(__name__)

@@ -13,7 +13,7 @@ from pathlib import Path
 from ....errors import UsageError
 from ....model import clean
 from ....settings import JobSettings
-from ...model import Order, SandboxLevel, Spec
+from ...model import SandboxLevel, Spec, StartRequest
 from .api import Json
 
 QUEUE, NUMBER, BATCH = "gridtui/queue", "gridtui/number", "gridtui/batch"
@@ -88,8 +88,8 @@ def _build_volumes(spec: Spec, options: Options, batch: str) -> tuple[list[Json]
         ({"emptyDir": {"medium": "Memory"}}, "/dev/shm", True),  # noqa: S108 - the default has only 64 MB
     ]
     wanted += [
-        ({"hostPath": {"path": one.path, "type": "Directory"}}, one.inside or one.path, one.writable)
-        for one in spec.sandbox.mounts
+        ({"hostPath": {"path": mount.path, "type": "Directory"}}, mount.inside or mount.path, mount.writable)
+        for mount in spec.sandbox.mounts
     ]
     wanted += [
         ({"persistentVolumeClaim": {"claimName": name}}, path, mode == ":rw") for name, path, mode in options["claim"]
@@ -102,7 +102,7 @@ def _build_volumes(spec: Spec, options: Options, batch: str) -> tuple[list[Json]
     return list(volumes.values()), mounts
 
 
-def _build_affinity(order: Order) -> Json:
+def _build_affinity(order: StartRequest) -> Json:
     affinity: Json = {}
     if rules := [
         {"key": HOSTNAME, "operator": operator, "values": list(names)}
@@ -120,11 +120,11 @@ def _build_affinity(order: Order) -> Json:
     return affinity
 
 
-def _build_labels(order: Order, batch: str) -> Json:
+def _build_labels(order: StartRequest, batch: str) -> Json:
     return {QUEUE: order.key.queue, NUMBER: str(order.key.id.number), BATCH: batch}
 
 
-def build_pod(order: Order, settings: JobSettings, batch: str, *, uploads: bool = False) -> Json:
+def build_pod(order: StartRequest, settings: JobSettings, batch: str, *, uploads: bool = False) -> Json:
     """Return a template that meets the `restricted` pod security standard, unless the job asks for more. Raises UsageError.
 
     The order's nodes are host name labels. With `uploads`, the pod first waits for its inputs.
@@ -181,7 +181,7 @@ def build_pod(order: Order, settings: JobSettings, batch: str, *, uploads: bool 
     return {"metadata": {"labels": _build_labels(order, batch), "annotations": annotations}, "spec": pod}
 
 
-def build_job(orders: Sequence[Order], name: str, pod: Json) -> Json:
+def build_job(orders: Sequence[StartRequest], name: str, pod: Json) -> Json:
     """Return a Job that runs each order at most once, whatever happens to the others."""
     annotations = {KEYS: " ".join(str(order.key) for order in orders), "gridtui/name": clean(orders[0].spec.name, 200)}
     return {
@@ -199,7 +199,7 @@ def build_job(orders: Sequence[Order], name: str, pod: Json) -> Json:
     }
 
 
-def build_dependants(order: Order, batch: str, files: Mapping[str, bytes]) -> dict[str, Json]:
+def build_dependants(order: StartRequest, batch: str, files: Mapping[str, bytes]) -> dict[str, Json]:
     """Return the objects that must exist before the Job, by resource."""
     metadata = {"name": f"gridtui-{batch}", "labels": _build_labels(order, batch)}
     files = {"pod.sh": Path(__file__).with_name("pod.sh").read_bytes(), **files}

@@ -53,9 +53,9 @@ class PodState:
 
     def get_state(self, container: str, state: str) -> Json | None:
         """Return the details if the container is `waiting`, `running` or `terminated`, as asked."""
-        for one in (*self.status.get("initContainerStatuses", ()), *self.status.get("containerStatuses", ())):
-            if one["name"] == container:
-                details: Json | None = one.get("state", {}).get(state)
+        for status in (*self.status.get("initContainerStatuses", ()), *self.status.get("containerStatuses", ())):
+            if status["name"] == container:
+                details: Json | None = status.get("state", {}).get(state)
                 return details
         return None
 
@@ -108,7 +108,14 @@ def parse_pod(pod: Json, *, gone: bool = False) -> PodState:
 
 
 def _find_condition(status: Json, kind: str, value: str = "True") -> Json:
-    return next((one for one in status.get("conditions", ()) if (one["type"], one["status"]) == (kind, value)), {})
+    return next(
+        (
+            condition
+            for condition in status.get("conditions", ())
+            if (condition["type"], condition["status"]) == (kind, value)
+        ),
+        {},
+    )
 
 
 def describe(details: Json) -> str:
@@ -131,7 +138,7 @@ def build_report(batch: JobBatch, position: int, pod: PodState | None, warnings:
     elif pod and (pod.started or not cancelled):
         report = _report_pod(report, pod, cancelled, warnings.get(pod.uid, ""))
     elif cancelled:
-        report = replace(_end(report, Cause.CANCELLED), silent=True)
+        report = replace(_end(report, Cause.CANCELLED), no_output=True)
     elif position in batch.finished:
         report = replace(report, phase=Phase.LOST, why="the pod was deleted")
     else:
@@ -241,7 +248,7 @@ def build_nodes(nodes: Sequence[Json], pods: Sequence[Json] | None) -> list[Engi
     used: dict[str, Counter[str]] = defaultdict(Counter)
     for pod in pods or ():
         used[pod["spec"].get("nodeName", "")] += _count_requests(pod["spec"])
-    found = []
+    engine_nodes = []
     for node in nodes:
         metadata, spec, status = node["metadata"], node.get("spec", {}), node.get("status", {})
         state, closed = ("Ready", "") if _find_condition(status, "Ready") else ("NotReady", "not ready")
@@ -249,11 +256,11 @@ def build_nodes(nodes: Sequence[Json], pods: Sequence[Json] | None) -> list[Engi
             state += ",SchedulingDisabled"
             closed = describe({"reason": "cordoned", "message": metadata.get("annotations", {}).get("gridtui/drained")})
         # A job can tolerate other taints.
-        taints = [clean(one["key"]) for one in spec.get("taints", ()) if one["effect"] != "PreferNoSchedule"]
+        taints = [clean(taint["key"]) for taint in spec.get("taints", ()) if taint["effect"] != "PreferNoSchedule"]
         closed = closed or next((f"taint {key}" for key in taints if key.endswith(("-pressure", "/control-plane"))), "")
         total = _count_resources(status.get("allocatable", {}))
         free = total - used[metadata["name"]]
-        one = EngineNode(
+        engine_node = EngineNode(
             "kubernetes",
             clean(metadata["name"]),
             state,
@@ -264,8 +271,11 @@ def build_nodes(nodes: Sequence[Json], pods: Sequence[Json] | None) -> list[Engi
             labels={"taints": ",".join(taints)} if taints else {},
         )
         if pods is not None:
-            one = replace(
-                one, free_cpus=free["cpu"] / 1000, free_memory=free["memory"] // 1000, free_gpus=free["gpu"] // 1000
+            engine_node = replace(
+                engine_node,
+                free_cpus=free["cpu"] / 1000,
+                free_memory=free["memory"] // 1000,
+                free_gpus=free["gpu"] // 1000,
             )
-        found.append(one)
-    return found
+        engine_nodes.append(engine_node)
+    return engine_nodes

@@ -19,7 +19,7 @@ from typing import IO
 
 from ...._base.store import ensure_state_dir
 from ....errors import ConnectError, EngineError, OutputError
-from ...model import AttemptKey, KeptFiles, Spec
+from ...model import AttemptKey, Spec, UnfetchedFiles
 from ..archives import build_pack_script, pack_inputs, unpack_outputs
 from ..wrapper import parse_files
 from .api import ApiClient, translate_write_errors
@@ -65,12 +65,12 @@ class LocalFiles:
             for suffix in ("report", "tar"):
                 (directory / f"{key}.{suffix}").unlink(missing_ok=True)
 
-    def pack(self, spec: Spec, number: int, batch: str, room: int) -> bytes | None:
-        """Return the archive of the inputs if it fits into `room`; otherwise store it."""
+    def pack(self, spec: Spec, number: int, batch: str, max_bytes: int) -> bytes | None:
+        """Return the archive of the inputs if it fits into `max_bytes`; otherwise store it."""
         path = self.path(f"{number}-{batch}.inputs")
         with _create_atomically(path) as stream:
             pack_inputs(spec, stream)
-        if path.stat().st_size > room:
+        if path.stat().st_size > max_bytes:
             return None
         content = path.read_bytes()
         path.unlink()
@@ -81,15 +81,15 @@ class LocalFiles:
         if size > min(KEEP_BYTES, shutil.disk_usage(self.path()).free // 2):
             return False
         with contextlib.suppress(FileNotFoundError):  # another transfer is doing the same
-            found = {path: path.stat() for path in self.path().iterdir() if path.suffix in (".tar", ".part")}
-            for path, status in sorted(found.items(), key=lambda pair: -pair[1].st_mtime):
+            stats = {path: path.stat() for path in self.path().iterdir() if path.suffix in (".tar", ".part")}
+            for path, status in sorted(stats.items(), key=lambda pair: -pair[1].st_mtime):
                 size += status.st_size
                 if time.time() - status.st_mtime > KEEP_SECONDS or (size > KEEP_BYTES and path.suffix == ".tar"):
                     path.with_suffix(".report").unlink(missing_ok=True)
                     path.unlink()
         return True
 
-    def list_kept(self, key: AttemptKey) -> KeptFiles | None:
+    def list_kept(self, key: AttemptKey) -> UnfetchedFiles | None:
         with contextlib.suppress(FileNotFoundError):
             return parse_files(self.path(f"{key}.report").read_bytes())
         return None
@@ -154,7 +154,7 @@ class PodFiles:
             await self._api.execute(self._pod.name, "files", command, stdout=stream, limit=MAX_OUTPUTS)
             return await asyncio.to_thread(unpack_outputs, stream, patterns, into)
 
-    async def save_written(self, local: LocalFiles, key: AttemptKey) -> KeptFiles:
+    async def save_written(self, local: LocalFiles, key: AttemptKey) -> UnfetchedFiles:
         """List the files that the job wrote, and copy them to this machine if they fit."""
         await self._copy("report", 0, REPORT_SIZE, report := io.BytesIO())
         kept = parse_files(report.getvalue())

@@ -12,9 +12,10 @@ from pathlib import Path
 from typing import ClassVar, Literal
 
 from ...._base.cancellation import time_limit
+from ...._base.compat import install_aliases
 from ....errors import EngineError, SshError
 from ....model import clean
-from ...model import AttemptKey, AttemptReport, EngineNode, KeptFiles, Order, Phase, Spec
+from ...model import AttemptKey, AttemptReport, EngineNode, Phase, Spec, StartRequest, UnfetchedFiles
 from ..protocol import NodeCapabilities, NodeSource
 from .commands import SlurmBusyError, SlurmCommands
 from .files import AttemptFiles
@@ -34,7 +35,7 @@ class SlurmEngine:
     """Use it within one event loop, and call `close` at the end."""
 
     name: ClassVar[str] = "slurm"
-    places: ClassVar[bool] = False
+    self_placing: ClassVar[bool] = True
     can_hold: ClassVar[bool] = True
 
     def __init__(self, nodes: NodeSource, queue: str = "") -> None:
@@ -51,18 +52,18 @@ class SlurmEngine:
     async def inputs(self, spec: Spec) -> Mapping[str, int]:
         return {}
 
-    def ground(self, node: str) -> NodeCapabilities | None:
+    def capabilities(self, node: str) -> NodeCapabilities | None:
         return None
 
-    def trouble(self, node: str) -> str:
-        return self._tracker.trouble or self._submit_error
+    def last_error(self, node: str) -> str:
+        return self._tracker.last_error or self._submit_error
 
-    async def validate(self, order: Order) -> None:
+    async def validate(self, order: StartRequest) -> None:
         with contextlib.suppress(SlurmBusyError):
             await self._submitter.validate(order)
 
-    async def start(self, orders: Sequence[Order]) -> Sequence[AttemptReport]:
-        groups: dict[object, list[Order]] = defaultdict(list)
+    async def start(self, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
+        groups: dict[object, list[StartRequest]] = defaultdict(list)
         for order in orders:
             groups[order.key.id.number, order.allowed, order.excluded].append(order)
         rejected: list[AttemptReport] = []
@@ -110,13 +111,13 @@ class SlurmEngine:
                 await tracker.refresh(interval)
             tracker.changed.clear()
             reports = tracker.build_reports()
-            before, sent = sent, {key: (one.phase, one.node, one.why) for key, one in reports.items()}
+            before, sent = sent, {key: (report.phase, report.node, report.why) for key, report in reports.items()}
             for key, report in reports.items():
                 if before.get(key) != sent[key]:
                     self._last_change = time.monotonic()
                     yield report
 
-    async def end(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
+    async def terminate(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
         await self._journal.abandon(keys)
         if not await self._refresh():
             return
@@ -153,8 +154,8 @@ class SlurmEngine:
             raise EngineError(f"the files of job {key.id} no longer exist")
         return await self._files.fetch(task, patterns, into, log, limit)
 
-    async def files(self, node: str, key: AttemptKey) -> KeptFiles:
-        return await self._files.list_files(task) if (task := await self._find(key)) else KeptFiles()
+    async def files(self, node: str, key: AttemptKey) -> UnfetchedFiles:
+        return await self._files.list_files(task) if (task := await self._find(key)) else UnfetchedFiles()
 
     async def keep(self, node: str, keys: Sequence[AttemptKey]) -> None:
         await self._set_state(keys, "kept")
@@ -162,7 +163,7 @@ class SlurmEngine:
             self._files.drop(key)
         await self._tracker.clean_up(())
 
-    async def forget(self, node: str, keys: Sequence[AttemptKey]) -> None:
+    async def remove(self, node: str, keys: Sequence[AttemptKey]) -> None:
         await self._journal.abandon(keys)
         chosen = set(keys)
         await self._journal.remove([task for task in self._tracker.foreign if task.key in chosen])
@@ -202,3 +203,6 @@ class SlurmEngine:
         await self._tracker.close()
         await self._commands.login.close()
         await self._journal.close()
+
+
+install_aliases(__name__)

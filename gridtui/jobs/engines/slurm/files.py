@@ -19,7 +19,7 @@ from pathlib import Path
 from ...._base.cancellation import time_limit
 from ....errors import ConnectError, EngineError, OutputError, SshError
 from ....model import Node
-from ...model import AttemptKey, KeptFiles
+from ...model import AttemptKey, UnfetchedFiles
 from .. import archives, wrapper
 from ..login import LoginHost, last_line
 from ..protocol import NodeSource
@@ -102,7 +102,7 @@ class AttemptFiles:
         """Find the directories of tasks with the same array and node. Without an error, the remaining ones do not exist."""
         array, node = tasks[0].array, tasks[0].node
         keys = {str(task.key).encode(): task.key for task in tasks}
-        found: dict[AttemptKey, AttemptDirectory] = {}
+        directories: dict[AttemptKey, AttemptDirectory] = {}
         errors: dict[str, SshError | EngineError] = {}
 
         async def scan(host: str) -> None:
@@ -113,12 +113,16 @@ class AttemptFiles:
                 return
             for name, origin, log, report in _SCANNED.findall(output):
                 # A requeued job leaves a directory without a report on its earlier node.
-                if (key := keys.get(name)) and (report or key not in found or host == node):
-                    found[key] = AttemptDirectory(host, parse_node_name(origin.decode()), base64.b64decode(log), report)
+                if (key := keys.get(name)) and (report or key not in directories or host == node):
+                    directories[key] = AttemptDirectory(
+                        host, parse_node_name(origin.decode()), base64.b64decode(log), report
+                    )
                     self._hosts[key] = self._likely[node] = host
 
         def is_complete() -> bool:
-            return sum(bool(one.report) or node in (one.host, one.node) for one in found.values()) == len(keys)
+            return sum(
+                bool(directory.report) or node in (directory.host, directory.node) for directory in directories.values()
+            ) == len(keys)
 
         own = node if self.is_reachable(node, array.user) else ""
         hosts = (self._likely.get(node), self.current_login, array.login, own, *others)
@@ -131,18 +135,18 @@ class AttemptFiles:
             while pending and not is_complete():
                 _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            for one in pending:
-                one.cancel()
+            for other in pending:
+                other.cancel()
             await asyncio.gather(*pending, return_exceptions=True)
-        return found, errors.get(own) if own else next(iter(errors.values()), None)
+        return directories, errors.get(own) if own else next(iter(errors.values()), None)
 
     @contextlib.asynccontextmanager
     async def _visit(self, task: SlurmTask) -> AsyncIterator[str]:
         """Yield a host that sees the directory; "" if there is none."""
         try:
             if task.key not in self._hosts and task.node:
-                found, error = await self.locate([task])
-                if error and not found:
+                directories, error = await self.locate([task])
+                if error and not directories:
                     raise error
             yield self._hosts.get(task.key, "")
         except SshError:
@@ -156,13 +160,13 @@ class AttemptFiles:
             script = 'tail -c "+$2" "$1/log" 2>/dev/null | head -c "$3"'
             return await self.run(host, script, task.directory, str(offset + 1), str(limit)) if host else b""
 
-    async def list_files(self, task: SlurmTask) -> KeptFiles:
+    async def list_files(self, task: SlurmTask) -> UnfetchedFiles:
         counter = await asyncio.to_thread((Path(__file__).parents[2] / "runner" / "files.sh").read_text)
         async with self._visit(task) as host:
             # A killed wrapper leaves no report.
             script = f'{counter}\ncd "$1" 2>/dev/null || exit 0\nhead -c 4096 report || LC_ALL=C count_files'
             output = await self.run(host, script, task.directory) if host else b""
-        return wrapper.parse_files(output) if output else KeptFiles()
+        return wrapper.parse_files(output) if output else UnfetchedFiles()
 
     async def fetch(self, task: SlurmTask, patterns: Sequence[str], into: Path, log: Path, limit: int) -> Sequence[str]:
         """Implement `Engine.fetch`."""
@@ -189,8 +193,8 @@ class AttemptFiles:
     async def remove(self, tasks: Sequence[SlurmTask]) -> None:
         """Remove the directories of tasks with the same array and node."""
         if unknown := [task for task in tasks if task.key not in self._hosts]:
-            found, error = await self.locate(unknown)
-            if error and len(found) < len(unknown):
+            directories, error = await self.locate(unknown)
+            if error and len(directories) < len(unknown):
                 raise error
         by_host: dict[str, list[SlurmTask]] = defaultdict(list)
         for task in tasks:

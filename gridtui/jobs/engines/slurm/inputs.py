@@ -19,7 +19,7 @@ from typing import IO
 from ...._base.store import ensure_state_dir
 from ....errors import EngineError, SshError, StagingError
 from ....ssh import quote
-from ...model import Order
+from ...model import StartRequest
 from .. import archives
 from ..login import LoginHost
 from .files import AttemptFiles
@@ -47,7 +47,9 @@ class InputUploader:
         self._large: set[str] = set()
         """Snapshots that need no packing to know their size."""
 
-    async def deliver(self, order: Order, root: str, login: str, nodes: Sequence[str]) -> tuple[str, set[str] | None]:
+    async def deliver(
+        self, order: StartRequest, root: str, login: str, nodes: Sequence[str]
+    ) -> tuple[str, set[str] | None]:
         """Return a command that creates `inputs.tar`, and those of `nodes` on which it works; None for all nodes.
 
         Raises InputError, StagingError, SshError.
@@ -65,7 +67,7 @@ class InputUploader:
                     self._large.add(name)
                 await self._journal.add_uploads(order.key, (login, *nodes), folder)
                 own = await self._files.run(login, PREPARE_ROOT + _IDENTIFY, root, folder, login, name)
-                answers = {login: own} | await self._ask([one for one in nodes if one != login], root, folder, name)
+                answers = {login: own} | await self._ask([node for node in nodes if node != login], root, folder, name)
                 systems: dict[bytes, list[str]] = defaultdict(list)
                 for host, answer in answers.items():
                     systems[answer.partition(b"\n")[0]].append(host)
@@ -102,7 +104,7 @@ class InputUploader:
             await asyncio.gather(*pending, return_exceptions=True)
         return answers
 
-    async def _upload(self, order: Order, archive: IO[bytes], host: str, path: str) -> None:
+    async def _upload(self, order: StartRequest, archive: IO[bytes], host: str, path: str) -> None:
         if not archive.seek(0, os.SEEK_END):
             await asyncio.to_thread(archives.pack_inputs, order.spec, archive)
         size = archive.tell()

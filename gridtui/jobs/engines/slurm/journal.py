@@ -97,7 +97,9 @@ class SlurmJournal:
 
     async def _select(self, condition: str, values: Sequence[str]) -> list[SlurmTask]:
         return await self._call(
-            lambda database: [_load_task(row) for one in values for row in database.rows(_SELECT + condition, (one,))]
+            lambda database: [
+                _load_task(row) for value in values for row in database.rows(_SELECT + condition, (value,))
+            ]
         )
 
     async def find(self, keys: Iterable[AttemptKey]) -> list[SlurmTask]:

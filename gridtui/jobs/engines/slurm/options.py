@@ -59,7 +59,7 @@ def _reject_unsupported(spec: Spec) -> None:
         (spec.sandbox.image, "--image", "start the container in the job's command"),
         (spec.sandbox.least > SandboxLevel.PLAIN, "--sandbox", "use --engine ssh"),
         (
-            any(one.inside not in ("", one.path) for one in spec.sandbox.mounts),
+            any(mount.inside not in ("", mount.path) for mount in spec.sandbox.mounts),
             "--mount with another path",
             "Slurm's jobs see all directories of their node",
         ),
@@ -90,7 +90,9 @@ def format_options(options: Mapping[str, str]) -> list[str]:
 
 def format_ranges(numbers: Iterable[int]) -> str:
     """Return `1-3,7`."""
-    runs = ([one for _, one in run] for _, run in groupby(enumerate(sorted(numbers)), lambda pair: pair[1] - pair[0]))
+    runs = (
+        [index for _, index in run] for _, run in groupby(enumerate(sorted(numbers)), lambda pair: pair[1] - pair[0])
+    )
     return ",".join(f"{run[0]}-{run[-1]}" if run[1:] else str(run[0]) for run in runs)
 
 

@@ -147,7 +147,7 @@ def explain_end(report: AttemptReport, job: SlurmJob | None, *, began: bool, can
         return replace(report, cause=Cause.EXIT, exit=report.exit or None, why="terminated by Slurm or on the node")
     if cause is None:
         return lost
-    report = replace(report, phase=Phase.ENDED, cause=cause, silent=not began, files=None if began else 0, why="")
+    report = replace(report, phase=Phase.ENDED, cause=cause, no_output=not began, files=None if began else 0, why="")
     if job and began:
         report = replace(report, elapsed=job.elapsed)
     if job is None or cause is not Cause.EXIT:
@@ -208,5 +208,5 @@ def _drop_placeholder(text: str) -> str:
 
 def _count_gpus(gres: str) -> int:
     """Parse `gpu:a100:2(S:0,1),gpu:1`."""
-    parts = [one.split(":") for one in re.sub(r"\([^)]*\)", "", gres).split(",")]
+    parts = [part.split(":") for part in re.sub(r"\([^)]*\)", "", gres).split(",")]
     return sum(_parse_number(part[-1]) or 0 for part in parts if part[0] == "gpu")

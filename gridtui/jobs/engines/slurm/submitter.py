@@ -12,7 +12,7 @@ from ....errors import EngineError, InputError, StagingError, UsageError
 from ....model import clean
 from ....settings import SlurmSettings
 from ....ssh import quote
-from ...model import AttemptReport, Cause, Order, Phase
+from ...model import AttemptReport, Cause, Phase, StartRequest
 from ..wrapper import build_wrapper
 from .commands import SlurmBusyError, SlurmCluster, SlurmCommands
 from .files import AttemptFiles
@@ -42,7 +42,7 @@ class ArraySubmitter:
         self._settings, self._commands, self._journal = settings, commands, journal
         self._files, self._uploader = files, uploader
 
-    async def validate(self, order: Order) -> tuple[SlurmCluster, dict[str, str], set[str]]:
+    async def validate(self, order: StartRequest) -> tuple[SlurmCluster, dict[str, str], set[str]]:
         """Return the cluster, the options and the allowed nodes. Raises UsageError or SlurmBusyError."""
         options = build_options(order.spec, self._settings)
         cluster = await self._commands.describe(max_age=2)
@@ -68,7 +68,7 @@ class ArraySubmitter:
                 raise UsageError(error.message, hint=f"compare {wanted} with: sinfo -Nl") from None
         return cluster, options, allowed & cluster.nodes.keys()
 
-    async def submit(self, orders: Sequence[Order]) -> list[AttemptReport]:
+    async def submit(self, orders: Sequence[StartRequest]) -> list[AttemptReport]:
         """Submit the new orders of one submission, and return the rejections."""
         async with self._uploader.locks[orders[0].key.id.number]:
             by_key = {order.key: order for order in orders}
@@ -80,11 +80,11 @@ class ArraySubmitter:
                 cause = Cause.INVALID if isinstance(error, UsageError | InputError) else Cause.REFUSED
                 keys = await self._journal.abandon([order.key for order in left])
                 return [
-                    AttemptReport(key, Phase.ENDED, cause=cause, why=clean(str(error)), silent=True) for key in keys
+                    AttemptReport(key, Phase.ENDED, cause=cause, why=clean(str(error)), no_output=True) for key in keys
                 ]
             return []
 
-    async def _submit_all(self, left: list[Order]) -> None:
+    async def _submit_all(self, left: list[StartRequest]) -> None:
         """Removes orders from `left` as Slurm accepts them."""
         first = left[0]
         cluster, options, allowed = await self.validate(first)  # Slurm does not check held jobs
@@ -136,23 +136,23 @@ class ArraySubmitter:
         """Return the inventory nodes that get large inputs, the least busy first."""
         nodes = sorted(
             (cluster.nodes[name].summary for name in usable),
-            key=lambda one: (-(one.free_cpus or 0), one.closed, one.name),
+            key=lambda node: (-(node.free_cpus or 0), node.closed, node.name),
         )
         names = [cluster.names.to_inventory(node.name) for node in nodes]
         names = [name for name in names if self._files.is_reachable(name, cluster.user)]
         return names[: max(count, MIN_UPLOADS)] if options.keys().isdisjoint(_NODE_OPTIONS) else names
 
 
-def choose_indices(orders: Sequence[Order], limit: int) -> Sequence[int | None]:
+def choose_indices(orders: Sequence[StartRequest], limit: int) -> Sequence[int | None]:
     """Return Slurm's array indices: the jobs' own if possible, so that squeue shows them."""
     own = [order.key.id.index for order in orders]
     if not limit or own == [None]:
         return [None]
-    return own if len({one for one in own if one is not None and one < limit}) == len(own) else range(len(own))
+    return own if len({index for index in own if index is not None and index < limit}) == len(own) else range(len(own))
 
 
 def build_script(
-    orders: Sequence[Order], indices: Sequence[int | None], root: str, inputs: str, reachable: Mapping[str, str]
+    orders: Sequence[StartRequest], indices: Sequence[int | None], root: str, inputs: str, reachable: Mapping[str, str]
 ) -> bytes:
     """Return the batch script without its header. `reachable` maps Slurm's node names to those of the inventory."""
     lines = [
@@ -170,7 +170,7 @@ def build_script(
     return "\n".join(lines).encode() + build_wrapper(orders, under_slurm=True)
 
 
-def _make_name(order: Order) -> str:
+def _make_name(order: StartRequest) -> str:
     """The user's name comes first, because squeue shows eight characters."""
     name = re.sub(r"[^\w-]+", "_", order.spec.name, flags=re.ASCII)[:30] or "job"
     return f"{name}.{order.key.id.number}.gridtui-{order.key.queue}-{secrets.token_hex(5)}"

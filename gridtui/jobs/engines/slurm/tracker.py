@@ -43,7 +43,7 @@ class TaskTracker:
     ) -> None:
         self._queue, self._lost_after = queue, lost_after
         self._commands, self._journal, self._files, self._uploader = commands, journal, files, uploader
-        self.trouble = ""
+        self.last_error = ""
         self.tasks: dict[AttemptKey, SlurmTask] = {}
         self.jobs: dict[AttemptKey, SlurmJob] = {}
         """Slurm's records in the last round."""
@@ -67,16 +67,16 @@ class TaskTracker:
                 began = time.monotonic()
                 try:
                     await self._run_round()
-                    self.trouble = ""
+                    self.last_error = ""
                 except (SshError, EngineError, StateError) as error:
                     # Slurm's programs retry for many seconds, so waiting callers share the failure.
-                    self.trouble, began = str(error), time.monotonic() + FAILURE_PAUSE
+                    self.last_error, began = str(error), time.monotonic() + FAILURE_PAUSE
                     # This machine may be offline, which says nothing about compute nodes.
                     self._missing.clear()
                     self._files.unreachable_since.clear()
                 self.refreshed = began
                 self.changed.set()
-        return not self.trouble
+        return not self.last_error
 
     async def _run_round(self) -> None:
         cluster = await self._commands.describe(max_age=300)
@@ -85,7 +85,7 @@ class TaskTracker:
         tasks = await self._journal.list_tasks(self._queue)
         controllers = set(cluster.name.split())
         self.foreign = [
-            one for one in tasks if one.state == "open" and controllers.isdisjoint(one.array.cluster.split())
+            task for task in tasks if task.state == "open" and controllers.isdisjoint(task.array.cluster.split())
         ]
         if self.foreign:
             raise EngineError(
@@ -169,10 +169,10 @@ class TaskTracker:
                 array_listed |= any((job.name, job.state) == (tasks[0].array.name, "CANCELLED") for job in history)
         # Such a task may have run anywhere while no dispatcher was watching.
         unseen = {task.key for task in tasks if task.key not in self.jobs and task.kill_at is None}
-        found, error = await self._files.locate(tasks, self._files.list_reachable(cluster) if unseen else ())
+        directories, error = await self._files.locate(tasks, self._files.list_reachable(cluster) if unseen else ())
         results = {}
         for task in tasks:
-            directory, job = found.get(task.key), jobs.get(task.key)
+            directory, job = directories.get(task.key), jobs.get(task.key)
             node = cluster.names.to_inventory(directory.node if directory else job.node if job else "") or task.node
             report = replace(_read_report(task.key, node, directory), engine_id=task.id)
             if error and not directory and (node or task.key in unseen) and not (job and job.phase is Phase.LOST):
@@ -186,7 +186,9 @@ class TaskTracker:
                 # Slurm keeps no record of an element that is cancelled while it waits.
                 cancelled = task.kill_at is not None or (array_listed and not node and not job)
                 results[task.key] = explain_end(report, job, began=bool(directory), cancelled=cancelled)
-        await self._journal.update("node", {key: one.node for key, one in results.items() if one.node != tasks[0].node})
+        await self._journal.update(
+            "node", {key: report.node for key, report in results.items() if report.node != tasks[0].node}
+        )
         self.results |= results
         self.changed.set()
 
@@ -201,10 +203,12 @@ class TaskTracker:
             await self._files.remove(group)
             await self._journal.remove(group)
 
-        work = [self._spawn(frozenset(task.key for task in one), partial(remove, one)) for one in _group_tasks(tasks)]
+        work = [
+            self._spawn(frozenset(task.key for task in other), partial(remove, other)) for other in _group_tasks(tasks)
+        ]
         uploads = await self._journal.list_unused_uploads(self._queue)
-        work += [self._spawn(one, partial(self._uploader.remove_unused, self._queue, *one)) for one in uploads]
-        return [one for one in work if one]
+        work += [self._spawn(upload, partial(self._uploader.remove_unused, self._queue, *upload)) for upload in uploads]
+        return [task for task in work if task]
 
     def _spawn(self, name: Hashable, work: Callable[[], Awaitable[None]]) -> asyncio.Task[None] | None:
         """Start work unless it is running or has just failed. Later rounds repeat what is left."""
@@ -231,8 +235,8 @@ class TaskTracker:
     async def close(self) -> None:
         if work := list(self._background.values()):
             await asyncio.wait(work, timeout=2)  # let removals finish
-            for one in work:
-                one.cancel()
+            for task in work:
+                task.cancel()
             await asyncio.wait(work)
 
 

@@ -107,12 +107,14 @@ class PbsTranslator(OptionTranslator):
                 self.add_field("disk", str(self.parse_size(value)))
             case "walltime":
                 parts = value.split(":")
-                if len(parts) > 3 or not all(re.fullmatch(r"[0-9]{1,8}(\.[0-9]+)?", one, re.ASCII) for one in parts):
+                if len(parts) > 3 or not all(
+                    re.fullmatch(r"[0-9]{1,8}(\.[0-9]+)?", other, re.ASCII) for other in parts
+                ):
                     self.add_wall_time(value, 1, "PBS reads seconds, MM:SS and HH:MM:SS")
                     return
                 seconds = 0
-                for one in parts:
-                    seconds = 60 * seconds + int(float(one))
+                for part in parts:
+                    seconds = 60 * seconds + int(float(part))
                 self.add_field("wall", f"{seconds}s")
             case "host" | "vnode":
                 self.nodes = value

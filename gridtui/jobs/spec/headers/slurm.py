@@ -136,7 +136,7 @@ class SlurmTranslator(OptionTranslator):
                 self.mark_line("error")
             case "dependency":
                 kinds = {"afterok": "", "afterany": ":any", "afternotok": ":failed"}
-                self.add_dependencies(value, kinds, lambda one: one.replace("_", "."))
+                self.add_dependencies(value, kinds, lambda id: id.replace("_", "."))
             case "chdir":
                 self.folder = value
                 self.warn(f"{option}: the job runs in its own directory; --input sends files there")

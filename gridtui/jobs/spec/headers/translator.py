@@ -125,8 +125,8 @@ class OptionTranslator:
             kind, *ids = part.split(":")
             if kind not in kinds or not ids or "?" in part:
                 self.fail(f"unknown dependency `{clean(part, 60)}`", f"use {', '.join(kinds)}, each with :ID")
-            for one in ids:
-                self.add_field("after", f"{element(one)}{kinds[kind]}")
+            for id in ids:
+                self.add_field("after", f"{element(id)}{kinds[kind]}")
 
     def add_variables(self, text: str, option: str) -> None:
         for part in re.split(r",(?=[A-Za-z_]\w*(?:[=,]|$))", text):
@@ -149,7 +149,7 @@ class OptionTranslator:
         memory = self.memory or self.memory_per_cpu * tasks * cpus or self.memory_per_gpu * gpus
         if memory:
             self.add_field("memory", str(memory))
-        log = next((one for one in (self.log, self.error) if one not in ("", "/dev/null", "none")), "")
+        log = next((path for path in (self.log, self.error) if path not in ("", "/dev/null", "none")), "")
         if self.error and self.error != self.log:
             self.line = self.lines["error"]
             self.warn("standard output and standard error go to one file")

@@ -1,4 +1,4 @@
-# Prints the changes that this sshd needs, as JSON. Read-only. Runs appended to daemon.sh.
+# Finds the changes that this sshd needs, for the module gridtui_ssh_plan. Read-only. Runs appended to daemon.sh, which the guard also needs.
 #
 #   plan present GROUP USER,USER... [close]    GROUP empty: do not set AllowGroups
 #   plan absent GROUP '' [close]               close: the port of this login may be closed
@@ -24,15 +24,18 @@ FIREWALL=/etc/gridtui/firewall.nft
 HEADER='# Made by gridtui (playbook ssh).'
 verb=$1
 
-json() { awk '{ gsub(/[^ -~]/, "?"); gsub(/\\/, "\\\\"); gsub(/"/, "\\\""); printf "%s%s", sep, $0; sep = "\\n" }'; }
+# report KIND VALUE...: one record for the module.
+report() { printf '%s\0' $# "$@" >&3; }
+exec 3>&1 >/dev/null
 
 refuse() {
     [ "$verb" = absent ] || cat >/dev/null # Ansible hides this error if its input is not read
-    printf '{"refused": "%s"}\n' "$(printf '%s\n' "$*" | json)"
+    report refused "$*"
     exit 0
 }
 
-note() { notes="$notes${notes:+, }\"$(printf '%s\n' "$*" | json)\""; }
+note() { report notes "$*"; }
+change() { differs=true && report "$@"; }
 
 temp=$(mktemp -d 2>/dev/null || mktemp -d -p /run 2>/dev/null) || refuse 'cannot create a temporary directory'
 trap 'rm -rf "$temp"' EXIT
@@ -78,14 +81,14 @@ effective() {
 # want_file PATH MODE SOURCE
 want_file() {
     if cmp -s "$3" "$1" && [ "$(stat -c '%a %u %g' "$1")" = "$2 0 0" ]; then return; fi
-    [ -d "${1%/*}" ] || files="$files${files:+, }{\"path\": \"${1%/*}\"}"
-    files="$files${files:+, }{\"path\": \"$1\", \"mode\": \"0$2\", \"content\": \"$(json <"$3")\\n\"}"
+    [ -d "${1%/*}" ] || change files "${1%/*}"
+    change files "$1" "0$2" "$(cat "$3")"
 }
 
 # want_block PATH TEXT: our marked lines in a file of the distribution.
 want_block() {
     [ "$(sed -n "/^$BEGIN\$/,/^$END\$/p" "$1" 2>/dev/null | sed '1d;$d')" != "$2" ] || return
-    blocks="$blocks${blocks:+, }{\"path\": \"$1\", \"text\": \"$(printf '%s\n' "$2" | json)\"}"
+    change blocks "$1" "$2"
 }
 
 # -- ports
@@ -145,7 +148,7 @@ want_ports() {
 want_socket() {
     [ -n "$socket" ] || return
     if ! sets_addresses; then
-        [ ! -e "$socket_file" ] || obsolete=$socket_file
+        [ ! -e "$socket_file" ] || change obsolete "$socket_file"
         return
     fi
     {
@@ -216,7 +219,7 @@ logins() {
 }
 
 allow() {
-    group=$1 joins=''
+    group=$1
     [ -n "$group" ] || return
     if grep -qE '^(allow|deny)(users|groups) ' "$temp/before/all"; then
         note "logins are already restricted ($(sed -nE 's/^((allow|deny)(users|groups) .*)/\1/p' "$temp/before/all" | head -n 3 | tr '\n' ';' | sed 's/;$//; s/;/; /g')): AllowGroups is not set"
@@ -231,10 +234,10 @@ allow() {
         id "$user" >/dev/null 2>&1 || continue
         id -Gn "$user" | tr ' ' '\n' | grep -qxF "$group" && continue
         # Root is allowed through its own group.
-        [ "$user" = root ] || joins="$joins${joins:+, }\"$user\""
+        [ "$user" = root ] || change joins "$user"
     done
     echo "AllowGroups $groups" >>"$temp/ours"
-    getent group "$group" >/dev/null || joins="$joins${joins:+, }\"\""
+    getent group "$group" >/dev/null || change joins ''
 }
 
 # -- certificates of the host keys
@@ -255,7 +258,7 @@ want_cert() {
             return
         fi
     fi
-    certs="$certs${certs:+, }{\"file\": \"$file\", \"key\": \"$(json <"$file.pub")\"}"
+    change certs "$file" "$(cat "$file.pub")"
 }
 
 # -- the plan
@@ -350,18 +353,16 @@ plan_present() {
     want_block "$MAIN" "$block"
     want_socket
     want_policy
-    [ -z "$files$blocks$obsolete$certs$joins" ] || differs=true
-    printf '"mode": "%s", "files": [%s], "obsolete": "%s", "joins": [%s], "certs": [%s], "pending": %s, ' \
-        "$mode" "$files" "$obsolete" "$joins" "$certs" "$pending" >"$temp/result"
+    report mode "$mode"
 }
 
 # Reports the group's members, because a rollback must recreate the group.
 plan_absent() {
-    printf '"members": "%s", ' "$(getent group "$1" | cut -d: -f4 | tr ',' ' ' | json)" >"$temp/result"
+    report members "$(getent group "$1" | cut -d: -f4 | tr ',' ' ')"
     want_block "$MAIN" ''
     want_block $SYSCONFIG ''
     planned=$(original_ports)
-    [ -e $FOLDER/$NAME ] || [ -e "$socket_file" ] || [ -n "$blocks" ] || return
+    [ -e $FOLDER/$NAME ] || [ -e "$socket_file" ] || [ $differs = true ] || return
     differs=true
     is_valid "$temp/before/sshd_config" || refuse "cannot undo: sshd would not start: $(config_error "$temp/before/sshd_config")"
     if closes_login "$planned"; then
@@ -369,7 +370,7 @@ plan_absent() {
     fi
 }
 
-notes='' certs='' joins='' files='' blocks='' obsolete='' added='' policy='' listener='' differs=false pending=false close=${4-}
+added='' policy='' listener='' differs=false pending=false close=${4-}
 find_units
 for unit in $service $socket; do ! is_active "$unit" || listener=$unit; done
 socket_file=${socket:+/etc/systemd/system/$socket.d/$SOCKET_NAME}
@@ -386,5 +387,4 @@ if [ -n "$problem" ]; then
     [ $differs = false ] || refuse "$problem"
     note "$problem"
 fi
-printf '{%s"differs": %s, "blocks": [%s], "listener": "%s", "socket_file": "%s", "open": "%s", "planned": "%s", "added": "%s", "notes": [%s]}\n' \
-    "$(cat "$temp/result")" "$differs" "$blocks" "$listener" "$socket_file" "$open" "$planned" "$added" "$notes"
+report end "$differs" "$pending" "$listener" "$socket_file" "$open" "$planned" "$added"

@@ -1,6 +1,6 @@
 ---
-# The output of plan.sh, evaluated on use.
-ssh_plan: "{{ ssh_asked.stdout | from_json }}"
+# Evaluated on use.
+ssh_plan: "{{ ssh_asked.plan }}"
 ssh_ca_public: "{{ lookup('ansible.builtin.file', ssh_ca_key | regex_replace('\\.pub$', '') ~ '.pub') if ssh_ca_key else '' }}"
 ssh_ca_principals: "{{ ([inventory_hostname, ansible_host | default(inventory_hostname)] + ssh_ca_names) | unique }}"
 ssh_cert_paths: "{{ ssh_plan.certs | map(attribute='file') | map('regex_replace', '$', '-cert.pub') | list }}"

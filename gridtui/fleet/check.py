@@ -5,32 +5,30 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from .. import inventory as inventories
 from .._base import store, watch_socket
-from ..errors import LockedError, NewerFormatError, SelectionError, SettingsError, StateError
+from ..errors import LockedError, NewerFormatError, StateError
 from ..model import Layer, PingMethod, Reach, State, Verdict
-from ..settings import Settings
-from . import health, posture_schedule, shortage
-from .commands import NodeCommands
-from .health.evaluation import drop_unmeasured
-from .health.policies import Policy, evaluate_policies, parse_policy
-from .mutes import FleetAlerts, MuteStore
-from .oneshot import Examination
-from .posture_schedule import PostureDigest, PostureSchedule
-from .prometheus import PrometheusError, require_fields
-from .state import copy_metrics, trip_metrics
+from ..monitor import health, posture_schedule, shortage
+from ..monitor.commands import NodeCommands
+from ..monitor.health.evaluation import drop_unmeasured
+from ..monitor.health.policies import bind_policies, evaluate_policies
+from ..monitor.mutes import MuteStore
+from ..monitor.oneshot import Examination
+from ..monitor.posture_schedule import PostureDigest, PostureSchedule
+from ..monitor.prometheus import PrometheusError, require_fields
+from ..monitor.state import copy_metrics, trip_metrics
+from .core import FleetCore
+from .selection import examine
 
 if TYPE_CHECKING:
-    from ..inventory import Inventory
-    from ..inventory.selections import Selection
-    from .posture_scans import PostureRound
-    from .prometheus.reader import PrometheusReader
+    from ..monitor.posture_scans import PostureRound
 
 SCHEMA = 1
 _HUNG_LAYERS = (Layer.BANNER, Layer.LOGIN, Layer.SHELL)
@@ -144,28 +142,10 @@ class CheckState:
         store.write_json(self.path, document)
 
 
-class CheckedFleet(Protocol):
-    """The part of `Fleet` that a check uses."""
-
-    inventory: Inventory
-    settings: Settings
-    warnings: Sequence[str]
-    note: Callable[[str, str], None] | None
-    prometheus: PrometheusReader | None
-
-    @property
-    def alerts(self) -> FleetAlerts: ...
-    @property
-    def monitor(self) -> object: ...
-    @property
-    def examine(self) -> Callable[..., Awaitable[dict[str, Examination | None]]]: ...
-    def candidates(self, chosen: Selection) -> list[str]: ...
-
-
 async def run_check(
-    fleet: CheckedFleet,
+    fleet: FleetCore,
     where: str,
-    leave: str,
+    exclude: str,
     warn: Mapping[str, health.Range | None],
     crit: Mapping[str, health.Range | None],
     max_runtime: float | None,
@@ -178,15 +158,15 @@ async def run_check(
     """Implement `Fleet.check`."""
     inventory, on_error = fleet.inventory, on_error or _ignore
     outage = fleet.prometheus.discovery_error if fleet.prometheus else None
-    names = [] if outage else fleet.candidates(inventories.combine_selections(where, leave, inventory))
+    names = [] if outage else fleet.candidates(inventories.combine_selections(where, exclude, inventory))
     rules = health.rules_by_node((inventory.nodes[name] for name in names), fleet.settings, warn, crit)
     bind_policies(fleet.settings, inventory)  # fail before any node is contacted
     if fleet.prometheus:
         require_fields(name for name, limit in (*warn.items(), *crit.items()) if limit is not None)
     started = time.time()
-    with CheckState.open(identify_check(fleet, where, leave), on_error, keep) as stored:
+    with CheckState.open(identify_check(fleet, where, exclude), on_error, keep) as stored:
         if not keep:
-            await _adopt_history(fleet, stored, bool(where or leave))
+            await _adopt_history(fleet, stored, bool(where or exclude))
         for text in fleet.warnings:
             if on_warning and stored.is_new(text):
                 on_warning(text)
@@ -198,12 +178,13 @@ async def run_check(
         # Hold back connection notices: cron must not mail those that are old or already in the report.
         notes: list[tuple[str, str]] = []
         try:
-            exams = await fleet.examine(
+            exams = await examine(
+                fleet,
                 where,
-                leave,
+                exclude,
                 counters=stored.counters,
                 max_runtime=max_runtime,
-                seen=on_result,
+                on_result=on_result,
                 also=also,
                 last=last,
                 rules=rules,
@@ -225,7 +206,7 @@ async def run_check(
         return conclude_check(fleet, started, exams, rules, stored, damp, end_acks, on_error, on_warning)
 
 
-async def _adopt_history(fleet: CheckedFleet, stored: CheckState, is_partial: bool) -> None:
+async def _adopt_history(fleet: FleetCore, stored: CheckState, is_partial: bool) -> None:
     """Let `alerts` and `ack` see the problems that only their history shows, as the check of all nodes or the monitor knows it."""
     if is_partial:
         with CheckState.open(identify_check(fleet, "", ""), keep=False) as whole:
@@ -247,20 +228,24 @@ async def _adopt_history(fleet: CheckedFleet, stored: CheckState, is_partial: bo
             )
 
 
-async def read_history(fleet: CheckedFleet) -> dict[str, Any]:
+async def read_history(fleet: FleetCore) -> dict[str, Any]:
     """Return `NodeCommands.to_json` by node, from the monitor or else from the check of all nodes."""
     with CheckState.open(identify_check(fleet, "", ""), keep=False) as stored:
         await _adopt_history(fleet, stored, False)
-        return {name: found for name, one in stored.counters.items() if isinstance(found := one.get("commands"), dict)}
+        return {
+            name: found
+            for name, counter in stored.counters.items()
+            if isinstance(found := counter.get("commands"), dict)
+        }
 
 
-def identify_check(fleet: CheckedFleet, where: str, leave: str) -> list[str]:
+def identify_check(fleet: FleetCore, where: str, exclude: str) -> list[str]:
     sources = [str(source.resolve()) for source in fleet.inventory.sources]
-    return [*sources, where, leave, *(fleet.prometheus.identity if fleet.prometheus else ())]
+    return [*sources, where, exclude, *(fleet.prometheus.identity if fleet.prometheus else ())]
 
 
 def conclude_check(
-    fleet: CheckedFleet,
+    fleet: FleetCore,
     started: float,
     exams: Mapping[str, Examination | None],
     rules: Mapping[str, health.Rules],
@@ -288,36 +273,13 @@ def conclude_check(
         for text in exam.sample.parts.get("unwatched", ()) if exam and exam.sample else ():
             unwatched.setdefault(text, []).append(name)
     warnings += [f"{inventories.fold(names)}: {text}" for text, names in unwatched.items()]
-    if fleet.prometheus and any(one.checks for one in rules.values()):
+    if fleet.prometheus and any(other.checks for other in rules.values()):
         warnings.append("gridtui_checks do not run with Prometheus as the source")
     for text in warnings:
         if on_warning and stored.is_new(text):
             on_warning(text)
     policies = evaluate_policies(members, {node.name: node.verdict for node in report.nodes}) if members else ()
     return replace(report, left_out=inventory.left_out, policies=tuple(policies))
-
-
-def bind_policies(settings: Settings, inventory: Inventory) -> tuple[dict[Policy, list[str]], list[str]]:
-    """Return the members of each policy, and warnings. Raises SettingsError.
-
-    The settings serve all inventories, so an unknown group only disables its policy; the nodes' own alerts then count.
-    """
-    members, warnings = {}, []
-    for name, table in settings.policies.items():
-        policy = parse_policy(name, table)
-        try:
-            chosen = inventories.select(policy.nodes)
-        except SelectionError as error:
-            raise SettingsError(f"policies.{policy.name}.nodes: {error.message}", hint=error.hint) from None
-        if chosen.needs or "state" in chosen.fields:
-            raise SettingsError(
-                f"policies.{policy.name}.nodes cannot depend on live values", hint="use names, groups and labels"
-            )
-        try:
-            members[policy] = chosen.resolve(inventory)
-        except SelectionError as error:
-            warnings.append(f"policy {policy.name} is ignored: {error}")
-    return members, warnings
 
 
 def _report_outage(
@@ -338,7 +300,7 @@ def _report_outage(
 
 
 def plan_posture(
-    fleet: CheckedFleet,
+    fleet: FleetCore,
     stored: CheckState,
     names: Sequence[str],
     max_runtime: float | None,
@@ -359,7 +321,7 @@ def plan_posture(
     due_names = stored.posture.list_due(names, time.time(), settings.every)
     if not due_names:
         return None
-    from .posture_scans import PostureRound, open_store
+    from ..monitor.posture_scans import PostureRound, open_store
 
     until = None if max_runtime is None else started + max_runtime - _POSTURE_MARGIN
     return PostureRound(open_store(inventory.nodes, inventory.sources, on_error), due_names, settings.sudo, until)
@@ -400,7 +362,7 @@ def build_report(
         above = {name: parent or behind.get(name) for name, parent in parents.items()}
         return health.assign_blame({**verdicts, health.CONTROLLER: controller}, above)
 
-    undamped = {id(shared): shared.undamped() for shared in {id(one): one for one in rules.values()}.values()}
+    undamped = {id(shared): shared.undamped() for shared in {id(other): other for other in rules.values()}.values()}
     verdicts: dict[str, Verdict] = {}
     immediate: dict[str, Verdict] = {}
     before: dict[str, Verdict | None] = {}

@@ -14,11 +14,12 @@ from ..errors import StateError
 from ..model import Sample, State, duration, name_gpu, size
 from ..monitor.gpus import IdleCards, get_gpus, restore_idle, track_idle
 from ..monitor.probes.gpus import BUSY_PERCENT, Gpu, GpuProcess, is_filled
+from ..ops.audit.masking import mask_secrets
 from ..settings import state_folder
-from .audit.masking import mask_secrets
+from .selection import examine
 
 if TYPE_CHECKING:
-    from ..monitor.check import CheckedFleet
+    from .core import FleetCore
 
 CardState = Literal["free", "busy", "idle", "broken", "integrated"]
 HIDDEN = "(hidden)"
@@ -52,9 +53,9 @@ class Card:
     @property
     def holders(self) -> list[GpuProcess]:
         """The processes, without secrets, and with PID 0 the jobs that have no process on the card."""
-        running = {one.job for one in self.gpu.processes}
-        found = [replace(one, command=mask_secrets(one.command)) for one in self.gpu.processes]
-        return found + [GpuProcess(0, user=user, job=job) for job, user in self.gpu.claims if job not in running]
+        running = {process.job for process in self.gpu.processes}
+        processes = [replace(process, command=mask_secrets(process.command)) for process in self.gpu.processes]
+        return processes + [GpuProcess(0, user=user, job=job) for job, user in self.gpu.claims if job not in running]
 
     def format_state(self) -> str:
         return f"idle {duration(self.idle)}" if self.state == "idle" and self.idle else self.state
@@ -105,16 +106,18 @@ class Board:
         totals: dict[str, UserTotal] = {}
         for card in self.cards:
             holders = [*card.gpu.processes, *(GpuProcess(0, user=user) for _, user in card.gpu.claims)]
-            for user in {one.user for one in holders}:
+            for user in {process.user for process in holders}:
                 total = totals.setdefault(user, UserTotal(user or HIDDEN))
                 total.cards += 1
                 total.idle += card.state == "idle"
-                total.memory += sum(one.memory or 0 for one in holders if one.user == user)
+                total.memory += sum(process.memory or 0 for process in holders if process.user == user)
         return sorted(totals.values(), key=lambda total: (-total.cards, -total.memory, total.user))
 
     def list_hiding(self) -> list[str]:
         """Return the nodes that do not say whose a process is."""
-        return list(dict.fromkeys(card.node for card in self.cards for one in card.gpu.processes if not one.user))
+        return list(
+            dict.fromkeys(card.node for card in self.cards for process in card.gpu.processes if not process.user)
+        )
 
 
 def list_cards(node: str, parts: Mapping[str, Any], *histories: IdleCards) -> list[Card]:
@@ -126,11 +129,11 @@ def list_cards(node: str, parts: Mapping[str, Any], *histories: IdleCards) -> li
     return cards
 
 
-async def read_board(fleet: CheckedFleet, where: str, leave: str, max_runtime: float | None = None) -> Board:
+async def read_board(fleet: FleetCore, where: str, exclude: str, max_runtime: float | None = None) -> Board:
     """Sample the selected nodes. Idle times continue from earlier boards, from `check` and from the background monitor."""
-    from ..monitor.check import read_history
+    from .check import read_history
 
-    exams, checked = await asyncio.gather(fleet.examine(where, leave, max_runtime=max_runtime), read_history(fleet))
+    exams, checked = await asyncio.gather(examine(fleet, where, exclude, max_runtime=max_runtime), read_history(fleet))
     samples = {name: exam.sample for name, exam in exams.items() if exam and exam.sample}
     unreachable = {
         name: (exam.reach.error or "no sample") if exam else "not reached in time"
@@ -171,16 +174,19 @@ def format_job(key: str) -> str:
     return ".".join(key.split(".")[1:3]).removesuffix(".-")
 
 
-def format_holder(one: GpuProcess) -> tuple[str, ...]:
+def format_holder(process: GpuProcess) -> tuple[str, ...]:
     """Return the cells from USER to COMMAND."""
-    memory, age = "" if one.memory is None else size(one.memory), "" if one.age is None else duration(one.age)
+    memory, age = (
+        "" if process.memory is None else size(process.memory),
+        "" if process.age is None else duration(process.age),
+    )
     return (
-        one.user or HIDDEN,
-        str(one.pid or ""),
+        process.user or HIDDEN,
+        str(process.pid or ""),
         memory,
         age,
-        format_job(one.job),
-        one.command if one.pid else "reserved",
+        format_job(process.job),
+        process.command if process.pid else "reserved",
     )
 
 
@@ -195,7 +201,7 @@ def format_rows(card: Card) -> list[tuple[str, ...]]:
 
 
 def format_users(board: Board) -> list[tuple[str, ...]]:
-    return [(one.user, str(one.cards), str(one.idle), size(one.memory)) for one in board.total_users()]
+    return [(user.user, str(user.cards), str(user.idle), size(user.memory)) for user in board.total_users()]
 
 
 def build_card_document(card: Card) -> dict[str, Any]:
@@ -216,15 +222,15 @@ def build_card_document(card: Card) -> dict[str, Any]:
         "watts": gpu.watts,
         "processes": [
             {
-                "pid": one.pid or None,
-                "user": one.user or None,
-                "command": one.command or None,
-                "memory": one.memory,
-                "age": one.age,
-                "job": format_job(one.job) or None,
-                "queue": one.job[:8] or None,
+                "pid": process.pid or None,
+                "user": process.user or None,
+                "command": process.command or None,
+                "memory": process.memory,
+                "age": process.age,
+                "job": format_job(process.job) or None,
+                "queue": process.job[:8] or None,
             }
-            for one in card.holders
+            for process in card.holders
         ],
     }
 

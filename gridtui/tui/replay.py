@@ -10,17 +10,17 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
-from ... import inventory as inventories
-from ...errors import StateError, UsageError
-from ...events import Event
-from ...model import Mute, Node, PingMethod, Reach, RoundTrips, State, Status, Verdict
-from ...monitor.recorder import Recording, RecordingSlice
-from ...monitor.recorder.schema import FINE, StorageTier
-from ...settings import Settings
+from .. import inventory as inventories
+from ..errors import StateError, UsageError
+from ..events import Event
+from ..model import Mute, Node, PingMethod, Reach, RoundTrips, State, Status, Verdict
+from ..monitor.recorder import Recording, RecordingSlice
+from ..monitor.recorder.schema import FINE, StorageTier
+from ..settings import Settings
 
 if TYPE_CHECKING:
-    from ...monitor.health import ReasonDetail
-    from ...monitor.posture.model import PostureReport
+    from ..monitor.health import ReasonDetail
+    from ..monitor.posture.model import PostureReport
 
 PAST_VALUES = 300
 """The number of past values loaded for plots."""
@@ -199,7 +199,9 @@ class Replay:
         """The mutes that were active at the current position."""
         return [mute for status in self._statuses.values() if (mute := status.verdict.mute) is not None]
 
-    async def stored_posture(self, problem: Callable[[StateError], None] | None = None) -> AsyncIterator[PostureReport]:
+    async def stored_posture(
+        self, on_error: Callable[[StateError], None] | None = None
+    ) -> AsyncIterator[PostureReport]:
         none: tuple[PostureReport, ...] = ()
         for look in none:
             yield look
@@ -225,7 +227,7 @@ class Replay:
     def jobs(self) -> Any:
         return self.require_writable()
 
-    services = files = forwards = jobs
+    audit = services = files = forwards = jobs
 
     def retry(self, name: str) -> None:
         self.require_writable()

@@ -8,11 +8,14 @@ import pytest
 
 from gridtui.errors import LockedError
 from gridtui.exec import Stop
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.model import Node
 from gridtui.monitor import Monitor
 
+from ..exec import conftest
 from ..monitor.fleets import inventory_of, quick
+
+home, sshd = conftest.home, conftest.sshd
 
 pytestmark = pytest.mark.invariant
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from gridtui.fleet import check as checking
 from gridtui.model import Layer, Node, PingMethod, Reach, RoundTrips, Sample, State
 from gridtui.monitor import Examination
-from gridtui.monitor import check as checking
 from gridtui.monitor.health import CONTROLLER, CheckReport, rules_for
 from gridtui.settings import Settings
 
@@ -138,7 +138,7 @@ def test_a_wrong_controller_clock_is_not_blamed_on_nodes() -> None:
         return checking.build_report(1e6, exams, rules, dict.fromkeys(exams), checking.CheckState(None), damp=False)
 
     report = check(3600, 3600.1, 3599.9, 3700)
-    assert report.here is not None and report.here.verdict.state is State.CRITICAL
+    assert report.controller is not None and report.controller.verdict.state is State.CRITICAL
     assert [node.verdict.state for node in report.nodes] == [State.OK] * 3 + [State.CRITICAL]
     assert report.nodes[3].metrics["clock"] == pytest.approx(100, abs=0.1)
-    assert check(0, 0, 0, 100).here is None
+    assert check(0, 0, 0, 100).controller is None

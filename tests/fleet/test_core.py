@@ -11,14 +11,17 @@ import pytest
 
 from gridtui.errors import PingError, SelectionError, UsageError
 from gridtui.exec import ExecStatus, Stop, Task
-from gridtui.fleet.core import Fleet
+from gridtui.fleet import Fleet
 from gridtui.model import MuteKind
 from gridtui.monitor import Monitor
 from gridtui.push import TransferPlan
 from gridtui.settings import GuardSettings, Settings
 from tests.waiting import async_until
 
+from ..exec import conftest
 from ..ssh.openssh import Sshd
+
+home, sshd = conftest.home, conftest.sshd
 
 
 @pytest.fixture

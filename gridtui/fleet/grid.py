@@ -1,0 +1,455 @@
+"""The API for scripts, on an event loop: `gridtui.connect_async`. `blocking.py` has the same methods as blocking calls."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Self
+
+from .._base.fanout import Stop
+from ..errors import SelectionError, UsageError
+from ..exec import LIMIT, ExecPlan, ExecResult, Stream, Task, parse_batches, sanitise_line
+from ..exec.summary import describe_failure
+from ..inventory import combine_selections
+from ..jobs import JobId
+from ..model import State, amounts, find_nodes, list_names
+from ..settings import load
+from . import changes, queries, selection
+from .core import SecretPrompt
+from .interface import Fleet
+from .job import AsyncJob
+from .results import OnEvent, Progress, Result, Results
+
+if TYPE_CHECKING:
+    from ..monitor.health import NodeReport
+    from ..playbooks import PlaybookEvent, PlaybookLoss, PlaybookOutcome
+    from ..provision import ProvisionOutcome, ProvisionStep
+    from ..push import TransferResult
+
+PathLike = str | os.PathLike[str]
+Nodes = str | Iterable[str]
+"""A selection such as `@web`, or names."""
+
+
+@asynccontextmanager
+async def connect_async(
+    inventory: PathLike | Sequence[PathLike] = (), *, settings: PathLike | None = None
+) -> AsyncIterator[AsyncGrid]:
+    """Like `connect`, for `async with`."""
+    fleet = await asyncio.to_thread(open_fleet, inventory, settings)
+    try:
+        async with fleet.hold_connections():
+            yield AsyncGrid(fleet)
+    finally:
+        await fleet.close()
+
+
+def open_fleet(inventory: PathLike | Sequence[PathLike], settings: PathLike | None) -> Fleet:
+    paths = [_expand(path) for path in _list_paths(inventory)]
+    return Fleet.open(paths, load(Path(_expand(settings))) if settings else None)
+
+
+class AsyncNodeGroup:
+    """Some nodes. A selection by live values is resolved once, by the first operation or by awaiting the group.
+
+    A node that fails is in the results. Errors are raised only for invalid arguments, in read-only mode, or for unusable state files.
+    """
+
+    def __init__(self, fleet: Fleet, where: str = "", exclude: str = "", names: Sequence[str] | None = None) -> None:
+        """Use `on`."""
+        self._fleet, self._where, self._exclude = fleet, where, exclude
+        self._names = None if names is None else self._require(names)
+
+    def _require(self, names: Sequence[str]) -> tuple[str, ...]:
+        if not names:
+            text = " without ".join(f"`{part}`" for part in (self._where, self._exclude) if part)
+            raise SelectionError(f"no node matches {text}" if text else "no node is selected", hint="see `gridtui ls`")
+        return tuple(names)
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self._resolve().__await__()
+
+    async def _resolve(self) -> Self:
+        if self._names is None:
+            self._names = self._require(await selection.choose(self._fleet, self._where, self._exclude, ping_only=True))
+        return self
+
+    async def _list_logins(self) -> list[str]:
+        return selection.keep_logins(self._fleet, (await self).names)
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The names of the nodes."""
+        if self._names is None:
+            raise UsageError(f"cannot list {self!r} yet: it depends on live values", hint="await the group first")
+        return self._names
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.names)
+
+    def __len__(self) -> int:
+        return len(self.names)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._fleet.fold(self._names) if self._names else self._where}>"
+
+    async def run(
+        self,
+        command: str,
+        *,
+        sudo: bool = False,
+        sudo_password: str | None = None,
+        timeout: float | str | None = None,
+        stdin: bytes | str = b"",
+        batch: int | str = "",
+        max_output: int = LIMIT,
+        on_event: OnEvent | None = None,
+    ) -> Results:
+        """Run a shell command. `timeout` and `max_output` (bytes) count per node. With `batch`, as in `"1,10%"`, a failure stops the rest."""
+        seconds = None if timeout is None else amounts.parse_positive_duration(str(timeout))
+        task = Task(command, stdin.encode() if isinstance(stdin, str) else stdin, sudo, seconds, max_output)
+        plan = ExecPlan(batches=parse_batches(str(batch)) if batch else ())
+        names, report = await self._list_logins(), _Reporter(on_event, _describe_command)
+
+        def on_lines(node: str, stream: Stream, lines: Sequence[bytes]) -> None:
+            for line in lines:
+                report.emit(Progress(node, stream, sanitise_line(line)))
+
+        return await report.run(
+            lambda stop: changes.run_task(
+                self._fleet,
+                task,
+                names=names,
+                plan=plan,
+                on_lines=on_lines if on_event else None,
+                on_result=report.on_result,
+                ask=_answer(sudo_password),
+                stop=stop,
+            )
+        )
+
+    async def push(
+        self,
+        source: PathLike | Sequence[PathLike],
+        destination: PathLike,
+        *,
+        exclude: str | Sequence[str] = (),
+        delete: bool = False,
+        sudo: bool = False,
+        dry_run: bool = False,
+        on_event: OnEvent | None = None,
+    ) -> Results:
+        """Copy files to the nodes, as rsync does: `site/` means the contents of the directory. `exclude` has patterns such as `*.o`."""
+        return await self._transfer(
+            "push", source, destination, exclude, on_event, delete=delete, sudo=sudo, dry_run=dry_run
+        )
+
+    async def pull(
+        self,
+        source: PathLike | Sequence[PathLike],
+        destination: PathLike,
+        *,
+        exclude: str | Sequence[str] = (),
+        sudo: bool = False,
+        on_event: OnEvent | None = None,
+    ) -> Results:
+        """Copy files from each node into `destination/NODE/`."""
+        return await self._transfer("pull", source, destination, exclude, on_event, sudo=sudo)
+
+    async def _transfer(
+        self,
+        direction: str,
+        source: PathLike | Sequence[PathLike],
+        destination: PathLike,
+        exclude: str | Sequence[str],
+        on_event: OnEvent | None,
+        **options: Any,
+    ) -> Results:
+        from ..push import Direction, TransferOptions, TransferPlan, guard
+
+        is_push = direction == "push"
+        sources = [_expand(path) if is_push else path for path in _list_paths(source)]
+        target = os.fspath(destination) if is_push else _expand(destination)
+        filters = tuple(f"--exclude={pattern}" for pattern in list_names(exclude))
+        plan = TransferPlan(tuple(sources), target, Direction(direction), TransferOptions(filters=filters, **options))
+        if plan.options.delete and not plan.options.dry_run and (dangers := guard.find_dangers(plan)):
+            raise UsageError("; ".join(dangers), hint="if you mean that, use `gridtui push --delete --yes-delete`")
+        names, report = await self._list_logins(), _Reporter(on_event, _describe_transfer)
+        return await report.run(
+            lambda stop: changes.transfer(
+                self._fleet,
+                plan,
+                names=names,
+                on_progress=lambda step: report.emit(
+                    Progress(step.node, "step", f"{step.stage}, {step.bytes} bytes", step)
+                ),
+                on_result=report.on_result,
+                stop=stop,
+            )
+        )
+
+    async def check(self, *, timeout: float | str | None = None, on_event: OnEvent | None = None) -> Results:
+        """Check the health of the nodes. The status is `ok`, `warning`, `critical` or `unknown`. Nothing is stored, so cron's checks are not affected."""
+        seconds = None if timeout is None else amounts.parse_positive_duration(str(timeout))
+        where, report = self._format_selection((await self).names), _Reporter(on_event, _describe_health)
+        health = await queries.check(self._fleet, where, max_runtime=seconds, keep=False)
+        for node in health.nodes:
+            report.on_result(node)
+        return report.collect({node.name: node for node in health.nodes})
+
+    async def playbook(
+        self,
+        name: PathLike,
+        *,
+        variables: Mapping[str, object] | None = None,
+        dry_run: bool = False,
+        undo: bool = False,
+        sudo_password: str | None = None,
+        on_event: OnEvent | None = None,
+    ) -> Results:
+        """Run a playbook, by name or path. Nodes roll back a change that cuts the link. What they will lose is sent to `on_event` first."""
+        from ..playbooks import PlaybookPlan
+
+        playbook = self._fleet.playbooks().find(os.fspath(name))
+        if undo and not playbook.undoable:
+            raise UsageError(f"cannot undo {playbook.name}: not marked as undoable")
+        plan = PlaybookPlan(
+            (playbook,), check=dry_run, undo=undo, extra=variables or {}, become_password=bool(sudo_password)
+        )
+        names, report = await self._list_logins(), _Reporter(on_event, _describe_playbook)
+
+        async def run(stop: Stop) -> Mapping[str, PlaybookOutcome]:
+            result = await changes.run_playbooks(
+                self._fleet,
+                plan,
+                names=names,
+                on_progress=report.on_playbook_event,
+                on_result=report.on_result,
+                ask=_answer(sudo_password),
+                stop=stop,
+                confirm_losses=report.announce_losses,
+            )
+            return {node: _add_run_error(outcome, result.error) for node, outcome in result.outcomes.items()}
+
+        return await report.run(run)
+
+    async def provision(
+        self,
+        *,
+        user: str | None = None,
+        password: str | None = None,
+        sudo_password: str | None = None,
+        key: PathLike | None = None,
+        fingerprints: PathLike | None = None,
+        profile: PathLike | None = None,
+        dry_run: bool = False,
+        on_event: OnEvent | None = None,
+    ) -> Results:
+        """Set up new machines, like `gridtui provision`. Their host keys must be known, or listed in the file `fingerprints`."""
+        from ..provision import Password, ProvisionPlan
+
+        plan = ProvisionPlan(
+            user,
+            Path(_expand(key)) if key else None,
+            Password(password),
+            Password(sudo_password) if sudo_password else None,
+            fingerprints=Path(_expand(fingerprints)) if fingerprints else None,
+            profile=Path(_expand(profile)) if profile else None,
+            dry_run=dry_run,
+        )
+        names, report = await self._list_logins(), _Reporter(on_event, _describe_provisioning)
+
+        def on_step(step: ProvisionStep) -> None:
+            text = ": ".join(filter(None, (f"{step.name} {step.state}", step.text)))
+            report.emit(Progress(step.node, "step", text, step))
+
+        return await report.run(
+            lambda stop: changes.provision(
+                self._fleet,
+                plan,
+                names=names,
+                on_progress=on_step,
+                on_result=report.on_result,
+                stop=stop,
+                confirm_losses=report.announce_losses,
+            )
+        )
+
+    async def submit(self, command: str, **options: object) -> AsyncJob:
+        """Queue a job for any of these nodes. `options` are those of `gridtui job submit`, as in `cpus=2, array=range(100)`."""
+        from ..jobs.spec.form import parse_keywords
+
+        submission = parse_keywords(command, {}, options)
+        nodes = self._format_selection((await self).names)
+        where = f"({nodes}) & ({submission.spec.where})" if nodes and submission.spec.where else nodes
+        if where:
+            submission = replace(submission, spec=replace(submission.spec, where=where))
+        submission = submission.for_engine(self._fleet.jobs.engine_for(submission.spec), self._fleet.jobs.on_warning)
+        (number,) = await self._fleet.jobs.submit_all(await self._fleet.prepare_environments([submission]))
+        return AsyncJob(self._fleet, JobId(number))
+
+    def _format_selection(self, names: Sequence[str]) -> str:
+        return self._fleet.fold(names)
+
+
+class AsyncGrid(AsyncNodeGroup):
+    """All nodes of an inventory. It connects to a node when an operation needs it, and then keeps the connection."""
+
+    def __init__(self, fleet: Fleet) -> None:
+        """Use `connect_async`."""
+        super().__init__(fleet)
+        self._names = tuple(fleet.nodes) or None
+
+    def _format_selection(self, names: Sequence[str]) -> str:
+        return ""  # a scheduler has nodes that the inventory lacks
+
+    @property
+    def warnings(self) -> Sequence[str]:
+        """What may be wrong in the inventory, one line each."""
+        return self._fleet.warnings
+
+    def on(self, nodes: Nodes = "", *, exclude: Nodes = "") -> AsyncNodeGroup:
+        """Select nodes, as in `on("@web", exclude="web3")` or `on(results.failed)`. Raises SelectionError if there are none."""
+        fleet = self._fleet
+        where, without = (
+            part if isinstance(part, str) else fleet.fold(node.name for node in find_nodes(fleet.nodes, part))
+            for part in (nodes, exclude)
+        )
+        if not where and not isinstance(nodes, str):  # an empty list must not mean all nodes
+            return AsyncNodeGroup(fleet, names=())
+        chosen = combine_selections(where, without, fleet.inventory)
+        return AsyncNodeGroup(fleet, where, without, None if chosen.needs else fleet.candidates(chosen))
+
+    def job(self, id: int | str) -> AsyncJob:
+        """Return a job that any process has submitted: `12`, or `"12.7"` in an array. Raises UsageError if it is unknown."""
+
+        job = AsyncJob(self._fleet, JobId.parse(str(id)))
+        job.state  # noqa: B018 - raises for an unknown job
+        return job
+
+
+class _Reporter:
+    """Turns the callbacks and outcomes of one operation into `Progress` and `Results`."""
+
+    def __init__(self, on_event: OnEvent | None, describe: Callable[[Any], Result]) -> None:
+        self._on_event, self._describe = on_event, describe
+        self._stop = Stop()
+        self._error: Exception | None = None
+
+    async def run(self, operation: Callable[[Stop], Awaitable[Mapping[str, Any]]]) -> Results:
+        """If this is cancelled, stop the operation in order: cancelling it would leave commands running on the nodes."""
+        task = asyncio.ensure_future(operation(self._stop))
+        try:
+            return self.collect(await asyncio.shield(task))
+        except asyncio.CancelledError:
+            self._stop.ask()
+            await asyncio.gather(task, return_exceptions=True)
+            raise
+
+    def collect(self, outcomes: Mapping[str, Any]) -> Results:
+        if self._error:
+            raise self._error
+        return Results({name: self._describe(outcome) for name, outcome in outcomes.items()})
+
+    def emit(self, event: Progress) -> None:
+        """An error in the callback stops the operation, and is raised at its end."""
+        try:
+            if self._on_event and not self._error:
+                self._on_event(event)
+        except Exception as error:
+            self._error = error
+            self._stop.ask()
+
+    def on_result(self, outcome: Any) -> None:
+        result = self._describe(outcome)
+        self.emit(Progress(result.node, "result", str(result), result))
+
+    def on_playbook_event(self, event: PlaybookEvent) -> None:
+        from ..playbooks import PlaybookNotice, TaskResult, TaskState
+
+        if isinstance(event, PlaybookNotice):
+            self.emit(Progress(event.node, "notice", event.text, event))
+        elif isinstance(event, TaskResult) and event.state not in (TaskState.RUNNING, TaskState.SKIPPED):
+            self.emit(Progress(event.node, "step", f"{event.state}: {event.task}", event))
+
+    async def announce_losses(self, losses: Sequence[PlaybookLoss]) -> bool:
+        for loss in losses:
+            self.emit(Progress(loss.node, "notice", f"{loss.playbook}: {loss.what}", loss))
+        return not self._error
+
+
+def _describe_command(result: ExecResult) -> Result:
+    error = "" if result.ok else describe_failure(result)
+    return Result(
+        result.node,
+        result.status.value,
+        result.ok,
+        error,
+        result.exit,
+        result.stdout,
+        result.stderr,
+        result.seconds,
+        result,
+    )
+
+
+def _describe_transfer(result: TransferResult) -> Result:
+    listing = "\n".join(result.changes).encode()
+    return Result(
+        result.node,
+        result.status.value,
+        result.ok,
+        result.error,
+        result.exit,
+        listing,
+        seconds=result.seconds,
+        details=result,
+    )
+
+
+def _describe_health(node: NodeReport) -> Result:
+    state = node.verdict.state
+    error = "; ".join(reason.text for reason in node.verdict.reasons)
+    return Result(node.name, state.name.lower(), state is State.OK, error, details=node)
+
+
+def _describe_playbook(outcome: PlaybookOutcome) -> Result:
+    from ..playbooks.model import NO_PLAY
+
+    ok = outcome.status in ("ok", "changed", "matching") or (outcome.status == "skipped" and outcome.error == NO_PLAY)
+    return Result(outcome.node, outcome.status.value, ok, outcome.error, seconds=outcome.seconds, details=outcome)
+
+
+def _add_run_error(outcome: PlaybookOutcome, error: str) -> PlaybookOutcome:
+    """An error of the whole run, such as a failed play for localhost, means that no node is done."""
+    from ..playbooks import PlaybookStatus
+
+    if error and _describe_playbook(outcome).ok:
+        return replace(outcome, status=PlaybookStatus.FAILED, error=error)
+    return replace(outcome, error=outcome.error or error)
+
+
+def _describe_provisioning(outcome: ProvisionOutcome) -> Result:
+    return Result(
+        outcome.node, outcome.status.value, outcome.ok, outcome.error, seconds=outcome.seconds, details=outcome
+    )
+
+
+def _answer(password: str | None) -> SecretPrompt | None:
+    async def answer(prompt: str) -> str | None:
+        return password
+
+    return answer if password else None
+
+
+def _list_paths(paths: PathLike | Sequence[PathLike]) -> list[str]:
+    return [os.fspath(paths)] if isinstance(paths, str | os.PathLike) else [os.fspath(path) for path in paths]
+
+
+def _expand(path: PathLike) -> str:
+    """Do what a shell does with `~`. Unlike pathlib, keep a final slash."""
+    return os.path.expanduser(path)

@@ -1,0 +1,101 @@
+"""The handle of a submitted job, for `gridtui.connect_async`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from .._base.fanout import Stop
+from ..errors import UsageError
+from ..exec.lines import sanitise_output
+from ..jobs.model import ENDED, Job, JobId, JobState
+from ..jobs.summaries import format_counts, overall_state
+from ..model import amounts
+from .core import FleetCore
+from .results import OnEvent, Progress, Result, Results
+
+if TYPE_CHECKING:
+    from ..jobs.queue import SubmissionProgress
+
+
+class AsyncJob:
+    """A job, or an array whose elements are `job[index]`. It starts only while something dispatches, as `wait` does."""
+
+    def __init__(self, fleet: FleetCore, id: JobId) -> None:
+        """Use `submit` or `job`."""
+        self._fleet, self._id = fleet, id
+
+    @property
+    def id(self) -> str:
+        """As `gridtui job` takes it: `12`, or `12.7` in an array."""
+        return str(self._id)
+
+    @property
+    def state(self) -> str:
+        """The current state, as in `gridtui job list`. An array is `succeeded` only if all its elements are."""
+        return overall_state(self._count_states()).value
+
+    def _count_states(self) -> Mapping[JobState, int]:
+        if self._id.index is None and (submissions := self._fleet.jobs.progress(numbers=[self._id.number])):
+            return submissions[0].counts
+        return {self._fleet.jobs.show(self._id).job.state: 1}
+
+    def _list_elements(self) -> Sequence[Job]:
+        jobs = self._fleet.jobs
+        return jobs.list(numbers=[self._id.number]) if self._id.index is None else [jobs.show(self._id).job]
+
+    def __getitem__(self, index: int) -> AsyncJob:
+        try:
+            return AsyncJob(self._fleet, self._fleet.jobs.show(JobId(self._id.number, index)).job.id)
+        except UsageError:
+            raise KeyError(index) from None
+
+    __iter__ = None  # Python would count from 0, but an array can have any indices
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._describe()}>"
+
+    def _describe(self) -> str:
+        counts = self._count_states()
+        return f"{self.id}: " + (format_counts(counts) if sum(counts.values()) > 1 else self.state)
+
+    async def wait(self, timeout: float | str | None = None, *, on_event: OnEvent | None = None) -> Results:
+        """Wait for the end, and return the results by job id. After `timeout`, raise TimeoutError; the job continues."""
+
+        def on_progress(submissions: Sequence[SubmissionProgress]) -> None:
+            if on_event:
+                on_event(Progress("", "step", f"job {self._describe()}", submissions[0]))
+
+        stop, loop = Stop(), asyncio.get_running_loop()
+        timer = None if timeout is None else loop.call_later(amounts.parse_duration(str(timeout)), stop.ask)
+        try:
+            jobs = await self._fleet.jobs.wait([self._id], on_progress, stop)
+        finally:
+            if timer:
+                timer.cancel()
+        if any(job.state not in ENDED for job in jobs):
+            raise TimeoutError(f"job {self._describe()}")
+        return Results({str(job.id): _describe_job(job) for job in jobs})
+
+    async def output(self) -> str:
+        """Return the output so far, safe to print. That of an array is in the order of its indices."""
+        chunks = [
+            chunk for job in self._list_elements() if job.attempt async for chunk in self._fleet.jobs.logs(job.id)
+        ]
+        return sanitise_output(b"".join(chunks))
+
+    async def cancel(self, *, wait: bool = True) -> bool:
+        """Cancel the job, and return whether anything changed. Without `wait`, running jobs end only when something dispatches."""
+        jobs = self._fleet.jobs
+        changed = await jobs.when_unlocked(lambda: jobs.cancel([self._id]))
+        if wait:
+            await self.wait()
+        return bool(changed)
+
+
+def _describe_job(job: Job) -> Result:
+    ok = job.state == "succeeded"
+    error = "" if ok else job.why or (f"exit {job.exit}" if job.exit else "")
+    seconds = job.ended - job.started if job.ended and job.started else 0.0
+    return Result(job.node, job.state.value, ok, error, job.exit, seconds=seconds, details=job)

@@ -1,0 +1,217 @@
+"""An event loop in a thread of its own, and the wrappers that turn a fleet's methods into blocking calls.
+
+Plain methods run in that thread too, because SQLite connections belong to one thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import inspect
+import threading
+import weakref
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Generator,
+    Iterator,
+)
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+from .._base.fanout import Stop
+from ..errors import UsageError
+
+P = ParamSpec("P")
+T = TypeVar("T")
+R = TypeVar("R")
+
+
+class LoopThread:
+    """An event loop that runs calls for other threads."""
+
+    def __init__(self, at_exit: Callable[[], object] | None = None) -> None:
+        """If the program ends first, `at_exit` is called in place of `close`."""
+        self.at_exit = at_exit or self.close
+        self.cleanup = AsyncExitStack()
+        """Closed on the loop, after the last call."""
+        self._lock = threading.RLock()  # garbage collection may close an iterator at any time
+        self._closed = False
+        self._error: Exception | None = None
+        self._calls: dict[asyncio.Task[Any], Callable[[], object]] = {}
+        """The running calls, and how to interrupt each."""
+        ready = threading.Event()
+        self._thread = threading.Thread(target=lambda: asyncio.run(self._serve(ready)), name="gridtui", daemon=True)
+        self._thread.start()
+        ready.wait()
+        # Unlike with `atexit`, the thread pools that closing needs still work.
+        threading._register_atexit(_close_at_exit, weakref.ref(self))  # type: ignore[attr-defined]
+
+    async def _serve(self, ready: threading.Event) -> None:
+        self._loop, self._stopped = asyncio.get_running_loop(), asyncio.Event()
+        ready.set()
+        try:
+            await self._stopped.wait()
+        finally:  # also after `sys.exit` in a callback
+            with self._lock:
+                self._closed = True
+            await asyncio.sleep(0)  # calls that were scheduled until now become tasks
+            for interrupt in self._calls.values():
+                interrupt()
+            await asyncio.gather(*self._calls, return_exceptions=True)
+            try:
+                await self.cleanup.aclose()
+            except Exception as error:
+                self._error = error
+
+    @property
+    def is_current(self) -> bool:
+        return threading.current_thread() is self._thread
+
+    @property
+    def can_wait(self) -> bool:
+        return not self._closed and not self.is_current
+
+    def run(self, work: Callable[[], Awaitable[R]], stop: Stop | None = None) -> R:
+        """Wait for `work`. Ctrl-C requests `stop`, or else cancels, and waits for the cleanup. Another Ctrl-C waits no longer."""
+        if self.is_current:
+            raise UsageError("cannot wait for the fleet inside one of its callbacks")
+        done = threading.Event()
+        tasks: list[asyncio.Task[R]] = []
+
+        async def call() -> R:
+            return await work()
+
+        def start() -> None:
+            tasks.append(task := asyncio.create_task(call()))
+            self._calls[task] = stop.ask if stop else task.cancel
+            task.add_done_callback(self._calls.pop)
+            task.add_done_callback(lambda _: done.set())
+
+        self._schedule(start)
+        try:
+            done.wait()
+        except BaseException:
+            with contextlib.suppress(UsageError):
+                try:
+                    self._schedule(lambda: stop.ask() if stop else tasks[0].cancel())
+                    done.wait()
+                finally:
+                    self._schedule(lambda: tasks[0].cancel())
+            raise
+        if self._closed and (tasks[0].cancelled() or (stop and stop.count)):
+            raise _closed_error()
+        return tasks[0].result()
+
+    def _schedule(self, callback: Callable[[], object]) -> None:
+        with self._lock:
+            if self._closed:
+                raise _closed_error()
+            self._loop.call_soon_threadsafe(callback)
+
+    def call(self, function: Callable[[], R]) -> R:
+        """Call a plain function on the loop. This also works from one of its callbacks."""
+
+        async def work() -> R:
+            return function()
+
+        return function() if self.is_current else self.run(work)
+
+    def start(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Begin `work` without waiting for it. Closing lets it finish."""
+
+        def start() -> None:
+            self._calls[task := asyncio.create_task(work())] = lambda: None
+            task.add_done_callback(self._calls.pop)
+
+        self._schedule(start)
+
+    def stop(self) -> None:
+        """Begin to close."""
+        with contextlib.suppress(UsageError):
+            self._schedule(self._stopped.set)
+
+    def close(self) -> None:
+        """Cancel the running calls, clean up, and end the thread."""
+        self.stop()
+        self.join()
+
+    def join(self) -> None:
+        if not self.is_current:
+            self._thread.join()
+        error, self._error = self._error, None
+        if error:
+            raise error
+
+
+def _close_at_exit(reference: weakref.ref[LoopThread]) -> None:
+    if thread := reference():
+        thread.at_exit()
+
+
+def _closed_error() -> UsageError:
+    return UsageError("the fleet is closed", hint="connect again")
+
+
+class Proxy:
+    """Forwards calls to an object on the loop."""
+
+    def __init__(self, thread: LoopThread, target: Callable[[], Any]) -> None:
+        self._thread, self._target = thread, target
+
+
+def blocking(method: Callable[Concatenate[T, P], Awaitable[R]]) -> Callable[Concatenate[Proxy, P], R]:
+    signature = inspect.signature(method)
+
+    @functools.wraps(method)
+    def call(self: Proxy, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        given, stop = signature.bind(self, *args, **kwargs), None
+        if "stop" in signature.parameters:  # cancelling the task would leave commands running on the nodes
+            stop = given.arguments["stop"] = given.arguments.get("stop") or Stop()
+        return self._thread.run(lambda: method(self._target(), *given.args[1:], **given.kwargs), stop)
+
+    return call
+
+
+def plain(method: Callable[Concatenate[T, P], R]) -> Callable[Concatenate[Proxy, P], R]:
+    @functools.wraps(method)
+    def call(self: Proxy, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        return self._thread.call(lambda: method(self._target(), *args, **kwargs))
+
+    return call
+
+
+def blocking_iterator(
+    method: Callable[Concatenate[T, P], AsyncIterator[R]],
+) -> Callable[Concatenate[Proxy, P], Generator[R, None, None]]:
+    @functools.wraps(method)
+    def call(self: Proxy, /, *args: P.args, **kwargs: P.kwargs) -> Generator[R, None, None]:
+        items: Any = plain(method)(self, *args, **kwargs)
+        try:
+            with contextlib.suppress(StopAsyncIteration):
+                while True:
+                    yield self._thread.run(items.__anext__)
+        finally:
+            if self._thread.can_wait:  # otherwise the loop closes it
+                self._thread.run(items.aclose)
+
+    return call
+
+
+def blocking_context(
+    method: Callable[Concatenate[T, P], AbstractAsyncContextManager[object]],
+) -> Callable[Concatenate[Proxy, P], AbstractContextManager[None]]:
+    @functools.wraps(method)
+    def call(self: Proxy, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[None]:
+        stack = AsyncExitStack()
+        try:
+            self._thread.run(lambda: stack.enter_async_context(method(self._target(), *args, **kwargs)))
+            yield
+        finally:
+            if self._thread.can_wait:
+                self._thread.run(stack.aclose)
+
+    return contextlib.contextmanager(call)

@@ -1,0 +1,191 @@
+"""Questions to nodes, which change nothing.
+
+The functions that take `self` are also methods of `Fleet`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
+
+from ..errors import SshError, StateError
+from ..model import (
+    NOTHING,
+    Node,
+    RoundTrips,
+)
+from .core import FleetCore
+from .selection import examine, resolve_nodes, select_once
+
+if TYPE_CHECKING:
+    from ..monitor import Examination
+    from ..monitor.attestation import Attestation
+    from ..monitor.health import CheckReport, Range
+    from ..monitor.posture import PostureReport
+    from ..monitor.probes import Containers, Journal, Process
+    from ..ops.logs import LogLine, LogNotice, LogQuery
+
+
+@dataclass(frozen=True, slots=True)
+class NodePing:
+    """The ping statistics of one node. `error` explains why no ping could be sent."""
+
+    node: Node
+    trips: RoundTrips
+    error: str = ""
+
+
+async def check(
+    self: FleetCore,
+    where: str = "",
+    exclude: str = "",
+    *,
+    warn: Mapping[str, Range | None] = NOTHING,
+    crit: Mapping[str, Range | None] = NOTHING,
+    max_runtime: float | None = None,
+    on_result: Callable[[Examination], None] | None = None,
+    on_error: Callable[[StateError], None] | None = None,
+    on_warning: Callable[[str], None] | None = None,
+    keep: bool = True,
+    damp: bool = False,
+) -> CheckReport:
+    """Run one health check. Raises SelectionError, SettingsError, or LockedError if the same check is running.
+
+    Nodes not reached within `max_runtime` seconds are UNKNOWN. With `damp`, a state changes only when consecutive runs agree. Without
+    `keep`, the check stores nothing, takes no lock and skips posture. Callbacks: `on_result` gets each node's result, `on_error` non-fatal
+    storage errors, and `on_warning` the `warnings` that are new since the previous run.
+    """
+    from .check import run_check
+
+    return await run_check(self, where, exclude, warn, crit, max_runtime, on_result, on_error, on_warning, keep, damp)
+
+
+async def read_facts(
+    self: FleetCore,
+    where: str = "",
+    exclude: str = "",
+    *,
+    max_runtime: float | None = None,
+    on_result: Callable[[Examination], None] | None = None,
+) -> dict[str, Examination | None]:
+    """Return each selected node's facts, or the layer that failed. Raises SelectionError."""
+    exams = await examine(self, where, exclude, sample=False, facts=True, max_runtime=max_runtime, on_result=on_result)
+    return {name: exam for name, exam in exams.items() if not self.nodes[name].ping_only}
+
+
+async def scan_posture(
+    self: FleetCore,
+    where: str = "",
+    exclude: str = "",
+    *,
+    names: Iterable[str] | None = None,
+    every: float = 0.0,
+    sudo: bool | None = None,
+    password: str | None = None,
+    on_result: Callable[[PostureReport], None] | None = None,
+    on_error: Callable[[StateError], None] | None = None,
+) -> dict[str, PostureReport]:
+    """Return and store a posture report for each selected node. Raises SelectionError.
+
+    Reports younger than `every` seconds are reused. `sudo` defaults to the setting. With `password`, non-root logins use sudo, and a
+    rejection is that node's `error`. Callbacks: `on_result` gets each new report, `on_error` non-fatal storage errors.
+    """
+    from ..exec.posture import SudoPosture
+    from ..monitor import posture_scans
+
+    nodes = await resolve_nodes(self, names, where, exclude)
+    stored = posture_scans.open_store(self.nodes, self.inventory.sources, on_error)
+    settings = self.settings.posture if sudo is None else replace(self.settings.posture, sudo=sudo)
+    gate = asyncio.Semaphore(posture_scans.MAX_CONCURRENT)
+    as_root = SudoPosture(password, gate).ask if password and sudo is not False else None
+    return await posture_scans.collect_reports(
+        nodes, stored, every, settings, self.hold_connections, gate, as_root, on_result, on_error
+    )
+
+
+async def attest(
+    self: FleetCore, where: str = "", exclude: str = "", *, names: Iterable[str] | None = None, enrol: bool = False
+) -> dict[str, Attestation]:
+    """Verify a fresh TPM quote of each selected node, as its job login. `enrol` makes it the baseline. Raises SelectionError."""
+    from ..monitor.attestation import Attestation, AttestationStatus, attest_node
+
+    async def attest(node: Node) -> Attestation:
+        try:
+            return await attest_node(node.name, await pool.connect(node.for_jobs()), enrol=enrol)
+        except SshError as error:
+            return Attestation(node.name, AttestationStatus.UNREACHABLE, str(error))
+
+    nodes = await resolve_nodes(self, names, where, exclude)
+    async with self.hold_connections() as pool:
+        return {result.node: result for result in await asyncio.gather(*map(attest, nodes))}
+
+
+async def read_stored_posture(
+    self: FleetCore, on_error: Callable[[StateError], None] | None = None
+) -> AsyncIterator[PostureReport]:
+    """Yield the stored posture reports without contacting any node. Each takes 1 ms, so other tasks run in between."""
+    from ..monitor import posture_scans
+
+    record = posture_scans.open_store(self.nodes, self.inventory.sources, on_error)
+    for name in self.nodes:
+        if record.answer(name):
+            yield record.build_report(name)
+            await asyncio.sleep(0)
+
+
+async def ping(
+    self: FleetCore, where: str = "", exclude: str = "", *, count: int = 3, interval: float = 1.0, timeout: float = 1.0
+) -> dict[str, NodePing]:
+    """Ping the selected nodes. Raises SelectionError or PingError."""
+    from ..monitor import queries
+
+    nodes = [self.nodes[name] for name in await select_once(self, where, exclude)]
+    results = await queries.ping_nodes(nodes, self.settings, count, interval, timeout)
+    return {node.name: NodePing(node, *results[node.name]) for node in nodes}
+
+
+async def stream_logs(
+    self: FleetCore,
+    query: LogQuery,
+    where: str = "",
+    exclude: str = "",
+    *,
+    names: Iterable[str] | None = None,
+    on_notice: Callable[[LogNotice], None] | None = None,
+) -> AsyncGenerator[Sequence[LogLine], None]:
+    """Yield batches of log lines, merged by time. Uses sudo like `journal`. Raises SelectionError or UsageError.
+
+    Failing nodes are reported only to `on_notice`. Close the generator (`contextlib.aclosing`) to stop following.
+    """
+    from ..ops.logs.stream import LogStream
+
+    chosen = [node.name for node in await resolve_nodes(self, names, where, exclude)]
+    async with self.hold_connections() as pool:
+        stream = LogStream(query, chosen, lambda: self.nodes, pool, self.settings.posture.sudo, on_notice)
+        async with aclosing(stream.batches()) as batches:
+            async for batch in batches:
+                yield batch
+
+
+async def list_processes(self: FleetCore, name: str, count: int = 20) -> tuple[Process, ...]:
+    """Return the `count` busiest processes of a node. Raises SshError or ProbeError."""
+    from ..monitor import queries
+
+    return await queries.list_processes(await self._connect_admin(name), count)
+
+
+async def read_journal(self: FleetCore, name: str, unit: str, lines: int = 300) -> Journal:
+    """Return a unit's result and latest journal lines, with `sudo -n` if needed and allowed by `posture.sudo`. Raises like `top`."""
+    from ..monitor import queries
+
+    return await queries.read_journal(await self._connect_admin(name), unit, lines, self.settings.posture.sudo)
+
+
+async def list_containers(self: FleetCore, name: str) -> Containers:
+    """Return a node's Docker and Podman containers, with `sudo -n` if needed and allowed by `posture.sudo`. Raises SshError."""
+    from ..monitor import queries
+
+    return await queries.list_containers(await self._connect_admin(name), self.settings.posture.sudo)

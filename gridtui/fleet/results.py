@@ -1,0 +1,108 @@
+"""What the methods of `gridtui.connect` return and report. All operations use the same three types."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Literal, Self
+
+from ..errors import ResultsError
+from ..exec.lines import sanitise_output
+from ..inventory import fold
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class Result:
+    """How an operation ended on one node, or how one job ended."""
+
+    node: str
+    status: str
+    """As in the command's JSON: `ok`, `changed`, `failed`, `timeout`, `unreachable`, …"""
+    ok: bool
+    error: str = ""
+    """One line that explains a failure."""
+    exit: int | None = None
+    stdout: bytes = b""
+    """Raw and untrusted, like `stderr`."""
+    stderr: bytes = b""
+    seconds: float = 0.0
+    details: Any = field(default=None, compare=False)
+    """The operation's own record, such as the metrics of a check or the files of a push."""
+
+    @property
+    def text(self) -> str:
+        """Standard output without its final newline and without control characters, so that it is safe to print."""
+        return sanitise_output(self.stdout.removesuffix(b"\n"))
+
+    def __str__(self) -> str:
+        return f"{self.status}: {self.error}" if self.error else self.status
+
+    def __repr__(self) -> str:
+        text = self.text if len(self.stdout) <= 60 else f"{sanitise_output(self.stdout[:60])}…"
+        return f"<Result {self.node} {self}{f' {text!r}' if text else ''}>"
+
+
+class Results(Mapping[str, Result]):
+    """The results of one operation by node name, in inventory order, or by job id."""
+
+    def __init__(self, results: Mapping[str, Result]) -> None:
+        self._results = dict(results)
+
+    def __getitem__(self, name: str) -> Result:
+        return self._results[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._results)
+
+    def __len__(self) -> int:
+        return len(self._results)
+
+    @property
+    def ok(self) -> bool:
+        """Whether all succeeded."""
+        return all(result.ok for result in self.values())
+
+    @property
+    def failed(self) -> Results:
+        """Those that did not succeed, for any reason."""
+        return Results({name: result for name, result in self.items() if not result.ok})
+
+    def grouped(self) -> dict[str, Result]:
+        """Return one result for all nodes with the same status, error and output, as `{"web[1-3]": result}`. The largest group is first."""
+        groups: dict[tuple[object, ...], list[str]] = {}
+        for name, result in self.items():
+            key = result.status, result.error, result.exit, result.stdout, result.stderr
+            groups.setdefault(key, []).append(name)
+        return {fold(names): self[names[0]] for names in sorted(groups.values(), key=len, reverse=True)}
+
+    def raise_for_status(self) -> Self:
+        """Raise ResultsError unless all succeeded."""
+        if not (failed := self.failed):
+            return self
+        reasons = [f"{names}: {result}" for names, result in failed.grouped().items()]
+        more = f"; and {len(reasons) - 5} more" * (len(reasons) > 5)
+        raise ResultsError(f"{len(failed)} of {len(self)} failed: {'; '.join(reasons[:5])}{more}", list(failed))
+
+    def __repr__(self) -> str:
+        counts = Counter(result.status for result in self.values())
+        return f"<Results {', '.join(f'{count} {status}' for status, count in counts.most_common()) or 'none'}>"
+
+
+@dataclass(frozen=True, slots=True)
+class Progress:
+    """What `on_event` gets. Printing it gives one line."""
+
+    node: str
+    """Empty if it concerns all nodes."""
+    kind: Literal["stdout", "stderr", "step", "notice", "result"]
+    text: str
+    """Safe to print."""
+    details: Any = field(default=None, repr=False, compare=False)
+    """The `Result`, or the operation's own record of a step."""
+
+    def __str__(self) -> str:
+        return f"{self.node}: {self.text}" if self.node else self.text
+
+
+OnEvent = Callable[[Progress], object]

@@ -1,0 +1,165 @@
+"""`gridtui.connect` and `connect_async` against a real sshd."""
+
+import asyncio
+import inspect
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+import gridtui
+from gridtui.errors import ResultsError, SelectionError, UnknownNodeError, UsageError
+
+from .. import leftovers
+from ..waiting import async_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user")]
+GUIDE = Path(__file__).parents[2].joinpath("docs/PYTHON.md").read_text()
+
+
+@pytest.fixture
+def sshd(make_sshd, tmp_path):
+    sshd = make_sshd()
+    hosts = "".join(map(sshd.inventory_line, ("web1", "web2", "web3")))
+    others = (
+        "[other]\ndown ansible_host=127.0.0.1 ansible_port=1\nprinter ansible_host=127.0.0.1 gridtui_ping_only=true\n"
+    )
+    (tmp_path / "hosts").write_text(f"[web]\n{hosts}[web:vars]\ngridtui_slots=64\n{others}")
+    yield sshd
+    sshd.stop()
+    assert leftovers.end(tmp_path) == []
+
+
+@pytest.fixture
+def fleet(sshd, tmp_path):
+    with gridtui.connect(tmp_path / "hosts") as fleet:
+        yield fleet
+
+
+def test_it_connects_on_demand_and_once(fleet, sshd):
+    web = fleet.on("@web", exclude="web3")
+    assert (repr(fleet.on(["web1"])), repr(web), sshd.logins()) == ("<NodeGroup web1>", "<NodeGroup web[1-2]>", 0)
+    assert web.run("true").ok and web.run("true").ok
+    assert sshd.logins() == 2
+
+
+def test_results(fleet):
+    events = []
+    results = fleet.run(r"cat; printf '\033[2Jb\n'; echo oops >&2", stdin="a\n", timeout="1min", on_event=events.append)
+    assert (list(results), results.ok, list(results.failed)) == (["web1", "web2", "web3", "down"], False, ["down"])
+    assert repr(results) == "<Results 3 ok, 1 unreachable>"
+    assert results["web1"].stdout == b"a\n\033[2Jb\n" and "\033" not in results["web1"].text
+    assert {nodes: result.status for nodes, result in results.grouped().items()} == {
+        "web[1-3]": "ok",
+        "down": "unreachable",
+    }
+    assert {"web1: a", "web1: oops", "web1: ok"} <= set(map(str, events))
+    with pytest.raises(ResultsError, match=r"^1 of 4 failed: down: unreachable: ") as caught:
+        results.raise_for_status()
+    assert fleet.on(results.failed).names == caught.value.failed == ("down",)
+    assert repr(fleet.on("web1").run("echo no; exit 3")["web1"]) == "<Result web1 failed: exit 3 'no'>"
+    assert fleet.on("web1").run("sleep 60", timeout=0.2)["web1"].status == "timeout"
+    assert [result.status for result in fleet.on("@web").run("false", batch=1).values()] == [
+        "failed",
+        "skipped",
+        "skipped",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("nodes", "exclude", "error"),
+    [
+        ("web1", "@web", SelectionError),
+        ("@nothing", "", SelectionError),
+        ([], "", SelectionError),
+        ("@web & cpu>1000", "", SelectionError),
+        (["web9"], "", UnknownNodeError),
+    ],
+)
+def test_an_empty_selection_raises(fleet, nodes, exclude, error):
+    with pytest.raises(error):
+        fleet.on(nodes, exclude=exclude)
+
+
+def test_an_error_in_the_callback_stops_the_command(fleet):
+    with pytest.raises(ZeroDivisionError):
+        fleet.on("web1").run("echo begun; sleep 600", on_event=lambda event: 1 / 0)
+
+
+@pytest.mark.needs("rsync")
+def test_push_and_pull(fleet, tmp_path):
+    (tmp_path / "site").mkdir()
+    for name in ("index.html", "junk.o"):
+        (tmp_path / "site" / name).write_text(name)
+    node, www = fleet.on("web1"), tmp_path / "www"
+    assert "index.html" in node.push(f"{tmp_path}/site/", www, dry_run=True)["web1"].text and not www.exists()
+    assert node.push(f"{tmp_path}/site/", www, exclude="*.o")["web1"].details.files == 1
+    assert node.pull(www / "index.html", tmp_path / "back").ok
+    assert (tmp_path / "back/web1/index.html").read_text() == "index.html"
+    with pytest.raises(UsageError, match="--yes-delete"):
+        fleet.on("down").push(f"{tmp_path}/site/", "/", delete=True)
+
+
+def test_check(fleet):
+    results = fleet.on("web1,@other").check()
+    assert set(results) == {"web1", "down", "printer"} and "mem" in results["web1"].details.metrics
+    assert (results["down"].status, results["down"].ok) == ("critical", False) and "refused" in results["down"].error
+
+
+def test_playbook(fleet, tmp_path):
+    play = "- hosts: all\n  gather_facts: false\n  tasks:\n    - name: write\n      copy: {content: hi, dest: '{{ file }}'}\n"
+    (tmp_path / "play.yml").write_text(play)
+    node, variables, events = fleet.on("web1"), {"file": str(tmp_path / "written")}, []
+    results = node.playbook(tmp_path / "play.yml", variables=variables, dry_run=True, on_event=events.append)
+    assert (results.ok, results["web1"].status, (tmp_path / "written").exists()) == (True, "changed", False)
+    assert "web1: changed: write" in map(str, events)
+    assert "undefined" in node.playbook(tmp_path / "play.yml").failed["web1"].error
+
+
+def test_jobs(fleet):
+    job = fleet.on("web2").submit("echo frame $GRIDTUI_INDEX; exit $((GRIDTUI_INDEX == 2))", cpus=1, array=range(3))
+    assert (repr(job), job.state, job.output()) == ("<Job 1: 3 queued>", "queued", "")
+    results = job.wait()
+    assert (list(results.failed), {result.node for result in results.values()}) == (["1.2"], {"web2"})
+    assert (job.state, job[0].state, fleet.job("1.1").output()) == ("failed", "succeeded", "frame 1\n")
+    assert job.output() == "frame 0\nframe 1\nframe 2\n"
+
+    slow = fleet.submit("sleep 600", where="@web", wall="1h")
+    with pytest.raises(TimeoutError):
+        slow.wait(timeout=3)
+    assert (slow.cancel(), slow.state, slow.cancel()) == (True, "cancelled", False)
+    for call in (lambda: fleet.job(99), lambda: fleet.submit("true", cpu=1)):
+        with pytest.raises(UsageError):
+            call()
+
+
+async def test_cancelling_an_operation_ends_its_commands(sshd, tmp_path):
+    async with gridtui.connect_async(tmp_path / "hosts") as fleet:
+        assert (await fleet.on("web1 & cpu<1000")).names == ("web1",)
+        lines = []
+        task = asyncio.create_task(fleet.on("web1").run(f"echo begun; sleep 600; : {tmp_path}", on_event=lines.append))
+        await async_until(lambda: lines)
+        task.cancel()
+        await asyncio.wait([task])
+        assert task.cancelled() and lines[-1].details.status == "cancelled"
+        assert (await asyncio.to_thread(subprocess.run, ["pgrep", "-f", f"600; : {tmp_path}"])).returncode == 1
+
+
+@pytest.mark.needs("rsync")
+def test_the_first_example_of_the_guide(sshd, tmp_path, monkeypatch, capsys):
+    (tmp_path / "site").mkdir()
+    monkeypatch.chdir(tmp_path)
+    code, output = re.findall(r"```\w*\n(.*?)```", GUIDE, re.S)[:2]
+    exec(code.replace("inventory.yaml", "hosts").replace('"www"', repr(str(tmp_path / "www"))), {})
+    assert re.sub(r"ok> .*", "", capsys.readouterr().out) == re.sub(r"ok> .*", "", output)
+
+
+@pytest.mark.parametrize("name", ["Grid", "NodeGroup", "Job"])
+def test_both_forms_have_the_same_members_and_the_guide_names_them(name):
+    def list_members(kind):
+        return {member for member, _ in inspect.getmembers(kind) if not member.startswith("_")}
+
+    members = list_members(getattr(gridtui, f"Async{name}"))
+    assert members - {"id", "warnings"} == list_members(getattr(gridtui, name)) - {"close"}
+    assert [member for member in members if not re.search(rf"[`.]{member}\b", GUIDE)] == []
