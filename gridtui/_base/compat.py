@@ -162,7 +162,7 @@ _ENGINE = {
 """`places` is the opposite of its new name."""
 _DOCUMENTED_PATHS = {"attestation", "audit", "executor", "forwards", "logs", "sync"}
 """Moved modules that a manual has named."""
-_DOCUMENTED_EXPORTS = {"exec", "fleet", "jobs", "ping", "playbooks", "provision", "push"}
+_DOCUMENTED_EXPORTS = {"exec", "exec.lines", "fleet", "jobs", "ping", "playbooks", "provision", "push"}
 """Packages from which `import *` has brought old names."""
 
 

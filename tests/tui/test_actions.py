@@ -44,7 +44,7 @@ from gridtui.tui.navigation import Navigator
 from gridtui.tui.node.process_search import ProcessSearchScreen
 from gridtui.tui.node.processes import SignalScreen
 from gridtui.tui.node.screen import NodeScreen
-from gridtui.tui.page import NodeActions
+from gridtui.tui.page import NodeActions, OutputSearch
 from gridtui.tui.posture.screen import PostureScreen
 from gridtui.tui.runs.activity_screen import ActivityScreen
 from gridtui.tui.runs.catalog_screen import PlaybooksScreen
@@ -115,6 +115,8 @@ CONTROLLERS = {
 }
 CONTROLLERS["fleet"].append(InventoryControls)
 CONTROLLERS["node"].append(InventoryControls)
+for scope in ("exec", "job", "file", "file_diff", "file_review"):
+    CONTROLLERS.setdefault(scope, []).append(OutputSearch)
 
 
 def implementers(scope):

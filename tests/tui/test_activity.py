@@ -700,6 +700,20 @@ async def test_audit_entries_are_not_hidden_by_other_changes_at_the_same_time() 
     log.write(Task("uptime"), [ExecResult(name, ExecStatus.OK, 0) for name in names], time.time(), ())
     async with app.run_test(size=WIDE) as pilot:
         await wait_for_start(app, pilot)
-        await opened(pilot, app, "push file0")
+        await opened(pilot, app, "file0")
         listed = sorted(one.description for one in app.context.activity.entries())
-        assert listed == ["push file0", "push file1", "push file2", "uptime"]
+        assert listed == ["file0", "file1", "file2", "uptime"]
+
+
+async def test_a_logged_command_takes_the_place_of_one_audit_record() -> None:
+    fleet = FakeFleet(3)
+    names = list(fleet.nodes)
+    task = Task("login --password=hunter2", sudo=True)
+    for status in ("ok", "ok", "failed"):
+        audit_log.append([AuditRecord("exec", f"sudo {task.command}", {status: names})])
+    log.write(task, [ExecResult(name, ExecStatus.OK, 0) for name in names], fleet.now)
+    app = make_dashboard(fleet)
+    async with app.run_test():
+        await app.context.activity.poll()
+        entries = [(entry.kind, entry.ok) for entry in app.context.activity.entries() if entry.kind != "job"]
+        assert sorted(entries) == [("audit", False), ("audit", True), ("exec", True)]

@@ -10,6 +10,7 @@ import pytest
 
 from gridtui._base.store import files, lock
 from gridtui.errors import StateError
+from gridtui.ops.audit import AuditRecord
 from gridtui.tui.app import Dashboard
 from gridtui.tui.kit.tmux import TmuxWindow
 from gridtui.tui.node.screen import NodeScreen
@@ -117,6 +118,8 @@ async def test_entries_survive_a_restart(tmp_path: Path) -> None:
     async with app.run_test(size=WIDE) as pilot:
         await wait_for_start(app, pilot)
         await pushed(pilot, app, tmp_path)
+        await fleet.audit.add([AuditRecord("push", f"{tmp_path} → /srv", {"ok": list(fleet.nodes)[:5]})])
+        fleet.audit.add_shell("web03", "login shell")
         app.context.activity.record_change("drained web03", ["web03"])
         app.context.activity.record_change("KILL to 22 (sshd)", ["web03"], error="there is no such process")
         window = TmuxWindow("@1", 4711)
@@ -124,6 +127,7 @@ async def test_entries_survive_a_restart(tmp_path: Path) -> None:
         lines = await opened(pilot, app, "drained")
         assert lines.count == 4
     fleet.now += 3600
+    fleet.audit.written.clear()  # as in a new process
     app = make_dashboard(fleet)
     async with app.run_test(size=WIDE) as pilot:
         await wait_for_start(app, pilot)
@@ -131,8 +135,8 @@ async def test_entries_survive_a_restart(tmp_path: Path) -> None:
         text = screen_text(app)
         assert lines.count == 4 and "4 ended" in text
         assert f"{tmp_path}"[:20] in text and "there is no such" in text and "5 ok" in text
-        await go_to(pilot, app, "shell on web03")
-        assert "open" in screen_text(app) and "by another dashboard" in screen_text(app)
+        await go_to(pilot, app, "login shell")
+        assert "opened" in screen_text(app)
         await again(app, pilot, "r")
         await go_to(pilot, app, "drained")
         await pilot.press("r")

@@ -14,7 +14,6 @@ from gridtui.settings import DashboardSettings, Settings
 from gridtui.tui.custom.screen import CustomScreen
 from gridtui.tui.kit.dialogs import ConfirmScreen
 from gridtui.tui.kit.forms import FieldInput, FormScreen, MenuScreen
-from gridtui.tui.runs import activity
 
 from .fake import FakeFleet
 from .screens import WIDE, make_dashboard, notices, screen_text, until, wait_for_start
@@ -43,7 +42,9 @@ async def test_a_key_asks_for_parameters_and_confirms_the_final_command() -> Non
         await pilot.press("A", "r")
         await until(pilot, lambda: isinstance(app.screen, ConfirmScreen) and "show db01 'a b' info" in screen_text(app))
     assert log.read_last() is None  # `exec --retry-failed` would run the label
-    assert [(entry.kind, entry.names) for entry in activity.load_entries()] == [("custom", ("db01", "gpu02"))]
+    assert [(entry.kind, entry.names) for entry in app.context.activity.entries() if entry.kind != "job"] == [
+        ("custom", ("db01", "gpu02"))
+    ]
 
 
 @pytest.mark.invariant

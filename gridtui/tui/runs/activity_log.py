@@ -314,8 +314,7 @@ def _read_audit_entries(written: Container[int]) -> list[Activity]:
     return [
         Activity(
             ("audit", record.log, record.start or record.number),
-            ActivityKind.AUDIT,
-            f"{record.kind} {record.what}",
+            *_describe_record(record, is_own=record.log == own),
             record.time,
             tuple(record.nodes),
             len(record.nodes),
@@ -328,6 +327,12 @@ def _read_audit_entries(written: Container[int]) -> list[Activity]:
         )
         for record in records[-MAX_ENTRIES:]
     ]
+
+
+def _describe_record(record: AuditRecord, is_own: bool) -> tuple[ActivityKind, str]:
+    if is_own and record.kind in (ActivityKind.PUSH, ActivityKind.SHELL):
+        return ActivityKind(record.kind), record.what
+    return ActivityKind.AUDIT, f"{record.kind} {record.what}"
 
 
 def _without_details(audited: Sequence[Activity], details: Iterable[Activity]) -> list[Activity]:
