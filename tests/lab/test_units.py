@@ -193,7 +193,7 @@ def test_the_monitor_notifies_from_its_sandbox(account: Account) -> None:
         until(lambda: bool(list_titles()), "no alert", timeout=60)
         lab.start("node2")
         until(lambda: "RESOLVED" in list_titles()[-1], "no recovery", timeout=60)
-        assert list_titles()[0].startswith("CRITICAL node2: down")
+        assert list_titles()[0].startswith("CRITICAL node2 (down)")
     finally:
         account.shell("gridtui watch --remove")
         account.root("systemctl stop receiver; rm -f /tmp/messages")

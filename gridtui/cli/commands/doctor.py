@@ -10,6 +10,7 @@ import shutil
 import sys
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -128,7 +129,7 @@ def _check_libraries() -> Iterator[SetupFinding]:
         "textual": "the dashboard is slower over SSH, and can misplace keys that are typed very fast",
     }
     for name, loss in losses.items():
-        if not libraries.is_tested(name):
+        if find_spec(name) is not None and not libraries.is_tested(name):
             fix = f"update gridtui, or install {name}~={libraries.TESTED[name][-1]}.0"
             yield SetupFinding(name, False, f"this version is not tested: {loss}", fix, needed=False)
 
