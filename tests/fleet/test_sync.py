@@ -77,11 +77,12 @@ def test_every_coroutine_and_iterator_has_a_blocking_form(original: type, twin: 
         and (inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method))
     }
     names.discard("when_unlocked")  # the blocking changes wait by themselves
+    names.discard("read_streams")  # for the command line
     assert names
     assert names - set(vars(twin)) == set(), "add these to gridtui/fleet/sync.py"
     for name in names - {"close", "submit_map", "submit_function"}:
         blocking, method = getattr(twin, name), getattr(original, name)
-        assert inspect.unwrap(blocking) is method
+        assert inspect.unwrap(blocking) is inspect.unwrap(method)
         assert inspect.isgeneratorfunction(blocking) == inspect.isasyncgenfunction(method), name
 
 

@@ -20,7 +20,7 @@ FLEET_KEYS = "Enter open  / filter  Space mark"
 PROMPTS = [
     # (key that opens the screen, expected text, keys that open a prompt there)
     ("", "● ", ("x", "P", "/", ":")),
-    ("Enter", "Inventory", ("x", "P", ":")),
+    ("Enter", "Processes", ("x", "P", ":")),
     ("e", "fleet › events", (":",)),
     ("a", "fleet › alerts", ("x", "P", "a", "S", "m", ":")),
     ("b", "fleet › playbooks", ("v", "b", ":")),

@@ -9,7 +9,6 @@ import math
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 
-from ...fleet.gpus import list_cards
 from ...model import MuteKind, State
 from ...model.metrics import CHECK, METRICS, Metric
 from ...monitor.health import CheckReport, NodeReport
@@ -155,6 +154,8 @@ def _build_custom_checks(report: CheckReport) -> tuple[MetricFamily, ...]:
 
 
 def _build_cards(report: CheckReport) -> tuple[MetricFamily, ...]:
+    from ...fleet.gpus import list_cards  # loads asyncio
+
     families = state, idle, load, total, used, heat, held = tuple(
         MetricFamily(f"gridtui_card_{name}", text)
         for name, text in (

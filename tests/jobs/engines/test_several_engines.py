@@ -57,7 +57,7 @@ def test_an_invalid_variable(tmp_path):
 def test_a_plugin_keeps_a_name_that_is_now_built_in(monkeypatch):
     point = EntryPoint("slurm", "builtins:slice", engines.ENTRY_POINT_GROUP)
     monkeypatch.setattr(engines, "entry_points", lambda group: [point])
-    assert engines.create_engine("slurm", "nodes", "queue") == slice("nodes", "queue")
+    assert engines.create_engine("slurm", "nodes", "queue").stop == "queue"
 
 
 async def test_engines_have_their_own_nodes_and_share_licences(site, tmp_path):

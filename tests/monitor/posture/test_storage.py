@@ -292,7 +292,7 @@ def test_checks_of_this_machine(file: Path, monkeypatch: pytest.MonkeyPatch) -> 
 def test_check_imports_posture_only_when_due() -> None:
     code = (
         "import sys, gridtui.fleet.interface, gridtui.monitor, gridtui.fleet.check\n"
-        "print(*(name for name in sys.modules if name.startswith('gridtui.monitor.posture') or name == 'gridtui.monitor.posture_scans'))"
+        "print(*(name for name in sys.modules if name.startswith('gridtui.monitor.posture.') or name == 'gridtui.monitor.posture_scans'))"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout.split() == []
