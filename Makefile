@@ -24,13 +24,13 @@ unexport PYTHONDONTWRITEBYTECODE
 SINCE ?= HEAD
 TEST_NEEDS := openssl ssh ssh-keygen ssh-agent sshd rsync tmux ping free git patch strace man systemd-analyze \
 	dash busybox zsh fish tcsh csh ksh mksh yash mawk gawk prometheus promtool node_exporter icinga2 nagios4 \
-	swtpm tpm2_quote chromium chromedriver tc debootstrap dockerd
+	swtpm tpm2_quote chromium chromedriver tc kinit debootstrap dockerd
 BENCH_NEEDS := ssh ssh-keygen sshd btop fping pdsh node_exporter parallel debootstrap dockerd
 SCRIPTS := .ci/run tests/needs.sh tests/ansibles.sh tests/lab/lab tests/lab/kubernetes.sh tests/lab/kernel.sh gridtui/monitor/posture/scan.sh playbooks/roles/guard/files/guard
 # Run on nodes by whatever their /bin/sh is.
 NODE_SCRIPTS := gridtui/ops/logs/node.sh gridtui/monitor/probes/commands.sh $(wildcard gridtui/ops/files/*.sh) gridtui/playbooks/drift.sh gridtui/playbooks/losses.sh gridtui/push/precheck.sh gridtui/jobs/cleanup.sh gridtui/monitor/attestation/quote.sh $(wildcard playbooks/roles/*/files/*.sh) $(foreach room,runner sandbox functions engines engines/*,$(wildcard gridtui/jobs/$(room)/*.sh))
 
-.PHONY: demo test test-changed test-all lab-test coverage needs check lint types contracts playbooks scripts bench pictures venv upgrade clean
+.PHONY: demo test test-portable test-changed test-all lab-test coverage needs check lint types contracts playbooks scripts bench pictures venv upgrade clean
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/.runtime
@@ -38,6 +38,9 @@ demo: $(VENV)/.runtime
 
 test: $(VENV)/.dev
 	$(IN_VENV) pytest --quiet $(ARGS)
+
+test-portable: $(VENV)/.dev
+	$(IN_VENV) env PYTHONPATH=$(CURDIR)/tests/portable pytest --quiet $(ARGS)
 
 test-changed: needs $(VENV)/.dev $(VENV)/.ansibles
 	$(IN_VENV) python -m tests.run changed $(SINCE)

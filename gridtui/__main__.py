@@ -13,6 +13,8 @@ def main() -> None:
 
         sys.stdout.write(f"gridtui {__version__}\n")
         return
+    if sys.platform == "win32":
+        sys.exit("gridtui does not run on Windows itself: install it in WSL (`wsl --install`)")
     try:
         if "check" in sys.argv[1:]:
             from ._base.watch_socket import ask_check

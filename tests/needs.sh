@@ -32,6 +32,7 @@ debian() {
         sshd) echo openssh-server ;;
         ssh | ssh-keygen | ssh-agent | ssh-add | scp | sftp) echo openssh-client ;;
         ping) echo iputils-ping ;;
+        kinit) echo krb5-user ;;
         ip | ss | tc) echo iproute2 ;;
         free | ps | uptime) echo procps ;;
         script) echo bsdutils ;;
@@ -67,6 +68,7 @@ fedora() {
         sshd) echo openssh-server ;;
         ssh | ssh-keygen | ssh-agent | ssh-add | scp | sftp) echo openssh-clients ;;
         ping) echo iputils ;;
+        kinit) echo krb5-workstation ;;
         ip | ss) echo iproute ;;
         tc) echo iproute-tc ;;
         free | ps | uptime) echo procps-ng ;;

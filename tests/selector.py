@@ -41,7 +41,7 @@ TOPICS = {
     r"gridtui/push/": "broadcast",
     r"gridtui/monitor/recorder/": "history replay",
     r"gridtui/sim/": "demo",
-    r"gridtui/ssh/": "refused_logins every_command faults/",
+    r"gridtui/ssh/": "refused_logins every_command faults/ system_logins second_factor",
     r"gridtui/tui/": "every_screen hostile dashboard demo test_day",
     r"gridtui/(servers|_base)/watch": "watch test_units",
     r"gridtui/cli/": "every_command",

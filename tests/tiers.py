@@ -2,7 +2,6 @@
 
 import inspect
 import json
-import os
 import re
 import signal
 import subprocess
@@ -11,11 +10,13 @@ from pathlib import Path
 
 import pytest
 
+from gridtui._base.platform import count_cores
+
 from .programs import MISSING, need
 
 TESTS = Path(__file__).parent
 QUICK = "not slow"
-SLOTS = min(len(os.sched_getaffinity(0)) + 1, 8)
+SLOTS = min(count_cores() + 1, 8)
 """Test processes at a time. Tests wait now and then, so one more than there are processors keeps these busy."""
 LAB = TESTS / "lab"
 _SLOW_MODULE = re.compile(r"^pytestmark = (\[[^\]]*|)pytest\.mark\.slow\b", re.MULTILINE)

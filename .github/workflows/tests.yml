@@ -30,6 +30,22 @@ jobs:
           check-latest: true
       - run: make check test PYTHON=python
 
+  # The other tests need this machine to be a Linux node.
+  macos:
+    if: github.event_name != 'schedule'
+    runs-on: macos-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.x"
+      - run: make venv PYTHON=python
+      - run: .venv/bin/pytest -m "not slow" tests/_base/test_platform.py tests/inventory tests/jobs/queue tests/jobs/spec
+      - run: .venv/bin/gridtui -i 127.0.0.1, ping
+
   # Users get the newest libraries, not the locked ones.
   upgrade:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

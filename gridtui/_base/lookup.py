@@ -1,4 +1,4 @@
-"""Resolve host names concurrently, without caching.
+"""Resolve host names concurrently, without caching, and choose among their addresses.
 
 A dead name server blocks a thread for up to 30 s. asyncio's executor has few threads and waits for them at exit, so this module uses its
 own daemon threads.
@@ -10,10 +10,16 @@ import asyncio
 import contextlib
 import socket
 import threading
+from collections.abc import Callable, Sequence
+from itertools import zip_longest
 from queue import SimpleQueue
 from typing import Any, NamedTuple
 
+from . import platform
+
 THREADS = 256
+ATTEMPT_DELAY = 0.25
+"""Seconds until the next address is tried as well (RFC 8305, 5)."""
 
 
 class ResolvedAddress(NamedTuple):
@@ -50,6 +56,47 @@ async def resolve_host(host: str, port: int, family: int = 0) -> list[ResolvedAd
         _unfinished += 1
     _requests.put(_LookupRequest(host, port, family, loop, future))
     return await future
+
+
+async def connect_first(
+    addresses: Sequence[ResolvedAddress], prepare: Callable[[socket.socket], None]
+) -> tuple[socket.socket, ResolvedAddress]:
+    """Race the addresses as in RFC 8305, and return the first that accepts. Raises OSError, preferably a refusal."""
+    loop = asyncio.get_running_loop()
+
+    async def connect(target: ResolvedAddress) -> tuple[socket.socket, ResolvedAddress]:
+        sock = platform.open_socket(target.family)
+        try:
+            prepare(sock)
+            await loop.sock_connect(sock, target.address)
+        except BaseException:
+            sock.close()
+            raise
+        return sock, target
+
+    if len(addresses) == 1:
+        return await connect(addresses[0])
+    preferred = [target for target in addresses if target.family == addresses[0].family]
+    others = [target for target in addresses if target not in preferred]
+    waiting = [target for pair in zip_longest(preferred, others) for target in pair if target]
+    running: set[asyncio.Task[tuple[socket.socket, ResolvedAddress]]] = set()
+    failure = OSError("the name has no address")
+    try:
+        while waiting or running:
+            if waiting:
+                running.add(asyncio.create_task(connect(waiting.pop(0))))
+            delay = ATTEMPT_DELAY if waiting else None
+            for task in (await asyncio.wait(running, timeout=delay, return_when=asyncio.FIRST_COMPLETED))[0]:
+                running.remove(task)
+                try:
+                    return task.result()
+                except OSError as error:
+                    failure = failure if isinstance(failure, ConnectionRefusedError) else error
+        raise failure
+    finally:
+        for task in running:
+            if not task.cancel() and not task.exception():
+                task.result()[0].close()
 
 
 def _getaddrinfo(host: str, port: int, family: int, flags: int = 0) -> list[ResolvedAddress]:

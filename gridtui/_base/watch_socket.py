@@ -11,6 +11,8 @@ import marshal
 import os
 import sys
 
+from . import platform
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -39,23 +41,15 @@ def get_build() -> tuple[str, int, int]:
 
 def open_socket(name: str, listen: bool = False) -> _socket.socket:
     """Connect to a monitor of this user, or bind its socket. Raises OSError."""
-    directory = os.open(get_directory(), os.O_PATH | os.O_DIRECTORY)
-    end = _socket.socket(_socket.AF_UNIX)
+    directory, end = get_directory(), _socket.socket(_socket.AF_UNIX)
     try:
-        address = f"/proc/self/fd/{directory}/{name}"  # the real path may be longer than the 107 bytes allowed
         end.settimeout(TIMEOUT)
-        if listen:
-            end.bind(address)
-        else:
-            end.connect(address)
-            credentials = end.getsockopt(_socket.SOL_SOCKET, _socket.SO_PEERCRED, 12)
-            if int.from_bytes(credentials[4:8], sys.byteorder) != os.geteuid():
-                raise PermissionError("the monitor belongs to another user")
+        platform.call_with_socket_path(directory, name, end.bind if listen else end.connect)
+        if not listen and platform.get_peer_user(end, os.path.join(directory, name)) != os.geteuid():
+            raise PermissionError("the monitor belongs to another user")
     except OSError:
         end.close()
         raise
-    finally:
-        os.close(directory)
     return end
 
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Mapping
 from typing import Any
 
 import click
 
+from .._base import platform
 from ..errors import UsageError
 from . import passwords
 from .base import Body
@@ -60,7 +62,6 @@ def build_plan_fields(values: Mapping[str, Any]) -> dict[str, Any]:
 def apply_vault_options(values: Mapping[str, Any]) -> None:
     """Put the passwords' places into the environment, where both the inventory's loader and Ansible find them. Raises UsageError."""
     from ..inventory import ansible_cfg
-    from ..ssh.config.query import open_unnamed_file
 
     given = [text.partition("@")[::2] if "@" in text else ("default", text) for text in values["vault_id"]]
     given += [("default", path) for path in values["vault_password_file"]]
@@ -69,7 +70,12 @@ def apply_vault_options(values: Mapping[str, Any]) -> None:
     for label, path in given:
         if path == "prompt":
             name = f"vault password{f' ({label})' * (label != 'default')}"
-            file = click.get_current_context().with_resource(open_unnamed_file())
+            if sys.platform != "linux":
+                raise UsageError(
+                    "asking for a vault password needs Linux, because it would have to be written to a disk",
+                    hint="use --vault-password-file with a script that prints it, for example from the keychain",
+                )
+            file = click.get_current_context().with_resource(platform.open_unnamed_file())
             os.fchmod(file.fileno(), 0o600)  # Ansible would run an executable file
             os.write(file.fileno(), passwords.ask_password(name, name, "use --vault-password-file FILE").encode())
             place = f"/proc/{os.getpid()}/fd/{file.fileno()}"

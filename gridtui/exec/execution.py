@@ -247,7 +247,8 @@ class Execution:
 
     async def _reap(self) -> bool:
         """Terminate the command after its channel was closed. Return whether it is confirmed gone."""
-        if self._abandoned or not self._connection.is_open:
+        # The sshd of a shared master also runs the commands of other programs.
+        if self._abandoned or not self._connection.is_open or getattr(self._connection, "is_shared", False):
             return False
         signals = ("TERM", "KILL") if self._is_forceful else ("TERM",)
         reaping = asyncio.create_task(_reap_orphans(self._connection, *signals))

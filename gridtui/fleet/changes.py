@@ -144,6 +144,7 @@ async def transfer(
             timeout=timeout,
             rate=rate,
             sftp=sftp or SftpMode.AUTO,
+            ask=self.ask,
             on_progress=on_progress,
             on_result=on_result,
             stop=stop,

@@ -150,7 +150,8 @@ async def examine(
         try:
             endpoint = await pool.locate(node)
             # A node behind a gateway cannot be pinged; the login shows whether it is up.
-            target = "" if endpoint.jump and not node.ping_only else (await ping.resolve_address(endpoint.host))[0]
+            is_hidden = endpoint.jump and not node.ping_only
+            target = "" if is_hidden else (await ping.resolve_address(endpoint.host, port=endpoint.port))[0]
         except SshError as error:
             failed = Reach(now, Layer(error.layer), str(error))
             seconds = time.monotonic() - started

@@ -20,6 +20,7 @@ from ..errors import NameServerError, PingError, ProbeError, ResolveError, Shell
 from ..events import MessageLogged
 from ..inventory.gridtui_vars import ATTESTED
 from ..model import Facts, Layer, Node, PingMethod, Reach, Sample
+from ..ssh.shared import InteractiveLoginError
 from . import health, probes
 from .channel import SHELL_HINT, ProbeBatch, ProbeChannel
 from .commands import NodeCommands
@@ -203,7 +204,7 @@ class NodeWatcher(MonitoredNode):
                 if self._endpoint.jump and not self.node.ping_only:
                     self.method = PingMethod.SSH
                     return
-                self._address, _ = await ping.resolve_address(self._endpoint.host)
+                self._address, _ = await ping.resolve_address(self._endpoint.host, port=self._endpoint.port)
                 break
             except SshError as error:
                 self._dns_failed = isinstance(error, NameServerError)
@@ -233,8 +234,8 @@ class NodeWatcher(MonitoredNode):
             self.mark_down(
                 find_failed_layer(error, self.method, self._pings_lost >= 2), str(error), as_setup_error(error)
             )
-        if not error.retry:
-            await self._wait(None)
+        if not error.retry:  # the pool only looks whether a master has been opened
+            await self._wait(PROBE_PAUSE if isinstance(error, InteractiveLoginError) else None)
 
     async def _follow(self, connection: Connection) -> None:
         """Read samples over one connection until it ends."""

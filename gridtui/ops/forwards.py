@@ -20,7 +20,9 @@ from .._base.cancellation import time_limit
 from ..errors import ConnectError, SshError, UsageError
 from ..model import Node, clean
 from ..ssh import Pool
+from ..ssh.multiplexed import MultiplexedConnection
 from ..ssh.remote import RemoteConnection
+from ..ssh.transport import ProxyProcess
 
 LOOPBACK = "127.0.0.1"
 CONNECT_TIMEOUT = 15.0
@@ -133,10 +135,10 @@ class Forwards:
         for forward in self:
             await self.remove(forward)
 
-    async def _connect(self, pool: Pool, forward: PortForward) -> RemoteConnection:
+    async def _connect(self, pool: Pool, forward: PortForward) -> RemoteConnection | MultiplexedConnection:
         node = self._nodes().get(forward.node)
         connection = await pool.connect(node) if node else None
-        if not isinstance(connection, RemoteConnection):
+        if not isinstance(connection, RemoteConnection | MultiplexedConnection):
             raise ConnectError("the node is no longer in the inventory")
         return connection
 
@@ -162,11 +164,17 @@ class Forwards:
         try:
             async with self._hold() as pool, time_limit(CONNECT_TIMEOUT):
                 connection = await self._connect(pool, forward)
-                from_node, to_node = await connection.ssh.open_connection(forward.host, forward.port)
+                if isinstance(connection, RemoteConnection):
+                    from_node, to_node = await connection.ssh.open_connection(forward.host, forward.port)
+                else:
+                    proxy = await ProxyProcess.start(connection.build_tunnel_command(forward.host, forward.port))
         except (SshError, asyncssh.Error, OSError) as error:
             forward.error = _describe_error(error, forward)
             return
         forward.error = ""
+        if not isinstance(connection, RemoteConnection):
+            await _serve_over_master(proxy, forward, reader, writer)
+            return
         forward.clients += 1
         try:
             async with asyncio.TaskGroup() as group:
@@ -179,6 +187,26 @@ class Forwards:
         finally:
             forward.clients -= 1
             to_node.channel.abort()
+
+
+async def _serve_over_master(
+    proxy: ProxyProcess, forward: PortForward, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
+    forward.clients += 1
+    try:
+        from_node, to_node = await asyncio.open_connection(sock=proxy.socket.dup())
+        with contextlib.closing(to_node):
+            async with asyncio.TaskGroup() as group:
+                upload = group.create_task(_copy(reader, to_node, forward, "sent"))
+                await _copy(from_node, writer, forward, "received")
+                upload.cancel()
+    except* OSError:
+        pass
+    finally:
+        forward.clients -= 1
+        if proxy.last_error():
+            forward.error = f"cannot reach {forward.target}, or forwarding is not allowed"
+        await proxy.close()
 
 
 async def _copy(

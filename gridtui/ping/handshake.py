@@ -18,6 +18,7 @@ import time
 from collections import deque
 from typing import Any, Final
 
+from .._base import platform
 from .icmp import SUSPENDED, UNANSWERED, EchoCallback, run_callback
 from .packets import PingTarget
 from .wheel import TimerWheel
@@ -47,7 +48,7 @@ class TcpTransport:
             self._waiting.append((target, port, timeout, key, deliver))
             return
         try:
-            sock = socket.socket(target.family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+            sock = platform.open_socket(target.family)
         except OSError as error:
             if error.errno in (errno.EMFILE, errno.ENFILE) and self._pending:
                 self.queue_overflows += 1
@@ -126,14 +127,17 @@ class TcpTransport:
 
 
 def set_half_open(sock: socket.socket) -> None:
-    """Configure a socket so that connecting and closing it never completes the handshake."""
+    """Configure a socket so that connecting and closing it never completes the handshake. Only Linux can."""
     with contextlib.suppress(OSError):
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
+        if platform.LINUX:
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("@ii", 1, 0))
 
 
 def read_handshake_rtt(sock: socket.socket) -> float | None:
     """Return the kernel's time from SYN to SYN-ACK in seconds, or None if the SYN was retransmitted."""
+    if not platform.LINUX:
+        return None
     try:
         info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 104)
         (microseconds,) = struct.unpack_from("@I", info, _RTT)

@@ -15,12 +15,14 @@ import errno
 import os
 import socket
 import struct
+import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Protocol
 
+from .._base import platform
 from ..errors import PingError
 from ..model import PingMethod
 from .packets import EchoCodec, PingTarget, describe_icmp_error
@@ -112,6 +114,12 @@ def open_socket(family: int, method: PingMethod, setup: bool = True) -> Any:
 
 def _set_up(sock: socket.socket, family: int, method: PingMethod) -> None:
     sock.setblocking(False)
+    if not platform.LINUX:  # the numbers below mean other options there
+        with contextlib.suppress(OSError):
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
+        if method is PingMethod.ICMP and sys.platform != "darwin":
+            sock.bind(("", 0))
+        return
     try:
         sock.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, BUFFER)  # beyond net.core.rmem_max, for CAP_NET_ADMIN
     except OSError:
@@ -144,6 +152,8 @@ def read_timestamp(ancillary: list[tuple[int, int, bytes]]) -> int | None:
 
 def count_dropped(sock: socket.socket) -> int:
     """Return how many packets overflowed the receive buffer, or 0 if the kernel does not report it."""
+    if not platform.LINUX:
+        return 0
     try:
         return int(struct.unpack_from("@I", sock.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, 64), 4 * _DROPS)[0])
     except (OSError, struct.error):
@@ -217,12 +227,13 @@ class IcmpTransport:
     def __init__(self, family: int, method: PingMethod, loop: asyncio.AbstractEventLoop, wheel: TimerWheel) -> None:
         self._owner = open_socket(family, method)
         self._sock: socket.socket = self._owner.sock
-        self._raw = method is PingMethod.RAW
+        # A datagram socket of macOS behaves like a raw one: it keeps our id, and delivers IP headers and errors (its icmp(4)).
+        self._raw = method is PingMethod.RAW or sys.platform == "darwin"
         self._loop = loop
         self._wheel = wheel
         ident = int.from_bytes(os.urandom(2)) if self._raw else self._sock.getsockname()[1]
         self._codec = EchoCodec(family, self._raw, ident, os.urandom(8))
-        if self._raw:
+        if self._raw and platform.LINUX:
             filter_raw(self._sock, family, ident)
         self._pending: dict[int, PendingEcho] = {}
         """By the low half of the sequence."""
@@ -355,7 +366,7 @@ class IcmpTransport:
     def _read_errors(self) -> bool:
         """Process an unprivileged socket's error queue (ip(7), IP_RECVERR). Returns False if it was empty."""
         found = False
-        for _ in range(256):
+        for _ in range(256 if platform.LINUX else 0):
             try:
                 data, ancillary, _, name = self._sock.recvmsg(2048, 512, socket.MSG_ERRQUEUE)
             except OSError:

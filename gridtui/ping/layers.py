@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import ipaddress
 import os
 import socket
 from collections.abc import Callable
 
-from .._base import lookup
+from .._base import lookup, platform
 from .._base.cancellation import time_limit
 from ..errors import BannerError, ConnectError, NameServerError, ResolveError, SshError
 from ..model import Layer, PingMethod, clean
@@ -24,10 +25,14 @@ PREAMBLE = 16 << 10
 """Maximum bytes before that line. The RFC sets no limit; OpenSSH sends at most one line."""
 
 _LOOKUP_TIMEOUT = 10.0
+_RACE_TIMEOUT = 1.5
 
 
-async def resolve_address(host: str, timeout: float = _LOOKUP_TIMEOUT) -> tuple[str, int]:
-    """Return the IP address that `ssh` would try first, and its family. Also accepts addresses, even in brackets. Raises ResolveError."""
+async def resolve_address(host: str, timeout: float = _LOOKUP_TIMEOUT, port: int = 0) -> tuple[str, int]:
+    """Return a host's IP address and its family. Also accepts addresses, even in brackets. Raises ResolveError.
+
+    Of several addresses, it is the first at which `port` accepts a connection, or else the one that `ssh` would try first.
+    """
     bare = host[1:-1] if host.startswith("[") and host.endswith("]") else host
     try:
         version = ipaddress.ip_address(bare).version
@@ -39,7 +44,7 @@ async def resolve_address(host: str, timeout: float = _LOOKUP_TIMEOUT) -> tuple[
         raise ResolveError(f"invalid host name {shown!r}")
     try:
         async with time_limit(timeout):
-            addresses = await lookup.resolve_host(bare, 0)
+            addresses = await lookup.resolve_host(bare, port)
     except TimeoutError:
         raise NameServerError(f"{shown}: no name server answered within {timeout:g} s") from None
     except socket.gaierror as error:
@@ -49,6 +54,12 @@ async def resolve_address(host: str, timeout: float = _LOOKUP_TIMEOUT) -> tuple[
         raise kind(f"{shown}: {error.strerror}") from error
     except (OSError, UnicodeError) as error:
         raise ResolveError(f"invalid host name {shown!r}: {clean(str(error), 200)}") from error
+    if port and len(addresses) > 1:
+        with contextlib.suppress(OSError):
+            async with time_limit(_RACE_TIMEOUT):
+                sock, winner = await lookup.connect_first(addresses, set_half_open)
+            sock.close()
+            addresses = [winner]
     for family, place in addresses:
         if family in (socket.AF_INET, socket.AF_INET6):
             return str(place[0]), family
@@ -195,7 +206,7 @@ async def _connect(host: str, port: int, timeout: float, quietly: bool = False) 
         raise ConnectError(f"{where}: {clean(str(error), 200)}") from error
     loop = asyncio.get_running_loop()
     try:
-        sock = socket.socket(destination.family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        sock = platform.open_socket(destination.family)
     except OSError as error:
         raise ConnectError(f"{where}: {_describe_error(error)}, reported by this machine") from error
     if quietly:

@@ -12,6 +12,8 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
+from .._base import platform
+
 TICK: Final = 0.02
 """Seconds per slot. Callbacks run up to one slot late, never early. At 1,000 echoes per second, 10 ms slots cost a third more CPU."""
 
@@ -64,8 +66,8 @@ class TimerWheel:
         if self._handle is not None:
             self._handle.cancel()
         self._wake = self._order[0] * TICK
-        # The loop's clock stands still while the machine is suspended; CLOCK_BOOTTIME does not (clock_gettime(2)).
-        self._suspended = time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
+        # The loop's clock stands still while the machine is suspended.
+        self._suspended = platform.read_boot_clock() - time.monotonic()
         self._handle = self._loop.call_at(self._wake, self._tick)
 
     def _tick(self) -> None:
@@ -74,7 +76,7 @@ class TimerWheel:
         try:
             self._before()
             late = max(0.0, self._loop.time() - self._wake)
-            gap = late + time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic() - self._suspended
+            gap = late + platform.read_boot_clock() - time.monotonic() - self._suspended
             if gap > SUSPEND_GAP:
                 self._on_suspend(gap)
             current = int(self._loop.time() / TICK)

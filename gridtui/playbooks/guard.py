@@ -159,9 +159,9 @@ async def status(nodes: Sequence[Node], access: GuardAccess) -> dict[str, GuardS
     return {status.node: status for status in statuses}
 
 
-def _create_pool(access: GuardAccess) -> Pool:
+def _create_pool(access: GuardAccess, fresh: bool = False) -> Pool:
     """Create a pool that accepts no new host keys. The shared pool may hold connections from before the change."""
-    return Pool(replace(access.ssh, host_keys="strict"), access.ask)
+    return Pool(replace(access.ssh, host_keys="strict"), access.ask, fresh=fresh)
 
 
 async def _run_on_nodes(
@@ -173,7 +173,7 @@ async def _run_on_nodes(
     on_progress: PlaybookCallback | None,
     on_success: GuardVerdict,
 ) -> dict[str, GuardResult]:
-    async with _create_pool(access) as pool:
+    async with _create_pool(access, fresh=verb == "confirm") as pool:
         results = await asyncio.gather(
             *(_run_with_retries(node, verb, run, seconds, pool, access, on_progress, on_success) for node in nodes)
         )

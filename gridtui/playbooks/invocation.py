@@ -6,18 +6,21 @@ which is always on.
 
 from __future__ import annotations
 
+import contextlib
 import math
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from .._base import platform
 from ..errors import UsageError
 from ..inventory import ansible_cfg
 from ..inventory.ansible_cli import command, find
+from ..model import Node
 from ..settings import SshSettings
-from ..ssh import preamble
-from ..ssh.config import quote_path
+from ..ssh import preamble, shared, system
+from ..ssh.config import has_other_home, query_control_path, quote_path
 from ..ssh.config.files import SYSTEM
 from ..ssh.quote import quote
 from . import pauses
@@ -49,7 +52,7 @@ def choose_forks(nodes: int, wanted: int = 0) -> int:
     """Return `wanted`, or else the number of nodes, limited by the controller's cores."""
     if wanted:
         return wanted
-    cores = len(os.sched_getaffinity(0))
+    cores = platform.count_cores()
     return max(1, min(nodes, max(MIN_FORKS, cores * FORKS_PER_CORE)))
 
 
@@ -116,19 +119,49 @@ def _plugin_path(kind: str, own: str) -> str:
     return ":".join(map(str, [*folders, Path(__file__).parent / own]))
 
 
-def with_jump_hosts(folder: Path, ssh: SshSettings) -> SshSettings:
-    """Move the host key settings into an ssh_config in `folder`: ssh passes `-F` on to jump hosts, but not `-o`."""
-    if not ssh.known_hosts and ssh.host_keys != "accept-new":
+def with_jump_hosts(folder: Path, ssh: SshSettings, masters: str = "") -> SshSettings:
+    """Move what jump hosts need into an ssh_config in `folder`: ssh passes `-F` on to them, but not `-o`. `masters` is a ControlPath."""
+    if not (ssh.known_hosts or ssh.host_keys == "accept-new" or masters or has_other_home()):
         return ssh
     lines = [f"StrictHostKeyChecking {'accept-new' if ssh.host_keys == 'accept-new' else 'yes'}"]
+    if masters:
+        lines += ["ControlMaster no", f"ControlPath {masters}"]
     if ssh.known_hosts:
         lines.append(f"UserKnownHostsFile {quote_path(Path(ssh.known_hosts).expanduser())}")
     files = [ssh.config] if ssh.config else ["~/.ssh/config", str(SYSTEM)]
     lines += [f'Include "{Path(file).expanduser()}"' for file in files if file != "none"]
+    lines += [f"{name} {value}" for name, value in system.list_home_options({})]
     path = folder / "ssh_config"
     path.write_text("\n".join(lines) + "\n")
     path.chmod(0o600)
     return replace(ssh, config=str(path))
+
+
+def share_masters(
+    folder: Path, nodes: Sequence[Node], ssh: SshSettings, links: Path
+) -> tuple[SshSettings, dict[str, str]]:
+    """Let Ansible's ssh find the shared masters (`ssh.shared`) through links in a directory with a short path. Blocks.
+
+    Return the settings for `build_environment`, and further variables.
+    """
+    found, pattern = shared.list_for(nodes, ssh), f"{links}/%C"
+    variables: dict[str, str] = {}
+    if not found:
+        return with_jump_hosts(folder, ssh), variables
+    for path, (node, _) in found.items():
+        with contextlib.suppress(FileExistsError):
+            os.symlink(path, query_control_path(node, ssh, pattern))
+    if any(is_node for _, is_node in found.values()):
+        variables["ANSIBLE_SSH_CONTROL_PATH"] = pattern.replace("%", "%%")
+    files = {node.ssh_options.get("config", "") for node in nodes}
+    if len(files) > 1 or not (file := files.pop()):
+        return with_jump_hosts(folder, ssh, pattern), variables
+    # The inventory's `-F` would replace ours.
+    ssh = with_jump_hosts(folder, replace(ssh, config=ssh.config or file), pattern)
+    for name in ("ANSIBLE_SSH_EXTRA_ARGS", "ANSIBLE_SFTP_EXTRA_ARGS", "ANSIBLE_SCP_EXTRA_ARGS"):
+        given = ansible_cfg.read_setting("ssh_connection", name.removeprefix("ANSIBLE_").lower(), name)[0]
+        variables[name] = f"{given} -F {quote(ssh.config)}".strip()
+    return ssh, variables
 
 
 def build_ssh_args(ssh: SshSettings, extra: str = "") -> str:
@@ -212,6 +245,7 @@ done
 while getopts :B:b:c:D:E:e:F:I:i:J:L:l:m:o:P:p:Q:R:S:W:w: _; do :; done
 [ $(($# - OPTIND)) = 1 ] || exec ssh "$@"
 socket=${{socket#\\"}} socket=${{socket%\\"}}
+case $socket in *%*) socket= ;; esac
 [ -z "$socket" ] || [ ! -e "$socket.silent" ] || exec ssh "$@"
 left=$#
 for word; do

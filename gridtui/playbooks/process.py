@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from .._base import platform
 from ..settings import state_folder
 from . import supervisor
 
@@ -136,7 +137,7 @@ class AnsibleProcess:
 
 PREFIX = "play-gridtui-"
 _MAX_PATH = 60
-"""In bytes. sun_path holds 108 (unix(7)), and Ansible's socket name with ssh's temporary suffix takes 30."""
+"""In bytes. sun_path holds at least 104, and Ansible's socket name with ssh's temporary suffix takes 30."""
 
 
 @contextlib.contextmanager
@@ -160,12 +161,12 @@ def _create_scratch() -> Path:
             if info.st_uid == os.geteuid() and not info.st_mode & 0o022:
                 _remove_stale(Path(base))
                 return Path(tempfile.mkdtemp(prefix=f"{PREFIX}{os.getpid()}-", dir=base))
-    return Path(tempfile.mkdtemp(prefix=f"{PREFIX}{os.getpid()}-"))
+    return Path(tempfile.mkdtemp(prefix=f"{PREFIX}{os.getpid()}-", dir=platform.get_short_temporary_directory()))
 
 
 def _remove_stale(base: Path) -> None:
     """Remove the directories of controllers that were killed."""
     for path in base.glob(f"{PREFIX}*-*"):
         pid = path.name.removeprefix(PREFIX).partition("-")[0]
-        if pid.isdigit() and not Path(f"/proc/{pid}").exists():
+        if pid.isdigit() and not platform.is_running(int(pid)):
             shutil.rmtree(path, ignore_errors=True)

@@ -9,13 +9,16 @@ import asyncio
 import contextlib
 import hashlib
 import json
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+import os
+import tempfile
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from itertools import dropwhile, takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from .._base import platform
 from .._base.compat import install_aliases
 from .._base.fanout import FanOut, Stop
 from .._base.store import lock
@@ -23,6 +26,7 @@ from ..errors import LockedError, SshError, UsageError
 from ..inventory import fold
 from ..model import Node, clean
 from ..settings import Settings, state_folder
+from ..ssh import agent
 from ..ssh.keys import PassphrasePrompt
 from . import analysis, batches, drift, guard, invocation, losses, pauses, remote, summary
 from .artefacts import RunWriter, new_id
@@ -326,6 +330,27 @@ class PlaybookRun:
     def _touched(self, names: Iterable[str]) -> list[Node]:
         return [self._nodes[name] for name in names if self._reader.counts[name].touched]
 
+    @contextlib.asynccontextmanager
+    async def _build_environment(
+        self, names: Sequence[str], folder: Path, work_directory: Path
+    ) -> AsyncIterator[dict[str, str]]:
+        """Yield Ansible's variables. They give its ssh the logins and keys that the user has already typed for."""
+        nodes, strategy = (
+            [self._nodes[name] for name in names],
+            self._plan.strategy or self._settings.playbooks.strategy,
+        )
+        with tempfile.TemporaryDirectory(prefix="gridtui-", dir=platform.get_short_temporary_directory()) as links:
+            ssh, more = await asyncio.to_thread(
+                invocation.share_masters, work_directory, nodes, self._settings.ssh, Path(links)
+            )
+            env = invocation.build_environment(folder, self.run, ssh, strategy=strategy) | more
+            async with agent.serve(self._passphrase, os.environ.get("SSH_AUTH_SOCK")) as unlocked:
+                yield (
+                    env
+                    | invocation.install_ssh_wrapper(folder, env)
+                    | ({"SSH_AUTH_SOCK": unlocked} if unlocked else {})
+                )
+
     async def _run_ansible(
         self, names: Sequence[str], playbooks: Sequence[Playbook], change: str, ansible: str, folder: Path, ident: str
     ) -> int:
@@ -336,15 +361,9 @@ class PlaybookRun:
         limit.write_text("".join(f"{pattern}\n" for pattern in self._build_limit(names, playbooks)))
         sources = [self._build_variables(playbooks, change), *(plan.extra_sources or [plan.extra])]
         variables = [_to_file(source, work_directory / f"variables-{at}.json") for at, source in enumerate(sources)]
-        env = invocation.build_environment(
-            folder,
-            self.run,
-            invocation.with_jump_hosts(work_directory, self._settings.ssh),
-            strategy=plan.strategy or self._settings.playbooks.strategy,
-        )
-        env |= invocation.install_ssh_wrapper(folder, env)
         self._refusal = ""
         async with (
+            self._build_environment(names, folder, work_directory) as env,
             remote.password_pipe(work_directory, self._secret) as secret,
             pauses.answer_questions(folder, self._confirm_pause, partial(setattr, self, "_refusal")),
         ):

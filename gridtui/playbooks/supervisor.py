@@ -5,6 +5,8 @@
 As a subreaper (prctl(2)) it inherits Ansible's workers, which have their own sessions, and the ssh masters, which are daemons. SIGINT is
 forwarded to PROGRAM for a graceful stop. SIGTERM, which also arrives when the controller dies, terminates everything. If the controller is
 gone, SCRATCH_DIR is removed. Imports only the standard library, to start in about 20 ms.
+
+On macOS it only finds the processes whose parents are alive, and does not notice that the controller dies.
 """
 
 import ctypes
@@ -20,6 +22,7 @@ PID_FILE = "supervisor.pid"
 """In WORK_DIR."""
 
 _PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
+_LINUX = sys.platform == "linux"
 _GRACE = 2.0
 """Seconds between SIGTERM and SIGKILL."""
 
@@ -36,17 +39,16 @@ def _on_sigterm(number: int, frame: FrameType | None) -> None:
 def main(arguments: list[str]) -> int:
     """Run PROGRAM and return its exit status in the form of a shell's `$?`."""
     controller, folder, work_directory, program = int(arguments[0]), arguments[1], arguments[2], arguments[3:]
-    libc = ctypes.CDLL(None)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
-    libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    _prctl(_PR_SET_CHILD_SUBREAPER, 1)
     child = 0
     status = 128 + signal.SIGTERM
     try:
         signal.signal(signal.SIGTERM, _on_sigterm)
-        libc.prctl(_PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
+        _prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
         if os.getppid() == controller:
-            child = _start(libc, program)
+            child = _start(program)
             signal.signal(signal.SIGINT, lambda *_: os.kill(child, signal.SIGINT))
             with open(os.path.join(work_directory, PID_FILE + ".new"), "w", encoding="ascii") as file:
                 file.write(str(os.getpid()))
@@ -63,14 +65,19 @@ def main(arguments: list[str]) -> int:
     return status
 
 
-def _start(libc: ctypes.CDLL, program: list[str]) -> int:
+def _prctl(option: int, value: int) -> None:
+    if _LINUX:
+        ctypes.CDLL(None).prctl(option, value, 0, 0, 0)
+
+
+def _start(program: list[str]) -> int:
     """Start PROGRAM in a new session: without a terminal, nothing can block on a prompt."""
     child = os.fork()
     if child:
         return child
     try:
         os.setsid()
-        libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+        _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
         for number in (signal.SIGINT, signal.SIGHUP, signal.SIGTERM):
             signal.signal(number, signal.SIG_DFL)
         _ensure_utf8()
@@ -91,7 +98,7 @@ def _ensure_utf8() -> None:
     except locale.Error:
         is_usable = False
     if not is_usable:
-        os.environ["LC_ALL"] = "C.UTF-8"
+        os.environ["LC_ALL"] = "C.UTF-8" if _LINUX else "en_US.UTF-8"
 
 
 def _wait(child: int) -> int:
@@ -128,21 +135,27 @@ def _reap() -> bool:
     return True
 
 
-def _list_descendants(root: int) -> list[int]:
-    """List the live descendants of `root` (proc(5))."""
-    parents: dict[int, list[int]] = {}
-    for name in os.listdir("/proc"):
-        if not name.isdigit():
-            continue
+def _list_parents() -> list[tuple[int, int]]:
+    """List the live processes with their parents."""
+    if not _LINUX:
+        with os.popen("exec /bin/ps -A -o pid= -o ppid=") as table:  # noqa: S605
+            return [(int(pid), int(parent)) for pid, parent in map(str.split, table)]
+    found = []
+    for name in filter(str.isdigit, os.listdir("/proc")):
         try:
             with open(f"/proc/{name}/stat", "rb") as file:
                 fields = file.read().rpartition(b")")[2].split()
         except OSError:
             continue
         if fields[0] not in (b"Z", b"X"):
-            parents.setdefault(int(fields[1]), []).append(int(name))
-        else:
-            parents.setdefault(int(fields[1]), [])
+            found.append((int(name), int(fields[1])))
+    return found
+
+
+def _list_descendants(root: int) -> list[int]:
+    parents: dict[int, list[int]] = {}
+    for pid, parent in _list_parents():
+        parents.setdefault(parent, []).append(pid)
     found: list[int] = []
     todo = [root]
     while todo:

@@ -6,6 +6,7 @@ Every stage has a timeout, and the whole login a size limit. The password is sen
 from __future__ import annotations
 
 import logging
+import shlex
 import threading
 import time
 from collections.abc import Sequence
@@ -16,7 +17,7 @@ import paramiko
 from ..errors import BannerError, Evidence, LoginError, LoginTimeout, ResolveError, SshError, UsageError
 from ..model import Node, clean
 from ..settings import SshSettings
-from ..ssh import failures, hostkeys
+from ..ssh import failures, hostkeys, shared
 from ..ssh.failures import LoginStage
 from ..ssh.route import Route, RouteCache, build_jump_node
 from . import keys
@@ -181,6 +182,9 @@ class FirstLoginAttempt:
             if len(self._chain) > MAX_JUMPS:
                 raise ResolveError(f"{route.where}: ProxyJump has a loop or more than {MAX_JUMPS} hosts")
             via = build_jump_node(route.jump[-1], route.jump[:-1], self._node)
+            if control := shared.find_for(via, self._settings):
+                target = f"[{route.endpoint.host}]:{route.endpoint.port}"
+                return open_proxy_command(shlex.join(shared.client_argv(control, "-W", target)))
             try:
                 jump_host = self._jumps.to(via, self._settings, self._chain)
             except SshError as error:

@@ -101,6 +101,7 @@ class ProvisionRun:
                 await asyncio.to_thread(self._find_keys)
                 for node_run in self._unfinished() if self._stop.count else ():
                     node_run.cancel()
+                await self._open_jump_masters()
                 await verify_host_keys(
                     self._unfinished(),
                     self._settings.ssh,
@@ -126,6 +127,16 @@ class ProvisionRun:
             name: node_run.outcome or ProvisionOutcome(name, ProvisionStatus.SKIPPED, error=STOPPED)
             for name, node_run in self._node_runs.items()
         }
+
+    async def _open_jump_masters(self) -> None:
+        async def prepare(node_run: NodeProvisioning) -> None:
+            try:
+                await pool.open_jump_masters(node_run.node)
+            except SshError as error:
+                node_run.fail(CONTACT, error, 0.0)
+
+        async with Pool(self._settings.ssh, ask=self._ask) as pool:
+            await asyncio.gather(*map(prepare, self._unfinished()))
 
     def _unfinished(self) -> list[NodeProvisioning]:
         """The nodes that have no outcome yet."""
@@ -226,7 +237,7 @@ class ProvisionRun:
         checks = scripts.select_checks(scripts.GRID_CHECKS, node_run.profile.playbooks)
         node = replace(node_run.node, user=node_run.grid_user)
         try:
-            async with Pool(replace(self._settings.ssh, host_keys="strict"), ask=self._ask) as pool:
+            async with Pool(replace(self._settings.ssh, host_keys="strict"), ask=self._ask, fresh=True) as pool:
                 done = await (await pool.connect(node)).run(
                     scripts.build_check_command(checks), timeout=_READY_TIMEOUT, limit=65536
                 )

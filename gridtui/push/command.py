@@ -11,7 +11,9 @@ import os
 import re
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import cache
 
+from .._base import platform
 from ..model import Node
 from ..ssh import portable, preamble, system
 from .model import PARTIAL_DIRECTORY, Direction, TransferOptions, TransferPlan, normalise_destination, remote_path
@@ -80,6 +82,22 @@ def build_file_options(wanted: TransferOptions) -> list[str]:
         f"--chown={wanted.chown}": wanted.chown,
     }
     return ["--archive", *(flag for flag, given in flags.items() if given)]
+
+
+@cache
+def find_rsync_problem() -> str:
+    """Return why this machine's rsync cannot be used, or ''. That of macOS lacks `--info`, `--outbuf` and `-s`. Blocks."""
+    if platform.LINUX:
+        return ""
+    import subprocess
+
+    try:
+        text = subprocess.run(["rsync", "--version"], capture_output=True, check=False).stdout
+    except OSError:
+        text = b""
+    found = re.match(rb"rsync +version v?(\d+)\.(\d+)", text)
+    is_usable = found and (int(found[1]), int(found[2])) >= (3, 1)
+    return "" if is_usable else "this machine needs rsync 3.1 or later: brew install rsync"
 
 
 def build_options(plan: TransferPlan, progress: bool = False) -> list[str]:

@@ -84,6 +84,8 @@ class Rsync:
 
     async def finish(self) -> TransferResult:
         """Run the transfer, waiting for the destination's lock. Raises RsyncMissingError."""
+        if problem := command.find_rsync_problem():
+            return TransferResult(self._node, TransferStatus.FAILED, error=problem)
         started = time.monotonic()
         until = started + self._plan.options.wait
         while True:

@@ -18,6 +18,7 @@ from .._base.fanout import FanOut, HaltedError, Stop
 from ..errors import InputError, SshError
 from ..model import Node, clean
 from ..settings import SshSettings
+from ..ssh.agent import PassphrasePrompt
 from ..ssh.masters import ControlMasters, MasterConnection
 from ..ssh.throttle import HeldSlot, SlotLimiter
 from . import command, guard, precheck
@@ -66,9 +67,10 @@ class TransferRun:
         on_progress: OnTransferProgress | None = None,
         on_result: Callable[[TransferResult], None] | None = None,
         stop: Stop | None = None,
+        ask: PassphrasePrompt | None = None,
     ) -> None:
         self._plan, self._nodes, self._settings = plan, nodes, settings
-        self._pool, self._sftp = pool, sftp
+        self._pool, self._sftp, self._ask = pool, sftp, ask
         self._sources = PushSources(plan)
         self._width = max(1, min(fanout, len(nodes)))
         self._logins, self._slots = SlotLimiter(self._width + _EXTRA_LOGINS), asyncio.Semaphore(self._width)
@@ -83,7 +85,7 @@ class TransferRun:
         if self._plan.direction is Direction.PULL and not self._plan.options.dry_run:
             os.makedirs(command.local_path(self._plan.destination), exist_ok=True)
         with self._fanout.deadline(self._timeout):
-            async with ControlMasters(self._settings) as masters:
+            async with ControlMasters(self._settings, self._ask) as masters:
                 await self._fanout.run(self._nodes, lambda node: self._run_node(node, masters), serial=self._width == 1)
         return self._fanout.finish()
 
@@ -126,6 +128,10 @@ class TransferRun:
         if (self._sftp is SftpMode.ONLY or node.is_login_encrypted) and not node.local:
             async with self._slots:
                 return await self._run_sftp(node)
+        if (problem := command.find_rsync_problem()) and self._sftp is SftpMode.AUTO and self._pool and not node.local:
+            async with self._slots:
+                result = await self._run_sftp(node)
+            return result if result.ok else replace(result, error=f"{result.error}; {problem}")
         try:
             await self._login(node, masters)
             turn.keep()

@@ -83,7 +83,9 @@ async def transfer_files(
         connection = await pool.connect(node)
         ssh = getattr(connection, "ssh", None)
         if ssh is None:
-            raise _SftpTransferError("SFTP is not available for the local node")
+            raise _SftpTransferError(
+                f"SFTP is not available for {'the local node' if node.local else 'a login that needs ssh'}"
+            )
 
         async def run_command(text: str, input: bytes) -> bytes:
             try:

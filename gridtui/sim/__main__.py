@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import select
+import selectors
 import signal
 import sys
 from collections.abc import Callable, Sequence
@@ -60,8 +60,8 @@ async def _watch_input(on_close: Callable[[], object]) -> None:
 
     # A regular file, /dev/null or a closed descriptor cannot be watched; only a signal stops the process then.
     with suppress(ValueError, OSError, TypeError):
-        with select.epoll() as trial:
-            trial.register(sys.stdin)
+        with selectors.DefaultSelector() as trial:
+            trial.register(sys.stdin, selectors.EVENT_READ)
         await asyncio.get_running_loop().connect_read_pipe(InputWatcher, sys.stdin)
 
 

@@ -4,21 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
 import os
 import signal
 from collections.abc import Mapping, Sequence
 
+from .._base import platform
+
 GRACE = 5.0
 """Seconds between SIGTERM and SIGKILL."""
 
-_PR_SET_PDEATHSIG = 1  # prctl(2)
-_libc = ctypes.CDLL(None, use_errno=True)
-
-
-def _exit_with_parent() -> None:
-    """Runs in the child before exec: request SIGTERM when the parent dies, even by SIGKILL."""
-    _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
+_exit_with_parent = platform.prepare_parent_signal(signal.SIGTERM)
 
 
 class _ChildProtocol(asyncio.subprocess.SubprocessStreamProtocol):
@@ -52,15 +47,16 @@ async def start(
     env: Mapping[str, str] | None = None,
     limit: int = 1 << 16,
     stdin: int = asyncio.subprocess.DEVNULL,
+    output: int = asyncio.subprocess.PIPE,
 ) -> ChildProcess:
-    """Start a program with piped outputs and, by default, no input. Raises OSError."""
+    """Start a program with, by default, piped outputs and no input. Raises OSError."""
     loop = asyncio.get_running_loop()
     transport, protocol = await loop.subprocess_exec(
         lambda: _ChildProtocol(limit, loop),
         *(os.fsencode(word) for word in argv),
         stdin=stdin,
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.PIPE,
+        stdout=output,
+        stderr=output,
         env=env,
         start_new_session=True,
         preexec_fn=_exit_with_parent,

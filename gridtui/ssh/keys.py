@@ -1,4 +1,4 @@
-"""User keys from files, certificates and ssh-agent. Each file is read and unlocked once, and stays in memory until the pool closes.
+"""User keys from files, certificates and ssh-agent. Each file is read and unlocked once, and stays in memory (see `agent`).
 
 An agent uses a key restricted with `ssh-add -h` only on a connection bound to the login (OpenSSH's PROTOCOL.agent,
 session-bind@openssh.com). Binding takes 2 ms, so all other logins share one agent connection.
@@ -27,6 +27,9 @@ from asyncssh.sk import sk_available
 from .._base.cancellation import time_limit
 from ..model import clean
 from . import patches
+from .agent import PassphrasePrompt as PassphrasePrompt
+from .agent import get_unlocked
+from .route import DEFAULT_KEYS
 
 _SIGN_REQUEST, _EXTENSION = 13, 27
 _HUMAN_DELAY = 0.4
@@ -130,13 +133,8 @@ async def _find_restricted(path: str, agent_keys: frozenset[bytes]) -> frozenset
         return frozenset()
 
 
-PassphrasePrompt = Callable[[str], Awaitable[str | None]]
-
 DEFAULTS = ("id_ed25519", "id_ecdsa", "id_rsa", "id_ed25519_sk", "id_ecdsa_sk")
 """The standard key file names, preferred type first."""
-
-_DEFAULT_ORDER = ("id_rsa", "id_ecdsa", "id_ecdsa_sk", "id_ed25519", "id_ed25519_sk", "id_dsa")
-"""Tried when no IdentityFile is named, in ssh's order: a server ends a login after a few keys (MaxAuthTries)."""
 
 _CERTIFICATE = "-cert-v01@openssh.com"
 _RSA = ("rsa-sha2-512", "rsa-sha2-256", "ssh-rsa")
@@ -147,6 +145,8 @@ AGENT_TIMEOUT = 20.0
 """Seconds allowed for listing keys: a forwarded agent with a dead connection never replies."""
 
 PASSPHRASE_ATTEMPTS = 3
+
+HARDWARE_KEY = "a hardware key: add it to an agent with ssh-add"
 
 
 @dataclass(slots=True)
@@ -215,7 +215,8 @@ class Keyring:
     def __init__(
         self, ask: PassphrasePrompt | None = None, fetch: Callable[[Path], Awaitable[tuple[bytes, str]]] | None = None
     ) -> None:
-        self._ask, self._fetch = ask, fetch
+        self.ask, self._fetch = ask, fetch
+        self._unlocked = get_unlocked(ask)
         self.can_unlock = bool(ask or fetch)
         self._files: dict[Path, _IdentityFile] = {}
         self._locks: dict[Path, asyncio.Lock] = {}
@@ -286,18 +287,20 @@ class Keyring:
             if self._fetch and file.encrypted:
                 key, file.problem = await self._fetch(path)
                 file.encrypted, file.private = None, asyncssh.import_private_key(key) if key else None
+            if file.encrypted and (known := self._unlocked.get(file.encrypted)):
+                file.encrypted, file.private = None, known
             question = f"Passphrase for {path}: "
             for _ in range(PASSPHRASE_ATTEMPTS):
-                if self._ask is None or file.encrypted is None:
+                if self.ask is None or file.encrypted is None:
                     return
-                answer = await self._ask(question)
+                answer = await self.ask(question)
                 if answer is None:
                     file.encrypted, file.problem = None, "encrypted, and no passphrase was given"
                     return
                 try:
                     # Key derivation takes up to a second and must not block the event loop.
                     file.private = await asyncio.to_thread(asyncssh.import_private_key, file.encrypted, answer)
-                    file.encrypted = None
+                    self._unlocked[file.encrypted], file.encrypted = file.private, None
                 except (asyncssh.KeyImportError, asyncssh.KeyEncryptionError) as error:
                     if "bcrypt" in str(error):
                         file.encrypted, file.problem = (
@@ -415,10 +418,14 @@ class Keyring:
             try:
                 file.private = asyncssh.import_private_key(data)
                 if file.private.get_algorithm().startswith("sk-") and not sk_available:
-                    file.private, file.problem = None, "a hardware key: add it to an agent with ssh-add"
+                    file.private, file.problem = None, HARDWARE_KEY
             except asyncssh.KeyImportError as error:
                 # asyncssh has no error code for `Passphrase must be specified to import encrypted private keys`.
-                if str(error).startswith("Passphrase"):
+                if file.public and file.public.get_algorithm().startswith("sk-") and not sk_available:
+                    file.problem = HARDWARE_KEY
+                elif known := self._unlocked.get(data):
+                    file.private = known
+                elif str(error).startswith("Passphrase"):
                     file.encrypted = data
                     file.problem = "encrypted: add it to an agent with ssh-add"
                 else:
@@ -456,7 +463,7 @@ def negotiate_signature(
 
 def _defaults() -> list[Path]:
     folder = Path("~/.ssh").expanduser()
-    return [folder / name for name in _DEFAULT_ORDER]
+    return [folder / name for name in DEFAULT_KEYS]
 
 
 def _read_public_key(path: Path) -> asyncssh.SSHKey | None:

@@ -44,13 +44,13 @@ class LocalConnection:
                 collector.stop = channel.close
                 channel.write(input)
                 channel.write_eof()
-                await collector.ended
+                error = await collector.ended
         except TimeoutError:
             raise collector.timeout_error(self._node, self._node, command, timeout) from None
         finally:
             collector.stop()
-        if not self.is_open:
-            raise self._closed_error()
+        if error or not self.is_open:
+            raise error or self._closed_error()
         return collector.build_result(channel)
 
     async def closed(self) -> SshError | None:
@@ -73,10 +73,10 @@ class LocalConnection:
             if not self.is_open:
                 raise self._closed_error()
             loop = asyncio.get_running_loop()
-            channel = LocalChannel(receiver, self._ended)
+            channel = self._create_channel(receiver)
             self._processes.add(channel)
             starting = asyncio.ensure_future(
-                loop.subprocess_exec(lambda: channel, SHELL, "-c", command, start_new_session=True)
+                loop.subprocess_exec(lambda: channel, *self._build_argv(command), start_new_session=True)
             )
             try:
                 await asyncio.shield(starting)
@@ -88,7 +88,7 @@ class LocalConnection:
             channel.gone.set()
             self._ended(channel)
             raise ShellError(
-                f"{self._node}: cannot start {SHELL}: {clean(str(error), 200)}",
+                f"{self._node}: cannot start {self._build_argv('')[0]}: {clean(str(error), 200)}",
                 evidence=Evidence(self._node, clean(command, 500)),
             ) from None
         except SshError:
@@ -97,6 +97,12 @@ class LocalConnection:
         if self._end.done():
             channel.close()  # closed while the shell was being started
         return channel
+
+    def _create_channel(self, receiver: Receiver) -> LocalChannel:
+        return LocalChannel(receiver, self._ended)
+
+    def _build_argv(self, command: str) -> list[str]:
+        return [SHELL, "-c", command]
 
     def _ended(self, channel: LocalChannel) -> None:
         self._processes.discard(channel)
@@ -186,6 +192,9 @@ class LocalChannel(BaseChannel, asyncio.SubprocessProtocol):
         self.gone.set()
         self._writable.set()
         self._ended(self)
+        self._finish(receiver)
+
+    def _finish(self, receiver: Receiver | None) -> None:
         if receiver:
             receiver.closed(None)
 

@@ -22,7 +22,7 @@ from ..model import clean
 from . import failures, patches, refusals
 from .failures import LoginStage
 from .hostkeys import HostKeyVerifier
-from .keys import AgentBinding, KeyOffer, Keyring, bind_agent, negotiate_signature
+from .keys import HARDWARE_KEY, AgentBinding, KeyOffer, Keyring, bind_agent, negotiate_signature
 from .route import Route
 from .throttle import LoginThrottle
 from .transport import Dialer, ProxyProcess
@@ -30,8 +30,12 @@ from .transport import Dialer, ProxyProcess
 CIPHERS = "^aes128-gcm@openssh.com"
 """Preferred because it needs less CPU per packet than asyncssh's default, ChaCha20."""
 
-KEX = "^curve25519-sha256,curve25519-sha256@libssh.org"
-"""Preferred key exchange; the post-quantum algorithms remain as fallbacks."""
+KEX = "^" + ",".join(
+    name
+    for name in ("mlkem768x25519-sha256", "curve25519-sha256", "curve25519-sha256@libssh.org")
+    if name.encode() in get_kex_algs()
+)
+"""Preferred key exchanges. The first resists quantum computers; it needs OpenSSH 9.9, and a recent `cryptography`."""
 
 _BANNER = 4096
 
@@ -42,6 +46,15 @@ MIN_TIMEOUT = 2.0
 """Minimum seconds a server must get before the overall deadline may report it as timed out."""
 MAX_LOOP_LAG = 0.1
 """If the event loop lags by more seconds than this, the timeout is extended once by the lag."""
+
+
+class KeysInsufficient(LoginError):
+    """A denied login that the system's ssh may be able to make."""
+
+    methods: Sequence[str] = ()
+    """What the server offered last."""
+    key_accepted = False
+    has_token = False
 
 
 class LoginClient(asyncssh.SSHClient):
@@ -112,6 +125,13 @@ class LoginClient(asyncssh.SSHClient):
         self._offer.locked += self._offer.unread
         self.methods = list(self.connection.get_server_auth_methods())
         return None
+
+    def kbdint_auth_requested(self) -> None:
+        """Only record what the server offers: starting the dialogue could ring a telephone."""
+        if self.connection and not self.methods:  # else all keys were rejected
+            self.methods = list(self.connection.get_server_auth_methods())
+
+    password_auth_requested = kbdint_auth_requested
 
     async def _may_use(self, pair: asyncssh.SSHKeyPair) -> bool:
         """Whether the agent lets us use this key for this host."""
@@ -296,13 +316,13 @@ def _build_options(route: Route, client: LoginClient) -> dict[str, Any]:
         "x509_trusted_certs": None,
         "x509_trusted_cert_paths": [],
         "host_based_auth": False,
-        "kbdint_auth": False,
-        "password_auth": False,
+        "kbdint_auth": True,
+        "password_auth": True,
         "gss_host": None,
         "gss_kex": False,
         "gss_auth": False,
-        # The last two are disabled above. Listing them reveals whether the server accepts them.
-        "preferred_auth": "publickey,keyboard-interactive,password",
+        # Only the first is used. Listing the others reveals whether the server accepts them.
+        "preferred_auth": "publickey,keyboard-interactive,password,gssapi-with-mic",
         "client_host_keysign": False,
         "agent_forwarding": False,
         "x11_forwarding": False,
@@ -366,9 +386,15 @@ def _build_error(
     else:
         hint = f"put a public key into ~{clean(route.endpoint.user, 60)}/.ssh/authorized_keys on the node"
     if others:
-        hint += f" (the server also accepts {', '.join(others)}, which gridtui does not use)"
+        hint += f" (the server also accepts {', '.join(others)})"
     if refusal := refusals.find(client.verdict):
         text, hint = f"{text}: {refusal.text}", refusal.hint
     elif offered:
         hint += f"; {refusals.LOG_HINT}"
-    return LoginError(clean(text, 600), hint=hint, evidence=failure.evidence)
+    has_token = any(HARDWARE_KEY in reason for reason in skipped)
+    if refusal or not (others or has_token or not client.methods or "pkcs11" in route.other_methods):
+        return LoginError(clean(text, 600), hint=hint, evidence=failure.evidence)
+    denial = KeysInsufficient(clean(text, 600), hint=hint, evidence=failure.evidence)
+    denial.methods, denial.has_token = client.methods, has_token
+    denial.key_accepted = bool(client.last_pair) and "publickey" not in client.methods
+    return denial

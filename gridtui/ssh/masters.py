@@ -15,8 +15,9 @@ import tempfile
 from collections import deque
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
+from .._base import platform
 from .._base.cancellation import time_limit
 from ..errors import (
     BannerError,
@@ -24,6 +25,7 @@ from ..errors import (
     ConnectionLost,
     Evidence,
     HostKeyChanged,
+    HostKeyError,
     HostKeyUnknown,
     LoginError,
     LoginTimeout,
@@ -33,12 +35,17 @@ from ..errors import (
 )
 from ..model import Node, clean, login_key
 from ..settings import SshSettings, state_folder
-from . import children, preamble, refusals, system
+from . import agent, children, preamble, refusals, shared, system
 from . import config as ssh_config
+from .agent import PassphrasePrompt
+from .config import Options
 from .throttle import LoginThrottle
 
-_MAX_PATH = 83
-"""Maximum bytes in the socket directory's path: sun_path has 108 (unix(7)), and ssh temporarily appends 17."""
+if TYPE_CHECKING:
+    from .pool import Pool
+
+_MAX_PATH = platform.MAX_CONTROL_PATH - 7
+"""Maximum bytes in the socket directory's path."""
 _TRIES = 5
 """Attempts for a server that drops connections before its banner (MaxStartups)."""
 _ENDED = re.compile(r"^(?:Connection (?:to \S+ )?(?:closed|reset)|Disconnected from|client_loop: send disconnect)")
@@ -66,7 +73,9 @@ class MasterConnection:
     """ssh's argument list up to the host."""
     log: deque[str] = field(default_factory=lambda: deque(maxlen=_LOG_LINES))
     process: children.ChildProcess | None = None
-    """None for a local node."""
+    """None for a local node or a shared master."""
+    shared: Path | None = None
+    """The socket of a master that is not ours."""
     has_preamble: bool = False
     """Whether the login shell prints text before commands (see `preamble`)."""
     at_session_limit: bool = False
@@ -78,6 +87,8 @@ class MasterConnection:
 
     def lost(self) -> SshError | None:
         """Return the error if the master has exited."""
+        if self.shared and not shared.is_listening(self.shared):
+            return ConnectionLost(f"{self.node.name}: connection lost: the ssh master has ended")
         if self.process is None or self.process.returncode is None:
             return None
         # Match ssh's own messages: the log may also contain the login banner.
@@ -103,7 +114,7 @@ class MasterConnection:
 
     async def check_refusal(self) -> ShellError | None:
         """Return an error if the account cannot run commands. Use it to diagnose an unexplained failure."""
-        if self.process is None or self.lost():
+        if self.node.local or self.lost():
             return None
         try:
             status, stdout, stderr = await self.run(preamble.add_marker(""), timeout=_CHECK_TIMEOUT)
@@ -117,10 +128,12 @@ class MasterConnection:
 
 
 class ControlMasters:
-    """Masters by node. Use it within one event loop, as a context manager or with `close`."""
+    """Masters by node. Use it within one event loop, as a context manager or with `close`. `ask` is as for `Pool`."""
 
-    def __init__(self, settings: SshSettings) -> None:
-        self._settings = settings
+    def __init__(self, settings: SshSettings, ask: PassphrasePrompt | None = None) -> None:
+        self._settings, self._ask = settings, ask
+        self._pool: Pool | None = None
+        """For logins that need a person."""
         self._gate = LoginThrottle(settings.logins, settings.logins_per_host)
         self._folder: Path | None = None
         self._links: dict[object, asyncio.Task[MasterConnection]] = {}
@@ -160,6 +173,9 @@ class ControlMasters:
         await asyncio.gather(*tasks, return_exceptions=True)
         await asyncio.gather(*(children.terminate(process) for process in tuple(self._processes)))
         await asyncio.gather(*self._readers, return_exceptions=True)
+        if pool := self._pool:
+            self._pool = None
+            await pool.close()
         if self._folder:
             shutil.rmtree(self._folder, ignore_errors=True)
             self._folder = None
@@ -167,27 +183,59 @@ class ControlMasters:
     async def _login(self, node: Node) -> MasterConnection:
         if node.local:
             return MasterConnection(node, system.base_argv(node, self._settings))
+        query = ssh_config.build_query(node, self._settings)
+        config = ssh_config.find_cached(query) or await ssh_config.run_query_async(query)
+        if link := await self._use_shared(node):
+            return link
+        if "proxyjump" in config:  # ssh would answer its questions with nothing, once for each node
+            await self._get_pool().open_jump_masters(node)
+        try:
+            return await self._login_unattended(node, config)
+        except LoginError as error:
+            if error.retry or isinstance(error, HostKeyError):
+                raise
+            if not await asyncio.to_thread(shared.adopt, node, self._settings):
+                if not self._ask and not re.search("keyboard-interactive|password", error.message):
+                    raise
+                await self._get_pool().connect(node)  # opens a master, unlocks a key, or says what to do
+        return await self._use_shared(node) or await self._login_unattended(node, config)
+
+    def _get_pool(self) -> Pool:
+        from .pool import Pool  # loads asyncssh
+
+        self._pool = self._pool or Pool(self._settings, self._ask)
+        return self._pool
+
+    async def _use_shared(self, node: Node) -> MasterConnection | None:
+        if not (control := await asyncio.to_thread(shared.find_for, node, self._settings)):
+            return None
+        # Without the master, ssh must not try a login that cannot succeed.
+        return MasterConnection(node, shared.client_argv(control)[:-1], shared=control)
+
+    async def _login_unattended(self, node: Node, config: Options) -> MasterConnection:
         if self._folder is None:
             self._folder = _make_socket_directory()
         address = (node.address, node.port or 22)
         for attempt in range(_TRIES):
             try:
-                async with self._gate.for_address(address).acquire(), self._gate.login_slot():
-                    return await self._start_master(node, self._folder)
+                async with (
+                    self._gate.for_address(address).acquire(),
+                    self._gate.login_slot(),
+                    agent.serve(self._ask, os.environ.get("SSH_AUTH_SOCK")) as unlocked,
+                ):
+                    return await self._start_master(node, self._folder, config, unlocked)
             except BannerError:
                 if attempt == _TRIES - 1:
                     raise
             await asyncio.sleep((attempt + 1) * random.uniform(0.1, 0.4))  # noqa: S311 - spreading load, not a secret
         raise AssertionError(node.name)
 
-    async def _start_master(self, node: Node, folder: Path) -> MasterConnection:
+    async def _start_master(self, node: Node, folder: Path, config: Options, unlocked: str) -> MasterConnection:
         self._count += 1
         control = folder / str(self._count)
-        query = ssh_config.build_query(node, self._settings)
-        config = ssh_config.find_cached(query) or await ssh_config.run_query_async(query)
         # In a thread, because jump hosts need further `ssh -G` calls.
         link = MasterConnection(node, await asyncio.to_thread(system.base_argv, node, self._settings, control, config))
-        words = await asyncio.to_thread(system.master_argv, node, self._settings, control, config)
+        words = await asyncio.to_thread(system.master_argv, node, self._settings, control, config, unlocked)
         try:
             link.process = process = await children.start(words)
         except OSError as error:
@@ -322,5 +370,5 @@ def _remove_stale(base: Path) -> None:
     """Remove the socket directories of killed gridtui processes."""
     for path in base.glob("ssh-gridtui-*-*"):
         pid = path.name.split("-")[2]
-        if pid.isdigit() and not Path(f"/proc/{pid}").exists():
+        if pid.isdigit() and not platform.is_running(int(pid)):
             shutil.rmtree(path, ignore_errors=True)

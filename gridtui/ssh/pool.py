@@ -10,22 +10,34 @@ import asyncio
 import contextlib
 import math
 import random
+import sys
 import time
 from collections.abc import Callable, Container, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Self
 
 from .._base import descriptors
 from .._base.cancellation import time_limit
-from ..errors import BannerError, ConnectError, HostKeyChanged, LoginError, ResolveError, SshError
+from ..errors import (
+    BannerError,
+    ConnectError,
+    HostKeyChanged,
+    HostKeyError,
+    LoginError,
+    ResolveError,
+    ShellError,
+    SshError,
+)
 from ..model import Node, login_key
 from ..settings import SshSettings
-from . import failures
+from . import failures, shared
 from .connection import Connection
+from .interactive import InteractiveLogins
 from .keys import Keyring, PassphrasePrompt
 from .local import LocalConnection
 from .login import login
+from .multiplexed import MultiplexedConnection
 from .registry import LoginRegistry
 from .remote import RemoteConnection
 from .route import Endpoint, Route, RouteCache, build_jump_node, resolve
@@ -62,8 +74,9 @@ class _PoolEntry:
 class Pool:
     """Connections to nodes. Use it within one event loop, as an async context manager or with `close`.
 
-    `ask` prompts for a passphrase (None skips the key). `note(node, text)` reports changed or pinned host keys and ignored options. `until`
-    is a deadline for logins in loop time. The nodes in `last`, such as those that hung before, log in after all others.
+    `ask` prompts for a passphrase, password or code (None skips). `note(node, text)` reports changed or pinned host keys and ignored options. `until`
+    is a deadline for logins in loop time. The nodes in `last`, such as those that hung before, log in after all others. With `fresh`, a
+    connection proves that a login works now: no master of a node is reused.
     """
 
     def __init__(
@@ -75,11 +88,14 @@ class Pool:
         last: Container[str] = (),
         *,
         sends_environment: bool = False,
+        fresh: bool = False,
     ) -> None:
         self._settings, self._until, self._last = settings, until, last
         self.keys = Keyring(ask)
         self._routes = RouteCache(settings, sends_environment)
         self.logins = LoginRegistry(LoginThrottle(settings.logins, settings.logins_per_host), note)
+        self._fresh = fresh
+        self._interactive = InteractiveLogins(settings, lambda node, text: self.logins.notify(node, text))
         self._entries: dict[object, _PoolEntry] = {}
         """By `login_key`."""
         self._closed = False
@@ -113,6 +129,17 @@ class Pool:
             failures.mask_encrypted(error, node)
             raise
 
+    async def open_jump_masters(self, node: Node) -> None:
+        """Open the masters that other programs need to pass the node's jump hosts. Raises InteractiveLoginError."""
+        try:
+            if not node.local and (route := await self._routes.find(node)).jump:
+                self.wake(build_jump_node(route.jump[-1], route.jump[:-1], node))
+                await self._jump(node, route, (node,))
+        except shared.InteractiveLoginError:
+            raise
+        except SshError:
+            pass  # those programs report it, if they fail too
+
     def wake(self, node: Node) -> None:
         """End the back-off now."""
         if entry := self._entries.get(login_key(node)):
@@ -121,6 +148,7 @@ class Pool:
     def forget(self, node: Node) -> None:
         """Clear the back-off, a rejected login and the cached route, for a retry requested by the user."""
         nodes = [node]
+        self._interactive.forget()
         with contextlib.suppress(SshError):
             jump = route.jump if (route := self._routes.known(node)) else ()
             nodes += [build_jump_node(spec, jump[:at], node) for at, spec in enumerate(jump)]
@@ -158,6 +186,8 @@ class Pool:
             entry = self._entry(node)
             if entry.connection and entry.connection.is_open:
                 return entry.connection
+            if not node.problem and (route := self._routes.known(node)) and not self._fresh and shared.find(route):
+                self.logins.forget(login_key(node))  # somebody has opened a master since
             self.logins.check(login_key(node))
             if entry.attempt is None:
                 entry.attempt = asyncio.create_task(self._attempt(entry, chain), name=f"login {node.name}")
@@ -190,11 +220,15 @@ class Pool:
         await entry.backoff.wait()
         node = entry.node
         try:
+            if node.local and sys.platform != "linux":
+                raise ShellError(f"{node.name}: only Linux machines can be nodes, and this one is not")
             connection = (
-                LocalConnection(node.name, self._settings.sessions) if node.local else await self._login(entry, chain)
+                LocalConnection(node.name, self._settings.sessions) if node.local else await self._open(entry, chain)
             )
         except SshError as error:
-            if isinstance(error, LoginError) and not error.retry:
+            if isinstance(error.__cause__, shared.InteractiveLoginError):
+                pass  # its jump host keeps the rejection, until that has a master
+            elif isinstance(error, LoginError) and not error.retry:
                 self.logins.reject(login_key(node), error)
             else:
                 entry.backoff.failed()
@@ -209,6 +243,22 @@ class Pool:
         entry.watch = asyncio.create_task(self._watch(entry, connection), name=f"watch {entry.node.name}")
         return connection
 
+    async def _open(self, entry: _PoolEntry, chain: tuple[Node, ...]) -> RemoteConnection | MultiplexedConnection:
+        """Choose the transport: a shared master if there is one, else asyncssh, and the system's ssh if that is denied."""
+        node, began = entry.node, time.monotonic()
+        route = await self._routes.find(node)
+        proves = self._fresh and not _is_jump(node)
+        if proves or not (path := shared.find(route)):
+            if route.jump:  # its denial is not this node's
+                await self._jump(node, route, (*chain, node))
+            try:
+                return await self._login(entry, chain)
+            except LoginError as error:
+                if error.retry or isinstance(error, HostKeyError | shared.InteractiveLoginError):
+                    raise
+                path = await self._interactive.open(node, route, error, self.keys.ask, proves)
+        return MultiplexedConnection(path, route.where, node.name, self._settings.sessions, time.monotonic() - began)
+
     async def _login(self, entry: _PoolEntry, chain: tuple[Node, ...], extra: int = MAX_EXTRA) -> RemoteConnection:
         node = entry.node
         route = await self._routes.find(node)
@@ -216,6 +266,8 @@ class Pool:
             self.logins.notify(node.name, text, once=True)
         tunnel = await self._jump(node, route, (*chain, node)) if route.jump else None
         address = (route.endpoint.host, route.endpoint.port)
+        if isinstance(tunnel, MultiplexedConnection):
+            route = replace(route, proxy_command=tunnel.build_tunnel_command(*address))
         dropped = 0
         while True:
             try:
@@ -226,7 +278,7 @@ class Pool:
                             self.keys,
                             self._settings.login_timeout,
                             self.logins.throttle,
-                            tunnel=tunnel.ssh if tunnel else None,
+                            tunnel=tunnel.ssh if isinstance(tunnel, RemoteConnection) else None,
                             until=self._until,
                             last=node.name in self._last,
                         )
@@ -240,6 +292,12 @@ class Pool:
             except SshError as error:
                 if tunnel and not tunnel.is_open:
                     raise ConnectError(f"{route.where}: its jump host {route.jump[-1]} was lost") from error
+                if isinstance(tunnel, MultiplexedConnection) and isinstance(error, BannerError):
+                    raise ConnectError(  # a master does not tell its clients why
+                        f"{route.where}: the jump host cannot reach its sshd",
+                        hint="the node is off, or the jump host does not forward (AllowTcpForwarding)",
+                        evidence=error.evidence,
+                    ) from error
                 raise
         more = partial(self._login, entry, chain, extra - 1) if extra else None
         connection = RemoteConnection(result, route.where, node.name, self._settings.sessions, more)
@@ -249,7 +307,9 @@ class Pool:
             )
         return connection
 
-    async def _jump(self, node: Node, route: Route, chain: tuple[Node, ...]) -> RemoteConnection:
+    async def _jump(
+        self, node: Node, route: Route, chain: tuple[Node, ...]
+    ) -> RemoteConnection | MultiplexedConnection:
         """The connection to the last hop, shared by all nodes behind it. Raises SshError of its layer."""
         via = build_jump_node(route.jump[-1], route.jump[:-1], node)
         if _identity(via) in map(_identity, chain):
@@ -261,7 +321,7 @@ class Pool:
         except SshError as error:
             # Report the jump host's layer, because the node itself was never reached.
             raise type(error)(f"{via.name}: {error.message}", hint=error.hint, evidence=error.evidence) from error
-        assert isinstance(connection, RemoteConnection)
+        assert isinstance(connection, RemoteConnection | MultiplexedConnection)
         return connection
 
     async def _watch(self, entry: _PoolEntry, connection: RemoteConnection | LocalConnection) -> None:

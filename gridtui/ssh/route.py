@@ -8,7 +8,7 @@ import hashlib
 import os
 import re
 import socket
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cache, lru_cache
 from pathlib import Path
@@ -20,7 +20,9 @@ from . import config as ssh_config
 from .config import PORT, Options, home, local_user
 
 _GLOBAL_KNOWN_HOSTS = ("/etc/ssh/ssh_known_hosts", "/etc/ssh/ssh_known_hosts2")
-_USER_KNOWN_HOSTS = ("~/.ssh/known_hosts", "~/.ssh/known_hosts2")
+USER_KNOWN_HOSTS = ("~/.ssh/known_hosts", "~/.ssh/known_hosts2")
+DEFAULT_KEYS = ("id_rsa", "id_ecdsa", "id_ecdsa_sk", "id_ed25519", "id_ed25519_sk", "id_dsa")
+"""Tried when no IdentityFile is named, in ssh's order: a server ends a login after a few keys (MaxAuthTries)."""
 _FAMILIES = {"inet": socket.AF_INET, "inet6": socket.AF_INET6}
 _TOKEN = re.compile(r"%(.?)|\$\{([^}]*)\}", re.DOTALL)
 
@@ -77,6 +79,8 @@ class Route:
     """RekeyLimit in bytes and seconds; 0 for the default."""
     notes: tuple[str, ...] = ()
     """Warnings about ignored options."""
+    other_methods: frozenset[str] = frozenset()
+    """The ways to log in that ssh_config allows and only the system's ssh has: names of RFC 4252, and `pkcs11`."""
 
     @property
     def where(self) -> str:
@@ -211,7 +215,7 @@ def _build_route(node: Node, settings: SshSettings, options: Options) -> Route:
         notes.append("RevokedHostKeys in ssh_config is ignored: use @revoked lines in known_hosts")
     if one("knownhostscommand"):
         notes.append("KnownHostsCommand in ssh_config is ignored: add the keys to known_hosts")
-    user_files = _split_paths(options.get("userknownhostsfile"), _USER_KNOWN_HOSTS)
+    user_files = _split_paths(options.get("userknownhostsfile"), USER_KNOWN_HOSTS)
     if settings.known_hosts:
         user_files = (Path(settings.known_hosts).expanduser(),)
     timeout, alive = int(one("connecttimeout", "0")), int(one("serveraliveinterval", "0"))
@@ -247,7 +251,20 @@ def _build_route(node: Node, settings: SshSettings, options: Options) -> Route:
         environment=dict(text.split("=", 1) for text in options.get("setenv", ())),
         rekey=(int(rekey[0]), int(rekey[1])),
         notes=tuple(notes),
+        other_methods=_list_other_methods(one),
     )
+
+
+def _list_other_methods(get: Callable[[str], str]) -> frozenset[str]:
+    asks = get("batchmode") != "yes"
+    allowed = {
+        "keyboard-interactive": asks and get("kbdinteractiveauthentication") != "no",
+        "password": asks and get("passwordauthentication") != "no",
+        "gssapi-with-mic": get("gssapiauthentication") == "yes",
+    }
+    preferred = get("preferredauthentications")
+    names = [name for name in allowed if allowed[name] and (not preferred or name in preferred.split(","))]
+    return frozenset([*names, *["pkcs11"] * bool(get("pkcs11provider"))])
 
 
 @cache

@@ -15,8 +15,9 @@ from ..errors import ResolveError, UsageError
 from ..model import Node
 from ..settings import SshSettings
 from . import config as ssh_config
+from . import shared
 from .config import Options, quote_path
-from .route import RouteCache, build_jump_node
+from .route import DEFAULT_KEYS, USER_KNOWN_HOSTS, RouteCache, build_jump_node
 
 ALIVE = 5
 """Keepalive interval in seconds."""
@@ -30,7 +31,9 @@ _COMMON = [
     ("ServerAliveInterval", str(ALIVE)),
     ("ServerAliveCountMax", str(ALIVE_COUNT)),
 ]
-_FIXED = [("BatchMode", "yes"), ("PreferredAuthentications", "publickey"), ("RequestTTY", "no"), *_COMMON]
+UNATTENDED = "gssapi-keyex,gssapi-with-mic,publickey"
+"""The ways to log in that ask nothing. ssh skips those that it lacks, or that ssh_config does not enable."""
+_FIXED = [("BatchMode", "yes"), ("PreferredAuthentications", UNATTENDED), ("RequestTTY", "no"), *_COMMON]
 """Options that always override ssh_config."""
 _AT_TERMINAL = [("RequestTTY", "force"), *_COMMON]
 """Overrides for interactive use. As with `ssh NODE`, prompts and configured agent forwarding are allowed."""
@@ -49,13 +52,17 @@ def base_argv(
     """
     if node.local:
         return ["/bin/sh", "-c", _LOCAL, "sh"]
-    shared = [("ControlPath", quote_path(control)), ("LogLevel", "ERROR")] if control else [("ControlPath", "none")]
-    return _batch_argv(node, settings, [("ControlMaster", "no"), *shared, *_QUIET], config)
+    control = control or shared.find_for(node, settings)
+    path = [("ControlPath", quote_path(control)), ("LogLevel", "ERROR")] if control else [("ControlPath", "none")]
+    return _batch_argv(node, settings, [("ControlMaster", "no"), *path, *_QUIET], config)
 
 
-def master_argv(node: Node, settings: SshSettings, control: Path, config: Options | None = None) -> list[str]:
+def master_argv(
+    node: Node, settings: SshSettings, control: Path, config: Options | None = None, agent: str = ""
+) -> list[str]:
     """Return the argv for a master that logs in, listens on `control`, prints a line and keeps running. Raises ResolveError."""
     options = [
+        *agent_options(agent),
         ("ControlMaster", "yes"),
         ("ControlPath", quote_path(control)),
         ("ControlPersist", "no"),
@@ -65,6 +72,23 @@ def master_argv(node: Node, settings: SshSettings, control: Path, config: Option
         ("LogLevel", "INFO"),
     ]
     return [*_batch_argv(node, settings, options, config), "-N", host(node)]
+
+
+def shared_master_argv(node: Node, settings: SshSettings, control: Path, options: list[tuple[str, str]]) -> list[str]:
+    """Return the argv that logs in and leaves a master in the background. Raises ResolveError."""
+    options = [*options, ("ControlMaster", "yes"), ("ControlPath", quote_path(control)), ("LogLevel", "INFO"), *_QUIET]
+    return [*_batch_argv(node, settings, options, None), "-fN", host(node)]
+
+
+def manual_argv(node: Node, settings: SshSettings, control: Path) -> list[str]:
+    """Return a short command with which the user can open that master."""
+    known = ["-o", f"UserKnownHostsFile={quote_path(settings.known_hosts)}"] if settings.known_hosts else []
+    given = [*ssh_config.config_file_args(node, settings), *known, *ssh_config.inventory_args(node)]
+    return ["ssh", "-fNM", "-S", str(control).replace("%", "%%"), *given, host(node)]
+
+
+def agent_options(agent: str) -> list[tuple[str, str]]:
+    return [("IdentityAgent", quote_path(agent))] if agent else []
 
 
 def session_argv(node: Node, settings: SshSettings, command: str) -> list[str]:
@@ -85,7 +109,13 @@ def shell_argv(node: Node, settings: SshSettings) -> list[str]:
     """Return the argv for an interactive login with the pool's route, identity and host keys. Raises ResolveError."""
     if node.local:
         return ["/bin/sh", "-c", _LOCAL_SHELL]
-    options = [("ControlMaster", "no"), ("ControlPath", "none"), *_QUIET, *_AT_TERMINAL]
+    control = shared.find_for(node, settings)
+    options = [
+        ("ControlMaster", "no"),
+        ("ControlPath", quote_path(control) if control else "none"),
+        *_QUIET,
+        *_AT_TERMINAL,
+    ]
     return [*_add_overrides(node, settings, ["ssh"], options), host(node)]
 
 
@@ -103,31 +133,51 @@ def _add_overrides(
 ) -> list[str]:
     """Append `options`, then the overrides from the inventory and the settings."""
     config = config or ssh_config.options(node, settings)
-    options = [*options, *_jump_options(node, settings, chain), *_host_key_options(settings, config)]
+    jump = _jump_options(node, settings, chain) if "proxyjump" in config else []
+    options = [*options, *jump, *_host_key_options(settings, config)]
     argv += [
         *ssh_config.config_file_args(node, settings),
         *(part for name, value in options for part in ("-o", f"{name}={value}")),
     ]
     argv += ssh_config.inventory_args(node)
+    argv += [part for name, value in list_home_options(config) for part in ("-o", f"{name}={value}")]
     if "connecttimeout" not in config:
         argv += ["-o", f"ConnectTimeout={math.ceil(settings.connect_timeout)}"]
     return argv
 
 
 def _jump_options(node: Node, settings: SshSettings, chain: tuple[str, ...]) -> list[tuple[str, str]]:
-    """Replace ProxyJump with a ProxyCommand if host key options are set, because ssh does not pass `-o` on to jump hosts."""
-    if not settings.known_hosts and settings.host_keys != "accept-new" and "userknownhostsfile" not in node.ssh_options:
-        return []
+    """Replace ProxyJump with a ProxyCommand if a jump host needs options, because ssh does not pass `-o` on to it."""
     hops = RouteCache(settings).route(node).jump
     if not hops:
+        return []
+    has_own_trust = (
+        settings.known_hosts or settings.host_keys == "accept-new" or "userknownhostsfile" in node.ssh_options
+    )
+    if not (has_own_trust or ssh_config.has_other_home() or shared.list_for([node], settings)):
         return []
     via = build_jump_node(hops[-1], hops[:-1], node)
     if via.name in chain:
         raise ResolveError(f"{node.name}: ProxyJump forms a loop: {' → '.join([*chain, via.name])}")
+    if control := shared.find_for(via, settings):
+        return [("ProxyCommand", shlex.join(shared.client_argv(control)).replace("%", "%%") + " -W '[%h]:%p'")]
     words = shlex.join([*_add_overrides(via, settings, ["ssh"], [], chain=(*chain, via.name)), host(via)]).replace(
         "%", "%%"
     )
     return [("ProxyCommand", f"{words} -W '[%h]:%p'")]
+
+
+def list_home_options(config: Options) -> list[tuple[str, str]]:
+    """Name the files in HOME that the pool uses, where ssh would look in another home directory. They must come last."""
+    if not ssh_config.has_other_home():
+        return []
+    named = config.get("identityfile") or [f"~/.ssh/{name}" for name in DEFAULT_KEYS]
+    keys = [Path(name).expanduser() for name in named if name.startswith("~/")]
+    options = [("IdentityFile", quote_path(path)) for path in keys if path.exists()]
+    if "userknownhostsfile" not in config:
+        files = (quote_path(Path(name).expanduser()) for name in USER_KNOWN_HOSTS)
+        options.append(("UserKnownHostsFile", " ".join(files)))
+    return options
 
 
 def host(node: Node) -> str:

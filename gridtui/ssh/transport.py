@@ -16,7 +16,7 @@ from typing import Any
 
 import asyncssh
 
-from .._base import lookup
+from .._base import lookup, platform
 from .._base.cancellation import time_limit
 from ..model import clean
 from .route import Route
@@ -128,26 +128,17 @@ class Dialer:
 
 
 async def _dial(host: str, port: int, route: Route) -> socket.socket:
-    """Connect to the first address that accepts. Raises the OSError of the last address."""
-    loop = asyncio.get_running_loop()
-    failed: OSError | None = None
-    for family, address in await lookup.resolve_host(host, port, route.family):
-        sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-        try:
-            if route.bind_interface:
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, os.fsencode(route.bind_interface))
-            if route.bind_address:
-                sock.bind((route.bind_address, 0))
-            await loop.sock_connect(sock, address)
-        except OSError as error:
-            sock.close()
-            failed = error
-        except BaseException:
-            sock.close()
-            raise
-        else:
-            return sock
-    raise failed or OSError(f"{host} has no address")
+    """Connect to the first address that accepts. Raises OSError."""
+
+    def prepare(sock: socket.socket) -> None:
+        if route.bind_interface:
+            if not platform.LINUX:
+                raise OSError("BindInterface needs Linux: use BindAddress")
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, os.fsencode(route.bind_interface))
+        if route.bind_address:
+            sock.bind((route.bind_address, 0))
+
+    return (await lookup.connect_first(await lookup.resolve_host(host, port, route.family), prepare))[0]
 
 
 async def _wait_readable(sock: socket.socket, banner_wait: float) -> bool:

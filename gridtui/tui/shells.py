@@ -178,10 +178,7 @@ class Shells:
     def _track_window(self, name: str, window: tmux.TmuxWindow) -> None:
         shell = ShellSession(name, self._feed.now(), "tmux", window=window)
         self.opened.append(shell)
-        try:
-            self._unwatch.append(tmux.watch_window(window, partial(self._end, shell)))
-        except OSError:
-            self._end(shell)  # already exited, or the kernel has no pidfd
+        self._unwatch.append(tmux.watch_window(window, partial(self._end, shell)))
 
     async def _select(self, window: tmux.TmuxWindow) -> None:
         try:

@@ -57,7 +57,9 @@ def test_settings_reach_the_ssh_of_a_jump_host(tmp_path: Path) -> None:
     ssh = invocation.with_jump_hosts(tmp_path, SshSettings(config=str(tmp_path / "own config"), known_hosts="/k h%"))
     seen = subprocess.run(["ssh", "-G", "-F", ssh.config, "gate"], capture_output=True, text=True, check=True).stdout
     assert {"port 7", "userknownhostsfile /k h%", "stricthostkeychecking true"} <= set(seen.splitlines())
-    assert invocation.with_jump_hosts(tmp_path, SshSettings()) == SshSettings()
+    ssh = invocation.with_jump_hosts(tmp_path, SshSettings())  # HOME is not where ssh looks
+    seen = subprocess.run(["ssh", "-G", "-F", ssh.config, "gate"], capture_output=True, text=True, check=True).stdout
+    assert f"userknownhostsfile {Path.home()}/.ssh/known_hosts " in seen
 
 
 def test_user_settings_override_the_defaults(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

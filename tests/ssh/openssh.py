@@ -93,6 +93,20 @@ class Sshd:
         words += ["-o", "IdentitiesOnly=yes", "-o", "IdentityAgent=none", "-o", "BatchMode=yes"]
         return [*words, *(word for option in options for word in ("-o", option)), self.address, *command]
 
+    @contextlib.contextmanager
+    def share_master(self, path: Path | None = None) -> Iterator[subprocess.Popen[bytes]]:
+        """Run a master at `path`, or where gridtui keeps that of this login."""
+        from gridtui.ssh import route, shared
+
+        path = path or shared.prepare_socket(route.RouteCache(self.settings()).route(self.node()))
+        options = ["ControlMaster=yes", f"ControlPath={path}", "PermitLocalCommand=yes", "LocalCommand=echo"]
+        with subprocess.Popen(self.ssh("-N", options=options), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as ssh:
+            try:
+                assert ssh.stdout.readline()
+                yield ssh
+            finally:
+                ssh.kill()  # it can miss SIGTERM
+
     def known_hosts_line(self, key: Path | None = None) -> str:
         """The known_hosts line for this server."""
         name = self.address if self.port == 22 else f"[{self.address}]:{self.port}"

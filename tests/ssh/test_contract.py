@@ -1,8 +1,9 @@
-"""The `Connection` contract, against a real sshd and the local transport."""
+"""The `Connection` contract, against a real sshd through asyncssh and through a master, and for the local transport."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import resource
 from collections.abc import AsyncIterator
@@ -15,6 +16,7 @@ from gridtui.errors import ConnectionLost, ShellError, SshError
 from gridtui.model import Node
 from gridtui.ssh import Connection, Pool, quote
 from gridtui.ssh.connection import FLOOD
+from gridtui.ssh.remote import RemoteConnection
 
 from .openssh import Sshd
 
@@ -57,11 +59,13 @@ def members(group: int) -> list[str]:
     return found
 
 
-@pytest.fixture(params=["remote", "local"])
+@pytest.fixture(params=["remote", "master", "local"])
 async def pool_and_node(request: pytest.FixtureRequest, shared: Sshd) -> AsyncIterator[tuple[Pool, Node]]:
-    node = shared.node() if request.param == "remote" else Node("here", "localhost", local=True)
-    async with Pool(shared.settings()) as pool:
-        yield pool, node
+    node = shared.node() if request.param != "local" else Node("here", "localhost", local=True)
+    with shared.share_master() if request.param == "master" else contextlib.nullcontext():
+        async with Pool(shared.settings()) as pool:
+            assert hasattr(await pool.connect(node), "is_shared") == (request.param == "master")
+            yield pool, node
 
 
 @pytest.fixture
@@ -155,7 +159,7 @@ async def test_connection_survives_a_cancelled_command(connection: Connection) -
 
 
 async def test_closed_commands_are_terminated(connection: Connection, tmp_path: Path) -> None:
-    if connection.login_seconds and os.geteuid() == 0:
+    if isinstance(connection, RemoteConnection) and os.geteuid() == 0:
         pytest.skip("sshd passes no signals to root's sessions")
     receiver = RecordingReceiver()
     channel = await connection.open("echo $$; sleep 60 & sleep 60", receiver)

@@ -171,7 +171,7 @@ async def test_keys_limited_to_other_hosts_are_not_offered(
 def test_the_default_files_are_those_of_ssh() -> None:
     lines = _ssh("-F", "none", "-G", "node").stdout.splitlines()
     theirs = [line.rpartition("/")[2] for line in lines if line.startswith("identityfile ")]
-    assert [name for name in theirs if name in keys._DEFAULT_ORDER] == list(keys._DEFAULT_ORDER)
+    assert [name for name in theirs if name in keys.DEFAULT_KEYS] == list(keys.DEFAULT_KEYS)
 
 
 @pytest.mark.parametrize("seed", range(6))

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ..._base import platform
 from ...errors import LockedError, SettingsError, StateError
 from ...model import State
 from .. import output
@@ -214,11 +215,13 @@ def notify_report(
 
 def _get_process_age() -> float:
     """Return the seconds since this process started (starttime in proc(5)); Python's startup counts towards the time limit."""
+    if not platform.LINUX:
+        return 0.0
     try:
         started = int(Path("/proc/self/stat").read_text().rpartition(")")[2].split()[19]) / os.sysconf("SC_CLK_TCK")
     except (OSError, ValueError, IndexError):
         return 0.0
-    return max(0.0, time.clock_gettime(time.CLOCK_BOOTTIME) - started)
+    return max(0.0, platform.read_boot_clock() - started)
 
 
 def _build_accept_command(context: CliContext, fleet: Fleet, named: Sequence[Path], where: str, exclude: str) -> str:

@@ -207,6 +207,7 @@ def _check_python() -> SetupFinding:
 
 def _check_programs() -> Iterator[SetupFinding]:
     from ...inventory import ansible_cli as ansible
+    from ...push.command import find_rsync_problem
 
     for program, package, purpose, needed in (
         ("ssh", "openssh-client", "its configuration and agent are shared with gridtui", False),
@@ -214,12 +215,16 @@ def _check_programs() -> Iterator[SetupFinding]:
         ("ansible-inventory", "ansible-core", "needed for inventory scripts, plugins and directories", False),
     ):
         path = ansible.find() if program == "ansible-inventory" else shutil.which(program)
+        if program == "rsync" and path and find_rsync_problem():
+            path, purpose = None, "the installed one is older than 3.1"
         yield SetupFinding(program, bool(path), path or f"not found; {purpose}", _install_command(package), needed)
 
 
 def _install_command(package: str) -> str:
     if package == "ansible-core":
         return "pipx install ansible-core"
+    if sys.platform == "darwin":
+        return f"brew install {package.removesuffix('-client')}"
     for manager, call in (("apt-get", "apt-get install"), ("dnf", "dnf install"), ("pacman", "pacman -S")):
         if shutil.which(manager):
             name = "openssh-clients" if manager == "dnf" and package == "openssh-client" else package

@@ -43,6 +43,7 @@ from .protocol import NodeCapabilities, NodeSource, Reservation
 
 CHUNK_SIZE = 256 << 10
 """Bytes of log per request."""
+TRANSFER_TRIES = 3
 LOG_MARGIN = 4096
 """Bytes by which a log may exceed its limit, for the line that reports the truncation."""
 
@@ -76,6 +77,7 @@ class SshEngine:
         self._shared_locks: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self.progress: dict[AttemptKey, str] = {}
         """Progress messages of input transfers."""
+        self._failed_transfers: dict[AttemptKey, int] = defaultdict(int)
 
     async def inputs(self, spec: Spec) -> Mapping[str, int]:
         if spec.project and spec.late_inputs:
@@ -93,7 +95,7 @@ class SshEngine:
         self._logins.started[order.key] = node.user
         self._last_logins[order.key] = node
         try:
-            text, launcher = await self._stage_files(node, order), sandbox.build_launcher(order, order.level)
+            text, launcher = await self._stage_or_explain(node, order), sandbox.build_launcher(order, order.level)
             if order.spec.checkpoints:
                 launcher += f"checkpoints={quote(format_globs(order.spec.checkpoints))}\n"
             async with self._channel(node).runner() as runner:
@@ -106,6 +108,21 @@ class SshEngine:
         except StagingError as error:
             return AttemptReport(order.key, Phase.ENDED, node.name, cause=Cause.REFUSED, why=clean(str(error)))
         return report
+
+    async def _stage_or_explain(self, node: Node, order: StartRequest) -> str:
+        """A failed transfer is repeated, and its error is shown meanwhile. If the node is reachable, that ends after a few tries."""
+        try:
+            text = await self._stage_files(node, order)
+        except SshError as error:
+            reason = self.progress[order.key] = f"cannot send the input: {clean(str(error), 500)}"
+            is_reachable = self.capabilities(node.name) is not None and not self.last_error(node.name)
+            self._failed_transfers[order.key] += is_reachable
+            if is_reachable and (not error.retry or self._failed_transfers[order.key] >= TRANSFER_TRIES):
+                del self._failed_transfers[order.key], self.progress[order.key]
+                raise StagingError(reason) from error
+            raise
+        self._failed_transfers.pop(order.key, None)
+        return text
 
     async def _stage_files(self, node: Node, order: StartRequest) -> str:
         """Send inputs and checkpoint, and return the script that puts them in place. Staging logs in separately from the channel."""
@@ -348,7 +365,7 @@ class SshEngine:
 
     def _current_stage(self) -> Stage:
         if self._stage is None:
-            self._stage = Stage(self._nodes.settings.ssh)
+            self._stage = Stage(self._nodes.settings.ssh, ask=getattr(self._nodes, "ask", None))
         return self._stage
 
 

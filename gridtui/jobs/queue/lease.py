@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
 
+from ..._base import platform
 from ..._base.store import files, lock
 from ...errors import StateError, UsageError
 
@@ -44,7 +45,7 @@ def hold_lease(directory: Path) -> Iterator[None]:
             "pid": os.getpid(),
             "host": socket.gethostname(),
             "since": time.time(),
-            "born": _start_time(os.getpid()),
+            "born": platform.read_start_time(os.getpid()),
             "engines": True,
             "projects": True,
             "cards": True,
@@ -84,7 +85,7 @@ def read_holder(directory: Path) -> DispatcherInfo | None:
         return None
     if dispatcher.host == socket.gethostname():
         # A killed process leaves the file behind. The start time detects a reused pid.
-        return dispatcher if _start_time(dispatcher.pid) == document.get("born") else None
+        return dispatcher if platform.read_start_time(dispatcher.pid) == document.get("born") else None
     return dispatcher if time.time() - heartbeat < _HEARTBEAT_TIMEOUT else None
 
 
@@ -106,15 +107,6 @@ def require_support(directory: Path, feature: str, action: str) -> None:
         )
 
 
-def _start_time(pid: int) -> int:
-    """Return a process's start time in ticks after boot (proc(5), field 22 of stat); -1 if it does not exist."""
-    try:
-        stat = Path(f"/proc/{pid}/stat").read_bytes()
-        return int(stat.rpartition(b")")[2].split()[19])
-    except (OSError, IndexError, ValueError):
-        return -1
-
-
 SOCKET_NAME = "dispatcher.wake"
 
 
@@ -123,10 +115,9 @@ def wake_dispatcher(directory: Path) -> None:
     with (
         contextlib.suppress(OSError),
         socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender,
-        _socket_path(directory) as path,
     ):
         sender.setblocking(False)
-        sender.sendto(b"\0", path)
+        platform.call_with_socket_path(str(directory), SOCKET_NAME, lambda path: sender.sendto(b"\0", path))
 
 
 class WakeSocket:
@@ -139,8 +130,7 @@ class WakeSocket:
             self._socket.setblocking(False)
             # This process holds the lease, so an existing socket is stale.
             self._path.unlink(missing_ok=True)
-            with _socket_path(directory) as path:
-                self._socket.bind(path)
+            platform.call_with_socket_path(str(directory), SOCKET_NAME, self._socket.bind)
         except OSError as error:
             self._socket.close()
             raise StateError(f"cannot create {self._path}: {error.strerror}") from error
@@ -180,13 +170,3 @@ class WakeSocket:
         finally:
             loop.remove_reader(self._socket)
         return self.drain()
-
-
-@contextlib.contextmanager
-def _socket_path(directory: Path) -> Iterator[str]:
-    # A socket path is limited to 107 bytes (unix(7)), and the directory's path may be longer.
-    handle = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        yield f"/proc/self/fd/{handle}/{SOCKET_NAME}"
-    finally:
-        os.close(handle)

@@ -17,6 +17,7 @@ from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from ..._base import platform
 from ...errors import ConnectionLost, GridtuiError, InputError, StagingError
 from ...model import clean, size
 from ...push import TransferOptions, TransferPlan, TransferProgress, TransferResult, TransferStatus
@@ -75,7 +76,7 @@ def _remove_stale_directories() -> None:
     for path in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*-*"):
         pid = path.name.removeprefix(_PREFIX).split("-")[0]
         with suppress(OSError):
-            if pid.isdigit() and path.lstat().st_uid == os.geteuid() and not Path(f"/proc/{pid}").exists():
+            if pid.isdigit() and path.lstat().st_uid == os.geteuid() and not platform.is_running(int(pid)):
                 shutil.rmtree(path, ignore_errors=True)
 
 

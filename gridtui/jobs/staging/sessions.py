@@ -15,6 +15,7 @@ from ...errors import ConnectionLost, Evidence, ShellError, StagingError
 from ...model import Node, clean, login_key
 from ...settings import SshSettings
 from ...ssh import children, portable, preamble, refusals
+from ...ssh.agent import PassphrasePrompt
 from ...ssh.masters import ControlMasters, MasterConnection
 
 IDLE_TIMEOUT = 300.0
@@ -38,8 +39,8 @@ class _NodeSessions:
 class StagingSessions:
     """Use it within one event loop, and `close` it."""
 
-    def __init__(self, settings: SshSettings, idle: float = IDLE_TIMEOUT) -> None:
-        self._masters = ControlMasters(settings)
+    def __init__(self, settings: SshSettings, idle: float = IDLE_TIMEOUT, ask: PassphrasePrompt | None = None) -> None:
+        self._masters = ControlMasters(settings, ask)
         self._idle = idle
         self._nodes: dict[object, _NodeSessions] = {}
         self._all, self._large = asyncio.Semaphore(MAX_SESSIONS), asyncio.Semaphore(MAX_SESSIONS)

@@ -25,6 +25,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
+from ..._base import platform
 from ..._base.store import files
 from ...errors import GridtuiError, InputError, StateError
 from ..model import Input
@@ -233,9 +234,7 @@ class _SnapshotWriter:
             _explain_write_errors(self._root),
             FileIO(f"{self._new}/{name}", "w+") as copy,
         ):
-            try:
-                fcntl.ioctl(copy, _FICLONE, source.fileno())
-            except OSError:
+            if not _clone(source.fileno(), copy.fileno()):
                 shutil.copyfileobj(source, copy, CHUNK_BYTES)
             copy.seek(0)
             if self._digests.hash_stream(copy) != digest:
@@ -246,7 +245,7 @@ class _SnapshotWriter:
     def publish(self) -> None:
         """Sync the copies to disk, then move them into the store."""
         with _explain_write_errors(self._root):
-            if len(self._written) > _MAX_FSYNCS:
+            if len(self._written) > _MAX_FSYNCS and platform.LINUX:
                 _sync(f"{self._new}", ctypes.CDLL(None, use_errno=True).syncfs)
             else:
                 for name in self._written:
@@ -255,6 +254,13 @@ class _SnapshotWriter:
                 os.replace(f"{self._new}/{name}", f"{self._root}/{name}")
             for name in DIRECTORIES:
                 _sync(f"{self._root}/{name}")
+
+
+def _clone(source: int, copy: int) -> bool:
+    try:
+        return platform.LINUX and not fcntl.ioctl(copy, _FICLONE, source)
+    except OSError:
+        return False
 
 
 def _sync(path: str, sync: Callable[[int], int | None] = os.fsync) -> None:

@@ -23,6 +23,7 @@ from ..._base.compat import install_aliases
 from ...errors import InputError, StagingError
 from ...model import Node, clean, login_key
 from ...settings import SshSettings
+from ...ssh.agent import PassphrasePrompt
 from ..model import Input
 from . import download, patterns, scanner, snapshots
 from .index import EMPTY_MANIFEST, build_manifest
@@ -56,8 +57,9 @@ class Stage:
         cache: int = CACHE_BYTES,
         limits: download.OutputLimits | None = None,
         state: Path | None = None,
+        ask: PassphrasePrompt | None = None,
     ) -> None:
-        self._sessions = StagingSessions(settings)
+        self._sessions = StagingSessions(settings, ask=ask)
         self._digests = DigestCache(state)
         self._cache_bytes, self._limits = cache, limits or download.OutputLimits()
         self._by_login: dict[object, NodeCache] = {}

@@ -7,10 +7,10 @@ Workers ping, log in, sample and evaluate rules (`child`). The main process supe
 from __future__ import annotations
 
 import math
-import os
 from contextlib import suppress
 from pathlib import Path
 
+from ..._base import platform
 from ...errors import SettingsError
 from ...settings import LARGE_FLEET
 
@@ -28,7 +28,7 @@ def choose_worker_count(setting: int, nodes: int) -> int:
 
 def count_usable_cores(root: Path = Path("/")) -> int:
     """Count the cores that the CPU affinity and the quotas of cgroup v2 allow."""
-    cores = len(os.sched_getaffinity(0))
+    cores = platform.count_cores()
     with suppress(OSError):
         own = Path((root / "proc/self/cgroup").read_text().partition("0::/")[2].strip())
         for group in (own, *own.parents):

@@ -9,11 +9,11 @@ import socket
 import time
 from collections import deque
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from ..._base import gc_policy
+from ..._base import gc_policy, platform
 from ...errors import LoginError, SshError
 from ...events import Event, MessageLogged
 from ...model import Node, clean
@@ -29,8 +29,6 @@ from ..state import MonitoredNode
 from ..watcher import SshSource
 from .link import HEARTBEAT, Message, WorkerLink
 from .reports import NodeReporter, PingForwarder
-
-_PR_SET_PDEATHSIG = 1  # <linux/prctl.h>
 
 
 class RemoteRegistry(LoginRegistry):
@@ -76,6 +74,10 @@ class RemoteRegistry(LoginRegistry):
         async with self._request("unlock", path) as (key, problem):
             return key, problem
 
+    async def ask(self, question: str) -> str | None:
+        async with self._request("ask", question) as answer:
+            return None if answer is None else str(answer)
+
     def reject(self, key: object, error: LoginError) -> None:
         self._link.send("reject", key, error)
 
@@ -94,7 +96,7 @@ class WorkerMonitor:
         self._link = link
         self._pool = Pool(ssh)
         self._pool.logins = self._logins = RemoteRegistry(self._pool.logins.throttle, link)
-        self._pool.keys = Keyring(fetch=self._logins.fetch_key if prompts else None)
+        self._pool.keys = Keyring(self._logins.ask, self._logins.fetch_key) if prompts else Keyring()
         self._source = SshSource(self._pool)
         self._reporters: dict[str, NodeReporter] = {}
         self._unreported: set[str] = set()
@@ -177,10 +179,8 @@ async def _serve(end: socket.socket) -> None:
 
 def main(descriptor: int) -> None:
     # A frozen worker would not notice that the link closes.
-    with suppress(ImportError, OSError, AttributeError):
-        import ctypes
-
-        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
+    if request := platform.prepare_parent_signal(signal.SIGKILL):
+        request()
     gc_policy.apply()
     end = socket.socket(fileno=descriptor)
     end.set_inheritable(False)

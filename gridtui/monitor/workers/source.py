@@ -192,6 +192,11 @@ class WorkerProcess:
         match request:
             case "unlock", path:
                 self.send("reply", ticket, await self._pool.keys.export(path))
+            case "ask", question:
+                answer = None
+                with suppress(Exception):  # the worker must get a reply
+                    answer = await ask(question) if (ask := self._pool.keys.ask) else None
+                self.send("reply", ticket, answer)
             case "drop", address:
                 self.send("reply", ticket, await self._pool.logins.record_drop(address))
             case "admit", key, address:

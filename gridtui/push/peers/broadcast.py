@@ -11,6 +11,7 @@ from ...model import Node
 from ...settings import SshSettings
 from ...ssh import Pool
 from .. import guard
+from ..command import find_rsync_problem
 from ..model import Direction, TransferPlan, TransferResult, TransferStatus
 from ..rsync import OnTransferProgress
 from ..run import TransferRun
@@ -67,6 +68,7 @@ async def broadcast(
                 direct,
                 settings,
                 pool=pool,
+                ask=pool.keys.ask,
                 timeout=time_left(),
                 on_progress=on_progress,
                 on_result=fanout.record,
@@ -78,7 +80,12 @@ async def broadcast(
         if relayed and plan.options.delete:
             # A direct push now sends no data, but deletes with all filters applied.
             cleanup = TransferRun(
-                plan, [node for node in nodes if node.name in relayed], settings, timeout=time_left(), stop=stop
+                plan,
+                [node for node in nodes if node.name in relayed],
+                settings,
+                timeout=time_left(),
+                stop=stop,
+                ask=pool.keys.ask,
             )
             for name, result in (await cleanup.finish()).items():
                 fanout.results[name] = replace(relayed[name], deleted=result.deleted) if result.ok else result
@@ -86,6 +93,8 @@ async def broadcast(
 
 
 def _check_plan(plan: TransferPlan) -> None:
+    if problem := find_rsync_problem():
+        raise RelayError(problem)
     for feature, used in (
         ("pull", plan.direction is not Direction.PUSH),
         ("--dry-run", plan.options.dry_run),

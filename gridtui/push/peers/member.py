@@ -110,7 +110,7 @@ class RelayMember:
     ) -> None:
         """Start the node's script. Raises SshError, RelayError."""
         if not isinstance(connection, RemoteConnection):
-            raise RelayError("the node is the controller")
+            raise RelayError("its login needs the system's ssh")
         self._connection = connection
         text = portable(
             load_script(), destination, install_command, "gzip" if gzip else "tar", str(_LIFETIME), *top_names

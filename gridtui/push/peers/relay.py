@@ -128,7 +128,7 @@ class Relay:
     async def _distribute(self, packer: ArchivePacker, packing: asyncio.Task[int]) -> None:
         self._swarm = Swarm(build_chains(list(self._members), self._latencies), self._latencies, time.monotonic())
         self._swarm.produce(len(self._parts))
-        async with ControlMasters(self._settings) as masters:
+        async with ControlMasters(self._settings, self._pool.keys.ask) as masters:
             self._links = RelayLinks(self._swarm, self._members, masters, packer, self._on_link, self._on_part_failed)
             try:
                 for part in self._parts:
@@ -187,7 +187,9 @@ class Relay:
         if not seen:
             return
         dry = replace(self._plan, options=replace(self._plan.options, dry_run=True))
-        outcomes = await TransferRun(dry, seen, self._settings, pool=self._pool, stop=self._fanout.stop).finish()
+        outcomes = await TransferRun(
+            dry, seen, self._settings, pool=self._pool, stop=self._fanout.stop, ask=self._pool.keys.ask
+        ).finish()
         for name, outcome in outcomes.items():
             if outcome.ok and not outcome.changes:
                 await self._fall_back(name, None)

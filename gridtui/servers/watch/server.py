@@ -12,7 +12,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from ..._base import store, watch_socket
+from ..._base import platform, store, watch_socket
 from ..._base.cancellation import time_limit
 from ..._base.store.files import translate_errors
 from ...errors import GridtuiError, LockedError, StateError
@@ -44,7 +44,7 @@ def _take_notify_socket() -> str:
 def notify_systemd(text: str) -> None:
     """See sd_notify(3)."""
     if address := _take_notify_socket():
-        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as end:
+        with suppress(OSError), platform.open_socket(socket.AF_UNIX, socket.SOCK_DGRAM) as end:
             end.sendto(text.encode(), address.replace("@", "\0", 1) if address[0] == "@" else address)
 
 

@@ -23,9 +23,9 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
-from typing import IO
 
 from ..._base import store
+from ..._base.platform import open_unnamed_file
 from ...errors import Evidence, ResolveError, StateError
 from ...model import Node, clean
 from ...settings import SshSettings
@@ -152,7 +152,7 @@ def config_file_args(node: Node, settings: SshSettings) -> tuple[str, ...]:
             raise ResolveError(f"{path}: no such ssh_config", hint="see `ssh.config` in the settings")
         return "-F", path
     own = _user_file()
-    if _is_home(os.path.expanduser("~")):
+    if not has_other_home():
         return ()
     # OpenSSH ignores HOME, and does not check the owner of a file passed with -F.
     try:
@@ -179,6 +179,21 @@ def query_options(
     return {
         key: value for key, value in found.items() if value != defaults.get(key) or key in ("hostname", "user", "port")
     }
+
+
+def query_control_path(node: Node, settings: SshSettings, template: str = "") -> str:
+    """Return the node's ControlPath, or `template`, as ssh expands it; '' if there is none. Blocks. Raises ResolveError."""
+    query = build_query(node, settings)
+    if node.is_login_encrypted or not (template or any(name == "controlpath" for name, _ in query.host_config.lines)):
+        return ""
+    first = ["-o", f"ControlPath={template}"] if template else []
+    found = _run([*query.file, *first, *inventory_args(node), "--", node.address], dropped=())
+    return found.get("controlpath", ("",))[0]
+
+
+def has_other_home() -> bool:
+    """Whether HOME differs from the home directory that OpenSSH uses."""
+    return not _is_home(os.path.expanduser("~"))
 
 
 def _inventory_lines(node: Node) -> list[Line]:
@@ -213,7 +228,12 @@ def _defaults() -> dict[str, tuple[str, ...]]:
     return dict(results[key])
 
 
-def _run(arguments: list[str], stop: threading.Event | None = None, text: str = "") -> dict[str, tuple[str, ...]]:
+def _run(
+    arguments: list[str],
+    stop: threading.Event | None = None,
+    text: str = "",
+    dropped: tuple[str, ...] = ("host", "controlpath"),  # these differ for every host
+) -> dict[str, tuple[str, ...]]:
     try:
         status, output, errors = _communicate(["ssh", "-G", "-T", *arguments], stop or threading.Event(), text)
     except FileNotFoundError:
@@ -232,19 +252,10 @@ def _run(arguments: list[str], stop: threading.Event | None = None, text: str = 
     found: dict[str, tuple[str, ...]] = {}
     for line in output.decode("utf-8", "surrogateescape").split("\n"):
         key, _, value = line.partition(" ")
-        if key not in ("", "host", "controlpath"):  # these differ for every host
+        if key and key not in dropped:
             key = _RENAMED.get(key.lower(), key.lower())
             found[key] = (*found.get(key, ()), value)
     return found
-
-
-def open_unnamed_file() -> IO[bytes]:
-    """Prefer memory, which works with a full disk. Pythons that are built for old systems, such as conda's, lack the call for it."""
-    if hasattr(os, "memfd_create"):
-        return open(os.memfd_create("gridtui"), "w+b")
-    import tempfile
-
-    return tempfile.TemporaryFile()
 
 
 def _communicate(argv: list[str], stop: threading.Event, text: str) -> tuple[int, bytes, bytes]:

@@ -116,11 +116,13 @@ class ForegroundProgram:
 
 def _wait(process: subprocess.Popen[bytes]) -> int | None:
     """Block until the process exits (its status) or is suspended (None)."""
-    result = os.waitid(os.P_PID, process.pid, os.WEXITED | os.WSTOPPED | os.WNOWAIT)
-    if result is not None and result.si_code in (os.CLD_STOPPED, os.CLD_TRAPPED):
-        os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WNOHANG)
-        return None
-    return process.wait()
+    try:
+        status = os.waitpid(process.pid, os.WUNTRACED)[1]
+    except ChildProcessError:  # `reap` was faster
+        return process.wait()
+    if not os.WIFSTOPPED(status):
+        process.returncode = os.waitstatus_to_exitcode(status)
+    return process.returncode
 
 
 def _signal(group: int, number: signal.Signals) -> None:

@@ -14,6 +14,7 @@ import secrets
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
+from ..._base import platform
 from ..._base.cancellation import time_limit
 from ...errors import UsageError
 from ...ssh.quote import quote
@@ -96,25 +97,19 @@ async def select_window(window: TmuxWindow) -> None:
 
 
 def watch_window(window: TmuxWindow, on_exit: Callable[[], None]) -> Callable[[], None]:
-    """Call `on_exit` when the window's process exits. Return a function that stops watching. Raises OSError without pidfd support."""
-    if not hasattr(os, "pidfd_open"):  # conda's Python
-        raise OSError("this Python has no pidfd_open")
-    handle = os.pidfd_open(window.pid)
+    """Call `on_exit` when the window's process exits. Return a function that stops watching."""
     loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
 
-    def unwatch() -> None:
-        nonlocal handle
-        if handle >= 0:
-            loop.remove_reader(handle)
-            os.close(handle)
-            handle = -1
+    def check() -> None:
+        nonlocal timer
+        if platform.is_running(window.pid):
+            timer = loop.call_later(0.5, check)
+        else:
+            on_exit()
 
-    def exited() -> None:
-        unwatch()
-        on_exit()
-
-    loop.add_reader(handle, exited)
-    return unwatch
+    timer = loop.call_later(0.5, check)
+    return lambda: timer.cancel()
 
 
 def count_fitting_panes(width: int, height: int) -> int:

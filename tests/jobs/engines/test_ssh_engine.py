@@ -9,6 +9,7 @@ from typing import Any, cast
 
 import pytest
 
+from gridtui.errors import ConnectionLost, LoginError
 from gridtui.jobs.engines import ssh
 from gridtui.jobs.model import AttemptKey, Input, JobId, Spec, StartRequest
 from gridtui.model import Node
@@ -48,4 +49,19 @@ async def test_cancel_during_an_input_transfer(tmp_path: Path, monkeypatch: pyte
     assert engine._stage
     await engine._stage.send_inputs(here.nodes["here"], spec.inputs)  # wait for the transfer
     assert engine.progress == {}
+    await engine.close()
+
+
+@pytest.mark.parametrize(("kind", "tries"), [(LoginError, 1), (ConnectionLost, ssh.TRANSFER_TRIES)])
+async def test_an_input_that_cannot_be_sent_says_why(monkeypatch, kind, tries):
+    async def fail(*_, **__):
+        raise kind("no key")
+
+    engine = ssh.SshEngine(SimpleNamespace(nodes={"n": Node("n", "n")}, settings=Settings()))
+    monkeypatch.setattr(ssh.Stage, "send_inputs", fail)
+    monkeypatch.setattr(engine, "capabilities", lambda node: "known")
+    order = StartRequest(KEY, Spec("true", inputs=(Input("/a", "a"),)), node="n")
+    for _ in range(tries - 1):
+        assert not await engine.start([order]) and engine.progress == {KEY: "cannot send the input: no key"}
+    assert [report.why for report in await engine.start([order])] == ["cannot send the input: no key"]
     await engine.close()
