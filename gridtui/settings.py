@@ -167,6 +167,8 @@ class SlurmSettings:
     """Directory for job files. Empty: in the login's home."""
     options: EngineOptions = field(default_factory=dict)
     """Default `--engine-option` values."""
+    poll: float = 0.0
+    """Time between calls of `squeue`. Unset: one minute, or 1 to 30 s on a cluster that gridtui's playbook has set up."""
 
 
 @dataclass(frozen=True, slots=True)

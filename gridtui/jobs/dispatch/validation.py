@@ -33,6 +33,10 @@ async def validate_submissions(
     on_warning: Callable[[str], None],
 ) -> list[Submission]:
     """Return the submissions as they are to be stored. Raises UsageError or SelectionError."""
+    router = EngineRouter(fleet)
+    submissions = [
+        other.for_engine(router.engine_for(other.spec), on_warning) if other.sbatch else other for other in submissions
+    ]
     for where in dict.fromkeys(other.spec.where for other in submissions):  # thousands of jobs may share one selection
         if where.strip():
             fleet.select(where)
@@ -40,11 +44,10 @@ async def validate_submissions(
         from ...monitor.notify import Outbox
 
         Outbox(fleet.settings.notify).require_services()
-    router, valid, owners = EngineRouter(fleet), [], cache(partial(find_owners, fleet))
+    valid, owners = [], cache(partial(find_owners, fleet))
     samples: dict[str, dict[object, Submission]] = {}
     for submission in submissions:
         engine = router.engine_for(submission.spec)
-        submission = submission.for_engine(engine, on_warning)
         spec = _validate(submission, fleet)
         if spec.engine_options and engine == "ssh":
             raise UsageError(

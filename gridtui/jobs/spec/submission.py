@@ -28,6 +28,7 @@ from ..model import (
 )
 from . import arrays, parsers, script
 from .fields import FIELDS, FieldShape, JobField
+from .headers.translator import build_selection
 
 if TYPE_CHECKING:
     from .headers.translator import SbatchOption
@@ -88,7 +89,15 @@ def _add_sbatch_options(spec: Spec, options: Sequence[SbatchOption]) -> Spec:
         re.split("[@:]", part)[0] for option in options if option.name == "licenses" for part in option.value.split(",")
     }
     licences = {name: count for name, count in spec.licences.items() if name not in counted_by_slurm}
-    return replace(spec, engine_options=found, licences=licences)
+    return replace(spec, engine_options=found, licences=licences, where=_leave_nodes_to_slurm(spec.where, found))
+
+
+def _leave_nodes_to_slurm(where: str, options: dict[str, str]) -> str:
+    """Remove the translation of `--nodelist` and `--exclude`: the inventory may have only the login node."""
+    translated = build_selection(options.get("nodelist", ""), options.get("exclude", ""))
+    if options.keys().isdisjoint(("nodelist", "exclude")):
+        return where
+    return "" if where == translated else where.removeprefix(f"({translated}) & ")
 
 
 def _combine_options(options: Sequence[SbatchOption], needs: Needs) -> dict[str, str]:
@@ -98,8 +107,10 @@ def _combine_options(options: Sequence[SbatchOption], needs: Needs) -> dict[str,
         found.pop("mem", "")
     if found.get("mem-per-cpu") != f"{needs.memory / max(needs.cpus, 1) / 2**20:.10g}M":
         found.pop("mem-per-cpu", "")
+    if found.get("mem-per-gpu") != f"{needs.memory / max(needs.gpus, 1) / 2**20:.10g}M":
+        found.pop("mem-per-gpu", "")
     resources = {option.value.partition(":")[0]: option.value for option in options if option.name == "gres"}
-    if (gpu := resources.pop("gpu", "")) and needs.gpus:
+    if (gpu := resources.pop("gpu", "")) and needs.gpus and not any(name.startswith("gpus") for name in found):
         resources["gpu"] = f"{gpu}:{needs.gpus}"
     if resources:
         found["gres"] = ",".join(resources.values())

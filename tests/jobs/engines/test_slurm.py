@@ -163,6 +163,13 @@ def test_no_success_without_a_report() -> None:
         (124, "sbatch: error: Slurm temporarily unable to accept job, sleeping and retrying", SlurmBusyError),
         (1, "allocation failure: Unable to contact slurm controller (connect failure)", EngineError),
         (124, "", EngineError),
+        (1, "sbatch: error: Name an account and try again\nallocation failure: Unspecified error", UsageError),
+        (
+            1,
+            "No connection to this project, temporarily\nBatch job submission failed: Access/permission denied",
+            UsageError,
+        ),
+        (1, "Batch job submission failed: Unable to create job record, try again", EngineError),
     ],
 )
 def test_rejections(status: int, text: str, kind: type) -> None:

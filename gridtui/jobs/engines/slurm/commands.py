@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from ....errors import EngineError, UsageError
 from ....model import Node, clean
+from ....ssh import quote
 from ..login import LoginHost, NodeNames, last_line
 from ..protocol import NodeSource
 from . import replies
@@ -19,22 +20,50 @@ from .journal import SlurmTask
 from .options import format_ranges
 from .replies import SlurmJob, SlurmNode
 
+FOREIGN_POLL = 60.0
+"""Seconds between rounds on a cluster of others. Its administrators ban accounts that ask more often."""
+
 # These variables change what the programs select and print, and sbatch exports SLURM_* even with --export=NONE.
 _PREAMBLE = r"""
 for name in $(env | sed -nE 's/^((SLURM|SBATCH|SQUEUE|SCANCEL|SCONTROL|SINFO|SACCT)_[A-Za-z0-9_]*)=.*/\1/p'); do
-    case $name in SLURM_CONF | SLURM_CONF_SERVER | SBATCH_ACCOUNT | SBATCH_QOS) ;; *) unset "$name" ;; esac
+    case $name in SLURM_CONF | SLURM_CONF_SERVER) ;; *) unset "$name" ;; esac
 done
 export LC_ALL=C
 """
+# tcsh accepts -l only without other options. Sites keep a version of their profile for sh.
+_PROFILE = r"""
+read_profile() {
+    case $SHELL in */bash | */zsh | */ksh | */fish) shell=$SHELL ;; *) shell=/bin/sh ;; esac
+    timeout 20 "$shell" -l -c 'echo; exec env' 2>/dev/null </dev/null || env
+}
+"""
+_KEPT = re.compile(
+    r"^(PATH|LD_LIBRARY_PATH|SLURM_CONF(?:_SERVER)?|SBATCH_(?:ACCOUNT|QOS|PARTITION|RESERVATION|CONSTRAINT|TIMELIMIT|WCKEY"
+    r"|EXCLUSIVE|GRES\w*|GPU\w+|MEM_\w+))=([^\0\n]*)$",
+    re.MULTILINE,
+)
+"""What Slurm's programs get from the login profile. The other variables would keep gridtui from tracking a job."""
+# If the controller is down, sinfo is slow on every node. With PrivateData=nodes, it is denied.
+_TEST = r"""
+command -v sbatch >/dev/null || eval "$(read_profile | sed -nE "/'/d; s/^(PATH|LD_LIBRARY_PATH|SLURM_CONF|SLURM_CONF_SERVER)=(.*)/export \1='\2'/p")"
+command -v sbatch >/dev/null || exit
+error=$(timeout 5 sinfo --summarize 2>&1) || [ $? = 124 ] || case $error in *denied*) ;; *) echo "$error" >&2; exit 1 ;; esac
+"""
 _DESCRIBE = f"""
 printf 'User = %s\nHome = %s\n' "$(id -un)" "$HOME"
-scontrol show config && exec sinfo --noheader --Node --all '--Format={replies.NODE_FORMAT}'
+config=$(scontrol show config) || exit
+printf '%s\n' "$config"
+! grep -qs '^# Written by the playbook slurm' "$(printf '%s\n' "$config" | sed -n 's/^SLURM_CONF  *= //p')" || echo 'Managed = yes'
+sinfo --noheader --Node --all '--Format={replies.NODE_FORMAT}' || printf '%s\n' "$config" | grep -q '^PrivateData.*nodes'
 """
+_VERDICT = re.compile(rb"(?:Batch job submission failed|allocation failure): (.*)")
+"""Slurm's own words. The lines before them are the site's."""
 _UNAVAILABLE = re.compile(
-    r"unable to contact|timed out|zero bytes|connection|standby mode|munge|authenticat|communication|try again|unexpected m",
+    r"unable to contact|timed out|zero bytes|connection|standby mode|munge|authenticat|communication|record, try again|unexpected m",
     re.I,
 )
-_BUSY = re.compile(r"submit_?job|temporarily|inactive or drain|submissions disabled|i/o error", re.I)
+_LIMITED = re.compile(r"submit_?job", re.I)
+_BUSY = re.compile(r"temporarily|inactive or drain|submissions disabled|i/o error", re.I)
 _OBSOLETE = re.compile(rb"already (finished|complet)|invalid job id|no longer pending", re.I)
 
 
@@ -56,6 +85,10 @@ class SlurmCluster:
     accounting: bool
     nodes: Mapping[str, SlurmNode]
     names: NodeNames
+    is_ours: bool = False
+    """Whether gridtui's playbook has set it up."""
+    partition: str = ""
+    """SBATCH_PARTITION of the login profile."""
 
 
 class SlurmCommands:
@@ -63,15 +96,31 @@ class SlurmCommands:
 
     def __init__(self, nodes: NodeSource) -> None:
         self._nodes, self._settings = nodes, nodes.settings.jobs.slurm
-        # If the controller is down, sinfo is slow on every node.
-        test = _PREAMBLE + "command -v sbatch >/dev/null && timeout 5 sinfo --summarize || [ $? = 124 ]"
+        test = _PREAMBLE + _PROFILE + _TEST
+        self._profiles: dict[str, dict[str, str]] = {}
+        """By login node."""
         self.login = LoginHost(nodes, "slurm", self._settings.login, "sbatch", test, failover=True)
         self._cluster: SlurmCluster | None = None
         self._described = 0.0
         self._lock = asyncio.Lock()
 
+    @property
+    def poll_interval(self) -> float:
+        """Least seconds between calls of squeue that no user has asked for; 0 leaves them to the engine."""
+        return self._settings.poll or (0 if self._cluster is None or self._cluster.is_ours else FOREIGN_POLL)
+
+    async def _build_preamble(self) -> str:
+        """Read the login profile once: it can take seconds."""
+        login = (await self.login.find()).name
+        if login not in self._profiles:
+            done = await self.login.run(_PROFILE + "read_profile")
+            self._profiles[login] = dict(_KEPT.findall(done.stdout.decode("utf-8", "surrogateescape")))
+        profile = self._profiles[login]
+        exports = "".join(f"export {quote(f'{name}={value}')}\n" for name, value in profile.items() if name != "PATH")
+        return f"{_PREAMBLE}{exports}command -v sbatch >/dev/null || PATH={quote(profile.get('PATH', '/bin'))}:$PATH\n"
+
     async def _run(self, script: str, *arguments: str, node: Node | None = None) -> bytes:
-        done = await self.login.run(_PREAMBLE + script, *arguments, node=node)
+        done = await self.login.run(await self._build_preamble() + script, *arguments, node=node)
         if done.exit_status:
             raise EngineError(last_line(done.stderr) or f"Slurm's command ended with status {done.exit_status}")
         return done.stdout
@@ -100,6 +149,8 @@ class SlurmCommands:
             "slurmdbd" in config["AccountingStorageType"],
             nodes,
             NodeNames(self._nodes.nodes, {name: node.aliases for name, node in nodes.items()}),
+            bool(config["Managed"]),
+            clean(self._profiles.get(login, {}).get("SBATCH_PARTITION", ""), 200),
         )
 
     async def list_jobs(self, users: Iterable[str]) -> list[SlurmJob]:
@@ -114,11 +165,14 @@ class SlurmCommands:
 
     async def submit(self, options: Sequence[str], excluded: Iterable[str], body: bytes) -> int:
         """Return the job id, or 0. Raises UsageError or SlurmBusyError if Slurm rejects the job; after other errors, the job may exist."""
-        names = ",".join(sorted(excluded))  # may be too long for a command line
+        given = [option for option in options if option.startswith("--exclude=")]
+        options = [option for option in options if option not in given]
+        # These may be too many for a command line.
+        names = ",".join([*sorted(excluded), *(option.partition("=")[2] for option in given)])
         header = "#!/bin/sh\n" + (f"#SBATCH --exclude={names}\n" if names else "")
         # At MaxJobCount, sbatch would retry for two minutes.
         command = 'exec timeout 40 sbatch --parsable --ignore-pbs --export=NONE --chdir=/ --output=/dev/null "$@"'
-        done = await self.login.run(_PREAMBLE + command, *options, input=header.encode() + body)
+        done = await self.login.run(await self._build_preamble() + command, *options, input=header.encode() + body)
         if done.exit_status:
             raise explain_rejection(done.exit_status, done.stderr)
         match = re.fullmatch(r"([0-9]{1,10})(;.*)?", last_line(done.stdout))
@@ -137,7 +191,9 @@ class SlurmCommands:
         if not ids:
             return
         steps = "".join(f'{command} "$id" || status=1; ' for command in commands)
-        done = await self.login.run(f"{_PREAMBLE}status=0; for id; do {steps}done; exit $status", *ids)
+        done = await self.login.run(
+            f"{await self._build_preamble()}status=0; for id; do {steps}done; exit $status", *ids
+        )
         if done.exit_status and (errors := [line for line in done.stderr.splitlines() if not _OBSOLETE.search(line)]):
             raise EngineError(last_line(errors[-1]))
 
@@ -155,8 +211,9 @@ def explain_rejection(status: int, stderr: bytes) -> EngineError | UsageError:
     """Classify a failure of sbatch. Sites reject jobs in their own words, so an unknown message is permanent."""
     noise = rb"sbatch: (error: )?|Batch job submission failed: |allocation failure: |Try .sbatch --help.*"
     text = clean(b"; ".join(filter(None, re.sub(noise, b"", stderr).splitlines())), 400)
-    if _BUSY.search(text):
+    verdict = clean(found[1], 400) if (found := _VERDICT.search(stderr)) else text
+    if _LIMITED.search(text) or _BUSY.search(verdict):
         return SlurmBusyError(f"Slurm takes no more jobs now: {text}")
-    if status not in (1, 255) or not text or _UNAVAILABLE.search(text):
+    if status not in (1, 255) or not text or _UNAVAILABLE.search(verdict):
         return EngineError(f"sbatch: {text or 'no answer'}")
     return UsageError(f"Slurm rejects the job: {text}")

@@ -25,7 +25,8 @@ from .submitter import ArraySubmitter
 from .tracker import TaskTracker
 
 MIN_INTERVAL, MAX_INTERVAL = 1.0, 30.0
-"""Seconds between calls of squeue. The interval is a fifth of the time since the last change."""
+"""Seconds between calls of squeue. The interval is a fifth of the time since the last change, unless `poll_interval` is set."""
+CANCEL_INTERVAL = 5.0
 _RESUME = ("scancel --signal=CONT", "scancel --batch --signal=CONT")
 _FREEZE = ("scancel --batch --signal=URG", "scancel --signal=STOP")
 """`batch.sh` stops the job. Slurm stops its steps, and shows it as STOPPED."""
@@ -48,6 +49,8 @@ class SlurmEngine:
         self._tracker = TaskTracker(queue, settings.lost_after, *parts)
         self._last_change = time.monotonic()
         self._submit_error = ""
+        self._is_outdated = False
+        """Whether a hold or release has followed the last round."""
 
     async def inputs(self, spec: Spec) -> Mapping[str, int]:
         return {}
@@ -74,7 +77,11 @@ class SlurmEngine:
             self._submit_error = str(error)
             return rejected
         self._submit_error = ""
-        if not await self._refresh():
+        is_sparing = self._commands.poll_interval and not self._tracker.last_error
+        if (
+            not (is_sparing and await self._tracker.release([order.key for order in orders]))
+            and not await self._refresh()
+        ):
             return rejected
         await self._tracker.wait_for_results(order.key for order in orders)
         reports = self._tracker.build_reports()
@@ -85,9 +92,16 @@ class SlurmEngine:
         self._last_change = time.monotonic()
         return await self._tracker.refresh()
 
+    def _choose_interval(self, otherwise: float) -> float:
+        """Seconds for which a round stays valid. A cancellation needs rounds to end."""
+        jobs = self._tracker.select(key for key, task in self._tracker.tasks.items() if task.kill_at is not None)
+        interval = self._commands.poll_interval
+        return (min(interval, CANCEL_INTERVAL) if jobs else interval) or otherwise
+
     async def poll(self, node: str, keys: Sequence[AttemptKey]) -> Sequence[AttemptReport]:
         untracked = [key for key in keys if key not in self._tracker.tasks]
-        if not await self._tracker.refresh(0 if untracked else MIN_INTERVAL):
+        is_outdated, self._is_outdated = self._is_outdated, False
+        if not await self._tracker.refresh(0 if untracked or is_outdated else self._choose_interval(MIN_INTERVAL)):
             return ()
         if not untracked:
             self._submit_error = ""
@@ -101,7 +115,8 @@ class SlurmEngine:
         tracker = self._tracker
         sent: dict[AttemptKey, object] = {}
         while True:
-            interval = min(MAX_INTERVAL, max(MIN_INTERVAL, (time.monotonic() - self._last_change) / 5))
+            quiet = time.monotonic() - self._last_change
+            interval = self._choose_interval(min(MAX_INTERVAL, max(MIN_INTERVAL, quiet / 5)))
             try:
                 async with time_limit(
                     max(0.1, tracker.refreshed + interval - time.monotonic()) if tracker.tasks else None
@@ -123,6 +138,8 @@ class SlurmEngine:
             return
         chosen = [(task, job) for task, job in self._tracker.select(keys) if task.kill_at is None]
         await self._journal.update("kill_at", {task.key: time.time() + grace * job.on_node for task, job in chosen})
+        self._tracker.tasks |= {task.key: task for task in await self._journal.find([task.key for task, _ in chosen])}
+        self._tracker.changed.set()
         with contextlib.suppress(SshError, EngineError):  # the tracker kills them in any case
             await self._commands.apply([task for task, job in chosen if not job.on_node], "scancel")
             await self._commands.apply([task for task, job in chosen if job.state == "STOPPED"], *_RESUME)
@@ -140,6 +157,8 @@ class SlurmEngine:
             await self._commands.apply(running, *(_FREEZE if frozen else _RESUME))
         except SshError as error:  # also a timeout, while scancel retries
             raise EngineError(f"no confirmation from Slurm: {error}") from error
+        finally:
+            self._is_outdated = True
 
     async def _find(self, key: AttemptKey) -> SlurmTask | None:
         return next((task for task in await self._journal.find([key]) if task.state != "forgotten"), None)

@@ -18,7 +18,6 @@ _RESERVED = {
     "array": "use --array",
     "job-name": "use --name",
     "hold": "use --hold",
-    "exclude": "use --where",
     **dict.fromkeys(("output", "error", "open-mode"), "use --log"),
     **dict.fromkeys(("export", "export-file", "get-user-env"), "use --env"),
     **dict.fromkeys(("input", "chdir", "workdir"), "use --input"),
@@ -32,14 +31,17 @@ def build_options(spec: Spec, settings: SlurmSettings) -> dict[str, str]:
     """Return values by long name, "" for a flag. Later sources win: settings, needs, engine options. Raises UsageError."""
     _reject_unsupported(spec)
     needs, own = spec.needs, spec.engine_options
-    tasks = int(own["ntasks"]) if re.fullmatch(r"[1-9][0-9]{0,8}", own.get("ntasks", "")) else 1
+    counts = (own.get(name, "") for name in ("ntasks", "ntasks-per-node"))
+    tasks = max((int(text) for text in counts if re.fullmatch(r"[1-9][0-9]{0,8}", text)), default=1)
     options = {"nodes": "1", **({"partition": settings.partition} if settings.partition else {}), **settings.options}
     options["cpus-per-task"] = str(max(1, math.ceil(needs.cpus / tasks)))
     if needs.memory:
         options = {name: value for name, value in options.items() if not name.startswith("mem-per-")}
         options["mem"] = f"{math.ceil(needs.memory / 2**20)}M"
-    if "mem-per-cpu" in own:
+    if any(name.startswith("mem-per-") for name in own):
         options.pop("mem", "")
+    if "cpus-per-gpu" in own and needs.cpus <= tasks:
+        del options["cpus-per-task"]
     if needs.disk:
         options["tmp"] = f"{math.ceil(needs.disk / 2**20)}M"
     if needs.wall is not None:
@@ -77,6 +79,8 @@ def _check_option(name: str, value: str) -> None:
         raise UsageError(
             f"invalid Slurm option {clean(name, 60)!r}", hint="use a long name of sbatch without --: partition=gpu"
         )
+    if name == "exclude" and not re.fullmatch(r"[\w.,\[\]/-]+", value):  # it becomes a line of the script
+        raise UsageError(f"invalid list of nodes {clean(value, 60)!r}", hint="write exclude=node[1-3],gpu7")
     for reserved, hint in _RESERVED.items():
         if reserved.startswith(name):  # sbatch accepts abbreviations
             raise UsageError(f"cannot set Slurm's option {reserved}", hint=hint)

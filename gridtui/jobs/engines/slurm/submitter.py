@@ -24,8 +24,19 @@ MAX_SCRIPT = 3 << 20
 """Bytes; Slurm's default limit is 4 MB."""
 MIN_UPLOADS = 8
 """Without a shared file system, large inputs go to this many nodes, or to one per element."""
-_NODE_OPTIONS = ("constraint", "nodelist", "reservation", "gres", "gpus", "gpus-per-node", "mem-per-cpu", "ntasks")
+_NODE_OPTIONS = (
+    "constraint",
+    "nodelist",
+    "reservation",
+    "gres",
+    "gpus",
+    "gpus-per-node",
+    "mem-per-cpu",
+    "ntasks",
+    "exclude",
+)
 """With these, only Slurm knows which nodes are suitable."""
+_NOT_YET = r"Invalid time specified|reservation is not usable|node (configuration is )?not available"
 
 
 class ArraySubmitter:
@@ -45,17 +56,22 @@ class ArraySubmitter:
     async def validate(self, order: StartRequest) -> tuple[SlurmCluster, dict[str, str], set[str]]:
         """Return the cluster, the options and the allowed nodes. Raises UsageError or SlurmBusyError."""
         options = build_options(order.spec, self._settings)
-        cluster = await self._commands.describe(max_age=2)
+        cluster = await self._commands.describe(max_age=self._commands.poll_interval or 2)
+        if cluster.partition:
+            options.setdefault("partition", cluster.partition)
         allowed = cluster.nodes.keys() & (
             map(cluster.names.to_scheduler, order.allowed) if order.allowed else cluster.nodes
         )
         if order.allowed and not allowed:
-            raise UsageError("Slurm has none of the selected nodes", hint="change --where, or use --engine ssh")
+            problem = "has none of the selected nodes" if cluster.nodes else "does not show its nodes"
+            raise UsageError(f"Slurm {problem}", hint="change --where, or use --engine ssh")
         try:
             await self._commands.submit(
                 ["--test-only", *format_options(options)], cluster.nodes.keys() - allowed, b":\n"
             )
         except UsageError as error:
+            if "reservation" in options and re.search(_NOT_YET, error.message):
+                return cluster, options, allowed  # sbatch accepts the job, but cannot say when it starts
             # The message is the same whether nodes are too small or merely down.
             if not re.search(r"node (configuration is )?not available|nodes are busy", error.message):
                 raise
@@ -92,7 +108,7 @@ class ArraySubmitter:
         # An exclusion would outlast a drain that Slurm knows of.
         closed = allowed.intersection(map(cluster.names.to_scheduler, first.excluded))
         allowed -= {name for name in closed if "drain" not in cluster.nodes[name].summary.state}
-        if not usable & allowed:
+        if cluster.nodes and not usable & allowed:
             raise SlurmBusyError("all suitable nodes are drained, quarantined or in maintenance")
         root = f"{cluster.directory}/gridtui-{first.key.queue}"
         try:
@@ -104,7 +120,7 @@ class ArraySubmitter:
         names = {cluster.names.to_scheduler(name): name for name in self._files.list_reachable(cluster)}
         if supplied is not None:
             allowed -= {theirs for theirs, ours in names.items() if ours not in supplied}
-            if not usable & allowed:
+            if cluster.nodes and not usable & allowed:
                 raise SlurmBusyError("cannot deliver the inputs to a suitable node")
         size = max(1, cluster.max_array)
         while orders := left[:size]:
@@ -165,9 +181,17 @@ def build_script(
         *(f"({theirs}) gt_node={quote(ours)} ;;" for theirs, ours in reachable.items()),
         "*) gt_node=$SLURMD_NODENAME gt_reachable= ;; esac",
         f"export SLURM_JOB_NAME={quote(clean(orders[0].spec.name) or 'gridtui')}",
+        *_name_array(orders),
         Path(__file__).with_name("batch.sh").read_text("utf-8"),
     ]
     return "\n".join(lines).encode() + build_wrapper(orders, under_slurm=True)
+
+
+def _name_array(orders: Sequence[StartRequest]) -> list[str]:
+    """All elements must see one id. Slurm's serves only if they are in one of its arrays."""
+    first = orders[0]
+    is_whole = first.spec.env.get("SLURM_ARRAY_TASK_COUNT") == str(len(orders)) and not first.spec.retries
+    return [] if is_whole or first.key.id.index is None else [f"export SLURM_ARRAY_JOB_ID={first.key.id.number}"]
 
 
 def _make_name(order: StartRequest) -> str:

@@ -125,6 +125,23 @@ class TaskTracker:
             self._spawn((array.name, group[0].node), collect)
         await self.clean_up([task for task in ended if task.state == "forgotten"])
 
+    async def release(self, keys: Sequence[AttemptKey]) -> bool:
+        """Release what sbatch has just accepted, without a round. Return False if a round is needed after all."""
+        async with self._lock:
+            tasks = [task for task in await self._journal.find(keys) if task.key not in self.tasks]
+            if any(not task.array.id or task.array.released or task.state != "open" for task in tasks):
+                return False
+            try:
+                await self._commands.apply(tasks, "scontrol release")
+            except (SshError, EngineError):
+                return False
+            await self._journal.mark_released({task.array.name for task in tasks})
+            for task in tasks:
+                self.tasks[task.key] = task
+                self.jobs[task.key] = SlurmJob(task.array.name, task.array.id, task.index, "PENDING")
+            self.changed.set()
+            return True
+
     async def _kill_overdue(self) -> None:
         overdue = [
             (task, job)

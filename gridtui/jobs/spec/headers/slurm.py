@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import getpass
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from ....errors import SpecError
 from ....model import clean
@@ -56,15 +56,33 @@ def takes_value(option: str) -> bool | None:
 
 class SlurmTranslator(OptionTranslator):
     def read(self, lines: Sequence[tuple[int, Sequence[str]]]) -> None:
+        self.given: dict[str, str] = {}
         for self.line, args in lines:
             for option, name, value in self.iter_options(args):
+                self.given[name] = value
                 self.translate(option, name, value)
-        if self.tasks:
-            self.pass_on("ntasks", str(self.tasks))
+        self.pass_on_resources()
         if self.memory_per_cpu and not self.memory:
             self.result.memory_per_cpu = self.memory_per_cpu
             self.pass_on("mem-per-cpu", f"{self.memory_per_cpu >> 20}M")
         self.finish()
+
+    def pass_on_resources(self) -> None:
+        """Give Slurm the options as they were written. On one node, a number of GPUs means the same in each spelling."""
+        names = ["ntasks", "ntasks-per-node", "nodelist", "exclude"]
+        if self.given.get("nodes", "1") != "1":
+            names += ["gpus", "gpus-per-node", "gpus-per-task"]
+        for name in names:
+            if name in self.given:
+                self.pass_on(name, self.given[name])
+        if self.memory_per_gpu and not (self.memory or self.memory_per_cpu):
+            self.pass_on("mem-per-gpu", f"{self.memory_per_gpu >> 20}M")
+
+    def pass_on_several_nodes(self, name: str, value: str, require_one: Callable[[], None]) -> None:
+        try:
+            require_one()
+        except SpecError as error:
+            self.pass_on(name, value, error)
 
     def pass_on(self, name: str, value: str, otherwise: str | SpecError = "") -> None:
         self.result.sbatch.append(SbatchOption(name, value, self.line, otherwise))
@@ -104,7 +122,7 @@ class SlurmTranslator(OptionTranslator):
                 self.tasks = max(self.tasks, self.parse_count(value, option))
                 self.mark_line("cpus")
             case "nodes":
-                self.require_one_node(value.partition("-")[0], option)
+                self.pass_on_several_nodes(name, value, lambda: self.require_one_node(value.partition("-")[0], option))
             case "mem":
                 self.memory = self.parse_size(value, "M")
                 self.mark_line("memory")

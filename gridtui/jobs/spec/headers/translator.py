@@ -156,7 +156,9 @@ class OptionTranslator:
         if log:
             self.add_field("log", log if log.startswith(("/", "~")) or not self.folder else f"{self.folder}/{log}")
         if self.nodes or self.excluded:
-            excluded = (
-                f"({self.excluded})" if "," in self.excluded else self.excluded
-            )  # operators bind from left to right
-            self.add_field("where", f"{self.nodes or '@*'}{f' ! {excluded}' if excluded else ''}")
+            self.add_field("where", build_selection(self.nodes, self.excluded))
+
+
+def build_selection(nodes: str, excluded: str) -> str:
+    excluded = f"({excluded})" if "," in excluded else excluded  # operators bind from left to right
+    return f"{nodes or '@*'}{f' ! {excluded}' if excluded else ''}"
