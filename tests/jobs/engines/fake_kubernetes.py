@@ -88,7 +88,7 @@ class FakeCluster:
         self.folder.mkdir()
         command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key -out ca -subj /CN=fake -addext subjectAltName=IP:127.0.0.1"
         await asyncio.to_thread(subprocess.run, command.split(), cwd=self.folder, check=True, capture_output=True)
-        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls = self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(self.folder / "ca", self.folder / "key")
         self.server = await asyncio.start_server(lambda *ends: self.spawn(self.serve(*ends)), "127.0.0.1", ssl=tls)
         self.write_kubeconfig({"token": self.token})

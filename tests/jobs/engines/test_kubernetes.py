@@ -5,8 +5,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
+import ssl
 import sys
 from dataclasses import replace
 
@@ -14,6 +16,7 @@ import pytest
 
 from gridtui import Fleet
 from gridtui.errors import EngineError, UsageError
+from gridtui.jobs.engines.kubernetes.api import ApiClient
 from gridtui.jobs.model import Cause, Phase, Sandbox
 from gridtui.settings import JobSettings, KubernetesSettings, Settings
 from tests.waiting import async_until
@@ -161,3 +164,29 @@ class TestFakeCluster(KubernetesContract):
         monkeypatch.setitem(sys.modules, "lightkube", None)
         assert "the extra `kubernetes`" in await get_trouble()
         assert not fake.requests
+
+
+async def test_concurrent_requests_run_a_credential_plugin_once(tmp_path):
+    async with FakeCluster(tmp_path / "fake") as fake:
+        (tmp_path / "reply").write_text(json.dumps({"status": {"token": fake.token}}))
+        plugin = {"apiVersion": "v1", "command": "sh", "args": ["-c", f"cd {tmp_path}; echo >>runs; cat reply"]}
+        fake.write_kubeconfig({"exec": plugin})
+        client = ApiClient(KubernetesSettings(kubeconfig=str(fake.kubeconfig)))
+        for runs in (1, 2):
+            await asyncio.gather(*(client.call("GET", "pods") for _ in range(16)))
+            assert (tmp_path / "runs").read_text() == "\n" * runs
+            fake.token = "renewed"
+            (tmp_path / "reply").write_text(json.dumps({"status": {"token": fake.token}}))
+        await client.close()
+
+
+async def test_a_credential_plugin_may_return_a_certificate(tmp_path):
+    async with FakeCluster(tmp_path / "fake") as fake:
+        fake.tls.verify_mode = ssl.CERT_REQUIRED
+        fake.tls.load_verify_locations(fake.folder / "ca")
+        certificate, key = ((fake.folder / name).read_text() for name in ("ca", "key"))
+        reply = {"status": {"clientCertificateData": certificate, "clientKeyData": key, "token": fake.token}}
+        fake.write_kubeconfig({"exec": {"apiVersion": "v1", "command": "echo", "args": [json.dumps(reply)]}})
+        client = ApiClient(KubernetesSettings(kubeconfig=str(fake.kubeconfig)))
+        assert (await client.call("GET", "pods"))["items"] == []
+        await client.close()

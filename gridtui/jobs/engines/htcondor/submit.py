@@ -102,9 +102,9 @@ def build_commands(order: StartRequest, settings: JobSettings, names: Mapping[st
         "my.GridtuiRequirements": extra,
     }
     if needs.memory:
-        commands["request_memory"] = math.ceil(needs.memory / 2**20)
+        commands["request_memory"] = f"{math.ceil(needs.memory / 2**20)}MB"  # sites may demand units
     if needs.disk:
-        commands["request_disk"] = math.ceil(needs.disk / 2**10)
+        commands["request_disk"] = f"{math.ceil(needs.disk / 2**10)}KB"
     if needs.gpu_share or needs.gpu_id:
         raise UsageError("htcondor cannot share or choose a GPU", hint="use --gpus 1")
     if needs.gpus:

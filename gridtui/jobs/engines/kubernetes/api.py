@@ -1,6 +1,6 @@
 """Talk to the API server that a kubeconfig names.
 
-lightkube supplies TLS and authentication. Requests use its HTTP client directly: its typed client cannot delete by label, hides the end
+lightkube supplies TLS and authentication, except for credential plug-ins. Requests use its HTTP client directly: its typed client cannot delete by label, hides the end
 of a watch, and blocks the event loop on the files of an exec. An unavailable server, node or login raises ConnectError.
 """
 
@@ -11,6 +11,7 @@ import contextlib
 import json
 import os
 import re
+import ssl
 from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -118,17 +119,20 @@ def open_session(kubeconfig: str, context: str, namespace: str) -> ApiSession:
             raise ValueError("impersonation (`as`) is not supported")
         if not re.fullmatch(r"[a-z0-9-]{1,63}", namespace := namespace or chosen.get("namespace") or "default"):
             raise ValueError(f"invalid namespace {namespace!r}")
-        if plugin := user.get("exec"):  # lightkube knows only v1beta1, which has the same reply as v1
-            info = {"apiVersion": plugin["apiVersion"], "kind": "ExecCredential", "spec": {"interactive": False}}
-            plugin["env"] = [*(plugin.get("env") or ()), {"name": "KUBERNETES_EXEC_INFO", "value": json.dumps(info)}]
-            plugin["apiVersion"] = "client.authentication.k8s.io/v1beta1"
+        plugin = None if user.get("token") or user.get("tokenFile") else user.get("exec")
+        user = {name: value for name, value in user.items() if name != "exec"}
         config = SingleConfig(
             context, models.Context(""), msgspec.convert(cluster, models.Cluster), msgspec.convert(user, models.User)
         )
         timeout = httpx2.Timeout(TIMEOUT, connect=10.0)
-        http = client_adapter.AsyncClient(
-            config, client_adapter.ConnectionParams(timeout, proxy=cluster.get("proxy-url"))
-        )
+        params = client_adapter.ConnectionParams(timeout, proxy=cluster.get("proxy-url")).httpx_params(config)
+        # As kubectl does. Python 3.13 would reject the authorities of older EKS clusters, which lack a key identifier.
+        params["verify"].verify_flags &= ~ssl.VERIFY_X509_STRICT
+        if plugin:
+            from .credentials import PluginAuth
+
+            params["auth"] = PluginAuth(plugin, params["verify"])
+        http = httpx2.AsyncClient(**params)
     except (OSError, ValueError, KeyError, TypeError, AttributeError, ConfigError, httpx2.InvalidURL) as error:
         reason = f"{error} is missing" if isinstance(error, KeyError) else str(error)
         raise KubeconfigError(f"cannot use kubeconfig {source}: {clean(reason, 200)}") from None

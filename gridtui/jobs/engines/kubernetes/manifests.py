@@ -154,6 +154,7 @@ def build_pod(order: StartRequest, settings: JobSettings, batch: str, *, uploads
         "terminationMessagePath": "/gridtui/message",
     }
     receiver = helper | {"name": "inputs", "command": [*SCRIPT, "await_file", "inputs.tar"]}
+    writes_claims = any(mode == ":rw" for _, _, mode in options["claim"])
     pod = {
         "restartPolicy": "Never",
         "automountServiceAccountToken": False,
@@ -164,6 +165,8 @@ def build_pod(order: StartRequest, settings: JobSettings, batch: str, *, uploads
             "runAsGroup": int(group or user),
             "runAsNonRoot": int(user) != 0,
             "seccompProfile": {"type": "RuntimeDefault"},
+            # A new volume belongs to root.
+            **({"fsGroup": int(group or user), "fsGroupChangePolicy": "OnRootMismatch"} if writes_claims else {}),
         },
         "initContainers": [receiver] if uploads else [],
         "containers": [job, helper | {"name": "files", "command": [*SCRIPT, "serve_files"]}],
@@ -177,7 +180,7 @@ def build_pod(order: StartRequest, settings: JobSettings, batch: str, *, uploads
         ],
         **{field: value for name, field in _POD_FIELDS.items() for (value,) in options[name]},
     }
-    annotations = {"cluster-autoscaler.kubernetes.io/safe-to-evict": "false"}
+    annotations = {"cluster-autoscaler.kubernetes.io/safe-to-evict": "false", "karpenter.sh/do-not-disrupt": "true"}
     return {"metadata": {"labels": _build_labels(order, batch), "annotations": annotations}, "spec": pod}
 
 
