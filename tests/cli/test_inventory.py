@@ -117,3 +117,24 @@ def test_errors_are_one_line(words: tuple[str, ...], status: int, part: str, fol
     code, out, err = run(folder, *words)
     assert (code, out, len(err.splitlines())) == (status, "", 1)
     assert part in err
+
+
+def test_a_tailnet_is_imported(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def peer(name, **more):
+        return {"DNSName": f"{name}.tail1.ts.net.", "OS": "linux", "TailscaleIPs": ["100.64.0.7", "fd7a::7"]} | more
+
+    peers = [peer("gpu", Tags=["tag:big-gpu"]), peer("phone", OS="iOS"), peer("exit", Tags=["tag:mullvad-exit-node"])]
+    (folder / "tailscale").write_text(f"#!/bin/sh\ncat {folder}/status\n")
+    (folder / "tailscale").chmod(0o700)
+    monkeypatch.setenv("PATH", str(folder), prepend=":")
+    for has_names, address in ((True, "gpu.tail1.ts.net"), (False, "100.64.0.7")):
+        status = {"CurrentTailnet": {"MagicDNSEnabled": has_names}, "Peer": dict(enumerate(peers))}
+        (folder / "status").write_text(json.dumps(status))
+        (folder / "made.yaml").write_text(text := run(folder, "inventory", "import", "--tailscale")[1])
+        nodes = json.loads(run(folder, "-i", "made.yaml", "inventory", "list", "-w", "@tag_big_gpu", "--json")[1])[
+            "nodes"
+        ]
+        assert [(node["name"], node["address"]) for node in nodes] == [("gpu", address)]
+        assert "skipped: phone (iOS)" in text and "exit" not in text
+    (folder / "status").write_text('{"BackendState": "NeedsLogin", "Peer": null}')
+    assert "tailscale up" in run(folder, "inventory", "import", "--tailscale")[2]

@@ -94,7 +94,8 @@ def validate(context: CliContext, as_json: bool) -> int:
 @subcommand("import", short_help="Create an inventory from ssh_config and known_hosts.")
 @click.option("--ssh-config", type=click.Path(path_type=Path), help="Read this file instead of ~/.ssh/config.")
 @click.option("--known-hosts", type=click.Path(path_type=Path), help="Read this file instead of ~/.ssh/known_hosts.")
-def import_inventory(context: CliContext, ssh_config: Path | None, known_hosts: Path | None) -> int:
+@click.option("--tailscale", is_flag=True, help="Print the Linux machines of your tailnet instead.")
+def import_inventory(context: CliContext, ssh_config: Path | None, known_hosts: Path | None, tailscale: bool) -> int:
     """Print a YAML inventory of the hosts in ssh_config and known_hosts.
 
     Save it with `gridtui inventory import > inventory.yaml`. Hashed names and code hosts such as github.com are skipped.
@@ -103,6 +104,13 @@ def import_inventory(context: CliContext, ssh_config: Path | None, known_hosts: 
     """
     from ...inventory.from_ssh import EMPTY, import_hosts
 
+    if tailscale:
+        from ...inventory import from_tailscale
+
+        if ssh_config or known_hosts:
+            raise UsageError("cannot combine --tailscale with --ssh-config or --known-hosts")
+        output.data(from_tailscale.import_hosts())
+        return exits.OK
     if not (ssh_config or known_hosts) and context.settings().monitor.source != "ssh":
         output.data(_import_targets(context))
         return exits.OK
