@@ -44,7 +44,7 @@ jobs:
           python-version: "3.x"
       - run: make venv PYTHON=python
       - run: .venv/bin/pytest -m "not slow" tests/_base/test_platform.py tests/inventory tests/jobs/queue tests/jobs/spec
-      - run: .venv/bin/gridtui -i 127.0.0.1, ping
+      - run: echo 127.0.0.1 >hosts.ini && .venv/bin/gridtui -i hosts.ini ping
 
   # Users get the newest libraries, not the locked ones.
   upgrade:

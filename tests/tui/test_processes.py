@@ -64,8 +64,8 @@ async def test_search_and_signal_store_no_command_line() -> None:
         await pilot.press("y")
         await until(pilot, lambda: fleet.signals == [(page.nodes[1], 3, "TERM", False)])
         await press(pilot, "R", "nothing matches `s3cret`")
+        await press(pilot, "A", "TERM to 3 app")
     stored = b"".join(path.read_bytes() for path in files.ensure_state_dir().rglob("*") if path.is_file())
-    assert b"TERM to 3 app" in stored
     assert b"s3cret" not in stored
 
 

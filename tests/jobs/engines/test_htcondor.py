@@ -90,8 +90,8 @@ def test_needs_nodes_and_options_are_translated(monkeypatch):
     commands = build_commands(StartRequest(KEY, spec, allowed=("a", '"$(b)')), settings, {"a.example": "a"})
     expected = {
         "request_cpus": 2,
-        "request_memory": 2,
-        "request_disk": 1024,
+        "request_memory": "2MB",
+        "request_disk": "1024KB",
         "require_gpus": "GlobalMemoryMb >= 8192 && (true)",
         "batch_name": "_x_-7",
         "rank": "2",

@@ -72,8 +72,6 @@ def test_pbs(line: str, fields: dict[str, str]) -> None:
 @pytest.mark.parametrize(
     ("line", "error"),
     [
-        ("#SBATCH -N 2", "-N asks for 2 nodes, but a job runs on one"),
-        ("#SBATCH --nodes=2-4", "--nodes asks for 2 nodes"),
         ("#SBATCH -w n[1-3]", "-w asks for several nodes"),
         ("#SBATCH -d singleton", "unknown dependency `singleton`"),
         ("#SBATCH -d afterok:1?afterok:2", "unknown dependency"),
@@ -89,6 +87,13 @@ def test_pbs(line: str, fields: dict[str, str]) -> None:
 def test_invalid_headers(line: str, error: str) -> None:
     with pytest.raises(SpecError, match=rf"^x:2: ({error})"):
         asked(line)
+
+
+@pytest.mark.parametrize(("line", "value"), [("-N 2", "2"), ("--nodes=2-4", "2-4")])
+def test_only_slurm_takes_several_nodes(line: str, value: str) -> None:
+    (option,) = headers.parse_headers(f"#!/bin/sh\n#SBATCH {line}\nwork", "x").sbatch
+    assert (option.name, option.value) == ("nodes", value) and isinstance(option.otherwise, SpecError)
+    assert "asks for 2 nodes, but a job runs on one" in str(option.otherwise)
 
 
 def test_ignored_options_warn_with_their_line() -> None:
