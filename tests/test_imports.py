@@ -51,7 +51,8 @@ def test_check_does_not_import_jobs() -> None:
 
 def test_the_first_paint_waits_for_no_screen_but_its_own() -> None:
     """Other screens are loaded in the background or on first use."""
-    packages = {"exec", "fleet", "inventory", "jobs", "monitor", "playbooks", "posture", "push", "recorder"}
+    packages = {"exec", "fleet", "inventory", "jobs", "playbooks", "push"}
+    packages |= {"monitor.monitor", "monitor.posture", "monitor.recorder"}
     script = "import sys\nimport gridtui.tui\nprint(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     names = set(done.stdout.split())

@@ -224,7 +224,7 @@ class HtcondorEngine:
         await self._control("keep", keys)
 
     async def remove(self, node: str, keys: Sequence[AttemptKey]) -> None:
-        await self._control("remove", keys)
+        await self._control("forget", keys)
 
     async def _control(self, verb: str, keys: Sequence[AttemptKey]) -> None:
         try:
@@ -234,7 +234,7 @@ class HtcondorEngine:
             raise
         except (SshError, EngineError):
             return  # the dispatcher repeats a request that had no effect
-        if verb not in ("keep", "remove"):
+        if verb not in ("keep", "forget"):
             self._changed.set()
 
     async def read(self, node: str, key: AttemptKey, offset: int, limit: int) -> bytes:
