@@ -24,9 +24,9 @@ from ..settings import SshSettings
 from . import agent, children, refusals, shared, system
 from .agent import PassphrasePrompt
 from .login import KeysInsufficient
-from .masters import translate_ssh_error
 from .route import Route
 from .shared import InteractiveLoginError
+from .system_errors import translate_ssh_error
 
 PERSIST = 600
 """Seconds for which an unused master stays."""

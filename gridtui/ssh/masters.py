@@ -23,13 +23,9 @@ from ..errors import (
     BannerError,
     ConnectError,
     ConnectionLost,
-    Evidence,
-    HostKeyChanged,
     HostKeyError,
-    HostKeyUnknown,
     LoginError,
     LoginTimeout,
-    ResolveError,
     ShellError,
     SshError,
 )
@@ -39,6 +35,7 @@ from . import agent, children, preamble, refusals, shared, system
 from . import config as ssh_config
 from .agent import PassphrasePrompt
 from .config import Options
+from .system_errors import build_evidence, translate_ssh_error
 from .throttle import LoginThrottle
 
 if TYPE_CHECKING:
@@ -48,8 +45,6 @@ _MAX_PATH = platform.MAX_CONTROL_PATH - 7
 """Maximum bytes in the socket directory's path."""
 _TRIES = 5
 """Attempts for a server that drops connections before its banner (MaxStartups)."""
-_ENDED = re.compile(r"^(?:Connection (?:to \S+ )?(?:closed|reset)|Disconnected from|client_loop: send disconnect)")
-"""ssh's messages for a connection closed by the server."""
 _LOST = re.compile(
     r"Timeout, server |Connection |client_loop: |Read from remote host |Received disconnect |Disconnected |Write failed|ssh_|packet_|Corrupted |Bad packet",
     re.I,
@@ -93,7 +88,9 @@ class MasterConnection:
             return None
         # Match ssh's own messages: the log may also contain the login banner.
         reason = next((line for line in reversed(self.log) if _LOST.match(line)), "closed by the node")
-        return ConnectionLost(f"{self.node.name}: connection lost: {reason}", evidence=_evidence(self.node, self.log))
+        return ConnectionLost(
+            f"{self.node.name}: connection lost: {reason}", evidence=build_evidence(self.node, self.log)
+        )
 
     async def run(
         self, command: str, input: bytes = b"", *, timeout: float, limit: int = _HEAD
@@ -259,7 +256,7 @@ class ControlMasters:
             raise LoginTimeout(
                 f"{node.name}: login timed out after {self._settings.connect_timeout + self._settings.login_timeout:g} s",
                 hint="the node is overloaded, or its PAM, DNS or directory service hangs",
-                evidence=_evidence(node, link.log),
+                evidence=build_evidence(node, link.log),
             ) from None
         except BaseException:
             await self._drop(process)
@@ -291,60 +288,6 @@ async def _read_log(process: children.ChildProcess, log: deque[str]) -> None:
     if rest:
         log.append(clean(rest, 400))
     await process.wait()
-
-
-def translate_ssh_error(node: Node, log: deque[str]) -> SshError:
-    """Translate the last messages of ssh(1), which are English in every locale, into the error of the failing layer."""
-    lines = list(log)
-    text = "\n".join(lines)
-    evidence = _evidence(node, log)
-    last = lines[-1] if lines else "ssh exited without a message"
-
-    def found(pattern: str) -> str | None:
-        match = re.search(pattern, text)
-        return match[1] if match else None
-
-    if "REMOTE HOST IDENTIFICATION HAS CHANGED" in text or "host key has just changed" in text:
-        shown = found(r"(SHA256:[A-Za-z0-9+/=]+)") or ""
-        return HostKeyChanged(
-            f"{node.name}: its host key has changed",
-            fingerprint=shown,
-            hint="if this is expected, remove the old key with ssh-keygen -R",
-            evidence=evidence,
-        )
-    if "Host key verification failed" in text or "host key is known for" in text:
-        return HostKeyUnknown(
-            f"{node.name}: its host key is not known",
-            hint="log in once with ssh and compare the fingerprint, or use --host-keys accept-new",
-            evidence=evidence,
-        )
-    if reason := found(r"Could not resolve hostname [^\n]*?: ([^\n]+)"):
-        return ResolveError(f"{node.name}: cannot resolve the host name ({reason})", evidence=evidence)
-    if reason := found(r"(?m)^(?:ssh: )?connect to (?:host|address) [^\n]*: ([^:\n]+)$"):
-        return ConnectError(f"{node.name}: {reason[:1].lower()}{reason[1:]}", evidence=evidence)
-    if "timed out during banner" in text:
-        return BannerError(f"{node.name}: connected, but received no SSH banner", evidence=evidence)
-    if re.search(r"_exchange_identification|banner exchange", text):
-        return BannerError(f"{node.name}: closed the connection before the SSH banner", evidence=evidence)
-    # From this stage on, the log can also contain the server's banners and PAM messages.
-    if reason := found(r"(?m)^(?:\S+: )?(Permission denied \([^\n]*|Permission denied)$") or found(
-        r"(?m)^(?:Received disconnect from [^\n]*: |Disconnected[^\n]*: )?(Too many authentication failures)"
-    ):
-        return LoginError(
-            f"{node.name}: {reason[:1].lower()}{reason[1:].rstrip('.')}",
-            hint=f"keys with a passphrase must be in the agent: ssh-add; {refusals.LOG_HINT}",
-            evidence=evidence,
-        )
-    if _ENDED.search(last):
-        server = [line for line in lines if not _ENDED.search(line)]
-        return refusals.login_error(node.name, "\n".join(server), evidence)
-    if re.search(r"(?i)bad configuration option|configuration file|line \d+: ", text):
-        return ResolveError(f"{node.name}: ssh_config: {last}", evidence=evidence)
-    return LoginTimeout(f"{node.name}: login aborted: {last}", evidence=evidence)
-
-
-def _evidence(node: Node, log: deque[str]) -> Evidence:
-    return Evidence(node=node.name, command="ssh", stderr=" ⏎ ".join(list(log)[-5:]))
 
 
 def _make_socket_directory() -> Path:

@@ -14,6 +14,7 @@ from typing import Any
 import asyncssh
 import pytest
 
+from gridtui._base import platform
 from gridtui.errors import BannerError, ConnectError, ResolveError
 from gridtui.model import Layer, PingMethod
 from gridtui.ping import Pinger, check_tcp, diagnose, diagnose_tcp, read_banner, resolve_address
@@ -124,6 +125,7 @@ async def test_endless_banner_is_cut_off() -> None:
             await read_banner("127.0.0.1", running.sockets[0].getsockname()[1], 5)
 
 
+@pytest.mark.skipif(not platform.LINUX, reason="only Linux has it")
 async def test_tcp_leaves_no_connection(unused_tcp_port: int) -> None:
     accepted: list[object] = []
     async with await asyncio.start_server(lambda *streams: accepted.append(streams), "127.0.0.1", 0) as running:

@@ -15,6 +15,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from gridtui._base import platform
 from gridtui.errors import PingError
 from gridtui.model import PingMethod
 from gridtui.ping import UNANSWERED, Pinger
@@ -386,6 +387,7 @@ def test_suggested_fix_enables_icmp(namespace: Namespace) -> None:
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
+@pytest.mark.skipif(not platform.LINUX, reason="only Linux has it")
 async def test_tcp_ping_leaves_no_connection(host: str) -> None:
     accepted: list[object] = []
     server = await asyncio.start_server(lambda *streams: accepted.append(streams), host, 0)
@@ -433,6 +435,7 @@ def test_a_silent_tcp_port_is_a_loss(namespace: Namespace) -> None:
 
 
 @pytest.mark.parametrize(("family", "host"), [(socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")])
+@pytest.mark.skipif(not platform.LINUX, reason="only Linux has it")
 async def test_the_filter_keeps_other_programs_replies_away(raw: None, family: int, host: str) -> None:
     with Pinger.open(PingMethod.RAW) as pinger, Pinger.open(PingMethod.RAW) as other:
         assert await pinger.echo(host, 1) is not None

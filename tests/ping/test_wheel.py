@@ -1,10 +1,10 @@
 from __future__ import annotations
 
 import asyncio
-import time
 
 import pytest
 
+from gridtui._base import platform
 from gridtui.ping.wheel import TICK, TimerWheel
 
 
@@ -63,11 +63,8 @@ async def test_a_suspended_machine_is_noticed_though_the_loops_clock_stood_still
     done = asyncio.Event()
     wheel.add(loop.time() + 0.05, lambda *_: order.append("due"), None, None)
     wheel.add(loop.time() + 0.05, lambda *_: done.set(), None, None)
-    real = time.clock_gettime
-    # Simulate a suspend by advancing CLOCK_BOOTTIME (clock_gettime(2)) by an hour.
-    monkeypatch.setattr(
-        time, "clock_gettime", lambda clock: real(clock) + (3600 if clock == time.CLOCK_BOOTTIME else 0)
-    )
+    real = platform.read_boot_clock
+    monkeypatch.setattr(platform, "read_boot_clock", lambda: real() + 3600)
     await done.wait()
     assert order[0] == "before"
     assert order[1] == pytest.approx(3600, abs=2)
