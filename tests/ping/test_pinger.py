@@ -73,6 +73,7 @@ def test_dead_hosts_do_not_wait_for_each_other(namespace: Namespace, method: Pin
         ("fd18:1::1", "no route to destination, reported by fd18::1"),
     ],
 )
+@pytest.mark.skipif(not platform.LINUX, reason="only Linux has it")
 def test_icmp_error_ends_an_echo_immediately(namespace: Namespace, method: PingMethod, host: str, reason: str) -> None:
     async def work(namespace: Namespace) -> None:
         with namespace.router(), permit(namespace, method) as pinger:
