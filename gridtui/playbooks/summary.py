@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 
 from .._base.fanout import Fold, format_failures, format_headline
 from ..model import Node, clean
-from ..ssh.masters import translate_ssh_error
+from ..ssh.system_errors import translate_ssh_error
 from .events import TaskCounts
 from .model import PlaybookOutcome, PlaybookStatus, TaskResult
 
