@@ -6,7 +6,6 @@ Every stage has a timeout, and the whole login a size limit. The password is sen
 from __future__ import annotations
 
 import logging
-import shlex
 import threading
 import time
 from collections.abc import Sequence
@@ -183,8 +182,9 @@ class FirstLoginAttempt:
                 raise ResolveError(f"{route.where}: ProxyJump has a loop or more than {MAX_JUMPS} hosts")
             via = build_jump_node(route.jump[-1], route.jump[:-1], self._node)
             if control := shared.find_for(via, self._settings):
-                target = f"[{route.endpoint.host}]:{route.endpoint.port}"
-                return open_proxy_command(shlex.join(shared.client_argv(control, "-W", target)))
+                return open_proxy_command(
+                    shared.build_tunnel_command(control, route.endpoint.host, route.endpoint.port)
+                )
             try:
                 jump_host = self._jumps.to(via, self._settings, self._chain)
             except SshError as error:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
-import shlex
 import signal as signals
 import socket
 from pathlib import Path
@@ -54,8 +53,7 @@ class MultiplexedConnection(LocalConnection):
         asyncio.get_running_loop().add_reader(end, self._on_readable)
 
     def build_tunnel_command(self, host: str, port: int) -> str:
-        """Return a ProxyCommand that connects from the node to a port."""
-        return shlex.join(shared.client_argv(self._path, "-W", f"[{host}]:{port}"))
+        return shared.build_tunnel_command(self._path, host, port)
 
     async def open(self, command: str, receiver: Receiver) -> MultiplexedChannel:
         if not command:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import os
+import shlex
 import socket
 import stat
 import tempfile
@@ -136,3 +137,8 @@ def client_argv(path: Path, *options: str) -> list[str]:
     """Return the arguments of an ssh that uses this master or fails. Without ProxyCommand it would try a login of its own."""
     fixed = ["-F", os.devnull, "-S", str(path).replace("%", "%%"), "-o", "ProxyCommand=false", "-o", "LogLevel=ERROR"]
     return ["ssh", *fixed, "-T", *options, "master"]
+
+
+def build_tunnel_command(path: Path, host: str, port: int) -> str:
+    """Return a ProxyCommand that connects from the master's host to a port."""
+    return shlex.join(client_argv(path, "-W", f"[{host}]:{port}"))
