@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import getpass
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 
 from ....errors import SpecError
 from ....model import clean
@@ -78,12 +78,6 @@ class SlurmTranslator(OptionTranslator):
         if self.memory_per_gpu and not (self.memory or self.memory_per_cpu):
             self.pass_on("mem-per-gpu", f"{self.memory_per_gpu >> 20}M")
 
-    def pass_on_several_nodes(self, name: str, value: str, require_one: Callable[[], None]) -> None:
-        try:
-            require_one()
-        except SpecError as error:
-            self.pass_on(name, value, error)
-
     def pass_on(self, name: str, value: str, otherwise: str | SpecError = "") -> None:
         self.result.sbatch.append(SbatchOption(name, value, self.line, otherwise))
 
@@ -122,7 +116,10 @@ class SlurmTranslator(OptionTranslator):
                 self.tasks = max(self.tasks, self.parse_count(value, option))
                 self.mark_line("cpus")
             case "nodes":
-                self.pass_on_several_nodes(name, value, lambda: self.require_one_node(value.partition("-")[0], option))
+                try:
+                    self.require_one_node(value.partition("-")[0], option)
+                except SpecError as error:  # only Slurm has jobs on several nodes
+                    self.pass_on(name, value, error)
             case "mem":
                 self.memory = self.parse_size(value, "M")
                 self.mark_line("memory")
