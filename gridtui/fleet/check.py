@@ -352,9 +352,11 @@ def build_report(
 
     def blame(verdicts: Mapping[str, Verdict]) -> dict[str, Verdict]:
         """Add the controller's verdict and assign root causes."""
-        silent = frozenset(name for name, verdict in verdicts.items() if _is_silent(verdict, exams[name]))
+        muted = mutes.names & verdicts.keys() if mutes else ()
+        asleep = {name for name in muted if mutes and mutes.apply(verdicts[name], started).asleep}
+        silent = frozenset(name for name, verdict in verdicts.items() if _is_silent(verdict, exams[name])) - asleep
         lost = health.find_lost_routes(silent, exams, lambda name: exam.route if (exam := exams[name]) else None)
-        down = [name for name, verdict in verdicts.items() if health.is_down(verdict)]
+        down = [name for name, verdict in verdicts.items() if health.is_down(verdict) and name not in asleep]
         lost = lost or shortage.find_shortages(down, len(verdicts))
         clock = next((of_node.metrics.get("clock") for of_node in rules.values()), None)
         behind = {name: health.CONTROLLER for names in lost.values() for name in names}

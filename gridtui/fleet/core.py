@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import math
 import os
 import time
@@ -225,6 +226,7 @@ class FleetCore:
             source.start(monitor)
         if any(map(serf_seeds, self.inventory.sources)):
             self._tasks.append(asyncio.create_task(self._follow_members()))
+        self._tasks.append(asyncio.create_task(self._remember_facts(monitor)))
         if self.notifies:
             self._tasks.append(asyncio.create_task(self._follow_alerts(monitor)))
 
@@ -247,6 +249,23 @@ class FleetCore:
         if source := await AttachedSource.open(name, request, pool):
             self.attached, source.on_lost = True, detach
         return source
+
+    async def _remember_facts(self, monitor: Monitor) -> None:
+        """Store what it takes to wake each node."""
+        from ..monitor.network import MachineStore
+
+        machines = MachineStore()
+
+        def remember() -> Awaitable[None]:
+            observed = [(node, monitor.status(name).facts) for name, node in self.nodes.items()]
+            return asyncio.to_thread(machines.remember, observed)
+
+        try:
+            for pause in itertools.chain((5, 25), itertools.repeat(300)):
+                await asyncio.sleep(pause)
+                await remember()
+        finally:
+            await remember()
 
     async def _follow_alerts(self, monitor: Monitor) -> None:
         from ..monitor.notify.live import LiveNotifier
@@ -509,6 +528,8 @@ class FleetCore:
         """Return the nodes that may match a selection; exact if it needs no live values. Raises SelectionError."""
         self._validate_selection(chosen)
         if chosen.needs:
+            if "state" in chosen.fields and not self._monitor:  # depends on sleep
+                self.alerts.store.refresh()
             return chosen.candidates(self.inventory)
         matcher = chosen.bind(self.inventory)
         if matcher.static is None:  # depends on maintenance

@@ -72,7 +72,11 @@ async def read_facts(
     on_result: Callable[[Examination], None] | None = None,
 ) -> dict[str, Examination | None]:
     """Return each selected node's facts, or the layer that failed. Raises SelectionError."""
+    from ..monitor.network import MachineStore
+
     exams = await examine(self, where, exclude, sample=False, facts=True, max_runtime=max_runtime, on_result=on_result)
+    observed = [(exam.node, exam.facts) for exam in exams.values() if exam]
+    await asyncio.to_thread(MachineStore().remember, observed)
     return {name: exam for name, exam in exams.items() if not self.nodes[name].ping_only}
 
 

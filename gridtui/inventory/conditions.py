@@ -52,7 +52,7 @@ _ORDER: Mapping[str, Callable[[Any, Any], bool]] = {
     ">=": operator.ge,
 }
 _STATES: Mapping[str, State] = {state.name.lower(): state for state in State}
-_STATE_NAMES = ("up", "down", "maintenance", *_STATES)
+_STATE_NAMES = ("up", "down", "asleep", "maintenance", *_STATES)
 
 
 def required_data(condition: Condition) -> frozenset[RequiredData]:
@@ -164,9 +164,11 @@ def _compile_state(condition: Condition, text: str) -> NodePredicate:
         return lambda _, status: status is not None and (status.node.maintenance or status.verdict.maintenance) is equal
     if word == "up":
         return lambda _, status: status is not None and not status.reach.pending and status.reach.up is equal
-    if word == "down":
+    if word in ("down", "asleep"):
         return lambda _, status: (
-            status is not None and not status.reach.pending and (status.reach.failed is not None) is equal
+            status is not None
+            and not status.reach.pending
+            and (status.reach.failed is not None and status.verdict.asleep is (word == "asleep")) is equal
         )
     wanted = _STATES[word]
     return lambda _, status: status is not None and (status.verdict.state is wanted) is equal

@@ -28,6 +28,10 @@ NAMES = (
     "gridtui_engine",
     "gridtui_checks",
     "gridtui_ping_only",
+    "gridtui_bwlimit",
+    "gridtui_power",
+    "gridtui_wake_command",
+    "gridtui_sleep_command",
 )
 PLAYBOOK_VARS = (
     "gridtui_profile",
@@ -74,6 +78,10 @@ class GridtuiVars:
     job_user: str | None = None
     checks: tuple[CustomCheck, ...] = ()
     ping_only: bool = False
+    bwlimit: int | None = None
+    auto_power: bool = False
+    wake_command: str = ""
+    sleep_command: str = ""
 
 
 class VariableError(ValueError):
@@ -120,6 +128,12 @@ def read(
                 own.job_user = _parse_user(name, value)
             elif name == "gridtui_engine":
                 _check_engine(name, value)
+            elif name == "gridtui_bwlimit":
+                own.bwlimit = None if value in (None, "", 0, "0") else _parse_with(name, _read_rate, str(value))
+            elif name == "gridtui_power":
+                own.auto_power = _parse_power(value)
+            elif name in ("gridtui_wake_command", "gridtui_sleep_command"):
+                setattr(own, name.removeprefix("gridtui_"), _parse_command(name, value))
             elif name not in PLAYBOOK_VARS:
                 _report_unknown(name, warn)
         except VariableError as error:
@@ -194,6 +208,23 @@ def _parse_check(name: str, item: Any) -> CustomCheck:
 
 def _read_check_time(text: str) -> float:
     return amounts.parse_duration(text, least=1, most=7 * 86400)
+
+
+def _read_rate(text: str) -> int:
+    return amounts.parse_rate(text, bare=1024, least=1024)
+
+
+def _parse_power(value: Any) -> bool:
+    word = str(value or "manual").strip().lower()
+    if word not in ("auto", "manual"):
+        raise VariableError(f"gridtui_power is {quote_value(value)}; it must be auto or manual")
+    return word == "auto"
+
+
+def _parse_command(name: str, value: Any) -> str:
+    if value is not None and (not isinstance(value, str) or "\0" in value):
+        raise VariableError(f"{name} must be a shell command", "write it as text, in quotes")
+    return (value or "").strip()
 
 
 def _parse_seconds(name: str, value: Any) -> float | None:

@@ -227,6 +227,10 @@ def build(
         job_user=None if local else own.job_user,
         checks=own.checks,
         ping_only=own.ping_only and not local,
+        bwlimit=own.bwlimit,
+        auto_power=own.auto_power and not (local or own.ping_only),
+        wake_command=own.wake_command,
+        sleep_command=own.sleep_command,
     )
 
 

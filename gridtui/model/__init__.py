@@ -130,6 +130,13 @@ class Node:
     """`gridtui_checks`."""
     ping_only: bool = False
     """`gridtui_ping_only`: a switch or printer, which is never logged in to."""
+    bwlimit: int | None = None
+    """`gridtui_bwlimit` in bytes per second."""
+    auto_power: bool = False
+    """`gridtui_power: auto`."""
+    wake_command: str = field(default="", repr=False)
+    """`gridtui_wake_command`. Like the next, it may contain secrets."""
+    sleep_command: str = field(default="", repr=False)
 
     @property
     def owner(self) -> str:
@@ -276,6 +283,8 @@ class Facts:
     """For example systemd, podman, docker, bwrap, nft, landlock, tpm, python3, rsync."""
     shell: str = ""
     extra: Mapping[str, str] = field(default_factory=_nothing)
+    interfaces: tuple[str, ...] = ()
+    """`NAME MAC ADDRESS/PREFIX` for each address, first the one that gridtui has logged in to. `-` is unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -328,6 +337,8 @@ class MuteKind(StrEnum):
     """All alerts, for a limited time."""
     MAINTENANCE = "maintenance"
     """Like `gridtui_maintenance`, for a limited time or until ended."""
+    ASLEEP = "asleep"
+    """Only that the node is down, until it is up again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -383,6 +394,11 @@ class Verdict:
     def known(self) -> bool:
         """Whether the node has been checked."""
         return self.state is not State.UNKNOWN or bool(self.reasons)
+
+    @property
+    def asleep(self) -> bool:
+        """Whether the node is down because gridtui has put it to sleep."""
+        return self.mute is not None and self.mute.kind is MuteKind.ASLEEP
 
     @property
     def alert(self) -> bool:

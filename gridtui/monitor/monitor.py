@@ -332,7 +332,7 @@ class Monitor:
         remote = [watch for watch in self._watchers.values() if not watch.node.local]
         clocks = [watch.sample.metrics.get("clock") for watch in remote if watch.sample]
         self.skew = health.estimate_skew([clock for clock in clocks if clock is not None])
-        down = [watch.node.name for watch in remote if watch.state.verdict.layer]
+        down = [watch.node.name for watch in remote if watch.state.verdict.layer and not watch.published.asleep]
         silent = frozenset(name for name in down if self._watchers[name].silent)
         lost = health.find_lost_routes(silent, self._watchers, lambda name: self._watchers[name].route)
         lost = lost or shortage.find_shortages(down, len(remote))

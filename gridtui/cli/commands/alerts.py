@@ -105,7 +105,7 @@ def _print_table(fleet: Fleet, grouped: AlertGroups, mutes: list[Mute], now: flo
     rows += [
         (mute.kind.value, mute.node, duration(now - mute.since), "", f"healthy; {describe_mute(mute)}")
         for mute in mutes
-        if mute.node not in unhealthy
+        if mute.node not in unhealthy and mute.kind is not MuteKind.ASLEEP
     ]
     if rows:
         output.table(("STATE", "NODE", "FOR", "RULE", "REASON"), rows)

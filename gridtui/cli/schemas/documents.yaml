@@ -18,7 +18,7 @@ types:
   state: (OK WARNING CRITICAL UNKNOWN)
   layer: (icmp tcp banner login shell exporter); The first layer that failed between this machine and the node.
   ping_method: (icmp raw tcp ssh local none); How round trips are measured.
-  mute_kind: (acknowledged silenced maintenance)
+  mute_kind: (acknowledged silenced maintenance asleep)
   recorded_reason: &recorded_reason
     rule, text: string
     object: string; The unit, mount point, disk, sensor, GPU, container or check; empty for the whole node.
@@ -197,6 +197,7 @@ types:
     name, user: string
     state: job_state
     node, why, item, engine, engine_id: string?
+    peers: string[]; The further nodes of a job on several.
     attempt: integer; 0 before the first attempt.
     exit: integer?
     priority: integer
@@ -270,6 +271,8 @@ types:
     inputs:
       - path, name: string
     outputs, grid, checkpoints: string[]
+    nodes: integer
+    mpi: boolean
     retries, priority, at_once: integer
     idle: idle?
     pack, late_inputs, notify: boolean
@@ -325,7 +328,7 @@ commands:
     <<: *timed
     state: state
     counts:
-      total, up, ok, warning, critical, down, unknown, blamed, maintenance, silenced, acknowledged: integer
+      total, up, ok, warning, critical, down, unknown, blamed, maintenance, silenced, acknowledged, asleep: integer
     controller: controller?; This machine, if it has or just had a problem.
     here: controller?; Older name of controller.
     nodes:
@@ -370,6 +373,7 @@ commands:
         cpus?, cores?, sockets?: integer
         memory?: bytes
         gpus?, capabilities?: string[]
+        interfaces?: string[]; NAME MAC ADDRESS/PREFIX
         extra?: string{}
   gpus:
     schema: version
@@ -501,6 +505,7 @@ commands:
     attempts:
       - attempt: integer
         node, why, engine, engine_id: string?
+        peers: string[]
         placed: time
         started, ended: time?
         exit: integer?
@@ -539,6 +544,30 @@ commands:
         loss: number; Percent.
         min, avg, max, jitter: seconds?
         error: string?
+    links?:
+      - source, target, address: string
+        sent, received: integer
+        loss: number?; Percent.
+        avg: seconds?
+        bandwidth: integer?; Bytes per second.
+        error: string?
+  wake, sleep:
+    schema: version
+    time: time
+    nodes:
+      - node, text: string
+        ok, changed: boolean
+  job handover:
+    schema: version
+    nodes: integer{}; Jobs in the backlog of each node.
+    remaining:
+      - number: integer
+        why: string
+  job adopt:
+    schema: version
+    queue, replica: string
+    copied: time
+    counts: integer{}; Jobs by state.
   playbook confirm, playbook rollback:
     schema: version
     results:

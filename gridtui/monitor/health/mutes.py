@@ -2,11 +2,12 @@
 
 A mute suppresses the alert but does not change the state. An acknowledgement covers the problems that existed when it was given, at the
 same or a lower severity. It ends for each problem when that is resolved. It is then stored for another day, because a less frequent check may
-still see the old alert.
+still see the old alert. Sleep works like an acknowledgement, given in advance, that the node is down.
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
@@ -24,7 +25,12 @@ MAX_MUTE_DURATION = 366 * 86400.0
 """Seconds."""
 MAX_TEXT_LENGTH = 200
 """Characters."""
-_RANK = (MuteKind.MAINTENANCE, MuteKind.SILENCED, MuteKind.ACKNOWLEDGED)
+SHUTDOWN_TIME = 120.0
+"""Seconds after which a node that is still up no longer counts as going to sleep."""
+
+_RANK = (MuteKind.ASLEEP, MuteKind.MAINTENANCE, MuteKind.SILENCED, MuteKind.ACKNOWLEDGED)
+_OF_PROBLEMS = (MuteKind.ACKNOWLEDGED, MuteKind.ASLEEP)
+_SLEEP_PROBLEMS = tuple((key, State.CRITICAL) for key in ("", "flapping", "loss", "probe", "reach"))
 
 
 def get_location(node: Node) -> str:
@@ -63,7 +69,7 @@ def create_acknowledgement(
 
 
 def create_mute(node: Node, kind: MuteKind, now: float, until: float | None, user: str, comment: str) -> Mute:
-    """Create a silence or a maintenance."""
+    """Create any mute but an acknowledgement."""
     return Mute(
         kind,
         node.name,
@@ -71,6 +77,7 @@ def create_mute(node: Node, kind: MuteKind, now: float, until: float | None, use
         until,
         clean(user, MAX_TEXT_LENGTH),
         clean(comment, MAX_TEXT_LENGTH),
+        _SLEEP_PROBLEMS if kind is MuteKind.ASLEEP else (),
         place=get_location(node),
     )
 
@@ -98,7 +105,7 @@ def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute]) -> dict[str, Mute
 def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float) -> Verdict:
     """Attach the strongest mute that covers all problems: maintenance, then silence, then acknowledgement."""
     active = [mute for mute in mutes if is_active(mute, now)]
-    found = [mute for mute in active if mute.kind is not MuteKind.ACKNOWLEDGED]
+    found = [mute for mute in active if mute.kind not in _OF_PROBLEMS]
     acknowledged = find_acknowledged(verdict, active)
     if len(acknowledged) == len(get_violations(verdict)):
         found += acknowledged.values()
@@ -106,13 +113,15 @@ def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float) -> Verdict:
         is_current = verdict.mute is None and verdict.acknowledged == acknowledged.keys()
         return verdict if is_current else replace(verdict, mute=None, acknowledged=frozenset(acknowledged))
     mute = min(found, key=lambda mute: _RANK.index(mute.kind))
-    maintenance = verdict.maintenance or mute.kind is MuteKind.MAINTENANCE
+    maintenance = verdict.maintenance or any(other.kind is MuteKind.MAINTENANCE for other in found)
     return replace(verdict, mute=mute, maintenance=maintenance, acknowledged=frozenset())
 
 
 def find_resolved(mute: Mute, verdict: Verdict) -> set[str]:
     """Return the acknowledged problems that are gone. While a node is down, its metrics are unknown."""
     if mute.ended is not None or is_unobserved(verdict):
+        return set()
+    if mute.kind is MuteKind.ASLEEP and 0 <= time.time() - mute.since < SHUTDOWN_TIME and verdict.since <= mute.since:
         return set()
     present = get_violations(verdict)
     return {key for key, _ in mute.rules} - present.keys() - {split_key(key)[0] for key in present}
@@ -133,7 +142,7 @@ def prune(mutes: Iterable[Mute], now: float) -> list[Mute]:
 
 
 def _is_obsolete(mute: Mute, now: float) -> bool:
-    if mute.kind is MuteKind.ACKNOWLEDGED:
+    if mute.kind in _OF_PROBLEMS:
         return now - mute.since > MAX_ACK_AGE if mute.ended is None else now - mute.ended > RETENTION
     return mute.until is not None and now - mute.until > RETENTION
 
@@ -184,7 +193,7 @@ def _read_mute(item: Any) -> Mute | None:
         return None
     rules = item.get("rules")
     known = _read_rules(rules if isinstance(rules, dict) else {})
-    if kind is MuteKind.ACKNOWLEDGED and not known:
+    if kind in _OF_PROBLEMS and not known:
         return None
     return Mute(kind, node, since, until, _read_text(item.get("who")), _read_text(item.get("why")), known, ended, where)
 

@@ -105,7 +105,8 @@ class CheckReport:
     def counts(self) -> Mapping[str, int]:
         """Nodes per category. Only `total` and `up` overlap with others; a healthy node is `ok` even if muted."""
         found = Counter(_categorise(node) for node in self.nodes)
-        kinds = ("ok", "warning", "critical", "down", "unknown", "blamed", "maintenance", "silenced", "acknowledged")
+        states = ("ok", "warning", "critical", "down", "unknown", "blamed")
+        kinds = (*states, "maintenance", "silenced", "acknowledged", "asleep")
         return {
             "total": len(self.nodes),
             "up": sum(node.up for node in self.nodes),
@@ -117,8 +118,8 @@ def _categorise(node: NodeReport) -> str:
     verdict = node.verdict
     if verdict.state is State.OK:
         return "ok"
-    if verdict.maintenance:
-        return "maintenance"
+    if verdict.maintenance or verdict.asleep:
+        return "maintenance" if verdict.maintenance else "asleep"
     if verdict.blamed is not None:
         return "blamed"
     if verdict.mute is not None:
@@ -171,11 +172,11 @@ def _alert_key(alert: Alert) -> tuple[bool, int, bool, float]:
 
 
 def group_alerts(verdicts: Iterable[Verdict]) -> AlertGroups:
-    """Return one alert per unhealthy node, with blamed nodes under their parent. Pending nodes are skipped."""
+    """Return one alert per unhealthy node, with blamed nodes under their parent. Pending and sleeping nodes are skipped."""
     behind: dict[str, list[str]] = {}
     unhealthy: dict[str, Verdict] = {}
     for verdict in verdicts:
-        if verdict.state is State.OK or not verdict.known:
+        if verdict.state is State.OK or not verdict.known or verdict.asleep:
             continue
         if verdict.blamed is not None:
             behind.setdefault(verdict.blamed, []).append(verdict.node)

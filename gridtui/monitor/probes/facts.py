@@ -71,6 +71,8 @@ _CAPABILITY_NAMES: Mapping[str, str] = MappingProxyType(
     {"systemctl": "", "qemu-system-x86_64": "qemu", "apt-get": "apt", "wg": "wireguard", "tpm2_quote": "tpm2-tools"}
 )
 
+INTERFACES = 'echo "login $SSH_CONNECTION"; ip -o addr; set +f; grep -s . /dev/null /sys/class/net/*/address; set -f'
+
 _SECTION = "@gridtui-facts"
 
 # This runs at every login, so capability tests use shell built-ins where possible.
@@ -99,6 +101,7 @@ _SCRIPT = (
     "s pci; set +f; grep -s . /dev/null /sys/class/drm/card[0-9]/device/vendor /sys/class/drm/card[0-9]/device/device /sys/class/drm/card[0-9]/device/product_name; set -f; "
     'f() { command -v "$1" >/dev/null && echo "$1"; }; '
     f"s programs; for p in {' '.join(PROGRAMS)}; do f $p; done; "
+    f"s net; {INTERFACES}; "
     "s lsm; cat /sys/kernel/security/lsm; "
     # Landlock is detected through securityfs only: /proc/kallsyms has 10 MB, and the kernel configuration is rarely readable.
     "s has; if [ -d /run/systemd/system ]; then echo systemd; fi; "
@@ -172,7 +175,23 @@ def parse_facts(node: str, text: bytes, now: float) -> Facts:
         capabilities=capabilities,
         shell=first("shell"),
         extra=MappingProxyType(extra),
+        interfaces=parse_interfaces(parts.get("net", b"")),
     )
+
+
+def parse_interfaces(text: bytes) -> tuple[str, ...]:
+    """Turn the output of `INTERFACES` into `Facts.interfaces`."""
+    listing = text[:FACTS_LIMIT].decode("ascii", "replace")
+    macs = dict(re.findall(r"^/sys/class/net/([^/]+)/address:((?:[0-9a-f]{2}:){5}[0-9a-f]{2})$", listing, re.M))
+    found = re.findall(
+        r"^\d+: ([\w.-]{1,15}) +inet6? ([0-9a-f.:]{2,45})(/\d{1,3}| peer) .*scope global(?!.* (?:temporary|deprecated))",
+        listing,
+        re.M,
+    )
+    login = next(iter(re.findall(r"^login \S+ \d+ (?:::ffff:)?([0-9a-f.:]{2,45}) ", listing, re.M)), "")
+    found.sort(key=lambda entry: entry[1] != login)
+    entries = (f"{name} {macs.get(name, '-')} {ip}{prefix.removesuffix(' peer')}" for name, ip, prefix in found[:32])
+    return tuple(entries) or ((f"- - {login}",) if login else ())
 
 
 def _sections(text: bytes) -> dict[str, bytes]:

@@ -307,7 +307,7 @@ def _parse_amd(text: bytes, secondary: bool) -> list[Gpu]:
 
 def _add_owners(cards: Iterable[Gpu], text: bytes) -> list[Gpu]:
     """Add the output of ps, the job of each process, and the claims of jobs (see jobs/runner/claims.sh)."""
-    key = rb"([0-9a-f]{8}\.\d{1,9}\.(?:-|\d{1,9})\.\d{1,6})"
+    key = rb"([0-9a-f]{8}\.\d{1,9}\.(?:-|\d{1,9})\.\d{1,6})(?:-\d+)?"
     listed = {int(row[0]): row[1:] for row in re.findall(rb"^ *(\d{1,9}) +(\S+) +(\d{1,10}) (.*)", text, re.M)}
     jobs = {int(pid): job.decode() for pid, job in re.findall(rb"^/proc/(\d{1,9})/\w+:gridtui-" + key, text, re.M)}
     claims = re.findall(rb"^claim \d+," + key + rb",([^,\n]+)(?:,\d+){4},([\d+]+)$", text, re.M)[:MAX_PROCESSES]

@@ -60,6 +60,7 @@ _NODE_GAUGES: tuple[tuple[str, str, Callable[[NodeReport], float | None]], ...] 
     ("gridtui_state_since_seconds", "When the state began, seconds since the epoch.", lambda n: n.verdict.since),
     ("gridtui_flapping", "Whether the node is flapping.", lambda n: n.verdict.flapping),
     ("gridtui_maintenance", "Whether the node is in maintenance.", lambda n: n.verdict.maintenance),
+    ("gridtui_asleep", "Whether gridtui has put the node to sleep.", lambda n: n.verdict.asleep),
     ("gridtui_silenced", "Whether the node is silenced.", lambda n: _is_muted(n, MuteKind.SILENCED)),
     (
         "gridtui_acknowledged",

@@ -9,7 +9,7 @@ from textual import on
 from textual.app import ComposeResult
 from textual.binding import BindingType
 
-from ...model import Mute
+from ...model import Mute, MuteKind
 from ...monitor.health import CONTROLLER
 from ...monitor.health.report import Alert, AlertGroups
 from ...monitor.health.report import group_alerts as grouped
@@ -206,7 +206,7 @@ class AlertsScreen(Page):
     def update_view(self, changed: bool) -> None:
         context = self.context
         now = context.clock()
-        mutes = context.fleet.mutes()
+        mutes = [mute for mute in context.fleet.mutes() if mute.kind is not MuteKind.ASLEEP]
         if changed or mutes != self._mutes:
             status = context.feed.status
             controller = context.fleet.controller

@@ -8,7 +8,7 @@ from enum import IntEnum
 
 from ...model import MuteKind, State, Status
 
-MUTE_GLYPHS = {MuteKind.ACKNOWLEDGED: "✓", MuteKind.SILENCED: "~", MuteKind.MAINTENANCE: "‖"}
+MUTE_GLYPHS = {MuteKind.ACKNOWLEDGED: "✓", MuteKind.SILENCED: "~", MuteKind.MAINTENANCE: "‖", MuteKind.ASLEEP: "z"}
 GRADE_ROLES: Mapping[str, str] = {"A": "ok", "B": "ok", "C": "warning", "D": "critical", "F": "critical"}
 STATE_ROLES = {State.OK: "ok", State.WARNING: "warning", State.CRITICAL: "critical", State.UNKNOWN: "unknown"}
 
@@ -102,6 +102,8 @@ def display_state(status: Status) -> DisplayState:
         return DisplayState(kind, STATE_LABELS[kind], no_data=True)
     layer = verdict.layer or reach.failed
     if layer is not None:
+        if verdict.asleep:
+            return DisplayState(StateKind.MAINTENANCE, "waking" if reach.up else "asleep", no_data=True)
         if verdict.maintenance:
             return DisplayState(StateKind.MAINTENANCE, f"off: {layer}", no_data=True)
         if verdict.blamed is not None:

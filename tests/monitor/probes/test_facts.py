@@ -25,7 +25,8 @@ SHELLS = ["sh", "bash", "busybox sh", "zsh", "fish", "csh", "tcsh"]
 
 def plain(facts: Facts) -> dict[str, Any]:
     found = {field.name: getattr(facts, field.name) for field in dataclasses.fields(facts)}
-    return {**found, "capabilities": sorted(facts.capabilities), "extra": dict(facts.extra), "gpus": list(facts.gpus)}
+    found |= {"gpus": list(facts.gpus), "interfaces": list(facts.interfaces)}
+    return {**found, "capabilities": sorted(facts.capabilities), "extra": dict(facts.extra)}
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
