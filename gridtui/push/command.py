@@ -164,6 +164,7 @@ def build_argv(
     ]
     if prints:
         list_.append(preamble.BLOCKING)
+    rate = min(filter(None, (rate, node.bwlimit)), default=None)
     if rate and (not plan.options.rate or rate < plan.options.rate):
         list_.append(f"--bwlimit={max(1, rate // 1024)}")
     if plan.direction is Direction.PUSH:

@@ -77,7 +77,7 @@ async def transfer_files(
             **more,
         )
 
-    if option := _find_unsupported_option(plan):
+    if option := "gridtui_bwlimit" if node.bwlimit else _find_unsupported_option(plan):
         return result(TransferStatus.FAILED, f"SFTP does not support {option}")
     try:
         connection = await pool.connect(node)

@@ -50,7 +50,7 @@ async def broadcast(
     relay = Relay(plan, pool, settings, fanout, on_progress or (lambda _: None), on_note)
     with fanout.deadline(timeout or None), contextlib.suppress(HaltedError):
         try:
-            _check_plan(plan)
+            _check_plan(plan, nodes)
             async with fanout.interruptible():
                 await relay.run()
         except RelayError as error:
@@ -92,7 +92,7 @@ async def broadcast(
     return list(fanout.finish().values())
 
 
-def _check_plan(plan: TransferPlan) -> None:
+def _check_plan(plan: TransferPlan, nodes: Sequence[Node]) -> None:
     if problem := find_rsync_problem():
         raise RelayError(problem)
     for feature, used in (
@@ -100,6 +100,7 @@ def _check_plan(plan: TransferPlan) -> None:
         ("--dry-run", plan.options.dry_run),
         ("--sudo", plan.options.sudo),
         ("--bwlimit", plan.options.rate is not None),
+        ("nodes with gridtui_bwlimit", any(node.bwlimit for node in nodes)),
     ):
         if used:
             raise RelayError(f"--via peers does not support {feature}")
