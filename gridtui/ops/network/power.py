@@ -1,0 +1,280 @@
+"""Wake nodes and put them to sleep. A sleeping node has a mute of the kind ASLEEP, which ends when it is up again."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import socket
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
+from functools import cache
+from ipaddress import ip_address
+from pathlib import Path
+from typing import TYPE_CHECKING, Protocol
+
+from ... import ping
+from ..._base.cancellation import time_limit
+from ...errors import GridtuiError, LoginError, SshError
+from ...model import MuteKind, Node, clean, duration
+from ...monitor.network import Interface, MachineStore, read_interfaces, split_interfaces
+from ...ssh import Pool, portable
+from ..audit import AuditRecord, AuditTrail
+
+if TYPE_CHECKING:
+    from ...monitor.mutes import FleetAlerts
+    from ...ssh.connection import Completed
+
+TIMEOUT = 300.0
+"""Seconds for a node to wake or to go down."""
+RESEND_AFTER = 10.0
+_MAX_ASKED, _MAX_RELAYS = 32, 3
+
+
+class PowerFleet(Protocol):
+    @property
+    def nodes(self) -> Mapping[str, Node]: ...
+    @property
+    def alerts(self) -> FleetAlerts: ...
+    @property
+    def audit(self) -> AuditTrail: ...
+    def hold_connections(self) -> AbstractAsyncContextManager[Pool]: ...
+
+
+@dataclass(frozen=True, slots=True)
+class PowerResult:
+    node: str
+    ok: bool
+    text: str
+    changed: bool = False
+
+
+class PowerSwitch:
+    """Use it within `hold_connections`. A failure is a result."""
+
+    def __init__(self, fleet: PowerFleet, pool: Pool, timeout: float = TIMEOUT, dry_run: bool = False) -> None:
+        self._fleet, self._pool, self._timeout, self._dry_run = fleet, pool, timeout, dry_run
+        self.machines = MachineStore()
+
+    async def wake(self, node: Node) -> PowerResult:
+        """Wake a node and wait for its login. If that fails, it is down and no longer asleep."""
+        began = asyncio.get_running_loop().time()
+        try:
+            if await self._answers(node):
+                return PowerResult(node.name, True, "already awake")
+            cards = [] if node.wake_command else _list_cards(self.machines.refresh().get(node).interfaces)
+            senders = [] if node.wake_command else await self._find_senders(node, cards, ())
+            names = ", ".join(sender.name if sender else "this machine" for sender in senders)
+            how = f"Wake-on-LAN from {names}" if senders else "gridtui_wake_command"
+            if self._dry_run:
+                return PowerResult(node.name, True, f"would use {how}")
+            await self._record("wake", how, node)
+            try:
+                async with time_limit(self._timeout):
+                    await self._wait_for_login(node, cards, senders)
+            except TimeoutError:
+                raise GridtuiError(f"no login within {duration(self._timeout)} after {how}") from None
+        except GridtuiError as error:
+            if not self._dry_run:
+                await self._clear_asleep(node)
+            return PowerResult(node.name, False, f"cannot wake: {error}")
+        return PowerResult(node.name, True, f"awake after {duration(asyncio.get_running_loop().time() - began)}", True)
+
+    async def _wait_for_login(self, node: Node, cards: Sequence[Interface], senders: Sequence[Node | None]) -> None:
+        if node.wake_command:
+            await _run_command(node, "gridtui_wake_command", node.wake_command)
+        clock, resend_at = asyncio.get_running_loop().time, 0.0
+        while True:
+            if senders and clock() >= resend_at:
+                errors = await asyncio.gather(*(self._send(sender, cards) for sender in senders))
+                if all(errors):
+                    raise GridtuiError(errors[0])
+                resend_at = clock() + RESEND_AFTER
+            await asyncio.sleep(1)
+            if await self._answers(node):
+                self._pool.wake(node.for_jobs())
+                return
+
+    async def sleep(
+        self, node: Node, *, off: bool = False, force: bool = False, others: Collection[str] = ()
+    ) -> PowerResult:
+        """Put a node to sleep, unless it is in use or could not be woken without the `others`, which may sleep too."""
+        try:
+            if node.local:
+                raise GridtuiError("it is this machine")
+            try:
+                state = (await self._run(node, "inspect", *filter(None, [node.job_user]))).stdout.splitlines()
+            except SshError:
+                await asyncio.to_thread(self._fleet.alerts.store.refresh)
+                if any(mute.kind is MuteKind.ASLEEP and mute.node == node.name for mute in self._fleet.alerts.mutes()):
+                    return PowerResult(node.name, True, "already asleep")
+                raise
+            lines = await self._learn(node)
+            if not force:
+                await self._require_safe(node, [clean(line, 200) for line in state], lines, others)
+            verb = "poweroff" if off or b"suspends" not in state else "suspend"
+            how = "gridtui_sleep_command" if node.sleep_command else f"systemctl {verb}"
+            if self._dry_run:
+                return PowerResult(node.name, True, f"would run {how}")
+            await self._record("sleep", how, node)
+            await self._switch_off(node, verb, how)
+        except GridtuiError as error:
+            return PowerResult(node.name, False, f"cannot sleep: {error}")
+        if node.sleep_command:
+            return PowerResult(node.name, True, "asleep", True)
+        text = "suspended" if verb == "suspend" else "powered off" if off else "powered off, because it cannot suspend"
+        return PowerResult(node.name, True, text, True)
+
+    async def _require_safe(
+        self, node: Node, state: Sequence[str], interfaces: tuple[str, ...], others: Collection[str]
+    ) -> None:
+        if reasons := [line.removeprefix("busy ") for line in state if line.startswith("busy ")]:
+            raise GridtuiError("; ".join(list(dict.fromkeys(reasons))[:3]))
+        if not node.wake_command:
+            cards = _list_cards(interfaces)
+            if cards and all(f"deaf {card.name}" in state for card in cards):
+                hint = f"fix: sudo ethtool -s {cards[0].name} wol g, and enable it in the firmware"
+                raise GridtuiError("Wake-on-LAN is off", hint=hint)
+            await self._find_senders(node, cards, others)
+
+    async def _switch_off(self, node: Node, verb: str, how: str) -> None:
+        await self._fleet.alerts.mute([node.name], MuteKind.ASLEEP)  # first, so that no monitor raises an alert
+        try:
+            async with time_limit(self._timeout):
+                if node.sleep_command:
+                    await _run_command(node, how, node.sleep_command)
+                else:
+                    with contextlib.suppress(SshError):  # it may go down before it replies
+                        if (done := await self._run(node, "sleep", verb, timeout=10)).exit_status > 0 and done.stderr:
+                            hint = "allow it in sudoers, or set gridtui_sleep_command"
+                            raise GridtuiError(f"{how}: {clean(done.stderr.strip(), 200)}", hint=hint)
+                with contextlib.suppress(LoginError):
+                    while await self._answers(node):  # noqa: ASYNC110
+                        await asyncio.sleep(1)
+        except (GridtuiError, TimeoutError) as error:
+            await self._clear_asleep(node)
+            if isinstance(error, TimeoutError):
+                raise GridtuiError(f"it still answers {duration(self._timeout)} after {how}") from None
+            raise
+
+    async def read_period(self, node: Node) -> str:
+        """Return a text that changes with each boot and each suspend, and ends with the number of suspends. Raises SshError."""
+        return clean((await self._run(node, "period")).stdout.strip(), 100)
+
+    async def _answers(self, node: Node) -> bool:
+        """Raises LoginError if the node is up, but rejects the login."""
+        self._pool.wake(node)
+        try:
+            connection = await self._pool.connect(node)
+        except SshError as error:
+            if error.retry:
+                return False
+            raise
+        try:
+            await connection.run("true", timeout=5)
+        except SshError:
+            await connection.close()
+            return False
+        return True
+
+    async def _find_senders(self, node: Node, cards: Sequence[Interface], others: Collection[str]) -> list[Node | None]:
+        """Return machines on the node's network; None is this one. Two sites may use the same addresses, so several send."""
+        if not cards:
+            hint = f"run `gridtui facts {node.name}` while it is on, or set gridtui_wake_command"
+            raise GridtuiError("its hardware address is unknown", hint=hint)
+        networks = {card.address.network for card in cards}
+        sources = ((card, ping.find_source_address(card.ip)) for card in cards)
+        is_near = any(source and ip_address(source) in card.address.network for card, source in sources)
+
+        def is_neighbour(lines: tuple[str, ...]) -> bool:
+            return any(own.address.network in networks for own in _list_cards(lines))
+
+        async def ask(other: Node) -> bool:
+            with contextlib.suppress(SshError):
+                return is_neighbour(await self._learn(other))
+            return False
+
+        asleep = {mute.node for mute in self._fleet.alerts.mutes() if mute.kind is MuteKind.ASLEEP}
+        known = {other.name: self.machines.get(other).interfaces for other in self._fleet.nodes.values()}
+        asked = [
+            other
+            for other in self._fleet.nodes.values()
+            if other.name != node.name and other.name not in others and not (other.ping_only or other.local)
+            if is_neighbour(known[other.name]) or not (known[other.name] or is_near)
+        ]
+        asked.sort(key=lambda other: (other.name in asleep, not known[other.name]))
+        asked = [other for other in asked if other.name not in asleep][:1] if is_near else asked[:_MAX_ASKED]
+        answers = await asyncio.gather(*map(ask, asked))
+        relays = [other for other, answer in zip(asked, answers, strict=True) if answer][:_MAX_RELAYS]
+        if not (is_near or relays):
+            hint = "keep one node there running, or set gridtui_wake_command"
+            raise GridtuiError(f"no machine on {cards[0].address.network} could wake it", hint=hint)
+        return [*[None] * is_near, *relays]
+
+    async def _send(self, sender: Node | None, cards: Sequence[Interface]) -> str:
+        """Send magic packets to UDP port 9, and return an error message or ""."""
+        packets = [(card.mac.replace(":", ""), str(card.address.network.broadcast_address)) for card in cards]
+        try:
+            if sender:
+                done = await self._run(sender, "send", *(word for packet in packets for word in packet))
+                return f"{sender.name} cannot send: {clean(done.stderr.strip(), 200)}" if done.exit_status else ""
+            with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as end:
+                end.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+                for card, (mac, broadcast) in zip(cards, packets, strict=True):
+                    if (source := ping.find_source_address(card.ip)) and ip_address(source) in card.address.network:
+                        end.sendto(bytes.fromhex("ff" * 6 + mac * 16), (broadcast, 9))
+        except (SshError, OSError) as error:
+            return f"{sender.name if sender else 'this machine'} cannot send: {error}"
+        return ""
+
+    async def _learn(self, node: Node) -> tuple[str, ...]:
+        lines = await read_interfaces(await self._pool.connect(node))
+        await asyncio.to_thread(self.machines.remember_interfaces, node, lines)
+        return lines
+
+    async def _run(self, node: Node, *arguments: str, timeout: float = 40) -> Completed:
+        connection = await self._pool.connect(node)
+        return await connection.run(portable(_read_script(), *arguments), timeout=timeout)
+
+    async def _clear_asleep(self, node: Node) -> None:
+        with contextlib.suppress(GridtuiError):
+            await self._fleet.alerts.unmute([node.name], MuteKind.ASLEEP)
+
+    async def _record(self, kind: str, how: str, node: Node) -> None:
+        await self._fleet.audit.add([AuditRecord(kind, how, {"requested": [node.name]})], [])
+
+
+@cache
+def _read_script() -> str:
+    return Path(__file__).with_name("power.sh").read_text("utf-8")
+
+
+def _list_cards(lines: tuple[str, ...]) -> list[Interface]:
+    """Return the interfaces that may receive a magic packet, without the bridges of containers and guests."""
+    guests = ("docker", "br-", "virbr", "podman", "cni", "lxc", "lxd", "incus", "veth")
+    usable = (own for own in split_interfaces(lines) if own.mac and own.address.version == 4)
+    return [own for own in usable if own.address.network.prefixlen < 31 and not own.name.startswith(guests)][:8]
+
+
+async def _run_command(node: Node, variable: str, command: str) -> None:
+    """Run the user's command on this machine. It goes to standard input, because it may contain a password."""
+    process = await asyncio.create_subprocess_exec(
+        *("/bin/sh", "-s", "--", node.name),
+        env={**os.environ, "GRIDTUI_NODE": node.name, "GRIDTUI_ADDRESS": node.address},
+        stdin=asyncio.subprocess.PIPE,
+        stdout=asyncio.subprocess.DEVNULL,
+        stderr=asyncio.subprocess.PIPE,
+        start_new_session=True,
+    )
+    try:
+        _, stderr = await process.communicate(os.fsencode(f"{{\n{command}\n}} </dev/null\n"))
+    finally:
+        if process.returncode is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            await process.wait()
+    if process.returncode:
+        reason = clean(stderr.strip().rpartition(b"\n")[2], 200)
+        raise GridtuiError(f"{variable} failed with exit status {process.returncode}{reason and f': {reason}'}")
