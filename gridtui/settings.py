@@ -222,6 +222,10 @@ class JobSettings:
     kubernetes: KubernetesSettings = field(default_factory=KubernetesSettings)
     engines: dict[str, Any] = field(default_factory=dict)
     """Settings of plug-ins, also written as `[jobs.NAME]`."""
+    replicas: str = ""
+    """Nodes that get a copy of the queue, with its commands, variables and inputs, for `job adopt`."""
+    sleep_after: float = 600.0
+    """Time without a job after which the dispatcher puts a node back to sleep (`gridtui_power: auto`)."""
 
 
 @dataclass(frozen=True, slots=True)

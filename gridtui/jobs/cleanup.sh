@@ -28,6 +28,11 @@ for attempt in "$jobs"/spool/*.*.*.* "$jobs"/kept/*.*.*.* "$shared"/slurm/*.*.*.
     case $attempt in */kept/*) refuse "job $number has left files; fix: gridtui job fetch $number, or --force to delete them" ;; esac
 done
 
+for file in "$jobs"/backlog/*/feeder; do ! is_alive "$file" || refuse 'jobs were handed over to it; fix: gridtui job wait'; done
+for file in "$jobs"/replicas/*/*/queue.db; do
+    [ "$force" ] || [ ! -e "$file" ] || case $file in "$jobs/replicas/$queue"/*) ;; *) refuse "it has a copy of another controller's queue; --force deletes it" ;; esac
+done
+
 if [ -z "$dry" ]; then
     for run in "$jobs"/run/*@"$boot"; do
         for file in "$run"/ears/*/main "$run/pulse"; do ! is_alive "$file" || kill "$pid"; done
@@ -41,6 +46,7 @@ fi
 # The controller uses the same directories if it shares this home, so name each entry.
 status=0
 for path in "$jobs"/runner-* "$jobs"/.runner-* "$jobs"/probe.* "$jobs/spool" "$jobs/kept" "$jobs/cache" "$jobs/run" "$jobs/yielding" \
+    "$jobs/backlog" "$jobs/replicas" "$jobs/controllers" \
     "$shared/witness" "$shared/slurm" "$shared"/htcondor/*/ /var/tmp/gridtui-python-* "${GRIDTUI_CLAIMS:-/dev/shm/gridtui}/$(id -u)",* "/tmp/gridtui/$(id -u)",* \
     "/tmp/gridtui-oom-$(id -u)"; do
     # shellcheck disable=SC3067 # supported by dash, bash and busybox

@@ -49,8 +49,11 @@ if TYPE_CHECKING:
     from .dispatch.context import MonitoredFleet
     from .dispatch.dispatcher import Dispatcher
     from .dispatch.engine_set import EngineSet
+    from .dispatch.handover import Handover
     from .dispatch.survey import NodeSurvey
+    from .engines import Engine
     from .files.leftovers import LeftoverFiles, LeftoverResult
+    from .replicas import Adoption, Replicas
 
     class JobsFleet(MonitoredFleet, Protocol):
         """The part of `Fleet` that `Jobs` uses."""
@@ -232,8 +235,17 @@ class Jobs:
         valid = await validate_submissions(submissions, self._fleet, self._open_engines, self.on_warning)
         from .staging import snapshots
 
-        async with snapshots.attach_snapshots(valid) as ready:
-            return await self.when_unlocked(lambda: self._queue.submit_all(ready))
+        self._queue.controllers.require_current()
+        async with self._open_replicas() as replicas:
+            if self.dispatcher_info():
+                replicas = None  # it copies within a second
+            if replicas:
+                await replicas.copy()  # notices an adoption
+            async with snapshots.attach_snapshots(valid) as ready:
+                numbers = await self.when_unlocked(lambda: self._queue.submit_all(ready))
+            if replicas:
+                await replicas.copy()
+        return numbers
 
     async def when_unlocked(self, change: Callable[[], R]) -> R:
         """Make one change, such as `lambda: jobs.cancel(ids)`. If the queue is locked, wait up to 10 s without blocking the event loop."""
@@ -313,25 +325,61 @@ class Jobs:
         await self._dispatch(stop, self._is_idle if until_done else None)
 
     async def _dispatch(self, stop: Stop | None, until: Callable[[], bool] | None) -> None:
+        async with self._open_dispatcher(stop := stop or Stop()) as dispatcher:
+            await dispatcher.run(stop, until)
+
+    @asynccontextmanager
+    async def _open_dispatcher(self, stop: Stop) -> AsyncIterator[Dispatcher]:
         from .dispatch.dispatcher import Dispatcher
 
         self._fleet.require_writable()
-        stop = stop or Stop()
+        self._queue.controllers.require_current()
         try:
             with self._queue.lease() as waker:
                 self._stop = stop
                 self._stopped.clear()
-                async with self._open_engines(self._queue.id) as engines:
-                    self._dispatcher = Dispatcher(self._queue, waker, engines, self._fleet, self._warn)
+                async with self._open_engines(self._queue.id) as engines, self._open_replicas() as replicas:
+                    self._dispatcher = Dispatcher(self._queue, waker, engines, self._fleet, self._warn, replicas)
                     try:
                         async with self._fleet.monitoring():
-                            await self._dispatcher.run(stop, until)
+                            yield self._dispatcher
                     finally:
                         self._dispatcher = None
         finally:
             if self._stop is stop:  # otherwise another call holds the lease
                 self._stop = None
                 self._stopped.set()
+
+    @asynccontextmanager
+    async def _open_replicas(self) -> AsyncIterator[Replicas | None]:
+        if not self._fleet.settings.jobs.replicas:
+            yield None
+            return
+        from .replicas import Replicas
+
+        async with contextlib.aclosing(Replicas(self._fleet, self._queue, self._warn)) as replicas:
+            yield replicas
+
+    async def hand_over(self) -> Handover:
+        """For `gridtui job handover`; not a stable interface. Raises like `dispatch`."""
+        async with self._open_dispatcher(Stop()) as dispatcher:
+            return await dispatcher.hand_over()
+
+    async def adopt(self, queue: str = "") -> Adoption:
+        """For `gridtui job adopt`; not a stable interface. Raises GridtuiError."""
+        from .replicas import adopt
+
+        self._fleet.require_writable()
+        self.close()
+        result = await adopt(self._fleet, queue)
+        async with self._open_replicas() as replicas:
+            if replicas:
+                await replicas.copy()
+        return result
+
+    def count_waiting(self) -> int:
+        """Count the queued jobs that need a dispatcher to start. For the dashboard; not a stable interface."""
+        return self._queue.count_waiting()
 
     def _warn(self, node: str | None, text: str) -> None:
         self._fleet.alarm(node, text)
@@ -392,7 +440,10 @@ class Jobs:
             await forward(False)
 
     def _count_placed(self, names: Sequence[str]) -> int:
-        return sum(placed.attempt.node in names for placed in self._queue.placed())
+        return sum(
+            any(name in names for name in (placed.attempt.node, *placed.attempt.peers))
+            for placed in self._queue.placed()
+        )
 
     async def wait(
         self, ids: Sequence[JobId] = (), on_progress: ProgressCallback | None = None, stop: Stop | None = None
@@ -475,18 +526,14 @@ class Jobs:
         self, id: JobId, attempt: int | None, follow: bool, on_note: Callable[[str], None] | None
     ) -> AsyncGenerator[tuple[bool, bytes]]:
         """Like `logs`, with whether each chunk is standard error. That is known only for projects."""
-        from .files.logs import JobLogStore, read_log
-        from .files.streams import StreamSplitter
+        from .files.logs import read_streams
 
-        splitter = StreamSplitter() if self._queue.spec(id.number).project else None
-        async with self._open_engines() as engines:
-            async for chunk in read_log(
-                self._queue, JobLogStore(self._queue.id), engines, id, attempt, follow, on_note
-            ):
-                for pair in splitter.feed(chunk) if splitter else [(False, chunk)]:
-                    yield pair
-        for pair in splitter.feed(b"") if splitter else ():
-            yield pair
+        async with (
+            self._open_engines() as engines,
+            contextlib.aclosing(read_streams(self._queue, engines, id, attempt, follow, on_note)) as pairs,
+        ):
+            async for pair in pairs:
+                yield pair
 
     def leftovers(self, ids: Sequence[JobId]) -> Sequence[Attempt]:
         """Return ended attempts that have files on nodes (`Attempt.kept`) or a note on their outputs (`Attempt.why`)."""
@@ -535,9 +582,14 @@ class Jobs:
         from .engines import create_engine
 
         fleet, borrowed = self._fleet, self._dispatcher.engines.loaded if self._dispatcher else {}
-        return EngineSet(
-            lambda name: create_engine(name, fleet, queue), fleet.settings.jobs.engine, self._warn, borrowed
-        )
+
+        def create(name: str) -> Engine:
+            engine = create_engine(name, fleet, queue)
+            if queue and hasattr(engine, "controller") and (adoption := self._queue.controllers.read())[0]:
+                engine.controller = "{} {}".format(*adoption)
+            return engine
+
+        return EngineSet(create, fleet.settings.jobs.engine, self._warn, borrowed)
 
 
 install_aliases(__name__)

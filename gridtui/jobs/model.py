@@ -27,6 +27,7 @@ FUNCTION_OUTPUTS = (".gridtui-results/",)
 PROJECT_INPUT, PROJECT_OUTPUTS = ".", ("*", ".*")
 """The input name of a project's folder, and the patterns for all of its files."""
 PROJECT_OUTPUT_LIMIT = 1 << 30
+MAX_NODES = 1000
 VARIABLE_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}", re.ASCII)
 """A valid environment variable name (POSIX.1, 8.1)."""
 
@@ -298,8 +299,18 @@ class Spec:
     """A local directory to run in, as `gridtui run` does: it goes along, the login shell runs the command, and changed files come back."""
     checkpoints: tuple[str, ...] = ()
     """Glob patterns of files that are saved while the job runs. The next attempt starts with them."""
+    nodes: int = 1
+    """Run the command on this many nodes at once. Each is a *rank*, and gets `needs`."""
+    mpi: bool = False
+    """Run the command under Open MPI's `mpirun`."""
+
+    @property
+    def has_ranks(self) -> bool:
+        return self.nodes > 1 or self.mpi
 
     def __post_init__(self) -> None:
+        if not 1 <= self.nodes <= MAX_NODES:
+            raise UsageError(f"invalid number of nodes {self.nodes}: must be 1 to {MAX_NODES:,}")
         if not self.command.strip():
             raise UsageError("a job needs a command")
         if "\0" in self.command or any("\0" in text for pair in self.env.items() for text in pair):
@@ -348,19 +359,28 @@ class AttemptKey:
     """Eight hexadecimal digits, generated with the queue."""
     id: JobId
     attempt: int
+    rank: int = 0
+    """The further nodes of a job have keys of their own, because nodes may share a home. The queue has only rank 0."""
 
     def __str__(self) -> str:
         index = "-" if self.id.index is None else self.id.index
-        return f"{self.queue}.{self.id.number}.{index}.{self.attempt}"
+        return f"{self.queue}.{self.id.number}.{index}.{self.attempt}{f'-{self.rank}' if self.rank else ''}"
+
+    def of_rank(self, rank: int) -> AttemptKey:
+        return self if rank == self.rank else replace(self, rank=rank)
 
     @classmethod
     def parse(cls, text: str) -> AttemptKey | None:
         """Parse a key. Returns None for other text, such as an unrelated directory name."""
-        match = re.fullmatch(r"([0-9a-f]{8})\.([1-9][0-9]{0,8})\.(-|[0-9]{1,9})\.([1-9][0-9]{0,5})", text, re.ASCII)
+        match = re.fullmatch(
+            r"([0-9a-f]{8})\.([1-9][0-9]{0,8})\.(-|[0-9]{1,9})\.([1-9][0-9]{0,5})(?:-([1-9][0-9]{0,2}))?",
+            text,
+            re.ASCII,
+        )
         if not match:
             return None
         index = None if match[3] == "-" else int(match[3])
-        return cls(match[1], JobId(int(match[2]), index), int(match[4]))
+        return cls(match[1], JobId(int(match[2]), index), int(match[4]), int(match[5] or 0))
 
 
 class AfterCondition(StrEnum):
@@ -447,6 +467,8 @@ class AttemptReport:
     """The attempt certainly printed nothing, so there is no log to fetch."""
     engine_id: str = ""
     """The id that the engine's own commands use, such as Slurm's `41_7`."""
+    age: float | None = field(default=None, compare=False)
+    """Seconds since the start of an attempt that ended earlier, if known."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -467,6 +489,16 @@ class StartRequest:
     """For a self-placing engine: the nodes that `where` selects. Empty allows all of the engine's nodes."""
     excluded: tuple[str, ...] = ()
     """For a self-placing engine: nodes that are drained, quarantined or in maintenance."""
+    peers: tuple[Placement, ...] = ()
+    """The ranks after the first."""
+
+    def split_ranks(self) -> list[StartRequest]:
+        """Return one order per node. The first is this one."""
+        others = (
+            replace(self, key=self.key.of_rank(rank), node=peer.node, level=peer.level, gpus=peer.gpus, peers=())
+            for rank, peer in enumerate(self.peers, 1)
+        )
+        return [self, *others]
 
 
 @dataclass(frozen=True, slots=True)
@@ -510,6 +542,8 @@ class Attempt:
     """None if unknown, as with a scheduler or Docker."""
     gpus: tuple[str, ...] = ()
     """The assigned cards, as `gridtui gpus` names them. Schedulers do not report them."""
+    peers: tuple[str, ...] = ()
+    """The nodes of the ranks after the first. Schedulers do not report them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -539,6 +573,8 @@ class Job:
     engine_id: str = ""
     gpus: tuple[str, ...] = ()
     """The cards of the current or last attempt."""
+    peers: tuple[str, ...] = ()
+    """Its further nodes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -569,6 +605,8 @@ class Placement:
     level: SandboxLevel
     gpus: tuple[int, ...] = ()
     limits: JobLimits | None = None
+    peers: tuple[Placement, ...] = ()
+    """The ranks after the first."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -97,7 +97,9 @@ def describe_verification(rule: Verification | None) -> str:
 
 
 def format_place(job: Job) -> str:
-    """Return the node, and the job's cards after it: `gpu1:gpu0,2`."""
+    """Return the node, and the job's cards after it: `gpu1:gpu0,2`; or all nodes."""
+    if job.peers:
+        return ",".join((job.node, *job.peers))
     return f"{job.node}:gpu{','.join(job.gpus)}" if job.node and job.gpus else job.node
 
 

@@ -242,6 +242,14 @@ class Database:
             row = self._connection.execute(sql, parameters).fetchone()
         return row[0] if row else None
 
+    def copy_to(self, path: Path) -> None:
+        """Replace the content of another database, which may be open, in one transaction (sqlite.org/backup.html). Raises StateError."""
+        import sqlite3
+
+        _create_file(path)
+        with _translate_errors(path), contextlib.closing(sqlite3.connect(path, timeout=BUSY_TIMEOUT)) as target:
+            self._connection.backup(target)
+
     def version(self) -> int:
         """Return a number that changes when another connection commits. Raises StateError."""
         return int(self.value("PRAGMA data_version"))

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol, TypeVar
 
@@ -77,6 +77,14 @@ class TrackedAttempt:
     cancel_sent_at: float | None = None
     placed: float = 0.0
     """As `time.time()`."""
+    ranks: Sequence[TrackedAttempt] = field(default=(), repr=False)
+    """All ranks of a job that has ranks, this one included."""
+    final: AttemptReport | None = None
+    """How this rank has ended."""
+    keeps_files: bool = False
+    """This rank has files that were not fetched."""
+    handed_over: bool = False
+    """The attempt was in its node's backlog, and the node has not reported it since."""
 
     @property
     def in_flight(self) -> bool:
@@ -141,31 +149,44 @@ class AttemptTracker:
         for record in self._nodes.values():
             record.last_contact = min(now, record.last_contact + seconds)
 
-    def add(self, order: StartRequest, user: str, now: float, placed: float, node: str = "") -> TrackedAttempt:
-        """Track an attempt. Idempotent."""
+    def add(
+        self, order: StartRequest, user: str, now: float, placed: float, node: str = "", handed_over: bool = False
+    ) -> TrackedAttempt:
+        """Track an attempt, and each of its further ranks on its own node. Idempotent."""
         if tracked_attempt := self._attempts.get(order.key):
             return tracked_attempt
-        attempt = TrackedAttempt(order, user, node or order.node, placed=placed)
+        ranks = [
+            TrackedAttempt(rank, user, rank.node or node, placed=placed, handed_over=handed_over)
+            for rank in order.split_ranks()
+        ]
+        self.licences.update(order.spec.licences)
+        for attempt in ranks:
+            attempt.ranks = ranks if order.spec.has_ranks and order.node else ()
+            self._add(attempt, now)
+        return ranks[0]
+
+    def _add(self, attempt: TrackedAttempt, now: float) -> None:
+        order = attempt.order
         self._attempts[order.key] = attempt
         record = self.node(attempt.node, now)
         if not record.attempts:  # the timeout starts with the first attempt
             record.last_contact, record.unresponsive_for = max(record.last_contact, now), 0.0
         record.attempts[order.key] = attempt
-        self.licences.update(order.spec.licences)
-        self._update_usage(attempt, order.spec.needs.cpus, placed)
-        return attempt
+        self._update_usage(attempt, order.spec.needs.cpus, attempt.placed)
 
     def restore(self, queue: Queue, attempts: Iterable[PlacedAttempt], now: float) -> None:
         """Track stored attempts that are not tracked yet: those of an earlier dispatcher, or of a node that has returned."""
         new = {attempt.attempt.key: attempt for attempt in attempts if attempt.attempt.key not in self}
         for order in queue.orders(sorted(new, key=lambda key: new[key].attempt.placed)):
             placed = new[order.key]
-            attempt = self.add(order, placed.user, now, placed.attempt.placed, placed.attempt.node)
-            attempt.started = placed.state is not JobState.STARTING
-            attempt.frozen = placed.state in (JobState.FROZEN, JobState.HELD)
-            attempt.engine_queued = placed.state in (JobState.QUEUED, JobState.HELD)
+            handed_over = bool(order.node) and placed.state is JobState.QUEUED
+            first = self.add(order, placed.user, now, placed.attempt.placed, placed.attempt.node, handed_over)
+            for attempt in first.ranks or [first]:
+                attempt.started = placed.state is not JobState.STARTING and not handed_over
+                attempt.frozen = placed.state in (JobState.FROZEN, JobState.HELD)
+                attempt.engine_queued = placed.state in (JobState.QUEUED, JobState.HELD)
             if placed.attempt.ended is not None:
-                self.mark_ended(attempt)
+                self.mark_ended(first)
 
     def move(self, attempt: TrackedAttempt, node: str, now: float) -> None:
         """Record the node that a self-placing engine chose."""
@@ -177,15 +198,17 @@ class AttemptTracker:
     def mark_ended(self, attempt: TrackedAttempt) -> None:
         """Release the resources of an ended attempt. It stays tracked until its outputs are fetched."""
         if not attempt.ended:
-            attempt.ended = True
             self.licences.subtract(attempt.order.spec.licences)
-            self._update_usage(attempt, -attempt.order.spec.needs.cpus, time.time())
+            for rank in attempt.ranks or [attempt]:
+                rank.ended = True
+                self._update_usage(rank, -rank.order.spec.needs.cpus, time.time())
 
     def remove(self, key: AttemptKey) -> TrackedAttempt | None:
-        attempt = self._attempts.pop(key, None)
-        if attempt:
+        if attempt := self._attempts.get(key):
             self.mark_ended(attempt)
-            self.node(attempt.node).attempts.pop(key, None)
+            for rank in attempt.ranks or [attempt]:
+                del self._attempts[rank.order.key]
+                self.node(rank.node).attempts.pop(rank.order.key, None)
         return attempt
 
     def shares(self, node: str) -> list[Allocation]:
@@ -205,9 +228,15 @@ class AttemptTracker:
         if not attempt.order.node:
             return  # the engine does its own placement
         record = self.node(attempt.node)
-        reserved = [attempt.order.spec.needs.cpus for attempt in record.attempts.values() if not attempt.ended]
-        record.trace.record(sum(reserved), when)
+        if not attempt.handed_over:
+            running = (other for other in record.attempts.values() if not (other.ended or other.handed_over))
+            record.trace.record(sum(other.order.spec.needs.cpus for other in running), when)
         record.version += 1
+
+    def confirm_handover(self, attempt: TrackedAttempt, elapsed: float) -> None:
+        """Record that a node has started an attempt of its backlog."""
+        attempt.handed_over = False
+        self._update_usage(attempt, 0.0, time.time() - elapsed)
 
     def record_contact(self, node: str, now: float) -> None:
         record = self.node(node, now)
@@ -267,6 +296,12 @@ class DispatchContext:
     tracker: AttemptTracker
     inbox: DispatchInbox
     spawn: Callable[[Coroutine[Any, Any, object]], asyncio.Task[None]]
+    copy_queue: Callable[[], Awaitable[None]] | None = None
+
+    async def replicate(self) -> None:
+        """Wait until the copies of the queue, if any, have its changes so far."""
+        if self.copy_queue:
+            await self.copy_queue()
 
     def add_replies(self, reports: Iterable[AttemptReport], asked_at: float) -> None:
         """Add the result of a call, except outdated phases from a scheduler, which would look like a requeue."""

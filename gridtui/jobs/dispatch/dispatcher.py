@@ -14,13 +14,14 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 from ..._base.fanout import Stop
 from ..._base.store.database import is_damaged
 from ...errors import EngineError, GridtuiError, SshError, StateError, UsageError
 from ..engines.guarded import WarningCallback
 from ..files.logs import JobLogStore
-from ..model import AttemptKey, Phase, ReadyJobs
+from ..model import AttemptKey, JobState, Phase, ReadyJobs
 from ..queue import Queue, WakeSocket
 from ..queue.queue import DAY
 from ..staging import snapshots
@@ -40,6 +41,12 @@ from .notify import NotifyStep
 from .place import WaitReasons
 from .routing import EngineRouter
 
+if TYPE_CHECKING:
+    from ..replicas import Replicas
+    from .handover import Handover
+
+SETTLE_TIMEOUT = 60.0
+"""Seconds that a handover waits for nodes."""
 TICK = 1.0
 """Seconds between checks of unresponsive nodes and of jobs that found no node."""
 PRUNE_BATCH = 500
@@ -59,11 +66,17 @@ class Dispatcher:
     """Dispatches one queue through all engines that its jobs use. The lease holder calls `run` once."""
 
     def __init__(
-        self, queue: Queue, waker: WakeSocket, engines: EngineSet, fleet: MonitoredFleet, on_warning: WarningCallback
+        self,
+        queue: Queue,
+        waker: WakeSocket,
+        engines: EngineSet,
+        fleet: MonitoredFleet,
+        on_warning: WarningCallback,
+        replicas: Replicas | None = None,
     ) -> None:
         """`waker` comes from the queue's lease. `on_warning` receives non-fatal errors."""
         self._queue, self._waker, self.engines, self._fleet, self._on_warning = queue, waker, engines, fleet, on_warning
-        self._settings = fleet.settings.jobs
+        self._settings, self._replicas = fleet.settings.jobs, replicas
         self._engine_loops: dict[str, EngineLoop] = {}
         self._background, self._has_work = DispatchTasks(), asyncio.Event()
         self._logs, self._router = JobLogStore(queue.id), EngineRouter(fleet)
@@ -104,6 +117,7 @@ class Dispatcher:
                         self._tick,
                         self._audit_step.run,
                         self._notify_step.run,
+                        *([self._replicas.run] if self._replicas else ()),
                     )
                     for part in parts:
                         self._background.spawn(part())
@@ -121,6 +135,10 @@ class Dispatcher:
                         await self._has_work.wait()
                     await self._audit_step.record()
                     await self._notify_step.announce(last=True)
+                    if self._replicas:
+                        await self._replicas.copy()
+                    for engine_loop in self._engine_loops.values():
+                        engine_loop.power_step.report_awake()
                     if removals := [
                         task for engine_loop in self._engine_loops.values() for task in engine_loop.removals
                     ]:
@@ -137,6 +155,30 @@ class Dispatcher:
             while isinstance(error, BaseExceptionGroup):
                 error = error.exceptions[0]
             raise error from None
+
+    async def hand_over(self) -> Handover:
+        """Take stock of the nodes, then give them the waiting jobs. Call it instead of `run`."""
+        deadline = time.monotonic() + SETTLE_TIMEOUT
+
+        def is_settled() -> bool:
+            (engine_loop := self._get_engine_loop("ssh")).is_paused = True
+            is_late = time.monotonic() > deadline
+            unsent = self._route(self._queue.ready_jobs(time.time()))[0].keys() - {
+                "ssh"
+            }  # schedulers have their own queues
+            is_sending = any(
+                placed.state is JobState.STARTING and placed.attempt.engine != "ssh" for placed in self._queue.placed()
+            )
+            return engine_loop.is_settled(is_late) and (is_late or not (unsent or is_sending))
+
+        await self.run(until=is_settled)
+        routed, reasons = self._route(self._queue.ready_jobs(time.time()))
+        result = await self._engine_loops["ssh"].hand_over(routed["ssh"])
+        for job in self._queue.active_submissions():
+            if self._queue.count_waiting(job.number):
+                why = reasons.get(job.number) or (job.why if job.waits else "it is not ready to start")
+                result.remaining.setdefault(job.number, why)
+        return result
 
     def _restore(self) -> None:
         """Take over the stored attempts. Raises UsageError if the only engine in use cannot be loaded."""
@@ -174,6 +216,7 @@ class Dispatcher:
                 tracker,
                 inbox,
                 self._background.spawn,
+                self._replicas.copy if self._replicas else None,
             )
             self._engine_loops[name] = EngineLoop(context, self._logs)
         return self._engine_loops[name]

@@ -13,13 +13,17 @@ from itertools import islice
 
 from ..files.logs import JobLogStore
 from ..model import AttemptKey, AttemptReport, Cause, Needs, Phase, ReadyJobs
+from ..placement import PENDING_REASONS
 from .cluster.poll import ClusterPollStep
 from .cluster.requests import ClusterRequestStep
 from .cluster.start import ClusterStartStep
 from .context import FINAL_PHASES, DispatchContext, TrackedAttempt, loop_time
 from .fetch import FetchStep
+from .handover import Handover, hand_over
 from .place import PlaceStep
 from .poll import PollStep
+from .power import PowerStep
+from .ranks import RankStep
 from .start import RequestStep, StartStep
 
 BATCH_SIZE = 128
@@ -48,16 +52,21 @@ class EngineLoop:
             self.start_step = ClusterStartStep(context, self.place_step, self._poll_step)
             self._fetch_step = FetchStep(context, logs, self._poll_step.refresh)
             self._requests = ClusterRequestStep(context, self._poll_step)
+        self._rank_step, self.power_step = RankStep(context, logs), PowerStep(context, self.place_step)
+        self.is_paused = False
+        """Contact the nodes for waiting jobs, but place none."""
         self._demands: set[tuple[str, Needs]] = set()
         """The selections and needs of the waiting jobs."""
         self._demands_expire = 0.0
         self.requests_pending = True
         """The queue may have new cancel, hold or release requests."""
         self.removals: set[asyncio.Task[None]] = set()
-        """Calls that remove attempts from a scheduler."""
+        """Removals of attempts that a stopping dispatcher waits for."""
         self.adopt(())
         context.spawn(self._watch_engine())
         context.spawn(self._poll_step.watch())
+        if self.engine.name == "ssh":
+            context.spawn(self.power_step.run())
 
     def adopt(self, keys: Iterable[AttemptKey]) -> None:
         """Take those of these attempts that were stored without an engine, and track all attempts of this engine."""
@@ -72,6 +81,19 @@ class EngineLoop:
             return True
         return self._poll_step.checked and not self._inbox.reports
 
+    def is_settled(self, is_impatient: bool) -> bool:
+        """Whether the needed nodes are checked and have confirmed their attempts. `is_impatient` waits only for transfers."""
+        if any(attempt.in_flight for attempt in self._tracker) or not isinstance(self._poll_step, PollStep):
+            return False
+        if is_impatient or not self._demands_expire:
+            return is_impatient
+        offers = self.place_step.offers(self._poll_step.needed, {}, time.time())
+        attempts = (attempt for attempt in self._tracker if self.engine.capabilities(attempt.node))
+        return all(offer.closed not in PENDING_REASONS for offer in offers) and all(other.started for other in attempts)
+
+    async def hand_over(self, ready: Sequence[ReadyJobs]) -> Handover:
+        return await hand_over(self._context, self.place_step, ready)
+
     async def _watch_engine(self) -> None:
         async for report in self.engine.changes():
             if attempt := self._tracker.get(report.key):
@@ -84,11 +106,16 @@ class EngineLoop:
         self.requests_pending = True
         for node, keys in self._poll_step.check(elapsed).items():
             if not self.engine.self_placing:
-                self._mark_lost(keys, f"no contact with {node} for too long")
+                reason, attempts = f"no contact with {node} for too long", list(map(self._tracker.get, keys))
+                for attempt in attempts:
+                    if attempt and attempt.ranks:
+                        self._rank_step.lose(attempt, "no contact for too long")
+                self._mark_lost([attempt.order.key for attempt in attempts if attempt and not attempt.ranks], reason)
             else:
                 reason = f"cancelled, but may still run: {self.engine.name} was unavailable"
                 self._queue.abandon(keys, reason, time.time())
                 self._remove_from_nodes(keys)
+        self._rank_step.tick()
         self._queue.set_start_progress(self.engine.progress)
 
     # ---- steps of a round, each limited in size ----
@@ -98,6 +125,10 @@ class EngineLoop:
         self._handle_reports(list(reports.values()), time.time())
         for source in reports:
             del self._inbox.reports[source]
+        while concluded := self._rank_step.concluded:
+            if attempt := self._tracker.get(key := concluded[0].key):
+                self._apply_reports({key: concluded[0]}, {key: attempt.node}, time.time())
+            del concluded[0]
         if self._inbox.reports:
             self._inbox.has_work.set()
 
@@ -131,6 +162,7 @@ class EngineLoop:
                 nodes = self.place_step.find_candidates(demands, self._queue.node_restrictions())
                 self._demands, self._demands_expire = demands, loop_time() + _DEMAND_INTERVAL
                 self._poll_step.want(nodes)
+        self.power_step.ready = ready = () if self.is_paused else ready
         self.start_step.plan(ready)
 
     def place(self) -> None:
@@ -142,7 +174,7 @@ class EngineLoop:
         """Apply reports of current attempts, and remove stale attempts from their nodes."""
         accepted: dict[AttemptKey, AttemptReport] = {}
         resend: dict[str, list[TrackedAttempt]] = defaultdict(list)
-        lost: list[AttemptKey] = []
+        lost, recalled = list[AttemptKey](), list[AttemptKey]()
         reported_by: dict[AttemptKey, str] = {}
         for report in reports:
             if report.key.queue != self._queue.id:
@@ -155,9 +187,18 @@ class EngineLoop:
                 self._tracker.record_contact(attempt.node, loop_time())
             if attempt and not self.engine.self_placing and report.node not in ("", attempt.node):
                 continue  # wrong node: homes may be shared, and nodes are untrusted
-            if report.phase is not Phase.UNKNOWN:
+            if attempt and attempt.ranks:
+                if combined := self._rank_step.combine(attempt, report):
+                    accepted[combined.key] = combined
+                    if attempt.order.spec.checkpoints and not (attempt.ended or report.key.rank):
+                        self._fetch_step.save_checkpoint(attempt)
+            elif attempt and attempt.handed_over and report.phase is Phase.UNKNOWN:
+                recalled.append(report.key)
+            elif report.phase is not Phase.UNKNOWN:
                 accepted[report.key] = report
                 if attempt:
+                    if attempt.handed_over:
+                        self._tracker.confirm_handover(attempt, report.elapsed or 0.0)
                     self._tracker.move(attempt, report.node, loop_time())
                     attempt.started, attempt.engine_queued = True, report.phase in (Phase.WAITING, Phase.HELD)
                     attempt.frozen = report.phase in (Phase.FROZEN, Phase.HELD)
@@ -174,6 +215,9 @@ class EngineLoop:
                     )
                 else:
                     resend[attempt.node].append(attempt)
+        self._queue.take_back(recalled, now)
+        for key in recalled:
+            self._untrack(key)
         if lost:
             self._mark_lost(
                 lost, f"{self.engine.name if self.engine.self_placing else 'the node'} has no record of the attempt"
@@ -208,6 +252,10 @@ class EngineLoop:
     def _untrack(self, key: AttemptKey) -> None:
         attempt = self._tracker.remove(key)
         self._fetch_step.abandon(key)
+        if attempt and attempt.ranks:
+            self._rank_step.forget(key)
+            for rank in attempt.ranks[1:]:
+                self._remove(rank.node, [rank.order.key], rank.keeps_files)
         if attempt and attempt.fetch_task:
             attempt.fetch_task.cancel()  # its outputs must not replace those of the current attempt
         if (
@@ -234,7 +282,14 @@ class EngineLoop:
                 by_node[self.engine.address(node)].append(key)
             self._untrack(key)
         for node, old in by_node.items():
-            task = self._context.spawn((self.engine.keep if keep_files else self.engine.remove)(node, old))
-            if self.engine.self_placing:
-                self.removals.add(task)
-                task.add_done_callback(self.removals.discard)
+            self._remove(node, old, keep_files)
+
+    def _remove(self, node: str, keys: Sequence[AttemptKey], keep_files: bool) -> None:
+        async def remove() -> None:
+            await self._context.replicate()
+            await (self.engine.keep if keep_files else self.engine.remove)(node, keys)
+
+        task = self._context.spawn(remove())
+        if self.engine.self_placing or self._context.copy_queue or keys[0].rank:
+            self.removals.add(task)
+            task.add_done_callback(self.removals.discard)

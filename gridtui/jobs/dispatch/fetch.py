@@ -102,8 +102,10 @@ class FetchStep:
         if order.spec.project and report.files == 0:
             has_outputs = False
         has_log = len(report.tail) == report.output if report.output else report.no_output
-        if has_log and not (
-            has_outputs or order.spec.log or report.files or order.spec.verify or order.spec.checkpoints
+        if (
+            has_log
+            and not attempt.ranks
+            and not (has_outputs or order.spec.log or report.files or order.spec.verify or order.spec.checkpoints)
         ):
             with contextlib.suppress(StateError):  # on error, fall back to a fetch, which retries
                 if report.tail:
@@ -200,7 +202,8 @@ class FetchStep:
                 if final:
                     reason = _describe_missing(missing, remaining, attempt)  # a failed job has a better reason
                 hint = _explain(spec, report, self._logs.read_tail(key) if report.exit else b"")
-                notes = filter(None, (hint, reason or note, await asyncio.to_thread(self._logs.copy, key, spec)))
+                problem = await asyncio.to_thread(self._logs.copy, key, spec)
+                notes = filter(None, (hint, reason or note, _describe_kept(attempt), problem))
                 if spec.checkpoints and is_success(report.exit, report.cause) and not reason:
                     await asyncio.to_thread(CheckpointStore(self._logs.checkpoints(key)).remove)
                 self._finish(
@@ -226,6 +229,8 @@ class FetchStep:
         counted = (
             await asyncio.to_thread(results.count_outputs, fetched, spec, target, report.files or 0) if fetched else 0
         )
+        for rank in attempt.ranks[1:]:
+            fetched = await self._add_rank(rank, target, fetched)
         if spec.project and not spec.into:
             checkpoint = None if has_succeeded else CheckpointStore(self._logs.checkpoints(key)).find_newest()
             if fetched or checkpoint:
@@ -240,6 +245,18 @@ class FetchStep:
             counted,
             (await asyncio.to_thread(results.move_into_place, into, key, fetched, spec.outputs, taken)).note,
         )
+
+    async def _add_rank(self, rank: TrackedAttempt, into: Path, known: Sequence[str]) -> Sequence[str]:
+        """Add the outputs of a further rank to the `known` ones, and return all."""
+        key, spec, count = rank.order.key, rank.order.spec, rank.final.files if rank.final else None
+        if count == 0 or (rank.final and rank.final.elapsed is None):
+            return known
+        arrived = results.incoming_directory(into, key)
+        fetched = await self._engine.fetch(
+            rank.node, key, spec.outputs, arrived, self._logs.prepare(key), spec.output_limit
+        )
+        rank.keeps_files = count is None or count > sum(not name.endswith("/") for name in fetched)
+        return await asyncio.to_thread(results.merge_rank, arrived, into, key.rank, fetched, known)
 
     async def _verify(
         self, attempt: TrackedAttempt, fetched: Sequence[str], remaining: UnfetchedFiles | None
@@ -287,6 +304,14 @@ class FetchStep:
 
 def _explain(spec: Spec, report: AttemptReport, tail: bytes) -> str:
     return explain_failure(spec, report.level, tail) if report.exit and report.cause is Cause.EXIT else ""
+
+
+def _describe_kept(attempt: TrackedAttempt) -> str:
+    nodes = ", ".join(rank.node for rank in attempt.ranks if rank.keeps_files)
+    return (
+        nodes
+        and f"files that match no output stay on {nodes} in ~/.local/state/gridtui/jobs/kept/{attempt.order.key}-RANK"
+    )
 
 
 def _shares_directory(attempt: TrackedAttempt) -> bool:

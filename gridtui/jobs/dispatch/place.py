@@ -8,6 +8,7 @@ from functools import cache
 
 from ...errors import SelectionError
 from ...model import NOTHING
+from ...monitor.network import MachineStore
 from ..engines.protocol import Engine, Reservation
 from ..model import JobId, Needs, Placement, ReadyJobs
 from ..placement import (
@@ -40,8 +41,10 @@ class PlaceStep:
     ) -> None:
         """`licences` has the configured units of each licence."""
         self._engine, self._fleet, self._tracker, self._licences = engine, fleet, tracker, licences
-        self._node_error: Callable[[str], str] = getattr(engine, "trouble", lambda _: "")
+        self._node_error: Callable[[str], str] = getattr(engine, "last_error", lambda _: "")
         self._planner = Planner()
+        self.machines = MachineStore()
+        self.falling_asleep: set[str] = set()
         self._cache: dict[str, tuple[tuple[object, ...], NodeOffer]] = {}
         """Each node's last offer with its inputs. Few of 1,000 nodes change between rounds."""
         self._other_traces: dict[str, LoadTrace] = {}
@@ -56,6 +59,7 @@ class PlaceStep:
     def offers(self, names: Iterable[str], restrictions: Mapping[str, NodeRestriction], now: float) -> list[NodeOffer]:
         """Return the offers of those nodes that are still in the inventory, and not assigned to another engine."""
         known, engine = self._fleet.nodes, self._engine.name
+        self.machines.refresh()
         return [
             self._offer(name, restrictions.get(name), now)
             for name in names
@@ -68,7 +72,8 @@ class PlaceStep:
             self._engine.capabilities(name),
             self._tracker.node(name),
         )
-        barred = restrictions.closed(now) if restrictions else ""
+        barred = "asleep" if name in self.falling_asleep else restrictions.closed(now) if restrictions else ""
+        machine = self.machines.get(status.node)
         if not barred and capabilities is None and status.reach.up and (error := self._node_error(name)):
             barred = f"cannot start jobs: {error}"
         shunned = restrictions is not None and bool(restrictions.quarantines or restrictions.broken)
@@ -78,7 +83,7 @@ class PlaceStep:
             cache_key: tuple[object, ...] = ()  # not cached: the message contains the sample's age
         else:
             cache_key = (
-                *(status.node, sample, status.facts, status.verdict.maintenance),
+                *(status.node, sample, status.facts, status.verdict.maintenance, status.verdict.asleep, machine),
                 *(reach.failed, reach.error, reach.pending, capabilities, barred, shunned, suspect, record.version),
             )
             if name in self._cache and self._cache[name][0] == cache_key:
@@ -99,6 +104,7 @@ class PlaceStep:
             suspect=suspect,
             trace=record.trace,
             others=self._other_traces.get(name),
+            machine=machine,
             now=now,
         )
         self._cache[name] = cache_key, result
@@ -142,7 +148,7 @@ class PlaceStep:
 
         An empty reservation cancels an earlier one, and makes a shared node report its free resources.
         """
-        before, busy = self._reservations, {placement.node for placement in placed}
+        before, busy = self._reservations, {rank.node for first in placed for rank in (first, *first.peers)}
         reservations = reserve_ahead(
             ready,
             self._last_offers,

@@ -60,6 +60,11 @@ class PollStep:
         self._used = context.queue.engines.used_nodes(self._engine.name)
         """Nodes that may have attempts which were lost, or whose removal failed."""
 
+    @property
+    def needed(self) -> set[str]:
+        """The nodes that have attempts, or where a waiting job may go."""
+        return {*self._wanted, *(name for name, record in self._tracker.nodes() if record.attempts)}
+
     def want(self, nodes: Collection[str]) -> None:
         """Connect to the nodes where a waiting job may go."""
         new, self._wanted = self.up.intersection(nodes).difference(self._wanted), nodes
@@ -109,8 +114,8 @@ class PollStep:
                 record.unresponsive_for += elapsed
             remaining = []
             for key, attempt in record.attempts.items():
-                # A cancelled job will not run elsewhere, so waiting gains nothing.
-                if record.unresponsive_for > self._lost_after or (
+                # A backlog is meant to run unobserved. A cancelled job will not run elsewhere, so waiting gains nothing.
+                if (record.unresponsive_for > self._lost_after and not attempt.handed_over) or (
                     attempt.cancel_sent_at is not None and since_contact > self._lost_after
                 ):
                     lost.setdefault(node, []).append(key)

@@ -16,13 +16,16 @@ from dataclasses import replace
 from ...errors import EngineError, GridtuiError, InputError, OutputError, SshError
 from ...model import clean
 from ..model import AttemptKey, AttemptReport, Cause, JobLimits, Phase, Placement, ReadyJobs, Spec
-from ..placement import explain_wait, limit_obstacle
+from ..placement import PENDING_REASONS, explain_wait, limit_obstacle
+from ..placement.rules import is_too_small
 from ..staging import snapshots
 from .context import DispatchContext, TrackedAttempt, loop_time
 from .place import PlaceStep
 
 RESERVE_INTERVAL = 2.0
 """Seconds between renewals of reservations, which expire on the node after 10 s."""
+CHECK_PATIENCE = 4.0
+"""Seconds."""
 SNAPSHOT_RETRY = 10.0
 """Seconds before a failed snapshot is retried. Until then, all elements get the same error."""
 
@@ -41,6 +44,7 @@ class StartStep:
         """Input sizes by submission and digest; None while they are being read."""
         self._orders = StartSender(context)
         self._reserved_at = 0.0
+        self._first_seen: dict[int, float] = {}
         self._reported_limits: set[JobLimits] = set()
 
     @property
@@ -65,7 +69,7 @@ class StartStep:
         if self._planned:
             return
         now = time.time()
-        known = self._with_known_inputs(ready)
+        known = self._with_known_nodes(self._with_known_inputs(ready), now)
         if known:
             inputs = {number: found for number, found in self._inputs.items() if found}
             self._planned = list(
@@ -89,7 +93,11 @@ class StartStep:
             node for node, restriction in restrictions.items() if restriction.closed(now)
         }  # may be drained since planning
         by_node: dict[str, list[TrackedAttempt]] = defaultdict(list)
-        placements = {placement.id: placement for placement in planned[:limit] if placement.node not in closed}
+        placements = {
+            placement.id: placement
+            for placement in planned[:limit]
+            if closed.isdisjoint(rank.node for rank in (placement, *placement.peers))
+        }
         for order in self._queue.place(list(placements.values()), now, self._engine.name):
             attempt = self._tracker.add(order, self._users[order.key.id.number], loop_time(), now)
             by_node[attempt.node].append(attempt)
@@ -105,6 +113,24 @@ class StartStep:
         if limits and "memory" not in limits.enforced and limits not in self._reported_limits:
             self._reported_limits.add(limits)
             self._context.on_warning(node, f"memory is limited per process, not per job: {limits.why or 'no cgroup'}")
+
+    def _with_known_nodes(self, ready: Sequence[ReadyJobs], now: float) -> Sequence[ReadyJobs]:
+        """A job on several nodes waits briefly until all are checked. The first to answer need not be close to each other."""
+        self._first_seen = {
+            submission.number: self._first_seen.get(submission.number, loop_time())
+            for submission in ready
+            if submission.spec.nodes > 1
+        }
+        new = {number for number, since in self._first_seen.items() if loop_time() - since < CHECK_PATIENCE}
+        offers = self._place_step.offers(self._context.fleet.nodes, {}, now) if new else ()
+        if not (unchecked := [offer for offer in offers if offer.closed in PENDING_REASONS]):
+            return ready
+
+        def is_waiting(spec: Spec) -> bool:
+            names = self._place_step.match()(spec.where)
+            return any(offer.node in names and not is_too_small(spec.needs, offer) for offer in unchecked)
+
+        return [submission for submission in ready if submission.number not in new or not is_waiting(submission.spec)]
 
     def _with_known_inputs(self, ready: Sequence[ReadyJobs]) -> Sequence[ReadyJobs]:
         """Return the submissions whose inputs are known, and start reading the inputs of the others."""
@@ -132,7 +158,7 @@ class StartStep:
         """Send orders without inputs as one batch, and the others separately, so that a transfer delays only its own job."""
         without_inputs = []
         for attempt in attempts:
-            if attempt.order.spec.inputs or attempt.order.spec.checkpoints:
+            if attempt.order.spec.inputs or attempt.order.spec.checkpoints or attempt.ranks:
                 self._orders.send([attempt])
             else:
                 without_inputs.append(attempt)
@@ -176,7 +202,7 @@ class StartSender:
         """Start attempts with one call. If they have inputs, they must belong to one submission."""
         task = self._context.spawn(self._send(attempts))
         keys = tuple(attempt.order.key for attempt in attempts)
-        for attempt in attempts:
+        for attempt in attempts[0].ranks or attempts:
             attempt.send_task, attempt.batch, attempt.start_error = task, keys, ""
         return task
 
@@ -190,9 +216,10 @@ class StartSender:
             cause = Cause.EXIT if isinstance(error, InputError) else Cause.REFUSED
             self._context.inbox.add_reports(
                 AttemptReport(attempt.order.key, Phase.ENDED, attempt.node, cause=cause, why=clean(str(error)))
-                for attempt in attempts
+                for attempt in attempts[0].ranks or attempts
             )
             return
+        await self._context.replicate()
         asked_at = loop_time()
         try:
             self._context.add_replies(await self._engine.start(orders), asked_at)
@@ -236,7 +263,8 @@ class RequestStep:
                 continue
             if attempt.send_task and len(attempt.batch) == 1 and not self._engine.self_placing:
                 attempt.send_task.cancel()  # abort the input transfer
-            to_terminate[self._engine.address(attempt.node)].append(key)
+            for rank in attempt.ranks or [attempt]:
+                to_terminate[self._engine.address(rank.node)].append(rank.order.key)
         for node, keys in to_terminate.items():
             self._context.spawn(self._terminate(node, keys))
 
@@ -244,7 +272,7 @@ class RequestStep:
         to_freeze: dict[tuple[str, bool], list[AttemptKey]] = defaultdict(list)
         held = set(self._queue.hold_requests())
         for attempt in self._tracker:
-            hold = attempt.order.key in held
+            hold = attempt.order.key.of_rank(0) in held
             # Also resume attempts that the node froze. Only the node reliably knows whether a hold or its owner is the cause.
             ignored = attempt.frozen != hold and (
                 attempt.hold_sent_at is None or now - attempt.hold_sent_at >= RESEND_AFTER

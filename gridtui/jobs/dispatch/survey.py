@@ -75,21 +75,24 @@ class NodeSurvey:
             offers = await self._read_offers(engine, place_step, find_candidates(self._fleet, submission.spec.where))
             if limit:
                 return [placement.NodeExplanation(offer.node, "no", 0.0, limit) for offer in offers]
-            # Only the dispatcher knows which inputs are cached.
-            inputs = (
-                await engine.inputs(submission.spec)
-                if submission.number and submission.spec.inputs and self._is_dispatching(engine)
-                else {}
-            )
+            inputs = await engine.inputs(submission.spec) if submission.number and submission.spec.inputs else {}
             kept = {
                 node: placement.NodeReservation(number, self._queue.spec(number).needs)
                 for number, node in self._reserved.items()
             }
             return placement.explain(
-                submission, offers, place_step.match(), time.time(), submission.ready[0], inputs, kept
+                submission,
+                offers,
+                place_step.match(),
+                time.time(),
+                submission.ready[0],
+                inputs,
+                kept,
+                self._is_dispatching(engine),
             )
 
     def _is_dispatching(self, engine: GuardedEngine) -> bool:
+        """Only the dispatcher knows which inputs are cached."""
         return engine.name not in self._engines.loaded
 
     def _build_scheduler(self, engine: GuardedEngine, exclude: JobId | None = None) -> PlaceStep:

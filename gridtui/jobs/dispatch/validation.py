@@ -58,7 +58,10 @@ async def validate_submissions(
             raise UsageError(f"cannot save checkpoints with the engine {engine}", hint="use --engine ssh")
         if spec.verify:
             _check_verification(spec, spec.verify, engine, owners(spec.where))
-        if spec.engine_options or spec.verify or engine in SCHEDULERS:
+        if spec.has_ranks:
+            _check_ranks(spec, engine, fleet)
+            spec = replace(spec, sandbox=replace(spec.sandbox, network=True))
+        if spec.engine_options or spec.verify or spec.has_ranks or engine in SCHEDULERS:
             spec = replace(spec, engine=engine)  # a dispatcher with other settings must not bypass the scheduler
         valid.append(replace(submission, spec=spec))
         if engine != "ssh":
@@ -74,6 +77,19 @@ async def validate_submissions(
             except (SshError, EngineError, TimeoutError) as error:
                 on_warning(f"cannot check the job with {engine}, queuing it anyway: {str(error) or 'timed out'}")
     return valid
+
+
+def _check_ranks(spec: Spec, engine: str, fleet: MonitoredFleet) -> None:
+    option = "--nodes" if spec.nodes > 1 else "--mpi"
+    if engine not in ("ssh", "slurm"):
+        raise UsageError(f"cannot use {option} with the engine {engine}", hint="use --engine ssh or --engine slurm")
+    if spec.verify or FUNCTION_OUTPUTS[0] in spec.outputs:
+        raise UsageError(f"cannot use {option} with {'--verify' if spec.verify else 'a function'}")
+    count = sum(accepts_engine(fleet.nodes[name], engine) for name in find_candidates(fleet, spec.where))
+    if engine == "ssh" and count < spec.nodes:
+        raise UsageError(
+            f"cannot run on {spec.nodes} nodes: {'the selection' if spec.where else 'the inventory'} has {count}"
+        )
 
 
 def _check_verification(spec: Spec, rule: Verification, engine: str, owners: set[str]) -> None:
@@ -98,6 +114,7 @@ def _describe_requirements(spec: Spec) -> object:
     return (
         spec.where,
         spec.needs,
+        (spec.nodes, spec.mpi),
         repr(spec.sandbox),
         spec.idle,
         spec.pack,

@@ -58,8 +58,14 @@ class RunnerChannel:
     """A shared channel to one node's runner, opened on first use and closed on failure."""
 
     def __init__(
-        self, node: Node, queue: str, pool: Callable[[], Awaitable[Pool]], reports: asyncio.Queue[AttemptReport]
+        self,
+        node: Node,
+        queue: str,
+        pool: Callable[[], Awaitable[Pool]],
+        reports: asyncio.Queue[AttemptReport],
+        controller: str = "",
     ) -> None:
+        self._controller = controller
         self._node, self._queue, self._pool, self._reports = node, queue, pool, reports
         self._runner: RunnerClient | None = None
         self._lock = asyncio.Lock()
@@ -104,7 +110,7 @@ class RunnerChannel:
             connection = await connect(await self._pool(), self._node)
             try:
                 runner = await RunnerClient.open(
-                    connection, self._node.name, queue=self._queue, on_probe=self._on_probe
+                    connection, self._node.name, queue=self._queue, on_probe=self._on_probe, controller=self._controller
                 )
             finally:
                 if self._slow_probe:
@@ -140,7 +146,7 @@ _LOGINS_FILE = "job-logins.json"
 _MAX_LOGINS = 3
 """Logins per node, the current one included."""
 _LIST_SPOOL = portable(f'ls "{HOME}/spool" 2>/dev/null')
-_LIST_ATTEMPTS = portable(f'ls "{HOME}/spool" "{HOME}/kept" 2>/dev/null')
+_LIST_ATTEMPTS = portable(f'ls "{HOME}/spool" "{HOME}/kept" "{HOME}"/backlog/* 2>/dev/null | tr , " "')
 
 
 class JobLogins:

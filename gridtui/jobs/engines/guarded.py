@@ -32,6 +32,8 @@ class GuardedEngine:
         """`name` is the registered name, which may differ from the engine's own."""
         self.name = name or engine.name
         self._engine, self._on_warning = cast("Engine", EngineAdapter(engine)), on_warning
+        self.unguarded = engine
+        """For what the protocol does not cover."""
         self.surveys = 0
         """Queries in progress that need the capabilities of idle nodes."""
         self._reported: set[tuple[str, str]] = set()

@@ -10,7 +10,7 @@ import contextlib
 import shutil
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from functools import partial
 from pathlib import Path
 from typing import ClassVar
@@ -18,7 +18,8 @@ from typing import ClassVar
 from ..._base.compat import install_aliases
 from ...errors import ConnectError, EngineError, GridtuiError, InputError, OutputError, SshError, StagingError
 from ...model import Node, clean, login_key
-from ...ssh import Pool, quote
+from ...monitor.network import MachineStore
+from ...ssh import Connection, Pool, quote
 from .. import sandbox
 from ..files.checkpoints import CheckpointStore, format_globs
 from ..files.logs import JobLogStore
@@ -38,8 +39,9 @@ from ..model import (
 from ..placement.offers import configured_slots
 from ..runner import RunnerClient
 from ..staging import Stage
-from .channels import JobLogins, RunnerChannel, sees_directory
+from .channels import JobLogins, RunnerChannel, connect, sees_directory
 from .protocol import NodeCapabilities, NodeSource, Reservation
+from .ranks import RankStarter
 
 CHUNK_SIZE = 256 << 10
 """Bytes of log per request."""
@@ -77,6 +79,9 @@ class SshEngine:
         self._shared_locks: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self.progress: dict[AttemptKey, str] = {}
         """Progress messages of input transfers."""
+        self.controller = ""
+        """For `build_serve_command`."""
+        self.machines = MachineStore()
         self._failed_transfers: dict[AttemptKey, int] = defaultdict(int)
 
     async def inputs(self, spec: Spec) -> Mapping[str, int]:
@@ -88,26 +93,59 @@ class SshEngine:
             return {}  # `start` reports the error
 
     async def start(self, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
-        return [report for report in await asyncio.gather(*(self._start(order) for order in orders)) if report]
+        return [report for reports in await asyncio.gather(*map(self._start, orders)) for report in reports]
 
-    async def _start(self, order: StartRequest) -> AttemptReport | None:
-        node = self._node(order.node).for_jobs()
+    async def _start(self, order: StartRequest) -> Sequence[AttemptReport]:
+        if order.spec.has_ranks:
+            return await RankStarter(self, order).start()
+        self._node(order.node)  # raises if it has left the inventory
+        try:
+            return [await self.launch(order, *await self.prepare(order))]
+        except SshError:
+            return ()
+        except StagingError as error:
+            # If the input is missing on the controller, another node would not help.
+            cause = Cause.EXIT if isinstance(error, InputError) else Cause.REFUSED
+            return [AttemptReport(order.key, Phase.ENDED, order.node, cause=cause, why=clean(str(error)))]
+
+    async def prepare(self, order: StartRequest) -> tuple[str, str]:
+        """Send an attempt's files, and return the scripts for `launch`. Raises SshError or StagingError."""
+        node = self.find_login(order.node)
         self._logins.started[order.key] = node.user
         self._last_logins[order.key] = node
-        try:
-            text, launcher = await self._stage_or_explain(node, order), sandbox.build_launcher(order, order.level)
-            if order.spec.checkpoints:
-                launcher += f"checkpoints={quote(format_globs(order.spec.checkpoints))}\n"
-            async with self._channel(node).runner() as runner:
-                report = await runner.start(order, launcher, text, configured_slots(node))
-        except SshError:
-            return None
-        except InputError as error:
-            # The input is missing on the controller, so another node would not help.
-            return AttemptReport(order.key, Phase.ENDED, node.name, cause=Cause.EXIT, why=clean(str(error)))
-        except StagingError as error:
-            return AttemptReport(order.key, Phase.ENDED, node.name, cause=Cause.REFUSED, why=clean(str(error)))
-        return report
+        text, launcher = await self._stage_or_explain(node, order), sandbox.build_launcher(order, order.level)
+        if order.spec.checkpoints and not order.key.rank:
+            launcher += f"checkpoints={quote(format_globs(order.spec.checkpoints))}\n"
+        return launcher, text
+
+    async def launch(self, order: StartRequest, launcher: str, inputs: str) -> AttemptReport:
+        node = self._last_logins.get(order.key) or self.find_login(order.node)
+        async with self._channel(node).runner() as runner:
+            return await runner.start(order, launcher, inputs, configured_slots(node))
+
+    async def store_backlog(self, orders: Sequence[StartRequest]) -> None:
+        """Send attempts and their files to one node, without starting them. Raises SshError or StagingError."""
+        node, scripts = self.find_login(orders[0].node), [await self.prepare(order) for order in orders]
+        async with self.open_runner(node.name) as runner:
+            for batch in range(0, len(orders), 50):
+                positions = range(batch, min(batch + 50, len(orders)))
+                await asyncio.gather(
+                    *(runner.store(at, orders[at], *scripts[at], configured_slots(node)) for at in positions)
+                )
+
+    async def start_backlog(self, node: str, count: int) -> bool:
+        async with self.open_runner(node) as runner:
+            return await runner.feed(count)
+
+    def find_login(self, name: str) -> Node:
+        """Return a node with its job login. Raises SshError."""
+        return self._node(name).for_jobs()
+
+    def open_runner(self, name: str) -> AbstractAsyncContextManager[RunnerClient]:
+        return self._channel(self.find_login(name)).runner()
+
+    async def connect(self, node: Node) -> Connection:
+        return await connect(await self._open_pool(), node)
 
     async def _stage_or_explain(self, node: Node, order: StartRequest) -> str:
         """A failed transfer is repeated, and its error is shown meanwhile. If the node is reachable, that ends after a few tries."""
@@ -139,8 +177,8 @@ class SshEngine:
 
         if spec.inputs:
             text = await send(spec.inputs, spec.snapshot)
-        if spec.project or spec.checkpoints:
-            text = f"({text or ':'}\n) || exit\n" + "list_work >sent\n" * bool(spec.project)
+        if spec.project or spec.checkpoints or order.key.rank:
+            text = f"({text or ':'}\n) || exit\n" + "list_work >sent\n" * bool(spec.project and not order.key.rank)
         if spec.checkpoints:
             try:
                 files, dating = await asyncio.to_thread(_open_checkpoints(order.key).prepare_restore)
@@ -148,6 +186,7 @@ class SshEngine:
                 raise InputError(f"cannot read the checkpoint: {error}") from None
             if files:
                 text += f"({await send(files)}\n) || exit\n{dating}"
+        text += "list_work >sent\n" * bool(order.key.rank)  # only rank 0 returns the checkpoint
         return text and f"{text}:\n"
 
     async def _runs_in_place(self, node: Node, order: StartRequest) -> bool:
@@ -284,7 +323,7 @@ class SshEngine:
 
     async def reserve(self, node: str, reservation: Reservation) -> None:
         with contextlib.suppress(SshError):
-            async with self._channel(self._node(node).for_jobs()).runner() as runner:
+            async with self.open_runner(node) as runner:
                 await runner.reserve(reservation)
 
     async def remove(self, node: str, keys: Sequence[AttemptKey]) -> None:
@@ -325,6 +364,8 @@ class SshEngine:
         for key in keys:
             self._logins.started.pop(key, None)
             self._last_logins.pop(key, None)
+            self._failed_transfers.pop(key, None)
+            self.progress.pop(key, None)
         if name in self._replaced and all(node.name != name for node in self._last_logins.values()):
             current = login_key(self._node(name).for_jobs())
             unused = self._replaced.pop(name) - {current}
@@ -354,7 +395,9 @@ class SshEngine:
 
     def _channel(self, node: Node) -> RunnerChannel:
         if login_key(node) not in self._channels:
-            self._channels[login_key(node)] = RunnerChannel(node, self._queue, self._open_pool, self._reports)
+            self._channels[login_key(node)] = RunnerChannel(
+                node, self._queue, self._open_pool, self._reports, self.controller
+            )
         return self._channels[login_key(node)]
 
     async def _open_pool(self) -> Pool:
@@ -370,7 +413,7 @@ class SshEngine:
 
 
 def _open_checkpoints(key: AttemptKey) -> CheckpointStore:
-    return CheckpointStore(JobLogStore(key.queue).checkpoints(key))
+    return CheckpointStore(JobLogStore(key.queue).checkpoints(key.of_rank(0)))
 
 
 install_aliases(__name__)

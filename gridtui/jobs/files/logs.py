@@ -1,6 +1,6 @@
 """Store, read and follow job logs. A log is on its node while the attempt runs, and on the controller afterwards.
 
-<state>/jobs/<queue>/<number>/<index or ->.<attempt>.log       the log
+<state>/jobs/<queue>/<number>/<index or ->.<attempt>.log       the log; <attempt>-<rank> for further nodes
 <state>/jobs/<queue>/<number>/<index or ->.<attempt>/          the outputs, if the job has no `into`
 <state>/jobs/<queue>/<number>/<index or ->.checkpoint/         see checkpoints.py
 <state>/jobs/<queue>/<number>/<index or ->.delivered.json      the files that a project has got back
@@ -12,7 +12,10 @@ import asyncio
 import contextlib
 import os
 import shutil
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator
+from dataclasses import replace
+from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -22,7 +25,7 @@ from ...model import clean, size
 from ..model import ENDED, PLACED, PROJECT_INPUT, Attempt, AttemptKey, JobId, JobState, Spec
 from ..staging import expand_placeholders
 from ..staging.outputs import is_shared_path
-from .streams import StreamSplitter
+from .streams import RankLabeller, StreamSplitter
 
 if TYPE_CHECKING:
     from ..dispatch.engine_set import EngineSet
@@ -84,8 +87,12 @@ class JobLogStore:
 
     def copy(self, key: AttemptKey, spec: Spec) -> str:
         """Copy a stored log to `spec.log`, and return an error message or "". Blocks."""
-        log = self.log(key)
-        if not spec.log or not log.exists():
+        logs = (
+            [(self.log(key.of_rank(rank)), reader) for rank, reader in enumerate(_build_readers(spec))]
+            if spec.log
+            else []
+        )
+        if not (logs := [(log, reader) for log, reader in logs if log.exists()]):
             return ""
         try:
             path = expand_placeholders(spec.log, key.id, spec.name)
@@ -94,11 +101,11 @@ class JobLogStore:
             path.parent.mkdir(parents=True, exist_ok=True)
             part = path.with_name(f".{path.name}.{key}")
             try:
-                with log.open("rb") as source, part.open("wb") as target:
-                    join = StreamSplitter().join if spec.project else bytes
-                    while chunk := source.read(CHUNK_SIZE):
-                        target.write(join(chunk))
-                    target.write(join(b""))
+                with part.open("wb") as target:
+                    for log, feed in logs:
+                        with log.open("rb") as source:
+                            for chunk in chain(iter(partial(source.read, CHUNK_SIZE), b""), [b""]):
+                                target.writelines(data for _, data in feed(chunk))
                 os.replace(part, path)
             finally:
                 part.unlink(missing_ok=True)
@@ -115,7 +122,7 @@ class JobLogStore:
 
     def _path(self, key: AttemptKey, suffix: str) -> Path:
         index = "-" if key.id.index is None else key.id.index
-        return self._root / str(key.id.number) / f"{index}.{key.attempt}{suffix}"
+        return self._root / str(key.id.number) / f"{index}.{key.attempt}{f'-{key.rank}' if key.rank else ''}{suffix}"
 
 
 CHUNK_SIZE = 64 << 10
@@ -123,6 +130,59 @@ MIN_INTERVAL, MAX_INTERVAL = 0.1, 1.0
 """Seconds between reads: right after new output, and after a quiet period."""
 FOLLOW_TIMEOUT = 60.0
 """Seconds without a response after which following fails."""
+
+
+def _build_readers(spec: Spec) -> list[Callable[[bytes], list[tuple[bool, bytes]]]]:
+    """Return a function for each log of an attempt, which turns its chunks into (is standard error, data)."""
+    if spec.has_ranks and (spec.mpi or spec.engine == "ssh"):
+        return [RankLabeller(rank, spec.mpi).feed for rank in range(spec.nodes if spec.engine == "ssh" else 1)]
+    return [StreamSplitter().feed if spec.project else lambda chunk: [(False, chunk)] * bool(chunk)]
+
+
+async def read_streams(
+    queue: Queue,
+    engines: EngineSet,
+    id: JobId,
+    number: int | None,
+    follow: bool,
+    on_unreachable: Callable[[str], None] | None,
+) -> AsyncGenerator[tuple[bool, bytes]]:
+    """Implement `Jobs.read_streams`. Ranks are read one after the other, and followed together."""
+    readers, logs = _build_readers(queue.spec(id.number)), JobLogStore(queue.id)
+
+    async def read(rank: int) -> AsyncIterator[tuple[bool, bytes]]:
+        async for chunk in read_log(queue, logs, engines, id, number, follow, on_unreachable, rank):
+            for pair in readers[rank](chunk):
+                yield pair
+        for pair in readers[rank](b""):
+            yield pair
+
+    if len(readers) == 1 or not follow:
+        for rank in range(len(readers)):
+            async for pair in read(rank):
+                yield pair
+        return
+    arrived: asyncio.Queue[tuple[bool, bytes] | Exception | None] = asyncio.Queue(len(readers))
+
+    async def pump(rank: int) -> None:
+        try:
+            async for pair in read(rank):
+                await arrived.put(pair)
+            await arrived.put(None)
+        except Exception as error:
+            await arrived.put(error)
+
+    tasks = [asyncio.create_task(pump(rank)) for rank in range(len(readers))]
+    try:
+        for _ in tasks:
+            while (item := await arrived.get()) is not None:
+                if isinstance(item, Exception):
+                    raise item
+                yield item
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 async def read_log(
@@ -133,8 +193,9 @@ async def read_log(
     number: int | None,
     follow: bool,
     on_unreachable: Callable[[str], None] | None = None,
+    rank: int = 0,
 ) -> AsyncIterator[bytes]:
-    """Implement `Jobs.logs`."""
+    """Yield the raw log of one rank; see `Jobs.logs`."""
     queue.job(id)  # raises UsageError for an unknown job
     offset, delay, finished = 0, MIN_INTERVAL, 0
     current, requeues = number, 0
@@ -150,6 +211,8 @@ async def read_log(
             await asyncio.sleep(MIN_INTERVAL)  # not placed yet
             continue
         current = attempt.key.attempt
+        if rank:
+            attempt = replace(attempt, key=attempt.key.of_rank(rank), node=attempt.peers[rank - 1])
         if requeues != len(attempt.earlier_nodes):  # the scheduler has started the attempt again, with a new log
             offset, requeues = 0, len(attempt.earlier_nodes)
         if current != job.attempt or (job.state not in PLACED and attempt.ended is not None):
@@ -174,11 +237,13 @@ async def read_log(
             except (SshError, EngineError) as error:
                 if queue.job(id).state not in PLACED:
                     continue  # the dispatcher has stored the log and closed the connection
-                if not follow or on_unreachable is None or (since is not None and clock() - since > FOLLOW_TIMEOUT):
+                # The dispatcher starts a job with ranks again elsewhere.
+                is_late = since is not None and clock() - since > FOLLOW_TIMEOUT and not attempt.peers
+                if not follow or on_unreachable is None or is_late:
                     raise
                 if since is None:
                     since = clock()
-                    on_unreachable(f"{error}; retrying for {FOLLOW_TIMEOUT:g} s")
+                    on_unreachable(f"{error}; retrying{'' if attempt.peers else f' for {FOLLOW_TIMEOUT:g} s'}")
         if not follow:
             return
         await asyncio.sleep(delay)

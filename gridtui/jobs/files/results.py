@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from ...errors import InputError, OutputError, StagingError
+from ...errors import EngineError, InputError, OutputError, StagingError
 from ...model import clean
 from ..model import Attempt, AttemptKey, JobId, Spec, UnfetchedFiles
 from ..queue import Queue
@@ -142,6 +142,33 @@ def deliver(
     except OSError as error:
         raise OutputError(f"{clean(str(into), 300)}: {(error.strerror or str(error)).lower()}") from error
     return move_into_place(into, key, fetched, patterns, taken)
+
+
+def merge_rank(arrived: Path, into: Path, rank: int, names: Sequence[str], known: Sequence[str]) -> list[str]:
+    """Move a rank's files to those of the earlier ranks, and return all names. Another `out.txt` becomes `out.rank1.txt`.
+
+    Blocks. Raises EngineError.
+    """
+    merged = dict.fromkeys(known)
+    try:
+        for name in names:
+            source, path = arrived / name, Path(name)
+            if name in merged:
+                if name.endswith("/") or is_same_file(bytes(source), bytes(into / name)):
+                    continue
+                path = path.with_name(f"{path.stem}.rank{rank}{path.suffix}")
+            if not (into / path.parent).resolve().is_relative_to(into.resolve()):
+                raise EngineError(f"the output {clean(name, 200)} of rank {rank} is below a link")
+            (into / path.parent).mkdir(parents=True, exist_ok=True)
+            if name.endswith("/"):
+                (into / path).mkdir(exist_ok=True)
+            else:
+                source.replace(into / path)
+            merged[name if name.endswith("/") else str(path)] = None
+    except OSError as error:
+        raise EngineError(f"cannot add the outputs of rank {rank}: {error.strerror}") from error
+    shutil.rmtree(arrived, ignore_errors=True)
+    return list(merged)
 
 
 def is_same_file(first: bytes, second: bytes) -> bool:

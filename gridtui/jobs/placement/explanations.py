@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Literal, NamedTuple
 
-from ...model import NOTHING, size
+from ...model import NOTHING, duration, size
 from ..model import Needs, ReadyJobs, SandboxLevel
 from ..sandbox import choose_level
-from .index import STEPS, InputSizes, NodeMatcher, input_distance
+from .distances import USUAL_RATE, choose_close, find_latency, weigh_transfer
+from .index import STEPS, InputSizes, NodeMatcher, count_missing
 from .offers import NOT_CONTACTED, PENDING_REASONS, NodeOffer
 from .rules import (
     EPSILON,
@@ -56,6 +58,7 @@ def explain(
     index: int | None = None,
     inputs: InputSizes = NOTHING,
     kept: Mapping[str, NodeReservation] = NOTHING,
+    knows_caches: bool = True,
 ) -> list[NodeExplanation]:
     """Return one explanation per node, by score and then name. `index` is the array element; `kept` has reservations by node."""
     names = frozenset(match(submission.spec.where)) if submission.spec.where else None
@@ -70,10 +73,14 @@ def explain(
         if offer.owned_by in voters:
             obstacles[offer.node].insert(0, _VOTED)
     # After a failure a job waits for other nodes, even full ones, if any are suitable.
-    elsewhere = bool(failed) and any(
-        not find_obstacles(submission.spec, without_own_jobs(offer), names is None or offer.node in names, now)
-        for offer in offers
-        if offer.node not in failed and offer.owned_by not in voters
+    elsewhere = (
+        bool(failed)
+        and submission.spec.nodes == 1
+        and any(
+            not find_obstacles(submission.spec, without_own_jobs(offer), names is None or offer.node in names, now)
+            for offer in offers
+            if offer.node not in failed and offer.owned_by not in voters
+        )
     )
     explanations = []
     for offer in offers:
@@ -85,7 +92,7 @@ def explain(
                 reason = ["reserved for this job", *reason] if reason else []
             elif not reason and find_obstacles(submission.spec, after_reserving(offer, reservation.needs), True, now):
                 reason = [f"reserved for job {reservation.number}"]
-        text = "; ".join(reason) or _describe_fit(submission, offer, inputs)
+        text = "; ".join(reason) or _describe_fit(submission, offer, inputs, knows_caches)
         text += f"; policy: {offer.policy}" if offer.policy else ""
         explanations.append(
             NodeExplanation(
@@ -93,10 +100,36 @@ def explain(
             )
         )
     explanations.sort(key=lambda explanation: (-explanation.score, explanation.node))
+    if submission.spec.nodes > 1:
+        return _explain_ranks(explanations, {offer.node: offer for offer in offers}, submission.spec.nodes, failed)
     if explanations and explanations[0].answer == "could":
         first = explanations[0]
         explanations[0] = NodeExplanation(first.node, "chosen", first.score, first.reason)
     return explanations
+
+
+def _explain_ranks(
+    explanations: Sequence[NodeExplanation], offers: Mapping[str, NodeOffer], count: int, avoided: frozenset[str]
+) -> list[NodeExplanation]:
+    fitting = [offers[explanation.node] for explanation in explanations if explanation.answer != "no"]
+    chosen = choose_close(fitting, count, avoided)[0] if len(fitting) >= count else []
+
+    def extend(own: NodeExplanation) -> NodeExplanation:
+        if own.answer == "no":
+            return own
+        if not chosen:
+            return replace(
+                own, answer="no", score=0.0, reason=f"only {len(fitting)} of {count} nodes are free; {own.reason}"
+            )
+        offer = offers[own.node]
+        seconds, is_measured, name = max(
+            (*find_latency(offer, other), other.node) for other in chosen if other is not offer
+        )
+        text = f"{'' if is_measured else 'an estimated '}{seconds * 1000:.1f} ms to {name}"
+        text = f"{own.reason}, {f'cannot reach {name}' if math.isinf(seconds) else text}"
+        return replace(own, answer="chosen" if any(other is offer for other in chosen) else "could", reason=text)
+
+    return sorted(map(extend, explanations), key=lambda explanation: explanation.answer != "chosen")
 
 
 class _WaitCause(NamedTuple):
@@ -110,6 +143,7 @@ class _WaitCause(NamedTuple):
 
 _CLOSED_HINTS = {
     "down": "",
+    "asleep": "`gridtui wake` or `gridtui_power: auto` wakes nodes",
     "drained": "`gridtui job undrain` ends the drain",
     "in quarantine": "`gridtui job undrain` ends the quarantine",
     "in maintenance": "`gridtui maintenance --end` ends the maintenance",
@@ -136,16 +170,20 @@ def explain_wait(submission: ReadyJobs, offers: Sequence[NodeOffer], match: Node
     if reason := _too_large(spec.needs, offers, matching):
         return reason
     groups: dict[tuple[bool, str], list[tuple[str, _WaitCause]]] = {}
+    free = 0
     for offer in offers:
         cause = _find_cause(submission, offer, now)
-        if cause is None:
+        if cause is not None:
+            groups.setdefault((bool(offer.closed), cause.many), []).append((offer.node, cause))
+        elif (free := free + 1) >= spec.nodes:
             return "other jobs are ahead in the queue"
-        groups.setdefault((bool(offer.closed), cause.many), []).append((offer.node, cause))
     order = sorted(groups, key=lambda key: (key[0], -len(groups[key]), key[1]))
-    parts = [_summarise(groups[key]) for key in order[:3]]
+    parts = [f"needs {spec.nodes} nodes, {free} free"] * (spec.nodes > 1) + [
+        _summarise(groups[key]) for key in order[:3]
+    ]
     if len(order) > 3:
         parts.append(f"{len(order) - 3} other reasons")
-    if hint := groups[order[0]][0][1].help:
+    if order and (hint := groups[order[0]][0][1].help):
         parts.append(hint)
     return "; ".join(parts)
 
@@ -189,7 +227,9 @@ def _find_cause(submission: ReadyJobs, offer: NodeOffer, now: float) -> _WaitCau
         return _WaitCause("the result from {} needs another owner", "the results from {} need another owner")
     found = find_obstacles(submission.spec, offer, True, now)
     if not found:
-        if any(offer.node not in submission.avoid.get(index, ()) for index in submission.ready):
+        if submission.spec.nodes > 1 or any(
+            offer.node not in submission.avoid.get(index, ()) for index in submission.ready
+        ):
             return None
         return _WaitCause("an earlier attempt failed on {}", "earlier attempts failed on {}")
     state, _, detail = offer.closed.partition(": ")
@@ -252,7 +292,7 @@ def _summarise(found: Sequence[tuple[str, _WaitCause]]) -> str:
 
 
 def _score(submission: ReadyJobs, offer: NodeOffer, inputs: InputSizes) -> float:
-    near = 1.0 / (1 + input_distance(inputs, offer.holds)) if inputs else 1.0
+    near = 1.0 / (1 + weigh_transfer(count_missing(inputs, offer), offer)) if inputs else 1.0
     full = _fullness(offer)
     step = int(full * STEPS) / STEPS
     capacity = step if submission.spec.pack else 1.0 - step
@@ -264,7 +304,7 @@ def _fullness(offer: NodeOffer) -> float:
     return min(1.0, max(0.0, 1.0 - offer.cpus_open / offer.cpus)) if offer.cpus else 1.0
 
 
-def _describe_fit(submission: ReadyJobs, offer: NodeOffer, inputs: InputSizes) -> str:
+def _describe_fit(submission: ReadyJobs, offer: NodeOffer, inputs: InputSizes, knows_caches: bool) -> str:
     parts = [f"{format_cpus(max(0.0, offer.cpus_free))} of {format_cpus(offer.cpus)} cpus free"]
     if submission.spec.needs.memory and offer.memory_free is not None:
         parts.append(f"{size(offer.memory_free)} of memory free")
@@ -272,8 +312,13 @@ def _describe_fit(submission: ReadyJobs, offer: NodeOffer, inputs: InputSizes) -
         cards = find_candidates(submission.spec.needs, offer.gpus)
         parts.append(f"{sum(not (gpu.taken or gpu.busy) for gpu in cards)} of {len(cards)} GPUs free")
     if inputs:
-        cached = sum(bytes_ for digest, bytes_ in inputs.items() if digest in offer.holds)
-        parts.append(f"holds {size(cached)} of {size(sum(inputs.values()))} of its inputs")
+        missing, total, rate = count_missing(inputs, offer), sum(inputs.values()), offer.network.rate
+        parts += [f"holds {size(total - missing)} of {size(total)} of its inputs"] * knows_caches
+        if weigh_transfer(missing, offer):
+            needed = f"{'' if knows_caches else 'up to '}{duration(max(1, missing / (rate or USUAL_RATE)))}"
+            parts.append(
+                f"{needed} to send {size(missing)} at {'' if rate else 'an assumed '}{size(rate or USUAL_RATE)}/s"
+            )
     if submission.spec.idle is not None and offer.owner.idle is None:
         parts.append("the node checks for user activity")
     if (level := choose_level(submission.spec.sandbox, offer.levels)) is not None:

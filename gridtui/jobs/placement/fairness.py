@@ -97,7 +97,7 @@ def reserve_ahead(
     )
     if not _free_fraction(needs, found[0][0]):  # a large job that partly fits needs only one node
         wanted *= 1 + int(max(0.0, now - max(submission.submitted, served)) / SPREAD_AFTER)
-    wanted, cost, reservations = min(wanted, MAX_JOBS), job_weight(needs), dict[str, Reservation]()
+    wanted, cost, reservations = min(wanted * spec.nodes, MAX_JOBS), job_weight(needs), dict[str, Reservation]()
     nodes = deque(later for _, later in found[:MAX_RESERVED_NODES])
     while nodes and wanted:
         offer = nodes.popleft()
@@ -110,7 +110,7 @@ def reserve_ahead(
         gpus = (*old.gpus, *(choose_gpus(needs, offer.gpus) or ()))
         reservations[offer.node] = replace(old, cpus=old.cpus + needs.cpus, memory=old.memory + needs.memory, gpus=gpus)
         offer = after_reserving(offer, needs)
-        if not find_obstacles(spec, offer, True, now):
+        if spec.nodes == 1 and not find_obstacles(spec, offer, True, now):
             nodes.append(offer)
     return reservations
 
@@ -138,7 +138,7 @@ def _after_placements(
         {submission.number: submission for submission in ready},
         {offer.node: offer for offer in offers},
     )
-    for placement in placed:
+    for placement in (rank for first in placed for rank in (first, *first.peers)):
         by_node[placement.node] = after_reserving(by_node[placement.node], by_number[placement.id.number].spec.needs)
     for number, count in Counter(other.id.number for other in placed).items():
         submission = by_number[number]

@@ -13,48 +13,43 @@ from types import MappingProxyType
 
 from ..model import Idle, Needs, ReadyJobs, Sandbox, SandboxLevel, Spec
 from ..sandbox import choose_level
+from .distances import choose_close, weigh_transfer
 from .offers import NodeOffer, OfferedGpu
 from .rules import EPSILON, choose_gpus, find_candidates, gpu_fits, idle_obstacle, job_weight, take_gpus
 
 InputSizes = Mapping[str, int]
 """Bytes by input digest."""
-NEGLIGIBLE_BYTES = 4 << 20
-"""Missing input bytes that are negligible."""
 
 
-def _distance_step(missing: int) -> int:
-    """Scale missing bytes logarithmically, so that free capacity decides between nodes that lack 2.5 GB and 3 GB."""
-    return (missing // NEGLIGIBLE_BYTES).bit_length()
-
-
-def input_distance(inputs: InputSizes, holds: Collection[str]) -> int:
-    """Return how much of the inputs a node lacks, on that scale."""
-    return _distance_step(sum(size for digest, size in inputs.items() if digest not in holds))
+def count_missing(inputs: InputSizes, offer: NodeOffer) -> int:
+    """Return the bytes of the inputs that a node lacks."""
+    return sum(size for digest, size in inputs.items() if digest not in offer.holds)
 
 
 class InputLocations:
     """The nodes that have cached each input of one round."""
 
-    def __init__(self, inputs: Iterable[InputSizes], holds: Sequence[frozenset[str]]) -> None:
+    def __init__(self, inputs: Iterable[InputSizes], offers: Sequence[NodeOffer]) -> None:
+        self._offers, self._with_rate = offers, [node for node, offer in enumerate(offers) if offer.network.rate]
         wanted = frozenset(digest for sizes in inputs for digest in sizes)
         self._nodes: dict[str, list[int]] = {}
         if wanted:
-            for node, cached in enumerate(holds):
-                for digest in wanted & cached:
+            for node, offer in enumerate(offers):
+                for digest in wanted & offer.holds:
                     self._nodes.setdefault(digest, []).append(node)
 
     def by_distance(self, inputs: InputSizes) -> list[int]:
-        """Return node sets, nearest first. Nodes that would need about the whole transfer are omitted."""
+        """Return node sets, by the time to send them the inputs."""
         total = sum(inputs.values())
-        held: dict[int, int] = {}
+        held = dict.fromkeys(self._with_rate, 0)
         for digest, size in inputs.items():
             for node in self._nodes.get(digest, ()):
                 held[node] = held.get(node, 0) + size
-        farthest = _distance_step(total)
-        sets: dict[int, int] = {}
+        others = (1 << len(self._offers)) - 1 - sum(1 << node for node in held)
+        sets = {weigh_transfer(total, NodeOffer("")): others}
         for node, size in held.items():
-            if (far := _distance_step(total - size)) < farthest:
-                sets[far] = sets.get(far, 0) | 1 << node
+            far = weigh_transfer(total - size, self._offers[node])
+            sets[far] = sets.get(far, 0) | 1 << node
         return [sets[far] for far in sorted(sets)]
 
 
@@ -232,7 +227,7 @@ class NodeIndex:
         )
         self._disk = CapacityIndex({need.disk for need in needs}, [_or_unknown(offer.disk_free) for offer in offers])
         self._gpus = GpuIndex(needs, offers)
-        self._locations = InputLocations(inputs.values(), [offer.holds for offer in offers])
+        self._locations = InputLocations(inputs.values(), offers)
         self._job_slots = [offer.job_slots for offer in offers]
         self._open = self._set(at for at, offer in enumerate(offers) if not offer.closed)
         self._with_slots = self._set(at for at, offer in enumerate(offers) if offer.job_slots > 0)
@@ -340,6 +335,23 @@ class NodeIndex:
         while not (found := nodes & fullness[at]):
             at += 1
         return (found & -found).bit_length() - 1
+
+    def choose_ranks(self, profile: JobProfile, count: int, avoided: Collection[str]) -> list[int]:
+        """Return the nodes for a job on several, or none if it has to wait. Only closeness outweighs the order of `choose_node`."""
+
+        def choose(nodes: int) -> tuple[list[NodeOffer], bool]:
+            def weigh(at: int) -> tuple[int, int]:
+                far = next((far for far, near in enumerate(profile.preferred) if near >> at & 1), 0)
+                return far, -self._full[at] if profile.pack else self._full[at]
+
+            return choose_close([self.offers[at] for at in sorted(members(nodes), key=weigh)], count, avoided)
+
+        if (fitting := self.fitting(profile)).bit_count() < count:
+            return []
+        chosen, is_connected = choose(fitting)
+        if not is_connected and choose(fitting | self.possible(profile))[1]:
+            return []
+        return [self._number[offer.node] for offer in chosen]
 
     def closest_fit(self, profile: JobProfile, nodes: int, stay: str = "") -> int:
         """Return the node that lacks the least of the job's needs, preferring `stay` on a tie."""

@@ -12,11 +12,12 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_right
-from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
 
 from ..._base.compat import install_aliases
 from ...model import Node, Sample, Status, duration
+from ...monitor.network import Machine, split_interfaces
 from ...monitor.probes.gpus import BUSY_PERCENT, Gpu
 from ..engines.protocol import NodeCapabilities, OwnerPolicy, Reservation
 from ..model import JobLimits, Needs, SandboxLevel
@@ -131,6 +132,19 @@ class OwnerActivity:
 
 
 @dataclass(frozen=True, slots=True)
+class NetworkPlace:
+    """Where a node is on the network; see `distances.py`. Zero means unknown."""
+
+    rate: float = 0.0
+    """Bytes per second for inputs."""
+    rtt: float = 0.0
+    """From the controller."""
+    subnet: str = ""
+    latency: Mapping[str, float] = field(default_factory=dict, hash=False)
+    blocked: frozenset[str] = frozenset()
+
+
+@dataclass(frozen=True, slots=True)
 class NodeOffer:
     """One node's resources and availability."""
 
@@ -169,6 +183,7 @@ class NodeOffer:
     """See `Node.owner`."""
     policy: OwnerPolicy | None = None
     limits: JobLimits | None = None
+    network: NetworkPlace = NetworkPlace()
 
     @property
     def cpus_reserved(self) -> float:
@@ -223,6 +238,7 @@ def build_offer(
     suspect: bool = False,
     trace: LoadTrace | None = None,
     others: LoadTrace | None = None,
+    machine: Machine | None = None,
     now: float,
 ) -> NodeOffer:
     """Build a node's offer. `barred` is a reason to accept no jobs (drained, in quarantine); `capabilities` comes from the engine.
@@ -269,6 +285,18 @@ def build_offer(
         owned_by=status.node.owner,
         policy=policy,
         limits=capabilities.limits if capabilities is not None else None,
+        network=_locate(status, machine or Machine()),
+    )
+
+
+def _locate(status: Status, machine: Machine) -> NetworkPlace:
+    interfaces = split_interfaces(status.facts.interfaces[:1]) if status.facts else ()
+    return NetworkPlace(
+        min(filter(None, (machine.rate, status.node.bwlimit)), default=0.0),
+        status.trips.min or 0.0,
+        str(interfaces[0].address.network) if interfaces else "",
+        machine.latency,
+        frozenset(filter(machine.cannot_reach, machine.blocked)),
     )
 
 
@@ -277,7 +305,7 @@ def _closed_reason(status: Status, cpus: float, capabilities: NodeCapabilities |
     if status.node.maintenance or status.verdict.maintenance:
         return IN_MAINTENANCE
     if reach.failed is not None:
-        return f"down: {reach.error or reach.failed.value}"
+        return "asleep" if status.verdict.asleep else f"down: {reach.error or reach.failed.value}"
     if reach.pending and reach.error:
         return reach.error
     if reach.pending or status.sample is None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from heapq import heapify, heappop, heappush, heapreplace
 from types import MappingProxyType
 
@@ -229,7 +229,10 @@ class _PlacementRound:
             if self._place(turn, profile):
                 if requested:
                     self._licences.take(requested)
-                turns.record_placement(profile.cost, last=not turn.allowance or turn.next >= len(turn.submission.ready))
+                turns.record_placement(
+                    profile.cost * turn.submission.spec.nodes,
+                    last=not turn.allowance or turn.next >= len(turn.submission.ready),
+                )
             elif self._nodes.is_full():
                 for first in turns.next_per_user():
                     self._reserve_if_due(first)
@@ -249,22 +252,33 @@ class _PlacementRound:
         nodes = fitting = node_index.fitting(profile)
         if not fitting:
             return False
-        if submission.avoid or submission.voters:
+        chosen: Sequence[int] = ()
+        if submission.spec.nodes > 1:
+            avoided = submission.avoid.get(submission.ready[turn.next], ())
+            if not (chosen := node_index.choose_ranks(profile, submission.spec.nodes, avoided)):
+                return False
+        elif submission.avoid or submission.voters:
             nodes = self._skip(turn, profile, fitting)
             if not nodes:
                 return False
         index = submission.ready[turn.next]
         turn.next += 1
         turn.allowance -= 1
-        node = node_index.choose_node(profile, fitting, nodes)
-        level = profile.levels[node]
-        assert level is not None
-        gpus = node_index.take(profile, node)
         self._served[submission.user] = self._now
-        offer = node_index.offers[node]
-        limits = offer.limits and offer.limits.for_sandbox(submission.spec.sandbox)
-        self._placements.append(Placement(JobId(submission.number, index), offer.node, level, gpus, limits))
+        id = JobId(submission.number, index)
+        placement = self._take(
+            id, turn, profile, chosen[0] if chosen else node_index.choose_node(profile, fitting, nodes)
+        )
+        if chosen:
+            placement = replace(placement, peers=tuple(self._take(id, turn, profile, node) for node in chosen[1:]))
+        self._placements.append(placement)
         return True
+
+    def _take(self, id: JobId, turn: SubmissionTurn, profile: JobProfile, node: int) -> Placement:
+        level, offer = profile.levels[node], self._nodes.offers[node]
+        assert level is not None
+        limits = offer.limits and offer.limits.for_sandbox(turn.submission.spec.sandbox)
+        return Placement(id, offer.node, level, self._nodes.take(profile, node), limits)
 
     def _skip(self, turn: SubmissionTurn, profile: JobProfile, fitting: int) -> int:
         """Advance to the next job that has usable nodes, and return them. A job avoids nodes where it failed, if others exist."""
@@ -293,9 +307,9 @@ class _PlacementRound:
                 self._licences.take(turn.submission.spec.licences)
             else:
                 nodes = self._possible(turn, profile)
-                if not nodes:
+                if nodes.bit_count() < turn.submission.spec.nodes:
                     continue
-                self._reserve(turn, profile, self._nodes.closest_fit(profile, nodes, name))
+                self._reserve(turn, profile, nodes, name)
             used[user] = used.get(user, 0.0) + profile.cost
 
     def _possible(self, turn: SubmissionTurn, profile: JobProfile) -> int:
@@ -318,13 +332,16 @@ class _PlacementRound:
             return False
         profile = self._profile(turn)
         nodes = self._possible(turn, profile)
-        if not nodes or self._nodes.fitting(profile):  # it fits, but has failed there
-            return False
-        self._reserve(turn, profile, self._nodes.closest_fit(profile, nodes))
+        if not self._nodes.fitting(profile).bit_count() < submission.spec.nodes <= nodes.bit_count():
+            return False  # if it fits, it has failed there
+        self._reserve(turn, profile, nodes)
         return True
 
-    def _reserve(self, turn: SubmissionTurn, profile: JobProfile, node: int) -> None:
-        self._nodes.reserve(profile, node)
+    def _reserve(self, turn: SubmissionTurn, profile: JobProfile, nodes: int, stay: str = "") -> None:
+        for _ in range(turn.submission.spec.nodes):
+            node = self._nodes.closest_fit(profile, nodes, stay)
+            self._nodes.reserve(profile, node)
+            nodes &= ~(1 << node)
         self._licences.take(turn.submission.spec.licences)  # otherwise a small job's licence cancels the reservation
         self._reserving_users.add(turn.submission.user)
         self.kept[turn.submission.number] = self._nodes.offers[node].node

@@ -82,7 +82,8 @@ def prioritise(tx: QueueTransaction, ids: Sequence[JobId], priority: int) -> lis
     changed, handed_over = [], []
     for number in dict.fromkeys(id.number for id in _validate_ids(tx, ids)):
         if tx.cursor.execute(
-            "SELECT 1 FROM submission WHERE number = ? AND queued + held = 0 AND engine_queued + engine_held > 0",
+            "SELECT 1 FROM submission WHERE number = ? AND queued + held = 0 AND engine_queued + engine_held > 0"
+            " AND EXISTS (SELECT 1 FROM attempt WHERE number = ?1 AND self_placed)",
             (number,),
         ).fetchone():
             handed_over.append(number)

@@ -8,6 +8,7 @@ from ..._base.store.database import Database
 from ...model import clean
 from ..model import AttemptKey
 from .queries import select_engines
+from .schema import name_peers
 from .transaction import ACTIVE, element_of
 
 _KEY = "number = ? AND element = ? AND attempt = ?"
@@ -31,10 +32,8 @@ class EngineRecords:
 
     def used_nodes(self, engine: str) -> set[str]:
         """Return the nodes that have had attempts of the engine, or of an unrecorded one."""
-        return {
-            name
-            for (name,) in self._database.rows("SELECT DISTINCT node FROM attempt WHERE engine IN (?, '')", (engine,))
-        }
+        rows = self._database.rows("SELECT DISTINCT node, peers FROM attempt WHERE engine IN (?, '')", (engine,))
+        return {name for node, peers in rows for name in (node, *name_peers(peers))}
 
     def used(self, since: float = 0.0) -> list[str]:
         """Return the self-placing engines that got attempts after `since`, and may still have some."""

@@ -49,6 +49,7 @@ def hold_lease(directory: Path) -> Iterator[None]:
             "engines": True,
             "projects": True,
             "cards": True,
+            "ranks": True,
         }
         files.write_json(directory / f"{NAME}.json", document)
         try:
@@ -98,7 +99,7 @@ def read_last_heartbeat(directory: Path) -> float | None:
 
 
 def require_support(directory: Path, feature: str, action: str) -> None:
-    """Raise UsageError if the lease holder is of a version that lacks `engines`, `projects` or `cards`."""
+    """Raise UsageError if the lease holder is of a version that lacks `engines`, `projects`, `cards` or `ranks`."""
     holder = read_holder(directory)
     if holder and (document := files.read_json(directory / f"{NAME}.json")) and feature not in document:
         raise UsageError(

@@ -38,7 +38,7 @@ from .model import (
     SubmissionQuery,
     unknown_job_error,
 )
-from .schema import attempt_column
+from .schema import attempt_column, name_peers
 from .transaction import ACTIVE, SHOWN_STATES, STATES, PendingState, element_of, job_id
 from .transitions import decode_files, decode_item, is_due
 
@@ -46,9 +46,9 @@ if TYPE_CHECKING:
     import sqlite3
 
 _JOB = "number, element, state, item, attempt, node, exit, why, started, ended, not_before, "
-_JOB += ", ".join(map(attempt_column, ("engine", "engine_id", "gpus")))
+_JOB += ", ".join(map(attempt_column, ("engine", "engine_id", "gpus", "peers")))
 _ATTEMPT = "a.number, a.element, a.attempt, a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.level, a.cpu, a.memory, a.fetched, a.kept"
-_ATTEMPT += ", a.engine, a.engine_id, a.earlier_nodes, a.verdict, a.limits, a.gpus"
+_ATTEMPT += ", a.engine, a.engine_id, a.earlier_nodes, a.verdict, a.limits, a.gpus, a.peers"
 _PROGRESS = "number, name, user, priority, submitted, stage, is_array, cpus, awaited, started, ended, waits, "
 _PROGRESS += ", ".join(STATES)
 _LABELLED = "(labels <> '{}' AND EXISTS (SELECT 1 FROM json_each(labels) one WHERE instr(lower(one.key || '=' || one.value), ?)))"
@@ -121,8 +121,8 @@ def select_jobs(cursor: sqlite3.Cursor, query: JobQuery) -> list[Job]:
             where.append(f"number IN (SELECT number FROM submission WHERE {column} = ?)")
             values.append(value)
     if node := query.get("node"):
-        where.append("node = ?")
-        values.append(node)
+        where.append(f"(node = ? OR instr({attempt_column('peers')}, ?))")
+        values += node, json.dumps(node)
     direction = "DESC" if query.get("newest") else "ASC"
     order = f"ORDER BY number {direction}, element {direction}"
     sql, page = " AND ".join(where) or "1", _page(query)
@@ -153,7 +153,7 @@ def select_job(cursor: sqlite3.Cursor, id: JobId) -> Job:
 
 def _build_job(row: tuple[Any, ...], submissions: _SubmissionFields) -> Job:
     number, element, state, item, attempt, node, exit_status, reason, started, ended, not_before, *rest = row
-    engine, engine_id, gpus = rest
+    engine, engine_id, gpus, peers = rest
     name, user, submitted, priority, cpus, wait_reason, labels, waits = submissions[number]
     if waits and state in ("queued", "held"):
         reason = waits
@@ -182,6 +182,7 @@ def _build_job(row: tuple[Any, ...], submissions: _SubmissionFields) -> Job:
         engine=engine or "",
         engine_id=engine_id or "",
         gpus=_name_gpus(gpus),
+        peers=name_peers(peers),
     )
 
 
@@ -228,7 +229,7 @@ def select_leftovers(cursor: sqlite3.Cursor, queue: str, number: int) -> list[At
 
 def _build_attempt(queue: str, row: tuple[Any, ...]) -> Attempt:
     number, element, attempt, node, placed_at, started, ended, status, cause, reason, level, cpu, memory, *rest = row
-    path, kept, engine, engine_id, earlier_nodes, verdict, limits, gpus = rest
+    path, kept, engine, engine_id, earlier_nodes, verdict, limits, gpus, peers = rest
     enforced, unlimited = json.loads(limits) if limits else ((), "")
     key = AttemptKey(queue, job_id(number, element), attempt)
     cause = Cause(cause) if cause else None
@@ -252,6 +253,7 @@ def _build_attempt(queue: str, row: tuple[Any, ...]) -> Attempt:
         ResultVerdict(verdict) if verdict else None,
         JobLimits(tuple(enforced), unlimited) if limits else None,
         _name_gpus(gpus),
+        name_peers(peers),
     )
 
 
@@ -305,11 +307,12 @@ def select_engines(cursor: sqlite3.Cursor) -> list[str]:
 
 def select_by_node(cursor: sqlite3.Cursor) -> dict[tuple[str, str], list[JobId]]:
     found: dict[tuple[str, str], list[JobId]] = {}
-    for engine, node, number, element in cursor.execute(
-        f"SELECT a.engine, a.node, number, element FROM {_ACTIVE_JOBS} CROSS JOIN attempt a USING (number, element, attempt)"
+    for engine, node, peers, number, element in cursor.execute(
+        f"SELECT a.engine, a.node, a.peers, number, element FROM {_ACTIVE_JOBS} CROSS JOIN attempt a USING (number, element, attempt)"
         f" WHERE {_IS_ACTIVE} AND a.node <> '' AND a.ended IS NULL ORDER BY number, element"
     ):
-        found.setdefault((engine or "ssh", node), []).append(job_id(number, element))
+        for name in (node, *name_peers(peers)):
+            found.setdefault((engine or "ssh", name), []).append(job_id(number, element))
     return found
 
 
@@ -444,20 +447,20 @@ def select_gpu_hours(cursor: sqlite3.Cursor, since: float, until: float) -> list
     seconds = "min(coalesce(a.ended, ?2), ?2) - max(a.started, ?1) AS seconds"
     wanted = "a.started < ?2 AND (a.gpus <> '' OR a.self_placed)"
     rows = cursor.execute(
-        "SELECT number, node, sum(seconds) FROM ("
-        f"SELECT a.number, a.node, {seconds} FROM attempt a INDEXED BY attempt_ended WHERE a.ended > ?1 AND {wanted} UNION ALL"
-        f" SELECT a.number, a.node, {seconds} FROM {_ACTIVE_JOBS} CROSS JOIN attempt a USING (number, element, attempt)"
-        f" WHERE {_IS_ACTIVE} AND a.ended IS NULL AND {wanted}) GROUP BY number, node",
+        "SELECT number, node, peers, sum(seconds) FROM ("
+        f"SELECT a.number, a.node, a.peers, {seconds} FROM attempt a INDEXED BY attempt_ended WHERE a.ended > ?1 AND {wanted} UNION ALL"
+        f" SELECT a.number, a.node, a.peers, {seconds} FROM {_ACTIVE_JOBS} CROSS JOIN attempt a USING (number, element, attempt)"
+        f" WHERE {_IS_ACTIVE} AND a.ended IS NULL AND {wanted}) GROUP BY number, node, peers",
         (since, until),
     ).fetchall()
     found = []
-    for number, node, total in rows:
+    for number, node, peers, total in rows:
         user, amount = cursor.execute(
             "SELECT user, coalesce(nullif(json_extract(body, '$.needs.gpu_share'), 0), json_extract(body, '$.needs.gpus'))"
             " FROM submission JOIN spec USING (number) WHERE number = ?",
             (number,),
         ).fetchone()
-        found += [(user, node, amount * total / 3600)] if amount else []
+        found += [(user, name, amount * total / 3600) for name in (node, *name_peers(peers)) if amount]
     return found
 
 

@@ -33,6 +33,7 @@ from ..model import (
     UnfetchedFiles,
 )
 from . import control, lease, nodes, queries, schema, submissions, transitions, verification
+from .controllers import ControllerRecords
 from .engines import EngineRecords
 from .lease import DispatcherInfo, WakeSocket
 from .model import (
@@ -70,6 +71,7 @@ class Queue:
         self._specs = SpecCache()
         self._ready: ReadyCache | None = None
         self.engines = EngineRecords(database)
+        self.controllers = ControllerRecords(database)
         self.id: str = database.value("SELECT id FROM queue")
         """Eight hexadecimal digits that prefix all attempt keys."""
 
@@ -125,6 +127,8 @@ class Queue:
             lease.require_support(self._directory, "projects", "submit a project or checkpoints")
         if any(other.spec.needs.gpu_share or other.spec.needs.gpu_id for other in batch):
             lease.require_support(self._directory, "cards", "share or choose a GPU")
+        if any(other.spec.has_ranks for other in batch):
+            lease.require_support(self._directory, "ranks", "run on several nodes")
         user = user or _login()
         numbers: dict[str, int] = {}
         found = []
@@ -254,6 +258,19 @@ class Queue:
             return []
         with self._transaction(now) as tx:
             return transitions.place(tx, placements, lambda number: self._specs.get(tx.cursor, number), engine)
+
+    def hand_over(self, placements: Sequence[Placement], now: float) -> list[StartRequest]:
+        """Like `place`, for the backlogs of nodes. The jobs stay queued."""
+        with self._transaction(now) as tx:
+            orders = transitions.place(tx, placements, lambda number: self._specs.get(tx.cursor, number), "ssh")
+            transitions.move_to_backlog(tx, orders)
+            return orders
+
+    def take_back(self, keys: Sequence[AttemptKey], now: float) -> None:
+        """Undo `hand_over` for attempts that their nodes have not started and no longer have."""
+        if keys:
+            with self._transaction(now) as tx:
+                transitions.take_back(tx, keys)
 
     def orders(self, keys: Sequence[AttemptKey]) -> list[StartRequest]:
         """Rebuild the orders of placed attempts, to send them again."""
@@ -469,6 +486,12 @@ class Queue:
         """Count jobs by state, from stored totals."""
         found = queries.extract_totals(self._database.rows("SELECT what, jobs FROM total"), "jobs")
         return queries.merge_counts(found.items())
+
+    def count_waiting(self, number: int | None = None) -> int:
+        """Count the queued jobs that no node or scheduler has yet, of one submission or of all."""
+        if number is None:
+            return self._database.value("SELECT jobs FROM total WHERE what = 'jobs queued'") or 0
+        return self._database.value("SELECT queued FROM submission WHERE number = ?", (number,)) or 0
 
     def usage(self, since: float, until: float, step: float) -> list[float]:
         """Return the mean reserved CPUs per `step` seconds. Raises UsageError for an invalid range."""

@@ -217,7 +217,7 @@ def _failed_nodes(
     """Return the nodes with failed attempts, for one queued element or for all."""
     avoid: dict[int | None, frozenset[str]] = {}
     for element, node in cursor.execute(
-        "SELECT DISTINCT a.element, a.node FROM attempt a JOIN job j USING (number, element)"
+        "SELECT DISTINCT a.element, coalesce(nullif(a.culprit, ''), a.node) FROM attempt a JOIN job j USING (number, element)"
         " WHERE a.number = ?1 AND a.bad = 1 AND j.state = 'queued' AND (a.element = ?2 OR ?2 IS NULL)",
         (number, stored),
     ):

@@ -49,7 +49,7 @@ def apply_reports(tx: QueueTransaction, reports: Sequence[AttemptReport], engine
         key = report.key
         if key.queue != tx.queue:
             continue  # belongs to another controller
-        row = load_row(tx, key.id)
+        row = None if key.rank else load_row(tx, key.id)  # the dispatcher combines the ranks of current attempts
         current = row is not None and row.attempt == key.attempt and row.state in ACTIVE
         if row and current and row.engine not in ("", engine):
             continue  # two engines may see the same nodes
@@ -63,7 +63,7 @@ def apply_reports(tx: QueueTransaction, reports: Sequence[AttemptReport], engine
         if row is None or not current:
             if report.phase is not Phase.UNKNOWN:
                 # With stored files, RUNNING is outdated: the reply to a start may arrive after the end.
-                has_files = report.phase is not Phase.LOST and _has_files(tx, key)
+                has_files = report.phase is not Phase.LOST and not key.rank and _has_files(tx, key)
                 (actions.keep if has_files else actions.remove).append(key)
         elif row.ended is not None:
             # Ended but not published, and reported again after a dispatcher restart.
@@ -132,11 +132,16 @@ def _has_files(tx: QueueTransaction, key: AttemptKey) -> bool:
 def _apply_report(tx: QueueTransaction, row: JobRow, report: AttemptReport, actions: ReportActions) -> None:
     before, row = row, _record_location(tx, row, report)
     if report.phase is Phase.ENDED:
+        if row.peers:
+            tx.cursor.execute(
+                "UPDATE attempt SET culprit = ? WHERE number = ? AND element = ? AND attempt = ?",
+                (report.node, row.number, row.element, row.attempt),
+            )
         _record_end(tx, row, report, actions)
     elif report.phase is Phase.LOST:
         record_loss(tx, row, report.why or "lost with its node", may_return=not row.self_placed)
-        if row.self_placed:
-            actions.remove.append(report.key)  # before the scheduler can requeue it
+        if row.self_placed or row.peers:
+            actions.remove.append(report.key)  # before a scheduler can requeue it
     elif report.phase is Phase.UNKNOWN:
         if row.request == "cancel":
             finish_job(tx, row, JobState.CANCELLED, "cancelled")
@@ -201,7 +206,7 @@ def _record_start(tx: QueueTransaction, row: JobRow, report: AttemptReport) -> f
     """Record and return the start time on the controller's clock. Nodes report only durations."""
     if row.started is not None:
         return row.started
-    started = max(row.placed, min(tx.now, tx.now - (report.elapsed or 0.0)))
+    started = max(row.placed, min(tx.now, tx.now - (report.age or report.elapsed or 0.0)))
     tx.record_start(row.number, started)
     return started
 
@@ -213,7 +218,7 @@ def _record_end(tx: QueueTransaction, row: JobRow, report: AttemptReport, action
     if (report.cause in REJECTED and not has_run) or report.cause is Cause.INVALID:
         actions.remove.append(key)
         if report.cause is Cause.BROKEN and not _shapes_sandbox(tx, row.number):
-            nodes.record_sandbox_failure(tx, row.node, reason)
+            nodes.record_sandbox_failure(tx, report.node if row.peers else row.node, reason)
         occupied = report.cause is Cause.REFUSED and report.exit == OCCUPIED
         record_rejection(tx, row, report.cause, reason, occupied=occupied)
         return
@@ -224,7 +229,11 @@ def _record_end(tx: QueueTransaction, row: JobRow, report: AttemptReport, action
         return
     started = _record_start(tx, row, report)
     # The attempt may have ended long ago, while no dispatcher was running.
-    ended = tx.now if report.elapsed is None or row.started is None else min(tx.now, started + report.elapsed)
+    ended = (
+        tx.now
+        if report.elapsed is None or (row.started is None and not report.age)
+        else min(tx.now, started + report.elapsed)
+    )
     ended = max(started, ended)
     tx.record_duration(ended - row.placed)
     tx.cursor.execute(

@@ -7,11 +7,12 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from dataclasses import fields
 from types import MappingProxyType
 from typing import Any
 
-from ..model import Hours, Idle, Input, Mount, Needs, Sandbox, SandboxLevel, Spec, Verification
+from ..model import Hours, Idle, Input, JobId, Mount, Needs, Placement, Sandbox, SandboxLevel, Spec, Verification
 
 FIRST = """
 CREATE TABLE queue (
@@ -218,7 +219,18 @@ SIXTH = """
 ALTER TABLE attempt ADD COLUMN limits TEXT NOT NULL DEFAULT '';
 """
 
-MIGRATIONS = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH)
+SEVENTH = """
+-- of a job on several nodes: [node, level, GPUs] of each rank after the first, as JSON; and the node whose rank ended it
+ALTER TABLE attempt ADD COLUMN peers TEXT NOT NULL DEFAULT '';
+ALTER TABLE attempt ADD COLUMN culprit TEXT NOT NULL DEFAULT '';
+-- nodes refuse a controller with a lower epoch than they have seen
+ALTER TABLE queue ADD COLUMN epoch INTEGER NOT NULL DEFAULT 0;
+ALTER TABLE queue ADD COLUMN controller TEXT NOT NULL DEFAULT '';
+-- who has taken the queue from this machine
+ALTER TABLE queue ADD COLUMN adopter TEXT NOT NULL DEFAULT '';
+"""
+
+MIGRATIONS = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH)
 
 
 _MAPPINGS = ("labels", "env", "licences", "engine_options")
@@ -276,6 +288,20 @@ def decode_spec(text: str) -> Spec:
         idle=idle,
         verify=Verification(**document["verify"]) if "verify" in document else None,
     )
+
+
+def encode_peers(peers: Sequence[Placement]) -> str:
+    return json.dumps([[peer.node, peer.level, peer.gpus] for peer in peers]) if peers else ""
+
+
+def decode_peers(id: JobId, text: str) -> tuple[Placement, ...]:
+    return tuple(
+        Placement(id, node, SandboxLevel(level), tuple(gpus)) for node, level, gpus in json.loads(text or "[]")
+    )
+
+
+def name_peers(text: str | None) -> tuple[str, ...]:
+    return tuple(peer[0] for peer in json.loads(text)) if text else ()
 
 
 def to_utf8(text: str) -> str:

@@ -21,8 +21,8 @@ from ..model import (
     UnfetchedFiles,
 )
 from . import nodes
-from .schema import to_utf8
-from .transaction import ACTIVE, STATES, QueueTransaction, StoredState, element_of
+from .schema import decode_peers, encode_peers, to_utf8
+from .transaction import ACTIVE, STATES, PendingState, QueueTransaction, StoredState, element_of
 from .verification import VerificationResult, record_verification
 
 MAX_LOSSES = 20
@@ -79,12 +79,13 @@ class JobRow(NamedTuple):
     engine_id: str
     self_placed: bool
     earlier_nodes: str
+    peers: str
 
 
 def load_row(tx: QueueTransaction, id: JobId) -> JobRow | None:
     found = tx.cursor.execute(
         "SELECT j.number, j.element, j.state, j.attempt, j.wish, j.failures, j.losses, s.retries,"
-        " a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.engine, a.engine_id, a.self_placed, a.earlier_nodes"
+        " a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.engine, a.engine_id, a.self_placed, a.earlier_nodes, a.peers"
         " FROM job j JOIN submission s USING (number) JOIN attempt a USING (number, element, attempt)"
         " WHERE j.number = ? AND j.element = ?",
         (id.number, element_of(id)),
@@ -116,20 +117,21 @@ def place(
         attempt += 1
         gpus = " ".join(map(str, placement.gpus))
         tx.cursor.execute(
-            "INSERT INTO attempt (number, element, attempt, node, cpus, level, gpus, placed, engine, self_placed, limits, unaudited)"
-            " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 2)",
+            "INSERT INTO attempt (number, element, attempt, node, cpus, level, gpus, placed, engine, self_placed, limits, peers, unaudited)"
+            " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 2)",
             (
                 number,
                 element,
                 attempt,
                 placement.node,
-                cpus if placement.node else 0.0,
+                cpus * (1 + len(placement.peers)) if placement.node else 0.0,
                 placement.level,
                 gpus,
                 tx.now,
                 engine,
                 not placement.node,
                 json.dumps([placement.limits.enforced, placement.limits.why]) if placement.limits else "",
+                encode_peers(placement.peers),
             ),
         )
         tx.cursor.execute(
@@ -141,9 +143,43 @@ def place(
         tx.dequeued[number].append(element)
         key = tx.key(number, element, attempt)
         orders.append(
-            StartRequest(key, spec(number), decode_item(item), placement.node, placement.level, placement.gpus, engine)
+            StartRequest(
+                key,
+                spec(number),
+                decode_item(item),
+                placement.node,
+                placement.level,
+                placement.gpus,
+                engine,
+                peers=placement.peers,
+            )
         )
     return orders
+
+
+def move_to_backlog(tx: QueueTransaction, orders: Sequence[StartRequest]) -> None:
+    """Mark new attempts as waiting on their nodes."""
+    for order in orders:
+        tx.cursor.execute(
+            "UPDATE job SET state = ?, why = ? WHERE number = ? AND element = ?",
+            (PendingState.QUEUED, "handed over to the node", order.key.id.number, element_of(order.key.id)),
+        )
+        tx.count_change(order.key.id.number, JobState.STARTING, PendingState.QUEUED)
+
+
+def take_back(tx: QueueTransaction, keys: Sequence[AttemptKey]) -> None:
+    """Delete attempts that have never left a backlog."""
+    for key in keys:
+        if (row := load_row(tx, key.id)) is None or row.attempt != key.attempt or row.state is not PendingState.QUEUED:
+            continue
+        if row.request == "cancel":
+            finish_job(tx, row._replace(node=""), JobState.CANCELLED, "cancelled")
+        else:
+            _requeue(tx, row._replace(node=""), 0.0, "")
+        job = row.number, row.element
+        tx.cursor.execute("DELETE FROM attempt WHERE number = ? AND element = ? AND attempt = ?", (*job, row.attempt))
+        tx.cursor.execute("UPDATE job SET attempt = attempt - 1 WHERE number = ? AND element = ?", job)
+        tx.reload.add(row.number)
 
 
 def decode_item(item: bytes | None) -> str:
@@ -181,7 +217,7 @@ def _count_rejections(tx: QueueTransaction, row: JobRow) -> int:
 
 def record_loss(tx: QueueTransaction, row: JobRow, reason: str, *, may_return: bool = True) -> None:
     reason = clean(reason, 500)
-    close_attempt(tx, row, None, reason, bad=False, lost=may_return)
+    close_attempt(tx, row, None, reason, bad=False, lost=may_return and not row.peers)
     losses = row.losses + 1
     if row.request == "cancel":
         finish_job(tx, row, JobState.CANCELLED, "cancelled")
@@ -275,7 +311,7 @@ def _finish_or_retry(tx: QueueTransaction, row: JobRow, succeeded: bool, failed:
     if row.cause is Cause.CANCELLED or row.request == "cancel":
         return finish_job(tx, row, JobState.CANCELLED, reason if row.cause is not Cause.CANCELLED else "cancelled")
     # A scheduler checks its own nodes, and an exclusion would outlast the quarantine for all jobs that wait there.
-    if not succeeded and row.exit != nodes.EX_DATAERR and not row.self_placed:
+    if not succeeded and row.exit != nodes.EX_DATAERR and not (row.self_placed or row.peers):
         nodes.record_failure(tx, row.node, row.number, row.cause, reason)
     failures = row.failures + 1
     if failures > row.retries:
@@ -361,7 +397,7 @@ def load_orders(tx: QueueTransaction, keys: Sequence[AttemptKey], spec: Callable
     requests = []
     for key in keys:
         row = tx.cursor.execute(
-            "SELECT j.state, j.item, CASE WHEN a.self_placed THEN '' ELSE a.node END, a.level, a.gpus, a.engine"
+            "SELECT j.state, j.item, CASE WHEN a.self_placed THEN '' ELSE a.node END, a.level, a.gpus, a.engine, a.peers"
             " FROM job j JOIN attempt a USING (number, element, attempt)"
             " WHERE number = ? AND element = ? AND attempt = ?",
             (key.id.number, element_of(key.id), key.attempt),
@@ -369,6 +405,15 @@ def load_orders(tx: QueueTransaction, keys: Sequence[AttemptKey], spec: Callable
         if row and key.queue == tx.queue and row[0] in ACTIVE:
             gpus = tuple(map(int, row[4].split()))
             requests.append(
-                StartRequest(key, spec(key.id.number), decode_item(row[1]), row[2], SandboxLevel(row[3]), gpus, row[5])
+                StartRequest(
+                    key,
+                    spec(key.id.number),
+                    decode_item(row[1]),
+                    row[2],
+                    SandboxLevel(row[3]),
+                    gpus,
+                    row[5],
+                    peers=decode_peers(key.id, row[6]),
+                )
             )
     return requests

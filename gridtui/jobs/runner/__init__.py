@@ -15,6 +15,8 @@ Files in `~/.local/state/gridtui/jobs`, which older releases share:
     spool/<key>/           an attempt: work/, tmp/, out, cmd, keeper, pid, report, ended
     kept/<key>/            an ended attempt with remaining files: work/, report
     cache/                 inputs by digest
+    backlog/               attempts that the node starts by itself (backlog.sh)
+    replicas/ controllers/ copies of queues, and who has adopted them (../replicas.sh)
     run/<host>@<boot id>/  levels-<version> (sandbox probe), ears/ (channels), live/, pulse, owner
 
 An attempt starts exactly once, because `listen` creates its file `keeper` with O_EXCL. A keeper is identified by PID, start time and boot

@@ -97,6 +97,7 @@ class RunnerClient:
         queue: str = "",
         shell: str = SHELL,
         on_probe: Callable[[], object] | None = None,
+        controller: str = "",
     ) -> RunnerClient:
         """Connect to the runner, installing its script if needed. `on_probe` is called if it first tests its sandboxes. Raises SshError."""
         for fresh in (False, True):
@@ -104,7 +105,7 @@ class RunnerClient:
             runner._on_probe = on_probe
             try:
                 async with time_limit(GREETING_TIMEOUT):
-                    await runner._greet(shell)
+                    await runner._greet(build_serve_command(queue, shell, controller))
                 return runner
             except TimeoutError:
                 await runner.close()
@@ -120,8 +121,8 @@ class RunnerClient:
             await runner._install()
         raise AssertionError("unreachable")
 
-    async def _greet(self, shell: str) -> None:
-        self._channel = await self._connection.open(build_serve_command(self.queue, shell), self)
+    async def _greet(self, command: str) -> None:
+        self._channel = await self._connection.open(command, self)
         reply = await self._ask(f"hello {self._nonce} {_get_user_name()}")
         self.greeting = self._parse_greeting(reply)
         if not _HOME.fullmatch(self.greeting.home):
@@ -172,8 +173,35 @@ class RunnerClient:
         """Start an attempt. Idempotent. Raises SshError.
 
         `launcher` and `inputs` are the sandbox and staging scripts. `slots` overrides the node's number of CPUs. Returns RUNNING (the end
-        arrives through `reports`), the current state if it was started before, or ENDED with `Cause.REFUSED`.
+        arrives through `reports`), the current state if it was started before, or ENDED with `Cause.REFUSED`. A rank waits for `release`.
         """
+        self._running.add(order.key)  # its end may arrive before the reply
+        args, before = self._encode_start(order, launcher, inputs, slots)
+        for report in self._parse_reports(await self._ask(f"start {args}{' gated' * order.spec.has_ranks}", before)):
+            if report.key == order.key:
+                return await self._attach_output(report)
+        raise self._fail(ShellError(f"{self.node}: invalid reply from the runner"))
+
+    async def release(self, key: AttemptKey, variables: str) -> None:
+        """Let a rank begin, after the shell text `variables`. Does nothing if it has begun. Raises SshError."""
+        await self._ask(f"go {key} {self._upload_script(variables.encode())}")
+
+    async def store(self, position: int, order: StartRequest, launcher: str, inputs: str, slots: float | None) -> None:
+        """Add an attempt to the backlog. The other arguments are those of `start`. Raises SshError."""
+        args, before = self._encode_start(order, launcher, inputs, slots)
+        kind = hashlib.sha256(repr((order.spec.needs, order.spec.idle, order.level, order.gpus)).encode()).hexdigest()[
+            :8
+        ]
+        await self._ask(
+            f"store {position:06},{kind},{order.key} {wire.encode_hours(order, time.localtime())} {args}", before
+        )
+
+    async def feed(self, count: int) -> bool:
+        """Let the node start its backlog, if that has `count` attempts. The queue's next channel recalls it. Raises SshError."""
+        return await self._ask(f"feed {count}") == [b"feeding"]
+
+    def _encode_start(self, order: StartRequest, launcher: str, inputs: str, slots: float | None) -> tuple[str, bytes]:
+        """Send the scripts, and return the request's arguments and the lines that precede it."""
         scripts = build_scripts(order)
         names = [
             self._upload_script(text)
@@ -184,16 +212,11 @@ class RunnerClient:
                 inputs.encode("utf-8", "surrogateescape"),
             )
         ]
-        args = f"start {order.key} {' '.join(names)} {wire.encode_limits(order, time.localtime())}"
-        self._running.add(order.key)  # its end may arrive before the reply
         about = f"d {clean(mask_secrets(summarise_command(order.spec)), 300)}\n" if self.greeting.policy else ""
-        reply = await self._ask(
-            args, b"x " + scripts.extra + f"\nn {wire.encode_needs(order, slots)}\n{about}".encode()
+        return (
+            f"{order.key} {' '.join(names)} {wire.encode_limits(order, time.localtime())}",
+            b"x " + scripts.extra + f"\nn {wire.encode_needs(order, slots)}\n{about}".encode(),
         )
-        for report in self._parse_reports(reply):
-            if report.key == order.key:
-                return await self._attach_output(report)
-        raise self._fail(ShellError(f"{self.node}: invalid reply from the runner"))
 
     async def poll(self, keys: Sequence[AttemptKey] | None = None) -> list[AttemptReport]:
         """Return the state of these attempts, or of all. Raises SshError."""

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import math
+import re
 from dataclasses import dataclass
 from functools import cache, lru_cache
 from pathlib import Path
 
 from ...ssh import quote
-from ..model import SandboxLevel, StartRequest
+from ..model import SandboxLevel, Spec, StartRequest
 from ..spec import arrays, headers
 
 MAX_EXTRA_BYTES = 2000
@@ -40,20 +41,25 @@ def build_scripts(order: StartRequest, *, variables: bool = True) -> JobScripts:
     spec = order.spec
     schedulers = _find_schedulers(spec.command)
     env = {"PYTHONUNBUFFERED": "1", "OMP_NUM_THREADS": str(math.ceil(spec.needs.cpus) or 1)} if spec.project else {}
+    if spec.has_ranks:
+        env["OMP_NUM_THREADS"] = str(max(1, int(spec.needs.cpus / count_processes(spec))))
     exports = "".join(f"export {quote(f'{name}={value}')}\n" for name, value in {**env, **spec.env}.items())
-    directory = "$GRIDTUI_DIR" if spec.project else "${0%/*}"
+    directory = "$GRIDTUI_DIR" if spec.project or spec.has_ranks else "${0%/*}"
     for mark, folder in (("#SBATCH", "SLURM_SUBMIT_DIR"), ("#PBS", "PBS_O_WORKDIR")):
         if mark in schedulers:  # such scripts usually cd there to find their files
             exports += f'export {folder}="$PWD"\n'
     if "#SBATCH" in schedulers and order.engine != "slurm":
         exports += _INSTALL_SRUN.format(directory=directory, script=quote(_read_script("srun")))
-    if spec.project or spec.checkpoints:
+    if spec.project or spec.checkpoints or spec.has_ranks:
         exports += "trap 'exit 143' TERM\n"  # the shell then waits for its program, and the sandbox for the shell
     script = ""
     command = spec.command
     if command.startswith("#!"):
         script = command if command.endswith("\n") else f"{command}\n"
         command = f'exec {_parse_shebang(command)} "{directory}/script"{spec.arguments and " "}{spec.arguments}'
+    prologue = ""
+    if spec.has_ranks:
+        prologue, command = _wrap_ranks(order, command)
     if spec.project:
         has_login = order.level is SandboxLevel.PLAIN and order.engine != "kubernetes"
         shell = "${SHELL:-/bin/sh}" if has_login else ""
@@ -61,10 +67,34 @@ def build_scripts(order: StartRequest, *, variables: bool = True) -> JobScripts:
             f"gt_setup={quote(exports)} gt_command={quote(command)} gt_shell={shell}\n",
             _read_script("project"),
         )
+    exports = prologue + exports
     per_element = f"export {quote(*build_variables(order))}" if variables else ""
     if "\n" in per_element or len(_encode(per_element)) > MAX_EXTRA_BYTES:
         exports, per_element = f"{per_element}\n{exports}", ""
     return JobScripts(_encode(f"{exports}{command}\n"), _encode(script), _encode(per_element))
+
+
+def count_processes(spec: Spec) -> int:
+    """Return the processes per node of a job with ranks."""
+    return spec.needs.gpus or (max(1, int(spec.needs.cpus)) if spec.mpi else 1)
+
+
+def _wrap_ranks(order: StartRequest, command: str) -> tuple[str, str]:
+    """Return what precedes the job's own variables, and the command that replaces the job's."""
+    spec, is_slurm = order.spec, order.engine == "slurm"
+    prologue = f'export GRIDTUI_DIR="${{0%/*}}" GRIDTUI_SLOTS={count_processes(spec)}\n'
+    launcher = "mpi" if spec.mpi else ""
+    if not is_slurm:
+        prologue += _read_script("ranks")
+    elif "#SBATCH" in _find_schedulers(spec.command) or re.search(r"(?<![\w-])(srun|mpirun|mpiexec)\s", spec.command):
+        launcher = ""  # it starts its tasks itself
+    elif spec.mpi:
+        prologue += "export GRIDTUI_SLURM=1\n"
+    else:
+        launcher, command = "slurm_ranks", _read_script("ranks") + command
+    if launcher:
+        command = f"GRIDTUI_COMMAND={quote(command)} /bin/sh -c {quote(_read_script(launcher))}"
+    return prologue, command
 
 
 @cache
@@ -121,6 +151,9 @@ def _build_scheduler_variables(order: StartRequest) -> dict[str, object]:
             "SLURM_JOB_NODELIST": order.node,
         }
         found |= {"SLURM_JOBID": found["SLURM_JOB_ID"], "SLURM_NNODES": 1, "SLURM_NODELIST": order.node}
+        if order.spec.nodes > 1:
+            found |= dict.fromkeys(("SLURM_PROCID", "SLURM_NODEID"), order.key.rank)
+            found |= dict.fromkeys(("SLURM_JOB_NUM_NODES", "SLURM_NNODES"), order.spec.nodes)
         if tasks:  # if set, training libraries expect to be started by srun
             found["SLURM_NTASKS"] = tasks
         if memory := order.spec.needs.memory:

@@ -17,7 +17,20 @@ from ..model import AttemptKey
 HOME = "${XDG_STATE_HOME:-$HOME/.local/state}/gridtui/jobs"
 """The runner's directory on a node, as a shell expression."""
 SHELL = "/bin/sh"
-PARTS = ("common", "owner", "policy", "claims", "files", "changes", "checkpoints", "keeper", "pulse", "listen", "serve")
+PARTS = (
+    "common",
+    "owner",
+    "policy",
+    "claims",
+    "files",
+    "changes",
+    "checkpoints",
+    "keeper",
+    "pulse",
+    "listen",
+    "backlog",
+    "serve",
+)
 
 
 @cache
@@ -32,9 +45,13 @@ VERSION = hashlib.sha256(build_script()).hexdigest()[:16]
 """Part of the file name on the node, so that versions can coexist."""
 
 
-def build_serve_command(queue: str, shell: str = SHELL) -> str:
-    """Return the command that starts the runner or prints `absent`. It works in sh, csh, tcsh, zsh and fish."""
+def build_serve_command(queue: str, shell: str = SHELL, controller: str = "") -> str:
+    """Return the command that starts the runner or prints `absent`. It works in sh, csh, tcsh, zsh and fish.
+
+    `controller` is `EPOCH NAME` for a queue that was adopted.
+    """
     text = f'f="{HOME}/runner-{VERSION}"; [ -f "$f" ] || {{ echo absent; exit; }}; exec {shell} "$f" serve {queue or "-"} {shell}'
+    text = f'export GRIDTUI_CONTROLLER="{controller}"; {text}' if controller else text
     return f"exec {SHELL} -c {quote(text)}"
 
 

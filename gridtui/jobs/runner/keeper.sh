@@ -163,6 +163,7 @@ keep() {
     trap 'told=1 && put "$job/ctl" "end 5 evicted terminated by a shutdown or logout"' TERM
     reserve
     [ -z "$closed" ] || { code=75 && finish refused "$closed" && exit; }
+    [ -z "$gated" ] || printf held >state
     if [ "$inputs" ]; then
         said=$( (eval "$inputs") 2>&1 >/dev/null)
         case $? in
@@ -171,7 +172,7 @@ keep() {
         esac
     fi
     # Earlier requests are read first, so a job that is already cancelled does not start.
-    printf 'begin\n' >&8
+    if [ "$gated" ]; then printf waiting >state; else printf 'begin\n' >&8; fi
     [ -z "$policy_role" ] || note "started${about:+: $about}"
     printf '' >"$run/live/$key"
     [ "$wall" = - ] || [ "$wall" -gt 1000 ] || eager
@@ -181,6 +182,7 @@ keep() {
     looked=$now
     while IFS=' ' read -r word rest <&8 || uptime; do
         case $word in
+            go) [ -z "$gated" ] || open_gate ;;
             begin)
                 [ -z "$ending" ] || break
                 attend | bound &
@@ -216,6 +218,7 @@ keep() {
             tick) tick || break ;;
             gone) break ;;
         esac
+        [ -z "$gated" ] || [ -z "$ending" ] || break
     done
     [ "$wrote" ] || [ ! -e out ] || wrote=$(($(wc -c <out)))
     if [ -z "$ending" ] && goes_down; then
@@ -239,6 +242,14 @@ keep() {
     fi
     finish "${ending:-$cause}" "$why"
     [ -z "$policy_role" ] || note "ended after $(((now - since) / 100)) s: ${ending:-$cause} ${code:--}"
+}
+
+open_gate() { # starts a rank, now that all ranks of its job are ready
+    uptime
+    gated='' since=$now proc_id=$keeper_id proc_born=$keeper_born extra=$extra$nl$(cat go)
+    write_order || stop 0 'refused no space left for the job directory'
+    printf '' >state
+    printf 'begin\n' >&8
 }
 
 note() { logger -t gridtui-job -- "$login: job $key of $person $1"; } # for the owner, in the system's log
@@ -320,7 +331,10 @@ hold() { # freezes or resumes the job, as the controller and the idle policy req
 
 tick() { # periodic checks; fails if there is nothing left to wait for
     uptime
-    if [ "$code" ]; then
+    if [ "$gated" ]; then
+        for ear in "$run/ears/${key%%.*}".*; do ! { heard "$ear" || heard "$ear"; } || return 0; done
+        stop 0 'refused the start was interrupted'
+    elif [ "$code" ]; then
         [ "$now" -lt "$left" ] || stop_copying || printf 'gone\n' >&8
     elif [ "$ending" ]; then
         [ "$now" -lt "$kill_at" ] || { torn=1 && signal KILL; }

@@ -16,7 +16,10 @@ look() { # request number, key: reports the attempt's state
         return
     fi
     if [ -e "$at/ended" ]; then
-        if IFS= read -r report 2>/dev/null <"$at/report"; then say "$1 $2 ended $report"; else say "$1 $2 lost cannot read the exit report"; fi
+        IFS=' ' read -r _ _ since where _ 2>/dev/null <"$at/keeper"
+        uptime
+        if [ "$where" = "$boot" ]; then age="age=$((now - since)) "; else age=''; fi
+        if IFS= read -r report 2>/dev/null <"$at/report"; then say "$1 $2 ended $age$report"; else say "$1 $2 lost cannot read the exit report"; fi
         return
     fi
     IFS=' ' read -r who born since where level 2>/dev/null <"$at/keeper"
@@ -86,11 +89,11 @@ stock() {
     ready=10
 }
 
-start() { # key, texts: launcher, command, script, inputs; wall, grace, output limit, disk, level, idle
+start() { # key, texts: launcher, command, script, inputs; wall, grace, output limit, disk, level, idle; `gated` to wait for `go`
     key=$1
     eval "launcher=\${text_$2} command=\${text_$3} scripted=\${text_$4} inputs=\${text_$5}"
     shift 5
-    wall=$1 grace=$2 limit=$3 disk=$4 level=$5 yields=$6
+    wall=$1 grace=$2 limit=$3 disk=$4 level=$5 yields=$6 gated=${7-}
     # shellcheck disable=SC2086
     set -- $needs
     need_cpus=$1 need_memory=$2 slots=$3
@@ -122,6 +125,7 @@ start() { # key, texts: launcher, command, script, inputs; wall, grace, output l
             [ "$value" = - ] || [ "$value" -ge "$disk" ] || { (prune $((disk - value))) && value=$(free); }
             [ "$value" = - ] || [ "$value" -ge "$disk" ] || closed='not enough disk space'
         fi
+        [ "$closed" ] || [ -z "$feeding" ] || check_backlog_room
         [ -z "$closed" ] || {
             refuse "$closed"
             return
@@ -305,6 +309,7 @@ describe_login() { # PATH: sets the commands that give a job the environment of 
 
 listen() { # reads requests and keeper events from one FIFO, in its own session
     me=$2 fleeting=$3 made=0 ready=0 beaten=0 pruned=0 prune_after=0 needs='0 0 -' nonce='' text_0='' extra='' ahead='' ahead_since=''
+    backlog=$home/backlog/$1@$host feeding=''
     uid=$(id -u) login=$(id -un) about=''
     capacity
     describe_login "$4"
@@ -362,6 +367,9 @@ listen() { # reads requests and keeper events from one FIFO, in its own session
                 start "$@"
                 about=''
                 ;;
+            go) eval "printf %s \"\$text_$4\"" 2>/dev/null >"$spool/$3/go" && wish "$3" go ;;
+            store) shift 2 && store "$@" ;;
+            feed) ! begin_feeding "$3" || say "$number feeding" ;;
             poll) shift 2 && for each; do look "$number" "$each"; done ;;
             list) attempts "$number" ;;
             end)

@@ -76,6 +76,15 @@ store_probe() {
     rm -f "$levels.$$" "$run/prober"
 }
 
+check_controller() { # refuses a controller whose queue another one has adopted (see jobs/replicas.py)
+    set -- "${GRIDTUI_CONTROLLER:-0}" "$home/controllers/$queue"
+    unset GRIDTUI_CONTROLLER
+    epoch=0
+    IFS=' ' read -r epoch who 2>/dev/null <"$2"
+    [ "$epoch" -le "${1%% *}" ] || unfit "$who has adopted this queue"
+    [ "$epoch" = "${1%% *}" ] || { mkdir -p "${2%/*}" && echo "$1" >"$2.$$" && mv -f "$2.$$" "$2"; }
+}
+
 serve() { # queue, shell: forwards requests into the FIFO, because a shell cannot wait on two inputs
     queue=$1
     shift
@@ -85,7 +94,10 @@ serve() { # queue, shell: forwards requests into the FIFO, because a shell canno
     for each in setsid mkfifo dd head tail; do
         command -v $each >/dev/null || unfit "$each is not installed"
     done
+    check_controller
     clean
+    backlog=$home/backlog/$queue@$host
+    if [ -e "$backlog" ] || [ -e "$backlog.recalled" ]; then recall; fi
     process self
     me=$queue.$proc_id.$proc_born ear=$run/ears/$queue.$proc_id.$proc_born
     tried || await_probe "$@"

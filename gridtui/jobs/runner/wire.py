@@ -114,7 +114,7 @@ def parse_report(rest: bytes, node: str) -> AttemptReport | None:
     fields = rest.decode("utf-8", "replace").split(" ", 2)
     key = AttemptKey.parse(fields[0])
     phase = _PHASES.get(fields[1]) if len(fields) > 1 else None
-    if key is None or phase is None or phase in (Phase.WAITING, Phase.HELD):
+    if key is None or phase is None:
         return None
     text = fields[2] if len(fields) > 2 else ""
     if phase in (Phase.LOST, Phase.UNKNOWN):
@@ -140,6 +140,7 @@ def parse_report(rest: bytes, node: str) -> AttemptReport | None:
         output=_parse_number(values.get("wrote")) or 0,
         files=_parse_number(values.get("files")),
         no_output=values.get("wrote") == "0",
+        age=None if (age := _parse_number(values.get("age"))) is None else age / 100,
     )
 
 
@@ -214,6 +215,14 @@ def parse_policy(text: str) -> OwnerPolicy | None:
     """Parse `MILLICORES BYTES SECONDS HOURS`; None if invalid."""
     match = re.fullmatch(r"([0-9]{1,18}) ([0-9]{1,18}) ([0-9]{1,18}) (.+)", text, re.ASCII)
     return OwnerPolicy(int(match[1]) / 1000, int(match[2]), int(match[3]), clean(match[4], 100)) if match else None
+
+
+def encode_hours(order: StartRequest, now: time.struct_time) -> str:
+    """Encode an idle job's hours for a backlog: the seconds since they last began by the controller's clock, and their length."""
+    if not (hours := order.spec.idle and order.spec.idle.hours):
+        return "-"
+    since = (now.tm_hour * 60 + now.tm_min - hours.begin) % 1440 * 60 + now.tm_sec
+    return f"{since},{((hours.end - hours.begin) % 1440 or 1440) * 60}"
 
 
 def _count_seconds_left(hours: Hours, now: time.struct_time) -> int:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from ...model import amounts
+from ..model import MAX_NODES
 from . import arrays, parsers
 
 
@@ -86,6 +87,14 @@ _ALL = (
     JobField(
         "cpus", ONE, "Reserve CPUs; fractions are allowed.  [default: 1]", "N", _ignore_directory(parsers.parse_cpus)
     ),
+    JobField(
+        "nodes",
+        ONE,
+        "Run on N nodes at once, each with these resources.  [default: 1]",
+        "N",
+        _integer_parser(1, MAX_NODES),
+    ),
+    JobField("mpi", FLAG, "Run under Open MPI, with one process per CPU, or per GPU if there are any."),
     JobField("memory", ONE, "Reserve and limit memory: `8G`.", "SIZE", _ignore_directory(amounts.parse_size)),
     JobField(
         "gpus",

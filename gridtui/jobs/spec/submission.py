@@ -178,6 +178,8 @@ def build_submission(command: str, values: Mapping[str, Any], folder: Path) -> S
         verify=_build_verification(known, folder),
         project=project,
         checkpoints=tuple(known.get("checkpoints", ())),
+        nodes=known.get("nodes", 1),
+        mpi=known.get("mpi", False),
         **({"output_limit": known["output_limit"]} if "output_limit" in known else {}),
     )
     return Submission(

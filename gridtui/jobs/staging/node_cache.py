@@ -19,7 +19,8 @@ from pathlib import Path
 
 from ..._base import platform
 from ...errors import ConnectionLost, GridtuiError, InputError, StagingError
-from ...model import clean, size
+from ...model import Node, clean, size
+from ...monitor.network import MachineStore
 from ...push import TransferOptions, TransferPlan, TransferProgress, TransferResult, TransferStatus
 from ...push.command import install_hint
 from ...push.rsync import Rsync, RsyncMissingError
@@ -46,6 +47,9 @@ _LOCK_TIMEOUT = 3600.0
 """Seconds to wait while another controller sends to the same node and login."""
 _MIN_PROGRESS_BYTES = 8 << 20
 """Smaller transfers report no progress, because rsync then prints a line per file."""
+_RATE_BYTES, _RATE_SECONDS = 32 << 20, 1.0
+"""A transfer below both says more about latency than about the link's rate."""
+
 _DISK_FULL = ("no space left on device", "disk quota exceeded")
 _CONFLICT_EXITS = (2, 23, 24)
 """rsync exit statuses that occur when another controller moves the files being sent (rsync(1), EXIT VALUES). Retried once."""
@@ -208,6 +212,8 @@ class NodeCache:
         for last in (False, True):
             lane.report(f"copying inputs: {size(lane.size)}")
             transfer = await self._run_rsync(link, lane, source_dir)
+            if transfer.ok and transfer.literal >= (_RATE_BYTES if transfer.seconds < _RATE_SECONDS else 1 << 18):
+                await asyncio.to_thread(_record_rate, link.node, transfer.literal / max(transfer.seconds, 0.01))
             if transfer.status in (TransferStatus.UNREACHABLE, TransferStatus.TIMEOUT):
                 raise ConnectionLost(f"{link.node.name}: {transfer.error}")
             lane.report(f"verifying inputs: {size(lane.size)}")
@@ -263,6 +269,11 @@ class NodeCache:
         for match in _VERDICT_LINE.finditer(reply.output):
             verdicts[match[1]].add(match[2].decode())
         return verdicts[b"ok"], verdicts[b"wrong"], verdicts[b"gone"]
+
+
+def _record_rate(node: Node, rate: float) -> None:
+    machines = MachineStore().refresh()
+    machines.update([(node, {"rate": round((rate + (machines.get(node).rate or rate)) / 2)})])
 
 
 def _resolve(manifest: Manifest, done: asyncio.Future[None], failed: Failures | GridtuiError) -> None:

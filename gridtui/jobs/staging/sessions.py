@@ -31,7 +31,7 @@ _REFUSED = b"Session open refused by peer"
 class _NodeSessions:
     slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MAX_SESSIONS_PER_NODE))
     serial: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Serialises small transfers on servers with a low MaxSessions, where each extra session costs a login."""
+    """Serialises small transfers on servers with a low MaxSessions, where each extra session costs a login, and all under `gridtui_bwlimit`."""
     users: int = 0
     idle_timer: asyncio.TimerHandle | None = None
 
@@ -61,7 +61,7 @@ class StagingSessions:
                     await asyncio.shield(closing)
                 link = await self._masters.open(node)
                 async with (
-                    sessions.serial if link.at_session_limit and not large else nullcontext(),
+                    sessions.serial if node.bwlimit or (link.at_session_limit and not large) else nullcontext(),
                     self._large if large else self._all,
                 ):
                     yield link

@@ -170,7 +170,7 @@ def test_no_owner_runs_a_job_twice_and_the_explanation_agrees(seed):
 
 
 @pytest.mark.invariant
-@pytest.mark.parametrize("version", [4, 5])
+@pytest.mark.parametrize("version", [4, 5, 6])
 def test_earlier_versions_are_migrated_and_cannot_skip_verification(tmp_path, version):
     insert = "INSERT INTO attempt (number, element, attempt, node, cpus, level, placed, ended, exit, engine) VALUES (?, -1, 1, 'a', 1, 0, 0, 1, 0, 'ssh')"
     with contextlib.closing(Database.open("queue", MIGRATIONS[:version], tmp_path)) as old, old.write() as cursor:
@@ -181,8 +181,8 @@ def test_earlier_versions_are_migrated_and_cannot_skip_verification(tmp_path, ve
         cursor.execute("INSERT INTO job (number, element, state, attempt) VALUES (1, -1, 'succeeded', 1)")
         cursor.execute(insert, (1,))
     with Queue.open(tmp_path) as queue, contextlib.closing(sqlite3.connect(tmp_path / "queue.db")) as earlier:
-        assert [(one.node, one.exit, one.verdict, one.limits) for one in queue.attempts(JobId(1))] == [
-            ("a", 0, None, None)
+        assert [(one.node, one.exit, one.verdict, one.limits, one.peers) for one in queue.attempts(JobId(1))] == [
+            ("a", 0, None, None, ())
         ]
         assert (queue.spec(1), queue.unaudited(10)) == (Spec("true"), [])
         number = queue.submit(VERIFIED)

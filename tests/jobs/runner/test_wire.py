@@ -78,7 +78,7 @@ def test_reports(line: str, phase: Phase, why: str | None) -> None:
         " ",
         "x",
         "0123abcd.12.7.3",
-        "0123abcd.12.7.3 waiting",
+        "0123abcd.12.7.3-0 running",
         "0123abcd.12.7.3 Running",
         "../../x.1.-.1 ended",
         "0123ABCD.1.-.1 lost",

@@ -93,7 +93,7 @@ def test_invalid_headers(line: str, error: str) -> None:
 def test_only_slurm_takes_several_nodes(line: str, value: str) -> None:
     (option,) = headers.parse_headers(f"#!/bin/sh\n#SBATCH {line}\nwork", "x").sbatch
     assert (option.name, option.value) == ("nodes", value) and isinstance(option.otherwise, SpecError)
-    assert "asks for 2 nodes, but a job runs on one" in str(option.otherwise)
+    assert "asks for 2 nodes, but a batch script runs on one" in str(option.otherwise)
 
 
 def test_ignored_options_warn_with_their_line() -> None:

@@ -11,6 +11,7 @@ from ....errors import UsageError
 from ....model import clean
 from ....settings import SlurmSettings
 from ...model import SandboxLevel, Spec
+from ...runner.command import count_processes
 from .replies import SlurmNode
 
 _GPU_OPTIONS = ("gpus", "gpus-per-node", "gpus-per-task")
@@ -33,6 +34,11 @@ def build_options(spec: Spec, settings: SlurmSettings) -> dict[str, str]:
     needs, own = spec.needs, spec.engine_options
     counts = (own.get(name, "") for name in ("ntasks", "ntasks-per-node"))
     tasks = max((int(text) for text in counts if re.fullmatch(r"[1-9][0-9]{0,8}", text)), default=1)
+    if spec.mpi and not any(name.startswith("ntasks") for name in own):
+        tasks = count_processes(spec)
+        own = {"ntasks-per-node": str(tasks), **own}
+    if spec.nodes > 1:
+        own = {**own, "nodes": str(spec.nodes)}
     options = {"nodes": "1", **({"partition": settings.partition} if settings.partition else {}), **settings.options}
     options["cpus-per-task"] = str(max(1, math.ceil(needs.cpus / tasks)))
     if needs.memory:

@@ -115,10 +115,12 @@ class SlurmTranslator(OptionTranslator):
             case "ntasks" | "ntasks-per-node":
                 self.tasks = max(self.tasks, self.parse_count(value, option))
                 self.mark_line("cpus")
+            case "nodes" if value.isdecimal() and not self.line:
+                self.add_field("nodes", value)
             case "nodes":
                 try:
                     self.require_one_node(value.partition("-")[0], option)
-                except SpecError as error:  # only Slurm has jobs on several nodes
+                except SpecError as error:  # such a script runs once, and expects srun
                     self.pass_on(name, value, error)
             case "mem":
                 self.memory = self.parse_size(value, "M")
@@ -160,7 +162,7 @@ class SlurmTranslator(OptionTranslator):
             case "nodelist":
                 if re.search(r"[,\[]", value):
                     self.fail(
-                        f"{option} asks for several nodes, but a job runs on one",
+                        f"{option} asks for several nodes by name",
                         f"--where '{clean(value, 60)}' chooses one of them",
                     )
                 self.nodes = value

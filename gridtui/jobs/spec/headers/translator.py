@@ -115,8 +115,8 @@ class OptionTranslator:
     def require_one_node(self, count: str, option: str) -> None:
         if count != "1":
             self.fail(
-                f"{option} asks for {clean(count, 40)} nodes, but a job runs on one",
-                "submit a job for each node, or an array",
+                f"{option} asks for {clean(count, 40)} nodes, but a batch script runs on one",
+                "the option --nodes N runs a command on each of several nodes",
             )
 
     def add_dependencies(self, text: str, kinds: Mapping[str, str], element: Callable[[str], str]) -> None:

@@ -1,0 +1,167 @@
+"""Wake the nodes with `gridtui_power: auto` that waiting jobs need, and put them back to sleep when they are unused."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import time
+from collections.abc import Sequence
+from typing import Protocol, cast
+
+from ...errors import GridtuiError, SshError
+from ...model import Layer, Node, duration
+from ...monitor.network import Machine
+from ...ops.network.power import PowerFleet, PowerSwitch
+from ..model import Needs, ReadyJobs
+from ..placement import PENDING_REASONS, limit_obstacle
+from ..placement.offers import configured_slots
+from ..placement.rules import array_allowance, find_obstacles, hours_obstacle
+from .context import DispatchContext, MonitoredFleet, loop_time
+from .place import PlaceStep
+from .routing import accepts_engine, find_candidates
+
+INTERVAL = 2.0
+"""Seconds between checks. A job must have waited at the previous one too."""
+RETRY_AFTER = 1800.0
+"""Seconds before a node that did not wake is tried again."""
+_MAX_SUBMISSIONS = 100
+
+
+class _SwitchedFleet(MonitoredFleet, PowerFleet, Protocol):
+    def retry(self, name: str) -> None: ...
+
+
+class PowerStep:
+    def __init__(self, context: DispatchContext, place_step: PlaceStep) -> None:
+        self._context, self._place_step, self._machines = context, place_step, place_step.machines
+        self._fleet = cast(_SwitchedFleet, context.fleet)
+        self.ready: Sequence[ReadyJobs] = ()
+        self._waited: set[int] = set()
+        self._waking: set[str] = set()
+        self._woken: set[str] = set()
+        self._not_before: dict[str, float] = {}
+        self._used: dict[str, tuple[int, float]] = {}
+        """By node: the tracker's version, and since when that has not changed."""
+        self._useless: dict[str, set[int]] = {}
+        """By node: the submissions that kept waiting while it was awake."""
+        self._reported: dict[str, str] = {}
+
+    async def run(self) -> None:
+        while True:
+            await asyncio.sleep(INTERVAL)
+            if nodes := [
+                node for node in self._fleet.nodes.values() if node.auto_power and accepts_engine(node, "ssh")
+            ]:
+                self._machines.refresh()
+                with contextlib.suppress(GridtuiError), self._context.queue.nonblocking():
+                    self._wake_needed(nodes)
+                self._sleep_unused(nodes)
+
+    def report_awake(self) -> None:
+        after = duration(self._context.settings.sleep_after)
+        for name in sorted(self._woken):
+            self._context.on_warning(name, f"stays awake until a dispatcher has seen it unused for {after}")
+
+    def _wake_needed(self, nodes: Sequence[Node]) -> None:
+        now, restrictions = time.time(), self._context.queue.node_restrictions()
+        waited, self._waited = self._waited, {submission.number for submission in self.ready}
+        if not (waiting := [submission for submission in self.ready if submission.number in waited]):
+            return
+        offers = {offer.node: offer for offer in self._place_step.offers(self._fleet.nodes, restrictions, now)}
+        available = {
+            node.name: node
+            for node in nodes
+            if self._is_off(node) and not (node.name in restrictions and restrictions[node.name].closed(now))
+        }
+        # A node that is about to offer its resources counts like one that is being woken.
+        coming = {name for name, offer in offers.items() if offer.closed in PENDING_REASONS} | self._waking
+        for submission in sorted(waiting, key=lambda other: (-other.priority, other.submitted))[:_MAX_SUBMISSIONS]:
+            spec, allowed = submission.spec, array_allowance(submission)
+            if limit_obstacle(submission, self._place_step.licences()) or (
+                spec.idle and hours_obstacle(spec.idle, now)
+            ):
+                continue
+            missing = spec.nodes * (len(submission.ready) if allowed < 0 else min(allowed, len(submission.ready)))
+            names = [name for name in find_candidates(self._fleet, spec.where) if name in offers]
+            if spec.nodes > 1:
+                missing -= sum(not find_obstacles(spec, offers[name], True, now) for name in names)
+            for name in sorted(names, key=lambda name: name not in coming):
+                is_usable = name in available and submission.number not in self._useless.get(name, ())
+                if missing <= 0 or not (name in coming or is_usable):
+                    continue
+                node = self._fleet.nodes[name]
+                if not (fitting := _count_fitting(spec.needs, node, self._machines.get(node))):
+                    continue
+                missing -= 1 if spec.nodes > 1 else fitting
+                if name not in coming:
+                    coming.add(name)
+                    self._waking.add(name)
+                    self._context.spawn(self._wake(node))
+
+    def _is_off(self, node: Node) -> bool:
+        status = self._fleet.status(node.name)
+        is_due = loop_time() >= self._not_before.get(node.name, 0) and node.name not in self._place_step.falling_asleep
+        return is_due and status.reach.failed in (Layer.ICMP, Layer.TCP) and not status.verdict.maintenance
+
+    async def _wake(self, node: Node) -> None:
+        try:
+            async with self._fleet.hold_connections() as pool:
+                switch = PowerSwitch(self._fleet, pool)
+                result = await switch.wake(node)
+                self._not_before[node.name] = loop_time() + (30 if result.ok else RETRY_AFTER)
+                if not result.ok:
+                    self._context.on_warning(node.name, result.text)
+                    return
+                if result.changed:
+                    await asyncio.to_thread(self._machines.update, [(node, {"woken": await switch.read_period(node)})])
+                    self._woken.add(node.name)
+                self._used.pop(node.name, None)
+                self._fleet.retry(node.name)
+                await asyncio.sleep(3 * INTERVAL)  # until the monitor has it
+        finally:
+            self._waking.discard(node.name)
+
+    def _sleep_unused(self, nodes: Sequence[Node]) -> None:
+        for node in nodes:
+            name, record, status = node.name, self._context.tracker.node(node.name), self._fleet.status(node.name)
+            if record.attempts or not status.reach.up or self._used.get(name, (-1,))[0] != record.version:
+                self._used[name] = record.version, loop_time()
+            elif loop_time() - self._used[name][1] >= self._context.settings.sleep_after:
+                is_busy = name in self._waking or name in self._place_step.falling_asleep or status.verdict.maintenance
+                if self._machines.get(node).woken and not is_busy:
+                    self._place_step.falling_asleep.add(name)
+                    self._context.spawn(self._sleep(node))
+
+    async def _sleep(self, node: Node) -> None:
+        try:
+            async with self._fleet.hold_connections() as pool:
+                switch, woken = PowerSwitch(self._fleet, pool), self._machines.get(node).woken
+                if await switch.read_period(node) == woken:  # otherwise someone else has woken it since
+                    others = [other.name for other in self._fleet.nodes.values() if self._machines.get(other).woken]
+                    # A node that has never been suspended was off.
+                    result = await switch.sleep(node, off=woken.endswith(":0"), others=others)
+                    if not result.ok:
+                        if self._reported.get(node.name) != (kind := result.text[:30]):
+                            self._reported[node.name] = kind
+                            self._context.on_warning(node.name, result.text)
+                        return
+                    self._useless[node.name] = {other.number for other in self.ready if not other.spec.idle}
+                self._woken.discard(node.name)
+                await asyncio.to_thread(self._machines.update, [(node, {"woken": ""})])
+                await asyncio.sleep(3 * INTERVAL)  # until the monitor has noticed
+        except SshError:
+            pass
+        finally:
+            self._used.pop(node.name, None)
+            self._place_step.falling_asleep.discard(node.name)
+
+
+def _count_fitting(needs: Needs, node: Node, machine: Machine) -> int:
+    """Estimate how many such jobs the node can run at once; one if it has never been seen."""
+    cpus = machine.cpus if (slots := configured_slots(node)) is None else slots
+    ratios = [cpus / needs.cpus] if needs.cpus and (cpus or slots is not None) else []
+    if machine.cpus:
+        pairs = (machine.memory, needs.memory), (machine.gpus, needs.gpu_amount)
+        ratios += [total / wanted for total, wanted in pairs if wanted]
+    return math.floor(min(ratios, default=1) + 1e-9)

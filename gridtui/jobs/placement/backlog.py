@@ -1,0 +1,84 @@
+"""Divide waiting jobs among nodes that will start them by themselves, in proportion to how many each can run at once."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from heapq import heapify, heappop, heapreplace
+
+from ..model import JobId, Placement, ReadyJobs, Spec
+from ..sandbox import choose_level
+from .index import NodeMatcher
+from .offers import NodeOffer
+from .rules import after_reserving, array_allowance, choose_gpus, find_obstacles, without_own_jobs
+
+MAX_BACKLOG = 1000
+"""Jobs per node."""
+_OUTSIDE_HOURS = "its owner allows no jobs at this time"
+
+
+def plan_backlog(
+    ready: Sequence[ReadyJobs], offers: Sequence[NodeOffer], match: NodeMatcher, now: float
+) -> tuple[list[Placement], dict[int, str]]:
+    """Return placements in the order of their start, and by submission why jobs remain."""
+    placements, reasons, counts = list[Placement](), dict[int, str](), Counter[str]()
+    work = {offer.node: offer.cpus_placed / offer.cpus if offer.cpus else 0.0 for offer in offers}
+    known: dict[object, dict[str, list[tuple[int, ...]]]] = {}
+    by_name = {offer.node: offer for offer in offers}
+    for submission in sorted(ready, key=lambda other: (-other.priority, other.submitted, other.number)):
+        spec, number = submission.spec, submission.number
+        if reason := _find_need_for_dispatcher(spec):
+            reasons[number] = f"{reason} needs a dispatcher"
+            continue
+        if (kind := (spec.needs, spec.sandbox, spec.where, spec.idle is None)) not in known:
+            names = match(spec.where)
+            known[kind] = {offer.node: _list_lanes(spec, offer, now) for offer in offers if offer.node in names}
+        lanes = {name: own for name, own in known[kind].items() if own}
+        heap = [(work[name] + 1 / len(own), name) for name, own in lanes.items() if counts[name] < MAX_BACKLOG]
+        heapify(heap)
+        if 0 <= (allowed := array_allowance(submission)) < len(submission.ready):
+            reasons[number] = "--at-once needs a dispatcher"
+        for index in submission.ready[:allowed] if allowed >= 0 else submission.ready:
+            if not heap:
+                reasons[number] = (
+                    f"a node takes {MAX_BACKLOG:,} jobs" if lanes else "no reachable node can run them alone"
+                )
+                break
+            work[heap[0][1]], name = heap[0]
+            level, limits = choose_level(spec.sandbox, by_name[name].levels), by_name[name].limits
+            assert level is not None
+            gpus = lanes[name][counts[name] % len(lanes[name])]
+            placements.append(
+                Placement(JobId(number, index), name, level, gpus, limits and limits.for_sandbox(spec.sandbox))
+            )
+            counts[name] += 1
+            if counts[name] < MAX_BACKLOG:
+                heapreplace(heap, (work[name] + 1 / len(lanes[name]), name))
+            else:
+                heappop(heap)
+    return placements, reasons
+
+
+def _find_need_for_dispatcher(spec: Spec) -> str:
+    uses = (("--nodes", spec.nodes > 1), ("--mpi", spec.mpi), ("--verify", spec.verify), ("--licence", spec.licences))
+    return next((option for option, is_used in uses if is_used), "")
+
+
+def _list_lanes(spec: Spec, offer: NodeOffer, now: float) -> list[tuple[int, ...]]:
+    """Return the GPUs of each job that fits on the node once it is empty. The node itself waits for owners, load and other users."""
+    if spec.idle and offer.owner.word:
+        return []
+    memory = min(filter(None, (offer.memory, offer.policy.memory if offer.policy else 0)), default=None)
+    offer = replace(
+        without_own_jobs(offer),
+        load=0.0,
+        reserved=(),
+        memory_free=memory,
+        closed=offer.closed.replace(_OUTSIDE_HOURS, ""),
+    )
+    spec, lanes = replace(spec, idle=None, needs=replace(spec.needs, gpu_share=0.0)), list[tuple[int, ...]]()
+    while len(lanes) < offer.job_slots and not find_obstacles(spec, offer, True, now):
+        lanes.append(choose_gpus(spec.needs, offer.gpus) or ())
+        offer = after_reserving(offer, spec.needs)
+    return lanes

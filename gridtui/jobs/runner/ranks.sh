@@ -1,0 +1,14 @@
+# shellcheck shell=sh
+# Derive the variables of a job on several nodes from GRIDTUI_RANK, GRIDTUI_HOSTS (addresses), GRIDTUI_SLOTS and MASTER_PORT.
+GRIDTUI_HOSTFILE=${TMPDIR:-/tmp}/hostfile-$GRIDTUI_JOB-$GRIDTUI_RANK GRIDTUI_NODES=0
+for gt_host in $GRIDTUI_HOSTS; do
+    GRIDTUI_NODES=$((GRIDTUI_NODES + 1))
+    echo "$gt_host slots=$GRIDTUI_SLOTS"
+done >"$GRIDTUI_HOSTFILE"
+export GRIDTUI_HOSTFILE GRIDTUI_NODES MASTER_ADDR="${GRIDTUI_HOSTS%% *}" NODE_RANK="$GRIDTUI_RANK"
+# torchrun reads each option from PET_NAME.
+export PET_NNODES="$GRIDTUI_NODES" PET_NODE_RANK="$GRIDTUI_RANK" PET_MASTER_ADDR="$MASTER_ADDR" PET_MASTER_PORT="$MASTER_PORT"
+export PET_NPROC_PER_NODE="${PET_NPROC_PER_NODE:-$GRIDTUI_SLOTS}"
+[ "$GRIDTUI_SLOTS" != 1 ] || export RANK="$GRIDTUI_RANK" WORLD_SIZE="$GRIDTUI_NODES" LOCAL_RANK=0
+# Otherwise they go by the host name, which Debian resolves to the loopback.
+[ -z "${GRIDTUI_INTERFACE-}" ] || export GLOO_SOCKET_IFNAME="$GRIDTUI_INTERFACE" NCCL_SOCKET_IFNAME="=$GRIDTUI_INTERFACE"
