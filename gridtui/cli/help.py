@@ -24,15 +24,18 @@ _EXAMPLES = {
     "push": ("push -w @web site/ /srv/www/", "push --dry-run --delete site/ /srv/www/"),
     "run": (
         "run --gpus 1 -- python train.py",
+        "run --nodes 2 --gpus 4 -- torchrun train.py",
         "run --port 8888 -- jupyter lab",
         "run --idle --checkpoint model.pt ./train.sh",
     ),
     "silence": ("silence @db --for 2h --why 'new disks'",),
+    "sleep": ("sleep @render", "sleep --off gpu1"),
     "ssh": ("ssh web1",),
+    "wake": ("wake @render", "wake state=asleep"),
 }
 
 _JOB_GROUPS = {
-    "Nodes and resources": "where cpus memory gpus gpu-id gpu-memory disk wall licence pack",
+    "Nodes and resources": "where nodes mpi cpus memory gpus gpu-id gpu-memory disk wall licence pack",
     "Files": "input late-inputs output into project checkpoint log output-limit",
     "Environment": "env requirements sandbox network image mount",
     "Many jobs": "array each grid at-once after hold priority retries",

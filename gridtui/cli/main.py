@@ -55,13 +55,15 @@ COMMANDS = {
     "schema": "Print the JSON Schema of a command's --json output.",
     "serve": "Show the dashboard in a browser.",
     "silence": "Silence alerts for a limited time.",
+    "sleep": "Suspend nodes or power them off.",
     "ssh": "Open a shell on a node.",
+    "wake": "Wake nodes and wait for their login.",
     "watch": "Monitor in the background, for `check` and the dashboard.",
 }
 """The summary of each module in `commands/`, so that `--help` imports none of them."""
 _TASKS = {
     "Monitor": "check alerts ack silence maintenance gpus logs ping facts history events replay",
-    "Act": "exec ssh push pull playbook",
+    "Act": "exec ssh push pull playbook wake sleep",
     "Compute": "run job",
     "Secure": "posture audit attest",
     "Set up": "demo inventory provision doctor cron watch clean",
@@ -91,6 +93,8 @@ class LazyGroup(click.Group):
         if cmd_name not in COMMANDS:
             return None
         module, name = ("alerts", cmd_name) if cmd_name in _MUTE_COMMANDS else (cmd_name, "command")
+        if cmd_name in ("wake", "sleep"):
+            module, name = "power", f"{cmd_name}_command"
         command: click.Command = getattr(importlib.import_module(f".commands.{module}", __package__), name)
         name_variables(command, f"GRIDTUI_{cmd_name.upper()}")
         return command

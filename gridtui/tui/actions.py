@@ -44,6 +44,7 @@ Scope = Literal[
     "logs",
     "forwards",
     "gpus",
+    "network",
     "files",
     "file_versions",
     "download",
@@ -167,6 +168,7 @@ REGISTRY: tuple[Action, ...] = (
             "compare",
             "forwards",
             "gpus",
+            "network",
             "file",
             "file_review",
             "file_diff",
@@ -356,6 +358,7 @@ REGISTRY: tuple[Action, ...] = (
             "node",
             "forwards",
             "gpus",
+            "network",
             "files",
             "file_versions",
             "download",
@@ -391,6 +394,8 @@ REGISTRY: tuple[Action, ...] = (
     Action("drain", "D", "drain", "Drain or undrain the node", ("jobs", "job", "node", "nodes"), changes=True),
     Action("nodes", "N", "cluster", "List the nodes of all job engines", ("fleet", "jobs"), footer=True),
     Action("gpus", "ctrl+g", "GPUs", "Show who uses which GPU", ("fleet", "jobs")),
+    Action("network", "ctrl+n", "network", "Measure the latency between the marked nodes, or all", ("fleet",)),
+    Action("measure", "r", "measure", "Measure again", ("network",), footer=True),
     Action("show_holder", "enter", "process", "Open the card's largest process", ("gpus",), footer=True),
     Action(
         "submit_here", "n", "submit", "Submit a job for this card", ("gpus",), footer=True, changes=True, prompt=True
@@ -644,7 +649,7 @@ RENAMED: Mapping[str, str] = {
 # Adding an action or a screen must not invalidate a user's keys or `:` abbreviations. List additions here, and they yield instead.
 ADDED_SCOPES = frozenset(
     {
-        *("custom", "services", "unit", "processes", "logs", "forwards", "form", "menu", "nodes", "gpus"),
+        *("custom", "services", "unit", "processes", "logs", "forwards", "form", "menu", "nodes", "gpus", "network"),
         *("files", "file_versions", "download", "file", "file_review", "file_diff"),
     }
 )
@@ -652,7 +657,7 @@ ADDED_ACTIONS = frozenset(
     {
         *("logs", "services", "files", "forwards", "panes", "custom", "process_tree", "submit", "download_job"),
         *("add_node", "edit_node", "delete_node", "undo_inventory", "edit_inventory", "reload"),
-        *("save_command", "preview_push", "menu", "copy_row", "copy", "redraw", "nodes", "gpus"),
+        *("save_command", "preview_push", "menu", "copy_row", "copy", "redraw", "nodes", "gpus", "network"),
         *(action.name for action in REGISTRY if ADDED_SCOPES.issuperset(action.scopes)),
     }
 )
@@ -687,6 +692,7 @@ TITLES: Mapping[Scope, str] = {
     "job": "Job",
     "nodes": "Nodes of job engines",
     "gpus": "GPUs",
+    "network": "Network",
     "activity": "Activity",
     "alerts": "Alerts",
     "forwards": "Port forwards",
@@ -739,6 +745,7 @@ LIVE_ONLY = frozenset(
         "nodes",
         "refresh_nodes",
         "gpus",
+        "network",
         "posture",
         "playbooks",
         "runs",

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import os
 import signal
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -22,7 +24,7 @@ from textual.types import CSSPathType
 from textual.widgets import Input
 
 from .._base.terminals import require_terminal
-from ..errors import GridtuiError, SettingsError
+from ..errors import GridtuiError, SettingsError, StateError
 from .actions import BY_NAME, REGISTRY, Handlers, bindings
 from .alerts.controls import MuteControls
 from .command_runner import CommandRunner
@@ -84,6 +86,8 @@ class Dashboard(BaseApp):
         self.failure: BaseException | None = None
         self.initial_replay: Replay | None = None
         """Set by `gridtui replay`, which shows a recording without a live fleet."""
+        self.hands_over: bool | None = None
+        """Whether the user wants `job handover` after quitting. None does not offer it."""
         self.load_settings: Callable[[], Settings] | None = None
         """Set it to follow changes of the settings file."""
         self._is_started = False
@@ -267,7 +271,26 @@ class Dashboard(BaseApp):
             lines = [
                 (f"{name} is still running on {count} nodes and will be aborted.", "text") for name, count in running
             ]
-            confirm(self, "Quit the dashboard?", lines, lambda: self.exit(0))
+            confirm(self, "Quit the dashboard?", lines, self._offer_handover)
+        else:
+            self._offer_handover()
+
+    def _offer_handover(self) -> None:
+        """Quit, but first ask about the jobs that would keep waiting."""
+
+        def hand_over() -> None:
+            self.hands_over = True
+            self.exit(0)
+
+        waiting = 0
+        if self.hands_over is not None and not self.context.dispatch_disabled:
+            with contextlib.suppress(StateError):
+                holder = self.context.fleet.jobs.dispatcher_info()
+                waiting = self.context.fleet.jobs.count_waiting() if holder and holder.pid == os.getpid() else 0
+        if waiting:
+            question = f"{waiting:,} waiting job{'s' * (waiting > 1)} would not start without the dashboard."
+            lines = [(question, "text"), ("The nodes can start them by themselves. Either answer quits.", "dim")]
+            confirm(self, "Hand the jobs over to the nodes?", lines, hand_over, lambda: self.exit(0))
         else:
             self.exit(0)
 

@@ -20,7 +20,18 @@ _VIEW_ACTIONS = frozenset(
         *("filter", "filter_lines", "clear", "search", "next_match", "previous_match", "next_tab", "previous_tab"),
         *("column_left", "column_right", "reverse", "problems", "group", "fold_all", "columns", "views"),
         *("show_table", "show_map", "show_board", "next_layout", "next_metric", "next_node", "previous_node"),
-        *("mark_range", "mark_all", "invert_marks", "alerts", "events", "jobs", "nodes", "gpus", "check_posture"),
+        *(
+            "mark_range",
+            "mark_all",
+            "invert_marks",
+            "alerts",
+            "events",
+            "jobs",
+            "nodes",
+            "gpus",
+            "network",
+            "check_posture",
+        ),
     }
 )
 """Not in the menu, because they do not concern the selected row."""

@@ -249,6 +249,13 @@ class Navigator:
 
         self._show_once(GpusScreen)
 
+    def action_network(self) -> None:
+        from .network import NetworkScreen
+
+        fleet = self._context.fleet
+        names = self._context.marks.targets(name for name in fleet.nodes if fleet.status(name).reach.up)
+        self.show(NetworkScreen([name for name in names if not fleet.nodes[name].ping_only]))
+
     # ---- exec, push and playbooks ----
 
     def run_screen(self, name: str) -> RunScreen:

@@ -86,6 +86,8 @@ def test_the_durations_of_the_command_line() -> None:
         "maintenance --for",
         "ping --interval",
         "ping --timeout",
+        "sleep --timeout",
+        "wake --timeout",
         "playbook run --confirm-within",
         "posture --every",
         *(f"{way} {name}" for way in ("push", "pull") for name in ("--timeout", "--timeout-all", "--wait")),
@@ -137,7 +139,7 @@ def test_every_duration_and_size_of_the_settings(tmp_path: Path) -> None:
                     found = getattr(getattr(settings.load(path), table.name), item.name)
                     assert found == (seconds if hint is float else 2)
                     taken += 1
-    assert taken == 4 * 19 + 2
+    assert taken == 4 * 20 + 2
     path.write_text('[history]\nlimit = "8Gi"\n')
     assert settings.load(path).history.limit == 8589
 

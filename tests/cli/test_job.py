@@ -194,7 +194,9 @@ def test_a_script_with_headers_of_slurm(inside: Inside) -> None:
     ]
     path.write_text("#!/bin/sh\n#SBATCH -N 4\n")
     done = inside.run("job", "submit", path)
-    assert done.status == 2 and done.stderr.startswith(f"error: {path}:2: -N asks for 4 nodes, but a job runs on one")
+    assert done.status == 2 and done.stderr.startswith(
+        f"error: {path}:2: -N asks for 4 nodes, but a batch script runs on one"
+    )
 
 
 @pytest.mark.parametrize(

@@ -19,6 +19,7 @@ from gridtui.jobs.placement import NodeOffer
 from gridtui.model import MuteKind, State
 from gridtui.monitor.probes.gpus import Gpu, GpuProcess
 from gridtui.ops.forwards import PortForward
+from gridtui.ops.network.links import Link, choose_pairs
 from gridtui.playbooks.artefacts import StoredRun
 from gridtui.settings import GuardSettings, Settings
 from gridtui.tui.actions import BY_NAME
@@ -45,6 +46,7 @@ from gridtui.tui.kit.inputs import Prompt
 from gridtui.tui.kit.lines import Lines
 from gridtui.tui.kit.output import OutputLines
 from gridtui.tui.logs.screen import LogsScreen
+from gridtui.tui.network import NetworkScreen
 from gridtui.tui.node.process_search import ProcessSearchScreen
 from gridtui.tui.node.processes import SignalScreen
 from gridtui.tui.node.screen import NodeScreen
@@ -504,6 +506,18 @@ async def _gpus(app: Dashboard, pilot: Pilot[int]) -> None:
     await until(pilot, lambda: isinstance(app.screen, GpusScreen) and bool(app.screen.rows))
 
 
+async def _network(app: Dashboard, pilot: Pilot[int]) -> None:
+    names = list(app.context.fleet.nodes)[:5]
+    await app.push_screen(screen := NetworkScreen(names))
+    await until(pilot, lambda: not screen._is_measuring)
+    links = [
+        Link(names[a], names[b], f"192.0.2.{b}", 5, 5 - (a == 3), 0.031 if 4 in (a, b) else 0.0002)
+        for a, b in choose_pairs(5)
+    ]
+    screen.set_links(sorted(links, key=lambda link: names.index(link.source)))
+    await pilot.pause()
+
+
 async def _cancel(app: Dashboard, pilot: Pilot[int]) -> None:
     await _jobs(app, pilot)
     await act(pilot, "cancel")
@@ -604,6 +618,7 @@ SCENES: dict[str, Scene] = {
     "inventory-diff": patch_scene,
     "engine-nodes": _engine_nodes,
     "gpus": _gpus,
+    "network": _network,
 }
 """Scenes by name. Add new ones at the end: the position chooses the theme of a snapshot."""
 
@@ -656,6 +671,7 @@ SCREEN_CLASSES: dict[str, type[Screen[Any]]] = {
     **FILE_SCREENS,
     "forwards": ForwardsScreen,
     "gpus": GpusScreen,
+    "network": NetworkScreen,
     "logs": LogsScreen,
     "menu": MenuScreen,
     "form": FormScreen,

@@ -41,6 +41,7 @@ from gridtui.tui.kit.lines import Lines
 from gridtui.tui.logs.screen import LogsScreen
 from gridtui.tui.menus import RowMenus
 from gridtui.tui.navigation import Navigator
+from gridtui.tui.network import NetworkScreen
 from gridtui.tui.node.process_search import ProcessSearchScreen
 from gridtui.tui.node.processes import SignalScreen
 from gridtui.tui.node.screen import NodeScreen
@@ -96,6 +97,7 @@ OWNERS = {
     **{name.replace("-", "_"): kind for name, kind in FILE_SCREENS.items()},
     "forwards": ForwardsScreen,
     "gpus": GpusScreen,
+    "network": NetworkScreen,
     "logs": LogsScreen,
     "form": FormScreen,
     "menu": MenuScreen,

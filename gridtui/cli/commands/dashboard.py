@@ -38,4 +38,11 @@ async def show(fleet: Fleet, banner: str = "", notice: str = "", context: CliCon
     app.load_settings = context.settings if context else None
     if notice:
         app.notify(notice, markup=False, timeout=20 if banner else 5)
-    return await tui.serve(app)
+    app.hands_over = False if context else None
+    status = await tui.serve(app)
+    if context and app.hands_over:
+        from ..jobs.handover import hand_over
+        from ..prompts import passphrase_prompt
+
+        return await hand_over(context.fleet(warn=False, ask=passphrase_prompt()))
+    return status

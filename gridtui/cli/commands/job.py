@@ -31,6 +31,8 @@ VERBS = {
     "nodes": ("nodes", "List the free and reserved resources of each node."),
     "usage": ("nodes", "Show the CPUs reserved by jobs over time."),
     "dispatch": ("dispatch", "Start jobs and fetch their outputs until stopped."),
+    "handover": ("handover", "Give the waiting jobs to the nodes, which start them by themselves."),
+    "adopt": ("handover", "Take over a queue from its copies on jobs.replicas."),
 }
 """The module and summary of each subcommand, in the order of the help."""
 

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import time
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from ...errors import UsageError
 from .. import exits, output
 from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
 
 if TYPE_CHECKING:
-    from ...fleet import NodePing
+    from ...fleet import Fleet, NodePing
 
 
 @subcommand("ping", short_help="Measure packet loss and round-trip times.")
@@ -40,14 +42,31 @@ if TYPE_CHECKING:
     metavar="TIME",
     help="Count a ping as lost after this time.",
 )
+@click.option("--between", is_flag=True, help="Ping from node to node; with many nodes, a sample of the pairs.")
+@click.option("--bandwidth", is_flag=True, help="With --between, also send data for 1.5 s between pairs of nodes.")
 @as_json
 def command(
-    context: CliContext, where: str, exclude: str, count: int, interval: float, timeout: float, as_json: bool
+    context: CliContext,
+    where: str,
+    exclude: str,
+    count: int,
+    interval: float,
+    timeout: float,
+    between: bool,
+    bandwidth: bool,
+    as_json: bool,
 ) -> int:
     """Ping the selected nodes and show packet loss and min/avg/max/jitter of the round-trip times.
 
     Exits with 0 if all nodes answer, 1 if some do not, 3 if nothing is selected.
     """
+    if bandwidth and not between:
+        raise UsageError("--bandwidth needs --between", hint="gridtui ping --between --bandwidth")
+    if between:
+        from ..prompts import passphrase_prompt
+
+        fleet = context.fleet(ask=passphrase_prompt())
+        return run(_ping_between(fleet, where, exclude, count, interval, timeout, bandwidth, as_json))
     fleet = context.fleet()
     results = run(fleet.ping(where, exclude, count=count, interval=interval, timeout=timeout))
     if not results:
@@ -68,6 +87,37 @@ def command(
     if unanswered and not as_json:
         output.note(f"{len(unanswered)} of {len(results)} do not answer: {fleet.fold(unanswered)}")
     return exits.FAILED if unanswered else exits.OK
+
+
+async def _ping_between(
+    fleet: Fleet, where: str, exclude: str, count: int, interval: float, timeout: float, bandwidth: bool, as_json: bool
+) -> int:
+    from ...ops.network.links import MAX_MATRIX, build_table, measure_links
+
+    nodes = [fleet.nodes[name].for_jobs() for name in await fleet.choose(where, exclude)]
+    if len(nodes) < 2:
+        output.warning("--between needs two nodes, but only one is selected" if nodes else "nothing is selected")
+        return exits.NOTHING
+    output.progress(f"measuring between {len(nodes)} nodes")
+    async with fleet.hold_connections() as pool:
+        links = await measure_links(pool, nodes, count, interval, timeout, bandwidth)
+    output.progress("")
+    for link in links:
+        link.address = "<vault>" if "address" in fleet.nodes[link.target].encrypted else link.address
+    if as_json:
+        entries = [asdict(link) | {"loss": link.loss, "error": link.error or None} for link in links]
+        output.document({"schema": 1, "time": time.time(), "nodes": [], "links": entries})
+    else:
+        for shows_bandwidth in (False, True)[: 1 + bandwidth]:
+            head, rows = build_table(links, shows_bandwidth)
+            if shows_bandwidth:
+                output.data("")
+            output.table(head, rows, range(1 + (len(nodes) > MAX_MATRIX), len(head)))
+        if len(nodes) > MAX_MATRIX:
+            output.note(f"a sample of {len(links):,} of {len(nodes) * (len(nodes) - 1):,} pairs")
+    for error in dict.fromkeys(link.error for link in links if link.error):
+        output.warning(error)
+    return exits.OK if all(link.received and not link.error for link in links) else exits.FAILED
 
 
 def _row(result: NodePing) -> tuple[str, ...]:

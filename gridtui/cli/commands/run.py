@@ -189,7 +189,9 @@ async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw:
         if attempt.level and spec.sandbox.weakest and not spec.sandbox.least and attempt.node not in announced:
             note(clean(f"{attempt.node} requires a sandbox: with {attempt.level.word}, the job cannot see its home"))
         if sys.stderr.isatty() and job.id.index is None:
-            note(output.styled(clean(f"job {job.id} on {attempt.node}"), "dim", sys.stderr))
+            note(
+                output.styled(clean(f"job {job.id} on {', '.join((attempt.node, *attempt.peers))}"), "dim", sys.stderr)
+            )
         announced.add(attempt.node)
         if ports and job.state not in ENDED:
             await fleet.forwards.close()

@@ -159,6 +159,7 @@ def _spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
     requested += [format_gpus(needs)] if needs.gpus else []
     requested += [f"{size(needs.gpu_memory)} free on each"] if needs.gpu_memory else []
     requested += [f"{size(needs.disk)} of disk"] if needs.disk else []
+    requested[-1] += f" on each of {spec.nodes} nodes" * (spec.nodes > 1) + ", under MPI" * spec.mpi
     requested += [f"{duration(needs.wall)} at most"] if needs.wall else []
     kept = [format_sandbox(sandbox.least, sandbox.most), "network" if sandbox.network else "no network"]
     if sandbox.weakest:
@@ -208,7 +209,7 @@ def _print_attempts(spec: Spec, attempts: Sequence[Attempt]) -> None:
         rows.append(
             (
                 str(attempt.key.attempt),
-                attempt.node,
+                ",".join((attempt.node, *attempt.peers)),
                 format_engine(attempt) or attempt.engine,
                 _format_time(attempt.placed),
                 formats.format_run_time(attempt.started, attempt.ended, time.time(), over=attempt.ended is not None),

@@ -43,8 +43,9 @@ def list_busy_engines(queue: Queue) -> list[str]:
 
 def note_if_outdated(queue: Queue) -> None:
     """Jobs start and end by themselves, but only a dispatcher records that."""
-    counts = queue.counts()
-    if queue.dispatcher_info() is None and (any(counts.get(state) for state in PLACED) or list_busy_engines(queue)):
+    if adoption := queue.controllers.describe_adoption():
+        output.warning(f"{adoption}, so these states are outdated")
+    elif queue.dispatcher_info() is None and queue.engines.active():
         last = queue.read_last_heartbeat()
         age = "may be outdated" if last is None else f"are {duration(max(0.0, time.time() - last))} old"
         output.note(f"no dispatcher is running, so these states {age}; run gridtui job wait")
@@ -118,6 +119,7 @@ def job_document(job: Job, usage: JobUsage | None = None) -> dict[str, Any]:
         "name": job.name,
         "state": job.state,
         "node": job.node or None,
+        "peers": list(job.peers),
         "attempt": job.attempt,
         "exit": job.exit,
         "why": job.why or None,
@@ -166,6 +168,7 @@ def attempt_document(attempt: Attempt) -> dict[str, Any]:
     return {
         "attempt": attempt.key.attempt,
         "node": attempt.node or None,
+        "peers": list(attempt.peers),
         "placed": attempt.placed,
         "started": attempt.started,
         "ended": attempt.ended,

@@ -81,7 +81,7 @@ async def follow_job(
         details = jobs.show(id)
         if details.job.state not in ENDED or details.job.attempt > number:
             why = next(attempt.why for attempt in details.attempts if attempt.key.attempt == number)
-            note(_describe_retry(id, number, attempt.node or attempt.engine, why))
+            note(_describe_retry(id, number, ", ".join((attempt.node, *attempt.peers)) or attempt.engine, why))
         number += 1
 
 

@@ -1,0 +1,103 @@
+"""`gridtui job handover` and `gridtui job adopt`: let the jobs go on without this machine, or without another."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+import click
+
+from ...errors import LockedError
+from ...jobs.model import JobState
+from ...jobs.summaries import format_counts
+from ...model import clean, duration
+from .. import exits, output
+from ..base import CliContext, as_json, run, subcommand
+
+if TYPE_CHECKING:
+    from ...fleet import Fleet
+
+_MAX_LINES = 10
+
+
+@subcommand("handover")
+@as_json
+def handover_command(context: CliContext, as_json: bool) -> int:
+    """Give the waiting jobs and their inputs to the nodes, which start them by themselves. This machine may then be switched off.
+
+    The next dispatcher fetches the results, and takes back the jobs that have not started.
+
+    Exits with 0 if no job remains that needs a dispatcher to start, and with 1 otherwise.
+    """
+    from ..prompts import passphrase_prompt
+
+    return run(hand_over(context.fleet(ask=passphrase_prompt()), as_json))
+
+
+async def hand_over(fleet: Fleet, as_json: bool = False) -> int:
+    def on_warning(text: str) -> None:
+        output.progress("")
+        output.warning(text)
+
+    fleet.jobs.on_warning = on_warning
+    output.progress("handing the jobs over")
+    try:
+        result = await fleet.jobs.hand_over()
+    except LockedError:
+        holder = fleet.jobs.dispatcher_info()
+        process = f"process {holder.pid}" if holder else "another process"
+        raise LockedError(f"cannot hand over: {process} is dispatching", hint="stop it first") from None
+    finally:
+        output.progress("")
+        await fleet.close()
+    if as_json:
+        remaining = [{"number": number, "why": why} for number, why in result.remaining.items()]
+        output.document({"schema": 1, "nodes": result.nodes, "remaining": remaining})
+    elif result.nodes:
+        output.table(("NODE", "JOBS"), [(name, f"{count:,}") for name, count in sorted(result.nodes.items())], (1,))
+    for number, why in list(result.remaining.items())[:_MAX_LINES]:
+        output.warning(clean(f"job {number} still waits here: {why}"))
+    if len(result.remaining) > _MAX_LINES:
+        output.warning(f"and {len(result.remaining) - _MAX_LINES:,} more")
+    if total := sum(result.nodes.values()):
+        output.note(f"handed over {total:,} job{'s' * (total != 1)}; `gridtui job wait` fetches the results later")
+    elif not result.remaining:
+        output.note("no job is waiting")
+    return exits.FAILED if result.remaining else exits.OK
+
+
+@subcommand("adopt")
+@as_json
+@click.argument("queue", required=False, default="")
+def adopt_command(context: CliContext, queue: str, as_json: bool) -> int:
+    """Take over a queue and its running jobs from the copies on the nodes of the setting jobs.replicas.
+
+    The nodes then refuse the previous controller. QUEUE is the queue's id, which is needed if there are copies of several.
+    """
+    from ..prompts import passphrase_prompt
+
+    fleet = context.fleet(ask=passphrase_prompt())
+    fleet.jobs.on_warning = output.warning
+
+    async def adopt() -> int:
+        try:
+            result = await fleet.jobs.adopt(queue)
+            counts = fleet.jobs.counts()
+        finally:
+            await fleet.close()
+        for text in result.warnings[:_MAX_LINES]:
+            output.warning(clean(text))
+        if result.previous:
+            output.note(clean(f"this machine's previous queue is now {result.previous}"))
+        if as_json:
+            found = {"queue": result.queue, "replica": result.replica, "copied": result.copied}
+            output.document({"schema": 1, **found, "counts": {state.value: counts.get(state, 0) for state in JobState}})
+        else:
+            age = duration(time.time() - result.copied)
+            output.data(
+                f"adopted the queue {result.queue} from {result.replica}, copied {age} ago: {format_counts(counts)}"
+            )
+            output.note("`gridtui job wait`, `gridtui job dispatch` or the dashboard continues it")
+        return exits.OK
+
+    return run(adopt())
