@@ -1,42 +1,25 @@
-"""One process of a distributed training run that classifies two spirals. Needs only torch.
+"""Classify two spirals with one process per node, and continue from checkpoint.pt after a failure. Needs only torch."""
 
-torch.distributed reads MASTER_ADDR, MASTER_PORT, RANK and WORLD_SIZE from the environment.
-"""
-
-import fcntl
 import hashlib
 import math
 import os
-import socket
-import struct
+import sys
+from pathlib import Path
 
 import torch
 import torch.distributed as dist
 from torch import nn
 from torch.nn.parallel import DistributedDataParallel
 
-STEPS = 300
+STEPS = int(sys.argv[1]) if len(sys.argv) > 1 else 1000
 BATCH = 128
 """Points per step, across all processes."""
+CHECKPOINT = Path("checkpoint.pt")
 
 
-def interface(address: str) -> str:
-    """Return the interface that routes to an address. gloo guesses from the host name, which often gives the loopback."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
-        sock.connect((address, 9))
-        own = sock.getsockname()[0]
-        for _, name in socket.if_nameindex():
-            try:  # SIOCGIFADDR, netdevice(7)
-                found = fcntl.ioctl(sock.fileno(), 0x8915, struct.pack("256s", name.encode()))
-            except OSError:
-                continue
-            if socket.inet_ntoa(found[20:24]) == own:
-                return name
-    raise SystemExit(f"no interface leads to {address}")
-
-
-def spirals(count: int, noise: torch.Generator) -> tuple[torch.Tensor, torch.Tensor]:
+def spirals(count: int, seed: int) -> tuple[torch.Tensor, torch.Tensor]:
     """Return points on two spirals and their labels."""
+    noise = torch.Generator().manual_seed(seed)
     label = torch.randint(0, 2, (count,), generator=noise)
     angle = 3 * math.pi * torch.rand(count, generator=noise).sqrt()
     radius = angle / (3 * math.pi) + 0.02 * torch.randn(count, generator=noise)
@@ -45,31 +28,32 @@ def spirals(count: int, noise: torch.Generator) -> tuple[torch.Tensor, torch.Ten
 
 
 def main() -> None:
-    address = os.environ["MASTER_ADDR"]
-    os.environ.setdefault("GLOO_SOCKET_IFNAME", interface(address))
-    torch.set_num_threads(1)
     dist.init_process_group("gloo")
     rank, world = dist.get_rank(), dist.get_world_size()
-    torch.manual_seed(1)  # all processes start with the same model
+    torch.manual_seed(1)
     model = nn.Sequential(nn.Linear(2, 48), nn.Tanh(), nn.Linear(48, 48), nn.Tanh(), nn.Linear(48, 2))
+    optimizer, first = torch.optim.Adam(model.parameters(), lr=0.01), 0
+    if CHECKPOINT.exists():
+        saved = torch.load(CHECKPOINT)
+        model.load_state_dict(saved["model"])
+        optimizer.load_state_dict(saved["optimizer"])
+        first = saved["step"]
+    print(f"starting at step {first} on {os.environ.get('GRIDTUI_NODE')}")
     shared = DistributedDataParallel(model)
-    optimizer = torch.optim.Adam(shared.parameters(), lr=0.01)
-    generator = torch.Generator().manual_seed(100 + rank)  # each process gets different points
-    for step in range(STEPS):
-        points, label = spirals(BATCH // world, generator)
+    for step in range(first, STEPS):
+        points, label = spirals(BATCH // world, step * world + rank)  # the same points in a repeated step
         loss = nn.functional.cross_entropy(shared(points), label)
         optimizer.zero_grad()
         loss.backward()  # gradients are summed over the network here
         optimizer.step()
-        if rank == 0 and step % 50 == 0:
-            print(f"step {step}: loss {loss.item():.3f}", flush=True)
-    points, label = spirals(4000, torch.Generator().manual_seed(7))
+        if rank == 0 and step % 200 == 199:
+            print(f"step {step + 1}: loss {loss.item():.3f}")
+            torch.save({"model": model.state_dict(), "optimizer": optimizer.state_dict(), "step": step + 1}, CHECKPOINT)
+    points, label = spirals(4000, -1)
     with torch.no_grad():
         accuracy = (model(points).argmax(dim=1) == label).float().mean().item()
-    weights = hashlib.sha256(b"".join(tensor.detach().numpy().tobytes() for tensor in model.parameters())).hexdigest()
-    print(
-        f"rank {rank} of {world} on {socket.gethostname()}: {accuracy:.1%} correct, weights {weights[:16]}", flush=True
-    )
+    weights = hashlib.sha256(repr([tensor.tolist() for tensor in model.parameters()]).encode()).hexdigest()
+    print(f"{accuracy:.1%} correct, weights {weights[:16]}")
     if rank == 0:
         torch.save(model.state_dict(), "model.pt")
     dist.destroy_process_group()

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import re
 import shutil
 import struct
-import subprocess
-import sys
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
@@ -94,20 +91,3 @@ def test_montecarlo_and_wordcount(work: Workshop, examples: Path, tmp_path: Path
 
 LOWER = {upper: upper + 32 for upper in range(ord("A"), ord("Z") + 1)}
 """As `tr A-Z a-z` in the C locale."""
-
-
-def test_two_nodes_train_one_model(work: Workshop, examples: Path, tmp_path: Path) -> None:
-    done = subprocess.run(
-        [sys.executable, str(examples / "training" / "run.py"), "-i", str(work.inventory)],
-        env={**os.environ, "XDG_STATE_HOME": str(tmp_path / "state"), "PYTHONPATH": str(REPOSITORY)},
-        capture_output=True,
-        text=True,
-        timeout=360,
-        check=False,
-    )
-    assert done.returncode == 0, done
-    ended = re.findall(r"rank (\d) of 2 on (\w+): ([\d.]+)% correct, weights (\w{16})", done.stdout)
-    assert {(rank, node) for rank, node, _, _ in ended} == {("0", "work1"), ("1", "work2")}, done
-    assert ended[0][3] == ended[1][3], "they have different models"
-    assert float(ended[0][2]) > 90
-    assert (examples / "training" / "model.pt").stat().st_size > 5000

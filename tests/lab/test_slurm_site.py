@@ -1,5 +1,6 @@
 """The Slurm engine as a guest at a site: one login node in the inventory, shared home directories, and the site's own rules."""
 
+import re
 import shlex
 import subprocess
 import tempfile
@@ -10,12 +11,13 @@ import pytest
 from tests.waiting import until
 
 from ..program import Program
+from . import image, slurm
 from . import lab as lab_module
-from .slurm import IMAGES as IMAGES
 from .test_slurm import NAMES, SlurmSite
 
 pytestmark = pytest.mark.timeout(200)
 LOGIN = "root"
+IMAGES = {12: image.Recipe("slurm-mpi", slurm.IMAGES[12], ("openmpi-bin",), "true")}
 PROFILE = """module() { echo "loaded $2"; }; export -f module
 export PATH=/opt/slurm:$PATH SBATCH_PARTITION=guests"""
 SCRIPTS = {
@@ -98,6 +100,19 @@ def test_a_script_gives_the_results_of_sbatch(site, program, name):
     assert done.returncode == 0, done
     assert (done := program.run("job", "wait", timeout=120)).status == 0, done
     assert read_results(ours) == read_results(theirs)
+
+
+@pytest.mark.parametrize(
+    ("options", "command"),
+    [((), "echo is $GRIDTUI_RANK/$GRIDTUI_NODES"), (("--mpi",), "echo is $OMPI_COMM_WORLD_RANK/$OMPI_COMM_WORLD_SIZE")],
+)
+def test_a_job_on_several_nodes(program, options, command):
+    assert (
+        done := program.run("job", "submit", "--nodes", "2", *options, "--", f"{command} $SLURMD_NODENAME")
+    ).status == 0, done
+    status, log = program.run("job", "wait", timeout=120).status, program.run("job", "logs", "1").stdout
+    ranks = dict(re.findall(r"is (\S+) (\S+)", log))
+    assert (status, sorted(ranks), len(set(ranks.values()))) == (0, ["0/2", "1/2"], 2), log
 
 
 def test_a_future_reservation_is_accepted(site, program):

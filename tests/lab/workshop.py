@@ -1,7 +1,4 @@
-"""Extra lab nodes with a renderer, ffmpeg and PyTorch, for the examples. Requires a running lab.
-
-The image adds about 370 MB to the lab's. It uses Debian's CPU-only PyTorch, because the wheel needs gigabytes of CUDA libraries.
-"""
+"""Extra lab nodes with a renderer and ffmpeg, for the examples. Requires a running lab."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ from .lab import FIRST, LABEL, NETWORK, RUN, SUBNET, Lab, Node
 WORKSHOP = image.Recipe(
     name="workshop",
     base=image.NODE,
-    packages=("ffmpeg", "povray", "python3-torch"),
+    packages=("ffmpeg", "povray"),
     setup="apt-get clean; rm -rf /var/lib/apt/lists/*",
 )
 
