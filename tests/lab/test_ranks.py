@@ -53,19 +53,11 @@ def project(tmp_path):
 def test_training_survives_the_loss_of_a_node(lab, program, tmp_path):
     def start(name):
         folder = shutil.copytree(EXAMPLES / "training", tmp_path / name)
-        words = (
-            "--env",
-            "USE_LIBUV=0",
-            "--nodes",
-            "2",
-            "--checkpoint",
-            "checkpoint.pt",
-            "--",
-            "torchrun",
-            "train.py",
-            "4000",
+        # Debian 13's torchrun needs libuv, which its PyTorch lacks.
+        launcher = "torchrun" if lab.recipe is IMAGES[12] else "USE_LIBUV=0 python3"
+        return program.start(
+            "run", "--nodes=2", "--checkpoint=checkpoint.pt", "--", f"{launcher} train.py 4000", cwd=folder
         )
-        return program.start("run", *words, cwd=folder)
 
     calm = start("calm").wait()
     assert calm.status == 0, calm
