@@ -13,22 +13,39 @@ import re
 import time
 from collections.abc import Awaitable, Iterable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import Protocol, TypeVar
 
 from ...errors import InputError, SshError, StagingError
-from ...model import clean
-from ...monitor.network import FIREWALL_HINT, Interface, choose_addresses, read_interfaces, split_interfaces
-from ...ssh import portable, quote
+from ...model import Node, clean
+from ...monitor.network import (
+    FIREWALL_HINT,
+    Interface,
+    MachineStore,
+    choose_addresses,
+    read_interfaces,
+    split_interfaces,
+)
+from ...ssh import Connection, portable, quote
 from ..files.streams import MPI_DAEMON
-from ..model import AttemptReport, Cause, Phase, StartRequest
-
-if TYPE_CHECKING:
-    from .ssh import SshEngine
+from ..model import AttemptKey, AttemptReport, Cause, Phase, StartRequest
+from ..runner import RunnerClient
 
 PORTS = range(20000, 32000)
 """Below the ports that Linux assigns by itself."""
 _MAX_PARTNERS = 16
 _Result = TypeVar("_Result")
+
+
+class _RankEngine(Protocol):
+    machines: MachineStore
+    progress: dict[AttemptKey, str]
+
+    def find_login(self, name: str) -> Node: ...
+    def open_runner(self, name: str) -> contextlib.AbstractAsyncContextManager[RunnerClient]: ...
+    async def connect(self, node: Node) -> Connection: ...
+    async def prepare(self, order: StartRequest) -> tuple[str, str]: ...
+    async def launch(self, order: StartRequest, launcher: str, inputs: str) -> AttemptReport: ...
+    async def read(self, node: str, key: AttemptKey, offset: int, limit: int) -> bytes: ...
 
 
 class _StartAbortedError(Exception):
@@ -37,7 +54,7 @@ class _StartAbortedError(Exception):
 
 
 class RankStarter:
-    def __init__(self, engine: SshEngine, order: StartRequest) -> None:
+    def __init__(self, engine: _RankEngine, order: StartRequest) -> None:
         self._engine, self._ranks = engine, order.split_ranks()
         self._nodes = [engine.find_login(rank.node) for rank in self._ranks]
 
