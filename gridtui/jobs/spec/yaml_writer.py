@@ -62,7 +62,7 @@ def _format_fields(spec: Spec, array: Sequence[int], each: Sequence[str], after:
         "engine-options": dict(spec.engine_options),
         "cpus": _format_number(needs.cpus) if needs.cpus != Needs().cpus else "",
         "nodes": spec.nodes if spec.nodes > 1 else "",
-        "mpi": spec.mpi,
+        "mpi": spec.mpi or "",
         "memory": amounts.format_exact_size(needs.memory) if needs.memory else "",
         "gpus": needs.gpu_amount or "",
         "gpu-id": needs.gpu_id,
