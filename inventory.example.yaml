@@ -64,6 +64,12 @@ all:
           gridtui_slots: 4
           # The engine that runs jobs here: ssh, slurm, htcondor or kubernetes. Default: any of them.
           gridtui_engine: ssh
+          # Bytes per second for transfers to and from a node on a thin link.
+          # gridtui_bwlimit: 2M
+          # Wake the node for waiting jobs, and put it back to sleep. Without the commands: Wake-on-LAN and suspend.
+          # gridtui_power: auto
+          # gridtui_wake_command: ipmitool -H "$1-bmc" -U admin -f ~/.ipmi chassis power on
+          # gridtui_sleep_command: ipmitool -H "$1-bmc" -U admin -f ~/.ipmi chassis power soft
           # Your own checks: Nagios plugins, or any command with their exit statuses.
           gridtui_checks:
             backup: check_file_age -w 90000 -c 180000 /srv/backup/latest
