@@ -79,6 +79,8 @@ class SyncJobs(Proxy):
     forward_drain = blocking(Jobs.forward_drain)
     fetch = blocking(Jobs.fetch)
     discard = blocking(Jobs.discard)
+    hand_over = blocking(Jobs.hand_over)
+    adopt = blocking(Jobs.adopt)
     logs = blocking_iterator(Jobs.logs)
     drained = blocking_context(Jobs.drained)
 

@@ -134,7 +134,7 @@ async def test_metrics_are_those_of_check_and_end_when_a_node_goes_down(program:
     until(lambda: parse(fetch(url))["gridtui_up", "web01"] == 0, timeout=90)
     states = ("up", "state", "alert", "state_since_seconds", "flapping", "maintenance", "silenced", "acknowledged")
     assert {key[0] for key in parse(fetch(url), "web01")} == {
-        f"gridtui_{name}" for name in (*states, "blamed", "layer_failed")
+        f"gridtui_{name}" for name in (*states, "asleep", "blamed", "layer_failed")
     } | {f"gridtui_problem_{name}" for name in ("state", "alert", "since_seconds")}
 
 
