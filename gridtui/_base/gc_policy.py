@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import atexit
 import gc
 
 
 def apply() -> None:
     """Collect rarely. Most objects live until the exit, and by default scanning them takes 5 % of a check and stalls large fleets."""
     gc.set_threshold(50_000)
+    atexit.register(gc.freeze)  # otherwise the exit scans and frees them all

@@ -309,7 +309,7 @@ class Shells:
             async with time_limit(EXIT_TIMEOUT):
                 await self._has_terminal.wait()
         for shell in self.opened:
-            if shell.stopped and shell.program is not None:
+            if shell.program is not None:
                 await shell.program.reap()
             if shell.open and shell.window is None:
                 shell.stopped, shell.ended = False, self._feed.now()

@@ -112,6 +112,8 @@ class ForegroundProgram:
             with contextlib.suppress(subprocess.TimeoutExpired):
                 await asyncio.to_thread(process.wait, GRACE)
             self.hang_up(signal.SIGKILL)
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                await asyncio.to_thread(process.wait, GRACE)
 
 
 def _wait(process: subprocess.Popen[bytes]) -> int | None:
