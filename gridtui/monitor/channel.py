@@ -116,6 +116,7 @@ class ProbeChannel:
         self._pending: tuple[probes.Tier, float, float] | None = None
         self._slow_at = self._gpu_at = self._due = -1e9
         self._gpus = False
+        self._is_first = True
         self._refresh_timer: asyncio.TimerHandle | None = None
         self._refresh_wanted = self._refresh_sent = False
         self._opened_at = self._loop.time()
@@ -150,6 +151,9 @@ class ProbeChannel:
     def refresh(self) -> None:
         """Request a full sample within a second. A pending request does not count: the node may have answered it already."""
         self._refresh_wanted = True
+        self._request_soon()
+
+    def _request_soon(self) -> None:
         if self._channel and not self._pending and not self._refresh_timer:
             at = max(self._loop.time(), self.answered_at + REFRESH_GAP)
             if at + REFRESH_GAP < self._due:
@@ -264,6 +268,9 @@ class ProbeChannel:
     def deliver_sample(self) -> None:
         if sample := self._sample:
             self._sample = None
+            if self._is_first and "cpu" not in sample.metrics and not self._watch.logins_pending:
+                self._request_soon()  # rates need a second sample, for which the user is waiting
+            self._is_first = False
             self._watch.on_sample(sample, self._round_trip, self._reading.slow_metrics if self._refresh_sent else ())
 
     def _end(self, error: SshError | ProbeError) -> None:

@@ -26,12 +26,15 @@ async def test_batched_nodes_are_refreshed_and_rescheduled(tmp_path: Path, monke
         idle, refreshed, faster = fleet.nodes
         async with watching(fleet) as watched:
             await watched.all_up(list(fleet.nodes), 90)
+            await watched.until(
+                lambda: all("cpu" in fleet.status(name).sample.metrics for name in fleet.nodes), 90, "the first rates"
+            )
             monitor = vars(fleet)["_monitor"]
             fleet.refresh([refreshed])
             monitor.set_nodes({**fleet.nodes, faster: replace(fleet.nodes[faster], interval=0.2)})
-            await watched.until(lambda: len(fleet.history(refreshed, "mem")) == 2, 90, "refresh")
-            await watched.until(lambda: len(fleet.history(faster, "mem")) > 3, 90, "new interval")
-            assert len(fleet.history(idle, "mem")) == 1
+            await watched.until(lambda: len(fleet.history(refreshed, "mem")) == 3, 90, "refresh")
+            await watched.until(lambda: len(fleet.history(faster, "mem")) > 4, 90, "new interval")
+            assert len(fleet.history(idle, "mem")) == 2
             slots = monitor._source._batch._slots
             assert sum(len(callbacks) for _, callbacks in slots.values()) == 3, "one timer per node"
     assert not slots
