@@ -28,6 +28,9 @@ _BATCH_RATE: Final = 25.0
 _BATCH_SLOT: Final = 0.1
 """Above `_BATCH_RATE`, echoes are sent at multiples of this many seconds, so that the loop wakes less often."""
 
+_SMALL_SLOT: Final = 0.25
+"""The same at lower rates, where a burst is still only a few packets."""
+
 _MAX_DELAY: Final = 0.25
 """Echoes that are more seconds late are skipped, to avoid a burst after the loop was blocked."""
 
@@ -150,8 +153,9 @@ class Pinger:
         self._watches[key] = watch
         self._phase = (self._phase + _GOLDEN) % 1.0
         watch.next = loop.time() + self._phase * interval
-        if self._rate > _BATCH_RATE and interval >= 10 * _BATCH_SLOT and self.method is not PingMethod.TCP:
-            watch.next += _BATCH_SLOT - watch.next % _BATCH_SLOT - TICK / 2
+        if interval >= 10 * _BATCH_SLOT and self.method is not PingMethod.TCP:
+            slot = _BATCH_SLOT if self._rate > _BATCH_RATE else _SMALL_SLOT
+            watch.next += slot - watch.next % slot - TICK / 2
         self._wheel.add(watch.next, self._send_due, watch, None)
         self._rate += 1 / interval
         self._update_read_mode()

@@ -50,6 +50,8 @@ if TYPE_CHECKING:
 
 TICK_INTERVAL = 1.0
 """Seconds between updates of the clock and round-trip times when no event arrives."""
+BLURRED_INTERVAL = 2.0
+"""Seconds between updates of numbers while the terminal has no focus. States are shown at once."""
 
 
 _HERE = Path(__file__).parent
@@ -91,6 +93,7 @@ class Dashboard(BaseApp):
         self.load_settings: Callable[[], Settings] | None = None
         """Set it to follow changes of the settings file."""
         self._is_started = False
+        self._updated_at = 0.0
         self.context = context = DashboardContext(self, fleet, banner, clock)
         # The last choice holds until the user changes the setting or NO_COLOR.
         self._default_theme = themes.initial_theme(settings.theme, no_colour=self.no_color)
@@ -139,7 +142,11 @@ class Dashboard(BaseApp):
         self.run_worker(self.context.posture.load_stored(), group="posture")
         self.run_worker(preload_screens(), group="preload")
         self.run_worker(asyncio.to_thread(self.context.selection_index.warm), group="preload")
-        self.set_interval(TICK_INTERVAL, lambda: self.post_message(DataChanged()))
+        self.set_interval(TICK_INTERVAL, self._tick)
+
+    def _tick(self) -> None:
+        if time.time() // TICK_INTERVAL != self._updated_at // TICK_INTERVAL:
+            self.post_message(DataChanged())
 
     async def _run_feed(self) -> None:
         try:
@@ -171,6 +178,9 @@ class Dashboard(BaseApp):
         changed = feed.take_changed()
         if changed and self.initial_replay is None:
             context.notifier.update(map(feed.live_status, feed.fleet.nodes), controller=feed.fleet.controller)
+        if not (changed or self.app_focus) and time.time() // BLURRED_INTERVAL == self._updated_at // BLURRED_INTERVAL:
+            return
+        self._updated_at = time.time()
         if (page := self.navigator.page) is not None and page.is_mounted and self.is_running:
             with self.batch_update():
                 page.update_view(changed)

@@ -202,7 +202,7 @@ class Page(Screen[None]):
         self.show_breadcrumbs()
 
     def show_breadcrumbs(self) -> None:
-        for crumbs in self.query("#crumbs").results(Breadcrumbs):  # absent while the page opens or closes
+        if crumbs := self.query_one_optional("#crumbs", Breadcrumbs):  # absent while the page opens or closes
             crumbs.show(self.context.navigator.breadcrumbs())
         self.show_keys()
 
@@ -213,7 +213,7 @@ class Page(Screen[None]):
             context.banner, context.clock(), self.size.width, context.notifier.count, context.read_only
         )
         self._breadcrumbs_visible = False
-        for crumbs in self.query("#crumbs").results(Breadcrumbs):
+        if crumbs := self.query_one_optional("#crumbs", Breadcrumbs):
             crumbs.set_status(chunks)
             self._breadcrumbs_visible = crumbs.display
         return [] if self._breadcrumbs_visible else chunks

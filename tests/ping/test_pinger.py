@@ -228,8 +228,7 @@ async def test_starts_are_spread_over_the_interval(raw: None) -> None:
         for number in range(20):
             pinger.watch(str(number), f"127.1.0.{number}", 1, 1, lambda *_: starts.append(time.monotonic() - begin))
         await async_until(lambda: len(starts) >= 20)
-    tenths = {int(start * 10) for start in starts}
-    assert len(tenths) >= 9
+    assert max(starts) - min(starts) > 0.6
 
 
 @pytest.mark.slow

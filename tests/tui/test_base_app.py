@@ -365,3 +365,19 @@ async def test_a_worker_cancelled_before_its_start_leaves_no_coroutine() -> None
     async with app.run_test() as pilot:
         app.run_worker(work := asyncio.sleep(0)).cancel()
         await until(pilot, lambda: work.cr_frame is None)
+
+
+async def test_without_focus_numbers_wait_and_states_do_not(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("gridtui.tui.app.BLURRED_INTERVAL", 1e12)
+    app, updates = make_dashboard(), []
+    async with app.run_test() as pilot:
+        await wait_for_start(app, pilot)
+        app.post_message(events.AppBlur())
+        await until(pilot, lambda: not app.app_focus)
+        app.on_data_changed()
+        monkeypatch.setattr(app.fleet_screen, "update_view", updates.append)
+        app.on_data_changed()
+        assert updates == []
+        app.context.feed.invalidate()
+        app.on_data_changed()
+        assert updates == [True]
