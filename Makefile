@@ -25,7 +25,8 @@ SINCE ?= HEAD
 TEST_NEEDS := openssl ssh ssh-keygen ssh-agent sshd rsync tmux ping free git patch strace man systemd-analyze \
 	dash busybox zsh fish tcsh csh ksh mksh yash mawk gawk prometheus promtool node_exporter icinga2 nagios4 \
 	swtpm tpm2_quote chromium chromedriver tc kinit debootstrap dockerd
-BENCH_NEEDS := ssh ssh-keygen sshd btop fping pdsh node_exporter parallel debootstrap dockerd
+PEER_NEEDS := btop fping pdsh parallel-ssh parallel
+BENCH_NEEDS := ssh ssh-keygen sshd rsync tc node_exporter prometheus debootstrap dockerd $(PEER_NEEDS)
 SCRIPTS := .ci/run tests/needs.sh tests/ansibles.sh tests/lab/lab tests/lab/kubernetes.sh tests/lab/kernel.sh gridtui/monitor/posture/scan.sh playbooks/roles/guard/files/guard
 # Run on nodes by whatever their /bin/sh is.
 NODE_SCRIPTS := gridtui/ops/logs/node.sh gridtui/monitor/probes/commands.sh $(wildcard gridtui/ops/files/*.sh) gridtui/playbooks/drift.sh gridtui/playbooks/losses.sh gridtui/push/precheck.sh $(wildcard gridtui/jobs/*.sh) gridtui/ops/network/power.sh gridtui/monitor/attestation/quote.sh $(wildcard playbooks/roles/*/files/*.sh) $(foreach room,runner sandbox functions engines engines/*,$(wildcard gridtui/jobs/$(room)/*.sh))
@@ -46,6 +47,7 @@ test-changed: needs $(VENV)/.dev $(VENV)/.ansibles
 	$(IN_VENV) python -m tests.run changed $(SINCE)
 
 test-all: needs $(VENV)/.dev $(VENV)/.ansibles
+	tests/needs.sh $(PEER_NEEDS)
 	$(IN_VENV) python -m tests.run all $(ARGS)
 
 lab-test:

@@ -13,7 +13,6 @@ import asyncio
 import json
 import os
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -22,6 +21,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from benchmarks import measure
+from benchmarks.peers import list_ssh_options
 from gridtui import inventory
 from gridtui.model import Node
 from gridtui.push import TransferPlan
@@ -140,10 +141,9 @@ async def star(payload: Payload, nodes: list[Node], pool: Pool, verbose: bool) -
 async def plain(payload: Payload, nodes: list[Node], pool: Pool, verbose: bool) -> list[TransferResult]:
     """`rsync -a` for each node, all at once."""
     lab = Lab(login="root")
+    ssh = " -o ".join((f"ssh -F {lab.ssh_config}", *list_ssh_options()))
     running = [
-        await asyncio.create_subprocess_exec(
-            "rsync", "-a", "-e", f"ssh -F {lab.ssh_config}", f"{payload.folder}/", f"{node.name}:{TARGET}"
-        )
+        await asyncio.create_subprocess_exec("rsync", "-a", "-e", ssh, f"{payload.folder}/", f"{node.name}:{TARGET}")
         for node in nodes
     ]
     if any([await process.wait() for process in running]):
@@ -151,12 +151,10 @@ async def plain(payload: Payload, nodes: list[Node], pool: Pool, verbose: bool) 
     return []
 
 
-async def compare(lab: Lab, payload: Payload, rate: int, methods: list[str], verbose: bool) -> bool:
-    """Measure each method and return whether the target was met."""
+async def compare(lab: Lab, payload: Payload, rate: int, methods: list[str], verbose: bool) -> None:
     nodes = list(inventory.load([lab.inventory]).nodes.values())
     limit = payload.size * 8 / (rate * 1e6)
     print(f"\n{payload.title} to {len(nodes)} nodes, uplinks of {rate} Mbit/s: the limit is {limit:.1f} s", flush=True)
-    met = True
     for method in methods:
         run_on_all(lab, f"rm -rf {TARGET}")
         async with Pool(SshSettings()) as pool:
@@ -167,21 +165,19 @@ async def compare(lab: Lab, payload: Payload, rate: int, methods: list[str], ver
             wall = time.monotonic() - began
             busy, all_ = cpu_seconds()[0] - busy, cpu_seconds()[1] - all_
         wrong = [one for one in outcomes if not one.ok or (method == "peers" and one.via != "peers")]
-        for one in wrong:
-            print(f"    {one.node}: {one.status} via {one.via} {one.error}")
+        if wrong:
+            raise SystemExit("\n".join(f"{one.node}: {one.status} via {one.via} {one.error}" for one in wrong))
         if set(run_on_all(lab, f"cd {TARGET} && {DIGEST}")) != {f"{payload.digest}  -"}:
             raise SystemExit(f"{method}: a copy differs from the source")
         print(
             f"  {method:6} {wall:7.1f} s  {wall / limit:5.2f} times the limit   processors {100 * busy / all_:3.0f} % busy",
             flush=True,
         )
-        if method == "peers" and (wall > MAX_RATIO * limit or wrong):
-            met = False
-    print(f"  {'met   ' if met else 'MISSED'} the broadcast within {MAX_RATIO} times the limit")
-    return met
+        if method == "peers":
+            measure.check_target("time against the limit of the links", wall / limit, MAX_RATIO)
 
 
-def main() -> int:
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--nodes", type=int, default=8)
     parser.add_argument("--rate", type=int, default=100, help="Mbit/s of every uplink")
@@ -192,7 +188,6 @@ def main() -> int:
     options = parser.parse_args()
     lab = Lab(say=narrate, login="root")
     methods = ["peers"] if options.peers_only else ["peers", "star", "rsync"]
-    met = []
     with lab.lock(timeout=900), tempfile.TemporaryDirectory(prefix="gridtui-bench-") as parent:
         before = len(lab.nodes)
         try:
@@ -200,17 +195,15 @@ def main() -> int:
             payloads = [large(Path(parent), options.large)] if options.large else []
             payloads += [small(Path(parent), options.small)] if options.small else []
             with shaped(lab, options.rate):
-                met = [
-                    asyncio.run(compare(lab, payload, options.rate, methods, options.verbose)) for payload in payloads
-                ]
+                for payload in payloads:
+                    asyncio.run(compare(lab, payload, options.rate, methods, options.verbose))
             run_on_all(lab, f"rm -rf {TARGET}")
         finally:
             if before:
                 lab.up(before)
             else:
                 lab.down()
-    return 0 if all(met) else 1
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

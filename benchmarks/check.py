@@ -1,104 +1,92 @@
-"""Compare `gridtui check` with clush, pdsh and `ansible -m ping` on 1 and 200 OpenSSH logins; also time 5,000 simulated nodes and startup.
+"""`gridtui check` of one node against ssh, of 200 OpenSSH logins against clush, and of 1,000 simulated nodes against bare logins.
 
-The other tools only log in and run `true` or the ping module. A check also runs all probes twice and evaluates them.
+The peers only log in, and ssh and clush run `true`. A check also runs all probes twice and evaluates them. Peers have gridtui's
+cryptography unless their row says "defaults". The floor is the servers' CPU during the check, spread over all cores.
+Rules about load are off: the benchmark would trigger them, and every node would then list its processes.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import json
 import sys
 import tempfile
+from functools import partial
 from pathlib import Path
 
 from benchmarks import measure
-from benchmarks.openssh import Farm, farm
-from gridtui import sim
+from benchmarks.openssh import FLOOR, Farm, farm, measure_floor
+from gridtui import inventory, sim
+from tests.thresholds import disable_rules
 
-BIN = Path(sys.executable).parent
-
-
-def check(work: Farm) -> measure.Cost:
-    return measure.command(
-        BIN / "gridtui", "-i", work.inventory, "check", "--json", env=work.environment, expect=(0, 1, 2)
-    )
-
-
-def one(work: Farm) -> bool:
-    """A check of one node against `ssh node true`."""
-    check(work)  # warm up byte code and state
-    ours = measure.median(lambda: check(work), 5)
-    peer = measure.median(lambda: measure.command("ssh", "-F", work.ssh_config, "n1", "true"), 5)
-    measure.table("check of one node", {"gridtui check": ours, "ssh n1 true": peer}, against="ssh n1 true")
-    return measure.check_target("wall against `ssh n1 true`", ours.wall / peer.wall, 2.5)
-
-
-def many(work: Farm, ansible: bool) -> bool:
-    """A check of all nodes against the parallel shells."""
-    check(work)
-    costs = {"gridtui check": measure.median(lambda: check(work))}
-    clush: list[str | Path] = [
-        BIN / "clush",
-        "-S",
-        "-f",
-        "64",
-        "--options",
-        f"-F {work.ssh_config}",
-        "-w",
-        work.node_set,
-        "true",
-    ]
-    costs["clush -f 64"] = measure.median(lambda: measure.command(*clush, env=work.environment))
-    pdsh: list[str | Path] = ["pdsh", "-R", "ssh", "-f", "64", "-w", work.node_set, "true"]
-    costs["pdsh -f 64"] = measure.median(lambda: measure.command(*pdsh, env=work.environment))
-    if ansible:
-        args: list[str | Path] = [BIN / "ansible", "-i", work.inventory, "all", "-m", "ping", "-f", "16", "-o"]
-        costs["ansible -m ping -f 16"] = measure.command(*args, env=work.environment)
-    best = min((name for name in costs if not name.startswith("gridtui")), key=lambda name: costs[name].wall)
-    measure.table(f"check of {work.count} nodes", costs, against=best)
-    ours, peer = costs["gridtui check"], costs[best]
-    met = measure.check_target(f"wall against the best peer ({best})", ours.wall / peer.wall, 1.0)
-    return measure.check_target("CPU against the same", ours.cpu / peer.cpu, 0.5) and met
+GRIDTUI = Path(sys.executable).with_name("gridtui")
+_LOGINS = """
+import asyncio, json, sys, asyncssh
+async def main(addresses, user, key, known_hosts):
+    options = asyncssh.SSHClientConnectionOptions(
+        username=user, client_keys=[key], known_hosts=asyncssh.read_known_hosts(known_hosts), config=None, agent_path=None,
+        kex_algs=["curve25519-sha256"], encryption_algs=["aes128-gcm@openssh.com"])
+    turn = asyncio.Semaphore(16)
+    async def log_in(address, port):
+        async with turn, asyncssh.connect(address, port, options=options, config=None):
+            pass
+    await asyncio.gather(*(log_in(*address) for address in addresses))
+asyncio.run(main(*json.load(sys.stdin)))
+"""
 
 
-async def simulated(count: int) -> bool:
-    """Check simulated nodes, which share this machine's CPUs."""
-    with tempfile.TemporaryDirectory(prefix="gridtui-bench-") as folder:
-        async with sim.start_process(count, Path(folder), calm=True, timeout=300) as nodes:
-            args = ("check", "--max-runtime", "300")
-            cost = measure.command(
-                BIN / "gridtui", "-i", nodes.inventory, *args, env={"XDG_STATE_HOME": f"{folder}/state"}
-            )
-    print(f"\ncheck of {count} simulated nodes: {cost.cpu:.1f} s of CPU, {cost.memory / 1e6:.0f} MB")
-    return measure.check_target("seconds", cost.wall, 20)
+def compare_logins(work: Farm, times: int) -> None:
+    settings = work.inventory.with_name("settings.toml")
+    settings.write_text(disable_rules())
+    run = partial(measure.command, env=work.environment | {"GRIDTUI_CONFIG": str(settings)})
+    ours = partial(run, GRIDTUI, "-i", work.inventory, "check", "--json", expect=(0, 1, 2))
+    ours()  # byte code and state
+    runs = {"gridtui check": ours, FLOOR: partial(measure_floor, ours)}
+    for suffix, config in (("", work.ssh_config), (", defaults", work.default_config)):
+        if work.count == 1:
+            runs[f"ssh{suffix}"] = partial(run, "ssh", "-F", config, "n1", "true")
+        else:
+            runs[f"clush{suffix}"] = partial(run, *work.build_clush(config, "true"))
+    costs = measure.interleave(runs, times)
+    against, limit = ("ssh, defaults", 2.0) if work.count == 1 else ("clush", 0.9)
+    measure.table(f"check of {work.node_set}", costs, against)
+    wall = costs[against].wall
+    measure.check_target(f"wall against {against}", costs["gridtui check"].wall / wall, limit, costs[FLOOR].wall / wall)
 
 
-def start() -> bool:
-    """`gridtui --version` against an empty Python program."""
-    ours = measure.median(lambda: measure.command(BIN / "gridtui", "--version"), 11)
-    peer = measure.median(lambda: measure.command(sys.executable, "-c", "pass"), 11)
-    measure.table("start", {"gridtui --version": ours, "python -c pass": peer}, against="python -c pass")
-    return measure.check_target("ms for --version", ours.wall * 1000, 100)
+async def compare_simulated(count: int, folder: Path, times: int) -> None:
+    async with sim.start_process(count, folder, calm=True, timeout=300) as running:
+        nodes = list(inventory.load([running.inventory]).nodes.values())
+        addresses, known_hosts = (
+            [(node.address, node.port) for node in nodes],
+            nodes[0].ssh_options["userknownhostsfile"],
+        )
+        request = json.dumps([addresses, nodes[0].user, str(nodes[0].identity), known_hosts]).encode()
+        run = partial(measure.command, env={"XDG_STATE_HOME": f"{folder}/state", "PYTHONDONTWRITEBYTECODE": ""})
+        runs = {
+            "gridtui check": partial(run, GRIDTUI, "-i", running.inventory, "check", "--max-runtime", "300"),
+            "asyncssh logins": partial(run, sys.executable, "-c", _LOGINS, stdin=request),
+        }
+        costs = await asyncio.to_thread(measure.interleave, runs, times)
+    measure.table(f"check of {count} simulated nodes", costs, against="asyncssh logins")
+    measure.check_target("CPU against bare logins", costs["gridtui check"].cpu / costs["asyncssh logins"].cpu, 1.3)
 
 
-def main() -> int:
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--nodes", type=int, default=200)
-    parser.add_argument("--simulated", type=int, default=5000, help="simulated nodes of one check")
-    parser.add_argument("--no-ansible", action="store_true", help="leave out the slowest peer")
+    parser.add_argument("--nodes", type=int, nargs="*", default=[1, 200])
+    parser.add_argument("--simulated", type=int, nargs="*", default=[1000])
+    parser.add_argument("--runs", type=int, default=3)
     options = parser.parse_args()
     print(measure.machine())
-    met = start()
-    met &= asyncio.run(simulated(options.simulated))
-    with tempfile.TemporaryDirectory(prefix="gridtui-bench-") as folder:
-        with farm(Path(folder) / "one", 1) as work:
-            met &= one(work)
-        if options.nodes < 2:
-            return 0 if met else 1
-        with farm(Path(folder) / "many", options.nodes) as work:
-            met &= many(work, not options.no_ansible)
-    return 0 if met else 1
+    for count in options.nodes:
+        with tempfile.TemporaryDirectory(prefix="gridtui-bench-") as folder, farm(Path(folder), count) as work:
+            compare_logins(work, options.runs * (3 if count == 1 else 1))
+    for count in options.simulated:
+        with tempfile.TemporaryDirectory(prefix="gridtui-bench-") as folder:
+            asyncio.run(compare_simulated(count, Path(folder), options.runs))
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -1,16 +1,18 @@
 """Measure the dashboard's CPU, memory, key latency and startup in a real terminal, at 200, 1,000 and 5,000 nodes.
 
-    python -m benchmarks.dashboard [--rows 200 1000 5000] [--seconds 20] [--keys 300] [--starts 5] [--only streams start machine]
+    python -m benchmarks.dashboard [--rows 200 1000 5000] [--seconds 20] [--keys 300] [--starts 5] [--only fleet streams start machine]
 
 Each child runs in a pseudo-terminal of 160x50 whose output is read as fast as it comes.
+
+*fleet*: the real program with 25 simulated nodes at 120x40. Its first screen is compared with an empty Textual app, and its CPU with
+btop for this machine, also while the terminal has no focus.
 
 *streams*: fake nodes each emit a sample every 2 s; the feed's own CPU is subtracted. Key latency ends with the frame that shows
 the moved cursor. The peer is Textual's `DataTable` with `update_cell`, for visible rows and for all rows.
 
 *start*: time to the first painted row, and until all rows have values. Library imports are timed separately.
 
-*machine*: one machine, this one, shown by gridtui (its table, and the page of the node), glances and btop, each every 2 s; their children count too. glances is
-installed by pip into a virtual environment of its own below the user's cache folder; btop is where the system's package is installed.
+*machine*: one machine, this one, shown by gridtui (its table, and the page of the node), glances and btop, each every 2 s; their children count too.
 """
 
 from __future__ import annotations
@@ -21,26 +23,32 @@ import contextlib
 import importlib
 import json
 import os
-import shutil
+import re
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
-from benchmarks import measure
-from benchmarks.terminal import Cursor, Program, python
+from benchmarks import measure, peers
+from benchmarks.terminal import Cursor, Program, Screen, python
 
 WARM = 5.0
 """Seconds before the measurement: imports, first paint, all rows filled in."""
 STEPS = 20
 """Lines to move down before reversing."""
 DOWN, UP = b"\x1b[B", b"\x1b[A"
-GLANCES = "glances>=4,<5"
+_EMPTY_APP = """
+from textual.app import App
+from textual.widgets import Label
+class Empty(App):
+    def compose(self): yield Label("empty")
+Empty().run()
+"""
 
 
 @dataclass(frozen=True)
@@ -57,7 +65,7 @@ class Cost:
         return self.keys[min(len(self.keys) - 1, int(share * len(self.keys)))]
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
+def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description="Measure the dashboard in a real terminal.")
     parser.add_argument("--rows", type=int, nargs="+", default=[200, 1000, 5000])
     parser.add_argument("--seconds", type=float, default=20.0)
@@ -68,10 +76,47 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     if options.child:
         _CHILDREN[options.child](options.rows[0])
-        return 0
+        return
     print(f"{measure.machine()}; load {os.getloadavg()[0]:.1f}")
-    met = [_PARTS[part](options) for part in options.only]
-    return 0 if all(met) else 1
+    for part in options.only:
+        _PARTS[part](options)
+
+
+# ---- a usual fleet ----
+
+
+async def _fleet(options: argparse.Namespace, count: int = 25) -> None:
+    from gridtui import sim
+
+    def has_values(screen: Screen) -> bool:
+        return len(re.findall(r"● up +\d+% \S+ +\d+%", screen.text())) == count
+
+    with _own_folders() as folders:
+        environment = folders | {"LANG": "C.UTF-8", "PYTHONDONTWRITEBYTECODE": ""}
+        start = partial(Program, environment=environment, width=120, height=40)
+        async with sim.start_process(count, Path(folders["HOME"], "nodes"), calm=True) as nodes:
+            ours, times = python("gridtui", "-i", str(nodes.inventory)), []
+            for _ in range(options.starts):
+                with start([sys.executable, "-c", _EMPTY_APP]) as program:
+                    empty = program.until(lambda screen: "empty" in screen.text()) - program.started
+                with start(ours) as program:
+                    first = program.until(lambda screen: "web01" in screen.text()) - program.started
+                    times.append((empty, first, program.until(has_values) - program.started))
+            with start(ours) as program:
+                program.rest(WARM)
+                focused = program.load(options.seconds, tree=True)
+                program.send(b"\x1b[O")
+                program.rest(WARM)
+                blurred = program.load(options.seconds, tree=True)
+        with start(["btop", "--utf-force"]) as program:
+            program.rest(WARM)
+            btop = max(0.05, program.load(options.seconds))
+    empty, first, values = map(statistics.median, zip(*times, strict=True))
+    print(f"\n{count} nodes: first screen {first:.2f} s, all values {values:.2f} s; an empty Textual app {empty:.2f} s")
+    print(f"  CPU {focused:.1f} %, without focus {blurred:.1f} %; btop {btop:.2f} %")
+    measure.check_target("first screen against the empty app", first / empty, 1.3)
+    measure.check_target("CPU against btop", focused / btop, 4)
+    measure.check_target("CPU without focus against btop", blurred / btop, 2)
 
 
 # ---- many nodes ----
@@ -80,8 +125,7 @@ _TARGETS = {1000: 6.0, 5000: 10.0}
 """Per cent of a core for the interface."""
 
 
-def _streams(options: argparse.Namespace) -> bool:
-    met = True
+def _streams(options: argparse.Namespace) -> None:
     print(
         f"\n{'one sample a node every 2 s':28} {'CPU':>7} {'ratio':>6} {'memory':>8} {'key, median':>12} {'99 %':>8} {'worst':>8}"
     )
@@ -93,9 +137,8 @@ def _streams(options: argparse.Namespace) -> bool:
         for peer, name in (("visible", "DataTable, visible rows"), ("all", "DataTable, all rows")):
             _show(f"{name}, {rows}", _child(peer, rows, options.seconds, options.keys // 4), feed.cpu, ours)
         if rows in _TARGETS:
-            met &= measure.check_target(f"{rows} nodes: per cent of a core", ours.cpu - feed.cpu, _TARGETS[rows])
-        met &= measure.check_target(f"{rows} nodes: ms to a painted key, 99 %", ours.key(0.99) * 1000, 50)
-    return met
+            measure.check_target(f"{rows} nodes: per cent of a core", ours.cpu - feed.cpu, _TARGETS[rows])
+        measure.check_target(f"{rows} nodes: ms to a painted key, 99 %", ours.key(0.99) * 1000, 50)
 
 
 def _show(name: str, cost: Cost, feed: float, ours: Cost) -> None:
@@ -186,11 +229,10 @@ class Start:
     """... to all rows with values."""
 
 
-def _starts(options: argparse.Namespace) -> bool:
+def _starts(options: argparse.Namespace) -> None:
     print(
         f"\n{'start, median of ' + str(options.starts):28} {'libraries':>10} {'ours':>7} {'(CPU)':>9} {'first paint':>12} {'all rows':>10}"
     )
-    met = True
     for rows in options.rows:
         libraries = _start(rows, ())[1]
         starts = [_start(rows, libraries)[0] for _ in range(options.starts)]
@@ -204,8 +246,7 @@ def _starts(options: argparse.Namespace) -> bool:
             f" {middle(lambda start: start.everything):8.2f} s",
             flush=True,
         )
-        met &= measure.check_target(f"{rows} nodes: s to the first paint after the libraries' imports", ours, 0.2)
-    return met
+        measure.check_target(f"{rows} nodes: s to the first paint after the libraries' imports", ours, 0.2)
 
 
 def _start(rows: int, libraries: Sequence[str]) -> tuple[Start, list[str]]:
@@ -273,7 +314,7 @@ def _start_child(rows: int) -> None:
 # ---- one machine ----
 
 
-def _machine(options: argparse.Namespace) -> bool:
+def _machine(options: argparse.Namespace) -> None:
     print(f"\n{'this machine, every 2 s':28} {'CPU':>7} {'ratio':>6} {'memory':>8} {'ratio':>6} {'first paint':>12}")
     with tempfile.TemporaryDirectory(prefix="gridtui-machine-") as folder:
         found: dict[str, tuple[float, int, float]] = {}
@@ -292,44 +333,19 @@ def _machine(options: argparse.Namespace) -> bool:
                 f"{name:28} {cpu:6.1f}% {cpu / ours[0]:5.1f}x {memory / 1e6:5.0f} MB {memory / ours[1]:5.1f}x {paint:10.2f} s",
                 flush=True,
             )
-    return True
 
 
 def _viewers() -> Iterator[tuple[str, list[str], str, bytes]]:
     """Yield name, command, text that marks the first paint, and a key to press."""
     yield "gridtui, the table", python("gridtui"), "localhost", b""
     yield "gridtui, the node's page", python("gridtui"), "localhost", b"\r"
-    if glances := _glances():
-        yield "glances", [glances, "--time", "2", "--disable-check-update"], "cpu", b""
-    if shutil.which("btop"):
-        yield "btop", ["btop", "--utf-force"], "cpu", b""
-    else:
-        print("btop is not installed: `apt-get install btop`")
+    glances = ["env", f"PYTHONPATH={peers.install('glances')}", *python("glances")]
+    yield "glances", [*glances, "--time", "2", "--disable-check-update"], "cpu", b""
+    yield "btop", ["btop", "--utf-force"], "cpu", b""
 
 
-def _glances() -> str:
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "gridtui-benchmarks", "glances")
-    program = cache / "bin" / "glances"
-    if not program.exists():
-        try:
-            subprocess.run([sys.executable, "-m", "venv", cache], check=True, capture_output=True)
-            pip = [
-                str(cache / "bin" / "python"),
-                "-m",
-                "pip",
-                "install",
-                "--quiet",
-                "--disable-pip-version-check",
-                GLANCES,
-            ]
-            subprocess.run(pip, check=True, capture_output=True)
-        except subprocess.CalledProcessError as error:
-            print(f"cannot install glances: {error.stderr.decode(errors='replace').strip()[-200:]}")
-            return ""
-    return str(program)
-
-
-_PARTS: Mapping[str, Callable[[argparse.Namespace], bool]] = {
+_PARTS: Mapping[str, Callable[[argparse.Namespace], None]] = {
+    "fleet": lambda options: asyncio.run(_fleet(options)),
     "streams": _streams,
     "start": _starts,
     "machine": _machine,
@@ -345,4 +361,4 @@ _CHILDREN: Mapping[str, Callable[[int], None]] = {
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -1,40 +1,33 @@
-"""`true` and a command with 1,000 lines on 1, 50 and 200 OpenSSH nodes, cold and warm, against the parallel shells and Ansible.
+"""`true` and a command with 1,000 lines on 1, 50 and 200 OpenSSH nodes, against ssh, the parallel shells and Ansible.
 
-    python -m benchmarks.exec [--nodes 1 50 200] [--runs 3] [--no-ansible] [--parallel-ssh PYTHON]
+- cold: each run logs in. `gridtui exec -b` is a command, so Python's start is included.
+- warm: connections are already open. `Fleet.exec` in one process that holds them, against the same peers over ssh's master
+  connections, and the library parallel-ssh. The masters' CPU is not counted, which favours the peers.
 
-- cold: each run logs in. `gridtui exec -b` as a command, Python's start included, against `clush -b`, `pdsh`, `parallel-ssh` (pssh) and `ansible -m raw`.
-- warm: connections are already open. `Fleet.exec` in one process that holds them, against the same peers over ssh's ControlMaster sockets. The masters
-  are processes of their own: what they use is not counted, which is in favour of the peers.
-
-All nodes are logins of one sshd on this machine, so with few cores wall time is dominated by the server's forks. `floor` is
-the CPU that sshd used during gridtui's run, spread over all cores. The controller's CPU compares well.
-
-`--parallel-ssh` names the Python of an environment that has the package of that name (libssh2); it holds its connections itself.
+Peers run 64 logins at once, with gridtui's cryptography unless their row says "defaults". All nodes are logins of one sshd on this
+machine. The floor is the CPU that it used during gridtui's run, spread over all cores.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import json
 import os
-import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
-from benchmarks import measure
-from benchmarks.openssh import Farm, farm
-from gridtui.exec import ExecResult, ExecStatus
+from benchmarks import measure, peers
+from benchmarks.openssh import FANOUT, FLOOR, Farm, farm, measure_floor
 from gridtui.fleet import Fleet
 
 BIN = Path(sys.executable).parent
-COMMANDS = {"true": "true", "1,000 lines": "seq 1000"}
-FANOUT = "64"
-WARM = 10.0
-"""Target speedup over the best peer with open connections."""
+SSH, CLUSH = "ssh, defaults", "clush"
 
 _PARALLEL_SSH = """
 import json, sys, time
@@ -53,95 +46,68 @@ for _ in range(runs):
 """
 
 
-def peers(work: Farm, config: Path, command: str, *, ansible: bool) -> dict[str, list[str | Path]]:
-    """Return the command lines of the installed peers."""
-    methods: dict[str, list[str | Path]] = {
-        "clush -b": [
-            BIN / "clush",
-            "-b",
-            "-S",
-            "-f",
-            FANOUT,
-            "--options",
-            f"-F {config}",
-            "-w",
-            work.node_set,
-            command,
-        ],
-        "pdsh": ["pdsh", "-R", "ssh", "-f", FANOUT, "-w", work.node_set, command],
-    }
+def list_peers(work: Farm, config: Path, command: str) -> dict[str, Callable[[], measure.Cost]]:
     hosts = config.with_suffix(".hosts")
     hosts.write_text("".join(f"n{index}\n" for index in range(1, work.count + 1)))
-    methods["pssh"] = ["parallel-ssh", "-i", "-p", FANOUT, "-t", "0", "-h", hosts, "-x", f"-F {config}", command]
-    if ansible:
-        methods["ansible -m raw"] = [
-            BIN / "ansible",
-            "-i",
-            work.inventory,
-            "all",
-            "-m",
-            "raw",
-            "-f",
-            FANOUT,
-            "-a",
-            command,
-        ]
-    return {name: method for name, method in methods.items() if shutil.which(str(method[0]))}
+    environment = work.environment | {"PDSH_SSH_ARGS_APPEND": f"-F {config}"}
+    commands: dict[str, list[str | Path]] = {
+        CLUSH: work.build_clush(config, command),
+        "pdsh": ["pdsh", "-S", "-R", "ssh", "-f", FANOUT, "-w", work.node_set, command],
+        "pssh": ["parallel-ssh", "-i", "-p", FANOUT, "-t", "0", "-h", hosts, "-x", f"-F {config}", command],
+    }
+    return {name: partial(measure.command, *words, env=environment) for name, words in commands.items()}
 
 
-def timed(method: Sequence[str | Path], work: Farm, config: Path, runs: int) -> measure.Cost:
-    """Time one peer. pdsh takes its ssh_config only through the environment."""
-    environment = {**work.environment, "PDSH_SSH_ARGS_APPEND": f"-F {config}"}
-    if config == work.ssh_config:
-        environment["ANSIBLE_SSH_ARGS"] = "-o ControlMaster=no"  # else it keeps its connections by default
-    once = "ansible" in str(method[0])  # slow enough that one run suffices
-    return measure.median(lambda: measure.command(*method, env=environment), 1 if once else runs)
+def cold(work: Farm, command: str, options: argparse.Namespace) -> None:
+    run = partial(measure.command, env=work.environment)
+    ours = partial(run, BIN / "gridtui", "-i", work.inventory, "exec", "-b", "--yes", "--", command)
+    ours()  # byte code
+    runs = {"gridtui": ours, FLOOR: partial(measure_floor, ours), **list_peers(work, work.ssh_config, command)}
+    runs["clush, defaults"] = partial(run, *work.build_clush(work.default_config, command))
+    if work.count == 1:
+        runs["ssh"] = partial(run, "ssh", "-F", work.ssh_config, "n1", command)
+        runs[SSH] = partial(run, "ssh", "-F", work.default_config, "n1", command)
+    costs = measure.interleave(runs, options.runs * (3 if work.count == 1 else 1))
+    if not options.no_ansible:
+        words = "-i", work.inventory, "all", "-m", "raw", "-f", FANOUT, "-a", command
+        costs["ansible -m raw"] = run(BIN / "ansible", *words, env=work.environment | peers.tune_ansible(persist="no"))
+    against = SSH if work.count == 1 else CLUSH
+    measure.table(f"cold, `{command}` on {work.node_set}", costs, against)
+    gridtui, peer = costs["gridtui"], costs[against]
+    limit = 1.5 if work.count == 1 else 1.0
+    measure.check_target(f"wall against {against}", gridtui.wall / peer.wall, limit, costs[FLOOR].wall / peer.wall)
+    if work.count > 1:
+        measure.check_target("CPU against clush", gridtui.cpu / peer.cpu, 0.5)
 
 
-def cold(work: Farm, title: str, command: str, options: argparse.Namespace) -> bool:
-    """Include logins in every run."""
-    ours: list[str | Path] = [BIN / "gridtui", "-i", work.inventory, "exec", "-b", "--yes", "--", command]
-    measure.command(*ours, env=work.environment)  # byte code
-    costs = {"gridtui exec -b": measure.median(lambda: measure.command(*ours, env=work.environment), options.runs)}
-    for name, method in peers(work, work.ssh_config, command, ansible=not options.no_ansible).items():
-        costs[name] = timed(method, work, work.ssh_config, options.runs)
-    measure.table(f"cold, {title}, {_nodes(work)}", costs, against="clush -b")
-    gridtui, clush = costs["gridtui exec -b"], costs["clush -b"]
-    met = measure.check_target("wall against clush", gridtui.wall / clush.wall, 1.0)
-    return measure.check_target("CPU against clush", gridtui.cpu / clush.cpu, 0.5) and met
-
-
-async def warm(work: Farm, sockets: Path, title: str, command: str, options: argparse.Namespace) -> bool:
-    """Reuse open connections."""
+def warm(work: Farm, command: str, options: argparse.Namespace) -> None:
     fleet = Fleet.open([work.inventory])
-    costs: dict[str, measure.Cost] = {}
-    async with fleet.hold_connections():
-        _checked(await fleet.exec("true"))
-        before, found = _server_cpu(), []
-        for _ in range(max(3, options.runs)):
-            outcomes, cost = await measure.acall(fleet.exec(command))
-            _checked(outcomes)
-            found.append(cost)
-        served = (_server_cpu() - before) / len(found)
-    costs["gridtui"] = measure.median_of(found)
-    config = sockets / "ssh_config"
-    persist = f"\nHost *\n  ControlMaster auto\n  ControlPersist 300\n  ControlPath {sockets}/%C\n"
-    config.write_text(work.ssh_config.read_text() + persist)
-    methods = peers(work, config, command, ansible=not options.no_ansible)
-    for name, method in methods.items():
-        measure.command(*method, env={**work.environment, "PDSH_SSH_ARGS_APPEND": f"-F {config}"})  # starts the masters
-        costs[name] = timed(method, work, config, options.runs)
-    if options.parallel_ssh:
-        costs["parallel-ssh"] = _parallel_ssh(work, command, options)
-    cores = os.cpu_count() or 1
-    costs["floor"] = measure.Cost(served / cores, served, 0)
-    measure.table(f"warm, {title}, {_nodes(work)} (floor: the servers' CPU)", costs, against="gridtui")
-    best: Callable[[str], float] = lambda what: min(  # noqa: E731
-        getattr(cost, what) for name, cost in costs.items() if name not in ("gridtui", "floor")
-    )
-    gridtui = costs["gridtui"]
-    met = measure.check_target("wall against the best peer", gridtui.wall / best("wall"), 1 / WARM)
-    return measure.check_target("CPU against the best peer", gridtui.cpu / best("cpu"), 1 / WARM) and met
+    with asyncio.Runner() as runner:
+
+        def ours() -> measure.Cost:
+            results, cost = measure.call(lambda: runner.run(fleet.exec(command)))
+            if failed := [result for result in results.values() if not result.ok]:
+                raise RuntimeError(f"{len(failed)} nodes failed, the first: {failed[0]}")
+            return cost
+
+        stack = contextlib.AsyncExitStack()
+        runner.run(stack.enter_async_context(fleet.hold_connections()))
+        ours()
+        costs = measure.interleave({"gridtui": ours, FLOOR: partial(measure_floor, ours)}, options.runs)
+        runner.run(stack.aclose())
+    with tempfile.TemporaryDirectory(prefix="gt-") as sockets:  # short: a socket's path has 108 bytes
+        config = Path(sockets, "ssh_config")
+        persist = f"  ControlMaster auto\n  ControlPersist 300\n  ControlPath {sockets}/master-%n\n"
+        config.write_text(work.ssh_config.read_text() + persist)
+        runs = list_peers(work, config, command)
+        try:
+            runs[CLUSH]()  # starts the masters
+            costs |= measure.interleave(runs, options.runs)
+        finally:
+            for socket in Path(sockets).glob("master-*"):
+                measure.command("ssh", "-O", "exit", "-S", socket, "none", expect=None)
+    costs["parallel-ssh library"] = _parallel_ssh(work, command, options)
+    measure.table(f"warm, `{command}` on {work.node_set}", costs, against=CLUSH)
 
 
 def _parallel_ssh(work: Farm, command: str, options: argparse.Namespace) -> measure.Cost:
@@ -150,7 +116,8 @@ def _parallel_ssh(work: Farm, command: str, options: argparse.Namespace) -> meas
     hosts = [line.split()[1] for line in lines if line.strip().startswith("HostName")]
     request = [hosts, int(values["Port"]), values["User"], values["IdentityFile"], command, options.runs + 1]
     done = subprocess.run(
-        [options.parallel_ssh, "-c", _PARALLEL_SSH],
+        [sys.executable, "-c", _PARALLEL_SSH],
+        env=os.environ | {"PYTHONPATH": str(peers.install("parallel-ssh"))},
         input=json.dumps(request),
         capture_output=True,
         text=True,
@@ -160,48 +127,21 @@ def _parallel_ssh(work: Farm, command: str, options: argparse.Namespace) -> meas
     return measure.median_of([measure.Cost(wall, cpu, 0) for wall, cpu in found])
 
 
-def _server_cpu() -> float:
-    """Seconds that processes under any sshd of this user have used, the ended ones included."""
-    used = 0.0
-    for entry in Path("/proc").iterdir():
-        if entry.name.isdigit():
-            try:
-                if (entry / "comm").read_text().startswith("sshd"):
-                    used += measure.process_cpu(int(entry.name))
-            except OSError:
-                continue
-    return used
-
-
-def _checked(outcomes: dict[str, ExecResult]) -> None:
-    bad = [one for one in outcomes.values() if one.status is not ExecStatus.OK]
-    if bad:
-        raise RuntimeError(f"{len(bad)} nodes failed, the first: {bad[0]}")
-
-
-def _nodes(work: Farm) -> str:
-    return f"{work.count} node{'' if work.count == 1 else 's'}"
-
-
-def main() -> int:
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, nargs="+", default=[1, 50, 200])
+    parser.add_argument("--commands", nargs="+", default=["true", "seq 1000"])
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--no-ansible", action="store_true", help="leave out the slowest peer")
-    parser.add_argument("--parallel-ssh", metavar="PYTHON", help="run parallel-ssh with this interpreter")
     options = parser.parse_args()
     print(f"exec; {measure.machine()}")
-    met = True
     for count in options.nodes:
         with tempfile.TemporaryDirectory(prefix="gt-") as name, farm(Path(name) / "farm", count) as work:
-            for title, command in COMMANDS.items():
-                met &= cold(work, title, command, options)
-            for index, (title, command) in enumerate(COMMANDS.items()):
-                sockets = Path(name) / str(index)  # short: a socket's path has 108 bytes
-                sockets.mkdir()
-                met &= asyncio.run(warm(work, sockets, title, command, options))
-    return 0 if met else 1
+            os.environ |= {key: value for key, value in work.environment.items() if key.startswith("XDG_")}
+            for command in options.commands:
+                cold(work, command, options)
+                warm(work, command, options)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -1,4 +1,4 @@
-"""The cost of the post-quantum key exchange: `python -m benchmarks.key_exchange`. Needs an sshd 9.9 or later on PATH."""
+"""The cost of the post-quantum key exchange: `python -m benchmarks.key_exchange`. Needs OpenSSH 9.9 or later on PATH."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import time
 from collections import defaultdict
 from pathlib import Path
 
+from benchmarks import peers
 from gridtui.ssh import Pool
 from tests.ssh.openssh import Sshd
 
@@ -17,6 +18,9 @@ EXCHANGES = ("curve25519-sha256", "mlkem768x25519-sha256")
 
 
 async def main() -> None:
+    if EXCHANGES[1] not in peers.list_ssh_options()[0]:
+        print(f"not measured: this OpenSSH or cryptography lacks {EXCHANGES[1]}")
+        return
     costs = defaultdict(list)
     with tempfile.TemporaryDirectory() as folder, Sshd(Path(folder)) as sshd:
         async with Pool(sshd.settings()) as pool:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import os
 import platform
+import re
 import resource
 import signal
 import statistics
@@ -37,7 +38,7 @@ class Cost:
     memory: int
     """Peak resident set: of the largest process of a command, of the whole measuring process so far for `call`.
 
-    Linux carries the parent's high-water mark over exec(2), so a command never shows less than the measuring process had.
+    Linux carries the parent's high-water mark over exec(2), so it is 0, unknown, for a command that is smaller than this process.
     """
     status: int = 0
     """Exit status; minus the signal's number when it was killed."""
@@ -91,7 +92,8 @@ def command(
         raise RuntimeError(f"{words[0]} did not end within {timeout:g} s\n{output[-2000:]}")
     if expect is not None and status not in expect:
         raise RuntimeError(f"{' '.join(words)[:200]} ended with {status}\n{output[-2000:]}")
-    return Cost(wall, usage.ru_utime + usage.ru_stime, usage.ru_maxrss * 1024, status, output)
+    memory = usage.ru_maxrss * 1024
+    return Cost(wall, usage.ru_utime + usage.ru_stime, memory if memory > _peak() else 0, status, output)
 
 
 def call(function: Callable[[], T]) -> tuple[T, Cost]:
@@ -156,21 +158,29 @@ def table(title: str, costs: Mapping[str, Cost], against: str) -> None:
     for name, cost in costs.items():
         print(
             f"  {name:{width}}  {cost.wall:9.3f} {_ratio(cost.wall, peer.wall)}  {cost.cpu:9.3f} {_ratio(cost.cpu, peer.cpu)}"
-            f"  {cost.memory / 1e6:7.1f} {_ratio(cost.memory, peer.memory)}"
+            + (f"  {cost.memory / 1e6:7.1f} {_ratio(cost.memory, peer.memory)}" if cost.memory else "")
         )
     sys.stdout.flush()
 
 
-def check_target(text: str, value: float, limit: float) -> bool:
-    """Print and return whether `value` is at most `limit`."""
-    met = value <= limit
-    print(f"  {'met   ' if met else 'MISSED'} {text}: {value:.3g} (target: at most {limit:g})")
-    return met
+def check_target(text: str, value: float, limit: float, floor: float = 0.0) -> None:
+    """Print whether `value` is at most `limit`. A limit below the `floor` cannot be met on this machine, and is no target."""
+    if limit < floor:
+        print(f"  floor  {text}: {value:.3g} (the servers alone take {floor:.3g})")
+    else:
+        print(f"  {'met   ' if value <= limit else 'MISSED'} {text}: {value:.3g} (target: at most {limit:g})")
+
+
+def interleave(runs: Mapping[str, Callable[[], Cost]], times: int) -> dict[str, Cost]:
+    """Take the medians of runs in turn, so that background load affects all equally."""
+    rounds = [{name: run() for name, run in runs.items()} for _ in range(times)]
+    return {name: median_of([costs[name] for costs in rounds]) for name in runs}
 
 
 def machine() -> str:
     """Describe this machine in one line."""
-    return f"{os.cpu_count()} CPUs, {platform.system()} {platform.release()}, Python {platform.python_version()}"
+    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    return f"{os.cpu_count()} CPUs ({model[1] if model else platform.machine()}), {platform.system()} {platform.release()}, Python {platform.python_version()}"
 
 
 def _cpu() -> float:

@@ -5,12 +5,18 @@ All nodes share the same cores, so wall time is dominated by the server. Client 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import os
+import sys
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from benchmarks import measure, peers
 from tests.ssh.openssh import Sshd, public
+
+FANOUT = "64"
+FLOOR = "floor: the servers"
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,7 +27,9 @@ class Farm:
     inventory: Path
     """For gridtui and Ansible."""
     ssh_config: Path
-    """For `ssh -F`."""
+    """For `ssh -F`, with gridtui's cryptography."""
+    default_config: Path
+    """The same with OpenSSH's defaults."""
     environment: dict[str, str]
     """Keeps the programs' own state out of the home folder."""
 
@@ -29,6 +37,23 @@ class Farm:
     def node_set(self) -> str:
         """The names as ClusterShell and pdsh write them."""
         return "n1" if self.count == 1 else f"n[1-{self.count}]"
+
+    def build_clush(self, config: Path, command: str) -> list[str | Path]:
+        clush = Path(sys.executable).with_name("clush")
+        return [clush, "-b", "-S", "-f", FANOUT, "--options", f"-F {config}", "-w", self.node_set, command]
+
+
+def measure_floor(run: Callable[[], measure.Cost]) -> measure.Cost:
+    """Return what `run` costs besides its own processes: on a quiet machine, the servers. The wall time is that CPU on all cores."""
+
+    def read_busy() -> float:
+        user, nice, system, _, _, irq, soft = map(int, Path("/proc/stat").read_text().split()[1:8])
+        return (user + nice + system + irq + soft) / os.sysconf("SC_CLK_TCK")
+
+    before = read_busy()
+    own = run().cpu
+    served = max(0.0, read_busy() - before - own)
+    return measure.Cost(served / (os.cpu_count() or 1), served, 0)
 
 
 @contextmanager
@@ -49,7 +74,7 @@ def farm(folder: Path, count: int, *more: str) -> Iterator[Farm]:
         known = folder / "known_hosts"
         known.write_text(f"[127.9.*]:{sshd.port} {' '.join(public(sshd.host_keys[0]).split()[:2])}\n")
         addresses = {f"n{index}": f"127.9.{index // 250}.{index % 250 + 1}" for index in range(1, count + 1)}
-        config = folder / "ssh_config"
+        config, defaults = folder / "ssh_config", folder / "default_config"
         lines = [f"Host {name}\n  HostName {address}\n" for name, address in addresses.items()]
         common = {
             "Port": sshd.port,
@@ -60,7 +85,10 @@ def farm(folder: Path, count: int, *more: str) -> Iterator[Farm]:
             "BatchMode": "yes",
             "LogLevel": "ERROR",
         }
-        config.write_text("".join(lines) + "Host *\n" + "".join(f"  {key} {value}\n" for key, value in common.items()))
+        defaults.write_text(
+            "".join(lines) + "Host *\n" + "".join(f"  {key} {value}\n" for key, value in common.items())
+        )
+        config.write_text(peers.tune_ssh(defaults.read_text()))
         inventory = folder / "inventory.ini"
         hosts = [f"{name} ansible_host={address}\n" for name, address in addresses.items()]
         variables = [
@@ -79,4 +107,4 @@ def farm(folder: Path, count: int, *more: str) -> Iterator[Farm]:
             "ANSIBLE_DEPRECATION_WARNINGS": "False",
             "PDSH_SSH_ARGS_APPEND": f"-F {config}",
         }
-        yield Farm(count, inventory, config, environment)
+        yield Farm(count, inventory, config, defaults, environment)

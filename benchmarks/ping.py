@@ -31,7 +31,7 @@ print(alive, "alive")
 """A minimal program around the library: the lower bound for the command."""
 
 
-def main() -> int:
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--hosts", default="1000,5000", help="comma-separated host counts")
     parser.add_argument("--runs", type=int, default=3, help="take the median of this many runs")
@@ -39,21 +39,18 @@ def main() -> int:
     parser.add_argument("--library", action="store_true", help="leave the `gridtui ping` command out")
     options = parser.parse_args()
     if shutil.which("fping") is None:
-        print("fping is not installed: apt-get install fping", file=sys.stderr)
-        return 2
+        sys.exit("fping is not installed: apt-get install fping")
     print(measure.machine())
-    met = True
     for count in map(int, options.hosts.split(",")):
-        met &= against_fping(count, options.runs, not options.library)
-    met &= asyncio.run(measure_monitoring(1000, options.seconds))
-    return 0 if met else 1
+        against_fping(count, options.runs, not options.library)
+    asyncio.run(measure_monitoring(1000, options.seconds))
 
 
 def addresses(count: int) -> list[str]:
     return [f"127.1.{number >> 8}.{number & 255}" for number in range(1, count + 1)]
 
 
-def against_fping(count: int, runs: int, command: bool) -> bool:
+def against_fping(count: int, runs: int, command: bool) -> None:
     hosts = addresses(count)
     lines = "\n".join(hosts).encode()
 
@@ -96,12 +93,11 @@ def against_fping(count: int, runs: int, command: bool) -> bool:
     )
     name, ours = list(costs.items())[-1]
     peer = costs["fping -i1"]
-    wall = measure.check_target(f"{name}: wall time relative to fping", ours.wall / peer.wall, 1.0)
-    cpu = measure.check_target(f"{name}: CPU relative to fping", ours.cpu / peer.cpu, 1.0)
-    return wall and cpu
+    measure.check_target(f"{name}: wall time relative to fping", ours.wall / peer.wall, 1.0)
+    measure.check_target(f"{name}: CPU relative to fping", ours.cpu / peer.cpu, 1.0)
 
 
-async def measure_monitoring(count: int, seconds: float) -> bool:
+async def measure_monitoring(count: int, seconds: float) -> None:
     """Measure pinging `count` nodes once a second. On loopback this includes generating the replies."""
     rings = {host: ping.RoundTripRing(300) for host in addresses(count)}
     received = [0]
@@ -128,8 +124,8 @@ async def measure_monitoring(count: int, seconds: float) -> bool:
     for ring in rings.values():
         ring.trips(pinger.method)
     print(f"  figures of a ring: {(time.perf_counter() - start) / count * 1e6:.1f} µs")
-    return measure.check_target("per cent of a core", cost.cpu / cost.wall * 100, 10.0)
+    measure.check_target("per cent of a core", cost.cpu / cost.wall * 100, 10.0)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -1,10 +1,7 @@
-"""`gridtui playbook run` against `ansible-playbook` with its defaults: five forks and no pipelining.
-
-    python -m benchmarks.playbook [--only own|shipped] [--nodes 4] [--runs 3] [--peers PYTHON]
+"""`gridtui playbook run` against Ansible with its defaults, with pipelining and with Mitogen, and against pyinfra.
 
 own: facts and ten tasks, on logins of one sshd on this machine. shipped: seven playbooks on three lab nodes, one round.
-In the `first` run everything changes, in the `repeat` run nothing may. `--peers` names the Python of an environment with
-ansible-core, mitogen and pyinfra, which then make the same ten changes. Nodes and controller share this machine's cores.
+In the `first` run everything changes, in the `repeat` run nothing may. Nodes and controller share this machine's cores.
 """
 
 from __future__ import annotations
@@ -14,17 +11,18 @@ import re
 import shutil
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 
-from benchmarks import measure
+from benchmarks import measure, peers
 from benchmarks.openssh import Farm, farm
 from tests.lab.lab import Lab, narrate
 from tests.lab.plays import ROOT, SEVEN
 
 BIN = Path(sys.executable).parent
-TARGETS = {"first": 0.4, "repeat": 0.1}
-"""Targets, relative to the wall time of stock Ansible."""
+STATES = ("first", "repeat")
+STOCK, MITOGEN = "Ansible, defaults", "Ansible, Mitogen"
 
 _PLAY = """\
 - name: Ten tasks
@@ -73,66 +71,57 @@ files.put(src="f.conf", dest=f"{{place}}/f.conf", mode="600")
 """
 
 
-def methods(work: Farm, folder: Path, target: Path, peers: Path | None) -> dict[str, Callable[[], measure.Cost]]:
-    """Return a function that performs one run, for each installed tool."""
+def methods(work: Farm, folder: Path, target: Path) -> dict[str, Callable[[], measure.Cost]]:
+    """Return a function that performs one run, for each tool."""
     play = folder / "play.yml"
     play.write_text(_PLAY.format(place=target))
     (folder / "a.conf").write_text("a = 1\n")
     (folder / "f.conf").write_text("f = 5\n")
     (folder / "b.pyinfra.j2").write_text("for {{ name_of_host }}\n")
     (folder / "deploy.py").write_text(_DEPLOY.format(place=target))
-    stock = {**work.environment, "ANSIBLE_SSH_CONTROL_PATH_DIR": str(folder / "cp")}
-    # `cold` closes ssh masters, so that the next run has to log in.
-    args: list[str | Path] = ["playbook", "run", play, "--yes"]
+    hosts, known_hosts = folder / "hosts.py", folder.parent / "farm" / "known_hosts"
+    config = {"ssh_config_file": str(work.ssh_config), "ssh_known_hosts_file": str(known_hosts)}
+    hosts.write_text(f"all = [(f'n{{i}}', {config!r}) for i in range(1, {work.count + 1})]\n")
 
-    def cold(*argv: str | Path, env: dict[str, str], cwd: Path | None = None) -> measure.Cost:
-        cost = measure.command(*argv, env=env, cwd=cwd)
+    def cold(env: dict[str, str], *argv: str | Path) -> measure.Cost:
+        """Close the ssh masters afterwards, so that the next run has to log in."""
+        env = work.environment | {"ANSIBLE_SSH_CONTROL_PATH_DIR": str(folder / "cp")} | env
+        cost = measure.command(*argv, env=env, cwd=folder)
         for socket in (folder / "cp").glob("*"):
             measure.command("ssh", "-O", "exit", "-o", f"ControlPath={socket}", "none", expect=None)
         return cost
 
-    found: dict[str, Callable[[], measure.Cost]] = {
-        "ansible-playbook": lambda: cold(BIN / "ansible-playbook", "-i", work.inventory, play, env=stock),
-        "gridtui": lambda: cold(BIN / "gridtui", "-i", work.inventory, *args, env=work.environment),
+    ansible = BIN / "ansible-playbook", "-i", work.inventory, play
+    ours = BIN / "gridtui", "-i", work.inventory, "playbook", "run", play, "--yes"
+    mitogen = peers.tune_ansible(mitogen=True)
+    plugins = {"ANSIBLE_STRATEGY_PLUGINS": mitogen["ANSIBLE_STRATEGY_PLUGINS"]}
+    pyinfra = {"PYTHONPATH": str(peers.install("pyinfra"))}
+    return {
+        "gridtui": partial(cold, {}, *ours),
+        "gridtui, Mitogen": partial(cold, plugins, *ours, "--strategy", "mitogen_linear"),
+        STOCK: partial(cold, {}, *ansible),
+        "Ansible, pipelining": partial(cold, peers.tune_ansible(), *ansible),
+        MITOGEN: partial(cold, mitogen, *ansible),
+        "pyinfra": partial(cold, pyinfra, sys.executable, "-m", "pyinfra", "-y", hosts, "deploy.py"),
     }
-    if peers:
-        plugins = next(peers.parent.parent.glob("lib/python*/site-packages/ansible_mitogen/plugins/strategy"), None)
-        if plugins:
-            mitogen = {
-                **work.environment,
-                "ANSIBLE_STRATEGY_PLUGINS": str(plugins),
-            }
-            found["gridtui, mitogen_linear"] = lambda: cold(
-                BIN / "gridtui", "-i", work.inventory, *args, "--strategy", "mitogen_linear", env=mitogen
-            )
-        if (peers.parent / "pyinfra").exists():
-            hosts = folder / "hosts.py"
-            config = {
-                "ssh_config_file": str(work.ssh_config),
-                "ssh_known_hosts_file": str(folder.parent / "farm" / "known_hosts"),
-            }
-            hosts.write_text(f"all = [(f'n{{i}}', {config!r}) for i in range(1, {work.count + 1})]\n")
-            found["pyinfra"] = lambda: cold(
-                peers.parent / "pyinfra", "-y", hosts, "deploy.py", env=work.environment, cwd=folder
-            )
-    return found
 
 
-def main() -> int:
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, default=4)
     parser.add_argument("--runs", type=int, default=3)
-    parser.add_argument("--peers", type=Path, metavar="PYTHON", help="use mitogen and pyinfra from this interpreter")
+    parser.add_argument("--playbooks", nargs="+", default=SEVEN, help="the shipped ones to run")
     parser.add_argument("--only", choices=("own", "shipped"))
     options = parser.parse_args()
     print(f"playbook; {measure.machine()}")
-    met = [options.only == "shipped" or own(options), options.only == "own" or shipped()]
-    return 0 if all(met) else 1
+    if options.only != "shipped":
+        own(options)
+    if options.only != "own":
+        shipped(options.playbooks)
 
 
-def own(options: argparse.Namespace) -> bool:
+def own(options: argparse.Namespace) -> None:
     """Ten tasks."""
-    met = True
     with (
         tempfile.TemporaryDirectory(prefix="gt-") as name,
         farm(Path(name) / "farm", options.nodes, "Subsystem sftp internal-sftp") as work,
@@ -140,10 +129,10 @@ def own(options: argparse.Namespace) -> bool:
         folder, target = Path(name) / "play", Path(name) / "target"
         folder.mkdir()
         (folder / "b.j2").write_text("for {{ ansible_facts.hostname }}\n")
-        for state in TARGETS:
+        for state in STATES:
             costs: dict[str, list[measure.Cost]] = {}
             for _ in range(options.runs):  # interleaved, so that background load affects all equally
-                for method, run in methods(work, folder, target, options.peers).items():
+                for method, run in methods(work, folder, target).items():
                     own_files = Path(name) / method  # each tool writes slightly different ones
                     if state == "first":
                         shutil.rmtree(own_files, ignore_errors=True)
@@ -152,28 +141,26 @@ def own(options: argparse.Namespace) -> bool:
                     costs.setdefault(method, []).append(checked(run(), state))
                     target.rename(own_files)
             middle = {method: measure.median_of(seen) for method, seen in costs.items()}
-            measure.table(f"{state}, {options.nodes} nodes", middle, against="ansible-playbook")
-            met &= measure.check_target(
-                "wall against stock", middle["gridtui"].wall / middle["ansible-playbook"].wall, TARGETS[state]
-            )
-    return met
+            measure.table(f"{state}, {options.nodes} nodes", middle, against=MITOGEN)
+            measure.check_target(f"wall against {MITOGEN}", middle["gridtui"].wall / middle[MITOGEN].wall, 0.8)
 
 
-def shipped() -> bool:
-    """Seven playbooks, on new nodes for each program."""
+def shipped(names: Sequence[str]) -> None:
+    """Run them on new nodes for each program."""
     lab = Lab(say=narrate, login="root")
-    costs: dict[str, dict[str, measure.Cost]] = {state: {} for state in TARGETS}
-    stock = [BIN / "ansible-playbook", "-i", lab.inventory, *(ROOT / "playbooks" / f"{name}.yml" for name in SEVEN)]
-    ours = [BIN / "gridtui", "-i", lab.inventory, "playbook", "run", *SEVEN]
+    costs: dict[str, dict[str, measure.Cost]] = {state: {} for state in STATES}
+    stock = [BIN / "ansible-playbook", "-i", lab.inventory, *(ROOT / "playbooks" / f"{name}.yml" for name in names)]
+    ours = [BIN / "gridtui", "-i", lab.inventory, "playbook", "run", *names]
     with lab.lock(timeout=60), tempfile.TemporaryDirectory(prefix="gt-") as folder:
         was_up = bool(lab.nodes)
         lab.up(3)
         try:
-            for method, args in (("ansible-playbook", stock), ("gridtui", ours)):
+            tools = (STOCK, stock, {}), ("Ansible, pipelining", stock, peers.tune_ansible()), ("gridtui", ours, {})
+            for method, args, tuning in tools:
                 lab.remake()
-                env = dict.fromkeys(("XDG_STATE_HOME", "XDG_CONFIG_HOME", "ANSIBLE_HOME"), f"{folder}/{method}")
-                env["PYTHONDONTWRITEBYTECODE"] = ""
-                for state in TARGETS:
+                env = dict.fromkeys(("XDG_STATE_HOME", "XDG_CONFIG_HOME", "ANSIBLE_HOME"), tempfile.mkdtemp(dir=folder))
+                env |= {"PYTHONDONTWRITEBYTECODE": "", **tuning}
+                for state in STATES:
                     costs[state][method] = checked(measure.command(*args, env=env, timeout=1800), state)
             costs["repeat"]["gridtui, third run"] = checked(measure.command(*ours, env=env), "repeat")
             costs["repeat"]["gridtui --no-skip-matching"] = checked(
@@ -182,13 +169,10 @@ def shipped() -> bool:
         finally:
             if not was_up:
                 lab.down()
-    met = True
     for state, found in costs.items():
-        measure.table(f"{state}, seven shipped playbooks, 3 nodes", found, against="ansible-playbook")
-        met &= measure.check_target(
-            "wall against stock", found["gridtui"].wall / found["ansible-playbook"].wall, TARGETS[state]
-        )
-    return measure.check_target("seconds", costs["repeat"]["gridtui"].wall, 15) and met
+        measure.table(f"{state}, {len(names)} shipped playbooks, 3 nodes", found, against=STOCK)
+        limit = 0.4 if state == "first" else 0.1
+        measure.check_target(f"wall against {STOCK}", found["gridtui"].wall / found[STOCK].wall, limit)
 
 
 def checked(cost: measure.Cost, state: str) -> measure.Cost:
@@ -199,4 +183,4 @@ def checked(cost: measure.Cost, state: str) -> measure.Cost:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -98,11 +98,10 @@ def cost(pid: int, run: Callable[[], int], times: int) -> tuple[float, float]:
     return (measure.process_cpu(pid) - start) / times, size / times
 
 
-def main() -> int:
+def main() -> None:
     program = shutil.which("prometheus-node-exporter") or shutil.which("node_exporter")
     if program is None:
-        print("node_exporter is not installed: apt-get install prometheus-node-exporter", file=sys.stderr)
-        return 2
+        sys.exit("node_exporter is not installed: apt-get install prometheus-node-exporter")
     print(f"One sample of the probe against one scrape of node_exporter. {measure.machine()}")
     loop = Loop()
     try:
@@ -127,9 +126,8 @@ def main() -> int:
     # Default intervals: a sample every 2 s, every fifteenth of them slow. Prometheus scrapes every 15 s.
     ours = (14 * middle["fast sample"][0] + middle["slow sample"][0]) / 30
     print(f"\n  of a core, watched every 2 s and 30 s: {ours:.3%}; node_exporter scraped every 15 s: {cpu / 15:.3%}")
-    met = measure.check_target("CPU of a fast sample relative to a scrape", middle["fast sample"][0] / cpu, 0.25)
-    return 0 if met else 1
+    measure.check_target("CPU of a fast sample relative to a scrape", middle["fast sample"][0] / cpu, 0.25)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

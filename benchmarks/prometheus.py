@@ -21,7 +21,7 @@ from gridtui.settings import HistorySettings, MonitorSettings, Settings
 TICK = 0.01
 
 
-async def measure_round(fleet: Fleet) -> bool:
+async def measure_round(fleet: Fleet) -> None:
     async with fleet:
         started, cpu, last, delays = time.monotonic(), time.process_time(), list(fleet.nodes)[-1], []
         while not fleet.status(last).verdict.known:
@@ -35,10 +35,12 @@ async def measure_round(fleet: Fleet) -> bool:
         )
     delays.sort()
     print(f"loop delay, 99th percentile: {1000 * delays[len(delays) * 99 // 100]:.0f} ms")
-    return measure.check_target("longest loop delay in seconds", delays[-1], 0.25) and sampled == len(fleet.nodes)
+    measure.check_target("longest loop delay in seconds", delays[-1], 0.25)
+    if sampled != len(fleet.nodes):
+        raise RuntimeError(f"only {sampled} of {len(fleet.nodes)} nodes were sampled")
 
 
-def main() -> int:
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, default=5000)
     count = parser.parse_args().nodes
@@ -52,8 +54,8 @@ def main() -> int:
         inventory = Path(folder, "hosts.ini")
         inventory.write_text(f"node[1:{count}]\n")
         settings = Settings(monitor=MonitorSettings(f"prometheus={address}"), history=HistorySettings(on=False))
-        return 0 if run(measure_round(Fleet.open([inventory], settings))) else 1
+        run(measure_round(Fleet.open([inventory], settings)))
 
 
 if __name__ == "__main__":
-    raise SystemExit(main())
+    main()

@@ -56,14 +56,11 @@ def main() -> None:
             fill(many / str(number % 50) / str(number), 1 + number * 7919 % 8000, number)
         options = (f"ForceCommand {enter}", "Subsystem sftp /usr/lib/openssh/sftp-server")
         with farm(folder / "farm", NODES, *options) as nodes:
-            met = [
-                compare(nodes, places, one, f"one file of {arguments.size} MB", arguments.times),
-                compare(nodes, places, many, f"{arguments.files} small files", arguments.times),
-            ]
-    sys.exit(0 if all(met) else 1)
+            compare(nodes, places, one, f"one file of {arguments.size} MB", arguments.times)
+            compare(nodes, places, many, f"{arguments.files} small files", arguments.times)
 
 
-def compare(nodes: Farm, places: Path, source: Path, title: str, times: int) -> bool:
+def compare(nodes: Farm, places: Path, source: Path, title: str, times: int) -> None:
     """Interleave the methods, so that background load affects all equally."""
     hosts = " ".join(f"n{number}" for number in range(1, NODES + 1))
     xargs = (
@@ -84,7 +81,7 @@ def compare(nodes: Farm, places: Path, source: Path, title: str, times: int) -> 
             costs[method].append(run(args, nodes, places, source, method))
     middle: dict[str, measure.Cost] = {method: measure.median_of(each) for method, each in costs.items()}
     measure.table(f"push, {title}, {NODES} nodes", middle, against="xargs -P rsync")
-    return measure.check_target(
+    measure.check_target(
         "wall of gridtui push over plain rsync", middle["gridtui push"].wall / middle["xargs -P rsync"].wall, TARGET
     )
 

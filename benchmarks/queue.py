@@ -2,8 +2,8 @@
 
     python -m benchmarks.queue [--alone 200] [--many 10000] [--jobs 100000]
 
-The peers are huey's storage, litequeue and persist-queue; missing ones are skipped (`pip install huey litequeue
-persist-queue`). All commit with synchronous=FULL, as gridtui does. They track no attempts, nodes, retries, dependencies or counts,
+The peers are huey's storage, litequeue and persist-queue.
+All commit with synchronous=FULL, as gridtui does. They track no attempts, nodes, retries, dependencies or counts,
 and huey deletes a job when it hands it out. `--alone` commits every step of every job; `--many` enqueues in one batch and takes
 64 at a time, where supported.
 """
@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from benchmarks import measure
+from benchmarks.peers import install
 from gridtui.jobs.model import (
     AttemptReport,
     Cause,
@@ -138,36 +139,31 @@ def main() -> None:
     parser.add_argument("--jobs", type=int, default=100_000)
     arguments = parser.parse_args()
     print(measure.machine())
+    sys.path.append(str(install("queues")))
     with tempfile.TemporaryDirectory() as name:
-        met = [measure_large_queue(Path(name), arguments.jobs)]
-        met += [compare(Path(name), arguments.alone, 1), compare(Path(name), arguments.many, BATCH)]
-    sys.exit(0 if all(met) else 1)
+        measure_large_queue(Path(name), arguments.jobs)
+        compare(Path(name), arguments.alone, 1)
+        compare(Path(name), arguments.many, BATCH)
 
 
-def compare(base: Path, jobs: int, batch: int) -> bool:
-    """Compare with the installed peers."""
+def compare(base: Path, jobs: int, batch: int) -> None:
     runs: dict[str, list[measure.Cost]] = {}
     # Interleaved, so that background load affects all equally.
     for name, make in list(QUEUES.items()) * (5 if batch == 1 else 1):
         with tempfile.TemporaryDirectory(dir=base) as folder:
-            try:
-                method = make(Path(folder))
-            except ImportError:
-                print(f"{name} is not installed: pip install {name}", file=sys.stderr)
-                continue
+            method = make(Path(folder))
             runs.setdefault(name, []).append(measure.call(lambda method=method: process_all(method, jobs, batch))[1])  # type: ignore[misc]
     costs = {name: measure.median_of(each) for name, each in runs.items()}
     peers = [name for name in costs if name != "gridtui"]
-    if not peers:
-        return True
     best = min(peers, key=lambda name: costs[name].wall)
     how = "one by one" if batch == 1 else f"put at once, {batch} at a time"
     measure.table(f"{jobs} jobs put, taken and done, {how}", costs, against=best)
     ours, peer = costs["gridtui"], costs[best]
     if batch == 1:
         # Compare CPU: wall time is bound by the disk, with four larger commits per job against three.
-        return measure.check_target(f"CPU against the best peer ({best})", ours.cpu / peer.cpu, 4.0)
-    return measure.check_target(f"wall against the best peer ({best})", ours.wall / peer.wall, 0.5)
+        measure.check_target(f"CPU against the best peer ({best})", ours.cpu / peer.cpu, 4.0)
+    else:
+        measure.check_target(f"wall against the best peer ({best})", ours.wall / peer.wall, 0.5)
 
 
 def process_all(method: QueueAdapter, jobs: int, batch: int) -> None:
@@ -183,7 +179,7 @@ def process_all(method: QueueAdapter, jobs: int, batch: int) -> None:
         raise RuntimeError(f"{done} of {jobs} jobs were done")
 
 
-def measure_large_queue(base: Path, jobs: int) -> bool:
+def measure_large_queue(base: Path, jobs: int) -> None:
     """Measure frequent operations and memory with a large queue."""
     folder = base / "ours"
     folder.mkdir()
@@ -226,17 +222,11 @@ def measure_large_queue(base: Path, jobs: int) -> bool:
     size = (folder / "queue.db").stat().st_size
     print(f"  {'memory of the index and SQLite':38} {resident / 1e6:9.1f} MB")
     print(f"  {'on the disk, for each job':38} {size / (2 * jobs):9.1f} bytes")
-    return all(
-        [
-            measure.check_target(f"seconds of CPU to submit {jobs:,} elements", submitted, 1.0),
-            measure.check_target("ms for lots while nothing changed", 1000 * steady, 1.0),
-            measure.check_target(
-                f"ms for the slowest of lots, place, take and published of {BATCH}", 1000 * worst, 20.0
-            ),
-            measure.check_target("ms for progress of all", 1000 * progress, 20.0),
-            measure.check_target("seconds for the first lots", first, 0.5),
-        ]
-    )
+    measure.check_target(f"seconds of CPU to submit {jobs:,} elements", submitted, 1.0)
+    measure.check_target("ms for lots while nothing changed", 1000 * steady, 1.0)
+    measure.check_target(f"ms for the slowest of lots, place, take and published of {BATCH}", 1000 * worst, 20.0)
+    measure.check_target("ms for progress of all", 1000 * progress, 20.0)
+    measure.check_target("seconds for the first lots", first, 0.5)
 
 
 def step(queue: Queue, spent: dict[str, list[float]]) -> None:

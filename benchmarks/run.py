@@ -1,7 +1,6 @@
 """Everyday work on three lab nodes: `gridtui run` against `gridtui exec`, and `Executor.map` against `ProcessPoolExecutor` and Dask.
 
-    pip install --target /tmp/dask 'dask[distributed]'
-    python -m benchmarks.run [--calls 5000] [--files 2000] [--dask /tmp/dask]
+    python -m benchmarks.run [--calls 5000] [--files 2000]
 
 - `run`: seconds from the start of gridtui until the command starts, for an unchanged project that the node has seen.
 - `map`: tiny calls with default arguments, from creating the executor to the last result. Dask has one single-threaded worker per CPU on
@@ -22,7 +21,7 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from benchmarks import measure
+from benchmarks import measure, peers
 from gridtui import Executor
 from tests.lab.docker import docker
 from tests.lab.lab import Lab, narrate
@@ -31,12 +30,10 @@ CPUS = os.cpu_count() or 1
 RUNS = 5
 
 
-def main() -> int:
-    """Return 1 if a target was missed."""
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--calls", type=int, default=5000)
     parser.add_argument("--files", type=int, default=2000)
-    parser.add_argument("--dask", metavar="DIRECTORY")
     options = parser.parse_args()
     print(f"run; {measure.machine()}; load {os.getloadavg()[0]:.1f} before")
     lab = Lab(say=narrate)
@@ -47,13 +44,13 @@ def main() -> int:
         try:
             lab.remake(at_least=3)
             inventory = [lab.inventory, folder / "slots.yaml"]
-            met = [compare_run(inventory, folder / "project", options.files), *compare_map(lab, inventory, options)]
+            compare_run(inventory, folder / "project", options.files)
+            compare_map(lab, inventory, options)
         finally:
             lab.down()
-    return 0 if all(met) else 1
 
 
-def compare_run(inventory: list[Path], project: Path, files: int) -> bool:
+def compare_run(inventory: list[Path], project: Path, files: int) -> None:
     for number in range(files):
         path = project / f"package{number // 50}" / f"module{number}.py"
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -68,10 +65,10 @@ def compare_run(inventory: list[Path], project: Path, files: int) -> bool:
     first = time_start("run")
     run, peer = (statistics.median(time_start(verb) for _ in range(RUNS)) for verb in ("run", "exec"))
     print(f"  start with {files:,} files: first run {first:.2f} s, later runs {run:.2f} s, exec {peer:.2f} s")
-    return measure.check_target("seconds by which run starts later than exec", run - peer, 2)
+    measure.check_target("seconds by which run starts later than exec", run - peer, 2)
 
 
-def compare_map(lab: Lab, inventory: list[Path], options: argparse.Namespace) -> list[bool]:
+def compare_map(lab: Lab, inventory: list[Path], options: argparse.Namespace) -> None:
     items = range(-options.calls, 0)
     expected = list(map(abs, items))
 
@@ -86,12 +83,10 @@ def compare_map(lab: Lab, inventory: list[Path], options: argparse.Namespace) ->
         for create in (lambda: Executor(inventory), ProcessPoolExecutor)
     )
     print(f"  {options.calls:,} calls: gridtui {ours:.2f} s, ProcessPoolExecutor {pool:.2f} s")
-    met = [measure.check_target("time relative to ProcessPoolExecutor", ours / pool, 8)]
-    if options.dask:
-        start, dask = time_dask(lab, options.dask, items)
-        print(f"  Dask: {dask:.2f} s, after {start:.2f} s for starting its workers")
-        met.append(measure.check_target("time relative to Dask with running workers", ours / dask, 1))
-    return met
+    measure.check_target("time relative to ProcessPoolExecutor", ours / pool, 8)
+    start, dask = time_dask(lab, str(peers.install("dask")), items)
+    print(f"  Dask: {dask:.2f} s, after {start:.2f} s for starting its workers")
+    measure.check_target("time relative to Dask with running workers", ours / dask, 1)
 
 
 def time_dask(lab: Lab, directory: str, items: range) -> tuple[float, float]:
@@ -116,4 +111,4 @@ def time_dask(lab: Lab, directory: str, items: range) -> tuple[float, float]:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -201,7 +201,7 @@ async def _child(name: str) -> int:
         return await serve((Dashboard if name == "gridtui" else StockDashboard)(fleet))
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
+def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description="Measure the dashboard on a slow link.")
     parser.add_argument("--rate", type=float, default=12_000, help="bytes per second")
     parser.add_argument("--round-trip", type=float, default=0.15, help="seconds")
@@ -218,21 +218,19 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--child", help=argparse.SUPPRESS)
     options = parser.parse_args(arguments)
     if options.child:
-        return asyncio.run(_child(options.child))
+        sys.exit(asyncio.run(_child(options.child)))
     print(f"{measure.machine()}; load {os.getloadavg()[0]:.1f}")
-    met = True
     for model in options.models:
         report, slowest = _dashboard("gridtui", model, options)
         print(report, flush=True)
-        met &= measure.check_target("ms to complete the slowest key, median", slowest * 1000, 500)
+        measure.check_target("ms to complete the slowest key, median", slowest * 1000, 500)
     if not options.no_peers:
         with ProcessPoolExecutor(3) as pool:  # the peers wait for their links, not for the CPU
             runs = [pool.submit(_dashboard, "Textual", model, options) for model in options.models]
             print(pool.submit(_btop, options).result() if shutil.which("btop") else "\nbtop is not installed")
             for run in runs:
                 print(run.result()[0])
-    return 0 if met else 1
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -196,6 +196,9 @@ class Program:
             os.set_inheritable(descriptor, True)
         self.pid, self.terminal = pty.fork()
         if not self.pid:
+            fcntl.ioctl(0, termios.TIOCSWINSZ, struct.pack("HHHH", height, width, 0, 0))
+            for name in ("COLUMNS", "LINES"):
+                os.unsetenv(name)
             os.environ |= {"TERM": "xterm-256color", "COLORTERM": "truecolor", **(environment or {})}
             os.environ.pop("NO_COLOR", None)
             try:
@@ -204,7 +207,6 @@ class Program:
                 os.execvp(argv[0], list(argv))
             finally:
                 os._exit(127)
-        fcntl.ioctl(self.terminal, termios.TIOCSWINSZ, struct.pack("HHHH", height, width, 0, 0))
 
     def read(self, seconds: float) -> bool:
         """Wait up to `seconds` for output and return whether there was any."""

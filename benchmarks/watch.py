@@ -18,7 +18,7 @@ from gridtui import sim
 GRIDTUI = Path(sys.executable).with_name("gridtui")
 
 
-def compare(inventory: Path, env: dict[str, str], pid: int) -> bool:
+def compare(inventory: Path, env: dict[str, str], pid: int, runs: int) -> None:
     def check(*words: str) -> measure.Cost:
         time.sleep(1)  # each node has new values, as in a run from cron
         return measure.command(GRIDTUI, "-i", inventory, "check", *words, env=env, expect=(0, 1, 2))
@@ -28,18 +28,19 @@ def compare(inventory: Path, env: dict[str, str], pid: int) -> bool:
 
     costs = {"--direct": measure.median(lambda: check("--direct", "--json"))}
     for words in ((), ("--changed",), ("--format", "nagios"), ("--json",), ("--format", "prometheus")):
-        costs[" ".join(words) or "text"] = measure.median(lambda words=words: check(*words), 15)
+        costs[" ".join(words) or "text"] = measure.median(lambda words=words: check(*words), runs)
     measure.table("check; CPU and memory are the client's", costs, against="--direct")
     before = measure.process_cpu(pid)
-    time.sleep(20)
-    load = (measure.process_cpu(pid) - before) / 20
+    time.sleep(runs)
+    load = (measure.process_cpu(pid) - before) / runs
     print(f"  the monitor uses {load:.0%} of a CPU and {measure.process_peak(pid) / 1e6:.0f} MB")
     different = sum(a != b for a, b in zip(list_states(costs["--json"]), list_states(costs["--direct"]), strict=True))
-    same = measure.check_target("nodes with another result", different, 0)
-    return measure.check_target("seconds", costs["text"].wall, 0.1) and same
+    if different:
+        raise RuntimeError(f"the monitor has another result for {different} nodes")
+    measure.check_target("seconds", costs["text"].wall, 0.1)
 
 
-async def main(count: int) -> bool:
+async def main(count: int, runs: int) -> None:
     print(measure.machine())
     with tempfile.TemporaryDirectory(prefix="gridtui-bench-") as folder:
         env = {"XDG_STATE_HOME": f"{folder}/state", "XDG_CONFIG_HOME": f"{folder}/config"}
@@ -48,7 +49,7 @@ async def main(count: int) -> bool:
             with subprocess.Popen(argv, env=os.environ | env, stderr=subprocess.DEVNULL) as monitor:
                 try:
                     await asyncio.sleep(10 + count / 50)
-                    return compare(nodes.inventory, env, monitor.pid)
+                    compare(nodes.inventory, env, monitor.pid, runs)
                 finally:
                     monitor.terminate()
 
@@ -56,4 +57,6 @@ async def main(count: int) -> bool:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--nodes", type=int, default=1000)
-    sys.exit(not asyncio.run(main(parser.parse_args().nodes)))
+    parser.add_argument("--runs", type=int, default=15)
+    options = parser.parse_args()
+    asyncio.run(main(options.nodes, options.runs))

@@ -38,6 +38,7 @@ debian() {
         script) echo bsdutils ;;
         tpm2_quote) echo tpm2-tools ;;
         clush | nodeset) echo clustershell ;;
+        parallel-ssh) echo pssh ;;
         docker | dockerd)
             # Only what is missing: docker.io would conflict with a Docker from elsewhere.
             present iptables || echo iptables
@@ -75,6 +76,7 @@ fedora() {
         script) echo util-linux ;;
         tpm2_quote) echo tpm2-tools ;;
         clush | nodeset) echo clustershell ;;
+        parallel-ssh) echo pssh ;;
         docker | dockerd)
             present iptables || echo iptables-nft
             command -v dockerd >/dev/null || echo moby-engine
