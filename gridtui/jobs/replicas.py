@@ -102,7 +102,10 @@ class Replicas:
         self._checked_at = clock
         async with _lock_bundle() as bundle:
             if stale:
-                change = await asyncio.to_thread(self._write_bundle, bundle)
+                try:
+                    change = await asyncio.to_thread(self._write_bundle, bundle)
+                finally:
+                    controllers.require_current()  # if it was deleted meanwhile, the bundle is that of a new, empty queue
             await asyncio.gather(*(self._update(node, bundle if node in stale else None, change) for node in due))
         controllers.require_current()
 
@@ -134,8 +137,9 @@ class Replicas:
             before, home = self._copied.get(node.name) or (0, await check())
             if bundle and home:
                 changed = self._queue.controllers.list_changed(before) if before else None
+                # Prune only once. A state directory that is being deleted must not take its copy along.
                 options = TransferOptions(
-                    delete=True, filters=_build_filters(changed), more=("--copy-unsafe-links", "--delay-updates")
+                    delete=not before, filters=_build_filters(changed), more=("--copy-unsafe-links", "--delay-updates")
                 )
                 destination = f"{home}/replicas/{self._queue.id}/{epoch}"
                 await _transfer(self._sessions, node, TransferPlan((f"{bundle}/",), destination, options=options))
