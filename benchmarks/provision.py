@@ -2,7 +2,7 @@
 
     python -m benchmarks.provision [--runs 1]
 
-The peer has an easier start: the key is on the node and in known_hosts before its clock runs. A play with `raw` installs Python, then come the very
+The peer has an easier start: the key is on the node and in known_hosts before its clock runs. A play with `script` installs Python, then come the very
 playbooks that gridtui runs; it has pipelining and gridtui's cryptography, and checks nothing at the end. `again` is the same command once more, with nothing left to do.
 Needs the lab (docs/DEVELOPMENT.md): a real systemd node in Docker, on the same processors as both controllers.
 """
@@ -86,7 +86,7 @@ def provision(nodes: Bare, place: Path, key: Path, *, again: bool = False) -> Co
 
 
 def stock(nodes: Bare, place: Path, key: Path, *, again: bool = False) -> Cost:
-    """`ansible-playbook`; Python through `raw`, as its documentation says."""
+    """`ansible-playbook`; `script` needs no Python on the node."""
     address = nodes.nodes[0].address
     if not again:
         nodes.run(
@@ -94,11 +94,10 @@ def stock(nodes: Bare, place: Path, key: Path, *, again: bool = False) -> Cost:
         )
         scanned = subprocess.run(["ssh-keyscan", "-t", "ed25519", address], capture_output=True, check=True)
         (place / "known_hosts").write_bytes(scanned.stdout)
-        indented = texts.required_python().install_script.strip().replace("\n", "\n        ")
-        (place / "python.yml").write_text(
-            "- hosts: all\n  gather_facts: false\n  tasks:\n    - ansible.builtin.raw: |\n"
-            f"        command -v python3 && exit 0\n        {indented}\n      changed_when: true\n"
+        (place / "python.sh").write_text(
+            f"#!/bin/sh\ncommand -v python3 && exit 0\n{texts.required_python().install_script}"
         )
+        (place / "python.yml").write_text("- {hosts: all, gather_facts: false, tasks: [script: python.sh]}\n")
     playbooks = [place / "python.yml", *(SHIPPED / f"{name}.yml" for name in PLAYBOOKS)]
     args: list[str | Path] = [BIN / "ansible-playbook", "-i", place / "inventory.yaml"]
     extra = f'{{"base_authorized_keys": ["{public(key)}"]}}'

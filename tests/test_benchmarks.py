@@ -12,12 +12,12 @@ pytestmark = [pytest.mark.slow, pytest.mark.repeat, pytest.mark.timeout(1500)]
 
 ROOT = Path(__file__).parents[1]
 TINY = {
-    "broadcast": ("--nodes 2 --large 1 --small 20", "dockerd tc", "rsync"),
+    "broadcast": ("--nodes 2 --large 2 --small 400", "dockerd tc", "rsync"),
     "check": ("--nodes 1 2 --simulated 2 --runs 1", "sshd", "CPU against bare logins"),
     "dashboard": ("--rows 30 --seconds 1 --keys 4 --starts 1", "btop", "glances"),
     "exec": ("--nodes 1 2 --runs 1 --commands true", "sshd pdsh parallel-ssh", "parallel-ssh library"),
     "growth": ("", "", "target"),
-    "hardening": ("base", "dockerd", "posture score"),
+    "hardening": ("base", "dockerd nmap ssh-audit", "posture score"),
     "jobs": ("--jobs 4 --starts 1", "dockerd parallel", "srun"),
     "key_exchange": ("", "sshd", "mlkem768x25519"),
     "ping": ("--hosts 10 --runs 1 --seconds 1", "fping", "per cent of a core"),
