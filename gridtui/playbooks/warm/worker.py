@@ -37,7 +37,8 @@ def compile_once(source: bytes, path: str) -> Any:
 
 @functools.lru_cache(maxsize=4096)
 def uses_own_path(source: bytes) -> bool:
-    return bool(re.search(rb"(?<![\w.])__file__|get_module_path\(", source))
+    """Ignore `({__file__ !s})`: up to ansible-core 2.18, every module comes with files that put it into an error message."""
+    return bool(re.search(rb"(?<![\w.])__file__(?! !s}\))|get_module_path\(", source))
 
 
 def read_first_environment() -> dict[bytes, bytes]:
