@@ -1,6 +1,7 @@
 """`gridtui playbook run` against Ansible with its defaults, with pipelining and with Mitogen, and against pyinfra.
 
-own: facts and ten tasks, on logins of one sshd on this machine. shipped: seven playbooks on three lab nodes, one round.
+own: facts and ten tasks, on logins of one sshd on this machine.
+shipped: seven playbooks on three lab nodes that already have their packages, one round.
 In the `first` run everything changes, in the `repeat` run nothing may. Nodes and controller share this machine's cores.
 """
 
@@ -146,7 +147,7 @@ def own(options: argparse.Namespace) -> None:
 
 
 def shipped(names: Sequence[str]) -> None:
-    """Run them on new nodes for each program."""
+    """Run them with each program, on nodes that have only their packages."""
     lab = Lab(say=narrate, login="root")
     costs: dict[str, dict[str, measure.Cost]] = {state: {} for state in STATES}
     stock = [BIN / "ansible-playbook", "-i", lab.inventory, *(ROOT / "playbooks" / f"{name}.yml" for name in names)]
@@ -156,10 +157,11 @@ def shipped(names: Sequence[str]) -> None:
         lab.up(3)
         try:
             tools = (STOCK, stock, {}), ("Ansible, pipelining", stock, peers.tune_ansible()), ("gridtui", ours, {})
+            lab.remake()
+            measure.command(*ours, env=(env := make_environment(folder)), timeout=1800)
             for method, args, tuning in tools:
-                lab.remake()
-                env = dict.fromkeys(("XDG_STATE_HOME", "XDG_CONFIG_HOME", "ANSIBLE_HOME"), tempfile.mkdtemp(dir=folder))
-                env |= {"PYTHONDONTWRITEBYTECODE": "", **tuning}
+                measure.command(*ours, "--undo", "-e", "gridtui_remove_packages=false", env=env, timeout=1800)
+                env = make_environment(folder) | tuning
                 for state in STATES:
                     costs[state][method] = checked(measure.command(*args, env=env, timeout=1800), state)
             costs["repeat"]["gridtui, third run"] = checked(measure.command(*ours, env=env), "repeat")
@@ -173,6 +175,12 @@ def shipped(names: Sequence[str]) -> None:
         measure.table(f"{state}, {len(names)} shipped playbooks, 3 nodes", found, against=STOCK)
         limit = 0.4 if state == "first" else 0.1
         measure.check_target(f"wall against {STOCK}", found["gridtui"].wall / found[STOCK].wall, limit)
+
+
+def make_environment(folder: str) -> dict[str, str]:
+    """Return the variables of a controller without any state."""
+    homes = dict.fromkeys(("XDG_STATE_HOME", "XDG_CONFIG_HOME", "ANSIBLE_HOME"), tempfile.mkdtemp(dir=folder))
+    return homes | {"PYTHONDONTWRITEBYTECODE": ""}
 
 
 def checked(cost: measure.Cost, state: str) -> measure.Cost:
