@@ -135,7 +135,8 @@ class Dashboard(BaseApp):
         self.set_timer(TICK_INTERVAL, lambda: self.fleet_screen.call_later(self._start))
 
     def _start(self) -> None:
-        if self._is_started:
+        # The paint may come after an early quit has cancelled the workers. Nothing would cancel new ones.
+        if self._is_started or self.exiting:
             return
         self._is_started = True
         self.run_worker(self._run_feed(), group="feed", exclusive=True)

@@ -360,6 +360,16 @@ async def test_the_fleet_starts_also_when_the_first_paint_never_comes(monkeypatc
     assert app.failure is None
 
 
+async def test_a_first_paint_after_quitting_starts_nothing(monkeypatch):
+    monkeypatch.setattr(Dashboard, "call_after_refresh", lambda *words: True)
+    monkeypatch.setattr("gridtui.tui.app.TICK_INTERVAL", 1e6)
+    app = make_dashboard()
+    async with app.run_test():
+        app.exit(0)
+        app._start()
+        assert not [worker for worker in app.workers if worker.group == "feed"]
+
+
 async def test_a_worker_cancelled_before_its_start_leaves_no_coroutine() -> None:
     app = full_board()
     async with app.run_test() as pilot:
