@@ -1,26 +1,23 @@
-"""What goes along with a project, what comes back, and how its output is shown."""
+"""What goes along with a project and how its output is shown."""
 
 import io
 import itertools
 import os
 import random
 import subprocess
-import time
 
 import pytest
 
 from gridtui.cli.jobs.live import LivePrinter
+from gridtui.errors import InputError
 from gridtui.jobs.files import projects
 from gridtui.jobs.files.checkpoints import format_globs
-from gridtui.jobs.files.results import incoming_directory
 from gridtui.jobs.files.streams import StreamSplitter
-from gridtui.jobs.model import AttemptKey, JobId, Sandbox, SandboxLevel, Spec
-from gridtui.jobs.queue import Queue
+from gridtui.jobs.model import Sandbox, SandboxLevel, Spec
 from gridtui.jobs.sandbox.hints import explain_failure
-from gridtui.jobs.spec import Submission
 from gridtui.jobs.spec.parsers import suggest_command_name
 from gridtui.jobs.staging.ignore import walk_project
-from gridtui.jobs.staging.snapshots import attach_snapshots
+from tests.programs import need
 
 
 def write(folder, files):
@@ -47,9 +44,64 @@ def test_the_ignored_files_are_gits(tmp_path, start):
     assert list_sent(tmp_path / start) == set(listed.split("\0")[:-1])
 
 
+@pytest.fixture
+def git(tmp_path, monkeypatch):
+    need("git")
+    config = f"[core]\nexcludesFile = {tmp_path}/global\n[user]\nname = t\nemail = t@example.net\n"
+    write(tmp_path, {"config": config, "global": ".env\n.idea/\n"})
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", str(tmp_path / "config"))
+    return lambda folder, *words: subprocess.check_output(["git", *words], cwd=folder, text=True).split("\0")[:-1]
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_a_repository_sends_what_git_lists(tmp_path, git, seed):
+    pick, top = random.Random(seed), tmp_path / "top"
+    folders = ["", "src/", "src/data/", "data/", "data/raw/", ".idea/", ":odd [x]/"]
+    names = [folder + name for folder in folders for name in ("x.py", "zx", ".env", "A.LOG", "1.log", "*", "a\nb")]
+    patterns = "data/ data/* /data !raw *.log [z-a]x [[:digit:]]* !*/ * !*.py **/raw/** !data/x.py \\* !.env".split()
+    write(
+        top, dict.fromkeys(names, "") | {f"{at}.gitignore": "\n".join(pick.sample(patterns, 3)) for at in folders[:2]}
+    )
+    git(top, "init", "-q")
+    git(top, "config", "core.ignoreCase", pick.choice(["true", "false"]))
+    git(top, "--literal-pathspecs", "add", "-f", "src/data/x.py", *pick.sample(names, 4))
+    for folder in (top, top / "src"):
+        assert list_sent(folder) == set(git(folder, "ls-files", "-coz", "--exclude-standard"))
+
+
+def test_submodules_and_worktrees_have_their_own_rules(tmp_path, git):
+    inner, top, tree = tmp_path / "inner", tmp_path / "top", tmp_path / "tree"
+    for folder, rule in ((inner, "*.o"), (top, "*.c")):
+        write(folder, {".gitignore": rule, "old.o": "", "old.c": ""})
+        for words in (["init", "-q"], ["add", "-f", "."], ["commit", "-qm", "x"]):
+            git(folder, *words)
+    git(top, "-c", "protocol.file.allow=always", "submodule", "-q", "add", inner, "lib")
+    git(top, "worktree", "add", "-q", tree)
+    write(tmp_path, dict.fromkeys(["top/lib/new.o", "top/lib/new.c", "top/.git/info/exclude", "tree/mine"], "mine"))
+    git(top, "config", "core.fsmonitor", f"touch {tmp_path}/ran")
+    tracked = {".gitignore", "old.o", "old.c"}
+    assert list_sent(top) == {*tracked, ".gitmodules", "lib/new.c", *(f"lib/{name}" for name in tracked)}
+    assert list_sent(tree) == tracked and not (tmp_path / "ran").exists()
+    write(top, {".git/index": "damaged"})
+    with pytest.raises(InputError, match=r"cannot ask git .*index"):
+        list_sent(top)
+
+
+def test_gridtuiignore_has_the_last_word_in_a_repository(tmp_path, git):
+    top = tmp_path / "top"
+    names = "big.bin data/a/x data/a/y .env .idea/x logs/a.log exp/pyvenv.cfg exp/run.py exp/bin/pip .gridtui/x"
+    rules = {".gitignore": "data/\n*.log", ".gridtuiignore": "*.bin\n!data/a/x\n!.env"}
+    write(top, dict.fromkeys(names.split(), "") | rules)
+    git(top, "init", "-q")
+    git(top, "add", "big.bin", "exp/run.py")
+    folders = {"data", "data/a", "logs", "exp"}
+    assert set(dict(walk_project(str(top)))) == {*rules, *folders, "data/a/x", ".env", "exp/run.py"}
+    assert list_sent(top / "data") == {"a/x", "a/y"}, "an ignored folder can be a project"
+
+
 def test_gridtuiignore_overrides_git_and_the_defaults(tmp_path):
     names = "data/x big.bin .git/HEAD env/pyvenv.cfg conda/conda-meta/x wanted/pyvenv.cfg __pycache__/x"
-    rules = {".gitignore": "data", ".gridtuiignore": "!data\r\n*.bin\r\n!wanted\r\n".encode("utf-16")}
+    rules = {".gitignore": "data\n[z-a]x", ".gridtuiignore": "!data\r\n*.bin\r\n!wanted\r\n".encode("utf-16")}
     write(tmp_path, dict.fromkeys(names.split(), "") | rules)
     os.mkfifo(tmp_path / "pipe")
     assert list_sent(tmp_path) == {*rules, "data/x", "wanted/pyvenv.cfg"}
@@ -61,32 +113,6 @@ def test_the_home_is_not_sent_and_an_ignored_checkpoint_is(tmp_path, monkeypatch
     for folder, names in (("", []), ("home", []), ("home/project", ["a.pt", "."])):
         spec = projects.prepare_project(Spec("x", project=str(tmp_path / folder), checkpoints=("*.pt",)), False)
         assert [one.name for one in spec.inputs] == names
-
-
-async def test_changes_come_back_without_replacing_local_ones(tmp_path, monkeypatch):
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    project = tmp_path / "project"
-    before = dict.fromkeys(
-        ("edited", "both", "only-here", "old.out", "later.out", ".git/config", "env/pyvenv.cfg"), "a"
-    )
-    write(project, before | {".gitignore": "*.out"})
-    spec = projects.prepare_project(Spec("x", project=str(project)), False)
-    with Queue.open() as queue:
-        async with attach_snapshots([Submission(spec)]) as ready:
-            key = AttemptKey(queue.id, JobId(*queue.submit_all(ready)), 1)
-    time.sleep(0.03)  # noqa: ASYNC251 - a tick of the file clock
-    local = dict.fromkeys(("both", "only-here", "later.out", "created"), "local")
-    write(project, local)
-
-    def deliver(files):
-        write(incoming_directory(project, key), files)
-        projects.merge_changes(project, key, list(files), tmp_path / "record", None)
-        return {str(path.relative_to(project)): path.read_text() for path in project.rglob("*") if path.is_file()}
-
-    for text in ("first", "second"):  # a later attempt replaces what an earlier one has delivered
-        found = deliver(dict.fromkeys([*before, "created", "new", "__pycache__/x"], text) | {"only-here": "a"})
-        arrived = dict.fromkeys(("edited", "old.out", "new", "both-1", "later-1.out", "created-1"), text)
-        assert found == before | {".gitignore": "*.out"} | local | arrived
 
 
 def test_streams_are_split_wherever_the_chunks_end():

@@ -1,18 +1,31 @@
-"""List the files of a project that go to nodes. Patterns are those of gitignore(5)."""
+"""List the files of a project that go to nodes.
+
+`.gridtuiignore` decides first. Then files that git tracks go along, and environments and byte code do not. In a repository, git judges
+the rest; elsewhere, the `.gitignore` files do. Patterns are those of gitignore(5).
+"""
 
 from __future__ import annotations
 
 import contextlib
 import os
+import re
+import shutil
+import subprocess
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from pathspec import GitIgnoreSpec
 
-_DEFAULTS = (".git", "__pycache__/", ".gridtui-*")
-_Rules = tuple[tuple[str, GitIgnoreSpec], ...]
+from ...errors import InputError
+from ...model import clean
+from .model import is_set_aside
+
+_Patterns = tuple[tuple[str, GitIgnoreSpec], ...]
 """Each directory's patterns, the most important first."""
+_HOOK_VARIABLES = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_LITERAL_PATHSPECS")
+"""Set for git's hooks, and wrong in any other folder."""
 
 
 def is_environment(directory: str | Path) -> bool:
@@ -20,56 +33,144 @@ def is_environment(directory: str | Path) -> bool:
     return any(os.path.exists(os.path.join(directory, name)) for name in ("pyvenv.cfg", "conda-meta"))
 
 
+def find_repository(folder: Path) -> Path | None:
+    """Return the top of the git repository that contains a folder."""
+    return next((parent for parent in (folder, *folder.parents) if os.path.exists(parent / ".git")), None)
+
+
 def walk_project(root: str) -> Iterator[tuple[str, os.DirEntry[str]]]:
-    """Yield the relative name and entry of each directory, file and link that is not ignored, parents first. Raises OSError."""
-    stack = [(root, "", (*_read_parent_rules(root), (root, _parse(_DEFAULTS))))]
-    while stack:
-        folder, prefix, rules = stack.pop()
-        with os.scandir(folder) as scan:
-            entries = sorted(scan, key=lambda entry: os.fsencode(entry.name))
-        rules = _read_rules(folder, [".git/info/exclude"] * (folder == root)) + rules
-        for entry in entries:
+    """Yield the relative name and entry of each directory, file and link that is not ignored, parents first.
+
+    Raises OSError, or InputError if git fails.
+    """
+    rules, tracked = _Rules(), None
+    if top := find_repository(Path(root)):
+        tracked = _list_tracked(root)
+        for parent in reversed(Path(root).parents):
+            rules = rules.extend(str(parent), tracked is None) if parent.is_relative_to(top) else rules
+    # The rules of the parents do not count if they ignore the whole project.
+    rules = _Rules(
+        () if _match(rules.own, f"{root}/") else rules.own,
+        () if _match(rules.git, f"{root}/") else rules.git,
+        rules.exceptions,
+    )
+    for entry in _walk(root, rules, tracked):
+        yield entry.path[len(root) :].lstrip("/"), entry
+
+
+def _walk(root: str, rules: _Rules, tracked: set[str] | None) -> Iterator[os.DirEntry[str]]:
+    """Go down level by level, so that one call of git judges many folders. `tracked` is None outside a repository."""
+    folders = [(root, rules, False)]
+    while folders:
+        children = []
+        for folder, inherited, is_in_ignored in folders:
+            rules = inherited.extend(folder, tracked is None)
+            with os.scandir(folder) as scan:
+                entries = sorted(scan, key=lambda entry: os.fsencode(entry.name))
+            children += [(entry, rules, is_in_ignored) for entry in entries if not is_set_aside(entry.name)]
+        folders, ignored = [], set()
+        if tracked is not None:
+            ignored = _find_ignored(root, [entry.path for entry, _, _ in children if entry.path not in tracked])
+        for entry, rules, is_in_ignored in children:
             is_directory = entry.is_dir(follow_symlinks=False)
-            ignored = _match(rules, entry.path + "/" * is_directory)
-            if ignored or (ignored is None and is_directory and is_environment(entry.path)):
+            path, is_tracked = entry.path + "/" * is_directory, False
+            if (is_ignored := _match(rules.own, path)) is None:
+                is_tracked = entry.path in (tracked or ())
+                git_ignores = bool(_match(rules.git, path)) if tracked is None else entry.path in ignored
+                is_ignored = is_in_ignored or git_ignores or _is_local_only(entry)
+            if is_ignored and not is_tracked and not (is_directory and entry.path in rules.exceptions):
                 continue
-            if is_directory:
-                stack.append((entry.path, f"{prefix}{entry.name}/", rules))
             if is_directory or entry.is_symlink() or entry.is_file():
-                yield prefix + entry.name, entry
+                yield entry
+            is_nested = is_directory and not is_ignored and os.path.exists(f"{path}.git")
+            if is_nested and (nested := _list_tracked(entry.path)) is not None:
+                yield from _walk(entry.path, rules, nested)
+            elif is_directory:
+                folders.append((entry.path, rules, is_ignored))
 
 
-def _match(rules: _Rules, path: str) -> bool | None:
+def _is_local_only(entry: os.DirEntry[str]) -> bool:
+    if entry.name in (".git", "__pycache__") or entry.name.startswith(".gridtui-"):
+        return True
+    return entry.is_dir(follow_symlinks=False) and is_environment(entry.path)
+
+
+def _list_tracked(folder: str) -> set[str] | None:
+    """Return the paths of tracked files and their parents. None if git is missing, sees no repository, or ignores the whole folder."""
+    if not shutil.which("git") or (names := _run_git(folder, ["ls-files", "-z"])) is None:
+        return None
+    if not names and not os.path.exists(f"{folder}/.git") and _find_ignored(os.path.dirname(folder), [folder]):
+        return None
+    paths = {folder}
+    for name in names:
+        path = os.path.normpath(f"{folder}/{name}")
+        while path not in paths:
+            paths.add(path)
+            path = os.path.dirname(path)
+    return paths
+
+
+def _find_ignored(folder: str, paths: Sequence[str]) -> set[str]:
+    names = {
+        f"./{path[len(folder) :].lstrip('/')}": path for path in paths
+    }  # a leading colon would be a pathspec's magic
+    ignored = _run_git(folder, ["check-ignore", "-z", "--stdin", "--no-index"], names) if names else None
+    return {names[name] for name in ignored or ()}
+
+
+def _run_git(folder: str, arguments: Sequence[str], names: Iterable[str] = ()) -> list[str] | None:
+    """Return the names that git prints; None outside a repository."""
+    done = subprocess.run(
+        ["git", "-c", "core.fsmonitor=", *arguments],  # a repository from a node must start no program here
+        cwd=folder,
+        env={name: value for name, value in os.environ.items() if name not in _HOOK_VARIABLES} | {"LC_ALL": "C"},
+        input=b"".join(os.fsencode(name) + b"\0" for name in names),
+        capture_output=True,
+        check=False,
+    )
+    if done.returncode == 0 or (done.returncode == 1 and arguments[0] == "check-ignore"):
+        return os.fsdecode(done.stdout).split("\0")[:-1]
+    if b"not a git repository" in done.stderr:
+        return None
+    reason = clean(b" ".join(done.stderr.split()).removeprefix(b"fatal: "), 600)
+    raise InputError(f"cannot ask git for the files of {clean(folder, 200)}: {reason}")
+
+
+@dataclass(frozen=True, slots=True)
+class _Rules:
+    own: _Patterns = ()
+    git: _Patterns = ()
+    exceptions: frozenset[str] = frozenset()
+    """The folders on the way to a file that `.gridtuiignore` asks for, as in `!data/small.csv`."""
+
+    def extend(self, folder: str, reads_gitignore: bool) -> _Rules:
+        own = _read_lines(folder, ".gridtuiignore")
+        git = _read_lines(folder, ".git/info/exclude", ".gitignore") if reads_gitignore else []
+        wanted = (Path(re.sub(r"\\(.)", r"\1", line[1:].lstrip("/"))) for line in own if line.startswith("!"))
+        exceptions = self.exceptions.union(str(folder / parent) for path in wanted for parent in path.parents)
+        return _Rules(_parse(folder, own) + self.own, _parse(folder, git) + self.git, exceptions)
+
+
+def _match(rules: _Patterns, path: str) -> bool | None:
     """None if no pattern applies."""
     results = (patterns.check_file(path[len(folder) :].lstrip("/")).include for folder, patterns in rules)
     return next((result for result in results if result is not None), None)
 
 
-def _read_parent_rules(root: str) -> _Rules:
-    """The rules of a repository that contains the project, unless they ignore all of it."""
-    rules: _Rules = ()
-    folder = root
-    while not os.path.exists(f"{folder}/.git"):
-        if folder == (folder := os.path.dirname(folder)):
-            return ()
-        rules += _read_rules(folder, [".git/info/exclude"])
-    return () if _match(rules, f"{root}/") else rules
-
-
-def _read_rules(folder: str, first: Sequence[str]) -> _Rules:
+def _read_lines(folder: str, *names: str) -> list[str]:
     lines: list[str] = []
-    for name in (*first, ".gitignore", ".gridtuiignore"):
+    for name in names:
         with contextlib.suppress(FileNotFoundError, NotADirectoryError, IsADirectoryError):
             content = Path(folder, name).read_bytes()
             is_wide = content.startswith((b"\xff\xfe", b"\xfe\xff"))  # PowerShell writes UTF-16
             text = content.decode("utf-16", "replace") if is_wide else os.fsdecode(content).removeprefix("\ufeff")
             lines += text.splitlines()
-    return ((folder, _parse(lines)),) if lines else ()
+    return lines
 
 
-def _parse(lines: Iterable[str]) -> GitIgnoreSpec:
+def _parse(folder: str, lines: Iterable[str]) -> _Patterns:
     patterns: list[Any] = []
     for line in lines:
-        with contextlib.suppress(ValueError):  # as in git, an invalid pattern matches nothing
+        with contextlib.suppress(ValueError, re.error):  # as in git, an invalid pattern matches nothing
             patterns += GitIgnoreSpec.from_lines([line]).patterns
-    return GitIgnoreSpec(patterns)
+    return ((folder, GitIgnoreSpec(patterns)),) if patterns else ()

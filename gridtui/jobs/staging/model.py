@@ -16,6 +16,10 @@ EXIT_MISSING = 66
 """Exit status of `place.sh` for a missing or damaged input, which must be sent again (EX_NOINPUT)."""
 EXIT_UNWRITABLE = 73
 """Exit status of `place.sh` if the job directory is not writable (EX_CANTCREAT)."""
+OWN_DIRECTORY = ".gridtui"
+"""Holds the replaced files of a project or an output directory."""
+INCOMPLETE_SUFFIX = ".gridtui-incomplete"
+"""Of a checkpoint file that the job may have been writing when it was stopped (runner/checkpoints.sh)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +29,8 @@ class InputFile:
     mode: int
     digest: str
     size: int
+    mtime: int | None = None
+    """Nanoseconds since 1970. Only a project's job gets the times."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +79,11 @@ class FetchedOutputs:
     """Bytes."""
     ok: bool = True
     """False if a retry could help (permissions, disk space). Skipping pipes or outside links is not a failure."""
+
+
+def is_set_aside(name: str) -> bool:
+    """Whether a directory entry is kept only for the user, so that no job gets it unasked."""
+    return name == OWN_DIRECTORY or name.endswith(INCOMPLETE_SUFFIX)
 
 
 def link_stays_inside(name: str, target: str) -> bool:
