@@ -7,6 +7,7 @@ import os
 import shutil
 import tarfile
 import tempfile
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import IO
@@ -17,6 +18,7 @@ from ...ssh import quote
 from ..model import Spec
 from ..staging import scanner, snapshots
 from ..staging.download import OutputLimits
+from ..staging.index import set_time
 from ..staging.model import InputDirectory, InputFile
 from ..staging.outputs import place_outputs
 from ..staging.patterns import OutputPattern, build_find_arguments, parse_patterns
@@ -27,10 +29,13 @@ def pack_inputs(spec: Spec, stream: IO[bytes]) -> None:
     entries, sources = (
         snapshots.load(spec.snapshot) if spec.snapshot else scanner.scan_inputs(spec.inputs, scanner.DigestCache())
     )
-    with tarfile.open(fileobj=stream, mode="w|", format=tarfile.GNU_FORMAT, encoding="utf-8") as archive:
+    kind = tarfile.PAX_FORMAT if spec.project else tarfile.GNU_FORMAT  # for fractions of a second
+    with tarfile.open(fileobj=stream, mode="w|", format=kind, encoding="utf-8") as archive:
         for entry in entries:
             member = tarfile.TarInfo(f"./{entry.name}")
+            member.mtime = int(time.time()) if spec.project else 0
             if isinstance(entry, InputFile):
+                set_time(member, entry)
                 member.mode, member.size = entry.mode, entry.size
                 _add_file(archive, member, sources[entry.digest], entry.digest)
                 continue
@@ -76,7 +81,7 @@ def unpack_outputs(stream: IO[bytes], patterns: Sequence[str], into: Path) -> Se
                 for name, member in members.items():
                     _extract(archive, member, Path(incoming, name))
                 placed = place_outputs(Path(incoming), into, [os.fsencode(name) for name in members])
-    except (tarfile.TarError, ValueError) as error:
+    except (tarfile.TarError, ValueError, OverflowError) as error:
         raise EngineError(f"invalid archive of outputs: {clean(str(error), 200)}") from None
     except OSError as error:
         raise OutputError(f"{clean(str(into), 300)}: {(error.strerror or str(error)).lower()}") from None
@@ -113,3 +118,4 @@ def _extract(archive: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> N
         mode = 0o777 if member.mode & 0o100 else 0o666
         with source, open(path, "xb", opener=lambda name, flags: os.open(name, flags, mode)) as target:
             shutil.copyfileobj(source, target)
+        os.utime(path, (time.time(), member.mtime))

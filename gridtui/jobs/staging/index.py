@@ -6,6 +6,7 @@ lays out 10,000 files with any names, without a process per file.
     need        one line per distinct object, for `sha256sum -c`
     twins       present if two files have the same content
     modes/0755  NUL-terminated names of the files with that mode
+    times.tar   for a project: an empty file with the modification time of each
     tree/...    the job directory
 """
 
@@ -62,13 +63,16 @@ def pack_index(entries: Iterable[InputEntry]) -> bytes:
     needed: dict[str, None] = {}
     modes: dict[int, list[bytes]] = {}
     tree: list[tarfile.TarInfo] = [_make_directory("tree", 0o755)]
-    files = 0
+    files, times = 0, bytearray()
     for entry in entries:
         name = f"tree/{entry.name}"
         if isinstance(entry, InputFile):
             files += 1
             needed[entry.digest] = None
             modes.setdefault(entry.mode, []).append(entry.name.encode("utf-8", "surrogateescape"))
+            if entry.mtime is not None:
+                set_time(dated := tarfile.TarInfo(f"times/{entry.name}"), entry)
+                times += dated.tobuf(tarfile.PAX_FORMAT, "utf-8")
             tree.append(_make_link(name, tarfile.LNKTYPE, f"o/{entry.digest}"))
         elif isinstance(entry, InputDirectory):
             tree.append(_make_directory(name, entry.mode))
@@ -81,6 +85,8 @@ def pack_index(entries: Iterable[InputEntry]) -> bytes:
         _add_file(archive, "need", b"".join(f"{digest}  {digest}\n".encode() for digest in needed))
         if files > len(needed):
             _add_file(archive, "twins", b"")
+        if times:
+            _add_file(archive, "times.tar", bytes(times) + bytes(2 * tarfile.BLOCKSIZE))
         archive.addfile(_make_directory("modes", 0o700))
         for mode, names in sorted(modes.items()):
             # Relative to tree/. The ./ prevents a name from being read as an option.
@@ -92,6 +98,13 @@ def pack_index(entries: Iterable[InputEntry]) -> bytes:
     content += bytes(-len(content) % tarfile.BLOCKSIZE + 2 * tarfile.BLOCKSIZE)
     # The 512-byte headers are mostly zeros.
     return gzip.compress(content, 6, mtime=0) if len(content) > _COMPRESS_ABOVE else content
+
+
+def set_time(member: tarfile.TarInfo, file: InputFile) -> None:
+    """Give a member the file's time, if known. Only the pax format stores the fraction of a second."""
+    if file.mtime is not None:
+        member.mtime, nanoseconds = divmod(file.mtime, 10**9)
+        member.pax_headers = {"mtime": f"{member.mtime}.{nanoseconds:09}"}
 
 
 def _add_file(archive: tarfile.TarFile, name: str, content: bytes) -> None:

@@ -46,6 +46,13 @@ cp -RP --reflink=auto in/tree/. work/ 2>in/said || cp -RP in/tree/. work/ 2>in/s
 if [ -e in/twins ]; then
   find work -type f -links +1 -exec sh -c 'for f; do cp "$f" in/one && rm -f "$f" && mv in/one "$f" || exit 1; done' sh {} + || no 73 "cannot copy the inputs"
 fi
+# Programs like make compare times. Only GNU cp sets many different ones in one process.
+if [ -e in/times.tar ]; then
+  tar -xof in/times.tar -C in 2>/dev/null && case $(cp --version 2>&1) in
+    *'(GNU coreutils)'*) chmod -R u+w work && cp -R --attributes-only --preserve=timestamps in/times/. work/ ;;
+    *) find in/times -type f -exec sh -c 'for f; do touch -r "$f" "work/${f#in/times/}" || exit; done' sh {} + ;;
+  esac || no 73 "cannot set the times of the inputs"
+fi
 for list in in/modes/*; do
   [ -f "$list" ] || continue
   (cd work && exec xargs -0 chmod "${list##*/}") <"$list" || no 73 "cannot set the modes of the inputs"

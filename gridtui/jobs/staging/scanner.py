@@ -15,6 +15,7 @@ import stat
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from io import FileIO
 from pathlib import Path
 from typing import TypeVar
@@ -23,7 +24,7 @@ from ..._base.store.database import Database
 from ...errors import InputError, StateError
 from ...model import clean
 from ..model import PROJECT_INPUT, Input
-from .model import InputDirectory, InputEntry, InputFile, InputSymlink, link_stays_inside
+from .model import InputDirectory, InputEntry, InputFile, InputSymlink, is_set_aside, link_stays_inside
 
 MAX_DEPTH = 200
 MAX_ENTRIES = 200_000
@@ -78,6 +79,8 @@ def scan_inputs(inputs: Sequence[Input], digest: DigestFunction) -> tuple[tuple[
         parent = os.path.dirname(name)
         if parent and isinstance(seen.get(parent), InputFile | InputSymlink):
             raise InputError(f"duplicate input name {clean(parent, 300)}: both a directory and a file")
+    if all(job_input.name != PROJECT_INPUT for job_input in inputs):  # equal contents then share one snapshot
+        seen |= {name: replace(entry, mtime=None) for name, entry in seen.items() if isinstance(entry, InputFile)}
     return tuple(seen.values()), sources
 
 
@@ -110,6 +113,8 @@ def _scan_directory(
         with os.scandir(folder) as scan:
             children = sorted(scan, key=lambda entry: os.fsencode(entry.name))
         for child in children:
+            if is_set_aside(child.name):
+                continue
             inside = f"{relative}/{child.name}"
             if child.is_symlink():
                 yield _scan_link(child.path, inside, path, digest)
@@ -155,7 +160,9 @@ def _scan_link(path: str, name: str, root: str, digest: DigestFunction) -> tuple
 
 def _scan_file(path: str, name: str, digest: DigestFunction) -> tuple[InputEntry, str]:
     found, seen = digest(path)
-    return InputFile(name, stat.S_IMODE(seen.st_mode) & 0o777 | 0o400, found, seen.st_size), path
+    return InputFile(
+        name, stat.S_IMODE(seen.st_mode) & 0o777 | 0o400, found, seen.st_size, max(0, seen.st_mtime_ns)
+    ), path
 
 
 def read_stable(path: str, how: Callable[[FileIO], Read]) -> tuple[Read, os.stat_result]:

@@ -3,7 +3,7 @@
 Layout of `<state>/jobs/inputs`:
 
     objects/<SHA-256>      file contents, shared by all snapshots
-    snapshots/<SHA-256>    names, modes and digests as JSON, named by its own digest
+    snapshots/<SHA-256>    names, modes, digests and times as JSON, named by its own digest
     new-*/                 copies in progress
     lock                   shared from taking a snapshot until the queue refers to it; exclusive for `prune`
 """
@@ -21,6 +21,7 @@ import shutil
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from io import FileIO
+from itertools import zip_longest
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
@@ -112,7 +113,10 @@ def load(snapshot: str) -> tuple[tuple[InputEntry, ...], dict[str, str]]:
         raise InputError(error.message, hint=RESUBMIT_HINT) from error
     if document is None:
         raise InputError("the inputs of the job are no longer stored", hint=RESUBMIT_HINT)
-    input_files = [InputFile(*entry) for entry in document["files"]]
+    input_files = [
+        InputFile(name, mode, digest, size, mtime)
+        for (name, mode, digest, size), mtime in zip_longest(document["files"], document.get("times", ()))
+    ]
     folders, links = (
         (InputDirectory(*entry) for entry in document["folders"]),
         (InputSymlink(*entry) for entry in document["links"]),
@@ -285,6 +289,8 @@ def _serialise(entries: Sequence[InputEntry], sources: Mapping[str, str]) -> byt
             file.digest: os.path.realpath(sources[file.digest]) for file in files if file.size > MAX_COPY_BYTES
         },
     }
+    if times := [file.mtime for file in files if file.mtime is not None]:
+        document["times"] = times
     return json.dumps(document, separators=(",", ":")).encode()
 
 
