@@ -31,6 +31,7 @@ def build_wrapper(orders: Sequence[StartRequest], *, under_slurm: bool = False) 
         "#!/bin/sh",
         # A command comes first, so that sbatch does not read the job's own #SBATCH lines.
         f"gt_limit={spec.output_limit} gt_wall={0 if spec.needs.wall is None else max(1, round(min(spec.needs.wall, 1e10) * 100))}",
+        f"gt_project={quote(spec.project)} gt_tar={'-xopf' if spec.project else '-xopmf'}",
         f"gt_write_job() {{ printf '%s\\n%s' {dated} {command} >cmd && printf %s {script} >script; }}",
         "gt_export() { case $1 in",
         *(f"{position}) export {_quote_variables(order, under_slurm)} ;;" for position, order in enumerate(orders)),

@@ -44,6 +44,7 @@ gt_finish() { # cause, reason
     times >cpu
     { read -r _ && read -r gt_user gt_system; } <cpu
     read -r gt_wrote <wrote
+    unnest_work
     gt_files="why=$2"
     [ -n "$2" ] || gt_files=$(export LC_ALL=C && count_files)
     printf '%s\n' "exit=$gt_code cause=$1 level=plain took=$((gt_now - gt_since)) cpu=$gt_user,$gt_system wrote=$gt_wrote $gt_files" >report.part &&
@@ -57,8 +58,9 @@ gt_since=$gt_now
 rm -f report wrote wall pipe # of an earlier run that the scheduler requeued
 gt_error=$({ mkdir -p work tmp && mkfifo pipe && gt_write_job; } 2>&1) || gt_finish broken "cannot prepare the job directory: $gt_error"
 if [ -e inputs.tar ]; then
-    gt_error=$(tar -xopmf inputs.tar -C work 2>&1) || gt_finish broken "cannot unpack the inputs: $gt_error"
+    gt_error=$(tar "$gt_tar" inputs.tar -C work 2>&1) || gt_finish broken "cannot unpack the inputs: $gt_error"
 fi
+[ -z "$gt_project" ] || gt_error=$(nest_work "$gt_project" 2>&1) || gt_finish broken "cannot prepare the job directory: $gt_error"
 
 # The path of a Unix socket has at most 107 bytes.
 gt_tmp=$(mktemp -d "${TMPDIR:-/tmp}/gridtui-job.XXXXXX" 2>/dev/null)

@@ -1,65 +1,151 @@
-# shellcheck shell=sh disable=SC2034,SC2154 # variables are shared with the keeper; the launcher sets checkpoints
-# Save a job's checkpoint as checkpoint.N in the attempt's directory. The file `checkpoint` has the newest N.
+# shellcheck shell=sh disable=SC2016,SC2034,SC2154,SC3043 # variables are shared with the keeper; the launcher sets checkpoints
+# Save a job's checkpoint as checkpoint.N in the attempt's directory. The file `checkpoint` has the newest N; 0 is what the job started with.
+#
+# Each file is judged by itself. These variables have a line `DEVICE:INODE SIZE DATE TIME ZONE ./NAME` per file, with its ctime:
+#   listing       the matching files at the last inspection
+#   complete      those of them that nobody was writing
+#   interrupted   the files that were being written when a signal came; they stay doubtful after they are closed
+#   saved         the originals of the files in the newest copy
 
-find_checkpoint() ( # arguments of find: applies them to the matching files. Run it in work/
+begin_checkpoints() {
+    listing='' complete='' interrupted='' saved='' generation=-1 save_at=0 save_error='' last_problems='' reported_problems=''
+    [ "$checkpoints" ] || return 0
+    listing=$(list_checkpoint) complete=$listing
+    save_checkpoint
+    generation=0
+}
+
+list_checkpoint() (
+    cd work || exit
     IFS=$nl
     for each in $checkpoints; do
         # A link in the path could lead out of the sandbox.
         parent=./$each
         while parent=${parent%/*} && [ "$parent" != . ] && [ ! -L "$parent" ]; do :; done
         [ "$parent" != . ] || [ ! -e "./$each" ] || printf '%s\0' "./$each"
-    done | xargs -0 -r sh -c "exec find \"\$@\" ! -type d $1" sh
-)
+    done | xargs -0 -r sh -c 'exec find "$@" \( -type f -o -type l \) ! -path "$0" -exec stat -c "%d:%i %s %z %n" {} +' "*$nl*" | sort -u
+) 2>/dev/null
 
-list_checkpoint() { (cd work && find_checkpoint "-exec stat -c '%d:%i %s %.Y %.Z %n' {} +") 2>/dev/null; }
-
-is_writing() { # listing: whether a process has one of these files open for writing. proc(5): the link's mode is the file's open mode
-    {
-        printf '%s\n' "$1" | sed 's/ .*/ file/'
-        find /proc/[0-9]*/fd -maxdepth 1 -type l -perm -200 -exec stat -L -c %d:%i {} +
-    } 2>/dev/null | awk '$2 { own[$1] = 1; next } $1 in own { found = 1 } END { exit !found }'
+select_files() { # lines, `with` or `without`, what to compare (inode, name or line), other lines
+    [ -z "$1" ] || printf '%s\n-\n%s\n' "$4" "$1" | awk -v mode="$2" -v part="$3" '
+        { key = part == "inode" ? $1 : part == "name" ? substr($0, index($0, " ./")) : $0 }
+        !past_others { others[key] = 1; past_others = $0 == "-"; next }
+        NF && (key in others) == (mode == "with")'
 }
 
-save_checkpoint() { # fails if a file is being written, or cannot be copied
+apply_to_files() { # lines, directory, shell text: runs it there with the names as arguments, and the attempt's directory as $0
+    [ -z "$1" ] || printf '%s\n' "$1" | cut -d ' ' -f 6- | tr '\n' '\0' | (cd "$2" && xargs -0 -r sh -c "$3" "$job")
+}
+
+inspect_checkpoint() { # updates listing and complete
+    local open=''
     listing=$(list_checkpoint)
-    [ -z "$listing" ] || [ "$code" ] || ! is_writing "$listing" || return 1
-    [ "$listing" ] && [ "$listing" != "$saved" ] || return 0
-    rm_tree checkpoint.new && mkdir checkpoint.new || return 1
-    (cd work && find_checkpoint "-exec sh -c 'exec cp -pP --parents \"\$@\" ../checkpoint.new' sh {} +") || return 1
-    [ "$listing" = "$(list_checkpoint)" ] || return 1
-    saved=$listing generation=$((generation + 1))
-    mv checkpoint.new checkpoint.$generation && echo $generation >checkpoint.name && mv checkpoint.name checkpoint || return 1
-    # The controller may still be fetching the previous one.
-    ! mv checkpoint.$((generation - 2)) checkpoint.new || rm_tree checkpoint.new
+    # proc(5): the link's mode is the file's open mode.
+    [ -z "$listing" ] || [ "$code" ] || open=$(find /proc/[0-9]*/fd -maxdepth 1 -type l -perm -200 -exec stat -L -c %d:%i {} + 2>/dev/null)
+    complete=$(select_files "$listing" without inode "$open$nl$interrupted")
+}
+
+save_checkpoint() { # copies the complete files, and keeps the previous copy of the others. Sets save_error
+    local changed unstable reused
+    # Without a first copy, a file that is left out here would also vanish from the controller's checkpoint.
+    [ "$saved" ] || [ -z "$save_error" ] || [ "$complete" = "$listing" ] || return 0
+    changed=$(select_files "$complete" without line "$saved")
+    save_error=$({ rm -rf checkpoint.new && mkdir checkpoint.new &&
+        apply_to_files "$changed" work 'cp -pP --parents "$@" "$0/checkpoint.new"'; } 2>&1 | grep -v -e 'No such file' -e 'was replaced')
+    if [ "$changed" ]; then
+        unstable=$(select_files "$changed" without line "$(list_checkpoint)")
+        apply_to_files "$unstable" checkpoint.new 'rm -f "$@"'
+        changed=$(select_files "$changed" without line "$unstable") complete=$(select_files "$complete" without line "$unstable")
+        apply_to_files "$changed" checkpoint.new 'sync "$@"'
+    fi
+    reused=$(select_files "$saved" without name "$changed")
+    # A deleted file stays while its successor may still be in the writing.
+    if [ "$complete" = "$listing" ] || [ "$(select_files "$changed" without name "$saved")" ]; then
+        reused=$(select_files "$reused" with name "$listing")
+    fi
+    if [ -z "$save_error" ] && [ "$changed$reused" ] && [ "$changed$reused" != "$saved" ]; then
+        if save_error=$(publish_checkpoint "$reused" 2>&1); then
+            saved=$changed${changed:+${reused:+$nl}}$reused generation=$((generation + 1))
+            # The controller may still be fetching the previous one.
+            mv checkpoint.$((generation - 2)) checkpoint.new
+        fi
+    fi
+    rm_tree checkpoint.new
 } 2>/dev/null
 
+publish_checkpoint() { # the files that checkpoint.new takes from the previous copy
+    apply_to_files "$1" "checkpoint.$generation" 'set -- --parents "$@" ../checkpoint.new; cp -lP "$@" 2>/dev/null || cp -pP "$@"' &&
+        echo $((generation + 1)) >checkpoint.name && mv checkpoint.new checkpoint.$((generation + 1)) && mv checkpoint.name checkpoint
+}
+
 save_periodically() { # at most a tenth of the time
-    [ "$checkpoints" ] && [ "$pid" ] && [ "$now" -ge "$save_at" ] || return 0
-    started=$now before=$generation
+    local started="$now" before="$generation" needs_freeze=''
+    [ "$checkpoints" ] && [ "$pid" ] || return 0
     # A sandboxed job must not swap a directory for a link meanwhile.
-    [ "$level" = plain ] || [ "$frozen" ] || freeze
-    save_checkpoint
-    [ "$level" = plain ] || [ "$frozen" ] || thaw
-    [ "$generation" != "$before" ] || return 0
+    [ "$level" = plain ] || [ "$frozen" ] || { needs_freeze=1 && freeze; }
+    inspect_checkpoint
+    [ "$now" -lt "$save_at" ] || save_checkpoint
+    [ -z "$needs_freeze" ] || thaw
+    warn_of_unsaved
+    [ "$generation" != "$before" ] || [ "$save_error" ] && [ "$started" -ge "$save_at" ] || return 0
     uptime
     save_at=$((now + 1000 + 10 * (now - started)))
     if [ "$frozen" ]; then (tell frozen) & else (tell running) & fi
 }
 
-save_before_signal() { # leaves the job frozen, so that it starts no write before the signal arrives
-    [ "$checkpoints" ] && [ "$pid" ] && [ -z "$ending$code" ] || return 0
-    [ "$frozen" ] || freeze
-    frozen=1
-    save_checkpoint || torn=1
+warn_of_unsaved() { # names, once, what two inspections in a row could not save
+    local problems lasting
+    problems=$(
+        [ -z "$save_error" ] || printf 'cannot save the checkpoint: %s\n' "${save_error##*: }"
+        select_files "$listing" without line "$complete" | sed 's,[^/]*/\(.*\),the checkpoint file \1 is not saved while it is being written,'
+    )
+    lasting=$(select_files "$(select_files "$problems" with line "$last_problems")" without line "$reported_problems")
+    last_problems=$problems
+    [ "$lasting" ] || return 0
+    reported_problems=$reported_problems$nl$lasting
+    log_warning "${lasting%%"$nl"*}"
 }
 
-save_at_end() { # what a killed job wrote last may be incomplete, so it is neither saved nor fetched
+log_warning() { # text: adds it to the job's log. Only a project has the file `sent`, and a standard error of its own (see streams.py)
+    if [ -e sent ]; then printf '\033_gridtui:2\033\134gridtui: %s\n\033_gridtui:1\033\134' "$1"; else printf 'gridtui: %s\n' "$1"; fi 2>/dev/null >>out
+}
+
+save_before_signal() { # leaves the job frozen, so that it starts no write before the signal arrives
+    [ "$checkpoints" ] && [ "$pid" ] || return 0
+    [ "$frozen" ] || freeze
+    frozen=1
+    inspect_checkpoint
+    save_checkpoint
+    interrupted=$(select_files "$listing" without line "$complete")
+}
+
+save_at_end() { # cause
+    local seen_complete="$complete"
     [ "$checkpoints" ] && [ "$begun" ] || return 0
     [ "$1" != exit ] || [ "$code" != 0 ] || return 0
-    case $1 in exit) [ "$code" -lt 128 ] || torn=1 ;; memory | disk | broken) torn=1 ;; esac
-    if [ -z "$torn" ]; then
-        save_checkpoint
-    else
-        (cd work && find_checkpoint '-exec rm -f {} +') 2>/dev/null
-    fi
+    # Linux has 64 signals. A program in a script may run out of memory or be killed without the script, also in the grace period.
+    case $1 in exit) [ "$code" -le 128 ] || [ "$code" -gt 192 ] || crashed=1 ;; disk | broken) crashed=1 ;; esac
+    [ -z "$oomed" ] && [ "$code" != 137 ] || crashed=1
+    inspect_checkpoint
+    # Nobody saw which files were open at a crash.
+    [ -z "$crashed" ] || complete=$(select_files "$complete" with line "$seen_complete")
+    save_checkpoint
+    [ -z "$save_error" ] || log_warning "cannot save the checkpoint: ${save_error##*: }"
+    mark_incomplete "$(select_files "$listing" without line "$complete")"
 }
+
+mark_incomplete() { # lines: renames these files, and puts their saved copies in their place. The suffix is that of staging/model.py
+    local copies
+    copies=$(select_files "$saved" with name "$1")
+    apply_to_files "$1" work 'for name; do
+        marked=$name.gridtui-incomplete
+        while [ -e "$marked" ] || [ -L "$marked" ]; do marked=$marked.gridtui-incomplete; done
+        mv "$name" "$marked"
+    done'
+    apply_to_files "$copies" "checkpoint.$generation" 'for name; do
+        place=../work/$name
+        [ ! -e "$place" ] && [ ! -L "$place" ] || continue
+        cp -lP "$name" "$place" || cp -pP "$name" "$place" || rm -f "$place"
+        [ -L "$place" ] || [ -L "$place.gridtui-incomplete" ] || ! cmp -s "$place" "$place.gridtui-incomplete" || rm "$place.gridtui-incomplete"
+    done'
+} 2>/dev/null

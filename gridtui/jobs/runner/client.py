@@ -251,6 +251,11 @@ class RunnerClient:
         """Send SIGTERM, then SIGKILL after `grace` seconds. Raises SshError."""
         await self._ask_in_batches(f"end {max(0, round(grace))}", keys)
 
+    async def interrupt(self, keys: Sequence[AttemptKey], grace: float) -> None:
+        """Send SIGINT, and terminate after `grace` seconds. Raises SshError."""
+        await self._ask_in_batches("interrupt", keys)
+        await self.terminate(keys, grace)
+
     async def freeze(self, keys: Sequence[AttemptKey], frozen: bool) -> None:
         """Freeze or resume attempts. Raises SshError."""
         await self._ask_in_batches("freeze" if frozen else "thaw", keys)

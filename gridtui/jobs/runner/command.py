@@ -51,7 +51,8 @@ def build_scripts(order: StartRequest, *, variables: bool = True) -> JobScripts:
     if "#SBATCH" in schedulers and order.engine != "slurm":
         exports += _INSTALL_SRUN.format(directory=directory, script=quote(_read_script("srun")))
     if spec.project or spec.checkpoints or spec.has_ranks:
-        exports += "trap 'exit 143' TERM\n"  # the shell then waits for its program, and the sandbox for the shell
+        # The shell then waits for its program, and the sandbox for the shell.
+        exports += "trap 'exit 143' TERM; trap 'exit 130' INT\n"
     script = ""
     command = spec.command
     if command.startswith("#!"):

@@ -1,5 +1,5 @@
 # shellcheck shell=sh disable=SC2034 # `dated` is for the keeper and the wrapper of other engines
-# Count the files that a job wrote.
+# Collect and count the files that a job wrote.
 
 # The ctime of tmp/.gridtui separates inputs from files that the job writes. The job creates it, because a sandbox may chown the inputs
 # just before the start, and waits for the next tick of the file clock: a few milliseconds, or a second with busybox.
@@ -21,4 +21,22 @@ count_files() { # prints `files=` and `bytes=` (without unchanged inputs), `disk
             # The names must fit in the preallocated report.
             for (i = 1; i <= 20 && i <= files && (all += length(name[i]) + 1) < 3500; i++) print name[i]
         }'
+}
+
+nest_work() { # absolute path of a project: gives work/ the same parents, so that `..` is not the attempt's directory
+    [ -L work ] || [ "$1" = / ] || { mkdir -p "root${1%/*}" && mv work "root$1" && ln -s "root$1" work; }
+}
+
+unnest_work() { # moves work/ back, and what the job wrote to `..` into work/.gridtui-parent
+    [ -L work ] || return 0
+    (
+        source=$(readlink work) target=work
+        mkdir -p "$source"
+        rm work
+        while chmod u+rwx "$source" "${source%/*}" && mv "$source" "$target" && [ "$source" != root ]; do
+            source=${source%/*} target=$target/.gridtui-parent
+            ! rmdir -p "$source" || break
+            mkdir -p "$source"
+        done
+    ) 2>/dev/null
 }

@@ -1,4 +1,4 @@
-# shellcheck shell=sh disable=SC2034,SC2154 # variables are shared with the other parts and the launcher
+# shellcheck shell=sh disable=SC2034,SC2154,SC3043 # variables are shared with the other parts and the launcher
 # The keeper: supervises one attempt.
 
 heard() { # channel directory: whether its controller made a request in the last 45 s
@@ -30,6 +30,7 @@ finish() { # cause, reason: writes the report. Allocates no data blocks, so it w
         cd / && rm_tree "$job"
         return
     fi
+    unnest_work
     save_at_end "$1"
     remove_unchanged
     found='files=0 bytes=0 disk=0'
@@ -157,7 +158,7 @@ keep() {
     cd "$job" || exit
     code='' cpu='' memory='' wrote='' pid='' cause=exit why='' forgotten='' ending='' oomed='' begun='' left=''
     held='' frozen='' back='' yielded='' told='' copier='' copied=0 idle=''
-    checkpoints='' saved='' generation=0 save_at=0 torn=''
+    checkpoints='' crashed='' last_signal='' next_signal=TERM
     [ "$level" != container ] || environment=''
     write_order || { (prune "$limit") && write_order; } || full
     trap 'told=1 && put "$job/ctl" "end 5 evicted terminated by a shutdown or logout"' TERM
@@ -178,6 +179,7 @@ keep() {
     [ "$wall" = - ] || [ "$wall" -gt 1000 ] || eager
     pulse_on there
     eval "$launcher"
+    begin_checkpoints
     uptime
     looked=$now
     while IFS=' ' read -r word rest <&8 || uptime; do
@@ -198,8 +200,8 @@ keep() {
             oom) oomed=1 ;;
             began) begun=1 ;;
             exit)
-                code=$rest copied=0
                 linger
+                code=$rest copied=0
                 uptime
                 left=$((now + 500))
                 eager
@@ -211,6 +213,7 @@ keep() {
                 [ "${rest#* }" = - ] || cause=disk why='no space left for its output'
                 break
                 ;;
+            interrupt) next_signal=INT ;; # precedes `end`; a keeper of an earlier release skips it
             end) stop "${rest%% *}" "${rest#* }" ;;
             freeze) held=1 && hold ;;
             thaw) held='' && hold ;;
@@ -222,11 +225,12 @@ keep() {
     done
     [ "$wrote" ] || [ ! -e out ] || wrote=$(($(wc -c <out)))
     if [ -z "$ending" ] && goes_down; then
-        ending=evicted why='the node went down' torn=1
+        ending=evicted why='the node went down' crashed=1
     fi
     trap '' TERM
     if [ -z "$code" ]; then
         sweep
+        ! began || begun=1
         [ "$ending" ] || cause=broken why='the parent process of the job was killed'
     fi
     if [ -z "$ending" ] && [ "$cause" = exit ]; then
@@ -280,35 +284,50 @@ full() { # not even the attempt's files can be written
     exit 0
 }
 
-linger() { # SIGTERM ends a script at once, but its programs get their grace period too
+linger() { # a signal ends a script at once, but its programs get their grace period too
+    local word rest postponed=''
     [ "$ending" ] && [ "$level" = plain ] || return 0
-    while [ "$(box_reset && box_members)" ]; do
-        uptime
-        [ "$now" -lt "$kill_at" ] || { torn=1 && return; }
+    while [ "$last_signal" != KILL ] && [ "$(box_reset && box_members)" ]; do
         pause
+        printf 'pause\n' >&8
+        while IFS=' ' read -r word rest <&8 && [ "$word" != pause ]; do
+            case $word in
+                interrupt) next_signal=INT ;;
+                end) stop "${rest%% *}" "${rest#* }" ;;
+                tick | copier) ;;
+                *) postponed="$postponed$word $rest$nl" ;;
+            esac
+        done
+        escalate
     done
+    printf %s "$postponed" >&8
 }
 
-stop() { # grace period in seconds, "cause reason"
-    [ "$forgotten" ] || save_before_signal
-    uptime
-    deadline=$((now + $1 * 100))
+stop() { # grace period in seconds, "cause reason". A repeated request can only shorten the wait
+    local name="$next_signal"
+    next_signal=TERM
+    [ "$1" != 0 ] || name=KILL
     eager
-    if [ -z "$ending" ]; then
-        ending=${2%% *} why=${2#"$ending"} why=${why# } kill_at=$deadline
-    elif [ $deadline -lt "$kill_at" ]; then
-        kill_at=$deadline
-    fi
+    [ "$ending" ] || ending=${2%% *} why=${2#"$ending"} why=${why# }
     [ -z "$code" ] || return
-    if [ "$1" = 0 ]; then
-        torn=1
-        signal KILL
-        [ -z "$frozen" ] || thaw
-    else
-        signal TERM
-        [ -z "$frozen" ] || thaw
-    fi
-    frozen=''
+    case $last_signal:$name in
+        :* | INT:TERM | *:KILL) grace=$1 && send_signal "$name" ;;
+        *) uptime && [ $((now + $1 * 100)) -ge "$kill_at" ] || kill_at=$((now + $1 * 100)) ;;
+    esac
+}
+
+escalate() { # after the grace period, SIGTERM follows SIGINT, and SIGKILL follows SIGTERM
+    uptime
+    [ "$now" -ge "$kill_at" ] || return 0
+    case $last_signal in INT) send_signal TERM ;; TERM) grace=0 && send_signal KILL ;; *) signal KILL ;; esac
+}
+
+send_signal() { # name: starts a grace period
+    [ "$forgotten" ] || save_before_signal
+    signal "$1"
+    [ -z "$frozen" ] || thaw
+    uptime
+    frozen='' last_signal=$1 kill_at=$((now + grace * 100))
 }
 
 eager() { printf 1 >"$run/live/$key"; } # requests a tick every second
@@ -337,7 +356,7 @@ tick() { # periodic checks; fails if there is nothing left to wait for
     elif [ "$code" ]; then
         [ "$now" -lt "$left" ] || stop_copying || printf 'gone\n' >&8
     elif [ "$ending" ]; then
-        [ "$now" -lt "$kill_at" ] || { torn=1 && signal KILL; }
+        escalate
         [ "$now" -lt $((kill_at + 6000)) ] || { why="$why; cannot terminate the job" && return 1; }
     elif [ "$wall" != - ] && [ $((now - since)) -ge "$wall" ]; then
         stop "$grace" "wall time limit exceeded"

@@ -378,7 +378,7 @@ listen() { # reads requests and keeper events from one FIFO, in its own session
                 shift
                 for each; do wish "$each" "end $grace cancelled"; done
                 ;;
-            freeze | thaw)
+            freeze | thaw | interrupt)
                 verb=$2
                 shift 2
                 for each; do wish "$each" "$verb"; done

@@ -1,5 +1,13 @@
 # shellcheck shell=sh disable=SC2016,SC2154 # command.py sets gt_setup, gt_command and gt_shell
 # Run a project's command in its folder and in the login shell, with its standard error marked in the log (see streams.py).
+# A program that a shell starts in the background ignores SIGINT, and no shell can undo that. env can since coreutils 8.31.
+if [ -z "${GRIDTUI_RESTARTED-}" ]; then
+    export GRIDTUI_RESTARTED=1
+    ! env --default-signal=INT true 2>/dev/null || exec env --default-signal=INT /bin/sh "$0"
+    ! command -v perl >/dev/null || PERL_BADLANG=0 exec perl -e '$SIG{INT} = "DEFAULT"; delete $ENV{PERL_BADLANG}; exec @ARGV' /bin/sh "$0"
+fi
+unset GRIDTUI_RESTARTED
+cd -P . || exit # work/ may be a link (files.sh)
 GRIDTUI_RUN=${TMPDIR:-/tmp}/.gridtui-run GRIDTUI_DIR=${0%/*}
 export GRIDTUI_RUN GRIDTUI_DIR
 [ ! -e "$GRIDTUI_DIR/folder" ] || cd "$(cat "$GRIDTUI_DIR/folder")" || exit
@@ -15,7 +23,7 @@ export GRIDTUI_FOLDER="$PWD"
 
 # One write of at most 4,096 bytes is never mixed with standard output (pipe(7)).
 (
-    trap '' TERM
+    trap '' TERM INT
     cd "$GRIDTUI_RUN" && exec <stderr || exit
     while printf '\033_gridtui:2\033\134' >chunk; do
         LC_ALL=C dd bs=4000 count=1 >>chunk 2>count || break
@@ -27,9 +35,10 @@ export GRIDTUI_FOLDER="$PWD"
 ) &
 gt_marker=$!
 
-trap : TERM
+gt_stopped=''
+trap gt_stopped=1 TERM INT
 gt_run='. "$GRIDTUI_RUN/enter"; eval "$(cat "$GRIDTUI_RUN/command")"'
-gt_try() { [ -e "$GRIDTUI_RUN/entered" ] || { "$@" 7>&1 >/dev/null 2>&1; gt_status=$?; }; }
+gt_try() { [ -e "$GRIDTUI_RUN/entered" ] || [ "$gt_stopped" ] || { "$@" 7>&1 >/dev/null 2>&1; gt_status=$?; }; }
 case ${gt_shell##*/} in
     '') ;;
     bash | zsh | sh | dash | ash | ksh | mksh)
@@ -51,4 +60,4 @@ gt_try /bin/sh -c "$gt_run"
 (sleep 3 && kill -s KILL "$gt_marker") >/dev/null 2>&1 &
 wait "$gt_marker" 2>/dev/null
 kill -s KILL $! 2>/dev/null
-exit "$gt_status"
+exit "${gt_status-143}"

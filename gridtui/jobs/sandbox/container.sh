@@ -58,9 +58,9 @@ launch() {
     fi
     : mounts
     # PID 1 ignores signals without a handler, so run the job as its child.
-    box_inner='umask 077; /bin/sh "$0" </dev/null; exit $?'
+    box_inner='umask 077; trap : INT; /bin/sh "$0" </dev/null; exit $?'
     if [ "$box_engine" = podman ]; then
-        box_inner='echo began >&3; umask 077; /bin/sh "$0" </dev/null 3>&-; set -- $?; times >&3; exit "$1"'
+        box_inner='echo began >&3; umask 077; trap : INT; /bin/sh "$0" </dev/null 3>&-; set -- $?; times >&3; exit "$1"'
         # shellcheck disable=SC2086
         podman --log-level=error run $box_options --preserve-fds=1 "$@" "$box_image" /bin/sh -c "$box_inner" "$job/cmd" </dev/null 3<>"$job/began"
         box_status=$?
