@@ -75,6 +75,8 @@ class TrackedAttempt:
     batch: tuple[AttemptKey, ...] = ()
     """Attempts whose orders are sent in the same message."""
     cancel_sent_at: float | None = None
+    is_interrupted: bool = False
+    """The last request to cancel it asked for SIGINT."""
     placed: float = 0.0
     """As `time.time()`."""
     ranks: Sequence[TrackedAttempt] = field(default=(), repr=False)

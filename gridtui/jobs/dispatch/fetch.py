@@ -18,7 +18,8 @@ from ...model import clean
 from ..files import results
 from ..files.checkpoints import CheckpointStore
 from ..files.logs import JobLogStore
-from ..files.projects import merge_changes
+from ..files.projects import PARENT, ProjectMerge
+from ..files.replacement import ReplacementGuard, format_names
 from ..model import (
     FUNCTION_OUTPUTS,
     PROJECT_OUTPUTS,
@@ -33,8 +34,9 @@ from ..model import (
 from ..queue import Queue
 from ..queue.transitions import is_success
 from ..sandbox.hints import explain_failure
+from ..staging.model import INCOMPLETE_SUFFIX
 from ..staging.outputs import ConflictCheck, is_shared_path
-from ..staging.patterns import find_unmatched
+from ..staging.patterns import MAX_PATTERNS, find_unmatched
 from .context import AttemptOutputs, DispatchContext, TrackedAttempt
 from .verify import VerifyStep
 
@@ -124,14 +126,12 @@ class FetchStep:
         self._unwritable.discard(key)
 
     async def _fetch_and_clean_up(self, attempt: TrackedAttempt, report: AttemptReport) -> None:
-        """Fetch, then remove partial files of an abandoned attempt from a shared directory."""
+        """Fetch, then remove partial files of an abandoned attempt from its destination."""
         key, spec = attempt.order.key, attempt.order.spec
         try:
             await self._fetch_with_retries(attempt, report)
         finally:
-            if key not in self._active and (
-                _shares_directory(attempt) or spec.project
-            ):  # otherwise the next dispatcher resumes
+            if key not in self._active and (spec.into or spec.project):  # otherwise the next dispatcher resumes
                 with contextlib.suppress(UsageError):  # invalid output directory
                     arrived = results.incoming_directory(self._logs.outputs(key, spec), key)
                     await asyncio.to_thread(shutil.rmtree, arrived, ignore_errors=True)
@@ -140,15 +140,17 @@ class FetchStep:
         key, spec = attempt.order.key, attempt.order.spec
         failures, delay, reason, note, counted = 0, RETRY_DELAY, "", "", 0
         fetched: Sequence[str] | None = None
+        guard: ReplacementGuard | None = None
         while key in self._active:
             try:
                 into = self._logs.unverified(key) if spec.verify else self._logs.outputs(key, spec)
                 log = self._logs.prepare(key)
+                guard = guard or ReplacementGuard(into, key.id, CheckpointStore(self._logs.checkpoints(key)))
                 async with self._slots:
                     if not self._engine.self_placing and self._engine.capabilities(attempt.node) is None:
                         raise ConnectError(f"{attempt.node} is unreachable")  # do not hold a slot meanwhile
                     if fetched is None:
-                        fetched, counted, note = await self._fetch(attempt, report, into, log)
+                        fetched, counted, note = await self._fetch(attempt, report, into, log, guard)
                     missing = (
                         []
                         if reason
@@ -156,11 +158,7 @@ class FetchStep:
                         or (spec.project and (spec.outputs == PROJECT_OUTPUTS or not report.files))
                         else await asyncio.to_thread(find_unmatched, spec.outputs, fetched)
                     )
-                    remaining = None
-                    if reason or report.cause is not Cause.EVICTED:  # the next attempt writes them again
-                        remaining = await self._list_remaining(
-                            attempt, report, fetched, counted, bool(missing or reason)
-                        )
+                    remaining = await self._list_remaining(attempt, report, fetched, counted, bool(missing or reason))
                     if spec.verify and is_success(report.exit, report.cause) and not (missing or reason):
                         names, fetched = fetched, None  # after an error, some files may have moved
                         self._finish(await self._verify(attempt, names, remaining))
@@ -203,7 +201,9 @@ class FetchStep:
                     reason = _describe_missing(missing, remaining, attempt)  # a failed job has a better reason
                 hint = _explain(spec, report, self._logs.read_tail(key) if report.exit else b"")
                 problem = await asyncio.to_thread(self._logs.copy, key, spec)
-                notes = filter(None, (hint, reason or note, _describe_kept(attempt), problem))
+                notes = filter(
+                    None, (guard.describe(spec.project), hint, reason or note, _describe_kept(attempt), problem)
+                )
                 if spec.checkpoints and is_success(report.exit, report.cause) and not reason:
                     await asyncio.to_thread(CheckpointStore(self._logs.checkpoints(key)).remove)
                 self._finish(
@@ -211,9 +211,9 @@ class FetchStep:
                 )
 
     async def _fetch(
-        self, attempt: TrackedAttempt, report: AttemptReport, into: Path, log: Path
+        self, attempt: TrackedAttempt, report: AttemptReport, into: Path, log: Path, guard: ReplacementGuard
     ) -> tuple[Sequence[str], int, str]:
-        """Return the fetched names, how many of them count towards `report.files`, and a note on renamed files.
+        """Return the fetched names, how many of them count towards `report.files`, and a note on files with other names.
 
         Array elements that share a directory never overwrite each other's files.
         """
@@ -223,40 +223,47 @@ class FetchStep:
             await self._stop_checkpoints(key)
             if not has_succeeded:
                 await self._engine.fetch_checkpoint(attempt.node, key)
-        is_shared = (spec.project and not spec.into) or (_shares_directory(attempt) and not spec.verify)
-        target = results.incoming_directory(into, key) if is_shared else into
-        fetched = await self._engine.fetch(attempt.node, key, spec.outputs, target, log, spec.output_limit)
+        target = results.incoming_directory(into, key) if (spec.project or spec.into) and not spec.verify else into
+        fetched = await self._engine.fetch(attempt.node, key, _add_incomplete(spec), target, log, spec.output_limit)
         counted = (
             await asyncio.to_thread(results.count_outputs, fetched, spec, target, report.files or 0) if fetched else 0
         )
+        emptied = []
         for rank in attempt.ranks[1:]:
-            fetched = await self._add_rank(rank, target, fetched)
+            fetched, is_all = await self._add_rank(rank, target, fetched)
+            emptied += [rank] * is_all
+        notes = [_describe_incomplete(fetched)]
         if spec.project and not spec.into:
             checkpoint = None if has_succeeded else CheckpointStore(self._logs.checkpoints(key)).find_newest()
+            merge = ProjectMerge(into, key, self._logs.delivered(key), guard)
             if fetched or checkpoint:
-                merge = partial(merge_changes, into, key, fetched, self._logs.delivered(key), checkpoint)
                 async with self._merge_lock:
-                    return fetched, counted, (await asyncio.to_thread(merge)).note
-        if target == into or not fetched:
-            return fetched, counted, ""
-        taken = partial(_claim_names, key.id)
-        return (
-            fetched,
-            counted,
-            (await asyncio.to_thread(results.move_into_place, into, key, fetched, spec.outputs, taken)).note,
-        )
+                    await asyncio.to_thread(merge.run, fetched, checkpoint)
+            notes += merge.notes
+            if merge.withheld:
+                fetched, emptied = [name for name in fetched if name not in merge.withheld], []
+                counted -= sum(not name.endswith("/") for name in merge.withheld)
+        elif target != into and fetched:
+            move = partial(results.move_into_place, into, key, fetched, spec.outputs, _check_conflicts(attempt), guard)
+            async with self._merge_lock:
+                notes.append((await asyncio.to_thread(move)).note)
+            if any(name.startswith(f"{PARENT}/") for name in fetched):
+                notes.append(f"the files written to ../ are in {into / PARENT}/")
+        for rank in emptied:
+            rank.keeps_files = False
+        return fetched, counted, "; ".join(filter(None, notes))
 
-    async def _add_rank(self, rank: TrackedAttempt, into: Path, known: Sequence[str]) -> Sequence[str]:
-        """Add the outputs of a further rank to the `known` ones, and return all."""
+    async def _add_rank(self, rank: TrackedAttempt, into: Path, known: Sequence[str]) -> tuple[Sequence[str], bool]:
+        """Add the outputs of a further rank to the `known` ones. Return all, and whether the rank has no other files."""
         key, spec, count = rank.order.key, rank.order.spec, rank.final.files if rank.final else None
         if count == 0 or (rank.final and rank.final.elapsed is None):
-            return known
-        arrived = results.incoming_directory(into, key)
+            return known, True
+        arrived, rank.keeps_files = results.incoming_directory(into, key), True
         fetched = await self._engine.fetch(
             rank.node, key, spec.outputs, arrived, self._logs.prepare(key), spec.output_limit
         )
-        rank.keeps_files = count is None or count > sum(not name.endswith("/") for name in fetched)
-        return await asyncio.to_thread(results.merge_rank, arrived, into, key.rank, fetched, known)
+        is_all = count is not None and count <= sum(not name.endswith("/") for name in fetched)
+        return await asyncio.to_thread(results.merge_rank, arrived, into, key.rank, fetched, known), is_all
 
     async def _verify(
         self, attempt: TrackedAttempt, fetched: Sequence[str], remaining: UnfetchedFiles | None
@@ -268,10 +275,12 @@ class FetchStep:
             return AttemptOutputs(key, str(source) if fetched else "", verification=verification)
         into, notes = self._logs.outputs(key, spec), [verification.note]
         if fetched:
-            taken: ConflictCheck = partial(_claim_names, key.id) if _shares_directory(attempt) else lambda _: []
-            notes.append(
-                (await asyncio.to_thread(results.deliver, source, into, key, fetched, spec.outputs, taken)).note
+            guard = ReplacementGuard(into, key.id)
+            deliver = partial(
+                results.deliver, source, into, key, fetched, spec.outputs, _check_conflicts(attempt), guard
             )
+            async with self._merge_lock:
+                notes += (await asyncio.to_thread(deliver)).note, guard.describe()
         notes.append(await asyncio.to_thread(self._logs.copy, key, spec))
         return AttemptOutputs(
             key,
@@ -310,13 +319,27 @@ def _describe_kept(attempt: TrackedAttempt) -> str:
     nodes = ", ".join(rank.node for rank in attempt.ranks if rank.keeps_files)
     return (
         nodes
-        and f"files that match no output stay on {nodes} in ~/.local/state/gridtui/jobs/kept/{attempt.order.key}-RANK"
+        and f"files that were not fetched stay on {nodes} in ~/.local/state/gridtui/jobs/kept/{attempt.order.key}-RANK"
     )
 
 
-def _shares_directory(attempt: TrackedAttempt) -> bool:
-    """Whether all elements of the array use the same output directory."""
-    return attempt.order.key.id.index is not None and is_shared_path(attempt.order.spec.into)
+def _add_incomplete(spec: Spec) -> Sequence[str]:
+    """Return the output patterns, extended to the checkpoint files that the node has renamed."""
+    marked = (text + INCOMPLETE_SUFFIX for text in spec.outputs if spec.checkpoints and not text.endswith("*"))
+    return (*spec.outputs, *marked)[:MAX_PATTERNS]
+
+
+def _describe_incomplete(fetched: Sequence[str]) -> str:
+    names = format_names([name.removesuffix(INCOMPLETE_SUFFIX) for name in fetched if name.endswith(INCOMPLETE_SUFFIX)])
+    return names and f"{names} may be cut short: delivered with the suffix {INCOMPLETE_SUFFIX}, and not used to resume"
+
+
+def _check_conflicts(attempt: TrackedAttempt) -> ConflictCheck:
+    """Names conflict only if all elements of an array use the same output directory."""
+    id = attempt.order.key.id
+    return (
+        partial(_claim_names, id) if id.index is not None and is_shared_path(attempt.order.spec.into) else lambda _: []
+    )
 
 
 def _claim_names(id: JobId, places: Mapping[bytes, bytes]) -> list[bytes]:

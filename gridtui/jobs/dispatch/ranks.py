@@ -84,6 +84,8 @@ class RankStep:
             return
         if not running:
             self._concluding.add(key)
+            for rank in ranks[1:]:  # until they are delivered
+                rank.keeps_files = bool(rank.final and rank.final.files)
             first.fetch_task = self._context.spawn(self._conclude(ranks))
             return
         failed = [rank.final for rank in ranks if rank.final and not is_success(rank.final.exit, rank.final.cause)]
@@ -92,7 +94,7 @@ class RankStep:
             return
         patience = MPI_PATIENCE * (is_mpi and not first.final and all(report.cause is Cause.EXIT for report in failed))
         waited = now - self._failed_at.setdefault(key, now) - patience
-        if waited >= 0 and now - self._stopped_at.get(key, -math.inf) > STOP_PATIENCE:
+        if waited >= 0 and not first.is_interrupted and now - self._stopped_at.get(key, -math.inf) > STOP_PATIENCE:
             self._stopped_at[key] = now
             for rank in running:
                 self._context.spawn(self._engine.terminate(rank.node, [rank.order.key], grace=grace))

@@ -39,6 +39,7 @@ from ..model import (
 from ..placement.offers import configured_slots
 from ..runner import RunnerClient
 from ..staging import Stage
+from ..staging.model import Manifest
 from .channels import JobLogins, RunnerChannel, connect, sees_directory
 from .protocol import NodeCapabilities, NodeSource, Reservation
 from .ranks import RankStarter
@@ -168,25 +169,30 @@ class SshEngine:
         if await self._runs_in_place(node, order):
             return f"printf %s {quote(spec.project)} >folder"
 
-        async def send(inputs: Sequence[Input], snapshot: str = "") -> str:
+        async def send(inputs: Sequence[Input], snapshot: str = "") -> Manifest:
             on_progress = partial(self.progress.__setitem__, order.key)
             try:
-                return (await self._current_stage().send_inputs(node, inputs, snapshot, on_progress=on_progress)).text
+                return await self._current_stage().send_inputs(node, inputs, snapshot, on_progress=on_progress)
             finally:
                 self.progress.pop(order.key, None)
 
         if spec.inputs:
-            text = await send(spec.inputs, spec.snapshot)
+            text = (await send(spec.inputs, spec.snapshot)).text
         if spec.project or spec.checkpoints or order.key.rank:
             text = f"({text or ':'}\n) || exit\n" + "list_work >sent\n" * bool(spec.project and not order.key.rank)
         if spec.checkpoints:
+            store = _open_checkpoints(order.key)
             try:
-                files, dating = await asyncio.to_thread(_open_checkpoints(order.key).prepare_restore)
+                files, dating = await asyncio.to_thread(store.prepare_restore)
             except OSError as error:
                 raise InputError(f"cannot read the checkpoint: {error}") from None
             if files:
-                text += f"({await send(files)}\n) || exit\n{dating}"
+                manifest = await send(files)
+                await asyncio.to_thread(store.record_restored, manifest.entries)
+                text += f"({manifest.text}\n) || exit\n{dating}"
         text += "list_work >sent\n" * bool(order.key.rank)  # only rank 0 returns the checkpoint
+        if spec.project and order.level is SandboxLevel.PLAIN:  # a sandbox does not let a job write to `..`
+            text += f"nest_work {quote(spec.project)} || exit\n"
         return text and f"{text}:\n"
 
     async def _runs_in_place(self, node: Node, order: StartRequest) -> bool:
@@ -277,6 +283,9 @@ class SshEngine:
 
     async def terminate(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
         await self._by_login(node, keys, lambda runner, own: runner.terminate(own, grace))
+
+    async def interrupt(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
+        await self._by_login(node, keys, lambda runner, own: runner.interrupt(own, grace))
 
     async def freeze(self, node: str, keys: Sequence[AttemptKey], frozen: bool) -> None:
         await self._by_login(node, keys, lambda runner, own: runner.freeze(own, frozen))

@@ -6,15 +6,19 @@ only after all of its files have arrived.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import shutil
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from ..._base.store import files
+from ...errors import StateError
 from ...ssh import quote
 from ..model import AttemptKey, Input
 from ..staging import parse_patterns
+from ..staging.model import InputEntry, InputFile
 
 MAX_DEPTH = 8
 """Directories that `**` stands for; the node's shell has no such wildcard."""
@@ -62,6 +66,17 @@ class CheckpointStore:
             f"touch -c -d @{time:.6f} {quote(f'work/{name}')} 2>/dev/null\n" for time, name in dated[-_MAX_DATED:]
         )
         return [Input(str(path), path.name) for path in sorted(newest.iterdir())], script
+
+    def record_restored(self, entries: Sequence[InputEntry]) -> None:
+        """Note the files that the current attempt starts with. Without this record, more files are set aside than needed."""
+        rows = [(file.name, file.mode, file.digest, file.size) for file in entries if isinstance(file, InputFile)]
+        with contextlib.suppress(StateError):
+            files.write_json(self._directory / "restored.json", {"schema": 1, "files": rows})
+
+    def read_restored(self) -> dict[str, InputFile]:
+        with contextlib.suppress(StateError, TypeError, LookupError):
+            return {row[0]: InputFile(*row) for row in files.read_json(self._directory / "restored.json")["files"]}
+        return {}
 
 
 def _parse_name(name: str) -> tuple[int, ...]:

@@ -21,13 +21,13 @@ from ..model import Attempt, AttemptKey, JobId, UnfetchedFiles, with_absolute_pa
 from ..queue import Queue
 from ..staging import check_placeholders, expand_placeholders, parse_patterns
 from .logs import JobLogStore
+from .replacement import ReplacementGuard, is_same_file
 from .results import (
     MovedFiles,
     count_outputs,
     find_leftovers,
     format_files,
     incoming_directory,
-    is_same_file,
     move_into_place,
     subtract_fetched,
 )
@@ -134,7 +134,9 @@ class LeftoverFiles:
 
         counted = await asyncio.to_thread(count_outputs, fetched, spec, arrived, on_node.files) if whole else 0
         async with self._rename_lock:
-            moved = await asyncio.to_thread(move_into_place, directory, key, fetched, wanted, taken)
+            moved = await asyncio.to_thread(
+                move_into_place, directory, key, fetched, wanted, taken, ReplacementGuard(directory, key.id)
+            )
         remaining = subtract_fetched(on_node if whole else kept, fetched, counted)
         await self._record_remaining(attempt, remaining)
         return LeftoverResult(key, node, str(directory), moved, remaining)

@@ -86,7 +86,7 @@ class JobLogStore:
         return path
 
     def copy(self, key: AttemptKey, spec: Spec) -> str:
-        """Copy a stored log to `spec.log`, and return an error message or "". Blocks."""
+        """Copy a stored log to `spec.log`, and return a message or "". Blocks."""
         logs = (
             [(self.log(key.of_rank(rank)), reader) for rank, reader in enumerate(_build_readers(spec))]
             if spec.log
@@ -94,25 +94,32 @@ class JobLogStore:
         )
         if not (logs := [(log, reader) for log, reader in logs if log.exists()]):
             return ""
+        from .replacement import ReplacementGuard
+
         try:
             path = expand_placeholders(spec.log, key.id, spec.name)
             if key.id.index is not None and is_shared_path(spec.log):  # one file per array element
                 path = path.with_name(f"{path.stem}-{key.id}{path.suffix}")
             path.parent.mkdir(parents=True, exist_ok=True)
-            part = path.with_name(f".{path.name}.{key}")
+            if path.exists() and not path.is_file():
+                raise ValueError("not a regular file")
+            part, guard = path.with_name(f".{path.name}.{key}"), ReplacementGuard(path.parent, key.id)
             try:
                 with part.open("wb") as target:
                     for log, feed in logs:
                         with log.open("rb") as source:
                             for chunk in chain(iter(partial(source.read, CHUNK_SIZE), b""), [b""]):
                                 target.writelines(data for _, data in feed(chunk))
+                # The log of an earlier attempt remains in the store.
+                if not any(self.log(replace(key, attempt=number)).exists() for number in range(1, key.attempt)):
+                    guard.make_room(part, path)
                 os.replace(part, path)
             finally:
                 part.unlink(missing_ok=True)
         except (OSError, ValueError, UsageError) as error:
             reason = error.strerror if isinstance(error, OSError) else str(error)
             return f"cannot copy the log to {clean(spec.log, 200)}: {reason}"
-        return ""
+        return guard.describe(spec.project)
 
     def remove(self, numbers: Iterable[int]) -> None:
         """Delete the logs and outputs of pruned submissions, except in directories that the user chose."""

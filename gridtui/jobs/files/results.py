@@ -1,12 +1,11 @@
 """Move fetched files to their destination, and account for the files that remain on nodes.
 
-Name conflicts are resolved by renaming. Only the same array element may overwrite its earlier files.
+Name conflicts are resolved by renaming. A file that keeps its name must pass the rule in `replacement.py`.
 """
 
 from __future__ import annotations
 
 import contextlib
-import filecmp
 import os
 import shutil
 from collections.abc import Iterable, Mapping, Sequence
@@ -20,9 +19,7 @@ from ..queue import Queue
 from ..staging import parse_patterns
 from ..staging.model import InputEntry, InputFile
 from ..staging.outputs import ConflictCheck, place_outputs, resolve_conflicts
-
-_MAX_NAMES = 3
-"""File names per message."""
+from .replacement import MAX_NAMES, ReplacementGuard, format_names, is_same_file
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,8 +35,8 @@ class MovedFiles:
     def note(self) -> str:
         """A one-line description of the renamed files, if any."""
         texts = [f"{clean(old, 60)} renamed to {clean(new, 80)}" for old, new in self.renamed.items()]
-        more = f" and {len(texts) - _MAX_NAMES:,} more" if len(texts) > _MAX_NAMES else ""
-        return f"{', '.join(texts[:_MAX_NAMES])}{more}: the name was taken" if texts else ""
+        more = f" and {len(texts) - MAX_NAMES:,} more" if len(texts) > MAX_NAMES else ""
+        return f"{', '.join(texts[:MAX_NAMES])}{more}: the name was taken" if texts else ""
 
 
 def count_outputs(fetched: Sequence[str], spec: Spec, directory: Path, total: int) -> int:
@@ -68,8 +65,15 @@ def _has_changed(path: Path, before: InputEntry) -> bool:
     from ..staging.scanner import DigestCache
 
     with contextlib.suppress(OSError, InputError):
-        return path.stat().st_size != before.size or DigestCache()(str(path))[0] != before.digest
+        is_alike = path.stat().st_size == before.size and not has_new_time(path, before)
+        return not is_alike or DigestCache()(str(path))[0] != before.digest
     return False
+
+
+def has_new_time(path: Path, before: InputEntry | None) -> bool:
+    """Whether the job has written an input again. Not every node keeps fractions of a second. Raises OSError."""
+    sent_at = before.mtime if isinstance(before, InputFile) else None
+    return sent_at is not None and path.lstat().st_mtime_ns not in (sent_at, sent_at - sent_at % 10**9)
 
 
 def subtract_fetched(kept: UnfetchedFiles, fetched: Sequence[str], counted: int = 0) -> UnfetchedFiles | None:
@@ -88,11 +92,9 @@ def subtract_fetched(kept: UnfetchedFiles, fetched: Sequence[str], counted: int 
 
 def format_files(kept: UnfetchedFiles) -> str:
     """Format files as `result.json, log.txt and 3 more`."""
-    names = [clean(name, 60) for name in kept.names[:_MAX_NAMES]]
-    more = kept.files - len(names)
-    if not names:
-        return f"{more:,} file{'' if more == 1 else 's'}"
-    return ", ".join(names) + (f" and {more:,} more" if more else "")
+    if not kept.names:
+        return f"{kept.files:,} file{'' if kept.files == 1 else 's'}"
+    return format_names(kept.names, kept.files)
 
 
 def find_leftovers(queue: Queue, ids: Iterable[JobId]) -> list[Attempt]:
@@ -112,14 +114,21 @@ def incoming_directory(into: Path, key: AttemptKey) -> Path:
 
 
 def move_into_place(
-    into: Path, key: AttemptKey, fetched: Sequence[str], patterns: Sequence[str], taken: ConflictCheck
+    into: Path,
+    key: AttemptKey,
+    fetched: Sequence[str],
+    patterns: Sequence[str],
+    taken: ConflictCheck,
+    guard: ReplacementGuard,
 ) -> MovedFiles:
     """Move incoming files to `into`, renaming on conflicts. Blocks. Raises OutputError, StagingError and errors of `taken`."""
     directory = incoming_directory(into, key)
     files = [os.fsencode(name) for name in fetched if not name.endswith("/")]
     try:
         new_names = resolve_conflicts(files, parse_patterns(patterns), str(key.id), taken)
-        outputs = place_outputs(directory, into, [os.fsencode(name.rstrip("/")) for name in fetched], new_names)
+        outputs = place_outputs(
+            directory, into, [os.fsencode(name.rstrip("/")) for name in fetched], new_names, guard.make_room
+        )
     except OSError as error:
         raise OutputError(f"{clean(str(into), 300)}: {(error.strerror or str(error)).lower()}") from error
     finally:
@@ -131,7 +140,13 @@ def move_into_place(
 
 
 def deliver(
-    source: Path, into: Path, key: AttemptKey, fetched: Sequence[str], patterns: Sequence[str], taken: ConflictCheck
+    source: Path,
+    into: Path,
+    key: AttemptKey,
+    fetched: Sequence[str],
+    patterns: Sequence[str],
+    taken: ConflictCheck,
+    guard: ReplacementGuard,
 ) -> MovedFiles:
     """Like `move_into_place`, for files in the directory `source`, which may be on another file system."""
     incoming = incoming_directory(into, key)
@@ -141,7 +156,7 @@ def deliver(
         shutil.move(source, incoming)
     except OSError as error:
         raise OutputError(f"{clean(str(into), 300)}: {(error.strerror or str(error)).lower()}") from error
-    return move_into_place(into, key, fetched, patterns, taken)
+    return move_into_place(into, key, fetched, patterns, taken, guard)
 
 
 def merge_rank(arrived: Path, into: Path, rank: int, names: Sequence[str], known: Sequence[str]) -> list[str]:
@@ -153,9 +168,9 @@ def merge_rank(arrived: Path, into: Path, rank: int, names: Sequence[str], known
     try:
         for name in names:
             source, path = arrived / name, Path(name)
-            if name in merged:
-                if name.endswith("/") or is_same_file(bytes(source), bytes(into / name)):
-                    continue
+            if name in merged and (name.endswith("/") or is_same_file(bytes(source), bytes(into / name))):
+                continue
+            while str(path) in merged:
                 path = path.with_name(f"{path.stem}.rank{rank}{path.suffix}")
             if not (into / path.parent).resolve().is_relative_to(into.resolve()):
                 raise EngineError(f"the output {clean(name, 200)} of rank {rank} is below a link")
@@ -164,15 +179,8 @@ def merge_rank(arrived: Path, into: Path, rank: int, names: Sequence[str], known
                 (into / path).mkdir(exist_ok=True)
             else:
                 source.replace(into / path)
-            merged[name if name.endswith("/") else str(path)] = None
+            merged[str(path) + "/" * name.endswith("/")] = None
     except OSError as error:
         raise EngineError(f"cannot add the outputs of rank {rank}: {error.strerror}") from error
     shutil.rmtree(arrived, ignore_errors=True)
     return list(merged)
-
-
-def is_same_file(first: bytes, second: bytes) -> bool:
-    """Whether two files have the same content, or two links the same target."""
-    if os.path.islink(first) or os.path.islink(second):
-        return os.path.islink(first) and os.path.islink(second) and os.readlink(first) == os.readlink(second)
-    return os.path.isfile(first) and os.path.isfile(second) and filecmp.cmp(first, second, shallow=False)

@@ -23,6 +23,8 @@ PLACEHOLDERS = ("id", "number", "index", "name")
 MAX_ERRORS = 100
 ConflictCheck = Callable[[Mapping[bytes, bytes]], Collection[bytes]]
 """Given {name: destination}, return the names whose destination belongs to another job."""
+RoomMaker = Callable[[Path, Path], None]
+"""Called with a file and its destination before the move. Needed wherever a user's file may have that name."""
 _PLACEHOLDER = re.compile(r"\{([^{}]*)\}")
 
 
@@ -112,13 +114,17 @@ class PlacedOutputs:
 
 
 def place_outputs(
-    arrived: Path, into: Path, names: Sequence[bytes], renames: Mapping[bytes, bytes] | None = None
+    arrived: Path,
+    into: Path,
+    names: Sequence[bytes],
+    renames: Mapping[bytes, bytes] | None = None,
+    make_room: RoomMaker | None = None,
 ) -> PlacedOutputs:
     """Move `names` into place, applying `renames`. Partial and unrequested files are ignored. Blocks.
 
     Raises OSError if `into` cannot be created.
     """
-    mover = _OutputMover(os.fsencode(arrived), os.fsencode(into), renames or {})
+    mover = _OutputMover(os.fsencode(arrived), os.fsencode(into), renames or {}, make_room)
     into.mkdir(parents=True, exist_ok=True)
     parents = {os.path.dirname(name) for name in names}
     for name in names:
@@ -127,8 +133,10 @@ def place_outputs(
 
 
 class _OutputMover:
-    def __init__(self, arrived: bytes, into: bytes, renames: Mapping[bytes, bytes]) -> None:
-        self._arrived, self._into, self._renames = arrived, into, renames
+    def __init__(
+        self, arrived: bytes, into: bytes, renames: Mapping[bytes, bytes], make_room: RoomMaker | None
+    ) -> None:
+        self._arrived, self._into, self._renames, self._make_room = arrived, into, renames, make_room
         self._folders: dict[bytes, bool] = {b"": True}
         self.names: list[str] = []
         self.errors: list[str] = []
@@ -187,6 +195,8 @@ class _OutputMover:
         if os.path.isdir(destination) and not os.path.islink(destination):
             self._fail(name, "a directory with this name exists")
             return
+        if self._make_room:
+            self._make_room(Path(os.fsdecode(source)), Path(os.fsdecode(destination)))
         os.replace(source, destination)
         self.names.append(os.fsdecode(apply_renames(name, self._renames)))
 

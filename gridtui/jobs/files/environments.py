@@ -1,0 +1,32 @@
+"""Tell the files of a venv or conda environment from the results beside them. An environment works on no other machine."""
+
+from __future__ import annotations
+
+import contextlib
+import csv
+import json
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+_SKELETON = (
+    *("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG", ".gitignore", ".lock", "lib*/py*/site-packages"),
+    *("bin/python", "bin/python[0-9]*", "bin/𝜋thon", "bin/pydoc.bat"),
+    *("bin/activate", "bin/[Aa]ctivate.*", "bin/activate_this.py", "bin/deactivate.*"),
+)
+"""What venv, virtualenv, uv and conda create without listing it."""
+
+
+def list_installed(environment: Path) -> Iterator[Path]:
+    """Yield the files and directories that an installer has created. The paths are untrusted: only compare them."""
+    for pattern in _SKELETON:
+        yield from environment.glob(pattern)
+    if (environment / "lib64").is_symlink():
+        yield environment / "lib64"
+    for record in environment.glob("lib*/py*/site-packages/*.dist-info/RECORD"):  # PEP 376
+        with contextlib.suppress(OSError, ValueError, csv.Error), record.open(encoding="utf-8") as stream:
+            outside = (row[0] for row in csv.reader(stream) if row and row[0].startswith("../"))
+            yield from (Path(os.path.normpath(record.parents[1] / name)) for name in outside)
+    for record in environment.glob("conda-meta/*.json"):
+        with contextlib.suppress(OSError, ValueError, LookupError, TypeError, RecursionError):
+            yield from (environment / name for name in json.loads(record.read_bytes())["files"])

@@ -1,0 +1,127 @@
+"""The rule for a user's files: one is replaced only if the job saw that content, or if another copy remains.
+
+Every file that a job delivers passes `ReplacementGuard.make_room`: outputs, a project's changes, checkpoints, the files of ranks and
+the copy of the log. Any other content moves to `.gridtui/replaced/JOB/`, where gridtui never deletes it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import filecmp
+import os
+import re
+import shutil
+from collections.abc import Mapping, Sequence
+from functools import cached_property
+from pathlib import Path
+
+from ...errors import InputError
+from ...model import clean
+from ..model import JobId
+from ..queue import Queue
+from ..staging import snapshots
+from ..staging.model import OWN_DIRECTORY, InputDirectory, InputEntry, InputFile, InputSymlink
+from ..staging.scanner import DigestCache
+from .checkpoints import CheckpointStore
+
+MAX_NAMES = 3
+"""File names per message."""
+_SQLITE_SUFFIXES = ("-wal", "-shm", "-journal")
+"""These hold a database's newest rows, and would damage another database of its name."""
+
+
+class ReplacementGuard:
+    """Protects the files in one destination of a job. Names are relative to it. Methods block."""
+
+    def __init__(self, into: Path, id: JobId, checkpoints: CheckpointStore | None = None) -> None:
+        self._into, self._id, self._checkpoints = into, id, checkpoints
+        self._directory = into / OWN_DIRECTORY / "replaced" / str(id)
+        self._digests = DigestCache()
+        self._moved: list[str] = []
+        self._delivered: set[Path] = set()
+        self.ignored: set[str] = set()
+        """Files of a project that `.gridtuiignore` could have sent."""
+
+    @cached_property
+    def sent(self) -> Mapping[str, InputEntry]:
+        """The job's inputs, as far as they are known."""
+        with Queue.open() as queue, contextlib.suppress(InputError):
+            if snapshot := queue.spec(self._id.number).snapshot:
+                return {entry.name: entry for entry in snapshots.load(snapshot)[0]}
+        return {}
+
+    @cached_property
+    def _restored(self) -> Mapping[str, InputEntry]:
+        return self._checkpoints.read_restored() if self._checkpoints else {}
+
+    def has_content(self, path: Path, entry: InputEntry | None) -> bool:
+        with contextlib.suppress(OSError, InputError):
+            match entry:
+                case InputFile(digest=digest, size=size, mode=mode):
+                    result = path.stat()
+                    is_alike = result.st_size == size and not (result.st_mode ^ mode) & 0o100
+                    return is_alike and self._digests(str(path))[0] == digest
+                case InputSymlink(target=target):
+                    return os.readlink(path) == target
+                case InputDirectory():
+                    return path.is_dir()
+        return False
+
+    def make_room(self, source: Path, destination: Path) -> None:
+        """Call this just before `source` takes the name `destination`. Raises OSError."""
+        self._delivered.add(destination)
+        if not os.path.lexists(destination) or is_same_file(bytes(source), bytes(destination)):
+            return
+        name = os.path.relpath(destination, self._into)
+        if any(self.has_content(destination, seen.get(name)) for seen in (self.sent, self._restored)):
+            return
+        copy = self._choose_place(name)
+        shutil.move(destination, copy)
+        self._moved.append(name)
+        for suffix in _SQLITE_SUFFIXES:
+            if (journal := Path(f"{destination}{suffix}")).is_file() and journal not in self._delivered:
+                shutil.move(journal, find_free_name(Path(f"{copy}{suffix}")))
+
+    def _choose_place(self, name: str) -> Path:
+        self._directory.mkdir(parents=True, exist_ok=True)
+        with contextlib.suppress(FileExistsError), (self._into / OWN_DIRECTORY / ".gitignore").open("x") as stream:
+            stream.write("*\n")
+        path = self._directory.joinpath(*("parent" if part == ".." else part for part in Path(name).parts))
+        path.parent.mkdir(parents=True, exist_ok=True)
+        return find_free_name(path)
+
+    def describe(self, project: str = "") -> str:
+        """Say what was moved, and how a project sends it next time."""
+        if not self._moved:
+            return ""
+        place = self._directory.relative_to(project) if self._into == Path(project) else self._directory
+        text = f"moved the previous {format_names(self._moved)} to {clean(str(place), 200)}/"
+        if not (ignored := sorted(self.ignored.intersection(self._moved))):
+            return text
+        name = os.path.commonpath(ignored) or ignored[0]
+        pattern = re.sub(r"[\\*?[]| $", r"\\\g<0>", name)
+        return (
+            f"{text}, because ignored files are not sent; fix: add this line to .gridtuiignore: !{clean(pattern, 200)}"
+        )
+
+
+def format_names(names: Sequence[str], count: int = 0) -> str:
+    """Format `result.json, log.txt and 3 more`. `count` includes files whose names are unknown."""
+    shown = [clean(name, 60) for name in names[:MAX_NAMES]]
+    more = (count or len(names)) - len(shown)
+    return ", ".join(shown) + (f" and {more:,} more" if more else "")
+
+
+def find_free_name(wanted: Path) -> Path:
+    """Return `out.txt`, or else `out-2.txt` and so on."""
+    path, number = wanted, 1
+    while os.path.lexists(path):
+        path = wanted.with_stem(f"{wanted.stem}-{(number := number + 1)}")
+    return path
+
+
+def is_same_file(first: bytes, second: bytes) -> bool:
+    """Whether two files have the same content, or two links the same target."""
+    if os.path.islink(first) or os.path.islink(second):
+        return os.path.islink(first) and os.path.islink(second) and os.readlink(first) == os.readlink(second)
+    return os.path.isfile(first) and os.path.isfile(second) and filecmp.cmp(first, second, shallow=False)
