@@ -276,6 +276,11 @@ class Jobs:
         with self._changing() as queue:
             return queue.cancel(ids)
 
+    def _interrupt(self, ids: Sequence[JobId]) -> Sequence[JobId]:
+        """Cancel jobs as Ctrl-C would."""
+        with self._changing() as queue:
+            return queue.interrupt(ids)
+
     def retry(self, ids: Sequence[JobId]) -> Sequence[JobId]:
         """Queue failed, lost or cancelled jobs again."""
         with self._changing() as queue:

@@ -29,7 +29,7 @@ print("attempt", attempt, "has", *steps)
 path.write_text(" ".join([*steps, attempt]))
 if attempt != "3":
     if attempt == "2":  # evicted in the middle of a write, after a periodic save
-        while not os.path.exists("../checkpoint"):
+        while not os.path.exists(os.environ["GRIDTUI_DIR"] + "/checkpoint.1"):
             time.sleep(0.1)
         stream = path.open("w")
         print("half", file=stream, flush=True)
@@ -125,7 +125,11 @@ def test_training_continues_on_other_nodes_after_two_evictions(program, project)
     done = start(program, project, "--checkpoint", "state/*.txt", "--", "python3", "train.py").wait()
     assert (done.status, done.stdout) == (0, "attempt 1 has\nattempt 2 has 1\nattempt 3 has 1 2\n"), done
     assert done.stderr.count("queued again") == 2
-    assert read(project) == {"train.py": TRAINING, "state/model.txt": "1 2 3"}
+    assert read(project) == {
+        "train.py": TRAINING,
+        "state/model.txt": "1 2 3",
+        "state/model.txt.gridtui-incomplete": "half\n",
+    }
     attempts = program.run("job", "show", "--json", "1").json["attempts"]
     assert len({attempt["node"] for attempt in attempts}) == 3
     assert program.run("job", "logs", "--attempt", "2", "1").stdout == "attempt 2 has 1\n"
@@ -138,6 +142,21 @@ def test_what_a_program_saves_at_the_time_limit_is_resumed(program, project, lev
     options = "--wall", "3s", "--retries", "1", "--checkpoint", "saved", "--sandbox", level, "--input", "wait.py"
     done = program.run("job", "submit", "--wait", *options, "--", "cat saved || python3 wait.py", cwd=project)
     assert done.status == 0 and "time limit exceeded\nlate\n" in done.stderr, done
+
+
+@pytest.mark.parametrize(
+    ("user", "level"), [("lab", "plain"), ("lab", "bwrap"), ("root", "bwrap"), ("root", "systemd")]
+)
+def test_ctrl_c_reaches_python_in_each_sandbox(nodes, program, project, user, level):
+    group = yaml.safe_load(nodes.inventory.read_text())["lab"]
+    group["vars"] |= {"ansible_user": user, "gridtui_slots": 4}
+    program.inventory(json.dumps({"lab": group}))
+    code = "import time\ntry: print('ready'); time.sleep(600)\nexcept KeyboardInterrupt: time.sleep(1); open('saved', 'w').write('1')"
+    write(project, code=code)
+    running = start(program, project, "--sandbox", level, "--checkpoint", "saved", "--", "python3", "code")
+    until(lambda: b"ready" in running.so_far(), timeout=60)
+    running.send(signal.SIGINT)
+    assert running.wait().status == 130 and read(project) == {"code": code, "saved": "1"}
 
 
 def test_an_sbatch_script_gives_slurms_results(program, project):

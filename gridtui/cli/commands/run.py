@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import fcntl
 import os
-import select
+import shutil
 import signal
 import stat
 import sys
+import termios
 import time
 from collections import Counter
 from collections.abc import Sequence
@@ -53,10 +55,10 @@ def command(
 ) -> int:
     """Run a command in the current folder on the best free node, as if it ran here.
 
-    The folder goes along, without what .gitignore and .gridtuiignore name. The command gets the environment of your login shell on the node.
+    The folder goes along, without what git ignores or .gridtuiignore names. The command gets the environment of your login shell on the node.
     New and changed files come back. A single word is shell text: `gridtui run -- 'make && ./test'`.
 
-    Ctrl-C cancels the job. If the connection is lost or the terminal is closed, it continues: see --attach.
+    Ctrl-C interrupts the job, and a second one terminates it. If the connection is lost or the terminal is closed, it continues: see --attach.
 
     Exit status: that of the command; 130 if interrupted; 4 if the node became unreachable.
     """
@@ -127,17 +129,20 @@ def _describe_folder(spec: Spec) -> None:
     """Say what goes along, if that may surprise."""
     from ..._base.store.filesystem import network_type
     from ...jobs.files.projects import is_sent
-    from ...jobs.staging.ignore import walk_project
+    from ...jobs.staging.ignore import find_repository, walk_project
     from ...jobs.staging.scanner import MAX_ENTRIES
 
     with contextlib.suppress(OSError, ValueError):
         given = os.fstat(0)
-        is_pipe = stat.S_ISFIFO(given.st_mode) and select.select([0], [], [], 0)[0] and os.read(0, 1)
+        # Read nothing: the input may belong to a loop around this command.
+        is_pipe = stat.S_ISFIFO(given.st_mode) and any(fcntl.ioctl(0, termios.FIONREAD, bytes(4)))
         if is_pipe or (stat.S_ISREG(given.st_mode) and given.st_size):
             output.warning("the job gets no standard input; read a file: gridtui run -- 'COMMAND <FILE'")
     if not is_sent(spec.project):
         output.note(clean(f"not sending {spec.project}: change to a project's folder, or use --input"))
         return
+    if not shutil.which("git") and find_repository(Path(spec.project)):
+        output.warning("git is not installed, so its tracked files and its global ignore file are not considered")
     sizes, count = Counter[str](), 0
     with contextlib.suppress(OSError):  # the submission reports it
         for name, entry in () if network_type(Path(spec.project)) else walk_project(os.path.realpath(spec.project)):
@@ -208,8 +213,13 @@ async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw:
 
     def on_signal(number: int) -> None:
         signals.append(number)
-        if number == signal.SIGHUP or len(signals) > 1:
+        # Only a project's command gets SIGINT back from the shell that starts it in the background.
+        begins_gently = signals[0] == signal.SIGINT and bool(spec.project) and spec.engine in ("", "ssh")
+        if number == signal.SIGHUP or len(signals) > 1 + begins_gently:
             waiting.cancel()
+        elif begins_gently and len(signals) == 1:
+            note(f"interrupting job {ids[0]}; press Ctrl-C again to terminate it")
+            tasks.append(asyncio.create_task(jobs.when_unlocked(lambda: jobs._interrupt(ids))))
         else:
             note(f"cancelling job {ids[0]}; press Ctrl-C again to leave without waiting")
             tasks.append(asyncio.create_task(jobs.when_unlocked(lambda: jobs.cancel(ids))))
@@ -248,7 +258,7 @@ async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw:
     if len(ended) > 1 and failed:
         wait.print_summary(ended, max(job.ended or 0.0 for job in ended) - ended[0].submitted)
     elif failed and failed[0].why not in (f"exit status {failed[0].exit}", "cancelled" if signals else ""):
-        note(clean(f"job {failed[0].id} {failed[0].state}: {failed[0].why}"))
+        note(clean(f"job {failed[0].id} {failed[0].state}: {failed[0].why.removeprefix('cancelled; ')}"))
     wait.print_leftovers(ended, leftovers)
     if signals and failed:
         return 128 + signals[0]

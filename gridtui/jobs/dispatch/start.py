@@ -253,20 +253,24 @@ class RequestStep:
         self._send_holds(now)
 
     def _send_cancels(self, now: float) -> None:
-        to_terminate: dict[str, list[AttemptKey]] = defaultdict(list)
-        for key in self._queue.cancel_requests():
-            attempt = self._tracker.get(key)
-            if attempt is None or (attempt.cancel_sent_at is not None and now - attempt.cancel_sent_at < RESEND_AFTER):
+        to_terminate: dict[tuple[str, bool], list[AttemptKey]] = defaultdict(list)
+        requests = self._queue.cancel_requests()
+        interrupts = set(self._queue.interrupt_requests() if requests else ())
+        for key in requests:
+            if (attempt := self._tracker.get(key)) is None:
                 continue
-            attempt.cancel_sent_at = now
+            is_recent = attempt.cancel_sent_at is not None and now - attempt.cancel_sent_at < RESEND_AFTER
+            if is_recent and attempt.is_interrupted == (key in interrupts):
+                continue
+            attempt.cancel_sent_at, attempt.is_interrupted = now, key in interrupts
             if attempt.ended:
                 continue
             if attempt.send_task and len(attempt.batch) == 1 and not self._engine.self_placing:
                 attempt.send_task.cancel()  # abort the input transfer
             for rank in attempt.ranks or [attempt]:
-                to_terminate[self._engine.address(rank.node)].append(rank.order.key)
-        for node, keys in to_terminate.items():
-            self._context.spawn(self._terminate(node, keys))
+                to_terminate[self._engine.address(rank.node), attempt.is_interrupted].append(rank.order.key)
+        for (node, is_interrupt), keys in to_terminate.items():
+            self._context.spawn(self._terminate(node, keys, is_interrupt))
 
     def _send_holds(self, now: float) -> None:
         to_freeze: dict[tuple[str, bool], list[AttemptKey]] = defaultdict(list)
@@ -289,12 +293,13 @@ class RequestStep:
         except EngineError as error:
             await self._context.show_note(keys, describe_refusal(frozen, error))
 
-    async def _terminate(self, node: str, keys: Sequence[AttemptKey]) -> None:
+    async def _terminate(self, node: str, keys: Sequence[AttemptKey], is_interrupt: bool) -> None:
         """Wait for orders in flight first: a termination that overtakes its start would be lost."""
         attempts = [attempt for key in keys if (attempt := self._tracker.get(key))]
         if sending := {attempt.send_task for attempt in attempts if attempt.send_task and attempt.in_flight}:
             await asyncio.wait(sending)
-        await self._engine.terminate(node, keys, grace=self._context.settings.grace)
+        stop = self._engine.interrupt if is_interrupt else self._engine.terminate
+        await stop(node, keys, grace=self._context.settings.grace)
 
 
 def describe_refusal(hold: bool, error: EngineError) -> str:

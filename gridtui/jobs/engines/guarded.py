@@ -135,6 +135,10 @@ class GuardedEngine:
         with self._translate_errors("terminate", node):
             await self._engine.terminate(node, keys, grace=grace)
 
+    async def interrupt(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
+        with self._translate_errors("terminate", node):
+            await getattr(self._engine, "interrupt", self._engine.terminate)(node, keys, grace=grace)
+
     async def freeze(self, node: str, keys: Sequence[AttemptKey], frozen: bool) -> None:
         with self._translate_errors("freeze", node):
             await self._engine.freeze(node, keys, frozen)

@@ -19,7 +19,7 @@ _WAITING = (JobState.QUEUED, JobState.HELD)
 _RETRYABLE = (JobState.FAILED, JobState.CANCELLED, JobState.LOST)
 
 
-def cancel(tx: QueueTransaction, ids: Sequence[JobId]) -> list[JobId]:
+def cancel(tx: QueueTransaction, ids: Sequence[JobId], request: str = "cancel") -> list[JobId]:
     changed = []
     for id in _validate_ids(tx, ids):
         ended = _change_state(
@@ -27,7 +27,7 @@ def cancel(tx: QueueTransaction, ids: Sequence[JobId]) -> list[JobId]:
         )
         if ended:
             tx.record_end(id.number, tx.now)
-        changed += ended + _store_request(tx, id, "cancel", "wish <> 'cancel'")
+        changed += ended + _store_request(tx, id, request, "wish <> 'cancel'")
     return changed
 
 

@@ -292,7 +292,11 @@ def select_placed(cursor: sqlite3.Cursor, queue: str) -> list[PlacedAttempt]:
     )
     return [
         PlacedAttempt(
-            _build_attempt(queue, tuple(row)), SHOWN_STATES[state], user, request == "cancel", request == "hold"
+            _build_attempt(queue, tuple(row)),
+            SHOWN_STATES[state],
+            user,
+            request in ("cancel", "interrupt"),
+            request == "hold",
         )
         for state, user, request, *row in rows
     ]
@@ -316,11 +320,11 @@ def select_by_node(cursor: sqlite3.Cursor) -> dict[tuple[str, str], list[JobId]]
     return found
 
 
-def select_requests(cursor: sqlite3.Cursor, queue: str, request: str) -> list[AttemptKey]:
-    """Return the placed attempts that have this request."""
+def select_requests(cursor: sqlite3.Cursor, queue: str, *requests: str) -> list[AttemptKey]:
+    """Return the placed attempts that have one of these requests."""
     rows = cursor.execute(
-        f"SELECT number, element, attempt FROM {_ACTIVE_JOBS} WHERE {_IS_ACTIVE} AND j.wish = ?",
-        (request,),
+        f"SELECT number, element, attempt FROM {_ACTIVE_JOBS} WHERE {_IS_ACTIVE} AND j.wish IN ({', '.join('?' * len(requests))})",
+        requests,
     )
     return [AttemptKey(queue, job_id(number, element), attempt) for number, element, attempt in rows]
 

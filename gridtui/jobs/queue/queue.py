@@ -184,6 +184,10 @@ class Queue:
         """
         return self._change(lambda tx: control.cancel(tx, ids), now)
 
+    def interrupt(self, ids: Sequence[JobId]) -> list[JobId]:
+        """Like `cancel`, but running jobs get SIGINT first. A later `cancel` ends the wait."""
+        return self._change(lambda tx: control.cancel(tx, ids, "interrupt"), None)
+
     def retry(self, ids: Sequence[JobId], now: float | None = None) -> list[JobId]:
         """Requeue failed, lost or cancelled jobs with all retries, and end retry delays. Raises UsageError for a failed dependency."""
         return self._change(lambda tx: control.retry(tx, ids), now)
@@ -294,7 +298,11 @@ class Queue:
 
     def cancel_requests(self) -> list[AttemptKey]:
         with self._database.read() as cursor:
-            return queries.select_requests(cursor, self.id, "cancel")
+            return queries.select_requests(cursor, self.id, "cancel", "interrupt")
+
+    def interrupt_requests(self) -> list[AttemptKey]:
+        with self._database.read() as cursor:
+            return queries.select_requests(cursor, self.id, "interrupt")
 
     def hold_requests(self) -> list[AttemptKey]:
         with self._database.read() as cursor:

@@ -1,6 +1,6 @@
 """The tables of `queue.db`, and the stored form of a specification. Never change a released migration; add a new one.
 
-`element` is the array index, or -1 for a single job. States are `StoredState` values. `wish` is a pending request: "cancel", "hold" or "release".
+`element` is the array index, or -1 for a single job. States are `StoredState` values. `wish` is a pending request: "cancel", "interrupt", "hold" or "release".
 `transaction.py` maintains the counts by state, per submission and in `total`.
 """
 

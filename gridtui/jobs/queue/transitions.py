@@ -33,6 +33,9 @@ MAX_RETRY_DELAY = 300.0
 QUICK_REJECTION = 60.0
 """An attempt that is rejected within this many seconds did no useful work."""
 
+_SIGNALS = 64
+"""Of Linux. A status above 128 + 64 is the program's own."""
+
 REJECTED = frozenset({Cause.REFUSED, Cause.BROKEN, Cause.EVICTED})
 _STORED_STATES: dict[str, StoredState] = {state: state for state in STATES}
 REASONS = {
@@ -84,7 +87,7 @@ class JobRow(NamedTuple):
 
 def load_row(tx: QueueTransaction, id: JobId) -> JobRow | None:
     found = tx.cursor.execute(
-        "SELECT j.number, j.element, j.state, j.attempt, j.wish, j.failures, j.losses, s.retries,"
+        "SELECT j.number, j.element, j.state, j.attempt, replace(j.wish, 'interrupt', 'cancel'), j.failures, j.losses, s.retries,"
         " a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.engine, a.engine_id, a.self_placed, a.earlier_nodes, a.peers"
         " FROM job j JOIN submission s USING (number) JOIN attempt a USING (number, element, attempt)"
         " WHERE j.number = ? AND j.element = ?",
@@ -282,6 +285,8 @@ def publish(
         if (verification := verifications.get(key)) and not failed:
             states[key] = _apply_verification(tx, row, key, verification)
             continue
+        if row.cause is Cause.CANCELLED:
+            reason = f"cancelled; {note}" if note else "cancelled"
         rule = spec(row.number).verify
         retries = (0 if key in final else row.retries) + (
             rule.quorum - 1 if rule else 0
@@ -309,7 +314,7 @@ def _finish_or_retry(tx: QueueTransaction, row: JobRow, succeeded: bool, failed:
         nodes.record_success(tx, row.node)
         return finish_job(tx, row, JobState.SUCCEEDED, "")
     if row.cause is Cause.CANCELLED or row.request == "cancel":
-        return finish_job(tx, row, JobState.CANCELLED, reason if row.cause is not Cause.CANCELLED else "cancelled")
+        return finish_job(tx, row, JobState.CANCELLED, reason)
     # A scheduler checks its own nodes, and an exclusion would outlast the quarantine for all jobs that wait there.
     if not succeeded and row.exit != nodes.EX_DATAERR and not (row.self_placed or row.peers):
         nodes.record_failure(tx, row.node, row.number, row.cause, reason)
@@ -324,7 +329,7 @@ def _failure_reason(row: JobRow) -> str:
         return REASONS[row.cause]
     if row.exit is None:
         return "unknown exit status"
-    return f"signal {row.exit - 128}" if row.exit > 128 else f"exit status {row.exit}"
+    return f"signal {row.exit - 128}" if 0 < row.exit - 128 <= _SIGNALS else f"exit status {row.exit}"
 
 
 def encode_files(kept: UnfetchedFiles | None) -> str:
