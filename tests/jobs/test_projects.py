@@ -58,9 +58,11 @@ def test_a_repository_sends_what_git_lists(tmp_path, git, seed):
     pick, top = random.Random(seed), tmp_path / "top"
     folders = ["", "src/", "src/data/", "data/", "data/raw/", ".idea/", ":odd [x]/"]
     names = [folder + name for folder in folders for name in ("x.py", "zx", ".env", "A.LOG", "1.log", "*", "a\nb")]
-    patterns = "data/ data/* /data !raw *.log [z-a]x [[:digit:]]* !*/ * !*.py **/raw/** !data/x.py \\* !.env".split()
+    patterns = "data/ data/* /data !raw *.log [z-a]x [[:digit:]]* !*/ * !*.py **/raw/** !data/x.py \\* !.env"
     write(
-        top, dict.fromkeys(names, "") | {f"{at}.gitignore": "\n".join(pick.sample(patterns, 3)) for at in folders[:2]}
+        top,
+        dict.fromkeys(names, "")
+        | {f"{at}.gitignore": "\n".join(pick.sample(patterns.split(), 3)) for at in folders[:2]},
     )
     git(top, "init", "-q")
     git(top, "config", "core.ignoreCase", pick.choice(["true", "false"]))

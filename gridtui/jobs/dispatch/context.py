@@ -83,6 +83,8 @@ class TrackedAttempt:
     """All ranks of a job that has ranks, this one included."""
     final: AttemptReport | None = None
     """How this rank has ended."""
+    last_checkpoint_task: asyncio.Task[None] | None = None
+    """Fetches the checkpoint after a crash."""
     keeps_files: bool = False
     """This rank has files that were not fetched."""
     handed_over: bool = False

@@ -14,6 +14,7 @@ from itertools import islice
 from ..files.logs import JobLogStore
 from ..model import AttemptKey, AttemptReport, Cause, Needs, Phase, ReadyJobs
 from ..placement import PENDING_REASONS
+from . import salvage
 from .cluster.poll import ClusterPollStep
 from .cluster.requests import ClusterRequestStep
 from .cluster.start import ClusterStartStep
@@ -194,6 +195,8 @@ class EngineLoop:
                         self._fetch_step.save_checkpoint(attempt)
             elif attempt and attempt.handed_over and report.phase is Phase.UNKNOWN:
                 recalled.append(report.key)
+            elif attempt and self._fetch_step.postpone_loss(attempt, report):
+                continue
             elif report.phase is not Phase.UNKNOWN:
                 accepted[report.key] = report
                 if attempt:
@@ -237,11 +240,17 @@ class EngineLoop:
             if attempt := self._tracker.get(key):
                 self._tracker.mark_ended(attempt)
                 self._fetch_step.start(attempt, reports[key])
-        fetched = set(actions.fetch)
+        fetched, unwanted = set(actions.fetch), set(actions.remove)
         for key, report in reports.items():
             if report.phase in FINAL_PHASES and key not in fetched:
                 self._untrack(key)
-        self._remove_from_nodes(actions.remove, reported_by)
+            node = reported_by.get(key, "")
+            if (key in unwanted or report.phase is Phase.LOST) and salvage.is_worth_keeping(
+                self._context, node, report
+            ):
+                unwanted.discard(key)
+                self._await_at_stop(self._context.spawn(salvage.keep_files(self._context, node, report)))
+        self._remove_from_nodes(unwanted, reported_by)
         self._remove_from_nodes(actions.keep, reported_by, keep_files=True)
 
     def _mark_lost(self, keys: Sequence[AttemptKey], reason: str) -> None:
@@ -291,5 +300,8 @@ class EngineLoop:
 
         task = self._context.spawn(remove())
         if self.engine.self_placing or self._context.copy_queue or keys[0].rank:
-            self.removals.add(task)
-            task.add_done_callback(self.removals.discard)
+            self._await_at_stop(task)
+
+    def _await_at_stop(self, task: asyncio.Task[None]) -> None:
+        self.removals.add(task)
+        task.add_done_callback(self.removals.discard)

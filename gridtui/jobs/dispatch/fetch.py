@@ -27,6 +27,7 @@ from ..model import (
     AttemptReport,
     Cause,
     JobId,
+    Phase,
     ResultVerdict,
     Spec,
     UnfetchedFiles,
@@ -72,6 +73,16 @@ class FetchStep:
         self._new_checkpoints.add(key)
         if key not in self._checkpoint_tasks:
             self._checkpoint_tasks[key] = self._context.spawn(self._fetch_checkpoints(attempt.node, key))
+
+    def postpone_loss(self, attempt: TrackedAttempt, report: AttemptReport) -> bool:
+        """Whether the report of a crash must wait for the node's newest checkpoint. It then returns to the inbox."""
+        if not attempt.order.spec.checkpoints or not (report.phase is Phase.LOST or report.cause is Cause.BROKEN):
+            return False
+        if attempt.last_checkpoint_task is None:
+            self.save_checkpoint(attempt)
+            attempt.last_checkpoint_task = self._checkpoint_tasks[report.key]
+            attempt.last_checkpoint_task.add_done_callback(lambda _: self._inbox.add_reports([report]))
+        return not attempt.last_checkpoint_task.done()
 
     async def _fetch_checkpoints(self, node: str, key: AttemptKey) -> None:
         try:

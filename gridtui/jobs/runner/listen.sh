@@ -208,9 +208,19 @@ forget() { # keys
     [ $# = 0 ] || ({ rm_tree "$@"; [ -z "$stale" ] || prune; } &) >/dev/null 2>&1 3<&-
 }
 
-keep_files() { # keys: removes ended attempts except for their files. The rename out of the spool is atomic
+list_lost_files() ( # key: writes the report that a dead keeper could not. Fails unless that leaves files to keep
+    cd "$spool/$1" && IFS=' ' read -r _ _ _ where _ <keeper || exit
+    [ -e buried ] || [ "$where" != "$boot" ] || exit
+    unnest_work
+    remove_unchanged
+    files=$(count_files)
+    case $files in 'files=0 '*) forget "$1"; exit 1 ;; esac
+    printf 'exit=- %s\n.\n' "$files" 1<>report
+) 2>/dev/null
+
+keep_files() { # keys: removes ended and lost attempts except for their files. The rename out of the spool is atomic
     for each; do
-        [ ! -e "$spool/$each/ended" ] || set -- "$@" "$spool/$each"
+        if [ -e "$spool/$each/ended" ] || list_lost_files "$each"; then set -- "$@" "$spool/$each"; fi
         shift
     done
     [ $# != 0 ] && mv "$@" "$kept" 2>/dev/null

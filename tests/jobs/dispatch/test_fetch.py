@@ -224,6 +224,8 @@ async def test_elements_of_an_array_keep_their_files_apart(here: Jobs, tmp_path:
     texts = {str(path.relative_to(into)): path.read_text() for path in into.rglob("*") if path.is_file()}
     [first] = {index for index in range(1, 5) if f"out-{number}.{index}.txt" not in texts}
     assert texts == {
+        ".gridtui/.gitignore": "*\n",
+        ".gridtui/replaced/1.1/out.txt": "of an earlier submission",
         "out.txt": f"{first}\n",
         **{f"out-{number}.{index}.txt": f"{index}\n" for index in range(1, 5) if index != first},
         **{f"own/{index}": f"{index}\n" for index in range(1, 5)},
