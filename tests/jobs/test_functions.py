@@ -340,3 +340,12 @@ async def test_an_environment_provides_imports(fleet: Fleet, tmp_path: Path) -> 
     with pytest.raises(UsageError, match=r"cannot create the Python environment: here: .*No matching distribution"):
         await fleet.map(word, [4], requirements=["--no-index", f"gridtui-spell # {tmp_path}"])
     assert not leftovers.environments(tmp_path)
+
+
+@pytest.mark.slow
+async def test_the_result_of_a_function_that_redirects_its_output_arrives(fleet: Fleet) -> None:
+    def silence(item: int) -> int:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+        return item
+
+    assert await fleet.map(silence, [7]) == [7]

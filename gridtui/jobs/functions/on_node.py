@@ -227,6 +227,7 @@ def main() -> int:
     sys.path[:1] = [os.path.abspath(sys.path[0]), os.getcwd()]  # the function may change directory
     os.mkdir(RESULTS)
     path = os.path.abspath(f"{RESULTS}/{os.environ['GRIDTUI_JOB']}.{os.environ['GRIDTUI_ATTEMPT']}")
+    log = os.dup(1)  # the function may redirect its output
     with open(path, "w+b") as stream:
         status = run(stream)
         size = stream.seek(0, os.SEEK_END)
@@ -235,7 +236,7 @@ def main() -> int:
     sys.stdout.flush()
     sys.stderr.flush()
     if short:
-        os.write(1, b"\n" + MARK + base64.b64encode(short) + b"\n")
+        os.write(log, b"\n" + MARK + base64.b64encode(short) + b"\n")
         os.unlink(path)  # the directory is a required output
     return status
 
