@@ -45,6 +45,20 @@ alive() { # PID, start time: whether this exact process is alive
     [ "$1" ] && process "$1" && [ "$proc_born" = "$2" ]
 }
 
+# shellcheck disable=SC3043 # dash, bash and busybox have `local`
+find_other_host() { # key: sets other_host if the attempt may be running on another node that shares this home, or fails
+    local keeper_boot='' directory
+    [ ! -e "$spool/$1/ended" ] && [ ! -e "$spool/$1/buried" ] || return
+    IFS=' ' read -r _ _ _ keeper_boot _ 2>/dev/null <"$spool/$1/keeper"
+    for directory in "$home"/run/*@"$keeper_boot"; do
+        other_host=${directory##*/} other_host=${other_host%@*}
+        if [ ! -d "$directory" ] || [ "$other_host" = "$host" ]; then continue; fi
+        # Containers on one machine have the same boot id.
+        if [ "$keeper_boot" != "$boot" ] || [ -e "$directory/live/$1" ]; then return 0; fi
+    done
+    return 1
+}
+
 there() { kill -0 "$1"; } # PID: whether any process has it
 
 # FIFO, text: write without blocking or SIGPIPE if there is no reader. Only for readers that are never stopped.

@@ -176,10 +176,10 @@ ground() { # reports free space, opt-outs and claims
     report_claims
 }
 
-attempts() { # lists all keys
+attempts() { # lists the keys, except those whose keepers only another node can see
     for each in "$spool"/*; do
         each=${each##*/}
-        case $each in *.*.*.*) say "$1 $each unknown" ;; esac
+        case $each in *.*.*.*) find_other_host "$each" || say "$1 $each unknown" ;; esac
     done
 }
 

@@ -10,7 +10,7 @@ from gridtui.errors import ShellError
 from gridtui.jobs.model import Hours, Idle, Needs, Phase
 from gridtui.jobs.runner import RunnerClient
 
-from .conftest import ended
+from .conftest import ended, here
 from .orders import LAUNCHER, QUEUE, order
 
 
@@ -81,3 +81,13 @@ async def test_an_earlier_controller_is_refused(home, connection, shell):
         await adopter.beat()
     finally:
         await adopter.close()
+
+
+@pytest.mark.parametrize("shares_kernel", [False, True])
+async def test_an_attempt_of_another_node_in_a_shared_home_is_left_alone(runner, home, shares_kernel):
+    key, boot = str(order().key), here(home).name.split("@")[1] if shares_kernel else "b"
+    for path in (home / "spool" / key / "keeper", home / f"run/other@{boot}/live" / key):
+        path.parent.mkdir(parents=True)
+        path.write_text(f"1 x 0 {boot} plain\n")
+    assert await runner.poll() == []
+    assert not (home / "spool" / key / "buried").exists()
