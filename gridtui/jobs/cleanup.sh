@@ -1,12 +1,11 @@
+# shellcheck disable=SC2154,SC3043 # runner/common.sh is prepended; dash, bash and busybox have `local`
 # Remove what jobs and the audit log have left for this login, and print each path.
-# Arguments: `dry` or nothing, `force` or nothing, the controller's queue, and the keys of its active attempts.
-dry=$1 force=$2 queue=$3
-shift 3
-active=" $* "
+# Arguments: `dry` or nothing, `force` or nothing, the controller's queue and its epoch, and three lists of keys:
+# its active attempts, those that may have unfetched results, and those of the latter whose nodes are not selected.
+dry=$1 force=$2 queue=$3 epoch=${4:-0} active=" $5 " unfetched=" $6 " unselected=" $7 "
 shared=$HOME/.local/state/gridtui
 own=${XDG_STATE_HOME:-$HOME/.local/state}/gridtui
 jobs=$own/jobs
-read -r boot </proc/sys/kernel/random/boot_id
 
 refuse() {
     echo "nothing was removed: $1" >&2
@@ -17,20 +16,61 @@ is_alive() { # a file that begins with a PID and its start time
     read -r pid born _ 2>/dev/null <"$1" && [ "$born" ] && [ "$(sed 's/.*) //' "/proc/$pid/stat" 2>/dev/null | cut -d ' ' -f 20)" = "$born" ]
 }
 
+refuse_shared() { # reason, host. Its processes cannot be seen from here
+    refuse "$1 $2, which shares this home; fix: wait, and clean $2 too; if it is gone for good: rm -r $jobs/run/$2@*"
+}
+
+check_key() { # key: sets key and number, and refuses what the controller still needs
+    key=$1 number=${1#*.} number=${number%%.*}
+    local first_rank="${key%-[0-9]*}"
+    case $active in *" $first_rank "*) refuse "job $number is active; fix: gridtui job wait $number" ;; esac
+    case $unselected in *" $key "*) refuse "job $number has left files on a node that shares this home and is not selected; fix: gridtui job fetch $number" ;; esac
+}
+
+# Only this node can tell the others that its earlier boots are over.
+[ "$dry" ] || for path in "$jobs/run/$host"@*; do [ "$path" = "$run" ] || rm -rf "$path"; done
+
+if [ -z "$force" ] && read -r node_epoch adopter 2>/dev/null <"$jobs/controllers/${queue:--}" && [ "$node_epoch" -gt "$epoch" ]; then
+    refuse "$adopter has adopted this queue; fix: clean from there, or --force to delete its files"
+fi
+
 for attempt in "$jobs"/spool/*.*.*.* "$jobs"/kept/*.*.*.* "$shared"/slurm/*.*.*.* "$shared"/slurm/*/*.*.*.* "$shared"/htcondor/*/*.*.*.* "$shared"/htcondor/*/kept/*.*.*.*; do
     if [ ! -d "$attempt" ] || [ -e "$attempt/forgotten" ]; then continue; fi
-    key=${attempt##*/}
-    number=${key#*.} number=${number%%.*}
-    case $active in *" $key "*) refuse "job $number is active; fix: gridtui job wait $number" ;; esac
-    if [ ! -e "$attempt/ended" ] && is_alive "$attempt/keeper"; then refuse "job $number of the queue ${key%%.*} is running"; fi
+    check_key "${attempt##*/}"
+    job="job $number of the queue ${key%%.*}"
+    ! find_other_host "$key" || refuse_shared "$job may be running on" "$other_host"
+    case $attempt in
+        "$spool"/*) # the file of a keeper that is starting is empty
+            if [ ! -e "$attempt/ended" ] && { is_alive "$attempt/keeper" || [ "$(find "$attempt/keeper" -size 0 -mmin -2 2>/dev/null)" ]; }; then
+                refuse "$job is running"
+            fi
+            ;;
+        */kept/"$key" | */"$queue.${key#*.}") ;;
+        *) [ -s "$attempt/report" ] || [ -s "$attempt/result" ] || refuse "$job has not ended; if its scheduler no longer has it: rm -r $attempt" ;;
+    esac
     [ -z "$force" ] || continue
-    [ "${key%%.*}" = "$queue" ] || refuse "another controller has not collected its job $number; --force deletes its results"
-    case $attempt in */kept/*) refuse "job $number has left files; fix: gridtui job fetch $number, or --force to delete them" ;; esac
+    [ "${key%%.*}" = "$queue" ] || refuse "another controller has not collected its job $number; --force deletes its results, also those of nodes that share this home"
+    case $attempt$unfetched in */kept/* | *" $key "*) refuse "job $number has left files; fix: gridtui job fetch $number, or --force to delete them" ;; esac
+    [ "$epoch" = 0 ] || refuse "job $number may be missing in the adopted queue; --force deletes its results in $attempt"
 done
 
-for file in "$jobs"/backlog/*/feeder; do ! is_alive "$file" || refuse 'jobs were handed over to it; fix: gridtui job wait'; done
+for backlog in "$jobs"/backlog/*@*; do
+    other_host=${backlog##*@} feeder_boot=''
+    read -r _ _ feeder_boot 2>/dev/null <"$backlog/feeder"
+    if [ "$other_host" != "$host" ] && [ -d "$jobs/run/$other_host@$feeder_boot" ]; then refuse_shared 'jobs were handed over to' "$other_host"; fi
+    ! is_alive "$backlog/feeder" || refuse 'jobs were handed over to it; fix: gridtui job wait'
+    for entry in "$backlog"/*,*; do
+        [ -e "$entry" ] || continue
+        check_key "${entry##*,}"
+        [ "$force" ] || refuse "job $number waits in the stopped backlog of $other_host; --force deletes it"
+    done
+done
 for file in "$jobs"/replicas/*/*/queue.db; do
-    [ "$force" ] || [ ! -e "$file" ] || case $file in "$jobs/replicas/$queue"/*) ;; *) refuse "it has a copy of another controller's queue; --force deletes it" ;; esac
+    [ "$force" ] || [ ! -e "$file" ] || case $file in
+        "$jobs/replicas/$queue/$epoch"/*) ;;
+        "$jobs/replicas/$queue"/*) refuse "it has a superseded copy of the queue in ${file%/*}; --force deletes it" ;;
+        *) refuse "it has a copy of another controller's queue; --force deletes it" ;;
+    esac
 done
 
 if [ -z "$dry" ]; then

@@ -29,32 +29,37 @@ if TYPE_CHECKING:
 def command(context: CliContext, where: str, exclude: str, dry_run: bool, force: bool, yes: bool, as_json: bool) -> int:
     """Remove what jobs and the audit log have left on nodes: the runner, cached inputs, Python environments and witnessed hashes.
 
-    A node with an active job, or with files that nobody has fetched, stays as it is. To take back playbooks, use `playbook run --undo`.
+    A node with an active job, or with files that nobody has fetched, stays as it is. So do the nodes that share its home.
+    To take back playbooks, use `playbook run --undo`.
 
     The exit status is the same as for `exec`.
     """
     fleet = context.fleet(ask=passphrase_prompt())
     if not dry_run:
         fleet.require_writable()
-    return run(_clean(fleet, _build_task(dry_run, force), where, exclude, dry_run, yes, as_json))
+    return run(_clean(fleet, force, where, exclude, dry_run, yes, as_json))
 
 
-def _build_task(dry_run: bool, force: bool) -> Task:
+def _build_task(dry_run: bool, force: bool, unselected: set[str]) -> Task:
     from ...exec import Task
     from ...jobs.jobs import queue_exists
     from ...jobs.queue import Queue
     from ...ssh import quote
 
-    attempts = [""]
+    words = ["dry" * dry_run, "force" * force]
     if queue_exists():
         with Queue.open() as queue:
-            attempts = [queue.id, *(str(placed.attempt.key) for placed in queue.placed())]
-    script = resources.files("gridtui.jobs").joinpath("cleanup.sh").read_text("utf-8")
-    arguments = quote("dry" * dry_run, "force" * force, *attempts)
-    return Task("exec /bin/sh", stdin=f"set -- {arguments}\n{script}".encode())
+            unfetched = queue.engines.list_unfetched()
+            active = [placed.attempt.key for placed in queue.placed()]
+            spared = [key for key, node in unfetched.items() if node in unselected]
+            words += [queue.id, str(queue.controllers.read()[0])]
+            words += [" ".join(map(str, keys)) for keys in (active, unfetched, spared)]
+    package = resources.files("gridtui.jobs")
+    script = "".join(package.joinpath(name).read_text("utf-8") for name in ("runner/common.sh", "cleanup.sh"))
+    return Task("exec /bin/sh", stdin=f"set -- {quote(*words)}\n{script}".encode())
 
 
-async def _clean(fleet: Fleet, task: Task, where: str, exclude: str, dry_run: bool, yes: bool, as_json: bool) -> int:
+async def _clean(fleet: Fleet, force: bool, where: str, exclude: str, dry_run: bool, yes: bool, as_json: bool) -> int:
     from ...exec import ExecPlan, ExecRun, gather
     from .. import exec_output
 
@@ -65,6 +70,7 @@ async def _clean(fleet: Fleet, task: Task, where: str, exclude: str, dry_run: bo
     if not dry_run and not confirm_nodes(fleet, names, "Clean", is_selected=bool(where or exclude), yes=yes):
         output.note("nothing was removed")
         return exits.INTERRUPTED
+    task = _build_task(dry_run, force, fleet.nodes.keys() - names)
     nodes, timestamp, start = [fleet.nodes[name] for name in names], time.time(), time.monotonic()
     recording = fleet.audit.record("clean", "files of jobs and the audit log", () if dry_run else nodes, witness=False)
     async with fleet.hold_connections() as pool, recording as statuses:

@@ -9,7 +9,7 @@ from ...model import clean
 from ..model import AttemptKey
 from .queries import select_engines
 from .schema import name_peers
-from .transaction import ACTIVE, element_of
+from .transaction import ACTIVE, element_of, job_id
 
 _KEY = "number = ? AND element = ? AND attempt = ?"
 
@@ -34,6 +34,15 @@ class EngineRecords:
         """Return the nodes that have had attempts of the engine, or of an unrecorded one."""
         rows = self._database.rows("SELECT DISTINCT node, peers FROM attempt WHERE engine IN (?, '')", (engine,))
         return {name for node, peers in rows for name in (node, *name_peers(peers))}
+
+    def list_unfetched(self) -> dict[AttemptKey, str]:
+        """Return the attempts that have left files or may still return with a result, and their nodes unless a scheduler chose them."""
+        rows = self._database.rows(
+            "SELECT id, number, element, a.attempt, CASE WHEN self_placed THEN '' ELSE a.node END"
+            " FROM attempt a JOIN job USING (number, element), queue"
+            " WHERE kept <> '' OR (lost AND state NOT IN ('succeeded', 'cancelled'))"
+        )
+        return {AttemptKey(id, job_id(number, element), attempt): node for id, number, element, attempt, node in rows}
 
     def used(self, since: float = 0.0) -> list[str]:
         """Return the self-placing engines that got attempts after `since`, and may still have some."""
