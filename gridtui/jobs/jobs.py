@@ -370,13 +370,13 @@ class Jobs:
         async with self._open_dispatcher(Stop()) as dispatcher:
             return await dispatcher.hand_over()
 
-    async def adopt(self, queue: str = "") -> Adoption:
+    async def adopt(self, queue: str = "", *, force: bool = False) -> Adoption:
         """For `gridtui job adopt`; not a stable interface. Raises GridtuiError."""
         from .replicas import adopt
 
         self._fleet.require_writable()
         self.close()
-        result = await adopt(self._fleet, queue)
+        result = await adopt(self._fleet, queue, force)
         async with self._open_replicas() as replicas:
             if replicas:
                 await replicas.copy()

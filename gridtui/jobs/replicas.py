@@ -1,8 +1,9 @@
 """Copy the queue to the nodes of `jobs.replicas`, and adopt it from there on another machine.
 
 A copy precedes the messages that depend on it: an attempt is in a copy before its node gets the order, and its result before the node
-deletes it. An adoption raises the queue's epoch and stores that on the nodes, which then refuse lower ones. It does so before it reads the
-copy, and a controller checks the epoch after it has written one, so no change is missed by both.
+deletes it. An adoption first downloads a copy and compares it with the nodes, which changes nothing. Then it raises the queue's epoch
+and stores that on the nodes, which refuse lower ones from then on. It looks at the copies again afterwards, and a controller checks the
+epoch after it has written one, so no change is missed by both. The local queue is replaced last.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ import shutil
 import socket
 import tempfile
 import time
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -33,7 +34,8 @@ from ..push.rsync import Rsync, RsyncMissingError
 from ..ssh import portable
 from .dispatch.routing import accepts_engine, find_candidates
 from .engines.guarded import WarningCallback
-from .model import ENDED, AttemptKey
+from .files.replacement import is_same_file
+from .model import ENDED, AttemptKey, JobState
 from .queue import Queue, lease
 from .staging.sessions import StagingSessions, run_script
 
@@ -44,6 +46,8 @@ INTERVAL, CHECK_INTERVAL, RETRY_AFTER = 1.0, 10.0, 60.0
 """Seconds between looks for changes, between checks of the epoch, and before a failed replica is tried again."""
 _VANISHED = 24
 """The exit status of rsync if a file was deleted meanwhile."""
+_NUMBER_GAP = 1000
+"""Job numbers to skip after a doubtful copy. The previous controller may have used some that no reachable node knows."""
 _SCRIPT = Path(__file__).with_name("replicas.sh").read_text("utf-8")
 
 
@@ -127,14 +131,16 @@ class Replicas:
     async def _update(self, node: Node, bundle: Path | None, change: int) -> None:
         epoch = self._queue.controllers.read()[0]
 
-        async def check() -> str:
-            lines = await _run(self._sessions, node, "check", self._queue.id, str(epoch))
+        async def check(*first_change: str) -> str:
+            lines = await _run(self._sessions, node, "check", self._queue.id, str(epoch), *first_change)
+            if aside := _select(lines, "aside"):
+                self._on_warning(node.name, f"had a newer copy than this queue; it is now {clean(aside[0], 300)}")
             if adopter := _select(lines, "adopted"):
                 self._queue.controllers.record_adopter(clean(adopter[0], 100))
             return "".join(_select(lines, "home")[:1])
 
         try:
-            before, home = self._copied.get(node.name) or (0, await check())
+            before, home = self._copied.get(node.name) or (0, await check(str(change)))
             if bundle and home:
                 changed = self._queue.controllers.list_changed(before) if before else None
                 # Prune only once. A state directory that is being deleted must not take its copy along.
@@ -224,67 +230,160 @@ class Adoption:
     warnings: list[str] = field(default_factory=list)
 
 
-async def adopt(fleet: MonitoredFleet, wanted: str = "") -> Adoption:
-    """Replace this machine's queue with the newest copy. Raises GridtuiError."""
+class _StoredCopy(NamedTuple):
+    about: QueueCopy
+    node: Node
+    home: str
+
+
+@dataclass(slots=True)
+class _NodeReplies:
+    """What the nodes know about one queue."""
+
+    attempts: dict[AttemptKey, str] = field(default_factory=dict)
+    """With their nodes."""
+    adopters: dict[int, str] = field(default_factory=dict)
+    """By epoch."""
+    reached: set[str] = field(default_factory=set)
+    errors: dict[str, str] = field(default_factory=dict)
+
+
+async def adopt(fleet: MonitoredFleet, wanted: str = "", force: bool = False) -> Adoption:
+    """Replace this machine's queue with the newest copy; with `force`, even if that may be outdated. Raises GridtuiError."""
     replicas, state = _find_replicas(fleet), store.ensure_state_dir()
     sessions = StagingSessions(fleet.settings.ssh, ask=getattr(fleet, "ask", None))
+    name = re.sub(r"[^\w.@-]", "_", f"{getpass.getuser()}@{socket.gethostname()}", flags=re.ASCII)[:80]
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(sessions.close)
-        with lease.hold_lease(state), Queue.open() as own, tempfile.TemporaryDirectory(dir=state) as folder:
-            copies, epochs, errors = await _list_copies(sessions, replicas)
-            id = _choose_queue({copy.queue for copy, _, _ in copies}, wanted, own, errors)
-            epoch = max(int(time.time()), 1 + max([*epochs, *(copy.epoch for copy, _, _ in copies)]))
-            name = re.sub(r"[^\w.@-]", "_", f"{getpass.getuser()}@{socket.gethostname()}", flags=re.ASCII)[:80]
-            attempts, unreached = await _claim(fleet, replicas, id, epoch, name)
-            copies, _, errors = await _list_copies(sessions, [node for node in replicas if node.name not in unreached])
-            if not (copies := [entry for entry in copies if entry[0].queue == id]):
-                raise StateError(f"cannot read the copy: {'; '.join([*unreached.values(), *errors])}")
-            copy, node, home = max(copies, key=lambda entry: (entry[0].epoch, entry[0].change))
-            options = TransferOptions(more=("--safe-links", "--no-D", "--no-owner", "--no-group"))
-            source = f"{home}/replicas/{id}/{copy.epoch}/"
-            await _transfer(sessions, node, plan := TransferPlan((source,), folder, Direction.PULL, options))
-            result = Adoption(id, node.name, copy.time, warnings=errors)
-            result.warnings += [
-                f"{other} {'may have a newer copy' if any(other == each.name for each in replicas) else 'was not told'}: {error}"
-                for other, error in unreached.items()
-            ]
-            if own.counts():
-                result.previous = str(aside := state / f"queue-{own.id}-{epoch}.db")
-                own.controllers.write_copy(aside)
-            await asyncio.to_thread(
-                _install, Path(pull_directory(plan, node.name)), state, copy, epoch, name, attempts, result
-            )
+        with lease.hold_lease(state), Queue.open() as own, tempfile.TemporaryDirectory(dir=state) as scratch:
+            copies, errors = await _list_copies(sessions, replicas)
+            id = _choose_queue({copy.about.queue for copy in copies}, wanted, own, errors)
+            copy, replies = _choose_newest(copies, id), await _ask_nodes(fleet, replicas, "inspect", id)
+            folder = await _download(sessions, copy, scratch)
+            with Queue.open(folder) as queue:
+                is_settled = queue.controllers.read_change() == copy.about.change
+                doubts = _compare_local(queue, own, fleet.settings.jobs.keep)
+                doubts += _compare_nodes(queue, replies, name, is_settled)
+                reasons = [*_describe_unread(errors), *doubts, *_describe_missed(_find_missed(queue, replies.attempts))]
+            if reasons and not force:
+                raise StateError(
+                    f"cannot adopt the copy on {copy.node.name}: {'; '.join(reasons)}",
+                    hint=f"nothing was changed; if the newer state is lost for good: gridtui job adopt --force {id}",
+                )
+            epoch = max(int(time.time()), 1 + max(copy.about.epoch, own.controllers.read()[0], *replies.adopters))
+            try:
+                claimed = await _ask_nodes(fleet, replicas, "claim", id, str(epoch), name)
+                if copy.node.name in claimed.errors:
+                    raise StateError(f"{copy.node.name}: {claimed.errors[copy.node.name]}")
+                copies, errors = await _list_copies(
+                    sessions, [node for node in replicas if node.name in claimed.reached]
+                )
+                errors |= {node.name: claimed.errors[node.name] for node in replicas if node.name in claimed.errors}
+                if (newest := _choose_newest([copy, *copies], id)) is not copy or not is_settled:
+                    copy, folder = newest, await _download(sessions, newest, scratch)
+                result = Adoption(id, copy.node.name, copy.about.time, warnings=[*_describe_unread(errors), *doubts])
+                attempts = replies.attempts | claimed.attempts
+                await asyncio.to_thread(_install, folder, state, copy.about, epoch, name, attempts, result)
+            except GridtuiError as error:
+                hint = "nodes may already refuse the previous controller; fix: repeat `gridtui job adopt`"
+                raise StateError(f"cannot finish the adoption: {error}", hint=hint) from error
+    if untold := [f"{node} was not told: {error}" for node, error in claimed.errors.items() if node not in errors]:
+        result.warnings.append(
+            _join_first(untold) + "; jobs that wait only in a backlog there are dropped" * bool(reasons)
+        )
     return result
 
 
-async def _list_copies(
-    sessions: StagingSessions, nodes: Sequence[Node]
-) -> tuple[list[tuple[QueueCopy, Node, str]], list[int], list[str]]:
-    """Return each copy with its node and that node's directory, the epochs that nodes know, and errors."""
-    copies, epochs, errors = list[tuple[QueueCopy, Node, str]](), list[int](), list[str]()
+def _choose_newest(copies: Iterable[_StoredCopy], id: str) -> _StoredCopy:
+    return max(
+        (copy for copy in copies if copy.about.queue == id), key=lambda copy: (copy.about.epoch, copy.about.change)
+    )
+
+
+async def _download(sessions: StagingSessions, copy: _StoredCopy, scratch: str) -> Path:
+    options = TransferOptions(more=("--safe-links", "--no-D", "--no-owner", "--no-group"))
+    source = f"{copy.home}/replicas/{copy.about.queue}/{copy.about.epoch}/"
+    await _transfer(sessions, copy.node, plan := TransferPlan((source,), scratch, Direction.PULL, options))
+    hint = "fix: leave that node out of jobs.replicas to use another copy"
+    with Queue.open(folder := Path(pull_directory(plan, copy.node.name))) as queue:
+        if queue.id != copy.about.queue or not queue.controllers.is_intact():
+            raise StateError(f"the copy on {copy.node.name} is damaged", hint=hint)
+    return folder
+
+
+def _compare_local(queue: Queue, own: Queue, keep_days: float) -> list[str]:
+    """Say what this machine knows that the copy `queue` does not."""
+    copied, local = queue.controllers, own.controllers
+    if own.id != queue.id:
+        return []
+    if extra := local.list_submissions(time.time() - keep_days * 86400) - copied.list_submissions():
+        jobs = _join_first(f"job {number}" for number, _ in sorted(extra))
+        return [f"this machine's queue has {jobs}, which the copy lacks"]
+    is_newer = (local.read()[0], local.read_change()) > (copied.read()[0], copied.read_change())
+    return ["this machine's queue is newer than the copy"] * is_newer
+
+
+def _compare_nodes(queue: Queue, replies: _NodeReplies, name: str, is_settled: bool) -> list[str]:
+    """Say what has happened since the copy `queue`. Unless `is_settled`, the copy is newer than the replies."""
+    doubts, epoch = [], queue.controllers.read()[0]
+    # Our own name is that of an interrupted adoption.
+    if adopters := [who for later, who in replies.adopters.items() if later > epoch and who != name]:
+        doubts.append(f"{_join_first(adopters)} has adopted the queue since the copy")
+    started = [placed.attempt for placed in queue.placed() if placed.state in (JobState.RUNNING, JobState.FROZEN)]
+    collected = [
+        f"job {attempt.key.id}"
+        for attempt in started
+        if attempt.engine == "ssh" and attempt.node in replies.reached and attempt.key not in replies.attempts
+    ]
+    if collected and is_settled:
+        doubts.append(f"the nodes no longer have {_join_first(collected)}, which the copy shows as running")
+    return doubts
+
+
+def _find_missed(queue: Queue, attempts: Mapping[AttemptKey, str]) -> dict[AttemptKey, str]:
+    return {key: node for key, node in attempts.items() if queue.controllers.has_missed(key)}
+
+
+def _describe_missed(missed: Mapping[AttemptKey, str]) -> list[str]:
+    jobs = [f"job {number} on {node}" for number, node in sorted((key.id.number, node) for key, node in missed.items())]
+    return [f"the copy lacks attempts of {_join_first(jobs)}"] if jobs else []
+
+
+def _describe_unread(errors: Mapping[str, str]) -> list[str]:
+    return [f"{node} may have a newer copy: {error}" for node, error in errors.items()]
+
+
+def _join_first(texts: Iterable[str], limit: int = 10) -> str:
+    unique = list(dict.fromkeys(texts))
+    return ", ".join(unique[:limit]) + f" and {len(unique) - limit:,} more" * (len(unique) > limit)
+
+
+async def _list_copies(sessions: StagingSessions, nodes: Sequence[Node]) -> tuple[list[_StoredCopy], dict[str, str]]:
+    """Return the copies of all queues, and errors by node."""
+    copies, errors = list[_StoredCopy](), dict[str, str]()
 
     async def ask(node: Node) -> None:
         try:
             lines = await _run(sessions, node, "list")
         except (SshError, StagingError) as error:
-            errors.append(f"{node.name}: {error}")
+            errors[node.name] = str(error)
             return
-        epochs.extend(int(found[0]) for text in _select(lines, "epoch") if (found := re.match(r"[0-9]{1,15}", text)))
         for text in _select(lines, "copy"):
             with contextlib.suppress(ValueError, TypeError, KeyError, IndexError, OverflowError):
                 about = json.loads(text)
                 kinds = (str, int, int, float, str, str)
                 copy = QueueCopy._make(kind(about[key]) for kind, key in zip(kinds, QueueCopy._fields, strict=True))
                 if re.fullmatch(r"[0-9a-f]{8}", copy.queue) and 0 <= copy.epoch < 10**15:
-                    copies.append((copy, node, _select(lines, "home")[0]))
+                    copies.append(_StoredCopy(copy, node, _select(lines, "home")[0]))
 
     await asyncio.gather(*map(ask, nodes))
-    return copies, epochs, errors
+    return copies, errors
 
 
-def _choose_queue(found: set[str], wanted: str, own: Queue, errors: Sequence[str]) -> str:
+def _choose_queue(found: set[str], wanted: str, own: Queue, errors: Mapping[str, str]) -> str:
     if not found:
-        raise StateError(f"cannot find a copy of a queue on jobs.replicas{''.join(f'; {text}' for text in errors[:3])}")
+        reasons = [f"; {node}: {error}" for node, error in errors.items()]
+        raise StateError(f"cannot find a copy of a queue on jobs.replicas{''.join(reasons[:3])}")
     if wanted and wanted not in found:
         raise UsageError(f"unknown queue {clean(wanted, 40)}", hint=f"the replicas have {', '.join(sorted(found))}")
     if not wanted and len(found) > 1:
@@ -301,44 +400,74 @@ def _choose_queue(found: set[str], wanted: str, own: Queue, errors: Sequence[str
     return id
 
 
-async def _claim(
-    fleet: MonitoredFleet, replicas: Sequence[Node], queue: str, epoch: int, name: str
-) -> tuple[list[AttemptKey], dict[str, str]]:
-    """Tell all nodes who controls the queue. Return their attempts, and why others were not reached."""
+async def _ask_nodes(fleet: MonitoredFleet, replicas: Sequence[Node], verb: str, id: str, *more: str) -> _NodeReplies:
+    """Run `inspect` or `claim` on the replicas, and on all nodes that may have jobs."""
     nodes = {node.name: node.for_jobs() for node in fleet.nodes.values() if accepts_engine(node, "ssh")}
-    attempts, unreached = list[AttemptKey](), dict[str, str]()
+    replies = _NodeReplies()
 
-    async def claim(node: Node) -> None:
+    async def ask(node: Node) -> None:
         try:
-            command = portable(_SCRIPT, "claim", queue, str(epoch), name)
-            done = await (await pool.connect(node)).run(command, timeout=30, limit=1 << 24)
+            done = await (await pool.connect(node)).run(portable(_SCRIPT, verb, id, *more), timeout=30, limit=1 << 24)
             lines = done.stdout.decode(errors="replace").splitlines()
             if done.exit_status or _select(lines, "adopted"):
                 raise GridtuiError(clean(done.stderr.strip(), 200) or "another machine is adopting the queue too")
-            attempts.extend(filter(None, map(AttemptKey.parse, _select(lines, "attempt"))))
         except GridtuiError as error:
-            unreached[node.name] = str(error)
+            replies.errors[node.name] = str(error)
+            return
+        replies.reached.add(node.name)
+        keys = map(AttemptKey.parse, _select(lines, "attempt"))
+        replies.attempts |= {key: node.name for key in keys if key and key.queue == id}
+        if match := re.fullmatch(r"([0-9]{1,14}) (.*)", "".join(_select(lines, "epoch")[:1])):
+            replies.adopters[int(match[1])] = clean(match[2], 100)
 
     async with fleet.hold_connections() as pool:
-        await asyncio.gather(*map(claim, (nodes | {node.name: node for node in replicas}).values()))
-    return attempts, unreached
+        await asyncio.gather(*map(ask, (nodes | {node.name: node for node in replicas}).values()))
+    return replies
 
 
 def _install(
-    folder: Path, state: Path, copy: QueueCopy, epoch: int, name: str, attempts: Sequence[AttemptKey], result: Adoption
+    folder: Path,
+    state: Path,
+    copy: QueueCopy,
+    epoch: int,
+    name: str,
+    attempts: Mapping[AttemptKey, str],
+    result: Adoption,
 ) -> None:
-    with Queue.open(folder) as queue:
-        if queue.id != copy.queue:
-            raise StateError(f"the copy on {result.replica} is damaged: it is another queue")
+    with Queue.open(folder) as queue, Queue.open(state) as own:
+        missed = _find_missed(queue, attempts)
+        fate = "those that have started stay in ~/.local/state/gridtui/jobs there, and the others are dropped"
+        result.warnings += [f"{text}; {fate}" for text in _describe_missed(missed)]
+        numbers = [known.controllers.read_last_number() for known in (queue, own) if known.id == queue.id]
+        last_number = max(numbers + [key.id.number for key in missed])
+        if result.warnings:
+            last_number += _NUMBER_GAP
+            result.warnings.append(f"jobs may run twice; new ones are numbered from {last_number + 1}")
         moved = {copy.state: str(state), copy.home: str(Path.home())}
-        if unknown := queue.controllers.take_over(epoch, name, moved, attempts):
-            result.warnings.append(
-                f"the copy is outdated: {unknown:,} attempts on nodes are not in it, and are discarded"
-            )
+        queue.controllers.take_over(epoch, name, moved, missed, last_number)
         if engines := sorted(set(queue.engines.active()) - {"", "ssh"}):
             result.warnings.append(f"jobs that {' and '.join(engines)} already had may be submitted again")
+        aside = state / f"queue-{own.id}-{epoch}"
         with files.translate_errors(state / "jobs", "hold the adopted files"):
             for part, target in (("inputs", "inputs"), ("logs", queue.id)):
                 if (folder / part).is_dir():
-                    shutil.copytree(folder / part, state / "jobs" / target, True, None, os.replace, dirs_exist_ok=True)
+                    _merge_files(folder / part, state / "jobs" / target, aside / part)
+        if aside.exists():
+            result.warnings.append(f"this machine's logs and outputs that differ from the copy are now in {aside}")
+        if own.counts():
+            result.previous = f"{aside}.db"
+            own.controllers.write_copy(Path(result.previous))
         queue.controllers.write_copy(state / "queue.db")
+
+
+def _merge_files(source: Path, target: Path, aside: Path) -> None:
+    """Move a tree into another one. A file there with other content goes to `aside` first."""
+    if source.is_dir() and not source.is_symlink():
+        target.mkdir(0o700, parents=True, exist_ok=True)
+        for name in os.listdir(source):
+            _merge_files(source / name, target / name, aside / name)
+        return
+    if os.path.lexists(target) and not is_same_file(bytes(source), bytes(target)):
+        aside.parent.mkdir(0o700, parents=True, exist_ok=True)
+        target.rename(aside)
+    source.replace(target)

@@ -112,3 +112,35 @@ def test_a_second_controller_adopts_the_queue(lab, tmp_path, is_deleted):
         assert_once(lab, tmp_path, 80)
         assert second.run("job", "logs", "1").stdout.count("done") == 80
         assert second.run("clean", "--force").status == 0
+
+
+@pytest.mark.invariant
+def test_a_stale_copy_is_adopted_only_by_force_and_destroys_nothing(lab, tmp_path):
+    def read(name, pattern):
+        return lab.ssh(name, f"cat .local/state/gridtui/jobs/{pattern} || :", user="lab")
+
+    settings, words = 'replicas = "node[1-2]"', ("job", "submit", "--sandbox", "plain", "-w", "node3")
+    with (
+        open_program(lab, tmp_path / "first", settings) as first,
+        open_program(lab, tmp_path / "second", settings) as second,
+    ):
+        assert first.run(*words, "--wait", "--", "true").status == 0
+        queue = json.loads(read("node1", "replicas/*/0/about.json"))["queue"]
+        lab.stop("node2")
+        first.run(*words, "--", "until [ -e ~/ran ]; do sleep 0.2; done; echo precious >result")
+        assert first.run("job", "handover").status == 0
+        newer = read("node1", "replicas/*/0/about.json")
+        lab.start("node2")
+        lab.stop("node1")
+        assert (done := second.run("job", "adopt")).status != 0, done
+        assert "node1 may have a newer copy" in done.stderr
+        assert "job 2 on node3" in done.stderr
+        assert read("node2", f"controllers/{queue}") == read("node3", f"controllers/{queue}") == ""
+        assert (done := second.run("job", "adopt", "--force")).status == 0, done
+        lab.start("node1")
+        assert "job 2" in (done := second.run(*words, "--wait", "--", "touch ~/ran")).stderr, done
+        until(lambda: read("node3", f"spool/{queue}.2.-.1/work/result") == "precious\n")
+        assert read("node1", "replicas/*/0/about.json") == newer
+        assert "has adopted this queue" in first.run("job", "wait").stderr
+        assert "this machine's queue has job 2" in first.run("job", "adopt").stderr
+        assert second.run("clean", "-w", "node3").status == 1

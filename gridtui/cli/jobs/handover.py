@@ -67,12 +67,15 @@ async def hand_over(fleet: Fleet, as_json: bool = False) -> int:
 
 
 @subcommand("adopt")
+@click.option("--force", is_flag=True, help="Adopt a copy that may be outdated. Jobs may then run twice.")
 @as_json
 @click.argument("queue", required=False, default="")
-def adopt_command(context: CliContext, queue: str, as_json: bool) -> int:
+def adopt_command(context: CliContext, queue: str, force: bool, as_json: bool) -> int:
     """Take over a queue and its running jobs from the copies on the nodes of the setting jobs.replicas.
 
     The nodes then refuse the previous controller. QUEUE is the queue's id, which is needed if there are copies of several.
+
+    If the copy may be outdated, the command says why and changes nothing.
     """
     from ..prompts import passphrase_prompt
 
@@ -81,12 +84,12 @@ def adopt_command(context: CliContext, queue: str, as_json: bool) -> int:
 
     async def adopt() -> int:
         try:
-            result = await fleet.jobs.adopt(queue)
+            result = await fleet.jobs.adopt(queue, force=force)
             counts = fleet.jobs.counts()
         finally:
             await fleet.close()
-        for text in result.warnings[:_MAX_LINES]:
-            output.warning(clean(text))
+        for text in result.warnings:
+            output.warning(clean(text, 2000))
         if result.previous:
             output.note(clean(f"this machine's previous queue is now {result.previous}"))
         if as_json:

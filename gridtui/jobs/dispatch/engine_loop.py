@@ -63,6 +63,7 @@ class EngineLoop:
         """The queue may have new cancel, hold or release requests."""
         self.removals: set[asyncio.Task[None]] = set()
         """Removals of attempts that a stopping dispatcher waits for."""
+        self._named_orphans: set[tuple[str, int]] = set()
         self.adopt(())
         context.spawn(self._watch_engine())
         context.spawn(self._poll_step.watch())
@@ -188,6 +189,9 @@ class EngineLoop:
                 self._tracker.record_contact(attempt.node, loop_time())
             if attempt and not self.engine.self_placing and report.node not in ("", attempt.node):
                 continue  # wrong node: homes may be shared, and nodes are untrusted
+            if not attempt and report.phase is not Phase.UNKNOWN and self._queue.controllers.is_orphan(report.key):
+                self._name_orphan(report)
+                continue
             if attempt and attempt.ranks:
                 if combined := self._rank_step.combine(attempt, report):
                     accepted[combined.key] = combined
@@ -229,6 +233,13 @@ class EngineLoop:
             self.start_step.send(attempts)
         if accepted:
             self._apply_reports(accepted, reported_by, now)
+
+    def _name_orphan(self, report: AttemptReport) -> None:
+        if (report.node, number := report.key.id.number) not in self._named_orphans:
+            self._named_orphans.add((report.node, number))
+            text = f"the adopted queue lacks an attempt of job {number}, which is neither stopped nor fetched"
+            place = f"; its files stay in ~/.local/state/gridtui/jobs/spool/{report.key}"
+            self._context.on_warning(report.node or None, text + place * (self.engine.name == "ssh"))
 
     def _apply_reports(
         self, reports: Mapping[AttemptKey, AttemptReport], reported_by: Mapping[AttemptKey, str], now: float

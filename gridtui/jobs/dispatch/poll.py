@@ -192,10 +192,11 @@ class PollStep:
             record.polling = False
         if has_attempts:
             record.polling = True
-            reports = await self._poll(node)
-            has_attempts = self._engine.capabilities(node) is None or any(
-                report.key.queue == self._context.queue.id for report in reports
-            )
+            reports, queue = await self._poll(node), self._context.queue
+            with contextlib.suppress(StateError):  # the next sweep tries again
+                has_attempts = self._engine.capabilities(node) is None or any(
+                    report.key.queue == queue.id and not queue.controllers.is_orphan(report.key) for report in reports
+                )
         if not has_attempts and not record.attempts:
             self._used.discard(node)
             record.polled_at = None  # a job that comes now need not wait

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Mapping, Sequence
+import time
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
 from ..._base.store.database import Database
 from ...errors import StateError
-from ..model import AttemptKey
+from ..model import AttemptKey, SandboxLevel
 from .schema import decode_spec, encode_spec, to_utf8
 from .transaction import element_of
+
+_ORPHAN = "started by the previous controller, and left on its node"
+"""The stored reason of an attempt that an adopted copy lacked. Its row only keeps the key from being used again."""
 
 
 class ControllerRecords:
@@ -58,16 +62,42 @@ class ControllerRecords:
             self._database.copy_to(path)
         return int(change)
 
-    def take_over(self, epoch: int, name: str, moved: Mapping[str, str], attempts: Sequence[AttemptKey]) -> int:
-        """Become the controller, with the directories of the previous one `moved`. Return how many `attempts` are unknown."""
+    def is_intact(self) -> bool:
+        return bool(self._database.value("PRAGMA quick_check") == "ok")
+
+    def read_last_number(self) -> int:
+        return int(self._database.value("SELECT coalesce(max(seq), 0) FROM sqlite_sequence WHERE name = 'submission'"))
+
+    def list_submissions(self, ended_after: float = 0.0) -> set[tuple[int, float]]:
+        """Return numbers with their times of submission, because two controllers may have given out the same number."""
+        sql = "SELECT number, submitted FROM submission WHERE stage <> 'ended' OR ended > ?"
+        return {(number, submitted) for number, submitted in self._database.rows(sql, (ended_after,))}
+
+    def _read_reason(self, key: AttemptKey) -> str | None:
+        sql = "SELECT why FROM attempt WHERE number = ? AND element = ? AND attempt = ?"
+        rows = self._database.rows(sql, (key.id.number, element_of(key.id), key.attempt))
+        return rows[0][0] if rows else None
+
+    def has_missed(self, key: AttemptKey) -> bool:
+        """Whether an attempt is newer than this copy. That of an expired submission is not."""
+        if self._database.rows("SELECT 1 FROM submission WHERE number = ?", (key.id.number,)):
+            return self._read_reason(key) is None
+        return key.id.number > self.read_last_number()
+
+    def is_orphan(self, key: AttemptKey) -> bool:
+        """Whether the queue was adopted without this attempt, whose node then has the only record of it."""
+        return self.read()[0] > 0 and self._read_reason(key) in (None, _ORPHAN)
+
+    def take_over(
+        self, epoch: int, name: str, moved: Mapping[str, str], missed: Mapping[AttemptKey, str], last_number: int
+    ) -> None:
+        """Become the controller, with the directories of the previous one `moved`. `missed` has attempts and their nodes."""
 
         def move(path: str) -> str:
             old = next((old for old in moved if old.strip("/") and f"{path}/".startswith(f"{old}/")), None)
             return path if old is None else moved[old] + path[len(old) :]
 
         with self._database.write() as cursor:
-            if cursor.execute("PRAGMA quick_check").fetchone()[0] != "ok":
-                raise StateError("the copy of the queue is damaged")
             cursor.execute(
                 "UPDATE queue SET epoch = ?, controller = ?, adopter = '', changes = changes + 1", (epoch, name)
             )
@@ -80,14 +110,13 @@ class ControllerRecords:
                 cursor.execute("UPDATE spec SET body = ? WHERE number = ?", (encode_spec(spec), number))
             cursor.connection.create_function("move", 1, lambda path: to_utf8(move(path)))
             cursor.execute("UPDATE attempt SET fetched = move(fetched) WHERE fetched <> ''")
-            # Nodes may know numbers that an outdated copy would give out again.
-            highest = max((key.id.number for key in attempts), default=0)
-            cursor.execute("UPDATE sqlite_sequence SET seq = max(seq, ?) WHERE name = 'submission'", (highest,))
-            known = "SELECT 1 FROM attempt WHERE number = ? AND element = ? AND attempt = ?"
-            return sum(
-                not cursor.execute(known, (key.id.number, element_of(key.id), key.attempt)).fetchone()
-                for key in attempts
-            )
+            cursor.execute("UPDATE sqlite_sequence SET seq = ? WHERE name = 'submission'", (last_number,))
+            for key, node in missed.items():
+                cursor.execute(
+                    "INSERT OR IGNORE INTO attempt (number, element, attempt, node, cpus, level, placed, ended, why, engine)"
+                    " SELECT number, element, ?3, ?4, 0, ?5, ?6, ?6, ?7, 'ssh' FROM job WHERE number = ?1 AND element = ?2",
+                    (key.id.number, element_of(key.id), key.attempt, node, SandboxLevel.PLAIN, time.time(), _ORPHAN),
+                )
 
 
 def _read_inode(path: Path) -> int:
