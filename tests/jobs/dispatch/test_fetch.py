@@ -225,12 +225,13 @@ async def test_elements_of_an_array_keep_their_files_apart(here: Jobs, tmp_path:
     [first] = {index for index in range(1, 5) if f"out-{number}.{index}.txt" not in texts}
     assert texts == {
         ".gridtui/.gitignore": "*\n",
-        ".gridtui/replaced/1.1/out.txt": "of an earlier submission",
+        f".gridtui/replaced/{number}.{first}/out.txt": "of an earlier submission",
         "out.txt": f"{first}\n",
         **{f"out-{number}.{index}.txt": f"{index}\n" for index in range(1, 5) if index != first},
         **{f"own/{index}": f"{index}\n" for index in range(1, 5)},
     }
     notes = {str(one.key.id): one.why for one in here.leftovers([JobId(number)]) if one.exit == 0}
+    assert first == 2 or notes.pop(f"{number}.{first}").startswith("moved the previous out.txt to ")
     assert notes == {
         f"{number}.{index}": f"out.txt renamed to out-{number}.{index}.txt: the name was taken"
         for index in range(1, 5)
