@@ -5,7 +5,8 @@ from __future__ import annotations
 import itertools
 from typing import Any
 
-from gridtui.jobs.model import AttemptKey, JobId, Needs, Spec, StartRequest
+from gridtui.jobs.model import AttemptKey, JobId, Needs, SandboxLevel, Spec, StartRequest
+from gridtui.jobs.sandbox import build_launcher
 
 QUEUE = "0123abcd"
 
@@ -30,3 +31,8 @@ def order(
     """Return an order with a unique key. It reserves nothing by default, since this machine may have one CPU."""
     spec = Spec(command, **{"needs": Needs(cpus=0), **values})
     return StartRequest(key or AttemptKey(QUEUE, JobId(next(_numbers), index), 1), spec, item=item, node="here")
+
+
+def plain_launcher(request: StartRequest) -> str:
+    """Return the real launcher. It finds a job's processes by `unit`, and parallel tests use the same keys."""
+    return f"unit=$unit-$$\n{build_launcher(request, SandboxLevel.PLAIN)}"

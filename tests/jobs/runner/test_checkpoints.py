@@ -7,11 +7,10 @@ import signal
 
 import pytest
 
-from gridtui.jobs.model import Needs, SandboxLevel
-from gridtui.jobs.sandbox import build_launcher
+from gridtui.jobs.model import Needs
 
 from .conftest import ended
-from .orders import order
+from .orders import order, plain_launcher
 
 pytestmark = pytest.mark.invariant
 MARK = ".gridtui-incomplete"
@@ -27,7 +26,7 @@ class Attempt:
     async def start(self, command, overrides="", **values):
         request = order(command, checkpoints=("out",), **values)
         self.key, self.folder = request.key, self.home / "spool" / str(request.key)
-        launcher = f"{build_launcher(request, SandboxLevel.PLAIN)}checkpoints=out\n{overrides}\n"
+        launcher = f"{plain_launcher(request)}checkpoints=out\n{overrides}\n"
         await self.runner.start(request, launcher, RESTORE)
 
     async def until(self, condition):
