@@ -27,6 +27,14 @@ from .model import Playbook, PlaybookLoss
 _ROLES = ("ssh", "firewall", "updates")
 _NO_SHELLS = ("nologin", "false", "sync", "halt", "shutdown")
 _ADMIN_GROUPS = ("root", "sudo", "wheel", "admin")
+_SSHD_KEYS = (
+    "passwordauthentication",
+    "kbdinteractiveauthentication",
+    "permitrootlogin",
+    "x11forwarding",
+    "authorizedkeysfile",
+)
+"""What every release of sshd prints. Lists such as AllowUsers appear only if they are set."""
 _DHCP_CLIENTS = (68, 546)
 _TUNNELS = ("the kernel", "tailscaled", "zerotier-one", "wireguard-go", "openvpn", "mosh-server", "nebula")
 """Programs whose UDP ports in the range for clients are servers."""
@@ -208,6 +216,9 @@ def _check_ssh(
         sshd[name] += value.split()
     if not sshd:
         yield "cannot tell what is lost: `sshd -T` printed nothing", ""
+        return
+    if missing := [name for name in _SSHD_KEYS if name not in sshd]:
+        yield f"cannot tell what is lost: `sshd -T` did not print {', '.join(missing)}", ""
         return
     takes_passwords = "yes" in (*sshd["passwordauthentication"], *sshd["kbdinteractiveauthentication"])
     loses_passwords = takes_passwords and not settings["password_authentication"]

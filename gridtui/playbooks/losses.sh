@@ -28,6 +28,8 @@ ssh() {
     sshd -t 2>&1 >/dev/null | grep -F /etc/ssh/ | grep -v -i -e deprecated -e 'unsupported option' | head -n 1
     section sshd
     settings=$(sshd -T) || settings=$(sshd -T -C user=root,host=localhost,addr=127.0.0.1)
+    # From OpenSSH 10.4, the keys have mixed case.
+    settings=$(printf '%s\n' "$settings" | awk '{ print tolower($1) substr($0, length($1) + 1) }')
     echo "$settings"
     section xauth
     command -v xauth

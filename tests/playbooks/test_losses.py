@@ -1,14 +1,19 @@
 """What hardening takes away, from a node's facts; and the owner's automatic.conf."""
 
 import runpy
+import subprocess
 
 import pytest
 
 from gridtui.model import Node
 from gridtui.playbooks.catalogue import shipped
-from gridtui.playbooks.losses import find_losses
+from gridtui.playbooks.losses import build_script, find_losses
 
-SSHD = "passwordauthentication yes\npermitrootlogin without-password"
+SSHD = """passwordauthentication yes
+kbdinteractiveauthentication no
+permitrootlogin without-password
+x11forwarding no
+authorizedkeysfile .ssh/authorized_keys"""
 
 
 def describe(role, variables, **facts):
@@ -42,6 +47,21 @@ def describe(role, variables, **facts):
 def test_locked_out_accounts(account, variables, sshd, expected):
     found = describe("ssh", variables, accounts=account, sshd=f"{SSHD}\n{sshd}")
     assert expected in found and bool(found) == bool(expected)
+
+
+@pytest.mark.needs("ssh-keygen")
+def test_sshd_keys_in_mixed_case(tmp_path):
+    subprocess.run(["ssh-keygen", "-qt", "ed25519", "-N", "", "-f", tmp_path / "Key-root"], check=True)
+    settings = "PasswordAuthentication no\nKbdInteractiveAuthentication no\nPermitRootLogin yes\nX11Forwarding no"
+    tools = f"sshd() {{ echo '{settings}\nAuthorizedKeysFile {tmp_path}/Key-%u.pub'; }}; cat() {{ echo root:x:0:0::/:/bin/sh; }}\n"
+    output = subprocess.check_output(["sh", "-c", tools + build_script(["ssh"], {})])
+    losses = find_losses(Node("a", "a"), ["ssh"], {"ssh_permit_root_login": "no"}, output, [])
+    assert "locks out root" in [loss.what for loss in losses]
+
+
+@pytest.mark.parametrize("line", SSHD.splitlines())
+def test_a_missing_sshd_key_is_named(line):
+    assert f"`sshd -T` did not print {line.split()[0]} " in describe("ssh", {}, sshd=SSHD.replace(line, ""))
 
 
 @pytest.mark.parametrize(
