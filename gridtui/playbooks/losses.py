@@ -1,4 +1,4 @@
-"""What the hardening playbooks would take away from a node, and what would stop them, found before anything changes.
+"""What hardening and reboots would take away from a node, and what would stop them, found before anything changes.
 
 It needs a root shell but neither Ansible nor Python on the node, so that it also works before provisioning. A variable that only Ansible
 can evaluate counts as unset, which can make the report too long but not too short.
@@ -21,6 +21,7 @@ from .._base.fanout import Fold
 from ..errors import UsageError
 from ..model import Node, clean
 from ..ssh import quote
+from . import uses
 from .catalogue import shipped
 from .model import Playbook, PlaybookLoss
 
@@ -42,11 +43,12 @@ _PUBLISHERS = ("docker-proxy", "conmon")
 _SERVICES = {("udp", 5353): " (NAME.local)"}
 
 
-def select_roles(playbooks: Iterable[Playbook], variables: Mapping[str, Any]) -> list[str]:
-    """Return the roles to examine: those of the shipped playbooks that can take something away."""
+def select_roles(playbooks: Sequence[Playbook], variables: Mapping[str, Any]) -> list[str]:
+    """Return the roles to examine: those of the shipped playbooks that can take something away, and `reboot` for any that reboots."""
     paths = [playbook.path.resolve() for playbook in playbooks if not variables.get("gridtui_undo")]
     names = [path.stem for path in paths if path.parent == shipped().resolve()]
-    return [name for name in names if name in _ROLES and variables.get(f"{name}_state") != "absent"]
+    roles = [name for name in names if name in _ROLES and variables.get(f"{name}_state") != "absent"]
+    return roles + ["reboot"] * any(playbook.reboots for playbook in playbooks)
 
 
 def build_script(roles: Sequence[str], variables: Mapping[str, Any]) -> str:
@@ -55,7 +57,10 @@ def build_script(roles: Sequence[str], variables: Mapping[str, Any]) -> str:
     if "firewall" in roles:
         table = quote(str(_read_settings("firewall", variables)["table"]))
         lines += ["(", f"set -- look {table}", (shipped() / "roles/firewall/files/firewall.sh").read_text("utf-8"), ")"]
-    return "\n".join([*lines, *roles, "section end"])
+    if "reboot" in roles:
+        look = (shipped() / "roles/reboot/files/reboot.sh").read_text("utf-8")
+        lines += ["section reboot", "(", "set -- look", look, ")", "section uses", uses.build_script()]
+    return "\n".join([*lines, *(f"inspect_{role}" for role in roles if role in _ROLES), "section end"])
 
 
 def find_losses(
@@ -291,4 +296,13 @@ def _check_updates(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Ite
         yield f"starts {', '.join(facts['masked'].split())}, which somebody had masked", "leave the node out with -x"
 
 
-_CHECKS = {"firewall": _check_firewall, "updates": _check_updates}
+# ---- reboot
+
+
+def _check_reboot(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    if settings["force"] or "force" in settings["unknown"] or "why=" not in facts["reboot"].splitlines():
+        for use in uses.parse_uses(facts["uses"]):
+            yield str(use), ""
+
+
+_CHECKS = {"firewall": _check_firewall, "updates": _check_updates, "reboot": _check_reboot}

@@ -6,7 +6,7 @@ export LC_ALL PATH
 
 section() { printf '\n== %s\n' "$1"; }
 
-firewall() {
+inspect_firewall() {
     # Not ss: a new node may lack it.
     section sockets
     for protocol in tcp tcp6 udp udp6; do
@@ -23,7 +23,7 @@ firewall() {
     sed -n 's/^ListenPort = //p' /etc/gridtui/mesh/peers
 }
 
-ssh() {
+inspect_ssh() {
     section sshd_error
     sshd -t 2>&1 >/dev/null | grep -F /etc/ssh/ | grep -v -i -e deprecated -e 'unsupported option' | head -n 1
     section sshd
@@ -47,7 +47,7 @@ ssh() {
     done
 }
 
-updates() {
+inspect_updates() {
     section systemd
     ls -d /run/systemd/system
     section reboots

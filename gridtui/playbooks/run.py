@@ -211,6 +211,8 @@ class PlaybookRun:
         variables = {**node.vars, **self._plan.extra}
         if not (roles := losses.select_roles(self._plan.playbooks, variables)):
             return []
+        if self._plan.extra_files or [playbook.shipped for playbook in self._plan.playbooks] != [True]:
+            variables["reboot_force"] = True  # it cannot be foreseen whether the node will reboot
         try:
             script = losses.build_script(roles, variables)
             done = await remote.run_as_root(node, await pool.connect(node), self._secret, script)

@@ -282,7 +282,7 @@ async def test_a_rolling_reboot_lets_jobs_end_first(lab: Lab, inventory: list[Pa
         assert {name: one.status for name, one in done.outcomes.items()} == dict.fromkeys(("node1", "node2"), "changed")
         assert firmware.ended == ["node1", "node2"]
         assert (
-            next(one.text for one in reported if isinstance(one, playbooks.PlaybookNotice))
+            next(one.text for one in reported if isinstance(one, playbooks.PlaybookNotice) and not one.alarm)
             == "waiting for 1 job to end"
         )
         shown = grid.jobs.show(JobId(number))

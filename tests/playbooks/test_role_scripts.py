@@ -20,7 +20,7 @@ class FakeNode:
     def __init__(self, root: Path) -> None:
         self.root = root
         (root / "bin").mkdir()
-        for tool in (*TOOLS, "rm", "sed", "sha256sum", "sort", "tr", "wc"):
+        for tool in (*TOOLS, "rm", "sed", "sha256sum", "sort", "timeout", "tr", "wc", "xargs"):
             (root / "bin" / tool).symlink_to(shutil.which(tool) or tool)
 
     def file(self, name: str, text: str = "") -> Path:
@@ -33,8 +33,13 @@ class FakeNode:
         self.file(f"bin/{name}", f"#!/bin/sh\n{script}").chmod(0o755)
 
     def run(self, script: str, *words: str, status: int = 0, **variables: str) -> str:
-        text = re.sub(r"(?m)^PATH=.*", "", (ROLES / script.replace("/", "/files/")).read_text())
-        text = re.sub(r"(?<![\w}])/(?=(etc|proc|run|sys|usr|var)/|\.dockerenv)", f"{self.root}/", text)
+        text = "".join((ROLES / name.replace("/", "/files/")).read_text() for name in script.split())
+        text = re.sub(r"(?m)^PATH=.*", "", text)
+        text = re.sub(
+            r"(?<![\w}])/(?=(etc|proc|run|sys|usr|var|dev/shm|tmp/gridtui)/|home/\*|dev/nvidia|\.dockerenv)",
+            f"{self.root}/",
+            text,
+        )
         env = {"PATH": f"{self.root}/bin", **variables}
         done = subprocess.run(["sh", "-c", text, script, *words], env=env, capture_output=True, text=True, check=False)
         assert done.returncode == status, done.stderr
@@ -95,26 +100,6 @@ def test_a_needed_reboot_on_red_hat(node: FakeNode, needs_restarting: str | None
     if needs_restarting:
         node.program("needs-restarting", needs_restarting)
     assert node.run("reboot/reboot.sh", "look").splitlines()[-1] == f"why={why}"
-
-
-@pytest.mark.parametrize(
-    ("who", "session", "reboots"),
-    [
-        ("root sshd Dec 1 10:00", "CLASS=user\nTYPE=tty", True),
-        ("root sshd pts/0 Dec 1 10:00", "", False),
-        ("ann tty1 Dec 1 10:00", "", False),
-        ("", "CLASS=user\nTYPE=wayland", False),
-        ("", "CLASS=greeter\nTYPE=wayland", True),
-        ("", "CLASS=user\nTTY=pts/1\nSTATE=closing", True),
-    ],
-)
-def test_the_window_waits_for_people_only(node: FakeNode, who: str, session: str, reboots: bool) -> None:
-    node.file("run/reboot-required")
-    node.file("run/systemd/sessions/1", session)
-    node.program("who", f"echo {who}")
-    node.program("shutdown", 'echo "$1 $2"')
-    assert (node.run("reboot/reboot.sh", "window", "5", "0") == "-r +5\n") is reboots
-    assert node.run("reboot/reboot.sh", "window", "5", "1") == "-r +5\n"
 
 
 @pytest.mark.parametrize("version", [3, 4])

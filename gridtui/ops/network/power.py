@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 TIMEOUT = 300.0
 """Seconds for a node to wake or to go down."""
 RESEND_AFTER = 10.0
-_MAX_ASKED, _MAX_RELAYS = 32, 3
+_MAX_ASKED, _MAX_RELAYS, _MAX_REASONS = 32, 3, 5
 
 
 class PowerFleet(Protocol):
@@ -105,36 +105,51 @@ class PowerSwitch:
             if node.local:
                 raise GridtuiError("it is this machine")
             try:
-                state = (await self._run(node, "inspect", *filter(None, [node.job_user]))).stdout.splitlines()
+                state = (await self._run(node, "inspect")).stdout.splitlines()
             except SshError:
                 await asyncio.to_thread(self._fleet.alerts.store.refresh)
                 if any(mute.kind is MuteKind.ASLEEP and mute.node == node.name for mute in self._fleet.alerts.mutes()):
                     return PowerResult(node.name, True, "already asleep")
                 raise
             lines = await self._learn(node)
+            note = ""
             if not force:
-                await self._require_safe(node, [clean(line, 200) for line in state], lines, others)
+                note = await self._require_unused(node, state)
+                await self._require_wakeable(node, state, lines, others)
             verb = "poweroff" if off or b"suspends" not in state else "suspend"
             how = "gridtui_sleep_command" if node.sleep_command else f"systemctl {verb}"
             if self._dry_run:
-                return PowerResult(node.name, True, f"would run {how}")
+                return PowerResult(node.name, True, f"would run {how}{note}")
             await self._record("sleep", how, node)
             await self._switch_off(node, verb, how)
         except GridtuiError as error:
             return PowerResult(node.name, False, f"cannot sleep: {error}")
         if node.sleep_command:
-            return PowerResult(node.name, True, "asleep", True)
+            return PowerResult(node.name, True, f"asleep{note}", True)
         text = "suspended" if verb == "suspend" else "powered off" if off else "powered off, because it cannot suspend"
-        return PowerResult(node.name, True, text, True)
+        return PowerResult(node.name, True, text + note, True)
 
-    async def _require_safe(
-        self, node: Node, state: Sequence[str], interfaces: tuple[str, ...], others: Collection[str]
+    async def _require_unused(self, node: Node, state: Sequence[bytes]) -> str:
+        """Return a note about what could not be seen, to append to the result."""
+        from ...playbooks.uses import read_uses
+
+        uses = await read_uses(await self._pool.connect(node), sudo=True)
+        note = "".join(f"; {use}" for use in uses if use.kind == "unseen")
+        if note and node.job_user:
+            uses += await read_uses(await self._pool.connect(node.for_jobs()))
+        reasons = list(dict.fromkeys(str(use) for use in uses if use.kind != "unseen"))
+        reasons += [clean(line.removeprefix(b"busy "), 200) for line in state if line.startswith(b"busy ")]
+        if reasons:
+            more = len(reasons) - _MAX_REASONS
+            raise GridtuiError("; ".join(reasons[:_MAX_REASONS]) + f"; and {more} more" * (more > 0))
+        return note
+
+    async def _require_wakeable(
+        self, node: Node, state: Sequence[bytes], interfaces: tuple[str, ...], others: Collection[str]
     ) -> None:
-        if reasons := [line.removeprefix("busy ") for line in state if line.startswith("busy ")]:
-            raise GridtuiError("; ".join(list(dict.fromkeys(reasons))[:3]))
         if not node.wake_command:
             cards = _list_cards(interfaces)
-            if cards and all(f"deaf {card.name}" in state for card in cards):
+            if cards and all(f"deaf {card.name}".encode() in state for card in cards):
                 hint = f"fix: sudo ethtool -s {cards[0].name} wol g, and enable it in the firmware"
                 raise GridtuiError("Wake-on-LAN is off", hint=hint)
             await self._find_senders(node, cards, others)

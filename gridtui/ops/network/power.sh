@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# `inspect LOGINS...` prints the node's state; `sleep suspend|poweroff` acts; `send MAC BROADCAST...` wakes a neighbour.
+# `inspect` prints the node's state; `sleep suspend|poweroff` acts; `send MAC BROADCAST...` wakes a neighbour.
 export LC_ALL=C
 PATH=$PATH:/usr/sbin:/sbin
 
@@ -13,37 +13,10 @@ count_ticks() { # CPU time so far. In a container, /proc/stat is that of the hos
     fi
 }
 
-find_users() { # the logins of gridtui, which count only with a terminal or a desktop
-    for terminal in /dev/pts/[0-9]*; do
-        [ ! -e "$terminal" ] || echo "busy $(stat -c %U "$terminal") has a terminal there"
-    done
-    for session in /run/systemd/sessions/*; do
-        if [ ! -f "$session" ] || ! grep -q '^CLASS=user' "$session"; then continue; fi
-        user=$(sed -n 's/^USER=//p' "$session")
-        case " $* " in *" $user "*) grep -q '^REMOTE=1' "$session" && continue ;; esac
-        echo "busy $user is logged in"
-    done
-}
-
-find_jobs() {
-    for claim in "${GRIDTUI_CLAIMS:-/dev/shm/gridtui}"/*,* /tmp/gridtui/*,*; do # see jobs/runner/claims.sh
-        if [ ! -e "$claim" ] || [ -s "$claim" ]; then continue; fi
-        echo "${claim##*/}" | {
-            IFS=, read -r _ _ user pid _
-            [ ! -d "/proc/$pid" ] && [ -r /proc/1/stat ] || echo "busy it has jobs of $user"
-        }
-    done
-    ! grep -qsxE 'slurmstepd|condor_starter' /proc/[0-9]*/comm || echo 'busy it has jobs of a scheduler'
-    ! timeout 10 nvidia-smi --query-compute-apps=pid --format=csv,noheader | grep -q '^[0-9]' || echo 'busy a program uses its GPU'
-    ! systemd-inhibit --list --no-legend | grep -qE '(sleep|shutdown).* block *$' || echo 'busy a program inhibits sleep'
-}
-
 inspect() {
     before=$(count_ticks)
     sleep 2
     used=$((($(count_ticks) - before) / 2))
-    find_users "$(id -un)" "$@"
-    find_jobs
     [ "$used" -lt 30 ] || echo "busy programs use $used % of a CPU"
     for file in /sys/class/net/*/device/power/wakeup; do
         name=${file#/sys/class/net/}
@@ -54,7 +27,7 @@ inspect() {
 
 case $1 in
     period) echo "$(cat /proc/sys/kernel/random/boot_id):$(sed 's/.*) //' /proc/1/stat | cut -d ' ' -f 20):$(cat /sys/power/suspend_stats/success || echo 0)" ;;
-    inspect) shift && inspect "$@" ;;
+    inspect) inspect ;;
     sleep) systemctl --no-ask-password "$2" 2>/dev/null || if [ "$(id -u)" = 0 ]; then systemctl "$2"; else sudo -n systemctl "$2"; fi ;;
     send)
         shift

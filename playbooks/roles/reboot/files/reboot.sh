@@ -2,7 +2,7 @@
 #
 #   look              lines NAME=VALUE: mark (differs after each boot), failed (units, before the reboot), why (it wants a reboot; empty: it does not)
 #   well UNITS        0 when it has booted and nothing failed but UNITS; else says what is wrong
-#   window MIN USERS  for the role updates: reboot in MIN minutes if one is needed; USERS 1: even while people are logged in
+#   window MIN USERS  for the role updates: reboot in MIN minutes if one is needed; USERS 1: even if the node is in use. Needs uses.sh
 set -u
 LC_ALL=C
 export LC_ALL
@@ -34,19 +34,10 @@ updated_since_boot() {
         awk -v boot="$boot" -v now="$(date +%s)" '$1 + 0 > boot && $1 + 0 <= now { print $2 " was updated after the last boot"; exit }'
 }
 
-# A person has a terminal or a desktop. `who` may list connections without either (a dashboard), and lists nothing without utmp.
-person_logged_in() {
-    who | grep -qE '^[^ ]+ +([^ ]+ +)?(pts/|tty|hvc|console|:[0-9])' && return
-    for session in /run/systemd/sessions/*[0-9]; do
-        grep -qs '^CLASS=user' "$session" && ! grep -q '^STATE=closing' "$session" && grep -qE '^(TTY=.|TYPE=(x11|wayland))' "$session" && return
-    done
-    pgrep -f '^sshd[a-z-]*: [^ ]+@pts/' >/dev/null 2>&1
-}
-
 case $1 in
     window)
         [ -n "$(why)" ] || exit 0
-        if [ "$3" = 0 ] && person_logged_in; then echo 'reboot postponed: a user is logged in' && exit 0; fi
+        if [ "$3" = 0 ] && list_uses | sed 's/^[a-z]* /reboot postponed: /; s/: - /: /' | grep .; then exit 0; fi
         exec shutdown -r "+$2" 'Updates need a reboot; cancel it with shutdown -c'
         ;;
     mark) mark ;;

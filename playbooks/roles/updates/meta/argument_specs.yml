@@ -41,5 +41,5 @@ argument_specs:
         description: Minutes between the announcement on the node's terminals and the reboot; `shutdown -c` cancels it.
         type: int
       updates_reboot_with_users:
-        description: Reboot even while users are logged in.
+        description: Reboot even while people or jobs use the node.
         type: bool

@@ -7,8 +7,9 @@ updates_timers: "{{ (updates_apt | bool) | ternary(['apt-daily.timer'], []) + [u
 updates_packages: >-
   {{ (updates_apt | bool) | ternary(['unattended-upgrades', 'needrestart?'], ['dnf-automatic|dnf5-plugin-automatic', 'dnf-utils|yum-utils?']) }}
 updates_window_link: /etc/systemd/system/timers.target.wants/gridtui-reboot.timer
-# The window and the playbook reboot decide by the same script.
+# The window and the playbook reboot decide by the same scripts.
 updates_window_script: "{{ role_path | dirname }}/reboot/files/reboot.sh"
+updates_uses_script: "{{ role_path | dirname }}/reboot/files/uses.sh"
 updates_files: "{{ (updates_apt_files if updates_apt | bool else updates_dnf_files) + updates_timer_files }}"
 updates_apt_files:
   - {path: /etc/apt/apt.conf.d/60gridtui, content: "{{ lookup('ansible.builtin.template', 'apt.conf') }}"}
@@ -35,7 +36,7 @@ updates_timer_files:
   - path: /etc/systemd/system/{{ updates_timer }}.d/gridtui.conf
     content: "{{ lookup('ansible.builtin.template', 'when.conf') }}"
   - path: /var/lib/gridtui/reboot-window
-    content: "{{ lookup('ansible.builtin.file', updates_window_script) }}\n"
+    content: "{{ lookup('ansible.builtin.file', updates_uses_script) }}\n{{ lookup('ansible.builtin.file', updates_window_script) }}\n"
     absent: "{{ not updates_reboot_at }}"
   - path: /etc/systemd/system/gridtui-reboot.service
     content: "{{ lookup('ansible.builtin.template', 'gridtui-reboot.service') }}"
