@@ -90,6 +90,8 @@ class Feed:
     async def top(self, name: str, count: int = 20) -> tuple[object, ...]:
         return ()
 
+    _list_uses = top
+
     def status(self, name: str) -> Status:
         return self._statuses[name]
 

@@ -55,6 +55,7 @@ class Fleet(FleetCore):
     ping = queries.ping
     logs = queries.stream_logs
     top = queries.list_processes
+    _list_uses = queries.list_uses
     journal = queries.read_journal
     containers = queries.list_containers
     exec = changes.run_task

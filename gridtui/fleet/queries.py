@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from ..monitor.posture import PostureReport
     from ..monitor.probes import Containers, Journal, Process
     from ..ops.logs import LogLine, LogNotice, LogQuery
+    from ..playbooks.uses import NodeUse
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,6 +180,13 @@ async def list_processes(self: FleetCore, name: str, count: int = 20) -> tuple[P
     from ..monitor import queries
 
     return await queries.list_processes(await self._connect_admin(name), count)
+
+
+async def list_uses(self: FleetCore, name: str) -> Sequence[NodeUse]:
+    """Return who or what uses a node, as far as the login can see. Raises SshError."""
+    from ..playbooks.uses import read_uses
+
+    return await read_uses(await self._connect_admin(name))
 
 
 async def read_journal(self: FleetCore, name: str, unit: str, lines: int = 300) -> Journal:

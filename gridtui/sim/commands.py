@@ -140,6 +140,8 @@ def _reply_to_query(command: str, machine: Machine) -> tuple[str, int] | None:
                 return _containers(nonce[1], machine), 0
     if units := simulate_systemctl(command, get_units(machine), machine.now):
         return units, 0
+    if " gridtui-uses " in command:
+        return "end\n", 0
     if _SIGNAL.fullmatch(command):
         return "simulated\n", 0
     return None

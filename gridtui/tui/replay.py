@@ -247,7 +247,7 @@ class Replay:
     async def _refuse(self, *_: Any, **__: Any) -> Any:
         self.require_writable()
 
-    top = journal = containers = signal = exec = push = _refuse
+    top = _list_uses = journal = containers = signal = exec = push = _refuse
     reload = playbook = rollback_playbook = mute = unmute = posture = _refuse
 
 

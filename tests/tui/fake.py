@@ -483,6 +483,9 @@ class FakeFleet:
             raise ShellError(f"{name} is not connected")
         return tuple(self.processes)
 
+    async def _list_uses(self, name: str) -> Sequence[object]:
+        return ()
+
     async def journal(self, name: str, unit: str, lines: int = 300) -> Journal:
         if self.fakes[name].failed:
             raise ShellError(f"{name} is not connected")

@@ -17,6 +17,7 @@ from gridtui.model import PingMethod as Method
 from gridtui.monitor.health import Range, ReasonDetail
 from gridtui.monitor.probes import Containers, Journal, Process
 from gridtui.monitor.probes.cpu import Core
+from gridtui.playbooks.uses import parse_uses
 from gridtui.settings import GuardSettings, Settings
 from gridtui.tui.app import Dashboard
 from gridtui.tui.fleet.screen import FleetScreen
@@ -80,6 +81,15 @@ async def test_all_panels_are_shown_and_fit(size: tuple[int, int]) -> None:
             assert panel.region.right <= size[0]
         first = {panel.region.x for panel in shown if "-span" not in (panel.parent.classes if panel.parent else ())}
         assert len(first) == max(1, min(4, (size[0] - 1 + GAP) // (38 + GAP)))
+
+
+async def test_a_user_without_a_terminal_is_listed() -> None:
+    fleet = mixed_fleet(12, ticks=4)
+    fleet._list_uses = lambda name: asyncio.sleep(0, parse_uses("process ann runs sleep\nend"))
+    app = make_dashboard(fleet)
+    async with app.run_test(size=(200, 60)) as pilot:
+        await page(pilot, app, "web06")
+        await until(pilot, lambda: "ann runs sleep" in screen_text(app))
 
 
 async def test_empty_panels_are_hidden() -> None:

@@ -110,6 +110,7 @@ class PanelData:
     tree: bool = False
     shift: int = 0
     """Cells by which command lines are scrolled."""
+    uses: QueryResult | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ from .resource_panels import (
     format_pressure,
     format_temperatures,
 )
-from .system_panels import format_facts, format_inventory, format_unsupported, format_users, is_measured, journal_rows
+from .system_panels import format_facts, format_inventory, format_unsupported, is_measured, journal_rows
 
 
 def _if_measured(
@@ -100,7 +100,13 @@ PANELS: tuple[PanelSpec, ...] = (
         sample_key,
         max_lines=6,
     ),
-    PanelSpec("users", "Logged in", _if_measured("users", status_rows(format_users)), sample_key, max_lines=8),
+    PanelSpec(
+        "users",
+        "Users",
+        _if_measured("users", system_panels.users_rows),
+        lambda view: (sample_key(view), view.uses),
+        max_lines=8,
+    ),
     PanelSpec("reach", "Connection", _connection_rows, lambda view: (view.status.sample, view.status.trips)),
     PanelSpec("facts", "Facts", status_rows(format_facts), lambda view: view.status.facts, max_lines=16),
     PanelSpec("inventory", "Inventory", status_rows(format_inventory), lambda view: view.status.node),

@@ -38,6 +38,8 @@ PROCESS_INTERVAL = 3.0
 """Seconds between refreshes of the process list."""
 OVERVIEW_PAUSE = 6.0
 """More seconds between refreshes while only the top processes are visible."""
+USES_PAUSE = 15.0
+"""Seconds between two queries of who uses the node."""
 SHIFT_STEP = 24
 _BY_NAME = {spec.name: spec for spec in (*panels.PANELS, panels.JOURNAL)}
 
@@ -53,6 +55,7 @@ class NodeScreen(Page):
         self.node = name
         self._processes = NodeQuery(self._query_changed)
         self._containers = NodeQuery(self._query_changed)
+        self._uses = NodeQuery(self._query_changed)
         self._journal = NodeQuery(self._query_changed)
         self._unit = ""
         self._order = ("cpu", False)
@@ -157,6 +160,7 @@ class NodeScreen(Page):
             self._order,
             self._tree,
             self._shift,
+            self._uses.result,
         )
 
     def _query_changed(self) -> None:
@@ -309,6 +313,8 @@ class NodeScreen(Page):
             )
         if is_due:
             self._query_processes()
+            if not self._uses.active or time.monotonic() >= self._uses.rested_at + USES_PAUSE:
+                self._start_query(self._uses, lambda: self.context.fleet._list_uses(self.node))
 
     def _query_processes(self) -> None:
         node = self.node
@@ -446,7 +452,7 @@ class NodeScreen(Page):
         if other is not None and other != self.node:
             self.context.navigator.forward.clear()
             self.node = other
-            for query in (self._processes, self._containers, self._journal):
+            for query in (self._processes, self._containers, self._uses, self._journal):
                 query.reset()
             # These panels showed query results of the previous node.
             if {"processes", "containers", "journal"} & {*self._expanded}:

@@ -202,6 +202,20 @@ def format_users(status: Status, cells: int) -> list[StyledText]:
     return lines
 
 
+def users_rows(data: PanelData, width: int) -> list[PanelRow]:
+    """Who or what uses the node. Samples add where terminal logins come from, and how long they have been idle."""
+    logins, result = probe_value(data.status, "users"), data.uses
+    listed = {login.user for login in logins}
+    uses = [use for use in (result and result.value) or () if use.kind != "terminal" or use.user not in listed]
+    lines = format_users(data.status, width) if logins or all(use.kind == "unseen" for use in uses) else []
+    for use in uses:
+        role = {"unseen": "faint", "unknown": "warning"}.get(use.kind, "text")
+        lines += [((line, role),) for line in text.wrap(text.plain(str(use)), max(20, width))]
+    if result and result.message:
+        lines.append(((result.message, result.role),))
+    return [PanelRow(line) for line in lines]
+
+
 def _format_reason(reason: Reason, width: int) -> list[StyledText]:
     role = STATE_ROLES[reason.state]
     found = wrap_pair("", reason.text.split(), width, label=2)
