@@ -18,6 +18,7 @@ from ..model import Layer, PingMethod, Reach, State, Verdict
 from ..monitor import health, posture_schedule, shortage
 from ..monitor.commands import NodeCommands
 from ..monitor.health.evaluation import drop_unmeasured
+from ..monitor.health.mutes import is_planned_outage
 from ..monitor.health.policies import bind_policies, evaluate_policies
 from ..monitor.mutes import MuteStore
 from ..monitor.oneshot import Examination
@@ -260,11 +261,13 @@ def conclude_check(
     mutes.refresh()
     parents = {name: node.parent for name, node in inventory.nodes.items()}
     report = build_report(started, exams, rules, parents, stored, mutes, damp)
-    if stored.ended and end_acks:
-        try:
+    try:
+        if stored.ended and end_acks:
             mutes.end(stored.ended)
-        except StateError as error:
-            mutes.error = error
+        if reboots := mutes.find_reboots((exam.sample for exam in exams.values() if exam and exam.sample), started):
+            mutes.add(reboots)
+    except StateError as error:
+        mutes.error = error
     if mutes.error:
         on_error(mutes.error)
     members, warnings = bind_policies(fleet.settings, inventory)
@@ -353,10 +356,10 @@ def build_report(
     def blame(verdicts: Mapping[str, Verdict]) -> dict[str, Verdict]:
         """Add the controller's verdict and assign root causes."""
         muted = mutes.names & verdicts.keys() if mutes else ()
-        asleep = {name for name in muted if mutes and mutes.apply(verdicts[name], started).asleep}
-        silent = frozenset(name for name, verdict in verdicts.items() if _is_silent(verdict, exams[name])) - asleep
+        planned = {name for name in muted if mutes and is_planned_outage(mutes.apply(verdicts[name], started))}
+        silent = frozenset(name for name, verdict in verdicts.items() if _is_silent(verdict, exams[name])) - planned
         lost = health.find_lost_routes(silent, exams, lambda name: exam.route if (exam := exams[name]) else None)
-        down = [name for name, verdict in verdicts.items() if health.is_down(verdict) and name not in asleep]
+        down = [name for name, verdict in verdicts.items() if health.is_down(verdict) and name not in planned]
         lost = lost or shortage.find_shortages(down, len(verdicts))
         clock = next((of_node.metrics.get("clock") for of_node in rules.values()), None)
         behind = {name: health.CONTROLLER for names in lost.values() for name in names}

@@ -339,6 +339,8 @@ class MuteKind(StrEnum):
     """Like `gridtui_maintenance`, for a limited time or until ended."""
     ASLEEP = "asleep"
     """Only that the node is down, until it is up again."""
+    REBOOTING = "rebooting"
+    """Only that the node is down, until it has booted or is overdue."""
 
 
 @dataclass(frozen=True, slots=True)

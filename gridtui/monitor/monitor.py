@@ -17,6 +17,7 @@ from ..settings import Settings
 from ..ssh import Pool
 from . import health, shortage
 from .bus import EventBus
+from .health.mutes import is_planned_outage
 from .history import BUFFER_LENGTH, PLOTTED_METRICS
 from .mutes import MuteStore
 from .state import MonitoredNode, NodeSource
@@ -332,7 +333,9 @@ class Monitor:
         remote = [watch for watch in self._watchers.values() if not watch.node.local]
         clocks = [watch.sample.metrics.get("clock") for watch in remote if watch.sample]
         self.skew = health.estimate_skew([clock for clock in clocks if clock is not None])
-        down = [watch.node.name for watch in remote if watch.state.verdict.layer and not watch.published.asleep]
+        down = [
+            watch.node.name for watch in remote if watch.state.verdict.layer and not is_planned_outage(watch.published)
+        ]
         silent = frozenset(name for name in down if self._watchers[name].silent)
         lost = health.find_lost_routes(silent, self._watchers, lambda name: self._watchers[name].route)
         lost = lost or shortage.find_shortages(down, len(remote))
@@ -394,11 +397,14 @@ class Monitor:
                 if dismissed := self.mutes.find_dismissed(watch.state.verdict):
                     watch.drop_unmeasured(dismissed)
             verdicts = (watch.state.verdict for watch in muted if watch.is_complete)
-            if ended := self.mutes.poll_resolved(verdicts, time.time()):
-                try:
+            samples = [watch.sample for watch in self._watchers.values() if watch.sample]
+            try:
+                if ended := self.mutes.poll_resolved(verdicts, time.time()):
                     await asyncio.to_thread(self.mutes.end, ended)
-                except StateError as error:
-                    self.mutes.error = error
+                if reboots := self.mutes.find_reboots(samples, time.time()):
+                    await asyncio.to_thread(self.mutes.add, reboots)
+            except StateError as error:
+                self.mutes.error = error
             if problem := self.mutes.error:
                 self.mutes.error = None
                 self.emit(MessageLogged(time.time(), None, str(problem)))

@@ -12,11 +12,12 @@ import os
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
+from dataclasses import replace
 from pathlib import Path
 
 from .._base import store
 from ..errors import LockedError, NewerFormatError, StateError, UsageError
-from ..model import NOTHING, Mute, MuteKind, Node, Status, Verdict, find_nodes, list_names
+from ..model import NOTHING, Mute, MuteKind, Node, Sample, Status, Verdict, find_nodes, list_names
 from ..settings import state_folder
 from .health import mutes as rules
 from .health.messages import NOT_MEASURED, REMOVED
@@ -26,6 +27,11 @@ LOCK_TIMEOUT = 2.0
 """Seconds."""
 RESOLVE_DELAY = 60.0
 """Seconds without an acknowledged problem after which its acknowledgement ends."""
+REBOOT_TIMEOUT = 600.0
+"""Seconds after which a reboot is overdue, as in Ansible."""
+_REBOOT_LEAD = 900.0
+"""Seconds before a scheduled reboot in which a sample mutes it."""
+_SCHEDULED = "scheduled on the node"
 
 Stamp = tuple[int, int, int] | None
 
@@ -187,6 +193,28 @@ class MuteStore:
                 part for mute in known for part in rules.mark_ended(mute, places.get((mute.node, mute.place), {}))
             ]
         )
+
+    def find_reboots(self, samples: Iterable[Sample], now: float) -> list[Mute]:
+        """Return the mutes to `add` for reboots that nodes have scheduled, cancelled or completed."""
+        changed = []
+        for sample in samples:
+            known = (mute for mute in self.get(sample.node) if mute.kind is MuteKind.REBOOTING and mute.ended is None)
+            mute = next((mute for mute in known if rules.is_active(mute, now)), None)
+            due_in = getattr(sample.parts.get("reboot"), "due_in", None)
+            if (mute is None and due_in is None) or not (node := self.nodes.get(sample.node)):
+                continue
+            taken = sample.parts.get("taken", NOTHING).get("reboot", sample.time)
+            muted_for = mute.until - REBOOT_TIMEOUT if mute and mute.until else 0.0
+            # The margins cover the time between a measurement and its arrival.
+            if due_in is not None and 0 < taken + due_in - now < _REBOOT_LEAD:
+                if taken + due_in > muted_for + 30:
+                    until = taken + due_in + REBOOT_TIMEOUT
+                    changed.append(rules.create_mute(node, MuteKind.REBOOTING, now, until, "", _SCHEDULED))
+            elif mute:
+                has_booted = sample.time - sample.metrics.get("uptime", sample.time) > mute.since
+                if has_booted or (mute.why == _SCHEDULED and mute.since < taken < muted_for - 30):
+                    changed.append(replace(mute, ended=now))
+        return changed
 
     def find_resolved(self, verdict: Verdict) -> set[str]:
         return {key for mute in self.get(verdict.node) for key in rules.find_resolved(mute, verdict)}

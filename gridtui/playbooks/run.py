@@ -11,8 +11,10 @@ import hashlib
 import json
 import os
 import tempfile
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
 from functools import partial
 from itertools import dropwhile, takewhile
 from pathlib import Path
@@ -22,9 +24,10 @@ from .._base import platform
 from .._base.compat import install_aliases
 from .._base.fanout import FanOut, Stop
 from .._base.store import lock
-from ..errors import LockedError, SshError, UsageError
+from ..errors import LockedError, SshError, StateError, UsageError
 from ..inventory import fold
-from ..model import Node, clean
+from ..model import MuteKind, Node, clean
+from ..monitor.mutes import REBOOT_TIMEOUT, MuteStore
 from ..settings import Settings, state_folder
 from ..ssh import agent
 from ..ssh.keys import PassphrasePrompt
@@ -58,6 +61,7 @@ PoolProvider = Callable[[], AbstractAsyncContextManager["Pool"]]
 
 STOP_GRACE = 10.0
 """Seconds that Ansible and its tasks get to exit after the first stop request."""
+_REBOOT_ACTIONS = ("reboot", "ansible.builtin.reboot", "ansible.legacy.reboot")
 _FAILURES = (PlaybookStatus.FAILED, PlaybookStatus.UNREACHABLE, PlaybookStatus.ROLLED_BACK, PlaybookStatus.LOCKED_OUT)
 
 
@@ -96,6 +100,7 @@ class PlaybookRun:
         self._plan, self._settings, self._hold = plan, settings, hold
         self._ask, self._passphrase = ask, passphrase
         self._nodes = {node.name: node for node in nodes}
+        self._mutes = MuteStore(self._nodes)
         self._sources = invocation.list_inventory_sources(sources)
         self._inventory_id = hashlib.sha256("\n".join(self._sources).encode("utf-8", "surrogateescape")).hexdigest()[
             :16
@@ -522,6 +527,26 @@ class PlaybookRun:
             self._emit(progress, store=not (self._artefacts.has_vault and isinstance(progress, PlaybookNotice)))
             if guarded := guard.detect_guard_change(progress, self._plan.window):
                 self._emit(guarded)
+        data = event.get("event_data")
+        if isinstance(data, dict) and data.get("task_action") in _REBOOT_ACTIONS and not self._plan.check:
+            self._mute_reboot(str(data.get("host")), str(event.get("event")))
+
+    def _mute_reboot(self, name: str, event: str) -> None:
+        """Mute a node while Ansible reboots it. After a stop request the reboot goes on, and monitors end the mute."""
+        if not (node := self._nodes.get(name)):
+            return
+        mutes, kind = self._mutes, MuteKind.REBOOTING
+        try:
+            if event == "runner_on_start":
+                limit = str({**node.vars, **self._plan.extra}.get("reboot_seconds"))
+                mutes.add(mutes.build_mutes([node], kind, int(limit) if limit.isdecimal() else REBOOT_TIMEOUT, ""))
+            elif event in ("runner_on_ok", "runner_on_skipped"):
+                # Not removed: it covers this outage until each monitor has confirmed the recovery.
+                mutes.add([replace(mute, ended=time.time()) for mute in mutes.get(name) if mute.kind is kind])
+            elif event in ("runner_on_failed", "runner_on_unreachable") and not self._stop.count:
+                mutes.remove([name], [kind])
+        except (StateError, UsageError) as error:
+            self._emit(PlaybookNotice(f"cannot mute the reboot: {error.message}", name, alarm=True))
 
     # Password, lock and stop
 

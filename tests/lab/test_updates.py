@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import signal
 import threading
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.program import Program
 from tests.waiting import until
 
 from .docker import LabError
@@ -128,6 +131,29 @@ def test_a_rolling_reboot_of_the_nodes_that_need_one(lab: Lab, firmware: Firmwar
     assert sh(lab, "systemctl is-system-running", "node3").strip() == "running"
     again = play(lab, "reboot")
     assert again.changed == dict.fromkeys(NAMES, 0) and firmware.ended == ["node1", "node3"]
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_a_reboot_names_the_users_and_raises_no_alert(lab: Lab, tmp_path: Path, is_interrupted: bool) -> None:
+    with Program(tmp_path) as program:
+        program.env["GRIDTUI_INVENTORY"] = str(lab.inventory)
+        words = ("playbook", "run", "reboot", "-w", "node1", "-e", "reboot_force=true")
+        if not is_interrupted:
+            lab.ssh("node1", "nohup sleep 600 >/dev/null 2>&1 &")
+            assert " runs sleep\n" in program.run(*words, "--dry-run").stderr
+        running = program.start(*words)
+        until(lambda: lab.states()["node1"] == "exited", timeout=90)
+        if is_interrupted:
+            running.send(signal.SIGINT)
+            running.wait()
+        report = program.run("check", "--json", "node1")
+        lab.start("node1")
+        assert report.status == 0 and report.json["counts"]["rebooting"] == 1, report
+        if is_interrupted:
+            program.run("check", "node1")
+        else:
+            assert running.wait().status == 0
+        assert "rebooting" not in program.run("alerts", "node1").stdout
 
 
 def test_an_unhealthy_node_stops_the_rolling_reboot(lab: Lab, firmware: Firmware) -> None:

@@ -20,6 +20,7 @@ from gridtui.monitor import Examination, monitor
 from gridtui.monitor.health import CheckReport, rules_for
 from gridtui.monitor.health import mutes as rules
 from gridtui.monitor.mutes import MuteStore
+from gridtui.monitor.probes import reboot
 from gridtui.settings import GuardSettings, Settings, SshSettings
 
 from .fleets import inventory_of, quick, watching
@@ -225,6 +226,33 @@ def test_an_acknowledgement_lasts_until_recovery() -> None:
     for _ in range(2):
         report = runs.check(down=True)
     assert report.state is State.CRITICAL, "another time is another alert"
+
+
+@pytest.mark.parametrize(
+    ("minutes", "alerts"),
+    [
+        ("sss-----------", ".............!"),
+        ("sss---bbb-", ".........!"),
+        ("su-", "..!"),
+        ("l-", ".!"),
+    ],
+    ids=["overdue", "back", "cancelled", "far ahead"],
+)
+def test_a_scheduled_reboot_is_muted(minutes: str, alerts: str) -> None:
+    """Each minute, the node has a reboot `s`oon or `l`ater, is `u`p, is down, or has `b`ooted."""
+    fleet, seen = Fleet(inventory_of(WEB), Settings()), ""
+    for minute, state in enumerate(minutes):
+        now = NOW + 60 * minute
+        due = f"due {NOW + (170 if state == 's' else 9000):.0f}000000 {now}\n" * (state in "sl")
+        parts, metrics = {"reboot": reboot.parse(f"{due}ok".encode())}, {"uptime": 30 if state == "b" else 9999}
+        reach = Reach(now, Layer.TCP, "refused") if state == "-" else Reach(now)
+        sample = Sample("web", now, parts=parts, metrics=metrics) if reach.up else None
+        exams = {"web": Examination(WEB, reach, RoundTrips(PingMethod.ICMP), sample)}
+        settings = {"web": rules_for(WEB, Settings())}
+        with checking.CheckState.open(["a"]) as stored:
+            report = checking.conclude_check(fleet, now, exams, settings, stored, False, True, pytest.fail, None)
+        seen += "." if report.state is State.OK else "!"
+    assert seen == alerts
 
 
 def test_a_node_that_was_never_checked_can_be_unmuted() -> None:

@@ -41,7 +41,7 @@ def summarise(report: CheckReport) -> str:
         )
     if counts["maintenance"]:
         parts.append(f"{counts['maintenance']} in maintenance")
-    parts += [f"{counts[kind]} {kind}" for kind in ("silenced", "acknowledged", "asleep") if counts[kind]]
+    parts += [f"{counts[kind]} {kind}" for kind in ("silenced", "acknowledged", "asleep", "rebooting") if counts[kind]]
     parts += [
         f"policy {policy.policy.name} {policy.state.name}" for policy in report.policies if policy.state is not State.OK
     ]

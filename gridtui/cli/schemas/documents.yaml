@@ -18,7 +18,7 @@ types:
   state: (OK WARNING CRITICAL UNKNOWN)
   layer: (icmp tcp banner login shell exporter); The first layer that failed between this machine and the node.
   ping_method: (icmp raw tcp ssh local none); How round trips are measured.
-  mute_kind: (acknowledged silenced maintenance asleep)
+  mute_kind: (acknowledged silenced maintenance asleep rebooting)
   recorded_reason: &recorded_reason
     rule, text: string
     object: string; The unit, mount point, disk, sensor, GPU, container or check; empty for the whole node.
@@ -328,7 +328,7 @@ commands:
     <<: *timed
     state: state
     counts:
-      total, up, ok, warning, critical, down, unknown, blamed, maintenance, silenced, acknowledged, asleep: integer
+      total, up, ok, warning, critical, down, unknown, blamed, maintenance, silenced, acknowledged, asleep, rebooting: integer
     controller: controller?; This machine, if it has or just had a problem.
     here: controller?; Older name of controller.
     nodes:

@@ -2,7 +2,7 @@
 
 A mute suppresses the alert but does not change the state. An acknowledgement covers the problems that existed when it was given, at the
 same or a lower severity. It ends for each problem when that is resolved. It is then stored for another day, because a less frequent check may
-still see the old alert. Sleep works like an acknowledgement, given in advance, that the node is down.
+still see the old alert. Sleep works like an acknowledgement, given in advance, that the node is down. So does a planned reboot, which also expires.
 """
 
 from __future__ import annotations
@@ -28,9 +28,10 @@ MAX_TEXT_LENGTH = 200
 SHUTDOWN_TIME = 120.0
 """Seconds after which a node that is still up no longer counts as going to sleep."""
 
-_RANK = (MuteKind.ASLEEP, MuteKind.MAINTENANCE, MuteKind.SILENCED, MuteKind.ACKNOWLEDGED)
-_OF_PROBLEMS = (MuteKind.ACKNOWLEDGED, MuteKind.ASLEEP)
-_SLEEP_PROBLEMS = tuple((key, State.CRITICAL) for key in ("", "flapping", "loss", "probe", "reach"))
+_RANK = (MuteKind.ASLEEP, MuteKind.MAINTENANCE, MuteKind.SILENCED, MuteKind.REBOOTING, MuteKind.ACKNOWLEDGED)
+_OF_OUTAGES = (MuteKind.ASLEEP, MuteKind.REBOOTING)
+_OF_PROBLEMS = (MuteKind.ACKNOWLEDGED, *_OF_OUTAGES)
+_OUTAGE_PROBLEMS = tuple((key, State.CRITICAL) for key in ("", "flapping", "loss", "probe", "reach"))
 
 
 def get_location(node: Node) -> str:
@@ -77,7 +78,7 @@ def create_mute(node: Node, kind: MuteKind, now: float, until: float | None, use
         until,
         clean(user, MAX_TEXT_LENGTH),
         clean(comment, MAX_TEXT_LENGTH),
-        _SLEEP_PROBLEMS if kind is MuteKind.ASLEEP else (),
+        _OUTAGE_PROBLEMS if kind in _OF_OUTAGES else (),
         place=get_location(node),
     )
 
@@ -87,6 +88,10 @@ def is_active(mute: Mute, now: float) -> bool:
     if mute.until is None:
         return True
     return mute.since - (mute.until - mute.since) <= now < mute.until
+
+
+def is_planned_outage(verdict: Verdict) -> bool:
+    return verdict.mute is not None and verdict.mute.kind in _OF_OUTAGES
 
 
 def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute]) -> dict[str, Mute]:
@@ -119,7 +124,7 @@ def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float) -> Verdict:
 
 def find_resolved(mute: Mute, verdict: Verdict) -> set[str]:
     """Return the acknowledged problems that are gone. While a node is down, its metrics are unknown."""
-    if mute.ended is not None or is_unobserved(verdict):
+    if mute.ended is not None or mute.kind is MuteKind.REBOOTING or is_unobserved(verdict):
         return set()
     if mute.kind is MuteKind.ASLEEP and 0 <= time.time() - mute.since < SHUTDOWN_TIME and verdict.since <= mute.since:
         return set()
@@ -130,7 +135,7 @@ def find_resolved(mute: Mute, verdict: Verdict) -> set[str]:
 def mark_ended(mute: Mute, ended: Mapping[str, float]) -> list[Mute]:
     """Split an acknowledgement into the problems that continue, and those that have `ended` at these times."""
     gone = tuple(rule for rule in mute.rules if rule[0] in ended)
-    if mute.ended is not None or not gone:
+    if mute.ended is not None or mute.kind is MuteKind.REBOOTING or not gone:
         return [mute]
     rest = replace(mute, rules=tuple(rule for rule in mute.rules if rule not in gone))
     when = max(mute.since, *(ended[key] for key, _ in gone))
@@ -142,7 +147,7 @@ def prune(mutes: Iterable[Mute], now: float) -> list[Mute]:
 
 
 def _is_obsolete(mute: Mute, now: float) -> bool:
-    if mute.kind in _OF_PROBLEMS:
+    if mute.kind in _OF_PROBLEMS and mute.until is None:
         return now - mute.since > MAX_ACK_AGE if mute.ended is None else now - mute.ended > RETENTION
     return mute.until is not None and now - mute.until > RETENTION
 

@@ -106,7 +106,7 @@ class CheckReport:
         """Nodes per category. Only `total` and `up` overlap with others; a healthy node is `ok` even if muted."""
         found = Counter(_categorise(node) for node in self.nodes)
         states = ("ok", "warning", "critical", "down", "unknown", "blamed")
-        kinds = (*states, "maintenance", "silenced", "acknowledged", "asleep")
+        kinds = (*states, "maintenance", "silenced", "acknowledged", "asleep", "rebooting")
         return {
             "total": len(self.nodes),
             "up": sum(node.up for node in self.nodes),

@@ -123,6 +123,8 @@ class WatchServer:
                 self.log(f"{event.node}: rebooted")
             elif isinstance(event, VerdictChanged) and (event.before.known or event.after.state is not State.OK):
                 texts = [reason.text for reason in event.after.reasons if not reason.soft]
+                if texts and event.after.mute:
+                    texts.append(event.after.mute.kind.value)
                 self.log(f"{event.node}: {'; '.join([event.after.state.name, *texts])}")
 
     async def _follow_files(self) -> None:

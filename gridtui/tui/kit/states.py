@@ -8,7 +8,13 @@ from enum import IntEnum
 
 from ...model import MuteKind, State, Status
 
-MUTE_GLYPHS = {MuteKind.ACKNOWLEDGED: "✓", MuteKind.SILENCED: "~", MuteKind.MAINTENANCE: "‖", MuteKind.ASLEEP: "z"}
+MUTE_GLYPHS = {
+    MuteKind.ACKNOWLEDGED: "✓",
+    MuteKind.SILENCED: "~",
+    MuteKind.MAINTENANCE: "‖",
+    MuteKind.ASLEEP: "z",
+    MuteKind.REBOOTING: "~",
+}
 GRADE_ROLES: Mapping[str, str] = {"A": "ok", "B": "ok", "C": "warning", "D": "critical", "F": "critical"}
 STATE_ROLES = {State.OK: "ok", State.WARNING: "warning", State.CRITICAL: "critical", State.UNKNOWN: "unknown"}
 
@@ -104,6 +110,8 @@ def display_state(status: Status) -> DisplayState:
     if layer is not None:
         if verdict.asleep:
             return DisplayState(StateKind.MAINTENANCE, "waking" if reach.up else "asleep", no_data=True)
+        if verdict.mute and verdict.mute.kind is MuteKind.REBOOTING:
+            return DisplayState(StateKind.MAINTENANCE, "rebooting", no_data=True)
         if verdict.maintenance:
             return DisplayState(StateKind.MAINTENANCE, f"off: {layer}", no_data=True)
         if verdict.blamed is not None:
