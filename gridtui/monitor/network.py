@@ -20,7 +20,7 @@ from ..errors import LockedError, StateError
 from ..model import Facts, Node
 from ..settings import state_folder
 from .health.mutes import get_location
-from .probes.facts import INTERFACES, parse_interfaces
+from .probes.facts import INTERFACES, parse_cards, parse_interfaces
 
 if TYPE_CHECKING:
     from ..ssh import Connection
@@ -57,8 +57,13 @@ def split_interfaces(lines: tuple[str, ...]) -> tuple[Interface, ...]:
 
 async def read_interfaces(connection: Connection) -> tuple[str, ...]:
     """Return the current value of `Facts.interfaces`. Raises SshError."""
+    return parse_interfaces(await read_listing(connection))
+
+
+async def read_listing(connection: Connection) -> bytes:
+    """Return the output of `INTERFACES`. Raises SshError."""
     command = f"exec /bin/sh -c 'PATH=$PATH:/usr/sbin:/sbin; {INTERFACES}'"
-    return parse_interfaces((await connection.run(command, timeout=20)).stdout)
+    return (await connection.run(command, timeout=20)).stdout
 
 
 def choose_addresses(nodes: Sequence[Node], interfaces: Sequence[Sequence[Interface]]) -> list[Interface]:
@@ -97,6 +102,8 @@ class Machine:
     """When a connection to other nodes failed."""
     woken: str = ""
     """Identifies the period of uptime that the dispatcher has started."""
+    cards: str = ""
+    """The result of `parse_cards`."""
 
     def cannot_reach(self, name: str) -> bool:
         return abs(time.time() - self.blocked.get(name, -math.inf)) < BLOCKED_FOR
@@ -148,6 +155,7 @@ class MachineStore:
                 node,
                 {
                     "interfaces": _hide_addresses(node, facts.interfaces),
+                    "cards": facts.extra.get("network.cards", ""),
                     "cpus": facts.cpus,
                     "memory": facts.memory,
                     "gpus": len(facts.gpus),
@@ -162,10 +170,13 @@ class MachineStore:
             if any(getattr(self.get(node), name) != value for name, value in values.items())
         )
 
-    def remember_interfaces(self, node: Node, lines: tuple[str, ...]) -> None:
-        """Blocks."""
-        if (lines := _hide_addresses(node, lines)) != self.refresh().get(node).interfaces:
-            self.update([(node, {"interfaces": lines})])
+    def remember_interfaces(self, node: Node, listing: bytes) -> Machine:
+        """Store and return what the result of `read_listing` says. Blocks."""
+        lines, cards = _hide_addresses(node, parse_interfaces(listing)), parse_cards(listing)
+        known = self.refresh().get(node)
+        if (lines, cards) != (known.interfaces, known.cards):
+            self.update([(node, {"interfaces": lines, "cards": cards})])
+        return Machine(lines, cards=cards)
 
 
 def _hide_addresses(node: Node, lines: tuple[str, ...]) -> tuple[str, ...]:
@@ -199,6 +210,7 @@ def _decode(entry: Mapping[str, Any]) -> Machine:
             {name: float(value) for name, value in entry.get("latency", {}).items()},
             {name: float(value) for name, value in entry.get("blocked", {}).items()},
             str(entry.get("woken", "")),
+            str(entry.get("cards", "")),
         )
     except (TypeError, ValueError, AttributeError, OverflowError):
         return _UNKNOWN

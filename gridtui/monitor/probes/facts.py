@@ -71,7 +71,10 @@ _CAPABILITY_NAMES: Mapping[str, str] = MappingProxyType(
     {"systemctl": "", "qemu-system-x86_64": "qemu", "apt-get": "apt", "wg": "wireguard", "tpm2_quote": "tpm2-tools"}
 )
 
-INTERFACES = 'echo "login $SSH_CONNECTION"; ip -o addr; set +f; grep -s . /dev/null /sys/class/net/*/address; set -f'
+INTERFACES = (
+    'echo "login $SSH_CONNECTION"; ip -o addr; set +f; echo /sys/class/net/*/device /sys/class/net/*/lower_*; '
+    "grep -s . /dev/null /sys/class/net/*/address /sys/class/net/*/bonding_slave/perm_hwaddr; set -f"
+)
 
 _SECTION = "@gridtui-facts"
 
@@ -149,6 +152,7 @@ def parse_facts(node: str, text: bytes, now: float) -> Facts:
         for name, value in (
             ("container", first("container", 32)),
             ("confidential", next((f"{kind} (unverified)" for kind in ("sev-snp", "tdx") if kind in capabilities), "")),
+            ("network.cards", parse_cards(parts.get("net", b""))),
             ("product.version", drop_placeholder(dmi.get("product_version", ""))),
         )
         if value
@@ -192,6 +196,27 @@ def parse_interfaces(text: bytes) -> tuple[str, ...]:
     found.sort(key=lambda entry: entry[1] != login)
     entries = (f"{name} {macs.get(name, '-')} {ip}{prefix.removesuffix(' peer')}" for name, ip, prefix in found[:32])
     return tuple(entries) or ((f"- - {login}",) if login else ())
+
+
+def parse_cards(text: bytes) -> str:
+    """Find the cards below each bridge, bond or VLAN in the output of `INTERFACES`, as words `INTERFACE,CARD,MAC`.
+
+    A card in a bond has two addresses: the bond's, and its own, to which it returns when the node is off.
+    """
+    listing, path = text[:FACTS_LIMIT].decode("ascii", "replace"), r"/sys/class/net/([\w.-]{1,15})/"
+    hardware = set(re.findall(path + "device", listing))
+    links = [link for link in re.findall(path + r"lower_([\w.-]{1,15})", listing) if link[0] not in hardware]
+    # In a container, a card has no device.
+    hardware |= {lower for _, lower in links if re.fullmatch(r"eth\d+", lower)}
+    macs = sorted(set(re.findall(path + r"[\w/]{1,32}:((?:[0-9a-f]{2}:){5}[0-9a-f]{2})$", listing, re.M)))
+    words = []
+    for name in dict.fromkeys(line.split()[0] for line in parse_interfaces(text)):
+        level, cards = {name}, set()
+        for _ in range(8):  # the kernel's limit of nesting
+            level = {lower for upper, lower in links if upper in level}
+            cards |= level & hardware
+        words += [f"{name},{card},{mac}" for card, mac in macs if card in cards][:16]
+    return " ".join(words)
 
 
 def _sections(text: bytes) -> dict[str, bytes]:

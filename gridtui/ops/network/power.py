@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import signal
 import socket
 from collections.abc import Collection, Mapping, Sequence
@@ -19,7 +20,7 @@ from ... import ping
 from ..._base.cancellation import time_limit
 from ...errors import GridtuiError, LoginError, SshError
 from ...model import MuteKind, Node, clean, duration
-from ...monitor.network import Interface, MachineStore, read_interfaces, split_interfaces
+from ...monitor.network import Interface, Machine, MachineStore, read_listing, split_interfaces
 from ...ssh import Pool, portable
 from ..audit import AuditRecord, AuditTrail
 
@@ -31,6 +32,7 @@ TIMEOUT = 300.0
 """Seconds for a node to wake or to go down."""
 RESEND_AFTER = 10.0
 _MAX_ASKED, _MAX_RELAYS, _MAX_REASONS = 32, 3, 5
+_GUEST_NETWORK = re.compile("docker|br-[0-9a-f]{12}|virbr|podman|cni|lxc|lxd|incus|veth")
 
 
 class PowerFleet(Protocol):
@@ -64,7 +66,7 @@ class PowerSwitch:
         try:
             if await self._answers(node):
                 return PowerResult(node.name, True, "already awake")
-            cards = [] if node.wake_command else _list_cards(self.machines.refresh().get(node).interfaces)
+            cards = [] if node.wake_command else _list_cards(self.machines.refresh().get(node))
             senders = [] if node.wake_command else await self._find_senders(node, cards, ())
             names = ", ".join(sender.name if sender else "this machine" for sender in senders)
             how = f"Wake-on-LAN from {names}" if senders else "gridtui_wake_command"
@@ -111,11 +113,11 @@ class PowerSwitch:
                 if any(mute.kind is MuteKind.ASLEEP and mute.node == node.name for mute in self._fleet.alerts.mutes()):
                     return PowerResult(node.name, True, "already asleep")
                 raise
-            lines = await self._learn(node)
+            machine = await self._learn(node)
             note = ""
             if not force:
                 note = await self._require_unused(node, state)
-                await self._require_wakeable(node, state, lines, others)
+                await self._require_wakeable(node, state, machine, others)
             verb = "poweroff" if off or b"suspends" not in state else "suspend"
             how = "gridtui_sleep_command" if node.sleep_command else f"systemctl {verb}"
             if self._dry_run:
@@ -145,12 +147,15 @@ class PowerSwitch:
         return note
 
     async def _require_wakeable(
-        self, node: Node, state: Sequence[bytes], interfaces: tuple[str, ...], others: Collection[str]
+        self, node: Node, state: Sequence[bytes], machine: Machine, others: Collection[str]
     ) -> None:
         if not node.wake_command:
-            cards = _list_cards(interfaces)
+            cards = _list_cards(machine)
             if cards and all(f"deaf {card.name}".encode() in state for card in cards):
-                hint = f"fix: sudo ethtool -s {cards[0].name} wol g, and enable it in the firmware"
+                hint = (
+                    f"fix: enable it in the firmware, and run `sudo ethtool -s {cards[0].name} wol g`; to keep it after a boot, "
+                    "set ethernet.wake-on-lan to magic in NetworkManager, or WakeOnLan=magic in the card's systemd.link file"
+                )
                 raise GridtuiError("Wake-on-LAN is off", hint=hint)
             await self._find_senders(node, cards, others)
 
@@ -175,7 +180,7 @@ class PowerSwitch:
             raise
 
     async def read_period(self, node: Node) -> str:
-        """Return a text that changes with each boot and each suspend, and ends with the number of suspends. Raises SshError."""
+        """Return a text that changes with each boot and each suspend, and ends with the number of suspends or `unknown`. Raises SshError."""
         return clean((await self._run(node, "period")).stdout.strip(), 100)
 
     async def _answers(self, node: Node) -> bool:
@@ -203,8 +208,8 @@ class PowerSwitch:
         sources = ((card, ping.find_source_address(card.ip)) for card in cards)
         is_near = any(source and ip_address(source) in card.address.network for card, source in sources)
 
-        def is_neighbour(lines: tuple[str, ...]) -> bool:
-            return any(own.address.network in networks for own in _list_cards(lines))
+        def is_neighbour(machine: Machine) -> bool:
+            return any(own.address.network in networks for own in _list_cards(machine))
 
         async def ask(other: Node) -> bool:
             with contextlib.suppress(SshError):
@@ -212,14 +217,14 @@ class PowerSwitch:
             return False
 
         asleep = {mute.node for mute in self._fleet.alerts.mutes() if mute.kind is MuteKind.ASLEEP}
-        known = {other.name: self.machines.get(other).interfaces for other in self._fleet.nodes.values()}
+        known = {other.name: self.machines.get(other) for other in self._fleet.nodes.values()}
         asked = [
             other
             for other in self._fleet.nodes.values()
             if other.name != node.name and other.name not in others and not (other.ping_only or other.local)
-            if is_neighbour(known[other.name]) or not (known[other.name] or is_near)
+            if is_neighbour(known[other.name]) or not (known[other.name].interfaces or is_near)
         ]
-        asked.sort(key=lambda other: (other.name in asleep, not known[other.name]))
+        asked.sort(key=lambda other: (other.name in asleep, not known[other.name].interfaces))
         asked = [other for other in asked if other.name not in asleep][:1] if is_near else asked[:_MAX_ASKED]
         answers = await asyncio.gather(*map(ask, asked))
         relays = [other for other, answer in zip(asked, answers, strict=True) if answer][:_MAX_RELAYS]
@@ -244,10 +249,9 @@ class PowerSwitch:
             return f"{sender.name if sender else 'this machine'} cannot send: {error}"
         return ""
 
-    async def _learn(self, node: Node) -> tuple[str, ...]:
-        lines = await read_interfaces(await self._pool.connect(node))
-        await asyncio.to_thread(self.machines.remember_interfaces, node, lines)
-        return lines
+    async def _learn(self, node: Node) -> Machine:
+        listing = await read_listing(await self._pool.connect(node))
+        return await asyncio.to_thread(self.machines.remember_interfaces, node, listing)
 
     async def _run(self, node: Node, *arguments: str, timeout: float = 40) -> Completed:
         connection = await self._pool.connect(node)
@@ -266,11 +270,15 @@ def _read_script() -> str:
     return Path(__file__).with_name("power.sh").read_text("utf-8")
 
 
-def _list_cards(lines: tuple[str, ...]) -> list[Interface]:
-    """Return the interfaces that may receive a magic packet, without the bridges of containers and guests."""
-    guests = ("docker", "br-", "virbr", "podman", "cni", "lxc", "lxd", "incus", "veth")
-    usable = (own for own in split_interfaces(lines) if own.mac and own.address.version == 4)
-    return [own for own in usable if own.address.network.prefixlen < 31 and not own.name.startswith(guests)][:8]
+def _list_cards(machine: Machine) -> list[Interface]:
+    """Return the cards that may receive a magic packet, each with the address of the bridge, bond or VLAN above it, if any."""
+    stacked = re.findall(r"(\S+),(\S+),(\S+)", machine.cards)
+    cards = []
+    for own in split_interfaces(machine.interfaces):
+        if own.mac and own.address.version == 4 and own.address.network.prefixlen < 31:
+            below = [Interface(card, mac, own.address) for upper, card, mac in stacked if upper == own.name]
+            cards += below if below or _GUEST_NETWORK.match(own.name) else [own]
+    return cards[:32]
 
 
 async def _run_command(node: Node, variable: str, command: str) -> None:

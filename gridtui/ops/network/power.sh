@@ -26,7 +26,7 @@ inspect() {
 } 2>/dev/null
 
 case $1 in
-    period) echo "$(cat /proc/sys/kernel/random/boot_id):$(sed 's/.*) //' /proc/1/stat | cut -d ' ' -f 20):$(cat /sys/power/suspend_stats/success || echo 0)" ;;
+    period) echo "$(cat /proc/sys/kernel/random/boot_id):$(sed 's/.*) //' /proc/1/stat | cut -d ' ' -f 20):$(cat /sys/power/suspend_stats/success || echo unknown)" ;;
     inspect) inspect ;;
     sleep) systemctl --no-ask-password "$2" 2>/dev/null || if [ "$(id -u)" = 0 ]; then systemctl "$2"; else sudo -n systemctl "$2"; fi ;;
     send)
