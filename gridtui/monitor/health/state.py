@@ -100,7 +100,7 @@ class HealthState:
             "seen": self.seen,
             "state": verdict.state.name,
             "since": verdict.since,
-            "layer": verdict.layer,
+            "layer": verdict.layer.value if verdict.layer else None,
             "flapping": verdict.flapping,
             "maintenance": verdict.maintenance,
             "blamed": verdict.blamed,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import json
+import marshal
 from typing import Any
 
 import pytest
@@ -33,6 +34,10 @@ def test_it_is_read_back() -> None:
     memory = unhealthy()
     assert memory.verdict.state is State.CRITICAL and memory.levels["disk"].state is State.CRITICAL
     assert HealthState.from_json("n1", json.loads(json.dumps(memory.to_json()))) == memory
+
+
+def test_the_background_monitor_can_send_it() -> None:
+    assert marshal.dumps(unhealthy().to_json())
 
 
 def test_a_node_takes_about_a_thousand_bytes() -> None:
