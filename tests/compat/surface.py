@@ -10,8 +10,10 @@ from enum import EnumType
 
 import click
 
+from gridtui._base import compat
+
 PACKAGES = (
-    *("errors", "events", "exec", "exec.lines", "fleet", "jobs"),
+    *("", "errors", "events", "exec", "exec.lines", "fleet", "jobs"),
     *("model", "ping", "playbooks", "provision", "push", "settings"),
     *("sync", "executor", "logs", "forwards", "attestation", "audit", "jobs.spec", "jobs.engines.protocol"),
 )
@@ -31,7 +33,7 @@ def find(name):
         return {}, importlib.import_module("gridtui.cli.schemas").build_schema(" ".join(path))
     if kind == "tool":
         return importlib.import_module("gridtui.mcp.server").TOOLS[path[0]].describe_schemas()
-    depth = max(depth for depth in (1, 2, 3) if ".".join(path[:depth]) in PACKAGES and depth <= len(path))
+    depth = max(depth for depth in (0, 1, 2, 3) if ".".join(path[:depth]) in PACKAGES and depth <= len(path))
     found = importlib.import_module(".".join(["gridtui", *path[:depth]]))
     for word in path[depth:]:
         fields = getattr(found, "__dataclass_fields__", {})
@@ -82,28 +84,30 @@ def _fields(schema, definitions, path=""):
 
 def names():
     """All public names of today."""
+    moved = dict(pair.split("=") for pair in compat.MOVED.split())
     for package in PACKAGES:
-        module = importlib.import_module(f"gridtui.{package}")
+        home = f"gridtui.{moved.get(package, package)}".rstrip(".")
+        module, prefix = importlib.import_module(home), f"python {package}." if package else "python "
         for name in getattr(module, "__all__", None) or dir(module):
             thing = getattr(module, name, None)
-            if name.startswith("_") or not f"{getattr(thing, '__module__', '')}.".startswith(f"gridtui.{package}."):
+            if name.startswith("_") or not f"{getattr(thing, '__module__', '')}.".startswith(f"{home}."):
                 continue
-            yield f"python {package}.{name}"
+            yield prefix + name
             if inspect.isclass(thing):
                 ours = [vars(base) for base in thing.__mro__ if base.__module__.startswith("gridtui.")]
                 members = {*getattr(thing, "__dataclass_fields__", ())}.union(*ours)
-                yield from (f"python {package}.{name}.{member}" for member in members if not member.startswith("_"))
-    yield from _commands("command", find("command"))
+                yield from (f"{prefix}{name}.{member}" for member in members if not member.startswith("_"))
+    yield from list_commands("command", find("command"))
     yield from (f"action {name}" for name in importlib.import_module("gridtui.tui.actions").BY_NAME)
     yield from (f"json {name}" for name in importlib.import_module("gridtui.cli.schemas").list_commands())
     yield from (f"tool {name}" for name in importlib.import_module("gridtui.mcp.server").TOOLS)
 
 
-def _commands(name, command):
+def list_commands(name, command):
     yield name
     if isinstance(command, click.Group):
         for part in command.list_commands(click.Context(command)):
-            yield from _commands(f"{name} {part}", find(f"{name} {part}"))
+            yield from list_commands(f"{name} {part}", find(f"{name} {part}"))
 
 
 if __name__ == "__main__":
