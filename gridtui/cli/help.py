@@ -71,7 +71,7 @@ def write_options(ctx: click.Context, formatter: click.HelpFormatter, hidden: fr
     groups = {} if len(options) < _LONG else _JOB_GROUPS if "--cpus" in flags else _GROUPS
     titles = {f"--{name}": title for title, names in groups.items() for name in names.split()}
     if "--grep" in flags:
-        del titles["--exclude"]  # of lines, not of files
+        titles.pop("--exclude", None)  # of lines, not of files
     sections: dict[str, list[tuple[str, str]]] = {title: [] for title in ("Options", *groups)}
     for option in options:
         if record := option.get_help_record(ctx):

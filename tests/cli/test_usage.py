@@ -7,10 +7,13 @@ import os
 import signal
 
 import pytest
+from click.testing import CliRunner
 
 from gridtui.cli.base import exit_on_signal, run
+from gridtui.cli.main import cli
 from gridtui.errors import StateError
 
+from ..compat.surface import list_commands
 from ..program import Done, Program
 
 INVENTORY = "web:\n  hosts:\n    web[1:3]:\n      ansible_host: 127.0.0.1\n"
@@ -136,6 +139,13 @@ def test_evidence_and_traceback_only_when_asked_for(program: Program) -> None:
     assert len(program.run("-i", path, "facts").stderr.splitlines()) == 1
     assert "Traceback" not in program.run("-v", "-i", path, "facts").stderr
     assert "Traceback" in program.run("facts", "-vv", "-i", path).stderr
+
+
+def test_every_command_has_help() -> None:
+    for name in list_commands("command", cli):
+        path = ["gridtui", *name.split()[1:]]
+        result = CliRunner().invoke(cli, [*path[1:], "--help"], prog_name=path[0])
+        assert result.exit_code == 0 and result.output.startswith(f"Usage: {' '.join(path)} "), (name, result)
 
 
 def test_help_and_version(program: Program) -> None:
