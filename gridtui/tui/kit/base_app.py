@@ -229,6 +229,11 @@ class BaseApp(App[int]):
 
     async def _deliver(self, event: Event) -> None:
         await self._wait_for_mount()
+        if isinstance(event, MouseDown):
+            # A removed widget, such as a clicked toast, stays in the layout until the next frame. Textual fails to select its text.
+            widget, _ = self.screen.get_widget_and_offset_at(event.x, event.y)
+            if widget is not None and not widget.is_attached:
+                return
         target = self.focused or self.screen
         if isinstance(target, Input):
             if isinstance(event, Key) and event.key == "ctrl+c" and target.value and not self.is_busy:
