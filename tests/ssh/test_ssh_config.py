@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import tempfile
 from pathlib import Path
@@ -15,6 +16,7 @@ from gridtui.errors import ResolveError
 from gridtui.model import Node
 from gridtui.settings import SshSettings
 from gridtui.ssh import config as ssh_config
+from gridtui.ssh.config.query import query_options
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user")]
 
@@ -143,3 +145,15 @@ def test_a_python_without_memfd_create(tmp_path, monkeypatch):
     monkeypatch.delattr("os.memfd_create", raising=False)
     (tmp_path / "config").write_text("Match all\n  Port 7\n")
     assert ssh_config.options(Node("a", "a"), SshSettings(config=str(tmp_path / "config")))["port"] == ("7",)
+
+
+def test_keywords_in_any_case_and_missing_ones(tmp_path, monkeypatch):
+    fake, real = tmp_path / "ssh", shutil.which("ssh")
+    expected = query_options("a", ["-F", "none", "-l", "Alice"])
+    fake.touch(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    fake.write_text(f"#!/bin/sh\n{real} \"$@\" | awk '{{ $1 = toupper($1); print }}'")
+    assert query_options("a", ["-F", "none", "-l", "Alice"]) == expected
+    fake.write_text(f'#!/bin/sh\n{real} "$@" | grep -v ^port')
+    with pytest.raises(ResolveError, match="`ssh -G` did not print port"):
+        query_options("a", ["-F", "none"])

@@ -45,6 +45,7 @@ _MAX_CONCURRENT = 8
 _threads = ThreadPoolExecutor(128, "ssh_config")
 """A separate executor, because `Match exec` commands would block asyncio's."""
 _slots = threading.BoundedSemaphore(_MAX_CONCURRENT)
+_ALWAYS_PRINTED = ("hostname", "user", "port")
 _RENAMED = {"pubkeyacceptedkeytypes": "pubkeyacceptedalgorithms"}
 """Keywords printed by OpenSSH before 8.5."""
 _FILE = "ssh-config.jsonl"
@@ -176,9 +177,7 @@ def query_options(
     """Return `hostname`, `user`, `port` and all non-default options from `ssh -G`. `text` is its input. Raises ResolveError."""
     defaults = _defaults()
     found = _run([*arguments, "--", host], stop, text)
-    return {
-        key: value for key, value in found.items() if value != defaults.get(key) or key in ("hostname", "user", "port")
-    }
+    return {key: value for key, value in found.items() if value != defaults.get(key) or key in _ALWAYS_PRINTED}
 
 
 def query_control_path(node: Node, settings: SshSettings, template: str = "") -> str:
@@ -252,9 +251,14 @@ def _run(
     found: dict[str, tuple[str, ...]] = {}
     for line in output.decode("utf-8", "surrogateescape").split("\n"):
         key, _, value = line.partition(" ")
+        key = _RENAMED.get(key.lower(), key.lower())
         if key and key not in dropped:
-            key = _RENAMED.get(key.lower(), key.lower())
             found[key] = (*found.get(key, ()), value)
+    if missing := [key for key in _ALWAYS_PRINTED if key not in found]:
+        raise ResolveError(
+            f"cannot read ssh_config: `ssh -G` did not print {', '.join(missing)}",
+            hint="check that `ssh -V` names OpenSSH",
+        )
     return found
 
 
