@@ -88,3 +88,8 @@ def test_invalid_values(name: str, value: str) -> None:
 def test_a_run_from_the_console_needs_a_known_administrator() -> None:
     assert plan({"login": ""})["error"].endswith("fix: -e firewall_controllers=NETWORK")
     assert plan({"login": "", "file": rules("10.0.0.7")})["controllers"] == ["10.0.0.7"]
+
+
+def test_ports_that_sshd_does_not_print_must_be_named() -> None:
+    assert plan({"ports": "unknown"})["error"].endswith("fix: -e firewall_ssh_ports=PORT")
+    assert plan({"ports": "unknown"}, ssh_ports=[2222])["ports"] == [22, 2222]

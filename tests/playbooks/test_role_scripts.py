@@ -32,7 +32,7 @@ class FakeNode:
     def program(self, name: str, script: str) -> None:
         self.file(f"bin/{name}", f"#!/bin/sh\n{script}").chmod(0o755)
 
-    def run(self, script: str, *words: str, status: int = 0, **variables: str) -> str:
+    def run(self, script: str, *words: str, status: int = 0, stdin: str = "", **variables: str) -> str:
         text = "".join((ROLES / name.replace("/", "/files/")).read_text() for name in script.split())
         text = re.sub(r"(?m)^PATH=.*", "", text)
         text = re.sub(
@@ -41,7 +41,9 @@ class FakeNode:
             text,
         )
         env = {"PATH": f"{self.root}/bin", **variables}
-        done = subprocess.run(["sh", "-c", text, script, *words], env=env, capture_output=True, text=True, check=False)
+        done = subprocess.run(
+            ["sh", "-c", text, script, *words], input=stdin, env=env, capture_output=True, text=True, check=False
+        )
         assert done.returncode == status, done.stderr
         return (done.stderr if status else done.stdout).replace(str(self.root), "")
 
@@ -153,3 +155,39 @@ def test_undo_refuses_a_user_with_running_work(node: FakeNode) -> None:
     node.program("sleep", "")
     node.program("ps", "echo Ss 7 systemd; echo R 9 povray")
     assert "nothing was changed: it runs povray (9);" in node.run("base/base.sh", "undo", "0", "grid", status=1)
+
+
+def install_sshd(node: FakeNode, without: str = "nothing") -> None:
+    """An sshd that prints what OpenSSH 10.6 printed for `sshd -T -o PermitRootLogin=no -o AllowUsers=Alice`."""
+    node.file("etc/ssh/sshd_config")
+    node.program("sshd", f"grep -v '^{without} ' '{Path(__file__).with_name('sshd-10.6.txt')}'")
+
+
+def plan_ssh(node: FakeNode) -> list[str]:
+    wanted = "root\npick Ciphers aes256-ctr,unknown\n"
+    return re.split("[\0\n]", node.run("ssh/daemon.sh ssh/plan.sh", "present", "ssh-login", stdin=wanted))
+
+
+def test_sshd_keywords_in_mixed_case(node: FakeNode) -> None:
+    install_sshd(node)
+    note = "logins are already restricted (allowusers Alice): AllowGroups is not set"
+    assert {"PermitRootLogin no", "Ciphers aes256-ctr", note} <= set(plan_ssh(node))
+
+
+@pytest.mark.parametrize("keyword", ["PermitRootLogin", "ListenAddress"])
+def test_ssh_stops_if_sshd_omits_a_keyword(node: FakeNode, keyword: str) -> None:
+    install_sshd(node, without=keyword)
+    _, kind, reason, *_ = plan_ssh(node)
+    assert kind == "refused" and f"did not print {keyword.lower()}" in reason
+
+
+@pytest.mark.parametrize(("without", "ports"), [("nothing", "22"), ("ListenAddress", "unknown")])
+def test_the_firewall_reads_the_configured_ports(node: FakeNode, without: str, ports: str) -> None:
+    install_sshd(node, without)
+    assert f"== ports\n{ports}\n==" in node.run("firewall/firewall.sh", "look", "gridtui")
+
+
+def test_known_host_keys_with_keywords_in_mixed_case(node: FakeNode) -> None:
+    node.program("ssh", "echo HostKeyAlias Web; echo UserKnownHostsFile Hosts; echo HostKeyAlgorithms ssh-ed25519")
+    node.program("ssh-keygen", '[ "$*" = "-F Web -f Hosts" ] && echo Web ssh-ed25519 KEY')
+    assert node.run("ssh/known.sh", "web") == "known KEY\n"

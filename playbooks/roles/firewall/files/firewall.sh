@@ -58,7 +58,7 @@ others() {
     [ -e $RULES ] || tables "$1" | sed -n 's/^closed //p'
 } 2>/dev/null
 
-# The ports that sshd listens on now, and those that it will listen on after a reboot.
+# The ports that sshd listens on now, and those that it will listen on after a reboot; `unknown` if its settings lack them.
 ports() {
     {
         # Sessions ("sshd: USER") listen too, for forwarded ports.
@@ -67,14 +67,14 @@ ports() {
         done
         options=$(sed -nE 's/^(SSHD_OPTS|OPTIONS)=//p' /etc/default/ssh /etc/sysconfig/sshd /etc/sysconfig/ssh | tr -d "\"'")
         # shellcheck disable=SC2086 # several options
-        { sshd -T $options || sshd -T; } | awk '$1 == "listenaddress" { print $2 }'
+        { sshd -T $options || sshd -T; } | awk 'tolower($1) == "listenaddress" { print $2; found = 1 } END { if (NR && !found) print "unknown" }'
         for socket in ssh.socket sshd.socket; do
             systemctl -q is-active $socket || systemctl -q is-enabled $socket || continue
             systemctl show -p Listen $socket | sed -n 's/^Listen=\(.*\) (Stream)$/\1/p'
             # systemd may not have read these files yet.
             sed -n 's/^ *ListenStream *= *//p' /etc/systemd/system/$socket /etc/systemd/system/$socket.d/*.conf
         done
-    } 2>/dev/null | sed -n 's/^\(.*:\)\{0,1\}\([0-9][0-9]*\) *$/\2/p' | sort -nu
+    } 2>/dev/null | sed -n '/^unknown$/p; s/^\(.*:\)\{0,1\}\([0-9][0-9]*\) *$/\2/p' | sort -nu
 }
 
 mesh_interface() { sed -n 's/^INTERFACE=\("[A-Za-z0-9_-]*"\)$/\1/p' $MESH/settings 2>/dev/null; }

@@ -182,6 +182,10 @@ def validate(settings: Mapping[str, Any], node: Mapping[str, str]) -> None:
     if node["others"] and not settings["beside"]:
         other = re.sub(r"[^\w -]", "?", node["others"].splitlines()[0][:100])
         raise InvalidFirewall(f"{other} is active here: disable it, or use both with the variable firewall_beside=true")
+    if "unknown" in node["ports"] and not split_list(settings["ssh_ports"]):
+        raise InvalidFirewall(
+            "cannot find sshd's ports: sshd -T did not print listenaddress; fix: -e firewall_ssh_ports=PORT"
+        )
     if old := re.match(r"0\.[0-8]\b[.0-9]*", node["version"]):
         raise InvalidFirewall(f"nft {old[0]} is too old: 0.9.0 is needed")
 

@@ -61,7 +61,11 @@ service_arguments() {
 }
 
 # settings FILE [ARGUMENTS]: sshd's effective settings. xargs splits quoted arguments as systemd does.
-settings() { printf '%s\n' "${2-} -T -f $1" | xargs "$(command -v sshd)" 2>/dev/null; }
+# Keywords come out in lower case: from OpenSSH 10.4, sshd prints them in mixed case. Fails if sshd prints nothing.
+settings() {
+    printf '%s\n' "${2-} -T -f $1" | xargs "$(command -v sshd)" 2>/dev/null |
+        awk '{ print tolower($1) substr($0, length($1) + 1) } END { exit !NR }'
+}
 
 # -- where sshd listens
 

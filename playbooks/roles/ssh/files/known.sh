@@ -1,7 +1,7 @@
 # Print the keys that this controller trusts for a node, as lines for plan.sh: known SSH_ARGUMENT... Connects to nothing.
 set -uf
 config=$(ssh -G "$@" 2>/dev/null </dev/null) || exit 0
-option() { printf '%s\n' "$config" | sed -n "s/^$1 //p"; }
+option() { printf '%s\n' "$config" | grep -i "^$1 " | cut -d' ' -f2-; }
 
 entries() {
     for file in $(option userknownhostsfile) $(option globalknownhostsfile); do

@@ -263,9 +263,21 @@ want_cert() {
 
 # -- the plan
 
+# Every sshd prints these keywords. Without one, the plan would take the administrator's choice for a default.
+# shellcheck disable=SC3043 # dash, bash and busybox have `local`
+require_keywords() {
+    local keyword
+    for keyword in listenaddress hostkey pidfile permitrootlogin pubkeyauthentication passwordauthentication permitemptypasswords \
+        x11forwarding logingracetime maxsessions maxstartups clientaliveinterval clientalivecountmax loglevel \
+        kexalgorithms ciphers macs hostkeyalgorithms 'pubkeyaccepted(algorithms|keytypes)'; do
+        grep -qE "^$keyword " "$temp/before/all" || refuse "cannot read sshd's settings, so nothing was changed: sshd -T did not print $keyword"
+    done
+}
+
 want() {
     is_valid "$temp/before/sshd_config" || refuse "sshd's configuration is already invalid, so nothing was changed: $(config_error "$temp/before/sshd_config")"
     [ -s "$temp/before/all" ] || refuse "sshd rejects the arguments of its service: $arguments; see systemctl cat $service"
+    require_keywords
     settings /dev/null >"$temp/default"
     root='' ecdsa=''
     : >"$temp/known"
