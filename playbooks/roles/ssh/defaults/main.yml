@@ -46,16 +46,20 @@ ssh_signatures:
   - ecdsa-sha2-nistp384-cert-v01@openssh.com
   - ecdsa-sha2-nistp521-cert-v01@openssh.com
   - sk-ecdsa-sha2-nistp256-cert-v01@openssh.com
+  - webauthn-sk-ecdsa-sha2-nistp256-cert-v01@openssh.com
   - rsa-sha2-512-cert-v01@openssh.com
   - rsa-sha2-256-cert-v01@openssh.com
+  - ssh-mldsa44-ed25519-cert
   - ssh-ed25519
   - sk-ssh-ed25519@openssh.com
   - ecdsa-sha2-nistp256
   - ecdsa-sha2-nistp384
   - ecdsa-sha2-nistp521
   - sk-ecdsa-sha2-nistp256@openssh.com
+  - webauthn-sk-ecdsa-sha2-nistp256@openssh.com
   - rsa-sha2-512
   - rsa-sha2-256
+  - ssh-mldsa44-ed25519
 ssh_ca_key: ""
 ssh_ca_names: []
 ssh_ca_days: 365
