@@ -12,7 +12,8 @@
     record_files: >-
       {{ ['/etc/ssh/sshd_config.d'] + ssh_own_files
          + ([ssh_plan.socket_file | dirname, ssh_plan.socket_file] if ssh_plan.socket_file | default('') else []) }}
-    record_groups: "{{ [ssh_group] | select | list }}"
+    # A missing group counts as a change, and none is created where logins are already restricted.
+    record_groups: "{{ [ssh_group] | select | list if ssh_plan.joins | default(true) else [] }}"
     record_looks: "{{ ssh_looks }}"
     record_sources: "{{ [(ssh_ca_key | regex_replace('[.]pub$', '') ~ '.pub') | expanduser | realpath] if ssh_ca_key else [] }}"
     # The old port or the ECDSA key is kept until something changes on the controller.
