@@ -141,6 +141,22 @@ NODE_13 = Recipe(
 DEBIAN = {12: NODE, 13: NODE_13}
 """The default recipe for each Debian release."""
 
+# New releases of systemd need cgroup v2. On a host with both versions, Docker mounts only v1.
+_CGROUP_V2 = """
+rm /sbin/init
+cat > /sbin/init <<'INIT'
+#!/bin/sh
+[ -e /sys/fs/cgroup/cgroup.controllers ] || mount -t cgroup2 cgroup2 /sys/fs/cgroup
+exec /lib/systemd/systemd
+INIT
+chmod 755 /sbin/init
+"""
+
+NODE_TESTING = Recipe(
+    name="testing", base="testing", packages=(*_BASE.packages, *_ADDED), setup=_MACHINE + SETUP + _CGROUP_V2
+)
+"""Debian testing as it is when the image is built, for the newest OpenSSH."""
+
 ADMIN_PASSWORD, ROOT_PASSWORD = "installed-7Qm2-admin", "installed-9Xk4-root"
 """The login secret of bare nodes. Distinctive, so that tests can search for leaks."""
 
