@@ -210,7 +210,7 @@ class JobSettings:
     drain: float = 3600.0
     """Time for jobs to finish before a playbook reboots their node and requeues them."""
     grace: float = 10.0
-    """Time between SIGTERM and SIGKILL for a cancelled job."""
+    """Time between SIGTERM and SIGKILL for a cancelled job, and between Ctrl-C in `run` and SIGTERM."""
     fetches: int = 8
     """Concurrent output downloads in total."""
     keep: Days = 30
