@@ -18,7 +18,7 @@ from ...ssh import quote
 from ..model import Spec
 from ..staging import scanner, snapshots
 from ..staging.download import OutputLimits
-from ..staging.index import set_time
+from ..staging.index import format_time
 from ..staging.model import InputDirectory, InputFile
 from ..staging.outputs import place_outputs
 from ..staging.patterns import OutputPattern, build_find_arguments, parse_patterns
@@ -35,7 +35,8 @@ def pack_inputs(spec: Spec, stream: IO[bytes]) -> None:
             member = tarfile.TarInfo(f"./{entry.name}")
             member.mtime = int(time.time()) if spec.project else 0
             if isinstance(entry, InputFile):
-                set_time(member, entry)
+                if entry.mtime is not None:
+                    member.mtime, member.pax_headers = entry.mtime // 10**9, {"mtime": format_time(entry.mtime)}
                 member.mode, member.size = entry.mode, entry.size
                 _add_file(archive, member, sources[entry.digest], entry.digest)
                 continue

@@ -6,7 +6,7 @@ lays out 10,000 files with any names, without a process per file.
     need        one line per distinct object, for `sha256sum -c`
     twins       present if two files have the same content
     modes/0755  NUL-terminated names of the files with that mode
-    times.tar   for a project: an empty file with the modification time of each
+    times       for a project: `SECONDS.NANOSECONDS ./NAME` and NUL for each file
     tree/...    the job directory
 """
 
@@ -71,8 +71,7 @@ def pack_index(entries: Iterable[InputEntry]) -> bytes:
             needed[entry.digest] = None
             modes.setdefault(entry.mode, []).append(entry.name.encode("utf-8", "surrogateescape"))
             if entry.mtime is not None:
-                set_time(dated := tarfile.TarInfo(f"times/{entry.name}"), entry)
-                times += dated.tobuf(tarfile.PAX_FORMAT, "utf-8")
+                times += f"{format_time(entry.mtime)} ./{entry.name}\0".encode("utf-8", "surrogateescape")
             tree.append(_make_link(name, tarfile.LNKTYPE, f"o/{entry.digest}"))
         elif isinstance(entry, InputDirectory):
             tree.append(_make_directory(name, entry.mode))
@@ -86,7 +85,7 @@ def pack_index(entries: Iterable[InputEntry]) -> bytes:
         if files > len(needed):
             _add_file(archive, "twins", b"")
         if times:
-            _add_file(archive, "times.tar", bytes(times) + bytes(2 * tarfile.BLOCKSIZE))
+            _add_file(archive, "times", bytes(times))
         archive.addfile(_make_directory("modes", 0o700))
         for mode, names in sorted(modes.items()):
             # Relative to tree/. The ./ prevents a name from being read as an option.
@@ -100,11 +99,8 @@ def pack_index(entries: Iterable[InputEntry]) -> bytes:
     return gzip.compress(content, 6, mtime=0) if len(content) > _COMPRESS_ABOVE else content
 
 
-def set_time(member: tarfile.TarInfo, file: InputFile) -> None:
-    """Give a member the file's time, if known. Only the pax format stores the fraction of a second."""
-    if file.mtime is not None:
-        member.mtime, nanoseconds = divmod(file.mtime, 10**9)
-        member.pax_headers = {"mtime": f"{member.mtime}.{nanoseconds:09}"}
+def format_time(nanoseconds: int) -> str:
+    return f"{nanoseconds // 10**9}.{nanoseconds % 10**9:09}"
 
 
 def _add_file(archive: tarfile.TarFile, name: str, content: bytes) -> None:

@@ -75,6 +75,19 @@ def test_wrapper_prints_at_once_and_forwards_sigterm(shell, tmp_path):
     assert (log, report.exit, report.cause) == (b"saved\n", 9, Cause.CANCELLED)
 
 
+def test_a_project_keeps_its_times_and_what_it_writes_above_itself(shell, tmp_path):
+    (project := tmp_path / "project").mkdir()
+    (project / "source").touch()
+    os.utime(project / "source", (0, 1234567890))
+    spec = Spec("cp -p source ../report", project=str(project), inputs=(Input(str(project), "."),))
+    with (tmp_path / "inputs.tar").open("wb") as stream:
+        archives.pack_inputs(spec, stream)
+    assert finish(start(shell, tmp_path, spec), tmp_path)[1].files == 1
+    packed = subprocess.check_output([*shell, "-c", archives.build_pack_script([".*"])], cwd=tmp_path / "work")
+    archives.unpack_outputs(io.BytesIO(packed), [".*"], tmp_path / "into")
+    assert (tmp_path / "into/.gridtui-parent/report").stat().st_mtime == 1234567890
+
+
 def test_files_travel_in_and_out(shell, tmp_path):
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / ODD).write_text("text")

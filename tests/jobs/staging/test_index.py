@@ -191,3 +191,15 @@ def test_a_cache_without_hard_links(tmp_path: Path, shell: str) -> None:
         assert tree(work / "data") == tree(source)
     finally:
         shutil.rmtree(elsewhere)
+
+
+@pytest.mark.parametrize("shell", SHELLS)
+def test_a_project_keeps_its_modification_times(tmp_path, shell):
+    project, cache = hostile(tmp_path / "project"), Cache(tmp_path / "node", shell)
+    names = [path.relative_to(project) for path in project.rglob("*") if path.is_file() and not path.is_symlink()]
+    times = [10**18 + at * 10**9 + 5 * (shell != "busybox") for at in range(len(names))]
+    for name, mtime in zip(names, times, strict=True):
+        os.utime(project / name, ns=(0, mtime))
+    cache.hold(manifest := looked(Input(str(project), ".")))
+    status, _, work = cache.place(manifest)
+    assert status == 0 and [(work / name).stat().st_mtime_ns for name in names] == times
