@@ -159,6 +159,23 @@ def test_ctrl_c_reaches_python_in_each_sandbox(nodes, program, project, user, le
     assert running.wait().status == 130 and read(project) == {"code": code, "saved": "1"}
 
 
+def test_the_files_of_a_node_that_returns_late_survive_clean_and_can_be_fetched(nodes, program, project):
+    program.settings("[jobs]\nlost_after = 8\n")
+    running = start(
+        program, project, "--", "[ $GRIDTUI_ATTEMPT = 2 ] || { echo 1 >rows; echo on $GRIDTUI_NODE; sleep 600; }"
+    )
+    until(lambda: b"on node" in running.so_far(), timeout=60)
+    node = re.search(rb"on (node.)", running.so_far())[1].decode()
+    nodes.stop(node)
+    try:
+        assert "gridtui job fetch 1" in running.wait().stderr
+        assert program.run("job", "fetch", "1").status == 4
+    finally:
+        nodes.start(node)
+    assert program.run("clean", node).status == 1
+    assert program.run("job", "fetch", "1", cwd=project).status == 0 and read(project) == {"job-1/rows": "1\n"}
+
+
 def test_an_sbatch_script_gives_slurms_results(program, project):
     script = """#!/bin/bash
 #SBATCH --array=2-6:2%2 --cpus-per-task=2 --mem-per-cpu=100M

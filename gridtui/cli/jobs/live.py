@@ -80,7 +80,10 @@ async def follow_job(
                 stream.write(b"")
         details = jobs.show(id)
         if details.job.state not in ENDED or details.job.attempt > number:
-            why = next(attempt.why for attempt in details.attempts if attempt.key.attempt == number)
+            attempt = next(other for other in details.attempts if other.key.attempt == number)
+            why = attempt.why
+            if attempt.cause is None and attempt.engine == "ssh" and (details.spec.project or details.spec.checkpoints):
+                why += f"; what it wrote there is not delivered: gridtui job fetch {id}"
             note(_describe_retry(id, number, ", ".join((attempt.node, *attempt.peers)) or attempt.engine, why))
         number += 1
 

@@ -17,7 +17,7 @@ from ..._base.compat import install_aliases
 from ...errors import GridtuiError, SshError, StagingError
 from ...model import clean
 from ..dispatch.engine_set import EngineSet
-from ..model import Attempt, AttemptKey, JobId, UnfetchedFiles, with_absolute_paths
+from ..model import ENDED, Attempt, AttemptKey, JobId, Phase, UnfetchedFiles, with_absolute_paths
 from ..queue import Queue
 from ..staging import check_placeholders, expand_placeholders, parse_patterns
 from .logs import JobLogStore
@@ -89,7 +89,28 @@ class LeftoverFiles:
                         self._unreachable[attempt.engine, attempt.node] = error
                     return LeftoverResult(attempt.key, attempt.node, remaining=attempt.kept, error=error)
 
-        return await asyncio.gather(*(one(attempt) for attempt in find_leftovers(self._queue, ids) if attempt.kept))
+        stranded = (
+            self._ask_for_stranded(key, node)
+            for key, node in self._queue.engines.list_stranded().items()
+            if (key.id in ids or JobId(key.id.number) in ids) and self._queue.job(key.id).state in ENDED
+        )
+        errors = list(filter(None, await asyncio.gather(*stranded)))
+        return errors + await asyncio.gather(
+            *(one(attempt) for attempt in find_leftovers(self._queue, ids) if attempt.kept)
+        )
+
+    async def _ask_for_stranded(self, key: AttemptKey, node: str) -> LeftoverResult | None:
+        """Record the files of a lost attempt whose node no dispatcher has met again. Returns only a failure."""
+        engine = self._engines.get("ssh")
+        try:
+            reports = await engine.poll(node, [key])
+            if any(report.key == key and report.phase in (Phase.RUNNING, Phase.FROZEN) for report in reports):
+                raise StagingError(f"the lost attempt {key.attempt} still runs on {node}", hint="gridtui job dispatch")
+            await engine.keep(node, [key])
+            self._queue.set_remaining_files(key, await engine.files(node, key))
+        except GridtuiError as error:
+            return LeftoverResult(key, node, error=error)
+        return None
 
     async def _record_remaining(self, attempt: Attempt, remaining: UnfetchedFiles | None) -> None:
         """Record the remaining files, and remove the attempt from its node if there are none."""

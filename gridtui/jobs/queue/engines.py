@@ -8,7 +8,7 @@ from ..._base.store.database import Database
 from ...model import clean
 from ..model import AttemptKey
 from .queries import select_engines
-from .schema import name_peers
+from .schema import decode_spec, name_peers
 from .transaction import ACTIVE, element_of, job_id
 
 _KEY = "number = ? AND element = ? AND attempt = ?"
@@ -42,7 +42,20 @@ class EngineRecords:
             " FROM attempt a JOIN job USING (number, element), queue"
             " WHERE kept <> '' OR (lost AND state NOT IN ('succeeded', 'cancelled'))"
         )
-        return {AttemptKey(id, job_id(number, element), attempt): node for id, number, element, attempt, node in rows}
+        known = {AttemptKey(id, job_id(number, element), attempt): node for id, number, element, attempt, node in rows}
+        return known | self.list_stranded()
+
+    def list_stranded(self) -> dict[AttemptKey, str]:
+        """Return the lost attempts whose nodes may have files worth keeping (dispatch/salvage.py), but have named none."""
+        rows = self._database.rows(
+            "SELECT id, number, element, attempt, node, body FROM attempt JOIN spec USING (number), queue"
+            " WHERE attempt.engine = 'ssh' AND kept = '' AND (lost OR ended AND cause IS NULL AND exit IS NULL)"
+        )
+        return {
+            AttemptKey(id, job_id(number, element), attempt): node
+            for id, number, element, attempt, node, body in rows
+            if (spec := decode_spec(body)).project or spec.checkpoints
+        }
 
     def used(self, since: float = 0.0) -> list[str]:
         """Return the self-placing engines that got attempts after `since`, and may still have some."""
