@@ -144,6 +144,11 @@ def test_make_builds_what_it_would_build_here(start, project):
         assert (done.stdout.split(), done.stderr) == (edited, "")
 
 
+def test_a_link_to_a_directory_follows_the_job(start, project):
+    (project / "latest").symlink_to(".")
+    assert start("--", "mkdir 2; ln -sfn 2 latest").wait().stderr == "" and os.readlink(project / "latest") == "2"
+
+
 def test_a_change_that_keeps_size_and_time_comes_back(start, project):
     write(project, {"a": "old"})
     assert start("--", "cp -p a b; printf new >a; touch -r b a").wait().status == 0

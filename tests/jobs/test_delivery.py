@@ -3,7 +3,9 @@
 import json
 import os
 import random
+import sqlite3
 import time
+from contextlib import closing
 
 import pytest
 
@@ -75,10 +77,27 @@ async def test_the_advised_line_sends_the_file(project, names):
     assert f" {ASIDE}/," in note and list_sent(project) == {*names, ".gitignore", ".gridtuiignore"}
 
 
-async def test_a_database_is_set_aside_with_its_journal(project):
-    write(project, files := {"db.out": "pages", "db.out-wal": "rows"})
-    (await submit(project))({"db.out": "job"})
-    assert read(project / ASIDE) == files and not (project / "db.out-wal").exists()
+@pytest.mark.parametrize(
+    ("name", "is_written_meanwhile", "places"),
+    [
+        ("r.db", False, (f"{ASIDE}/r.db", "r.db")),
+        ("r.out", False, (f"{ASIDE}/r.out", "r.out")),
+        ("r.db", True, ("r.db", "r-1.db")),
+    ],
+)
+async def test_a_database_and_its_journal_stay_together(project, tmp_path, name, is_written_meanwhile, places):
+    def count(path, rows=0):
+        with closing(sqlite3.connect(path)) as database:
+            database.executescript("CREATE TABLE IF NOT EXISTS t (x);" + "INSERT INTO t VALUES (1);" * rows)
+            return database.execute("SELECT count(*) FROM t").fetchone()[0]
+
+    count(tmp_path / "job", 5)
+    with closing(sqlite3.connect(project / name)) as local:
+        local.executescript("PRAGMA journal_mode = wal; CREATE TABLE t (x); INSERT INTO t VALUES (1)")
+        deliver = await submit(project)
+        local.executescript("INSERT INTO t VALUES (1)" * is_written_meanwhile)
+        deliver({name: (tmp_path / "job").read_bytes()})
+    assert [count(project / place) for place in places] == [1 + is_written_meanwhile, 5]
 
 
 async def test_only_installed_files_belong_to_an_environment(project):

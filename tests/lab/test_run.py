@@ -176,6 +176,12 @@ def test_the_files_of_a_node_that_returns_late_survive_clean_and_can_be_fetched(
     assert program.run("job", "fetch", "1", cwd=project).status == 0 and read(project) == {"job-1/rows": "1\n"}
 
 
+def test_the_renamed_file_of_a_rank_destroys_none_of_that_name(program, project):
+    write(project, **{"r.rank1": "mine"})
+    assert "see r.rank1" in start(program, project, "--nodes", "2", "--", "echo $RANK >r").wait().stderr
+    assert read(project).items() >= {("r", "0\n"), ("r.rank1", "1\n"), (".gridtui/replaced/1/r.rank1", "mine")}
+
+
 def test_an_sbatch_script_gives_slurms_results(program, project):
     script = """#!/bin/bash
 #SBATCH --array=2-6:2%2 --cpus-per-task=2 --mem-per-cpu=100M

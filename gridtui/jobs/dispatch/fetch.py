@@ -241,9 +241,11 @@ class FetchStep:
         )
         emptied = []
         for rank in attempt.ranks[1:]:
-            fetched, is_all = await self._add_rank(rank, target, fetched)
+            fetched, is_all = await self._add_rank(rank, target, fetched, guard)
             emptied += [rank] * is_all
         notes = [_describe_incomplete(fetched)]
+        if guard.invented:
+            notes.append(f"ranks wrote different files of one name: see {format_names(sorted(guard.invented))}")
         if spec.project and not spec.into:
             checkpoint = None if has_succeeded else CheckpointStore(self._logs.checkpoints(key)).find_newest()
             merge = ProjectMerge(into, key, self._logs.delivered(key), guard)
@@ -264,7 +266,9 @@ class FetchStep:
             rank.keeps_files = False
         return fetched, counted, "; ".join(filter(None, notes))
 
-    async def _add_rank(self, rank: TrackedAttempt, into: Path, known: Sequence[str]) -> tuple[Sequence[str], bool]:
+    async def _add_rank(
+        self, rank: TrackedAttempt, into: Path, known: Sequence[str], guard: ReplacementGuard
+    ) -> tuple[Sequence[str], bool]:
         """Add the outputs of a further rank to the `known` ones. Return all, and whether the rank has no other files."""
         key, spec, count = rank.order.key, rank.order.spec, rank.final.files if rank.final else None
         if count == 0 or (rank.final and rank.final.elapsed is None):
@@ -274,7 +278,9 @@ class FetchStep:
             rank.node, key, spec.outputs, arrived, self._logs.prepare(key), spec.output_limit
         )
         is_all = count is not None and count <= sum(not name.endswith("/") for name in fetched)
-        return await asyncio.to_thread(results.merge_rank, arrived, into, key.rank, fetched, known), is_all
+        names = await asyncio.to_thread(results.merge_rank, arrived, into, key.rank, fetched, known)
+        guard.invented.update({*names} - {*known, *fetched})
+        return names, is_all
 
     async def _verify(
         self, attempt: TrackedAttempt, fetched: Sequence[str], remaining: UnfetchedFiles | None

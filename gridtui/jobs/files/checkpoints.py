@@ -18,7 +18,7 @@ from ...errors import StateError
 from ...ssh import quote
 from ..model import AttemptKey, Input
 from ..staging import parse_patterns
-from ..staging.model import InputEntry, InputFile
+from ..staging.model import InputEntry, InputFile, InputSymlink
 
 MAX_DEPTH = 8
 """Directories that `**` stands for; the node's shell has no such wildcard."""
@@ -70,12 +70,16 @@ class CheckpointStore:
     def record_restored(self, entries: Sequence[InputEntry]) -> None:
         """Note the files that the current attempt starts with. Without this record, more files are set aside than needed."""
         rows = [(file.name, file.mode, file.digest, file.size) for file in entries if isinstance(file, InputFile)]
+        links = [(link.name, link.target) for link in entries if isinstance(link, InputSymlink)]
         with contextlib.suppress(StateError):
-            files.write_json(self._directory / "restored.json", {"schema": 1, "files": rows})
+            files.write_json(self._directory / "restored.json", {"schema": 1, "files": rows, "links": links})
 
-    def read_restored(self) -> dict[str, InputFile]:
+    def read_restored(self) -> dict[str, InputEntry]:
         with contextlib.suppress(StateError, TypeError, LookupError):
-            return {row[0]: InputFile(*row) for row in files.read_json(self._directory / "restored.json")["files"]}
+            record = files.read_json(self._directory / "restored.json")
+            return {row[0]: InputFile(*row) for row in record["files"]} | {
+                row[0]: InputSymlink(*row) for row in record["links"]
+            }
         return {}
 
 

@@ -10,6 +10,7 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
+from stat import S_ISDIR
 
 from ..._base.store import files, filesystem
 from ...errors import StateError, UsageError
@@ -19,7 +20,7 @@ from ..queue import Queue
 from ..spec import headers
 from ..staging.model import OWN_DIRECTORY, is_set_aside
 from .environments import list_installed
-from .replacement import ReplacementGuard, is_same_file
+from .replacement import ReplacementGuard, is_same_file, list_database
 from .results import has_new_time, incoming_directory, move_into_place
 
 PARENT = ".gridtui-parent"
@@ -81,6 +82,7 @@ class ProjectMerge:
             self._submitted = queue.job(self._key.id).submitted
         with contextlib.suppress(StateError, TypeError, KeyError):
             self._delivered = dict(files.read_json(self._record)["files"])
+        self._guard.earlier.update(self._delivered)
         arrived = incoming_directory(self._project, self._key)
         with files.translate_errors(self._project, "take the job's files"):
             names = [*fetched, *(_add_checkpoint(checkpoint, arrived) if checkpoint else ())]
@@ -107,7 +109,7 @@ class ProjectMerge:
                 stat = os.lstat(into / place)
             except OSError:
                 return False
-            if (into / place).is_dir():
+            if S_ISDIR(stat.st_mode):
                 return True
             is_ours = self._delivered.get(prefix + place) == stat.st_ctime_ns
             if is_ours or is_same_file(bytes(arrived / name), bytes(into / place)):
@@ -120,8 +122,12 @@ class ProjectMerge:
                 guard.ignored.add(place)
             return stat.st_ctime >= self._submitted
 
+        def has_conflict(name: str, place: str) -> bool:
+            parts = list_database(into, name) if place == name else []
+            return any(is_taken(part, part) for part in parts) if parts else is_taken(name, place)
+
         def find_taken(places: Mapping[bytes, bytes]) -> list[bytes]:
-            return [name for name, place in places.items() if is_taken(os.fsdecode(name), os.fsdecode(place))]
+            return [name for name, place in places.items() if has_conflict(os.fsdecode(name), os.fsdecode(place))]
 
         names = [name for name in names if name not in withheld and name not in installed and is_news(name)]
         moved = move_into_place(into, self._key, names, (), find_taken, guard)

@@ -26,8 +26,7 @@ from .checkpoints import CheckpointStore
 
 MAX_NAMES = 3
 """File names per message."""
-_SQLITE_SUFFIXES = ("-wal", "-shm", "-journal")
-"""These hold a database's newest rows, and would damage another database of its name."""
+_JOURNAL_SUFFIXES = ("-wal", "-journal", "-shm")
 
 
 class ReplacementGuard:
@@ -41,6 +40,10 @@ class ReplacementGuard:
         self._delivered: set[Path] = set()
         self.ignored: set[str] = set()
         """Files of a project that `.gridtuiignore` could have sent."""
+        self.earlier: set[str] = set()
+        """Files of an earlier attempt."""
+        self.invented: set[str] = set()
+        """Names that gridtui has chosen. The job may have seen such a file, but has not written to it."""
 
     @cached_property
     def sent(self) -> Mapping[str, InputEntry]:
@@ -73,14 +76,15 @@ class ReplacementGuard:
         if not os.path.lexists(destination) or is_same_file(bytes(source), bytes(destination)):
             return
         name = os.path.relpath(destination, self._into)
-        if any(self.has_content(destination, seen.get(name)) for seen in (self.sent, self._restored)):
+        journals = [path for path in list_journals(destination) if path not in self._delivered]
+        is_seen = any(self.has_content(destination, seen.get(name)) for seen in (self.sent, self._restored))
+        if is_seen and not journals and name not in self.invented:
             return
         copy = self._choose_place(name)
         shutil.move(destination, copy)
         self._moved.append(name)
-        for suffix in _SQLITE_SUFFIXES:
-            if (journal := Path(f"{destination}{suffix}")).is_file() and journal not in self._delivered:
-                shutil.move(journal, find_free_name(Path(f"{copy}{suffix}")))
+        for journal in journals:
+            shutil.move(journal, find_free_name(copy.with_name(copy.name + journal.name[len(destination.name) :])))
 
     def _choose_place(self, name: str) -> Path:
         self._directory.mkdir(parents=True, exist_ok=True)
@@ -97,12 +101,32 @@ class ReplacementGuard:
         place = self._directory.relative_to(project) if self._into == Path(project) else self._directory
         text = f"moved the previous {format_names(self._moved)} to {clean(str(place), 200)}/"
         if not (ignored := sorted(self.ignored.intersection(self._moved))):
-            return text
+            is_resumed = self._restored and self.earlier.intersection(self._moved)
+            return f"{text}, because a new attempt gets only the files of --checkpoint" if is_resumed else text
         name = os.path.commonpath(ignored) or ignored[0]
         pattern = re.sub(r"[\\*?[]| $", r"\\\g<0>", name)
         return (
             f"{text}, because ignored files are not sent; fix: add this line to .gridtuiignore: !{clean(pattern, 200)}"
         )
+
+
+def list_journals(path: Path) -> list[Path]:
+    """Return the files that belong to an SQLite database. They have its newest rows, and would damage another of its name."""
+    journals = [journal for suffix in _JOURNAL_SUFFIXES if os.path.isfile(journal := Path(f"{path}{suffix}"))]
+    return journals if journals and _is_database(path) else []
+
+
+def list_database(folder: Path, name: str) -> list[str]:
+    """If `name` is a part of an SQLite database, return the parts that hold data."""
+    base = re.sub(f"({'|'.join(_JOURNAL_SUFFIXES)})$", "", name)
+    return [base, f"{base}-wal", f"{base}-journal"] if _is_database(folder / base) else []
+
+
+def _is_database(path: Path) -> bool:
+    if os.path.isfile(path):
+        with contextlib.suppress(OSError), path.open("rb") as stream:
+            return stream.read(16) == b"SQLite format 3\0"
+    return False
 
 
 def format_names(names: Sequence[str], count: int = 0) -> str:
@@ -124,4 +148,5 @@ def is_same_file(first: bytes, second: bytes) -> bool:
     """Whether two files have the same content, or two links the same target."""
     if os.path.islink(first) or os.path.islink(second):
         return os.path.islink(first) and os.path.islink(second) and os.readlink(first) == os.readlink(second)
+    filecmp.clear_cache()  # it goes by size and time, which jobs can preserve
     return os.path.isfile(first) and os.path.isfile(second) and filecmp.cmp(first, second, shallow=False)
