@@ -149,6 +149,24 @@ def test_a_link_to_a_directory_follows_the_job(start, project):
     assert start("--", "mkdir 2; ln -sfn 2 latest").wait().stderr == "" and os.readlink(project / "latest") == "2"
 
 
+def test_a_run_says_what_it_has_set_aside_for_a_detached_job(start, project, tmp_path):
+    write(project, {".gitignore": "r", "r": "old"})
+    start("--detach", "--", f"until [ -e {tmp_path}/go ]; do sleep 0.1; done; echo 1 >r").wait()
+    (tmp_path / "go").touch()
+    assert "1: moved the previous r " in start("--after", "1", "--", "true").wait().stderr
+
+
+def test_ctrl_c_arrives_although_it_has_ended_the_reader_of_the_output(start, project):
+    write(project, {"code": SIGNALS.format("1); open('late', 'w'")})
+    reader, writer = os.pipe()
+    with open(reader, "rb") as lines, open(writer, "wb") as pipe:
+        running = start("--", sys.executable, "code", stdout=pipe, stderr=pipe)
+        assert b"ready\n" in lines
+    running.send(signal.SIGINT)
+    running.wait(40)
+    assert (project / "late").exists()
+
+
 def test_a_change_that_keeps_size_and_time_comes_back(start, project):
     write(project, {"a": "old"})
     assert start("--", "cp -p a b; printf new >a; touch -r b a").wait().status == 0

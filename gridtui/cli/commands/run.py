@@ -94,7 +94,9 @@ def command(
             return await _follow(fleet, [JobId(number)], ports, raw)
         output.data(str(number))
         if fleet.jobs.dispatcher_info() is None:
+            unattended = _list_unattended(fleet)
             await _start(fleet, number)
+            _print_deliveries(fleet, unattended)
         await fleet.close()
         return exits.OK
 
@@ -157,6 +159,17 @@ def _describe_folder(spec: Spec) -> None:
         )
 
 
+def _list_unattended(fleet: Fleet) -> list[Job]:
+    """Return the jobs whose files this command may deliver on its way, because no other process dispatches."""
+    return [] if fleet.jobs.dispatcher_info() else list(fleet.jobs.list(states=set(JobState) - ENDED, limit=1000))
+
+
+def _print_deliveries(fleet: Fleet, unattended: Sequence[Job]) -> None:
+    """Say which files these jobs have renamed or set aside. A later `job wait` no longer mentions them."""
+    attempts = fleet.jobs.leftovers([job.id for job in unattended])
+    wait.print_leftovers([fleet.jobs.show(attempt.key.id).job for attempt in attempts], attempts)
+
+
 async def _start(fleet: Fleet, number: int) -> None:
     """Dispatch until the jobs that can start now have started."""
     from ..._base.fanout import Stop
@@ -185,10 +198,12 @@ async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw:
     elements = [jobs.show(id).job for id in ids if id.index is not None] or jobs.list(numbers=[id.number for id in ids])
     spec = jobs.show(elements[0].id if elements else ids[0]).spec
     announced: set[str] = set()
+    others = [job for job in _list_unattended(fleet) if job.id not in ids and JobId(job.id.number) not in ids]
 
     def note(text: str) -> None:
-        streams[1].end_line()
-        board.note(text)
+        with contextlib.suppress(BrokenPipeError):  # Ctrl-C also ends a `tee` behind this command
+            streams[1].end_line()
+            board.note(text)
 
     async def on_start(job: Job, attempt: Attempt) -> None:
         if attempt.level and spec.sandbox.weakest and not spec.sandbox.least and attempt.node not in announced:
@@ -235,7 +250,8 @@ async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw:
         try:
             ended, _ = await asyncio.gather(waiting, printing)
         except BrokenPipeError:  # a local command would end too
-            on_signal(signal.SIGPIPE)
+            if not signals:
+                on_signal(signal.SIGPIPE)
             await waiting
             raise
         leftovers = jobs.leftovers(ids)
@@ -251,6 +267,7 @@ async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw:
         if sys.stderr.isatty():
             streams[1].end_line()
         board.clear()
+        _print_deliveries(fleet, others)
         await fleet.close()
     if streams[0].has_replaced and not sys.stdout.isatty():
         output.warning("control characters in the output were replaced; --raw keeps them")
