@@ -63,6 +63,11 @@ class _RunnerRequest:
         """Bytes received."""
 
 
+def _is_turned_away(report: AttemptReport) -> bool:
+    """Not after a shutdown, when the node would no longer answer."""
+    return report.cause is Cause.REFUSED or (report.cause is Cause.EVICTED and report.why.startswith("its owner"))
+
+
 class RunnerClient:
     """Create it with `open`. Attempts continue after `close`."""
 
@@ -385,8 +390,8 @@ class RunnerClient:
         if report.key in self._running:
             self._running.discard(report.key)  # report it only once
             with contextlib.suppress(SshError):
-                if report.cause is Cause.REFUSED:
-                    await self.beat()  # refresh reservations before the job is placed again
+                if _is_turned_away(report):
+                    await self.beat()  # refresh reservations and opt-outs before the job is placed again
                 self._events[report.key] = await self._attach_output(report)
                 self._wake.set()
 
@@ -394,7 +399,7 @@ class RunnerClient:
         report = wire.parse_report(rest, self.node)
         if report is None or report.key not in self._running:
             return
-        if report.phase is Phase.ENDED and (0 < report.output <= MAX_INLINE_OUTPUT or report.cause is Cause.REFUSED):
+        if report.phase is Phase.ENDED and (0 < report.output <= MAX_INLINE_OUTPUT or _is_turned_away(report)):
             task = asyncio.create_task(self._emit(report))
             self._tails.add(task)
             task.add_done_callback(self._tails.discard)
