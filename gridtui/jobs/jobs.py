@@ -426,7 +426,9 @@ class Jobs:
                 await self.when_unlocked(partial(self.drain, name, "reboot pending"))
             await forward(True)
             while left := self._count_placed(names):
-                if stop.count or time.monotonic() > until:
+                if stop.count:
+                    break
+                if time.monotonic() > until:
                     on_progress(
                         f"{left} job{'' if left == 1 else 's'} still running, to be queued again after the reboot"
                     )

@@ -97,7 +97,7 @@ def _parse_sections(output: bytes) -> Mapping[str, str]:
 
 
 def describe_failure(node: Node, roles: Sequence[str], reason: str) -> PlaybookLoss:
-    return PlaybookLoss(node.name, ", ".join(roles), clean(f"cannot tell what is lost: {reason}"))
+    return PlaybookLoss(node.name, ", ".join(roles), clean(f"cannot tell what is lost: {reason.strip()}"))
 
 
 def format_losses(losses: Iterable[PlaybookLoss], fold: Fold) -> list[str]:

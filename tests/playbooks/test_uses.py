@@ -68,6 +68,13 @@ def ask_window(node, with_users="0"):
         ("x", {"name": "a) Z\n\x1b"}, "u1000 runs a) Z?"),
         ("sshd-session: ann", {}, "u1000 has an SSH tunnel"),
         ("slurmstepd: [7.batch]", {"uid": 0, "cgroup": "/slurm"}, "a scheduler has jobs: slurmstepd"),
+        ("dpkg -i x", {"uid": 0, "cgroup": "/system.slice/a.service"}, "a package manager is running: dpkg"),
+        (
+            "python3 /usr/bin/unattended-upgrade",
+            {"uid": 0, "cgroup": "/a.service"},
+            "a package manager is running: python3",
+        ),
+        ("python3 /usr/share/unattended-upgrades/unattended-upgrade-shutdown", {"uid": 0, "cgroup": "/a.service"}, ""),
         ("slurmstepd infinity", {"uid": 0, "cgroup": "/system.slice/slurmstepd.scope/system"}, ""),
         ("sshd: lab", {"uid": 1001}, ""),
         ("sshd: ann@notty", {}, ""),

@@ -78,6 +78,8 @@ class LoadTrace:
 
 MAX_SAMPLE_AGE = 60.0
 """Seconds after which a sample is too old, or three of the node's intervals if that is longer."""
+_REBOOT_LEAD = 900.0
+"""Seconds before a scheduled reboot in which a node gets no jobs."""
 IN_MAINTENANCE = "in maintenance"
 NOT_CONTACTED = "capabilities not known yet"
 PENDING_REASONS = ("not checked yet", "CPU count not known yet", NOT_CONTACTED)
@@ -312,6 +314,8 @@ def _closed_reason(status: Status, cpus: float, capabilities: NodeCapabilities |
         return PENDING_REASONS[0]
     if (age := now - status.sample.time) > max(MAX_SAMPLE_AGE, 3 * (status.node.interval or 0.0)):
         return f"last measured {duration(age)} ago"
+    if (due_in := getattr(status.sample.parts.get("reboot"), "due_in", None)) is not None and due_in < _REBOOT_LEAD:
+        return "about to reboot"
     if not cpus:
         return PENDING_REASONS[1]
     if capabilities is None:

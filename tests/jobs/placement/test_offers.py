@@ -15,6 +15,7 @@ from gridtui.jobs.model import Needs, SandboxLevel
 from gridtui.jobs.placement import Allocation, LoadTrace, NodeOffer, build_offer
 from gridtui.model import Facts, Layer, Node, PingMethod, Reach, RoundTrips, Sample, State, Status, Unsupported, Verdict
 from gridtui.monitor.probes.gpus import Gpu
+from gridtui.monitor.probes.reboot import Reboot
 
 from .builders import GB, NOW
 
@@ -71,6 +72,7 @@ def test_an_idle_node_offers_all_of_itself() -> None:
         (status(pending=True), {}, "not checked yet"),
         (status(measured=False), {}, "not checked yet"),
         (status(maintenance=True), {}, "in maintenance"),
+        (status(parts={"reboot": Reboot(True, (), 300)}), {}, "about to reboot"),
         (status(age=61), {}, "last measured 1 min ago"),
         (status(cpus=0), {}, "CPU count not known yet"),
         (status(), {"capabilities": None}, "capabilities not known yet"),

@@ -159,6 +159,8 @@ judge_evidence() {
             if (text ~ /^(sshd.*|dropbear|login)$/ && pid != 1) logins[pid]
             if (uid[pid] == "0") has_root[cgroup[pid]]
             if ((pid, field[20]) in claim) count["job " claim[pid, field[20]]]++
+            if (uid[pid] == "0" && (text ~ /^(dpkg|apt|apt-get|dnf5?|dnf-automatic|yum|rpm|zypper|pacman)$/ || command[pid] ~ "bin/unattended-upgrades? "))
+                add("inhibitor - a package manager is running:", text)
             if (text ~ /^(slurmstepd|condor_starter)$/ && command[pid] !~ /infinity/) add("job - a scheduler has jobs:", text)
         }
         for (pid in ours) our_logins[uid[find_above(pid, logins)]]
