@@ -1,8 +1,9 @@
 # shellcheck disable=SC2154,SC3043 # runner/common.sh is prepended; dash, bash and busybox have `local`
 # Remove what jobs and the audit log have left for this login, and print each path.
 # Arguments: `dry` or nothing, `force` or nothing, the controller's queue and its epoch, and three lists of keys:
-# its active attempts, those that may have unfetched results, and those of the latter whose nodes are not selected.
-dry=$1 force=$2 queue=$3 epoch=${4:-0} active=" $5 " unfetched=" $6 " unselected=" $7 "
+# its active attempts, those that may have unfetched results, and those of the latter whose nodes are not selected;
+# then `unfinished` or nothing.
+dry=$1 force=$2 queue=$3 epoch=${4:-0} active=" $5 " unfetched=" $6 " unselected=" $7 " unfinished=$8
 shared=$HOME/.local/state/gridtui
 own=${XDG_STATE_HOME:-$HOME/.local/state}/gridtui
 jobs=$own/jobs
@@ -67,7 +68,7 @@ for backlog in "$jobs"/backlog/*@*; do
 done
 for file in "$jobs"/replicas/*/*/queue.db; do
     [ "$force" ] || [ ! -e "$file" ] || case $file in
-        "$jobs/replicas/$queue/$epoch"/*) ;;
+        "$jobs/replicas/$queue/$epoch"/*) [ -z "$unfinished" ] || refuse 'it has a copy of the queue, which has unfinished jobs; --force deletes it' ;;
         "$jobs/replicas/$queue"/*) refuse "it has a superseded copy of the queue in ${file%/*}; --force deletes it" ;;
         *) refuse "it has a copy of another controller's queue; --force deletes it" ;;
     esac

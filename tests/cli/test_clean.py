@@ -74,6 +74,7 @@ def test_force_does_not_delete_the_work_of_other_nodes(program, files, sql, reas
         (ENDED, "UPDATE job SET state = 'queued'; UPDATE attempt SET lost = 1, node = 'a'"),
         ({"spool/OWN.2.-.1/ended": ""}, ADOPTED),
         ({"replicas/OWN/0/queue.db": ""}, ADOPTED),
+        ({"replicas/OWN/0/queue.db": ""}, ""),
         ({"controllers/OWN": "7 ada@desk"}, ""),
     ],
 )
@@ -84,5 +85,9 @@ def test_what_may_be_the_only_copy_needs_force(program, files, sql):
 
 def test_collected_and_dead_attempts_are_removed(program):
     dead = {"spool/OWN.2.-.1/keeper": "1 x 0 c plain", f"run/{os.uname().nodename}@c/live/OWN.2.-.1": ""}
-    done = clean(program, RUN | ENDED | dead | {"replicas/OWN/0/queue.db": ""}, "UPDATE job SET state = 'succeeded'")
+    done = clean(
+        program,
+        RUN | ENDED | dead | {"replicas/OWN/0/queue.db": ""},
+        "UPDATE job SET state = 'succeeded'; UPDATE total SET jobs = 0",
+    )
     assert (done.status, "jobs/spool" in done.stdout) == (0, True), done

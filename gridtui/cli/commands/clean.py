@@ -43,6 +43,7 @@ def command(context: CliContext, where: str, exclude: str, dry_run: bool, force:
 def _build_task(dry_run: bool, force: bool, unselected: set[str]) -> Task:
     from ...exec import Task
     from ...jobs.jobs import queue_exists
+    from ...jobs.model import ENDED
     from ...jobs.queue import Queue
     from ...ssh import quote
 
@@ -54,6 +55,7 @@ def _build_task(dry_run: bool, force: bool, unselected: set[str]) -> Task:
             spared = [key for key, node in unfetched.items() if node in unselected]
             words += [queue.id, str(queue.controllers.read()[0])]
             words += [" ".join(map(str, keys)) for keys in (active, unfetched, spared)]
+            words.append("unfinished" * any(count for state, count in queue.counts().items() if state not in ENDED))
     package = resources.files("gridtui.jobs")
     script = "".join(package.joinpath(name).read_text("utf-8") for name in ("runner/common.sh", "cleanup.sh"))
     return Task("exec /bin/sh", stdin=f"set -- {quote(*words)}\n{script}".encode())
