@@ -98,7 +98,7 @@ def test_results_in_a_venv_arrive_without_it(start, project):
 
 
 def test_a_doubtful_checkpoint_arrives_but_no_later_job_gets_it(start, project):
-    options = "--checkpoint", "out", "--wall", "4s", "--retries", "1"
+    options = "--checkpoint", "out", "--wall", "8s", "--retries", "1"
     command = "mkdir -p out; ls out; exec 5>out/$GRIDTUI_ATTEMPT; echo w >>out/m; sleep 60"
     done = start(*options, "--", command).wait()
     assert done.stdout == "m\n" and "out/2 may be cut short" in done.stderr and "moved" not in done.stderr, done

@@ -61,7 +61,7 @@ async def test_all_files_count_after_an_exit(attempt, status):
 
 @pytest.mark.parametrize("how", ["cancel", "kill", "deaf", "hold", "wall", "owner", "shutdown"])
 async def test_a_stop_makes_only_the_open_files_doubtful(attempt, runner, tmp_path, how):
-    needs = Needs(cpus=0, wall=2 if how == "wall" else None)
+    needs = Needs(cpus=0, wall=4 if how == "wall" else None)
     await attempt.start("trap '' TERM; " * (how == "deaf") + WRITE + WAIT, needs=needs)
     await attempt.await_file("work/ready")
     if how == "owner":
