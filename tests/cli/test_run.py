@@ -2,8 +2,10 @@
 
 import os
 import signal
+import sqlite3
 import subprocess
 import sys
+from contextlib import closing
 from functools import partial
 
 import pytest
@@ -144,7 +146,10 @@ def test_make_builds_what_it_would_build_here(start, project):
         assert (done.stdout.split(), done.stderr) == (edited, "")
 
 
-def test_a_link_to_a_directory_follows_the_job(start, project):
+def test_a_link_is_replaced_only_if_the_job_saw_it_as_a_link(start, project):
+    write(project, {"../shared": ""})
+    (project / "file").symlink_to("../shared")
+    assert "moved the previous file" in start("--", "echo 1 >>file").wait().stderr
     (project / "latest").symlink_to(".")
     assert start("--", "mkdir 2; ln -sfn 2 latest").wait().stderr == "" and os.readlink(project / "latest") == "2"
 
@@ -165,6 +170,27 @@ def test_ctrl_c_arrives_although_it_has_ended_the_reader_of_the_output(start, pr
     running.send(signal.SIGINT)
     running.wait(40)
     assert (project / "late").exists()
+
+
+@pytest.mark.parametrize(
+    ("mode", "options", "values"),
+    [
+        ("delete", "--checkpoint r.db", {"r.db": 0, "r.db.gridtui-incomplete": 1}),
+        ("wal", "--checkpoint r.db*", {"r.db": 0, "r.db.gridtui-incomplete": 1}),
+        ("delete", "--output r.db", {"r.db": 1}),
+        ("wal", "--into o", {"r.db": 0, "o/r.db": 1}),
+    ],
+)
+def test_a_database_that_is_killed_in_a_transaction_stays_consistent(start, project, mode, options, values):
+    with closing(sqlite3.connect(project / "r.db")) as database, database:
+        database.executescript(f"PRAGMA journal_mode = {mode}; CREATE TABLE t (x, y)")
+        database.executemany("INSERT INTO t VALUES (0, ?)", [("x" * 500,)] * 500)
+    sql = "PRAGMA cache_size = 5; UPDATE t SET x = 1; BEGIN; UPDATE t SET x = 2"
+    code = f"import os, sqlite3; c = sqlite3.connect('r.db'); c.executescript('{sql}'); os.kill(os.getpid(), 9)"
+    assert start(*options.split(), "--", sys.executable, "-c", code).wait().status == 137
+    for name, value in values.items():
+        with closing(sqlite3.connect(project / name)) as database:
+            assert database.execute("SELECT DISTINCT x FROM t").fetchall() == [(value,)]
 
 
 def test_a_change_that_keeps_size_and_time_comes_back(start, project):

@@ -235,7 +235,7 @@ class FetchStep:
             if not has_succeeded:
                 await self._engine.fetch_checkpoint(attempt.node, key)
         target = results.incoming_directory(into, key) if (spec.project or spec.into) and not spec.verify else into
-        fetched = await self._engine.fetch(attempt.node, key, _add_incomplete(spec), target, log, spec.output_limit)
+        fetched = await self._engine.fetch(attempt.node, key, _extend_outputs(spec), target, log, spec.output_limit)
         counted = (
             await asyncio.to_thread(results.count_outputs, fetched, spec, target, report.files or 0) if fetched else 0
         )
@@ -340,10 +340,12 @@ def _describe_kept(attempt: TrackedAttempt) -> str:
     )
 
 
-def _add_incomplete(spec: Spec) -> Sequence[str]:
-    """Return the output patterns, extended to the checkpoint files that the node has renamed."""
-    marked = (text + INCOMPLETE_SUFFIX for text in spec.outputs if spec.checkpoints and not text.endswith("*"))
-    return (*spec.outputs, *marked)[:MAX_PATTERNS]
+def _extend_outputs(spec: Spec) -> Sequence[str]:
+    """Add patterns for the checkpoint files that the node has renamed, and for the journals of SQLite databases."""
+    closed = [text for text in spec.outputs if not text.endswith("*")]
+    marked = [f"{text}{INCOMPLETE_SUFFIX}*" for text in closed if spec.checkpoints]
+    files = [text for text in closed if Path(text).suffix and (spec.project or spec.into)]
+    return (*spec.outputs, *marked, *(text + end for text in files for end in ("-wal", "-journal")))[:MAX_PATTERNS]
 
 
 def _describe_incomplete(fetched: Sequence[str]) -> str:

@@ -20,7 +20,7 @@ from ..queue import Queue
 from ..spec import headers
 from ..staging.model import OWN_DIRECTORY, is_set_aside
 from .environments import list_installed
-from .replacement import ReplacementGuard, is_same_file, list_database
+from .replacement import ReplacementGuard, is_same_file, list_database, list_journals
 from .results import has_new_time, incoming_directory, move_into_place
 
 PARENT = ".gridtui-parent"
@@ -101,6 +101,8 @@ class ProjectMerge:
         def is_news(name: str) -> bool:
             sent = guard.sent.get(prefix + name.rstrip("/"))
             if prefix + name in self._delivered or not guard.has_content(arrived / name, sent):
+                return True
+            if list_journals(arrived / name):
                 return True
             return has_new_time(arrived / name, sent) and guard.has_content(into / name, sent)
 

@@ -78,12 +78,15 @@ class ReplacementGuard:
         name = os.path.relpath(destination, self._into)
         journals = [path for path in list_journals(destination) if path not in self._delivered]
         is_seen = any(self.has_content(destination, seen.get(name)) for seen in (self.sent, self._restored))
+        # A link to a file outside the project was sent as that file.
+        is_seen &= not (destination.is_symlink() and isinstance(self.sent.get(name), InputFile))
         if is_seen and not journals and name not in self.invented:
             return
         copy = self._choose_place(name)
         shutil.move(destination, copy)
         self._moved.append(name)
         for journal in journals:
+            self._moved.append(os.path.relpath(journal, self._into))
             shutil.move(journal, find_free_name(copy.with_name(copy.name + journal.name[len(destination.name) :])))
 
     def _choose_place(self, name: str) -> Path:

@@ -7,9 +7,11 @@ remove_unchanged() { # leaves only what has to go back to a project. The file `s
     [ -e sent ] || return 0
     # Only the ctime shows a write that restores the modification time. A sandbox changes it too, but before the job starts (files.sh).
     list_work | awk -v start="$(stat -c %.Z tmp/.gridtui 2>/dev/null)" '
-        { file = substr($0, length($1) + 2) }
+        { file = substr($0, length($1) + 2); name = substr($0, index($0, " ./") + 1) }
         FILENAME == "sent" { sent[file] = $1; next }
-        file in sent && ($1 == sent[file] || $1 + 0 < start + 0) { print substr($0, index($0, " ./") + 1) }' sent - >unchanged ||
+        file in sent && ($1 == sent[file] || $1 + 0 < start + 0) { same[name] = 1; next }
+        sub(/-(wal|journal)$/, "", name) { has_journal[name] = 1 } # of no use without its SQLite database
+        END { for (name in same) if (!(name in has_journal)) print name }' sent - >unchanged ||
         : >unchanged # a name that a full disk has cut short may be that of a result
     (
         rm -f tmp/.gridtui # all that remains counts, also the files of a renamed directory

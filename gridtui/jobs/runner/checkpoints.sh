@@ -15,15 +15,15 @@ begin_checkpoints() {
     generation=0
 }
 
-list_checkpoint() (
+list_checkpoint() ( # each SQLite database is followed by its journal, without which it is damaged
     cd work || exit
     IFS=$nl
     for each in $checkpoints; do
         # A link in the path could lead out of the sandbox.
         parent=./$each
         while parent=${parent%/*} && [ "$parent" != . ] && [ ! -L "$parent" ]; do :; done
-        [ "$parent" != . ] || [ ! -e "./$each" ] || printf '%s\0' "./$each"
-    done | xargs -0 -r sh -c 'exec find "$@" \( -type f -o -type l \) ! -path "$0" -exec stat -c "%d:%i %s %z %n" {} +' "*$nl*" | sort -u
+        [ "$parent" != . ] || [ ! -e "./$each" ] || printf '%s\0' "./$each" "./$each-wal" "./$each-journal"
+    done | xargs -0 -r sh -c 'exec find "$@" \( -type f -o -type l \) ! -path "$0" -exec stat -c "%d:%i %s %z %n" {} +' "*$nl*" | sort -u -k 6
 ) 2>/dev/null
 
 select_files() { # lines, `with` or `without`, what to compare (inode, name or line), other lines
@@ -58,7 +58,7 @@ save_checkpoint() { # copies the complete files, and keeps the previous copy of 
         changed=$(select_files "$changed" without line "$unstable") complete=$(select_files "$complete" without line "$unstable")
         apply_to_files "$changed" checkpoint.new 'sync "$@"'
     fi
-    reused=$(select_files "$saved" without name "$changed")
+    reused=$(select_files "$saved" without name "$(printf '%s\n' "$changed" | sed 'p; s/$/-wal/p; s/wal$/journal/')")
     # A deleted file stays while its successor may still be in the writing.
     if [ "$complete" = "$listing" ] || [ "$(select_files "$changed" without name "$saved")" ]; then
         reused=$(select_files "$reused" with name "$listing")
@@ -140,12 +140,13 @@ mark_incomplete() { # lines: renames these files, and puts their saved copies in
     apply_to_files "$1" work 'for name; do
         marked=$name.gridtui-incomplete
         while [ -e "$marked" ] || [ -L "$marked" ]; do marked=$marked.gridtui-incomplete; done
-        mv "$name" "$marked"
+        for suffix in "" -wal -journal -shm; do [ ! -f "$name$suffix" ] && [ ! -L "$name$suffix" ] || mv "$name$suffix" "$marked$suffix"; done
     done'
     apply_to_files "$copies" "checkpoint.$generation" 'for name; do
         place=../work/$name
         [ ! -e "$place" ] && [ ! -L "$place" ] || continue
         cp -lP "$name" "$place" || cp -pP "$name" "$place" || rm -f "$place"
-        [ -L "$place" ] || [ -L "$place.gridtui-incomplete" ] || ! cmp -s "$place" "$place.gridtui-incomplete" || rm "$place.gridtui-incomplete"
+        marked=$place.gridtui-incomplete
+        [ -L "$place" ] || [ -L "$marked" ] || [ -e "$marked-wal" ] || [ -e "$marked-journal" ] || ! cmp -s "$place" "$marked" || rm "$marked"
     done'
 } 2>/dev/null

@@ -83,7 +83,7 @@ class FetchedOutputs:
 
 def is_set_aside(name: str) -> bool:
     """Whether a directory entry is kept only for the user, so that no job gets it unasked."""
-    return name == OWN_DIRECTORY or name.endswith(INCOMPLETE_SUFFIX)
+    return name == OWN_DIRECTORY or INCOMPLETE_SUFFIX in name
 
 
 def link_stays_inside(name: str, target: str) -> bool:
