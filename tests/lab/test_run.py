@@ -182,6 +182,14 @@ def test_the_renamed_file_of_a_rank_destroys_none_of_that_name(program, project)
     assert read(project).items() >= {("r", "0\n"), ("r.rank1", "1\n"), (".gridtui/replaced/1/r.rank1", "mine")}
 
 
+def test_results_without_permissions_or_above_the_job_are_not_lost(program, project):
+    command = "mkdir -p a/b ../c; echo 1 | tee a/b/r ../c/r; chmod 0 a/b/r a/b"
+    options = "--sandbox", "plain", "--output", "a"
+    assert program.run("job", "submit", "--wait", *options, "--", command, cwd=project).status == 0
+    assert program.run("job", "fetch", "1", cwd=project).status == 0
+    assert set(read(project)) == {"job-1/a/b/r", "job-1/.gridtui-parent/c/r"}
+
+
 def test_an_sbatch_script_gives_slurms_results(program, project):
     script = """#!/bin/bash
 #SBATCH --array=2-6:2%2 --cpus-per-task=2 --mem-per-cpu=100M

@@ -8,6 +8,8 @@ dated='(cd "${0%/*}/tmp" || cd /tmp; n=0; : >.gridtui-; until [ .gridtui -nt .gr
 
 count_files() { # prints `files=` and `bytes=` (without unchanged inputs), `disk=` (everything), then the first names
     for each in find stat awk; do command -v $each >/dev/null || return; done
+    # What cannot be listed would count as nothing, and be deleted.
+    find work -type d ! -perm -500 -exec chmod u+rx {} \; -o -type f ! -perm -400 -exec chmod u+r {} + 2>/dev/null
     # Names can contain newlines, so start each record with a random marker.
     IFS= read -r mark </proc/sys/kernel/random/uuid
     find tmp/.gridtui work ! -type d -exec stat -c "$mark %.Z %s %b %B %n" {} + 2>/dev/null | awk -v mark="$mark" '

@@ -31,6 +31,7 @@ finish() { # cause, reason: writes the report. Allocates no data blocks, so it w
         return
     fi
     unnest_work
+    collect_strays
     save_at_end "$1"
     remove_unchanged
     found='files=0 bytes=0 disk=0'
@@ -46,6 +47,17 @@ finish() { # cause, reason: writes the report. Allocates no data blocks, so it w
     printf '' >"$job/ended"
     tell "ended $line"
 }
+
+collect_strays() { # keeps what a job without a project has written to `..`. Unlike nest_work, this usually starts no process
+    local name
+    for name in *; do
+        case $name in
+            beat | began | box | box.* | buried | checkpoint | checkpoint.* | cmd | ctl | door | end | end.[01] | folder | forgotten | go) ;;
+            in | keeper | launcher | out | over | pid | refused | report | script | sent | state | times | tmp | work | [0-9]) ;;
+            *) [ "$level" != plain ] || { mkdir -p work/.gridtui-parent && mv "./$name" work/.gridtui-parent; } ;;
+        esac
+    done
+} 2>/dev/null
 
 rm_tree() {
     rm -rf "$@" 2>/dev/null && return

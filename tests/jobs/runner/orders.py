@@ -13,7 +13,7 @@ QUEUE = "0123abcd"
 LAUNCHER = """\
 launch() { cd "$work" && echo began >"$job/began" && exec setsid /bin/sh "$job/cmd" </dev/null; }
 signal() { [ "$pid" ] && kill -s "$1" -- "-$pid" 2>/dev/null; }
-weight() { printf '%s\\n' "$1" >>"$job/weights"; }
+weight() { printf '%s\\n' "$1" >>"$job/box.weights"; }
 freeze() { signal STOP; }
 thaw() { signal CONT; }
 usage() { :; }

@@ -195,10 +195,10 @@ async def test_freeze_resume_and_evict(runner: RunnerClient, home: Path, shell: 
     events = runner.reports()
     owner(0)
     assert (await anext(events)).phase is Phase.FROZEN
-    assert (job / "weights").read_text() == "low\n"
+    assert (job / "box.weights").read_text() == "low\n"
     owner(1000)
     assert (await anext(events)).phase is Phase.RUNNING
-    await async_until(lambda: (job / "weights").read_text() == "low\nnormal\n")
+    await async_until(lambda: (job / "box.weights").read_text() == "low\nnormal\n")
     owner(0)
     assert (await anext(events)).phase is Phase.FROZEN
     report = await anext(events)
