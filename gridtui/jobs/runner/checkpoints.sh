@@ -29,6 +29,7 @@ list_checkpoint() ( # each SQLite database is followed by its journal, without w
 select_files() { # lines, `with` or `without`, what to compare (inode, name or line), other lines
     [ -z "$1" ] || printf '%s\n-\n%s\n' "$4" "$1" | awk -v mode="$2" -v part="$3" '
         { key = part == "inode" ? $1 : part == "name" ? substr($0, index($0, " ./")) : $0 }
+        part == "name" { sub(/-(wal|journal|shm)$/, "", key) } # the parts of an SQLite database count as one
         !past_others { others[key] = 1; past_others = $0 == "-"; next }
         NF && (key in others) == (mode == "with")'
 }
@@ -47,18 +48,19 @@ inspect_checkpoint() { # updates listing and complete
 
 save_checkpoint() { # copies the complete files, and keeps the previous copy of the others. Sets save_error
     local changed unstable reused
+    complete=$(select_files "$complete" without name "$(select_files "$listing" without line "$complete")")
     # Without a first copy, a file that is left out here would also vanish from the controller's checkpoint.
     [ "$saved" ] || [ -z "$save_error" ] || [ "$complete" = "$listing" ] || return 0
-    changed=$(select_files "$complete" without line "$saved")
+    changed=$(select_files "$complete" with name "$(select_files "$complete" without line "$saved")")
     save_error=$({ rm -rf checkpoint.new && mkdir checkpoint.new &&
         apply_to_files "$changed" work 'cp -pP --parents "$@" "$0/checkpoint.new"'; } 2>&1 | grep -v -e 'No such file' -e 'was replaced')
     if [ "$changed" ]; then
-        unstable=$(select_files "$changed" without line "$(list_checkpoint)")
+        unstable=$(select_files "$changed" with name "$(select_files "$changed" without line "$(list_checkpoint)")")
         apply_to_files "$unstable" checkpoint.new 'rm -f "$@"'
         changed=$(select_files "$changed" without line "$unstable") complete=$(select_files "$complete" without line "$unstable")
         apply_to_files "$changed" checkpoint.new 'sync "$@"'
     fi
-    reused=$(select_files "$saved" without name "$(printf '%s\n' "$changed" | sed 'p; s/$/-wal/p; s/wal$/journal/')")
+    reused=$(select_files "$saved" without name "$changed")
     # A deleted file stays while its successor may still be in the writing.
     if [ "$complete" = "$listing" ] || [ "$(select_files "$changed" without name "$saved")" ]; then
         reused=$(select_files "$reused" with name "$listing")
