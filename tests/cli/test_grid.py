@@ -32,7 +32,8 @@ def test_a_failing_rank_stops_the_others_and_all_are_retried(program, tmp_path):
     options = "--nodes", "2", "--retries", "1", "--output", "*", "--into", tmp_path / "out", "--log", tmp_path / "log"
     assert (done := submit(program, "--wait", *options, "--", command)).status == 0, done
     first, second = program.run("job", "show", "--json", "1").json["attempts"]
-    assert (first["exit"], first["why"]) == (9, f"rank 1 on {first['peers'][0]}: exit status 9")
+    note = "ranks wrote different files of one name: see own.rank1"
+    assert (first["exit"], first["why"]) == (9, f"rank 1 on {first['peers'][0]}: exit status 9; {note}")
     assert first["peers"][0] not in (second["node"], *second["peers"])
     assert sorted(path.name for path in (tmp_path / "out").iterdir()) == ["only0", "only1", "own", "own.rank1", "same"]
     assert program.run("job", "logs", "1").stdout == (tmp_path / "log").read_text() == "[0] 0 of 2\n[1] 1 of 2\n"
