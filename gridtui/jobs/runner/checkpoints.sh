@@ -104,8 +104,9 @@ warn_of_unsaved() { # names, once, what two inspections in a row could not save
     lasting=$(select_files "$(select_files "$problems" with line "$last_problems")" without line "$reported_problems")
     last_problems=$problems
     [ "$lasting" ] || return 0
+    lasting=${lasting%%"$nl"*} # one per inspection
     reported_problems=$reported_problems$nl$lasting
-    log_warning "${lasting%%"$nl"*}"
+    log_warning "$lasting"
 }
 
 log_warning() { # text: adds it to the job's log. Only a project has the file `sent`, and a standard error of its own (see streams.py)

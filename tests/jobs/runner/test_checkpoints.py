@@ -146,3 +146,9 @@ async def test_no_content_is_lost_and_no_half_file_is_saved(attempt, runner, see
     _, delivered, saved = await attempt.finish()
     assert {name + MARK * (text == "half"): text for name, text in files.items() if text}.items() <= delivered.items()
     assert all(saved[name] == text for name, text in files.items() if text == "whole") and "half" not in saved.values()
+
+
+async def test_each_blocked_file_is_named(attempt):
+    await attempt.start(WRITE + WAIT)
+    await attempt.await_file("out")
+    await attempt.until(lambda: {"out/log", "out/last"} <= set((attempt.folder / "out").read_text().split()))
