@@ -287,9 +287,11 @@ async def adopt(fleet: MonitoredFleet, wanted: str = "", force: bool = False) ->
             except GridtuiError as error:
                 hint = "nodes may already refuse the previous controller; fix: repeat `gridtui job adopt`"
                 raise StateError(f"cannot finish the adoption: {error}", hint=hint) from error
-    if untold := [f"{node} was not told: {error}" for node, error in claimed.errors.items() if node not in errors]:
+    if claim_errors := [
+        f"{node} was not told: {error}" for node, error in claimed.errors.items() if node not in errors
+    ]:
         result.warnings.append(
-            _join_first(untold) + "; jobs that wait only in a backlog there are dropped" * bool(reasons)
+            _join_first(claim_errors) + "; jobs that wait only in a backlog there are dropped" * bool(reasons)
         )
     return result
 
@@ -436,8 +438,8 @@ def _install(
 ) -> None:
     with Queue.open(folder) as queue, Queue.open(state) as own:
         missed = _find_missed(queue, attempts)
-        fate = "those that have started stay in ~/.local/state/gridtui/jobs there, and the others are dropped"
-        result.warnings += [f"{text}; {fate}" for text in _describe_missed(missed)]
+        consequence = "those that have started stay in ~/.local/state/gridtui/jobs there, and the others are dropped"
+        result.warnings += [f"{text}; {consequence}" for text in _describe_missed(missed)]
         numbers = [known.controllers.read_last_number() for known in (queue, own) if known.id == queue.id]
         last_number = max(numbers + [key.id.number for key in missed])
         if result.warnings:

@@ -29,8 +29,8 @@ RESOLVE_DELAY = 60.0
 """Seconds without an acknowledged problem after which its acknowledgement ends."""
 REBOOT_TIMEOUT = 600.0
 """Seconds after which a reboot is overdue, as in Ansible."""
-_REBOOT_LEAD = 900.0
-"""Seconds before a scheduled reboot in which a sample mutes it."""
+REBOOT_LEAD = 900.0
+"""Seconds before a scheduled reboot in which a sample mutes it, and its node gets no jobs."""
 _SCHEDULED = "scheduled on the node"
 
 Stamp = tuple[int, int, int] | None
@@ -206,7 +206,7 @@ class MuteStore:
             taken = sample.parts.get("taken", NOTHING).get("reboot", sample.time)
             muted_for = mute.until - REBOOT_TIMEOUT if mute and mute.until else 0.0
             # The margins cover the time between a measurement and its arrival.
-            if due_in is not None and 0 < taken + due_in - now < _REBOOT_LEAD:
+            if due_in is not None and 0 < taken + due_in - now < REBOOT_LEAD:
                 if taken + due_in > muted_for + 30:
                     until = taken + due_in + REBOOT_TIMEOUT
                     changed.append(rules.create_mute(node, MuteKind.REBOOTING, now, until, "", _SCHEDULED))

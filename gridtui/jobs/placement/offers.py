@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 
 from ..._base.compat import install_aliases
 from ...model import Node, Sample, Status, duration
+from ...monitor.mutes import REBOOT_LEAD
 from ...monitor.network import Machine, split_interfaces
 from ...monitor.probes.gpus import BUSY_PERCENT, Gpu
 from ..engines.protocol import NodeCapabilities, OwnerPolicy, Reservation
@@ -78,8 +79,6 @@ class LoadTrace:
 
 MAX_SAMPLE_AGE = 60.0
 """Seconds after which a sample is too old, or three of the node's intervals if that is longer."""
-_REBOOT_LEAD = 900.0
-"""Seconds before a scheduled reboot in which a node gets no jobs."""
 IN_MAINTENANCE = "in maintenance"
 NOT_CONTACTED = "capabilities not known yet"
 PENDING_REASONS = ("not checked yet", "CPU count not known yet", NOT_CONTACTED)
@@ -314,7 +313,7 @@ def _closed_reason(status: Status, cpus: float, capabilities: NodeCapabilities |
         return PENDING_REASONS[0]
     if (age := now - status.sample.time) > max(MAX_SAMPLE_AGE, 3 * (status.node.interval or 0.0)):
         return f"last measured {duration(age)} ago"
-    if (due_in := getattr(status.sample.parts.get("reboot"), "due_in", None)) is not None and due_in < _REBOOT_LEAD:
+    if (due_in := getattr(status.sample.parts.get("reboot"), "due_in", None)) is not None and due_in < REBOOT_LEAD:
         return "about to reboot"
     if not cpus:
         return PENDING_REASONS[1]
