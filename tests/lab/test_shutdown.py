@@ -1,0 +1,37 @@
+"""Real power cuts and reboots, as a login without groups sees them."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from gridtui.fleet import Fleet
+from gridtui.monitor.shutdown import read_shutdown
+from gridtui.settings import Settings
+
+from .lab import Lab
+
+
+async def read_after(lab: Lab, script: str, sudo: bool = False) -> bool | None:
+    lab.run("node1", ["sh", "-ec", f"cd /var/log; {script}"])
+    fleet = Fleet.open([lab.inventory], Settings())
+    async with fleet.hold_connections() as pool:
+        return await read_shutdown(await pool.connect(fleet.nodes["node1"]), sudo)
+
+
+async def test_the_first_boot_is_no_crash(lab: Lab) -> None:
+    assert await read_after(lab, "true", sudo=True) is None
+
+
+@pytest.mark.parametrize("is_clean", [True, False])
+async def test_each_source_gives_the_answer_or_none(lab: Lab, is_clean: bool) -> None:
+    lab.run("node1", ["cp", "/var/log/wtmp", "/var/log/stale"])
+    for step in [lab.restart] if is_clean else [lab.stop, lab.start]:
+        await asyncio.to_thread(step, "node1")
+    assert await read_after(lab, "true") is is_clean
+    assert await read_after(lab, "mv wtmp wtmp.1; touch wtmp") is is_clean
+    assert await read_after(lab, "mv wtmp.1 saved; mv stale wtmp") is None
+    assert await read_after(lab, "true", sudo=True) is is_clean
+    assert await read_after(lab, "gpasswd -a lab adm") is is_clean
+    lab.run("node1", ["sh", "-c", "gpasswd -d lab adm; mv /var/log/saved /var/log/wtmp"])
