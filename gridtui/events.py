@@ -43,6 +43,10 @@ class NodeRebooted:
 
     time: float
     node: str
+    clean: bool | None = None
+    """Whether the shutdown before the boot was clean; None if that is unknown."""
+    booted: float | None = None
+    """When the node booted, if known. `time` is when that was noticed."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -105,5 +105,5 @@ def _encode_event(event: Event) -> dict[str, Any]:
             "after": recordings.encode_verdict(event.after),
         }
     if isinstance(event, NodeRebooted):
-        return body | {"kind": "rebooted"}
+        return body | {"kind": "rebooted", "clean": event.clean, "booted": event.booted}
     return body | {"kind": "noted", "text": event.text if isinstance(event, MessageLogged) else ""}

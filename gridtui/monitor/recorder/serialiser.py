@@ -75,7 +75,7 @@ def encode_event(event: Event, reach: Reach | None) -> tuple[float, str | None, 
             body["c"] = _encode_reach(reach)
         return event.time, event.node, RowKind.CHANGED, dumps(body)
     if isinstance(event, NodeRebooted):
-        return event.time, event.node, RowKind.REBOOTED, "{}"
+        return event.time, event.node, RowKind.REBOOTED, dumps({"clean": event.clean, "booted": event.booted})
     if isinstance(event, MessageLogged):
         return event.time, event.node, RowKind.NOTED, dumps({"text": event.text, "alarm": int(event.alarm)})
     return None
@@ -111,7 +111,9 @@ def read_event(kind: int, time: float, node: str | None, body: Mapping[str, Any]
         if kind == RowKind.CHANGED and node is not None:
             return VerdictChanged(time, node, _read_verdict(node, body["w"]), _read_verdict(node, body["v"]))
         if kind == RowKind.REBOOTED and node is not None:
-            return NodeRebooted(time, node)
+            was_clean = None if body.get("clean") is None else bool(body["clean"])
+            booted = None if body.get("booted") is None else read_number(body["booted"])
+            return NodeRebooted(time, node, was_clean, booted)
         if kind == RowKind.NOTED:
             return MessageLogged(time, node, clean(str(body["text"])), bool(body.get("alarm")))
     except (KeyError, TypeError, ValueError, AttributeError, OverflowError) as error:
