@@ -3,144 +3,36 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
-from dataclasses import dataclass, field, replace
-from pathlib import Path
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from .. import inventory as inventories
-from .._base import store, watch_socket
-from ..errors import LockedError, NewerFormatError, StateError
-from ..model import Layer, PingMethod, Reach, State, Verdict
+from ..errors import LockedError, StateError
+from ..model import NOTHING, Layer, PingMethod, Reach, State, Verdict, split_key
 from ..monitor import health, posture_schedule, shortage
 from ..monitor.commands import NodeCommands
 from ..monitor.health.evaluation import drop_unmeasured
 from ..monitor.health.mutes import is_planned_outage
 from ..monitor.health.policies import bind_policies, evaluate_policies
+from ..monitor.memory import FleetMemory, NodeMemory, describe_controller
 from ..monitor.mutes import MuteStore
 from ..monitor.oneshot import Examination
-from ..monitor.posture_schedule import PostureDigest, PostureSchedule
+from ..monitor.posture_schedule import PostureDigest
 from ..monitor.prometheus import PrometheusError, require_fields
+from ..monitor.reboots import list_reboots, take_unreported
+from ..monitor.rejections import LoginBackoff
 from ..monitor.state import copy_metrics, trip_metrics
-from .core import FleetCore
+from .check_state import CheckState
+from .core import FleetCore, identify_check
 from .selection import examine
 
 if TYPE_CHECKING:
     from ..monitor.posture_scans import PostureRound
 
-SCHEMA = 1
-_HUNG_LAYERS = (Layer.BANNER, Layer.LOGIN, Layer.SHELL)
 _POSTURE_MARGIN = 5.0
 """Posture queries end this many seconds before the time limit, so they cannot make a responsive node UNKNOWN."""
-
-
-@dataclass(slots=True)
-class CheckState:
-    """Health states and rate counters carried between runs, as JSON in the state directory."""
-
-    path: Path | None
-    states: dict[str, health.HealthState] = field(default_factory=dict)
-    counters: dict[str, Mapping[str, Any]] = field(default_factory=dict)
-    posture: PostureSchedule = field(default_factory=PostureSchedule)
-    ended: dict[tuple[str, str], float] = field(default_factory=dict)
-    """When each node's acknowledged problems were resolved, if this run and the previous one agree."""
-    previous_warnings: frozenset[str] = frozenset()
-    warnings: set[str] = field(default_factory=set)
-
-    @classmethod
-    @contextmanager
-    def open(
-        cls, identity: Sequence[str], on_error: Callable[[StateError], None] | None = None, keep: bool = True
-    ) -> Iterator[CheckState]:
-        """Lock and load the state, and save it on a clean exit. Raises LockedError.
-
-        `identity` is the inventory and selection. Storage errors go to `on_error` and the check continues. Without `keep`, the state is
-        only read and not locked.
-        """
-        on_error = on_error or _ignore
-        with ExitStack() as stack:
-            try:
-                stored = cls(path := cls.locate(identity))
-                if keep:
-                    stack.enter_context(store.lock(path.stem))
-            except LockedError:
-                raise
-            except StateError as error:
-                on_error(error)
-                yield cls(None)
-                return
-            try:
-                stored.read()
-            except NewerFormatError as error:
-                on_error(error)
-                keep = False
-            except StateError as error:
-                on_error(error)
-            yield stored
-            if not keep:
-                return
-            try:
-                stored.write()
-            except StateError as error:
-                on_error(error)
-
-    @staticmethod
-    def locate(identity: Sequence[str]) -> Path:
-        """Raises StateError."""
-        digest = hashlib.sha256("\0".join(identity).encode("utf-8", "surrogateescape")).hexdigest()
-        return store.ensure_state_dir() / f"check-{digest[:16]}.json"
-
-    def begin_run(self) -> None:
-        """Prepare a state that stays in memory for its next run."""
-        self.previous_warnings, self.warnings, self.ended = frozenset(self.warnings), set(), {}
-
-    def list_hung(self) -> Collection[str]:
-        """Return the nodes that last failed after the TCP handshake; they may be slow again."""
-        return {name for name, previous in self.states.items() if previous.verdict.layer in _HUNG_LAYERS}
-
-    def is_new(self, warning: str) -> bool:
-        """Record a warning, and return whether it is new since the previous run."""
-        new = warning not in self.previous_warnings | self.warnings
-        self.warnings.add(warning)
-        return new
-
-    def read(self) -> None:
-        assert self.path is not None
-        document = store.read_json(self.path)
-        if not isinstance(document, dict) or document.get("schema") != SCHEMA:
-            return
-        nodes = document.get("nodes")
-        warned = document.get("warnings")
-        self.previous_warnings = frozenset(map(str, warned)) if isinstance(warned, list) else frozenset()
-        stamp = document.get("posture")
-        self.posture.stamp = stamp if isinstance(stamp, int) else 0
-        self.posture.read(nodes if isinstance(nodes, dict) else {})
-        for name, entry in nodes.items() if isinstance(nodes, dict) else ():
-            if isinstance(entry, dict):
-                self.states[name] = health.HealthState.from_json(name, entry.get("memory"))
-                if isinstance(entry.get("counters"), dict):
-                    self.counters[name] = entry["counters"]
-
-    def write(self) -> None:
-        assert self.path is not None
-        nodes = {
-            name: {"memory": previous.to_json(), "counters": self.counters.get(name)}
-            for name, previous in self.states.items()
-        }
-        for name, summary in self.posture.summaries.items():
-            if name in nodes:
-                nodes[name]["posture"] = summary.to_json()
-        document = {
-            "schema": SCHEMA,
-            "time": time.time(),
-            "posture": self.posture.stamp,
-            "warnings": sorted(self.warnings),
-            "nodes": nodes,
-        }
-        store.write_json(self.path, document)
 
 
 async def run_check(
@@ -157,7 +49,7 @@ async def run_check(
     damp: bool,
 ) -> health.CheckReport:
     """Implement `Fleet.check`."""
-    inventory, on_error = fleet.inventory, on_error or _ignore
+    inventory, on_error = fleet.inventory, _report_each_cause_once(on_error or _ignore)
     outage = fleet.prometheus.discovery_error if fleet.prometheus else None
     names = [] if outage else fleet.candidates(inventories.combine_selections(where, exclude, inventory))
     rules = health.rules_by_node((inventory.nodes[name] for name in names), fleet.settings, warn, crit)
@@ -166,15 +58,22 @@ async def run_check(
         require_fields(name for name, limit in (*warn.items(), *crit.items()) if limit is not None)
     started = time.time()
     with CheckState.open(identify_check(fleet, where, exclude), on_error, keep) as stored:
-        if not keep:
-            await _adopt_history(fleet, stored, bool(where or exclude))
+        keep = keep and stored.path is not None
+
+        nodes, memory = [inventory.nodes[name] for name in names], FleetMemory(identify_check(fleet), on_error)
+        memory.load()
+        known = {node.name: recalled for node in nodes if (recalled := memory.recall(node))}
+        stored.counters |= {name: recalled.counters for name, recalled in known.items()}
+        backoff = LoginBackoff(fleet.settings.ssh, keep and damp and fleet.ask is None, on_error)
         for text in fleet.warnings:
             if on_warning and stored.is_new(text):
                 on_warning(text)
         if outage:
             stored.warnings |= stored.previous_warnings
-            return _report_outage(started, outage, names, stored)
-        posture = plan_posture(fleet, stored, names, max_runtime, on_error) if keep and not fleet.prometheus else None
+            return _report_outage(started, outage, names, stored, damp)
+        posture = (
+            None if fleet.prometheus else plan_posture(fleet, stored, names if keep else (), max_runtime, on_error)
+        )
         also, last = posture.build_queries() if posture else {}, stored.list_hung()
         # Hold back connection notices: cron must not mail those that are old or already in the report.
         notes: list[tuple[str, str]] = []
@@ -190,9 +89,10 @@ async def run_check(
                 last=last,
                 rules=rules,
                 on_notice=None if fleet.monitor else lambda node, text: notes.append((node, text)),
+                _rejected=backoff.list_paused(nodes),
             )
         except PrometheusError as error:
-            return _report_outage(started, error, names, stored)
+            return _report_outage(started, error, names, stored, damp)
         reported = {exam.reach.error for exam in exams.values() if exam}
         for node, text in notes:
             if fleet.note and text not in reported and stored.is_new(text):
@@ -203,46 +103,72 @@ async def run_check(
                 await posture.store_replies(replies, stored.posture, started, fleet.settings.posture.every)
             except (StateError, LockedError) as error:
                 on_error(StateError(str(error)))
-        end_acks = keep and not warn and not crit
-        return conclude_check(fleet, started, exams, rules, stored, damp, end_acks, on_error, on_warning)
+        states = {name: recalled.health for name, recalled in known.items()}
+        own = {split_key(key)[0] for key in (*warn, *crit)}
+        controller = stored.states.get(health.CONTROLLER)
+        report = conclude_check(fleet, started, exams, rules, stored, states, own, damp, keep, on_error, on_warning)
+        if keep:
+            shared = stored
+            if own:
+                shared, usual = (
+                    CheckState(None, counters=stored.counters, posture=stored.posture),
+                    health.rules_by_node(nodes, fleet.settings),
+                )
+                build_report(started, exams, usual, _list_parents(fleet), shared, fleet.alerts.store, states=states)
+            backoff.record(exams.values())
+            await asyncio.to_thread(_remember, fleet, memory, shared, report, controller, on_error)
+        return report
 
 
-async def _adopt_history(fleet: FleetCore, stored: CheckState, is_partial: bool) -> None:
-    """Let `alerts` and `ack` see the problems that only their history shows, as the check of all nodes or the monitor knows it."""
-    if is_partial:
-        with CheckState.open(identify_check(fleet, "", ""), keep=False) as whole:
-            for name, state in whole.states.items():
-                if name not in stored.states or stored.states[name].time < state.time:
-                    stored.states[name], stored.counters[name] = state, whole.counters.get(name, {})
+def _report_each_cause_once(on_error: Callable[[StateError], None]) -> Callable[[StateError], None]:
+    """A full disk fails every file of a check."""
+    causes = set()
 
-    def ask_monitor() -> Any:
-        name = watch_socket.identify(map(str, fleet.inventory.sources))
-        with suppress(OSError, ValueError, EOFError), closing(watch_socket.open_socket(name)) as end:
-            end.sendall(watch_socket.encode(("history", watch_socket.get_build(), None)))
-            return watch_socket.receive(end)
+    def report(error: StateError) -> None:
+        if (cause := error.hint or error.message) not in causes:
+            causes.add(cause)
+            on_error(error)
 
-    if fleet.settings.monitor.attach and isinstance(reply := await asyncio.to_thread(ask_monitor), dict):
-        for name, (document, commands) in reply.items():
-            stored.states[name], stored.counters[name] = (
-                health.HealthState.from_json(name, document),
-                {"commands": commands},
-            )
+    return report
+
+
+def _remember(
+    fleet: FleetCore,
+    memory: FleetMemory,
+    stored: CheckState,
+    report: health.CheckReport,
+    controller: health.HealthState | None,
+    on_error: Callable[[StateError], None],
+) -> None:
+    """Store the confirmed states in the memory, and their changes and the metrics in the history. `controller` is its previous state."""
+    observed, is_partial = {}, len(report.nodes) < len(fleet.nodes)
+    for name in (node.name for node in report.nodes):
+        state, old = stored.states[name], memory.recall(fleet.nodes[name])
+        if is_partial and old and state.verdict.layer and not state.verdict.blamed:  # the cause may not be selected
+            state = replace(state, verdict=replace(state.verdict, blamed=old.health.verdict.blamed))
+        observed[name] = NodeMemory(state, stored.counters.get(name, {}))
+    events = memory.save(fleet.nodes, observed)
+    after = stored.states.get(health.CONTROLLER) or health.HealthState(
+        Verdict(health.CONTROLLER, State.OK, report.time)
+    )
+    if health.has_changed(controller.verdict if controller else None, after.verdict):
+        events.append(describe_controller(after.verdict, report.time))
+    # RECORD
 
 
 async def read_history(fleet: FleetCore) -> dict[str, Any]:
-    """Return `NodeCommands.to_json` by node, from the monitor or else from the check of all nodes."""
-    with CheckState.open(identify_check(fleet, "", ""), keep=False) as stored:
-        await _adopt_history(fleet, stored, False)
-        return {
-            name: found
-            for name, counter in stored.counters.items()
-            if isinstance(found := counter.get("commands"), dict)
-        }
+    """Return the remembered `NodeCommands.to_json` by node."""
+    memory = FleetMemory(identify_check(fleet), _ignore)
+    await asyncio.to_thread(memory.load)
+    return {
+        name: commands
+        for name, node in fleet.nodes.items()
+        if (known := memory.recall(node)) and isinstance(commands := known.counters.get("commands"), dict)
+    }
 
 
-def identify_check(fleet: FleetCore, where: str, exclude: str) -> list[str]:
-    sources = [str(source.resolve()) for source in fleet.inventory.sources]
-    return [*sources, where, exclude, *(fleet.prometheus.identity if fleet.prometheus else ())]
+def _list_parents(fleet: FleetCore) -> dict[str, str | None]:
+    return {name: node.parent for name, node in fleet.nodes.items()}
 
 
 def conclude_check(
@@ -251,18 +177,22 @@ def conclude_check(
     exams: Mapping[str, Examination | None],
     rules: Mapping[str, health.Rules],
     stored: CheckState,
+    states: Mapping[str, health.HealthState],
+    own_metrics: Collection[str],
     damp: bool,
-    end_acks: bool,
+    keep: bool,
     on_error: Callable[[StateError], None],
     on_warning: Callable[[str], None] | None,
 ) -> health.CheckReport:
-    """Build the report, with mutes and policies."""
+    """Build the report, with mutes and policies. `states` are the last known; `own_metrics` have thresholds of this check."""
     inventory, mutes = fleet.inventory, fleet.alerts.store
     mutes.refresh()
-    parents = {name: node.parent for name, node in inventory.nodes.items()}
-    report = build_report(started, exams, rules, parents, stored, mutes, damp)
+    stored.has_thresholds = bool(own_metrics)
+    if own_metrics:
+        states = {name: stored.apply_thresholds(state, own_metrics) for name, state in states.items()}
+    report = build_report(started, exams, rules, _list_parents(fleet), stored, mutes, damp, states)
     try:
-        if stored.ended and end_acks:
+        if stored.ended and keep and not own_metrics:
             mutes.end(stored.ended)
         if reboots := mutes.find_reboots((exam.sample for exam in exams.values() if exam and exam.sample), started):
             mutes.add(reboots)
@@ -286,7 +216,7 @@ def conclude_check(
 
 
 def _report_outage(
-    started: float, error: PrometheusError, names: Sequence[str], stored: CheckState
+    started: float, error: PrometheusError, names: Sequence[str], stored: CheckState, damp: bool
 ) -> health.CheckReport:
     """Raise one alert. The stored states of the nodes stay, so their alerts are not repeated afterwards."""
     before = previous.verdict if (previous := stored.states.get(health.CONTROLLER)) else None
@@ -298,7 +228,9 @@ def _report_outage(
         started,
         time.time() - started,
         tuple(health.NodeReport(verdict, reach) for verdict in nodes),
-        health.NodeReport(controller, changed=health.has_changed(before, controller)),
+        health.NodeReport(
+            controller, changed=stored.announce(controller)[0] if damp else health.has_changed(before, controller)
+        ),
     )
 
 
@@ -338,8 +270,9 @@ def build_report(
     stored: CheckState,
     mutes: MuteStore | None = None,
     damp: bool = True,
+    states: Mapping[str, health.HealthState] = NOTHING,
 ) -> health.CheckReport:
-    """Evaluate all examinations and update `stored` for the next run.
+    """Evaluate all examinations and update `stored` for the next run. Nodes continue from `states`, else from the previous run.
 
     Without `damp` the report shows only this run; the stored state and `changed` are always debounced. `parents` must name every node of
     the inventory: the state of other nodes is dropped, so the file does not grow forever.
@@ -349,6 +282,8 @@ def build_report(
     for gone in stored.states.keys() - parents.keys():
         del stored.states[gone]
         stored.counters.pop(gone, None)
+    for gone in stored.announced.keys() - parents.keys() - {health.CONTROLLER}:
+        del stored.announced[gone]
     for gone in stored.posture.summaries.keys() - parents.keys():
         del stored.posture.summaries[gone]
     exams, skew = _correct_clocks(exams)
@@ -373,8 +308,9 @@ def build_report(
     before: dict[str, Verdict | None] = {}
     times: dict[str, float] = {}
     metrics: dict[str, dict[str, float]] = {}
+    last_run = {name: state.verdict for name, state in stored.states.items()} | {health.CONTROLLER: controller_before}
     for name, exam in exams.items():
-        previous = stored.states.get(name)
+        previous = states.get(name) or stored.states.get(name)
         before[name], times[name] = (previous.verdict, previous.time) if previous else (None, 0.0)
         if previous and mutes and (dismissed := mutes.find_dismissed(previous.verdict)):
             previous = drop_unmeasured(previous, dismissed)
@@ -400,7 +336,6 @@ def build_report(
     controller = blamed.pop(health.CONTROLLER)
     if controller.state is not State.OK:
         stored.states[health.CONTROLLER] = health.HealthState(controller, started)
-    controller_changed = health.has_changed(controller_before, controller)
     if mutes is not None and mutes.names:
         for name in mutes.names & blamed.keys():
             if was := before[name]:
@@ -411,6 +346,16 @@ def build_report(
         # Store blame and mutes too: it is a change when a node stays down after its parent recovers.
         if stored.states[name].verdict is not verdict:
             stored.states[name] = replace(stored.states[name], verdict=verdict)
+    confirmed = blamed | {health.CONTROLLER: controller}
+    news = {name: stored.announce(verdict) for name, verdict in confirmed.items()} if damp else {}
+
+    def describe_change(name: str) -> dict[str, Any]:
+        if not damp:
+            return {"changed": health.has_changed(last_run.get(name), confirmed[name])}
+        has_news, ended = news[confirmed[name].blamed or name]
+        ended = () if confirmed[name].blamed else ended
+        return {"changed": has_news or bool(ended), "ended": ended}
+
     if immediate:
         shown = blame(verdicts | immediate)
         controller = shown.pop(health.CONTROLLER)
@@ -423,18 +368,22 @@ def build_report(
             exam.reach if exam else None,
             metrics[name],
             rules[name],
-            health.has_changed(before[name], blamed[name]),
-            exam.setup_error if exam else None,
-            exam.sample.parts if exam and exam.sample else {},
+            setup_error=exam.setup_error if exam else None,
+            parts=exam.sample.parts if exam and exam.sample else {},
+            **describe_change(name),
         )
         for name, exam in exams.items()
     )
-    controller_report = (
-        health.NodeReport(controller, changed=controller_changed)
-        if controller_changed or controller.state is not State.OK
-        else None
+    here = health.NodeReport(controller, **describe_change(health.CONTROLLER))
+    recent = list_reboots(((node.verdict, node.parts.get("reboots", ())) for node in nodes), mutes)
+    reboots = take_unreported(stored.shown_reboots, recent, started)
+    return health.CheckReport(
+        started,
+        time.time() - started,
+        nodes,
+        here if here.changed or controller.state is not State.OK else None,
+        reboots=tuple(take_unreported(stored.announced_reboots, recent, started) if damp else reboots),
     )
-    return health.CheckReport(started, time.time() - started, nodes, controller_report)
 
 
 def _is_inconclusive(counters: Mapping[str, Any], before: Mapping[str, Any]) -> bool:

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from ..monitor import Examination, Monitor
     from ..monitor.attached import AttachedSource
     from ..monitor.health import ReasonDetail
+    from ..monitor.memory_sync import MemorySync
     from ..monitor.mutes import FleetAlerts
     from ..monitor.prometheus.reader import PrometheusReader
     from ..monitor.recorder import Recorder
@@ -206,7 +207,7 @@ class FleetCore:
         )
         from ..monitor import Monitor
 
-        source = None
+        memory, source = await self._load_memory(), None
         if self.prometheus:
             from ..monitor.prometheus.live import PrometheusSource
 
@@ -216,12 +217,16 @@ class FleetCore:
         shared = await self._attach(self._pool) if attach and not source and self.settings.monitor.attach else None
         nodes = {name: node.for_jobs() for name, node in self.nodes.items()}
         monitor = Monitor(nodes, self.settings, self._pool, self.alerts.store, source or shared)
+        monitor.recall = memory.recall
         self._monitor = self._last_monitor = monitor
         if self.attached:
             monitor.emit(MessageLogged(time.time(), None, "using the background monitor"))
         await monitor.start()
         if self.settings.history.on:
             await self._start_recorder(monitor)
+        if not self.attached and (absence := memory.describe_absence()):
+            monitor.emit(MessageLogged(time.time(), None, absence))
+        self._tasks.append(asyncio.create_task(memory.run(monitor, lambda: self.attached)))
         if source:
             source.start(monitor)
         if any(map(serf_seeds, self.inventory.sources)):
@@ -229,6 +234,17 @@ class FleetCore:
         self._tasks.append(asyncio.create_task(self._remember_facts(monitor)))
         if self.notifies:
             self._tasks.append(asyncio.create_task(self._follow_alerts(monitor)))
+
+    async def _load_memory(self) -> MemorySync:
+        from ..monitor.memory_sync import MemorySync
+        from ..monitor.posture_schedule import get_store_path
+
+        has_posture = self.settings.posture.check and not self.prometheus
+        memory = MemorySync(
+            lambda: identify_check(self), lambda: get_store_path(self.inventory.sources) if has_posture else None
+        )
+        await asyncio.to_thread(memory.load)
+        return memory
 
     async def _attach(self, pool: Pool) -> AttachedSource | None:
         from .._base import watch_socket
@@ -314,7 +330,7 @@ class FleetCore:
 
     async def _stop_monitoring(self) -> None:
         monitor, self._monitor = self._monitor, None
-        self._started = self.attached = False
+        self._started = False
         try:
             while self._tasks:
                 (task := self._tasks.pop()).cancel()
@@ -324,6 +340,7 @@ class FleetCore:
             if monitor:
                 await monitor.close()
         finally:
+            self.attached = False
             self._holders -= 1
             await self._close_pool()
 
@@ -561,6 +578,11 @@ class FleetCore:
             self._monitor.emit(MessageLogged(time.time(), node, text, alarm=True))
         elif self.note:
             self.note(node or "", text)
+
+
+def identify_check(fleet: FleetCore, where: str = "", exclude: str = "") -> list[str]:
+    sources = [str(source.resolve()) for source in fleet.inventory.sources]
+    return [*sources, where, exclude, *(fleet.prometheus.identity if fleet.prometheus else ())]
 
 
 def _list_paths(sources: str | Path | Sequence[str | Path]) -> tuple[Path, ...]:

@@ -6,15 +6,15 @@ The functions that take `self` are also methods of `Fleet`.
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from .. import inventory as inventories
-from ..errors import SelectionError
+from ..errors import LoginError, SelectionError
 from ..model import (
     NOTHING,
     Node,
     find_nodes,
+    login_key,
 )
 from ..model.metrics import FROM_COMMANDS
 from .core import FleetCore
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from ..monitor import Examination
     from ..monitor.health import Rules
     from ..monitor.oneshot import ExtraQuery
+    from ..ssh import Pool
 
 
 async def choose(self: FleetCore, where: str = "", exclude: str = "", *, ping_only: bool = False) -> list[str]:
@@ -103,6 +104,7 @@ async def examine(
     last: Container[str] = (),
     on_notice: Callable[[str, str], None] | None = None,
     rules: Mapping[str, Rules] = NOTHING,
+    _rejected: Mapping[str, LoginError] = NOTHING,
 ) -> dict[str, Examination | None]:
     """Examine the selected nodes concurrently. Nodes not reached within `max_runtime` map to None. Raises SelectionError.
 
@@ -121,10 +123,14 @@ async def examine(
     )
     if not rules and any(name.startswith(FROM_COMMANDS) for name in chosen.fields):
         rules = rules_by_node(nodes, self.settings)
-    make_pool, timeout = (
-        partial(self._make_pool, last=last, on_notice=on_notice),
-        self.settings.intervals.ping_timeout,
-    )
+
+    def make_pool(until: float) -> Pool:
+        pool = self._make_pool(until, last, on_notice)
+        for name, error in _rejected.items():
+            pool.logins.reject(login_key(self.nodes[name]), error)
+        return pool
+
+    timeout = self.settings.intervals.ping_timeout
     if self.prometheus:
         exams = await self.prometheus.examine(self.nodes, max_runtime)
         results: dict[str, Examination | None] = {node.name: exams[node.name] for node in nodes}

@@ -26,6 +26,8 @@ class EventBus:
         self.log: deque[Event] = deque(maxlen=LOG_SIZE)
         self.listener: Callable[[Event], None] | None = None
         """Called synchronously for every event except status updates, and by `record_status`."""
+        self.count = 0
+        """Events so far."""
 
     def close(self) -> None:
         """End every reader once it has drained its queue."""
@@ -45,9 +47,16 @@ class EventBus:
             self.listener(StatusUpdated(node, self._status(node)))
 
     def emit(self, event: Event) -> None:
+        self.record(event)
+        self.deliver(event)
+
+    def record(self, event: Event) -> None:
         self.log.append(event)
         if self.listener:
             self.listener(event)
+
+    def deliver(self, event: Event) -> None:
+        self.count += 1
         for reader in self._readers:
             reader.events.append(event)
             reader.wake.set()

@@ -26,6 +26,7 @@ from .probes.probe import find_maxima
 from .probes.sampler import SampleMetrics, SampleParts
 from .probes.top import MAX_PROCESSES, Process
 from .queries import list_processes
+from .reboots import MAX_REBOOTS, RETENTION, Reboot, identify_boot, restore_reboots
 
 if TYPE_CHECKING:
     from ..ssh import Connection
@@ -44,7 +45,7 @@ _QUERIES = {
     "mounts": ("mounts.state", None),
 }
 """Function of `commands.sh` -> its rule and interval."""
-_TOP = "top"
+_TOP, _SHUTDOWN = "top", "shutdown"
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +82,9 @@ class _Memory:
     idle: IdleCards = field(default_factory=dict)
     gpus: dict[str, str] = field(default_factory=dict)
     """The title of each card by its key, also from earlier boots."""
+    reboots: tuple[Reboot, ...] = ()
+    has_rebooted: bool = False
+    """Whether this boot is still missing in `reboots`."""
 
     @classmethod
     def from_json(cls, data: Any) -> _Memory:
@@ -104,6 +108,8 @@ class _Memory:
                 [(float(when), int(count)) for when, count in data["kills"]],
                 restore_idle(data.get("idle")),
                 {clean(key): clean(title) for key, title in data.get("gpus", {}).items()},
+                reboots=restore_reboots(data),
+                has_rebooted=data.get("has_rebooted") is True,
             )
         except (LookupError, TypeError, ValueError, AttributeError, OverflowError):
             return cls()
@@ -123,6 +129,7 @@ class NodeCommands:
         self._memory = _Memory.from_json(stored) if stored else _Memory()
         self._commands: list[_Command] = []
         self._running: set[str] = set()
+        self._expired: dict[str, _Result] = {}
         self._slots = asyncio.Semaphore(MAX_RUNNING)
         self._basis: tuple[object, object] = None, None
         """The slow parts and the rules from which the following were built."""
@@ -130,7 +137,12 @@ class NodeCommands:
         self._metrics: dict[str, float] = {}
 
     def to_json(self) -> dict[str, Any]:
-        return self._memory.to_json()
+        memory = self._memory
+        return (replace(memory, results=self._expired | memory.results) if self._expired else memory).to_json()
+
+    def expire(self) -> None:
+        """Run all commands again. Their stored results only serve for comparison."""
+        self._expired, self._memory.results = self._memory.results, {}
 
     def forget_gpus(self, problems: Container[str]) -> None:
         """Accept that the cards with these problem keys were removed."""
@@ -155,8 +167,7 @@ class NodeCommands:
             metrics.eager.update(self._metrics)
 
     def _rebuild(self, sample: Sample, slow: Mapping[str, Any], rules: Rules) -> None:
-        if self._memory.boot_id != sample.boot_id:
-            self._memory = _Memory(sample.boot_id, gpus=self._memory.gpus)
+        self._follow_boots(sample)
         results, needed = self._memory.results, slow.get("queries")
         self._commands = [
             _Command(name, rule, interval)
@@ -164,6 +175,7 @@ class NodeCommands:
             if isinstance(needed, frozenset) and name in needed and rule in rules.metrics
         ]
         self._commands += [_Command(_identify(check), CHECK, check.interval, check) for check in rules.checks]
+        self._commands += [_Command(_SHUTDOWN, "")] if self._memory.has_rebooted else []
         for id in results.keys() - {_TOP, *(command.id for command in self._commands)}:
             del results[id]
         readings: dict[str, dict[str, Reading]] = {}
@@ -194,10 +206,27 @@ class NodeCommands:
             **slow,
             "readings": readings,
             "idle": memory.idle,
+            "reboots": memory.reboots,
             "top": {name: reading.text for name, reading in (top.readings or {}).items()} if top else {},
             "pending": any(command.id not in results for command in self._commands),
             "unwatched": tuple(result.problem for result in results.values() if result.problem),
         }
+
+    def _follow_boots(self, sample: Sample) -> None:
+        memory, boot = self._memory, identify_boot(sample)
+        if boot.startswith(memory.boot_id):  # either may be unknown, or lack the start of a container
+            memory.boot_id = boot
+        elif not memory.boot_id.startswith(boot):
+            self._memory, self._expired = _Memory(boot, gpus=memory.gpus, reboots=memory.reboots, has_rebooted=True), {}
+        self._memory.reboots = tuple(reboot for reboot in memory.reboots if sample.time - reboot.noticed < RETENTION)
+
+    async def _record_reboot(self, connection: Connection, sample: Sample, sudo: bool) -> _Result:
+        from .shutdown import read_shutdown
+
+        memory, booted = self._memory, sample.time - sample.metrics.get("uptime", 0.0)
+        reboot = Reboot(sample.node, memory.boot_id, booted, sample.time, await read_shutdown(connection, sudo))
+        memory.reboots, memory.has_rebooted = (*memory.reboots, reboot)[-MAX_REBOOTS:], False
+        return _Result(0.0)
 
     def _find_turned_read_only(self, readings: Mapping[str, Reading]) -> dict[str, Reading]:
         before = set(self._memory.writable)
@@ -241,11 +270,13 @@ class NodeCommands:
 
     async def run(self, command: _Command, connection: Connection, sample: Sample, sudo: bool) -> str:
         """Store the result, unless the connection ends. Returns what cannot be watched, if that is news."""
-        before = self._memory.results.get(command.id) or _Result(0.0)
+        before = self._memory.results.get(command.id) or self._expired.get(command.id) or _Result(0.0)
         try:
             async with self._slots:
                 if command.check:
                     result = await _run_check(command.check, connection)
+                elif command.id == _SHUTDOWN:
+                    result = await self._record_reboot(connection, sample, sudo)
                 elif command.id == _TOP:
                     result = await _find_top(connection)
                 else:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from ..events import Event, FactsReceived, MessageLogged, NodeRebooted, VerdictChanged
 from ..model import State, Verdict
+from .reboots import describe_reboot
 
 _STATE_LABELS = {State.OK: "up", State.WARNING: "warning", State.CRITICAL: "critical", State.UNKNOWN: "unknown"}
 
@@ -47,6 +48,8 @@ def format_reasons(verdict: Verdict, shorten: Callable[[str], str] = str) -> str
 
 def explain_event(event: Event, now: float, shorten: Callable[[str], str] = str) -> str:
     """The message of an event, or a change of its mute and its reasons."""
+    if isinstance(event, NodeRebooted) and event.booted:
+        return describe_reboot(event.booted, event.clean)
     if not isinstance(event, VerdictChanged):
         return event.text if isinstance(event, MessageLogged) else ""
     return "; ".join(filter(None, (_describe_mute_change(event, now), format_reasons(event.after, shorten))))

@@ -19,7 +19,9 @@ from . import health, shortage
 from .bus import EventBus
 from .health.mutes import is_planned_outage
 from .history import BUFFER_LENGTH, PLOTTED_METRICS
+from .memory import NodeMemory, describe_controller, is_logged
 from .mutes import MuteStore
+from .posture_schedule import PostureDigest
 from .state import MonitoredNode, NodeSource
 from .watcher import SshSource
 from .workers import choose_worker_count
@@ -125,6 +127,8 @@ class Monitor:
         self.pool = pool
         self._source = source or _create_ssh_source(len(nodes), settings, pool)
         self.bus = EventBus(self.status)
+        self.recall: Callable[[Node], tuple[NodeMemory | None, PostureDigest | None]] = lambda _: (None, None)
+        """What was known about a node before this process observed it."""
         self._settings = settings
         self._watchers: dict[str, MonitoredNode] = {}
         self._removed: dict[str, MonitoredNode] = {}
@@ -184,12 +188,14 @@ class Monitor:
         self._source = _create_ssh_source(len(self.nodes), self._settings, self.pool)
         for name, old in self._watchers.items():
             new = self._watchers[name] = self._source.add(old.node, old.rules, self)
+            new.restore(old.remember() or old.remembered, self.recall(old.node)[1])
             new.ring, new.history, new.state, new.published = old.ring, old.history, old.state, old.published
             self.bus.notify_status(name)
 
     def _start_watcher(self, node: Node, rules: health.Rules) -> None:
         old = self._stop_watcher(node.name) if node.name in self._watchers else None
         watch = self._watchers[node.name] = self._source.add(node, rules, self)
+        watch.restore(*self.recall(node))
         if old and old.node.address == node.address:
             watch.ring, watch.history = old.ring, old.history
         self._removed.pop(node.name, None)
@@ -296,10 +302,20 @@ class Monitor:
         watch.published = after
         if health.has_changed(before, after):
             if health.CONTROLLER not in (after.blamed, before.blamed if after.state is State.OK else None):
-                self.emit(VerdictChanged(time.time(), name, before, after))  # else the controller's alert covers it
+                self._emit_change(watch, before)  # else the controller's alert covers it
             self.bus.notify_status(name)
         if (before.layer is None) != (after.layer is None) and name in self._gateways:
             self._update_blame(self._parents)
+
+    def _emit_change(self, watch: MonitoredNode, before: Verdict) -> None:
+        """Readers get every verdict. The log gets a first one only if it differs from the remembered one."""
+        event = VerdictChanged(time.time(), watch.node.name, before, watch.published)
+        last = before if before.known else watch.remembered.health.verdict if watch.remembered else None
+        if is_logged(last, event.after):
+            self.bus.record(replace(event, before=last or before))
+        else:
+            self.bus.record_status(event.node)
+        self.bus.deliver(event)
 
     def _update_blame(self, names: Iterable[str]) -> None:
         """Publish the verdicts of nodes whose root cause changed."""
@@ -347,10 +363,7 @@ class Monitor:
         )
         cut_off = frozenset(name for names in lost.values() for name in names)
         if health.has_changed(before, self.controller):
-            text = "; ".join(reason.text for reason in self.controller.reasons) or "resolved"
-            self.emit(
-                MessageLogged(time.time(), None, f"{health.CONTROLLER}: {text}", alarm=bool(self.controller.reasons))
-            )
+            self.emit(describe_controller(self.controller, time.time()))
         changed, self._cut_off = self._cut_off ^ cut_off, cut_off
         self._update_blame(changed)
 
@@ -383,7 +396,7 @@ class Monitor:
             if after != before:
                 watch.published = after
                 if health.has_changed(before, after):
-                    self.emit(VerdictChanged(now, name, before, after))
+                    self._emit_change(watch, before)
                 self.bus.notify_status(name)
         self._muted = set(self.mutes.names)
 

@@ -8,14 +8,17 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Protocol
 
 from .. import ping
-from ..events import Event, FactsReceived, NodeRebooted
+from ..events import Event, FactsReceived
 from ..model import Facts, Layer, Node, PingMethod, Reach, Reason, RoundTrips, Sample, State, Status, Verdict
 from ..model.metrics import MEASURED_BY_MONITOR
 from . import health
-from .health.evaluation import drop_unmeasured
+from .health.evaluation import drop_unmeasured, resume
 from .health.rules import PROBE
 from .history import MetricBuffer, PingBuffer
+from .memory import NodeMemory
+from .posture_schedule import PostureDigest
 from .probes.sampler import SampleMetrics
+from .reboots import Reboot, list_reboot_events
 
 if TYPE_CHECKING:
     from ..errors import SshError
@@ -87,8 +90,24 @@ class MonitoredNode:
     """One node's reachability, sample, facts, history and verdict."""
 
     __slots__ = (
-        "_host", "_last_ping_at", "_recent", "facts", "history", "method", "node", "outage", "published", "reach", "ring", "rules",
-        "sample", "setup_error", "state",
+        "_host",
+        "_last_ping_at",
+        "_recent",
+        "facts",
+        "history",
+        "method",
+        "node",
+        "outage",
+        "posture",
+        "published",
+        "reach",
+        "reboots",
+        "remembered",
+        "ring",
+        "rules",
+        "sample",
+        "setup_error",
+        "state",
     )  # fmt: skip
 
     def __init__(self, node: Node, rules: health.Rules, host: NodeHost, method: PingMethod = PingMethod.ICMP) -> None:
@@ -111,6 +130,10 @@ class MonitoredNode:
         """Why the source cannot observe the node."""
         self.setup_error: SshError | None = None
         """While the node is down: the error, if the user must fix it."""
+        self.remembered: NodeMemory | None = None
+        """What was known before the first observation. The node is pending until then, and continues from it."""
+        self.reboots: Sequence[Reboot] = ()
+        self.posture: PostureDigest | None = None
         self._recent = ping.RoundTripRing(PING_WINDOW)
         self._host = host
 
@@ -161,7 +184,34 @@ class MonitoredNode:
         """Whether every command that is due has run at least once. Before that, a missing problem is not a recovery."""
         return not (self.sample and self.sample.parts.get("pending"))
 
+    # ---- memory ----
+
+    def restore(self, memory: NodeMemory | None, posture: PostureDigest | None) -> None:
+        self.remembered, self.reboots, self.posture = memory, memory.reboots if memory else (), posture
+
+    @property
+    def last_state(self) -> health.HealthState | None:
+        """The state after the latest observation by any process, without blame and mutes if it was this one."""
+        if not self.state.verdict.known:
+            return self.remembered.health if self.remembered else None
+        if self.sample and self.sample.time > self.state.time:  # a worker reports only changes of the state
+            return replace(self.state, time=self.sample.time, source_rules=self.rules.metrics)
+        return self.state
+
+    def remember(self) -> NodeMemory | None:
+        """Return what this process has observed."""
+        if not self.state.verdict.known or (state := self.last_state) is None:
+            return None
+        if (shown := self.published) is not state.verdict:
+            verdict = replace(state.verdict, blamed=shown.blamed, mute=shown.mute, maintenance=shown.maintenance)
+            state = replace(state, verdict=verdict)
+        commands = self.describe_commands() if self.sample else None
+        return NodeMemory(state, {"commands": commands} if commands else {})
+
     # ---- observations ----
+
+    def set_posture(self, posture: PostureDigest | None) -> None:
+        self.posture = posture
 
     def set_facts(self, facts: Facts) -> None:
         self.facts = facts
@@ -178,6 +228,7 @@ class MonitoredNode:
 
     def add_sample(self, sample: Sample, rechecked: Container[str] = ()) -> None:
         """Record a sample, which also marks the node as up. `rechecked`: see `health.Observation`."""
+        is_partial = self.sample is None or bool(sample.parts.get("pending"))  # a first sample has no rates
         self._store_sample(sample)
         if not self.reach.up:
             self.reach = Reach(sample.time, method=self.method)
@@ -189,12 +240,18 @@ class MonitoredNode:
             metrics = copy_metrics(sample) | trip_metrics(self.trips())
         if self._host.skew and "clock" in metrics:
             metrics["clock"] -= self._host.skew
-        self.evaluate(health.Observation(self.reach, metrics, sample.parts, sample.time, False, rechecked))
+        parts = sample.parts
+        if self.posture and sample.metrics:
+            metrics |= self.posture.metrics()
+            parts = {**parts, "posture": self.posture.worse} if self.posture.worse else parts
+        self.evaluate(health.Observation(self.reach, metrics, parts, sample.time, False, rechecked, is_partial))
 
     def _store_sample(self, sample: Sample) -> None:
         previous, self.sample = self.sample, sample
-        if previous and previous.boot_id != sample.boot_id and previous.boot_id and sample.boot_id:
-            self._host.emit(NodeRebooted(sample.time, self.node.name))
+        if (reboots := sample.parts.get("reboots", self.reboots)) is not self.reboots:
+            for event in list_reboot_events(self.reboots, reboots):
+                self._host.emit(event)
+            self.reboots = reboots
         # While the node was down, each failed attempt already added a gap.
         if previous and not self.reach.failed and (missed := self._count_missed(previous.time, self.sample_interval)):
             self.history.add_gap(missed)
@@ -242,6 +299,8 @@ class MonitoredNode:
 
     def evaluate(self, observation: health.Observation) -> None:
         self.outage = ""
+        if self.remembered and not self.state.verdict.known:
+            self.state = resume(self.remembered.health, self.rules, observation.time)
         self.state = health.evaluate(self.state, observation, self.rules)
         self._host.on_change(self)
 

@@ -28,6 +28,8 @@ from .state import NETWORK_LAYERS, MonitoredNode, NodeHost
 
 if TYPE_CHECKING:
     from ..ssh import Connection, Endpoint, Pool
+    from .memory import NodeMemory
+    from .posture_schedule import PostureDigest
 
 
 def find_failed_layer(error: SshError, method: PingMethod, lost: bool) -> Layer:
@@ -164,6 +166,11 @@ class NodeWatcher(MonitoredNode):
             self._start_pings()
         if node.interval != before.interval and self._channel:
             self._channel.reschedule()
+
+    def restore(self, memory: NodeMemory | None, posture: PostureDigest | None) -> None:
+        super().restore(memory, posture)
+        self._commands = NodeCommands(memory.counters.get("commands") if memory else None)
+        self._commands.expire()
 
     def describe_commands(self) -> object:
         return self._commands.to_json()

@@ -111,9 +111,10 @@ def test_a_file_in_its_place(program: Program) -> None:
     "content",
     [b"", b"{", b"\xff\xfe", b"[" * 100_000, b'{"schema": 1, "nodes": {"localhost": 7}}', b"null"],
 )
-def test_a_damaged_document(program: Program, content: bytes) -> None:
+@pytest.mark.parametrize("kind", ["check", "nodes"])
+def test_a_damaged_document(program: Program, content: bytes, kind: str) -> None:
     assert program.run("check").status == 0
-    (file,) = (program.state / "gridtui").glob("check-*.json")
+    (file,) = (program.state / "gridtui").glob(f"{kind}-*.json")
     file.write_bytes(content)
     done = program.run("check")
     assert done.status == 0, done
@@ -122,9 +123,10 @@ def test_a_damaged_document(program: Program, content: bytes) -> None:
     assert json.loads(file.read_bytes())["schema"] == 1
 
 
-def test_a_newer_document_is_left_as_it_is(program: Program) -> None:
+@pytest.mark.parametrize("kind", ["check", "nodes"])
+def test_a_newer_document_is_left_as_it_is(program: Program, kind: str) -> None:
     assert program.run("check").status == 0
-    (file,) = (program.state / "gridtui").glob("check-*.json")
+    (file,) = (program.state / "gridtui").glob(f"{kind}-*.json")
     newer = b'{"schema": 99, "nodes": 7}'
     file.write_bytes(newer)
     for _ in range(2):
@@ -135,7 +137,7 @@ def test_a_newer_document_is_left_as_it_is(program: Program) -> None:
 @pytest.mark.parametrize("strange", [[], "\x1b[31m", {"state": "\x1b"}, None, -1e308])
 def test_strange_values_in_a_document(program: Program, strange: object) -> None:
     assert program.run("check").status == 0
-    (file,) = (program.state / "gridtui").glob("check-*.json")
+    (file,) = (program.state / "gridtui").glob("nodes-*.json")
     document = json.loads(file.read_bytes())
     node = document["nodes"]["localhost"]
     bent = {

@@ -23,7 +23,7 @@ class Runs:
     """One check per minute of `gate` and its child `kid`, through the state file."""
 
     def __init__(self) -> None:
-        self.now = 1_000_000.0
+        self.now, self.states = 1_000_000.0, {}
         self.nodes = {"gate": Node("gate", "gate"), "kid": Node("kid", "kid", parent="gate")}
 
     def check(self, down: str = "", damp: bool = True) -> CheckReport:
@@ -36,7 +36,9 @@ class Runs:
         rules = {name: replace(rules_for(node, Settings()), metrics={}) for name, node in self.nodes.items()}
         parents = {name: node.parent for name, node in self.nodes.items()}
         with checking.CheckState.open(["a"]) as stored:
-            return checking.build_report(self.now, exams, rules, parents, stored, damp=damp)
+            report = checking.build_report(self.now, exams, rules, parents, stored, damp=damp, states=self.states)
+            self.states = stored.states
+            return report
 
     def changes(self, down: str = "") -> list[str]:
         return [node.name for node in self.check(down).nodes if node.changed]
@@ -58,7 +60,7 @@ def test_maintenance_of_a_healthy_node_is_not_a_change() -> None:
     assert runs.changes() == []
     runs.nodes["gate"] = replace(runs.nodes["gate"], maintenance=True)
     assert [runs.changes() for _ in range(3)] == [[], [], []]
-    assert [runs.changes("gate") for _ in range(4)] == [[], ["gate"], [], []]
+    assert [runs.changes("gate") for _ in range(4)] == [[], [], [], []]
     runs.nodes["gate"] = replace(runs.nodes["gate"], maintenance=False)
     assert runs.changes("gate") == ["gate"], "it is an alert from now on"
     assert runs.changes("gate") == []
@@ -66,11 +68,11 @@ def test_maintenance_of_a_healthy_node_is_not_a_change() -> None:
 
 def test_a_node_that_left_the_inventory_leaves_the_file() -> None:
     runs = Runs()
-    runs.check()
+    runs.check("gate kid")
     del runs.nodes["gate"]
-    runs.check()
+    runs.check("kid")
     with checking.CheckState.open(["a"]) as stored:
-        assert stored.states.keys() == {"kid"}
+        assert stored.states.keys() == stored.announced.keys() == {"kid"}
 
 
 def test_a_check_without_damping_reports_this_run_and_keeps_the_memory_for_the_next() -> None:

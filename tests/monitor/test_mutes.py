@@ -213,8 +213,7 @@ def test_an_acknowledgement_lasts_until_recovery() -> None:
     assert report.state is State.OK
     assert report.counts["acknowledged"] == 1
     assert report.nodes[0].down and report.nodes[0].verdict.state is State.CRITICAL
-    assert report.nodes[0].changed, "muting is a change"
-    assert not runs.check(down=True).nodes[0].changed
+    assert not report.nodes[0].changed, "muting is no news"
     assert runs.ended == {}
     ended: list[bool] = []
     for _ in range(4):
@@ -250,7 +249,9 @@ def test_a_scheduled_reboot_is_muted(minutes: str, alerts: str) -> None:
         exams = {"web": Examination(WEB, reach, RoundTrips(PingMethod.ICMP), sample)}
         settings = {"web": rules_for(WEB, Settings())}
         with checking.CheckState.open(["a"]) as stored:
-            report = checking.conclude_check(fleet, now, exams, settings, stored, False, True, pytest.fail, None)
+            report = checking.conclude_check(
+                fleet, now, exams, settings, stored, {}, (), False, True, pytest.fail, None
+            )
         seen += "." if report.state is State.OK else "!"
     assert seen == alerts
 

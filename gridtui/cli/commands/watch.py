@@ -154,6 +154,7 @@ async def _answer_check(root: click.Group, server: WatchServer, request: Any, re
         health.parse_thresholds(options.warn, "--warn"),
         health.parse_thresholds(options.crit, "--crit"),
         damp=options.damped,
+        is_unattended=options.damped and not terminal,
         max_runtime=options.max_runtime - check.MIN_RUNTIME,
         all_metrics=options.format in ("json", "prometheus"),
         agent=environ.get("SSH_AUTH_SOCK", ""),

@@ -35,6 +35,7 @@ def encode_report(report: CheckReport) -> dict[str, Any]:
         "nodes": [_encode_node(node) for node in report.nodes],
         **dict.fromkeys(("unreadable_files", "left_out"), report.left_out),
         "policies": encode_policies(report),
+        "reboots": [{"node": reboot.node, "booted": reboot.booted, "clean": reboot.clean} for reboot in report.reboots],
     }
 
 
@@ -70,6 +71,7 @@ def _encode_node(node: NodeReport) -> dict[str, Any]:
         **dict.fromkeys(("caused_by", "blamed"), verdict.blamed),
         "flapping": verdict.flapping,
         "changed": node.changed,
+        "ended": node.ended,
         "error": node.reach.error if node.reach else "",
         "ping": node.method.value if node.method else None,
         "metrics": {name: value for name, value in node.metrics.items() if math.isfinite(value)},

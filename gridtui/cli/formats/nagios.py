@@ -14,7 +14,7 @@ from ...model import clean
 from ...model.amounts import format_number
 from ...model.metrics import CHECK, METRICS
 from ...monitor.health import CheckReport, NodeReport, Range
-from .text import describe_problem, group_by_problem, join_names, list_fixes, severity_key, summarise
+from .text import describe_problem, describe_reboots, group_by_problem, join_names, list_fixes, severity_key, summarise
 
 _MAX_BYTES = 8000
 """Below Nagios's MAX_PLUGIN_OUTPUT_LENGTH of 8192. Lines that do not fit are dropped."""
@@ -47,6 +47,7 @@ def render(report: CheckReport, *, fold: Callable[[Iterable[str]], str] = join_n
     texts += [
         f"{_label(nodes[0])} {names(node.name for node in nodes)}: {text}" for nodes, text in group_by_problem(problems)
     ]
+    texts += [f"rebooted {nodes}: {text}" for nodes, text in describe_reboots(report, names)]
     texts += list_fixes(problems, names, accept)
     for index, text in enumerate(texts):
         line = _escape(text)

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 
 from ...errors import HostKeyUnknown
 from ...model import Reason, State, Verdict, clean, duration
 from ...monitor.health import CONTROLLER, CheckReport, NodeReport, describe_mute
 from ...monitor.health.causes import generalise_error
+from ...monitor.health.messages import is_recovering
+from ...monitor.reboots import describe_reboot, group_reboots
 from ..output import display_width
 
 
@@ -62,7 +65,7 @@ def distinct_reasons(verdict: Verdict) -> list[Reason]:
 def describe_problem(node: NodeReport, now: float = 0.0) -> str:
     """Describe a node's problems in one line, without setup hints; '' if it has none. With `now`, each has its age."""
     if node.verdict.state is State.OK and not node.verdict.reasons:
-        return ""
+        return "; ".join(node.ended)
     reasons = distinct_reasons(node.verdict)
     hint = f"; {clean(node.setup_error.hint)}" if node.setup_error else ""
     texts = [
@@ -74,7 +77,7 @@ def describe_problem(node: NodeReport, now: float = 0.0) -> str:
     if node.verdict.state is not State.OK and all(reason.soft for reason in reasons):
         error = clean(node.reach.error if node.reach else "") or "not checked in time"
         texts.insert(0, error + _format_age(now - node.verdict.since))
-    return "; ".join(texts)
+    return "; ".join([*texts, *node.ended])
 
 
 def _format_age(seconds: float) -> str:
@@ -87,7 +90,7 @@ def group_by_problem(nodes: Iterable[NodeReport], now: float = 0.0) -> list[tupl
     for node in sorted(nodes, key=severity_key):
         verdict = node.verdict
         text = describe_problem(node)
-        if node.down:
+        if node.down or (len(node.ended) == 1 and text.startswith("resolved: down: ")):
             text = generalise_error(text, node.name)
         key = (severity_key(node), verdict.state, verdict.blamed, verdict.maintenance, _describe_mute(verdict), text)
         groups.setdefault(key, []).append(node)
@@ -99,6 +102,20 @@ def group_by_problem(nodes: Iterable[NodeReport], now: float = 0.0) -> list[tupl
         )
         for group in groups.values()
     ]
+
+
+def describe_reboots(report: CheckReport, fold: Callable[[Iterable[str]], str]) -> list[tuple[str, str]]:
+    """Return the nodes and the text of each line."""
+    return [
+        (clean(fold([reboot.node for reboot in group])), describe_reboot(group[0].booted, group[0].clean))
+        for group in group_reboots(report.reboots)
+    ]
+
+
+def _keep_confirmed(node: NodeReport) -> NodeReport:
+    """Leave out the problems that are only beginning or ending. They get a mail of their own."""
+    reasons = tuple(reason for reason in node.verdict.reasons if not (reason.soft or is_recovering(reason)))
+    return replace(node, verdict=replace(node.verdict, reasons=reasons))
 
 
 def list_fixes(nodes: Iterable[NodeReport], fold: Callable[[Iterable[str]], str], accept: str = "") -> list[str]:
@@ -171,13 +188,13 @@ def render(
     if quiet and report.state is State.OK:
         return ""
     shown = (
-        [node for node in report.all if node.changed]
+        [_keep_confirmed(node) for node in report.all if node.changed]
         if changed
         else [node for node in report.all if describe_problem(node)]
     )
     if report.controller and report.controller.verdict.state is State.UNKNOWN:
         shown = shown[:1]  # the source is unavailable, which says nothing about any node
-    if changed and not shown:
+    if changed and not (shown or report.reboots):
         return ""
     state = report.state
     head = f"{paint(state.name, _COLOURS[state])}: {summarise(report)} ({report.seconds:.1f} s)"
@@ -187,6 +204,7 @@ def render(
         if policy.matching
     ]
     rows += [_build_row(nodes, text, fold) for nodes, text in group_by_problem(shown, report.time)]
+    rows += [("rebooted", "yellow", names, text) for names, text in describe_reboots(report, fold)]
     label_width = max((len(label) for label, *_ in rows), default=0)
     name_width = min(_MAX_NAME_WIDTH, max((display_width(names) for _, _, names, _ in rows), default=0))
     lines = [head]

@@ -337,12 +337,17 @@ commands:
         reasons: reason[]
         up: boolean?; Null if the node was not checked in time.
         alert, maintenance, flapping: boolean
-        changed: boolean; Since the previous run.
+        changed: boolean; Since the previous run; with --changed or --notify, since the previous such run.
+        ended: string[]; With --changed or --notify, the reported problems that have ended.
         mute: mute?
         acknowledged: string[]; Acknowledged reasons, as RULE or RULE:OBJECT, while others are not.
         ping: ping_method?
         metrics: number{}; By name, in percent, bytes, seconds, degrees Celsius or watts.
     policies: policy[]
+    reboots:
+      - node: string
+        booted: time
+        clean: boolean?; Whether the shutdown was clean; null if the node does not tell. Each reboot is listed once.
     unreadable_files: string[]; Inventory files whose nodes were not checked.
     left_out: string[]; Older name of unreadable_files.
   doctor:

@@ -19,7 +19,7 @@ from ...model import NOTHING, Layer, Reach, Reading, Reason, State, Verdict, cle
 from ...model.metrics import CHECK, MEASURED_BY_MONITOR
 from .messages import NOT_MEASURED, describe_outage, describe_recovery, describe_violation, get_clock_error
 from .objects import is_fine_when_absent, read_objects
-from .rules import FLAPPING, PROBE, REACH, Range, Rule, Rules
+from .rules import FLAPPING, LIVE_COUNT, PROBE, REACH, Range, Rule, Rules
 from .state import FLAP_WINDOW, INACTIVE, HealthState, RuleState, Trigger
 
 FLAP_START = 30.0
@@ -79,6 +79,8 @@ class Observation:
     """Whether `reach` failed with a setup error (host key, login, name). One success clears such an error."""
     rechecked: Container[str] = ()
     """Metrics that were measured again after an action on the node. One good value clears their rules; margins still apply."""
+    is_partial: bool = False
+    """Whether some measurements are still on their way. Their problems stay as they are."""
 
 
 def evaluate(health: HealthState, observation: Observation, rules: Rules) -> HealthState:
@@ -349,6 +351,8 @@ def _update_objects(
             reading = Reading(0.0)
         if reading is not None and not math.isnan(reading.value):
             level = _update_metric(troubled.get(name, start), rule, reading, observation, now)
+        elif observation.is_partial:
+            level = troubled.get(name, INACTIVE)
         else:
             level = _update_missing(troubled.get(name, INACTIVE), metric, rules.quiet_after)
         if level is not INACTIVE:
@@ -364,6 +368,28 @@ def _update_missing(old: RuleState, metric: str, quiet_after: int) -> RuleState:
     last_bad_text = old.last_bad_text or old.text
     text = f"{NOT_MEASURED} (was: {last_bad_text})"
     return replace(old, missing=min(old.missing + 1, _SATURATED), last_bad_text=last_bad_text, text=text)
+
+
+def resume(health: HealthState, rules: Rules, now: float) -> HealthState:
+    """Prepare a remembered state for a monitor that starts: the first value of each metric counts at once.
+
+    Rules with longer counts keep them, or each start would confirm the peaks that their user wants to ignore.
+    """
+
+    def prime(trigger: Trigger) -> Trigger:
+        return replace(trigger, count=max(trigger.count, LIVE_COUNT - 1)) if trigger.on or trigger.count else trigger
+
+    health = _advance_time(_reset_changed_rules(health, rules), now)
+    kept = {split_key(key)[0] for key, level in health.levels.items() if level is not INACTIVE}
+    kept |= {
+        rule.metric for rule in (*rules.metrics.values(), *rules.objects.values()) if rule.raise_after > LIVE_COUNT
+    }
+    levels = {
+        key: level if level is INACTIVE else replace(level, warn=prime(level.warn), crit=prime(level.crit))
+        for key, level in health.levels.items()
+        if split_key(key)[0] in kept
+    }
+    return replace(health, levels=MappingProxyType(levels))
 
 
 def drop_unmeasured(health: HealthState, keys: Container[str]) -> HealthState:

@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from ...model import NOTHING, Layer, Mute, MuteKind, clean, duration, size
+from ...model import NOTHING, Layer, Mute, MuteKind, Reason, clean, duration, size
 from ...model.metrics import METRICS
 
 _MAX_NAMES = 3
@@ -103,6 +103,11 @@ def describe_recovery(metric: str, value: float | None, was: str, count: int, ne
     now = "fine again" if value is None else f"back to {format_metric(metric, value)}"
     why = f"{count} of {needed} times in a row" if count else "still close to the threshold"
     return f"{now}, {why} (was: {was})"
+
+
+def is_recovering(reason: Reason) -> bool:
+    """Whether the latest observation no longer showed a confirmed problem. It is then too late to announce it."""
+    return " times in a row (was: " in reason.text
 
 
 def describe_mute(mute: Mute, now: float | None = None) -> str:

@@ -10,6 +10,7 @@ from typing import Any
 from ..._base.compat import install_aliases
 from ...errors import SshError
 from ...model import NOTHING, Layer, PingMethod, Reach, Reason, State, Verdict, worst
+from ..reboots import Reboot
 from .causes import CONTROLLER, is_down
 from .policies import PolicyResult, find_covered
 from .rules import Rules
@@ -26,11 +27,13 @@ class NodeReport:
     rules: Rules | None = None
     """The applied rules, for thresholds in performance data."""
     changed: bool = False
-    """Whether the verdict changed since the previous run."""
+    """Whether the verdict changed since the previous run; with `damp`, whether there is news since the last such run."""
     setup_error: SshError | None = None
     """An error that the user must fix: a host key, a rejected login or an unknown name."""
     parts: Mapping[str, Any] = field(default_factory=lambda: NOTHING, repr=False, compare=False)
     """`Sample.parts`, for the metrics of single GPUs."""
+    ended: tuple[str, ...] = ()
+    """With `damp`: the problems that an earlier run reported and that have ended, as texts."""
 
     @property
     def name(self) -> str:
@@ -76,6 +79,8 @@ class CheckReport:
     left_out: tuple[str, ...] = ()
     """Unreadable inventory files, whose nodes were not checked."""
     policies: tuple[PolicyResult, ...] = ()
+    reboots: tuple[Reboot, ...] = ()
+    """Those that earlier runs have not reported."""
 
     @property
     def all(self) -> tuple[NodeReport, ...]:

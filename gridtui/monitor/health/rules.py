@@ -254,6 +254,8 @@ DEFAULT_RULES: Mapping[str, Rule] = MappingProxyType(
 )
 """docs/MONITORING.md lists the metrics that deliberately have no rule."""
 
+LIVE_COUNT = 5
+"""Samples in a row that change a state in a monitor, by default."""
 _FIELDS = ("warn", "crit", "clear", "raise_after", "clear_after")
 _MAX_COUNT = 1000
 """A higher count would in effect disable the rule."""
@@ -270,7 +272,7 @@ def rules_for(
 
     `live` is for samples every few seconds instead of every minute: metrics then need five bad samples by default.
     """
-    count = 5 if live else 2
+    count = LIVE_COUNT if live else 2
     rules = {name: replace(rule, raise_after=count, clear_after=count) for name, rule in DEFAULT_RULES.items()}
     # The live monitor already confirms in three ways that a node is unreachable.
     rules[REACH] = Rule(REACH, raise_after=1, clear_after=1) if live else Rule(REACH)

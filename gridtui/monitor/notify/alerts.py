@@ -11,9 +11,10 @@ from ...inventory import fold
 from ...model import State, Verdict, clean, duration, join_key, split_key, worst
 from ..health import CONTROLLER
 from ..health.causes import generalise_error, is_unobserved
-from ..health.messages import NOT_MEASURED
+from ..health.messages import NOT_MEASURED, is_recovering
 from ..health.policies import PolicyResult, find_covered
 from ..health.rules import REACH
+from ..reboots import Reboot, describe_reboot, group_reboots
 
 MAX_LINES = 40
 _MENTION = re.compile(r"(?<=<)[@!]|@(?=everyone|here|channel|all\b|room)")
@@ -62,6 +63,9 @@ class Findings:
     """Whether a rule was seen to hold. Otherwise, the absence of its problem means nothing."""
     explained: frozenset[str] = frozenset()
     """Nodes that are blamed on another one."""
+    doubtful: frozenset[Key] = frozenset()
+    """Problems that the latest observation did not show. They continue, but are no news."""
+    reboots: Sequence[Reboot] = ()
 
 
 @dataclass(slots=True)
@@ -88,7 +92,7 @@ def find_problems(
     for verdict in verdicts.values():
         if verdict.blamed:
             behind[verdict.blamed] = behind.get(verdict.blamed, 0) + 1
-    problems, fine = [], set[Key]()
+    problems, fine, doubtful = [], set[Key](), set[Key]()
     for name, verdict in verdicts.items():
         subject, muted = name + suffix * (name == CONTROLLER), verdict.maintenance or verdict.mute is not None
         for reason in verdict.reasons:
@@ -98,6 +102,8 @@ def find_problems(
                 problem.behind = behind.get(name, 0) * (reason.rule == REACH)
                 problem.closed = "no longer measured" * reason.text.startswith(NOT_MEASURED)
                 problems.append(problem)
+                if is_recovering(reason):
+                    doubtful.add(problem.key)
     for result in policies:
         subject = f"policy {result.policy.name}{suffix}"
         if result.state is not State.OK:
@@ -121,6 +127,7 @@ def find_problems(
         {problem.key: problem for problem in problems if sees(problem.rule)},
         is_fine,
         frozenset(name for name, verdict in verdicts.items() if verdict.blamed),
+        frozenset(doubtful),
     )
 
 
@@ -129,26 +136,21 @@ def track(known: dict[Key, Problem], findings: Findings, now: float) -> None:
     for key, problem in findings.problems.items():
         old = known.get(key)
         if old is None:
-            if not problem.muted:
+            if not (problem.muted or key in findings.doubtful):
                 known[key] = replace(problem)
             continue
-        old.closed = problem.closed
+        old.closed, old.muted = problem.closed, problem.muted
         if problem.muted:
-            old.muted, old.pending, old.resolved = True, False, 0.0
+            old.resolved = 0.0
             if not old.announced:
                 del known[key]
+        if problem.muted or key in findings.doubtful:
             continue
         if old.resolved:
             old.earlier, old.earlier_seconds = old.earlier + 1, old.earlier_seconds + old.resolved - old.since
             old.since, old.resolved, old.pending = max(problem.since, old.resolved), 0.0, True
-        if old.pending or old.muted or old.state is not problem.state:
-            old.state, old.text, old.behind, old.muted, old.pending = (
-                problem.state,
-                problem.text,
-                problem.behind,
-                False,
-                True,
-            )
+        if old.pending or old.state is not problem.state:
+            old.state, old.text, old.behind, old.pending = problem.state, problem.text, problem.behind, True
     for key, old in tuple(known.items()):
         if key in findings.problems or old.resolved:
             continue
@@ -159,7 +161,7 @@ def track(known: dict[Key, Problem], findings: Findings, now: float) -> None:
 
 
 def list_unsent_changes(known: Mapping[Key, Problem]) -> list[Problem]:
-    return [problem for problem in known.values() if problem.pending or problem.resolved]
+    return [problem for problem in known.values() if (problem.pending and not problem.muted) or problem.resolved]
 
 
 def close_removed(known: Mapping[Key, Problem], nodes: Container[str], now: float) -> None:
@@ -173,8 +175,8 @@ def list_urgent(known: Mapping[Key, Problem]) -> list[Problem]:
     alarmed = {problem.subject for problem in known.values() if problem.known_critical}
     return [
         problem
-        for problem in known.values()
-        if problem.pending and problem.state is State.CRITICAL and not (problem.resolved or problem.known_critical)
+        for problem in list_unsent_changes(known)
+        if problem.state is State.CRITICAL and not (problem.resolved or problem.known_critical)
         if problem.rule == REACH or problem.subject not in alarmed
     ]
 
@@ -194,7 +196,7 @@ def list_overdue(known: Mapping[Key, Problem], findings: Findings, before: float
         problem
         for key, problem in known.items()
         if problem.state is State.CRITICAL and 0 < problem.announced <= before and key in findings.problems
-        if not (problem.pending or problem.muted or problem.escalated)
+        if not (problem.pending or problem.muted or problem.escalated or key in findings.doubtful)
     ]
 
 
@@ -245,6 +247,16 @@ def _describe(group: Sequence[Problem]) -> tuple[State, str, str]:
         text += f"; it ended and came back {'once' if first.earlier == 1 else f'{first.earlier} times'}, after {lasted} in total"
     verb = ":" if not text.startswith("down: ") else " is" if len(group) == 1 else " are"
     return first.state, title, f"{word} {subject}{verb} {text}"
+
+
+def describe_reboots(reboots: Iterable[Reboot]) -> list[tuple[State, str]]:
+    return [
+        (
+            State.OK if group[0].clean else State.WARNING,
+            f"REBOOTED {_fold(reboot.node for reboot in group)}: {describe_reboot(group[0].booted, group[0].clean)}",
+        )
+        for group in group_reboots(reboots)
+    ]
 
 
 def _as_text(text: str, limit: int) -> str:

@@ -1,7 +1,6 @@
 """Feed the outbox from checks and from a running monitor.
 
-Observers debounce differently and would contradict each other, so only the holder of an inventory's lock tracks its problems. Posture is
-the exception: only checks evaluate it.
+Observers debounce differently and would contradict each other, so only the holder of an inventory's lock tracks its problems.
 """
 
 from __future__ import annotations
@@ -21,9 +20,12 @@ from ...errors import GridtuiError, LockedError, SettingsError
 from ...events import MessageLogged
 from ...inventory import Inventory
 from ...model import State, Verdict
+from ...model.metrics import CHECK, FROM_COMMANDS
 from ...settings import NotifySettings, Settings, state_folder
 from ..health import CONTROLLER, CheckReport
 from ..health.policies import Policy, PolicyResult, bind_policies, evaluate_policies
+from ..mutes import MuteStore
+from ..reboots import list_reboots
 from .alerts import Message, find_problems
 from .outbox import Outbox
 
@@ -40,10 +42,6 @@ WARM_UP = 15.0
 HEARTBEAT_INTERVAL = 60.0
 ABANDONED_AFTER = 30.0
 """Seconds. A monitor touches its lock at every poll."""
-
-
-def _is_posture(rule: str) -> bool:
-    return rule.startswith("posture.")
 
 
 def _scope(inventory: Inventory) -> str:
@@ -76,9 +74,11 @@ def add_report(
             alone = True
         except LockedError:
             alone = outbox.dry_run or _is_abandoned(scope)
-        findings = find_problems(
-            verdicts, report.policies, selection, lambda rule: alone or rule in own or _is_posture(rule)
-        )
+        findings = find_problems(verdicts, report.policies, selection, lambda rule: alone or rule in own)
+        if alone and any(node.parts.get("reboots") for node in report.nodes):
+            (mutes := MuteStore(inventory.nodes)).refresh()
+            recent = ((node.verdict, node.parts.get("reboots", ())) for node in report.nodes)
+            findings = replace(findings, reboots=list_reboots(recent, mutes))
         return outbox.add_findings(" ".join([scope, *thresholds]), findings, _list_nodes(inventory))
 
 
@@ -130,12 +130,22 @@ class LiveNotifier:
         scope = _scope(inventory)
         if not await asyncio.to_thread(self._claim, scope):
             return
-        findings = find_problems(verdicts, policies, "", lambda rule: not _is_posture(rule))
+        findings = find_problems(verdicts, policies, "", lambda _: True)
         is_warm, is_fine = time.time() >= self._warm_at, findings.is_fine
         waiting = {name for name in monitor.nodes if not monitor.watch(name).is_complete}
-        findings = replace(findings, is_fine=lambda key: is_warm and key[0] not in waiting and is_fine(key))
+        remembered = {
+            key for key in findings.problems if key[0] in waiting and key[1].startswith((*FROM_COMMANDS, CHECK))
+        }
+        findings = replace(
+            findings,
+            is_fine=lambda key: is_warm and key[0] not in waiting and is_fine(key),
+            doubtful=findings.doubtful | remembered,
+            reboots=list_reboots(
+                ((verdicts[name], monitor.watch(name).reboots) for name in monitor.nodes), monitor.mutes
+            ),
+        )
         problems = {key: (problem.state, problem.muted) for key, problem in findings.problems.items()}
-        if not self._is_due((problems, [policy.matching for policy in policies], findings.explained)):
+        if not self._is_due((problems, [policy.matching for policy in policies], findings.explained, findings.reboots)):
             return
         outbox = await asyncio.to_thread(Outbox, settings)
         if outbox.services:

@@ -14,6 +14,7 @@ from ...errors import LockedError, SettingsError, StateError, UsageError
 from ...model import State, amounts, duration
 from ...settings import NotifySettings, Settings, state_folder
 from ..health.objects import find_stored_objects
+from ..reboots import take_unreported
 from . import alerts, services
 from .alerts import Findings, Key, Message, Problem
 from .services import ESCALATION, HEARTBEATS, Service
@@ -51,6 +52,8 @@ class NotifyState:
     messages: list[Message] = field(default_factory=list)
     failures: dict[str, ServiceFailure] = field(default_factory=dict)
     """By service id."""
+    reboots: dict[str, float] = field(default_factory=dict)
+    """Those that are in `events` or were announced."""
 
     def to_json(self) -> dict[str, Any]:
         return {
@@ -77,6 +80,7 @@ class NotifyState:
             int(document["count"]),
             [build(Message, entry) for entry in document["messages"]],
             {id: ServiceFailure(**entry) for id, entry in document["failures"].items()},
+            {key: float(when) for key, when in document.get("reboots", {}).items()},
         )
 
 
@@ -146,6 +150,7 @@ class Outbox:
             if nodes is not None:
                 alerts.close_removed(known, nodes, now)
             alerts.track(known, findings, now)
+            state.events += alerts.describe_reboots(take_unreported(state.reboots, findings.reboots, now))
             messages = self._announce(state, known, now)
             overdue = alerts.list_overdue(known, findings, now - self.settings.escalate_after)
             if (

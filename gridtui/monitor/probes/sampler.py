@@ -294,6 +294,8 @@ class Sampler:
             else:
                 continue
             parts[probe.name], taken[probe.name] = value, now
+        if isinstance(self._container, cgroup.ContainerLimits):
+            parts["container_start"] = self._container.started
         if block.clock is not None:
             offset = parts["clock"] = clock.measure(block, sent)
             taken["clock"] = now

@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from ..._base.cancellation import time_limit
+from ...events import NodeRebooted
 from ...model import Node, PingMethod
 from .. import health
 from ..monitor import Monitor
@@ -45,7 +46,9 @@ class ScrapedNode(MonitoredNode):
             if interval != self.sample_interval:
                 self.node = replace(self.node, interval=interval)
             uptime = self.sample.metrics.get("uptime", 0.0) if self.sample else 0.0
-            self._boots += exam.sample.metrics.get("uptime", uptime) < uptime - UPTIME_TOLERANCE
+            if exam.sample.metrics.get("uptime", uptime) < uptime - UPTIME_TOLERANCE:
+                self._boots += 1
+                self._host.emit(NodeRebooted(exam.sample.time, self.node.name))
             self.add_sample(replace(exam.sample, boot_id=str(self._boots)))
             if self.facts is None or self.facts != replace(exam.facts, time=self.facts.time):
                 self.set_facts(exam.facts)

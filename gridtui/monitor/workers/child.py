@@ -110,8 +110,8 @@ class WorkerMonitor:
         match message:
             case "reply", ticket, value:
                 self._logins.on_reply(ticket, value)
-            case "add", number, node, rules, state:
-                self._add(number, node, rules, state)
+            case "add", number, node, rules:
+                self._add(number, node, rules)
             case "remove", name:
                 self._source.remove(name)
                 self._pool.retire([self._reporters.pop(name).watch.node])
@@ -121,11 +121,9 @@ class WorkerMonitor:
             case "skew", skew:
                 self.skew = skew
 
-    def _add(self, number: int, node: Node, rules: health.Rules, state: object) -> None:
+    def _add(self, number: int, node: Node, rules: health.Rules) -> None:
         watch = self._source.add(node, rules, self)
         watch.history, watch.ring = self._unread_history, PingForwarder(number, self._link)
-        if state:
-            watch.state = health.HealthState.from_json(node.name, state)
         self._reporters[node.name] = NodeReporter(number, watch, self._link)
 
     async def close(self) -> None:

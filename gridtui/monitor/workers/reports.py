@@ -17,6 +17,8 @@ from .link import WorkerLink
 
 if TYPE_CHECKING:
     from ...ssh import Pool
+    from ..memory import NodeMemory
+    from ..posture_schedule import PostureDigest
 
 PackedSample = tuple[Any, ...]
 """Built-in types only, which pickle ten times faster than data classes."""
@@ -38,12 +40,13 @@ class PingForwarder(PingBuffer):
 class NodeReporter:
     """Reports one node to its `MirroredNode`."""
 
-    __slots__ = ("_link", "_number", "_sample", "_sent", "watch")
+    __slots__ = ("_commands_version", "_link", "_number", "_sample", "_sent", "watch")
 
     def __init__(self, number: int, watch: MonitoredNode, link: WorkerLink) -> None:
         self.watch, self._number, self._link = watch, number, link
         self._sent: dict[str, Any] = {}
         self._sample: Sample | None = None
+        self._commands_version: object = None
 
     def report(self) -> None:
         watch, sent, packed = self.watch, self._sent, None
@@ -59,6 +62,9 @@ class NodeReporter:
             assert type(parts) is SampleParts
             assert type(metrics) is SampleMetrics
             current["slow"] = parts.known_devices, parts.slow
+            version = sample.time // 60, watch.is_complete, len(state.verdict.reasons)
+            if version != self._commands_version:  # too costly for each sample
+                self._commands_version, current["commands"] = version, watch.describe_commands()
             old = parts.before
             before = old and (old.boot_id, old.uptime, old.times, old.stat, old.disks, old.nets)
             spent = cost.node_cpu, cost.bytes, cost.seconds
@@ -82,12 +88,29 @@ class MirroredNode(MonitoredNode):
         """Differs from `reach` during an outage."""
         self._route: str | None = None
         self._slow = Devices(), NOTHING
+        self._commands: object = None
 
     def assign(self, number: int) -> None:
         """Start monitoring in a new worker, which continues the node's alerts."""
         self._reported = Reach(self.reach.time, pending=True)
-        state = self.state.to_json() if self.state.seen else None
-        self._send("add", number, _strip(self.node), self.rules, state)
+        self._send("add", number, _strip(self.node), self.rules)
+        self._send_memory(self.remember() or self.remembered)
+
+    def restore(self, memory: NodeMemory | None, posture: PostureDigest | None) -> None:
+        super().restore(memory, posture)
+        self._send_memory(memory)
+
+    def _send_memory(self, memory: NodeMemory | None) -> None:
+        if memory:
+            memory = replace(memory, health=replace(memory.health, source_rules=None))
+        self._send("call", self.node.name, "restore", memory, self.posture)
+
+    def set_posture(self, posture: PostureDigest | None) -> None:
+        super().set_posture(posture)
+        self._send("call", self.node.name, "set_posture", posture)
+
+    def describe_commands(self) -> object:
+        return self._commands
 
     def apply(self, changes: dict[str, Any], packed: PackedSample | None) -> None:
         """Apply a report. An empty one ends an outage, if the current worker has observed the node."""
@@ -95,7 +118,9 @@ class MirroredNode(MonitoredNode):
             self._reported, self.method, self._route = changes.get("reach", (self._reported, self.method, self._route))
             self.setup_error = changes.get("setup", self.setup_error)
             self._slow = changes.get("slow", self._slow)
-            self.state = changes.get("state", self.state)
+            self._commands = changes.get("commands", self._commands)
+            if "state" in changes and changes["state"].verdict.known:  # a new worker begins without a verdict
+                self.state = changes["state"]
             if self.state.verdict.maintenance != self.node.maintenance:  # the report crossed an update
                 self.state = replace(self.state, verdict=replace(self.state.verdict, maintenance=self.node.maintenance))
         if packed:

@@ -1,4 +1,4 @@
-"""Run a check on the samples of a started fleet. Rules, stored state and report are those of a direct check."""
+"""Run a check on the samples of a started fleet. It continues from the monitor's health states, and reports like a direct check."""
 
 from __future__ import annotations
 
@@ -15,12 +15,14 @@ from ... import inventory as inventories
 from ... import ping
 from ..._base import store
 from ...errors import HostKeyError, LockedError, LoginError, StateError
-from ...fleet.check import CheckState, conclude_check, identify_check, plan_posture
-from ...model import Node, Sample, Status
+from ...fleet.check import conclude_check, plan_posture
+from ...fleet.check_state import CheckState
+from ...fleet.core import identify_check
+from ...model import Node, Sample, Status, split_key
 from ...monitor import health
 from ...monitor.monitor import MAX_SAMPLE_AGE
 from ...monitor.oneshot import PING_COUNT, Examination
-from ...monitor.posture_schedule import PostureSchedule
+from ...monitor.rejections import LoginBackoff
 from ...monitor.state import MonitoredNode, get_eager_metrics
 
 if TYPE_CHECKING:
@@ -59,7 +61,6 @@ class LiveChecks:
     def __init__(self, fleet: Fleet, monitor: Monitor, on_error: Callable[[StateError], None]) -> None:
         self._fleet, self._monitor, self._on_error = fleet, monitor, on_error
         self._states: dict[str, _CachedState] = {}
-        self._rules: tuple[Mapping[str, Node], Mapping[str, health.Rules]] = ({}, {})
         self._closing = asyncio.Event()
         self._posture = self._get_state("", "").state.posture
         """Shared by all states."""
@@ -78,6 +79,7 @@ class LiveChecks:
         crit: Thresholds,
         *,
         damp: bool,
+        is_unattended: bool,
         max_runtime: float,
         all_metrics: bool,
         agent: str,
@@ -87,8 +89,11 @@ class LiveChecks:
         """Like `Fleet.check`. Without `all_metrics`, the costly ones are left out unless they have a rule. Raises CheckDeclined."""
         fleet, inventory, started = self._fleet, self._fleet.inventory, time.time()
         chosen = inventories.combine_selections(where, exclude, inventory)
-        names, rules = fleet.candidates(chosen), self._get_rules(warn, crit)
+        names, own = fleet.candidates(chosen), {split_key(key)[0] for key in (*warn, *crit)}
         watches = list(map(self._monitor.watch, names))
+        rules = {watch.node.name: watch.rules for watch in watches}
+        if own:
+            rules = health.rules_by_node((inventory.nodes[name] for name in names), fleet.settings, warn, crit)
         facts = inventories.RequiredData.FACTS in chosen.needs
         direct = [watch.node.name for watch in watches if not _is_current(watch, started, facts)]
         if len(direct) > MAX_DIRECT:
@@ -100,8 +105,15 @@ class LiveChecks:
             name: _observe(watch, inventory.nodes[name], all_metrics or "cpu.core" in rules[name].metrics)
             for name, watch in zip(names, watches, strict=True)
         }
+        states = {watch.node.name: state for watch in watches if (state := watch.last_state)}
         if direct:
-            exams |= await fleet.examine(names=direct, facts=facts, max_runtime=max_runtime, rules=rules)
+            backoff = LoginBackoff(fleet.settings.ssh, is_unattended, self._on_error)
+            paused = await asyncio.to_thread(backoff.list_paused, [inventory.nodes[name] for name in direct])
+            counters = {name: {"commands": self._monitor.watch(name).describe_commands()} for name in direct}
+            exams |= await fleet.examine(
+                names=direct, facts=facts, counters=counters, max_runtime=max_runtime, rules=rules, _rejected=paused
+            )
+            await asyncio.to_thread(backoff.record, [exams[name] for name in direct])
             if fleet.inventory is not inventory:
                 raise CheckDeclined
             for name in direct:
@@ -116,25 +128,14 @@ class LiveChecks:
         stored.posture = self._posture
         for text in filter(stored.is_new, warnings):
             on_warning(text)
-        rules = {name: rules[name] for name in names}
         report = conclude_check(
-            fleet, started, exams, rules, stored, damp, not (warn or crit), self._on_error, on_warning
+            fleet, started, exams, rules, stored, states, own, damp, True, self._on_error, on_warning
         )
-        cached.save = cached.save or asyncio.create_task(self._save(cached))
+        if report.reboots or any(node.changed for node in report.all):  # the next check may be a direct one
+            await self._write(cached)
+        else:
+            cached.save = cached.save or asyncio.create_task(self._save(cached))
         return report
-
-    def describe_history(self) -> dict[str, tuple[object, object]]:
-        """Return the health state and the command results of each node that has a problem, as JSON data."""
-        watches = (watch for watch in map(self._monitor.watch, self._monitor.nodes) if watch.state.verdict.reasons)
-        return {watch.node.name: (watch.state.to_json(), watch.describe_commands()) for watch in watches}
-
-    def _get_rules(self, warn: Thresholds, crit: Thresholds) -> Mapping[str, health.Rules]:
-        nodes, settings = self._fleet.nodes, self._fleet.settings
-        if warn or crit:
-            return health.rules_by_node(nodes.values(), settings, warn, crit)
-        if self._rules[0] is not nodes:  # healthy nodes are evaluated faster while their rules are the same object
-            self._rules = nodes, health.rules_by_node(nodes.values(), settings)
-        return self._rules[1]
 
     def _get_state(self, where: str, exclude: str) -> _CachedState:
         """Return the state of a selection, reading it only if a direct check has replaced the file."""
@@ -147,24 +148,24 @@ class LiveChecks:
             except StateError as error:
                 self._on_error(error)
             cached.state.warnings = set(cached.state.previous_warnings)
-            cached.state.counters.clear()  # a later direct check would compute rates over the whole time
         self._states = dict([*self._states.items()][1 - MAX_STATES :]) | {path.name: cached}
         return cached
 
     async def _save(self, cached: _CachedState) -> None:
         with suppress(TimeoutError):
             await asyncio.wait_for(self._closing.wait(), SAVE_DELAY)
+        cached.save = None
+        await self._write(cached)
+
+    async def _write(self, cached: _CachedState) -> None:
         state, path = cached.state, cached.state.path
         assert path
-        posture = PostureSchedule()
-        posture.summaries, posture.stamp = dict(state.posture.summaries), state.posture.stamp
-        snapshot = replace(state, states=dict(state.states), counters={}, warnings=set(state.warnings), posture=posture)
-        cached.save = None
+        document = state.to_json()
 
         def write() -> None:
-            with suppress(LockedError), store.lock(path.stem):
+            with suppress(LockedError), store.lock(path.stem, timeout=0.5):
                 if cached.stamp == _read_stamp(path):
-                    snapshot.write()
+                    store.write_json(path, document)
                     cached.stamp = _read_stamp(path)
 
         try:

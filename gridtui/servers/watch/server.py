@@ -21,6 +21,7 @@ from ...fleet import Fleet
 from ...inventory.reload import InventoryWatch
 from ...model import State
 from ...monitor.attached import share_nodes
+from ...monitor.event_text import explain_event
 from ...monitor.notify.live import send_heartbeats
 from ...monitor.workers.link import WorkerLink
 from ...settings import describe_monitoring
@@ -120,7 +121,7 @@ class WatchServer:
             if isinstance(event, MessageLogged):
                 self.log(f"{event.node}: {event.text}" if event.node else event.text)
             elif isinstance(event, NodeRebooted):
-                self.log(f"{event.node}: rebooted")
+                self.log("; ".join(filter(None, (f"{event.node}: rebooted", explain_event(event, event.time)))))
             elif isinstance(event, VerdictChanged) and (event.before.known or event.after.state is not State.OK):
                 texts = [reason.text for reason in event.after.reasons if not reason.soft]
                 if texts and event.after.mute:
@@ -171,8 +172,6 @@ class WatchServer:
                     raise CheckDeclined("its inventory has changed, or it reads from Prometheus")
                 if kind == "check":
                     await self._on_check(self, request, reply)
-                elif kind == "history":
-                    await reply(self.checks.describe_history())
                 else:
                     await self._attach(request, reply, WorkerLink(reader, writer))
             except CheckDeclined as declined:

@@ -14,6 +14,7 @@ from gridtui._base.watch_socket import identify
 from gridtui.errors import SettingsError
 from gridtui.model import Layer, Mute, MuteKind, Reason, State, Verdict
 from gridtui.monitor.health import CONTROLLER, CheckReport, NodeReport
+from gridtui.monitor.health.messages import describe_recovery
 from gridtui.monitor.health.policies import evaluate_policies, parse_policy
 from gridtui.monitor.notify import Outbox, diagnose
 from gridtui.monitor.notify.alerts import find_problems
@@ -115,13 +116,20 @@ def test_no_recovery_is_announced_unless_it_was_observed(site, verdicts, options
     assert site.lines() == ["RESOLVED n001, after 0 s; was: / is 91 % full"]
 
 
-def test_a_worse_state_and_the_end_of_a_mute_alert_again(site):
+def test_a_worse_state_alerts_again_and_the_end_of_a_mute_does_not(site):
     assert site.lines(disk("n001", soft=True), acknowledged(disk("n002"))) == []
     site.observe(disk("n001"))
     worse = disk("n001", State.CRITICAL, "/ is 99 % full")
     assert site.lines(worse) == ["CRITICAL n001: / is 99 % full"]
     site.observe(acknowledged(worse))
-    assert site.lines(worse) == ["CRITICAL n001: / is 99 % full"]
+    assert site.lines(worse) == []
+    assert site.lines(replace(disk("n001"), maintenance=True)) == []
+    assert site.lines(disk("n001")) == ["WARNING n001: / is 91 % full"]
+
+
+def test_a_problem_that_is_already_ending_is_no_news(site):
+    assert site.lines(disk("n001", text=describe_recovery("disk", None, "/ is 91 % full", 1, 2))) == []
+    assert site.lines() == []
 
 
 def test_the_rate_limit_never_holds_the_first_critical_of_a_node(tmp_path):

@@ -1,0 +1,188 @@
+"""`check-*.json`: what the checks of one inventory and selection have reported, so that the next one knows what is news."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+from .._base import store
+from ..errors import LockedError, NewerFormatError, StateError
+from ..model import Layer, State, Verdict, clean, split_key
+from ..monitor import health
+from ..monitor.health.causes import is_unobserved
+from ..monitor.health.messages import NOT_MEASURED, is_recovering
+from ..monitor.health.rules import FLAPPING
+from ..monitor.memory import hash_identity
+from ..monitor.posture_schedule import PostureSchedule
+
+SCHEMA = 1
+_HUNG_LAYERS = (Layer.BANNER, Layer.LOGIN, Layer.SHELL)
+
+Announced = dict[str, tuple[State, str]]
+"""The state of each problem, and the text for its end, by `Reason.key`."""
+
+
+@dataclass(slots=True)
+class CheckState:
+    """What one kind of check keeps between its runs."""
+
+    path: Path | None
+    states: dict[str, health.HealthState] = field(default_factory=dict)
+    """The result of the previous run. Healthy nodes are only stored with `has_thresholds`."""
+    has_thresholds: bool = False
+    """Whether the check has thresholds of its own, whose results do not belong into the memory of the inventory."""
+    counters: dict[str, Mapping[str, Any]] = field(default_factory=dict)
+    """Stored in the memory of the inventory; only read from here after an upgrade."""
+    announced: dict[str, Announced] = field(default_factory=dict)
+    """What `--changed` has reported. Other checks leave it alone, or cron would miss what they have seen first."""
+    announced_reboots: dict[str, float] = field(default_factory=dict)
+    shown_reboots: dict[str, float] = field(default_factory=dict)
+    """By any check."""
+    posture: PostureSchedule = field(default_factory=PostureSchedule)
+    ended: dict[tuple[str, str], float] = field(default_factory=dict)
+    """When each node's acknowledged problems were resolved, if this run and the previous one agree."""
+    previous_warnings: frozenset[str] = frozenset()
+    warnings: set[str] = field(default_factory=set)
+
+    @classmethod
+    @contextmanager
+    def open(
+        cls, identity: Sequence[str], on_error: Callable[[StateError], None] | None = None, keep: bool = True
+    ) -> Iterator[CheckState]:
+        """Lock and load the state, and save it on a clean exit. Raises LockedError.
+
+        `identity` is the inventory and selection. Storage errors go to `on_error` and the check continues. Without `keep`, the state is
+        only read and not locked.
+        """
+        on_error = on_error or (lambda _: None)
+        with ExitStack() as stack:
+            try:
+                stored = cls(path := cls.locate(identity))
+                if keep:
+                    stack.enter_context(store.lock(path.stem))
+            except LockedError:
+                raise
+            except StateError as error:
+                on_error(error)
+                yield cls(None)
+                return
+            try:
+                stored.read()
+            except NewerFormatError as error:
+                on_error(error)
+                keep = False
+            except StateError as error:
+                on_error(error)
+            yield stored
+            if not keep:
+                return
+            try:
+                store.write_json(path, stored.to_json())
+            except StateError as error:
+                on_error(error)
+
+    @staticmethod
+    def locate(identity: Sequence[str]) -> Path:
+        """Raises StateError."""
+        return store.ensure_state_dir() / f"check-{hash_identity(identity)}.json"
+
+    def begin_run(self) -> None:
+        """Prepare a state that stays in memory for its next run."""
+        self.previous_warnings, self.warnings, self.ended = frozenset(self.warnings), set(), {}
+
+    def list_hung(self) -> Collection[str]:
+        """Return the nodes that last failed after the TCP handshake; they may be slow again."""
+        return {name for name, previous in self.states.items() if previous.verdict.layer in _HUNG_LAYERS}
+
+    def is_new(self, warning: str) -> bool:
+        """Record a warning, and return whether it is new since the previous run."""
+        new = warning not in self.previous_warnings | self.warnings
+        self.warnings.add(warning)
+        return new
+
+    def announce(self, verdict: Verdict) -> tuple[bool, tuple[str, ...]]:
+        """Return whether the node has a problem that was not announced in this state, and how announced ones have ended."""
+        known = self.announced.get(verdict.node, {})
+        if (not known and verdict.state is State.OK) or (verdict.flapping and FLAPPING in known):
+            return False, ()
+        present = {reason.key for reason in verdict.reasons}
+        confirmed = [reason for reason in verdict.reasons if not reason.soft]
+        is_ending = bool(confirmed) and all(map(is_recovering, confirmed))  # the next run can report all at once
+        ended = [] if is_ending or is_unobserved(verdict) else [key for key in known if key not in present]
+        current, has_news = {key: entry for key, entry in known.items() if key not in ended}, False
+        if not verdict.known and verdict.alert and not known:
+            current[""], has_news = (State.UNKNOWN, "resolved: not checked in time"), True
+        for reason in confirmed:
+            state, ending = known.get(reason.key, (State.OK, ""))
+            text = ending.partition(": ")[2]
+            is_alert = verdict.alert and reason.key not in verdict.acknowledged and not is_recovering(reason)
+            if is_alert and state is not reason.state:
+                # The fix for a failed login is of no use once it works.
+                state, text, has_news = reason.state, reason.text.split("; ")[0] if verdict.layer else reason.text, True
+            if state is not State.OK:
+                word = "no longer measured" if reason.text.startswith(NOT_MEASURED) else "resolved"
+                current[reason.key] = state, f"{word}: {text}"
+        self.announced[verdict.node] = current
+        return has_news, tuple(known[key][1] for key in ended)
+
+    def apply_thresholds(self, shared: health.HealthState, metrics: Collection[str]) -> health.HealthState:
+        """Return the state from the memory of the inventory, except for the metrics that have thresholds of this check."""
+        if (own := self.states.get(shared.verdict.node)) is None:
+            return shared
+        levels = {key: level for key, level in shared.levels.items() if split_key(key)[0] not in metrics}
+        levels |= {key: level for key, level in own.levels.items() if split_key(key)[0] in metrics}
+        limits = {**shared.limits, **{name: text for name, text in own.limits.items() if name in metrics}}
+        return replace(own, reach=shared.reach, probe=shared.probe, levels=levels, limits=limits, source_rules=None)
+
+    def read(self) -> None:
+        assert self.path is not None
+        document = store.read_json(self.path)
+        if not isinstance(document, dict) or document.get("schema") != SCHEMA:
+            return
+        nodes = document.get("nodes")
+        warned = document.get("warnings")
+        self.previous_warnings = frozenset(map(str, warned)) if isinstance(warned, list) else frozenset()
+        stamp = document.get("posture")
+        self.posture.stamp = stamp if isinstance(stamp, int) else 0
+        self.posture.read(nodes if isinstance(nodes, dict) else {})
+        for name, entry in nodes.items() if isinstance(nodes, dict) else ():
+            if isinstance(entry, dict) and "memory" in entry:
+                self.states[name] = health.HealthState.from_json(name, entry["memory"])
+                if isinstance(entry.get("counters"), dict):
+                    self.counters[name] = entry["counters"]
+        with suppress(LookupError, TypeError, ValueError, AttributeError, OverflowError):
+            self.announced_reboots, self.shown_reboots = (
+                {key: float(when) for key, when in reboots.items()} for reboots in document["reboots"]
+            )
+            self.announced = {
+                name: {key: (State(state), clean(text)) for key, (state, text) in known.items()}
+                for name, known in document["announced"].items()
+            }
+            return
+        for state in self.states.values():  # up to 0.3.0, every stored problem was announced
+            reasons = (reason for reason in state.verdict.reasons if not (reason.soft or state.verdict.blamed))
+            self.announced[state.verdict.node] = {
+                reason.key: (reason.state, f"resolved: {reason.text}") for reason in reasons
+            }
+
+    def to_json(self) -> dict[str, Any]:
+        nodes = {
+            name: {"memory": state.to_json()}
+            for name, state in self.states.items()
+            if self.has_thresholds or state.verdict.state is not State.OK
+        }
+        for name, summary in tuple(self.posture.summaries.items()):
+            nodes.setdefault(name, {})["posture"] = summary.to_json()
+        return {
+            "schema": SCHEMA,
+            "time": time.time(),
+            "posture": self.posture.stamp,
+            "warnings": sorted(self.warnings),
+            "announced": {name: known for name, known in self.announced.items() if known},
+            "reboots": [dict(self.announced_reboots), dict(self.shown_reboots)],
+            "nodes": nodes,
+        }

@@ -1,0 +1,95 @@
+"""Keep a running monitor in step with the stored state of its inventory: save what it observes, and read posture reports."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from ..errors import StateError
+from ..events import MessageLogged
+from ..model import Node, duration
+from .memory import FleetMemory, NodeMemory
+from .posture_schedule import PostureDigest, PostureSchedule
+
+if TYPE_CHECKING:
+    from .monitor import Monitor
+
+POLL_INTERVAL = 0.5
+"""Seconds for each hundred nodes. News is saved at the next poll."""
+IDLE_POLLS = 120
+"""Polls after which the memory is saved without news."""
+
+
+class MemorySync:
+    """`identify` returns the identity of a check of all nodes, which changes with the inventory's files."""
+
+    def __init__(self, identify: Callable[[], Sequence[str]], locate_posture: Callable[[], Path | None]) -> None:
+        self._identify, self._locate_posture = identify, locate_posture
+        self._memory: FleetMemory | None = None
+        self._posture = PostureSchedule()
+        self._errors: dict[str, bool] = {}
+        """Whether each was logged."""
+
+    def _on_error(self, error: StateError) -> None:
+        self._errors.setdefault(f"{error}; continuing without stored state", False)
+
+    def load(self) -> FleetMemory:
+        """Read the memory once for each identity, and posture reports whenever they change. Blocks."""
+        if (identity := self._identify()) != (self._memory and self._memory.identity) or self._memory is None:
+            self._memory, self._posture = FleetMemory(identity, self._on_error), PostureSchedule()
+            self._memory.load()
+        try:
+            if path := self._locate_posture():
+                self._posture.refresh(path, 0.0)
+        except StateError as error:
+            self._on_error(error)
+        return self._memory
+
+    def recall(self, node: Node) -> tuple[NodeMemory | None, PostureDigest | None]:
+        return self._memory.recall(node) if self._memory else None, self._posture.summaries.get(node.name)
+
+    def describe_absence(self) -> str:
+        """Name the time before this start in which nobody watched; '' if there is none."""
+        if not self._memory or not 0 < (since := self._memory.saved_at) < time.time() or self._memory.has_monitor():
+            return ""
+        start = time.strftime("%b %d %H:%M", time.localtime(since))
+        return f"monitoring started; nobody watched for {duration(time.time() - since)}, since {start}"
+
+    async def run(self, monitor: Monitor, is_attached: Callable[[], bool]) -> None:
+        """Save a last time when cancelled."""
+        saved, polls = None, 0
+        try:
+            while True:
+                await asyncio.sleep(POLL_INTERVAL * max(1, len(monitor.nodes) / 100))
+                if is_attached():  # the background monitor does all this
+                    continue
+                memory = await asyncio.to_thread(self.load)
+                watches = list(map(monitor.watch, monitor.nodes))
+                for watch in watches:
+                    if (digest := self._posture.summaries.get(watch.node.name)) is not watch.posture:
+                        watch.set_posture(digest)
+                polls += 1
+                version = monitor.bus.count, sum(watch.is_complete for watch in watches), polls // IDLE_POLLS
+                if version != saved:
+                    saved = version
+                    await _save(memory, monitor, True)
+                for text in [text for text, is_logged in self._errors.items() if not is_logged]:
+                    self._errors[text] = True
+                    monitor.emit(MessageLogged(time.time(), None, text))
+        finally:
+            if self._memory and not is_attached():
+                await _save(self._memory, monitor, False)
+
+
+async def _save(memory: FleetMemory, monitor: Monitor, continues: bool) -> None:
+    nodes, observed = monitor.nodes, {}
+    for count, watch in enumerate(list(map(monitor.watch, nodes))):
+        if known := watch.remember():
+            observed[watch.node.name] = known
+        if count % 50 == 49:
+            await asyncio.sleep(0)
+    if observed:
+        await asyncio.to_thread(memory.save, nodes, observed, continues)

@@ -1,0 +1,116 @@
+"""`rejected-logins.json`: pause a login that was rejected in an unattended check, so that fail2ban does not ban the controller."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from .._base import store
+from ..errors import HostKeyError, LockedError, LoginError, SshError, StateError
+from ..model import Node, clean, login_key
+from ..settings import SshSettings, config_folder, state_folder
+from .memory import LOCK_TIMEOUT, RETENTION, hash_identity
+
+if TYPE_CHECKING:
+    from .oneshot import Examination
+
+NAME = "rejected-logins"
+PAUSES = (0.0, 660.0, 1320.0, 3570.0)
+"""Seconds after each rejection in a row. The second attempt confirms the first, because a booting node rejects logins too.
+By default, fail2ban counts the failures of ten minutes (`findtime` in jail.conf).
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class _Rejection:
+    time: float
+    count: int
+    setup: str
+    """Changes with the keys and settings on the controller."""
+    error: str
+    hint: str
+
+
+def _identify(node: Node) -> str:
+    return hash_identity([repr(login_key(node))])
+
+
+def _is_rejection(error: SshError) -> bool:
+    return isinstance(error, LoginError) and not isinstance(error, HostKeyError)
+
+
+class LoginBackoff:
+    """The rejected logins during one check. All methods block. Storage errors go to `on_error`."""
+
+    def __init__(self, settings: SshSettings, is_unattended: bool, on_error: Callable[[StateError], None]) -> None:
+        self._settings, self._is_unattended, self._on_error = settings, is_unattended, on_error
+        self._path = state_folder() / f"{NAME}.json"
+        self._paused: dict[str, LoginError] = {}
+
+    def list_paused(self, nodes: Iterable[Node]) -> Mapping[str, LoginError]:
+        """Return the error of each node that must not be tried now."""
+        known = self._read() if self._is_unattended else {}
+        for node in nodes if known else ():
+            if (last := known.get(_identify(node))) and last.setup == self._describe_setup(node):
+                until = last.time + PAUSES[min(last.count, len(PAUSES)) - 1]
+                if last.time <= time.time() < until:
+                    note = time.strftime("not tried again until %H:%M, except by hand", time.localtime(until))
+                    self._paused[node.name] = LoginError(f"{last.error} ({note})", hint=last.hint)
+        return self._paused
+
+    def record(self, exams: Iterable[Examination | None]) -> None:
+        tried = [exam for exam in exams if exam]
+        known = self._read()
+        if self._apply(known, tried) != known:
+            try:
+                with store.lock(NAME, timeout=LOCK_TIMEOUT):
+                    logins = {key: asdict(last) for key, last in self._apply(self._read(), tried).items()}
+                    store.write_json(self._path, {"schema": 1, "logins": logins})
+            except (StateError, LockedError) as error:
+                self._on_error(StateError(str(error)))
+
+    def _apply(self, before: Mapping[str, _Rejection], exams: Iterable[Examination]) -> dict[str, _Rejection]:
+        now = time.time()
+        known = {key: last for key, last in before.items() if now - last.time < RETENTION}
+        for exam in exams:
+            node, error = exam.node, exam.setup_error
+            if known and exam.reach.up and (last := known.pop(_identify(node), None)):
+                if not self._is_unattended and last.setup != self._describe_setup(node):
+                    # The user's agent may have a key that cron lacks.
+                    known[_identify(node)] = replace(last, count=min(last.count, 2))
+            elif self._is_unattended and error and _is_rejection(error) and node.name not in self._paused:
+                count = last.count + 1 if (last := known.get(_identify(node))) else 1
+                known[_identify(node)] = _Rejection(now, count, self._describe_setup(node), error.message, error.hint)
+        return known
+
+    def _describe_setup(self, node: Node) -> str:
+        facts, ssh = [repr(self._settings), os.environ.get("SSH_AUTH_SOCK", "")], Path.home() / ".ssh"
+        with suppress(OSError, RuntimeError):
+            paths = sorted({*ssh.glob("*"), *config_folder().glob("*"), Path(node.identity or ssh).expanduser()})
+            facts += (
+                str(path.stat().st_ctime_ns) for path in paths if path.is_file() and "known_hosts" not in path.name
+            )
+        return hash_identity(facts)
+
+    def _read(self) -> dict[str, _Rejection]:
+        try:
+            return {
+                key: _Rejection(
+                    float(item["time"]),
+                    max(1, int(item["count"])),
+                    item["setup"],
+                    clean(item["error"]),
+                    clean(item["hint"]),
+                )
+                for key, item in store.read_json(self._path)["logins"].items()
+            }
+        except StateError as error:
+            self._on_error(error)
+        except (LookupError, TypeError, ValueError, AttributeError, OverflowError):
+            pass  # no file, or invalid content, which costs one more attempt
+        return {}
