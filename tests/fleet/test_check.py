@@ -125,7 +125,7 @@ def test_a_controller_failure_is_one_alert(monkeypatch: pytest.MonkeyPatch) -> N
     assert run_check("a b c d") == ([CONTROLLER], [CONTROLLER, "a", "b", "c", "d"])
     assert run_check("a b c d") == ([CONTROLLER], [])
     run_check("a")
-    assert run_check("a") == (["a"], [CONTROLLER, "a", "b", "c", "d"])
+    assert run_check("a") == (["a"], [CONTROLLER, "a"])
     assert run_check("a") == (["a"], [])
 
 

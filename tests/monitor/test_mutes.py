@@ -188,7 +188,7 @@ class Runs:
 
     def __init__(self) -> None:
         self.now = time.time()  # not NOW: acknowledgements use the current time
-        self.mutes = opened()
+        self.mutes, self.states = opened(), {}
         self.ended: dict[str, float] = {}
 
     def check(self, down: bool) -> CheckReport:
@@ -199,8 +199,10 @@ class Runs:
         settings = {"web": replace(rules_for(WEB, Settings()), metrics={})}
         with checking.CheckState.open(["a"]) as stored:
             self.mutes.refresh()
-            report = checking.build_report(self.now, exams, settings, {"web": None}, stored, self.mutes)
-            self.ended = stored.ended
+            report = checking.build_report(
+                self.now, exams, settings, {"web": None}, stored, self.mutes, states=self.states
+            )
+            self.ended, self.states = stored.ended, stored.states
         return report
 
 

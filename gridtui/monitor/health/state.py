@@ -9,7 +9,7 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from types import MappingProxyType
-from typing import Any
+from typing import Any, SupportsIndex
 
 from ...model import NOTHING, Layer, Mute, MuteKind, Reason, State, Verdict, clean, join_key, split_key
 from .objects import find_stored_objects
@@ -45,6 +45,10 @@ class RuleState:
     """For `reach`: the last failure was a setup error."""
     unknown: bool = False
     """For a custom check: `warn` stands for UNKNOWN."""
+
+    def __reduce_ex__(self, protocol: SupportsIndex) -> str | tuple[Any, ...]:
+        """Keep the identity of `INACTIVE` between processes."""
+        return "INACTIVE" if self is INACTIVE else object.__reduce_ex__(self, protocol)
 
     @property
     def is_inactive(self) -> bool:

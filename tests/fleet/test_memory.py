@@ -1,0 +1,164 @@
+"""What checks and monitors pass on to each other, with simulated nodes. `tests/servers/test_observers.py` mixes them at random."""
+
+import json
+import shutil
+import time
+from dataclasses import replace
+from pathlib import Path
+
+import asyncssh
+import pytest
+
+from gridtui import Fleet, sim
+from gridtui.cli.formats import render
+from gridtui.events import MessageLogged, NodeRebooted, VerdictChanged
+from gridtui.fleet.check_state import CheckState
+from gridtui.fleet.core import identify_check
+from gridtui.model import Mute, MuteKind, State, Verdict
+from gridtui.monitor import rejections
+from gridtui.monitor.health import parse_thresholds
+from gridtui.monitor.posture_schedule import PostureDigest, get_store_path
+from gridtui.monitor.reboots import Reboot, list_reboots
+from gridtui.monitor.recorder import Recording
+from gridtui.settings import Settings
+from gridtui.sim.server import SimConnection
+from tests.monitor.fleets import QUICK
+from tests.thresholds import CALM
+from tests.waiting import async_until
+
+NAME = "web01"
+THRESHOLDS = CALM | {"disk": "90/95", "clock": {"warn": "-100:100", "crit": "-999:999"}, "flapping": "off"}
+
+
+class Site:
+    def __init__(self, simulation):
+        self.files, self.machine = simulation.folder, simulation.hosts[0].machine
+        self.settings = Settings(intervals=replace(QUICK, slow=0.3), thresholds=THRESHOLDS)
+
+    def open(self):
+        return Fleet.open(self.files.inventory, self.settings)
+
+    async def mail(self, **options):
+        text = render("text", await self.open().check(damp=True, **options), changed=True)
+        return [" ".join(line.split()) for line in text.splitlines()[1:]]
+
+    async def monitor(self):
+        """Run a monitor until it has seen the node, and return its verdict and what it added to the log."""
+        async with self.open() as fleet:
+            assert not fleet.status(NAME).verdict.known
+            await async_until(lambda: fleet.status(NAME).sample and fleet.monitor.watch(NAME).is_complete)
+            rows = [event for event in fleet.monitor.bus.log if hasattr(event, "time")]
+            return fleet.status(NAME).verdict, rows
+
+
+@pytest.fixture
+async def site(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    async with sim.serve(1, tmp_path / "sim", calm=True) as simulation:
+        yield Site(simulation)
+
+
+@pytest.mark.parametrize("workers", [1, pytest.param(2, marks=pytest.mark.slow)])
+async def test_a_monitor_continues_where_others_have_stopped(site, workers, monkeypatch):
+    monkeypatch.setattr("gridtui.monitor.monitor.choose_worker_count", lambda *_: workers)
+    assert (await site.monitor())[1] == []
+    site.machine.full = True
+    first, (_, change) = await site.monitor()
+    assert (change.before.state, change.after.state) == (State.OK, State.CRITICAL)
+    assert (await site.open().check(NAME)).nodes[0].verdict.problem_since == first.problem_since
+    second, (absence,) = await site.monitor()
+    assert (second.since, second.problem_since) == (first.since, first.problem_since)
+    assert "nobody watched for " in absence.text
+    site.machine.full = False
+    site.machine.boot(time.time())
+    verdict, rows = await site.monitor()
+    assert (verdict.state, list(map(type, rows))) == (State.OK, [MessageLogged, VerdictChanged, NodeRebooted])
+    assert len((await site.monitor())[1]) == 1
+    assert [line.split()[:2] for line in await site.mail()] == [["rebooted", NAME]]
+    assert await site.mail() == []
+
+
+async def test_a_start_does_not_confirm_a_peak_that_the_user_ignores(site):
+    site.settings = replace(site.settings, thresholds=THRESHOLDS | {"disk": {"raise_after": 500}})
+    await site.mail()
+    site.machine.full = True
+    assert (await site.monitor())[0].state is State.OK
+
+
+async def test_cron_reports_and_records_what_other_checks_saw_first(site):
+    await site.mail()
+    site.machine.full, site.machine.clock = True, 500
+    site.machine.boot(time.time())
+    assert [len((await site.open().check()).reboots) for _ in range(2)] == [1, 0]
+    problems, reboot = await site.mail()
+    assert "% full" in problems and "clock" in problems and reboot.startswith("rebooted web01 booted on ")
+    site.machine.full = False
+    assert await site.mail() == []
+    (line,) = await site.mail()
+    remaining, _, ended = line.partition("; resolved: ")
+    assert remaining.startswith("WARNING web01 ") and "clock" in remaining and ended.endswith("% full")
+    with Recording.open(site.open().recording) as recording:
+        assert list(map(type, recording.newest(time.time(), 9))) == [NodeRebooted, VerdictChanged, VerdictChanged]
+
+
+async def test_thresholds_of_one_check_stay_out_of_the_memory(site):
+    assert len(await site.mail(warn=parse_thresholds(["disk=1"], "--warn"))) == 1
+    verdict, rows = await site.monitor()
+    assert (verdict.state, len(rows)) == (State.OK, 1)
+    assert await site.mail(warn=parse_thresholds(["disk=1"], "--warn")) == []
+
+
+async def test_a_monitor_applies_the_posture_rules_of_a_check(site):
+    digest = PostureDigest(0, time.time(), 80, worse=("port 23 is open",))
+    get_store_path([site.files.inventory]).write_text(json.dumps({"nodes": {NAME: {"brief": digest.to_json()}}}))
+    watched, checked = (await site.monitor())[0], (await site.open().check(keep=False)).nodes[0].verdict
+    assert watched.reasons == checked.reasons and "port 23" in watched.reasons[0].text
+
+
+async def test_a_rejected_login_pauses_only_unattended_checks(site, monkeypatch):
+    attempts, key = [], site.files.identity.read_bytes()
+    monkeypatch.setattr(SimConnection, "begin_auth", lambda self, _: attempts.append(1) or True)
+    await site.mail()
+    site.files.identity.write_bytes(asyncssh.generate_private_key("ssh-ed25519").export_private_key())
+    attempts.clear()
+    assert [bool(await site.mail()) for _ in range(5)] == [False, True, False, False, False]
+    assert "not tried again until" in (await site.open().check(damp=True)).nodes[0].reach.error
+    assert len(attempts) == 2
+    await site.open().check()
+    assert len(attempts) == 3
+    monkeypatch.setattr(rejections, "PAUSES", (0, 0, 999))
+    assert (await site.mail(), await site.mail(), len(attempts)) == ([], [], 4)
+    site.files.identity.write_bytes(key)
+    assert (await site.mail())[0].startswith("OK web01 resolved: down: ")
+
+
+@pytest.mark.parametrize(
+    ("kind", "until", "clean", "is_muted"),
+    [
+        (MuteKind.REBOOTING, 30, True, True),
+        (MuteKind.REBOOTING, 30, False, False),
+        (MuteKind.SILENCED, 30, False, True),
+        (MuteKind.SILENCED, 15, True, False),
+        (MuteKind.ASLEEP, None, None, True),
+        (MuteKind.ACKNOWLEDGED, None, True, False),
+    ],
+)
+def test_which_mutes_cover_a_reboot(kind, until, clean, is_muted):
+    nodes = [(Verdict("a", State.OK, 0), [Reboot("a", "id", 20, 99, clean)])]
+    assert list_reboots(nodes, {"a": [Mute(kind, "a", 10, until)]})[0].is_muted is is_muted
+
+
+@pytest.mark.parametrize("where", ["", "here"])
+@pytest.mark.parametrize(
+    "path", sorted(Path(__file__).parents[1].glob("compat/*/check.json")), ids=lambda path: path.parent.name
+)
+async def test_a_check_of_a_release_continues(path, where, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    (tmp_path / "hosts.yaml").write_text("all: {hosts: {here: {ansible_connection: local}}}")
+    fleet = Fleet.open(tmp_path / "hosts.yaml", Settings(thresholds=CALM | {"uptime": {"warn": 1}}))
+    shutil.copy(path, CheckState.locate(identify_check(fleet, where)))
+    stored = json.loads(path.read_text())["nodes"]["here"]
+    report = await fleet.check(where, damp=True)
+    assert not report.nodes[0].changed
+    assert report.nodes[0].verdict.problem_since == min(stored["memory"]["since"], report.time)
+    assert len(report.reboots) == ("commands" in stored["counters"])
