@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from ..monitor.recorder import Recording
 
 _NO_RECORDING = "no recording for this inventory yet"
-_HINT = "the dashboard records while it runs, unless history.on is false in the settings"
+_HINT = "`check`, `watch` and the dashboard record, unless history.on is false in the settings"
 
 Body = TypeVar("Body", bound=Callable[..., Any])
 
@@ -89,7 +89,10 @@ def select_nodes(recording: Recording, where: str, exclude: str, when: float) ->
     wanted = inventories.combine_selections(where, exclude, inventory)
     if not wanted.needs:
         return list(wanted.resolve(inventory))
-    statuses = recording.at(min(when, recording.until) - STEP)  # the last complete slot
+    when = min(when, recording.until)
+    if not all(segment.checked for segment in recording.list_segments(when, when, when)):
+        when -= STEP  # a monitor's last complete slot
+    statuses = recording.at(when)
     return list(wanted.resolve(inventory, statuses.__getitem__))
 
 

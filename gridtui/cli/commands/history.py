@@ -7,6 +7,7 @@ import io
 import math
 import time
 from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -107,6 +108,9 @@ def show(
             _show_values(found, metrics, begin, end, form)
         else:
             _show_states(recording, names, begin, end, form)
+        interval = max((segment.interval for segment in recording.list_segments(begin, end, end)), default=0)
+        if interval and form == "text":
+            output.note(f"checks ran up to {duration(interval)} apart; shorter problems and peaks may be missing")
     return exits.OK
 
 
@@ -181,7 +185,7 @@ def _format_value(metric: str, value: float) -> str:
 
 def _show_states(recording: Recording, names: Sequence[str], since: float, until: float, form: str) -> None:
     found = recording.states(names, since, until)
-    gaps = recording.gaps(max(since, recording.since), until)
+    list_gaps = partial(recording.gaps, max(since, recording.since), until)
     if form == "json":
         nodes: list[dict[str, Any]] = [
             {
@@ -189,15 +193,16 @@ def _show_states(recording: Recording, names: Sequence[str], since: float, until
                 "states": [
                     {"time": max(since, when), **recordings.encode_verdict(verdict)} for when, (verdict, _) in states
                 ],
+                "gaps": list_gaps(name),
             }
             for name, states in found.items()
         ]
-        output.document({"schema": 1, "since": since, "until": until, "gaps": gaps, "nodes": nodes})
+        output.document({"schema": 1, "since": since, "until": until, "gaps": list_gaps(), "nodes": nodes})
         return
     rows = []
     for name, states in found.items():
         changes = [(max(since, when), *_describe_state(snapshot)) for when, snapshot in states]
-        rows += [(name, *row) for row in _merge_intervals(changes, gaps, until)]
+        rows += [(name, *row) for row in _merge_intervals(changes, list_gaps(name), until)]
     if form == "csv":
         _print_csv(
             ("node", "time", "seconds", "state", "why"),

@@ -7,6 +7,7 @@ plot shows. Two bytes per value gave 1 % precision at 1.7 times the size.
 from __future__ import annotations
 
 import math
+import re
 import zlib
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -101,15 +102,12 @@ def decode_series(metric: str, column: Callable[[int], bytes]) -> list[float]:
 def downsample(index: int, codes: bytes, each: int) -> bytes:
     """Average each group of `each` bytes, ignoring gaps. An incomplete last group is dropped."""
     values, encode = SCALES[index].values, SCALES[index].encode
-    out = bytearray()
-    for start in range(0, len(codes) - each + 1, each):
-        part = codes[start : start + each]
-        first = part[0]
-        if part.count(first) == each:  # constant or empty
-            out.append(first)
-            continue
-        known = [values[code] for code in part if code]
-        out.append(encode(sum(known) / len(known)))
+    out = bytearray(len(codes) // each)
+    begin, end = len(codes) - len(codes.lstrip(b"\0")), len(codes.rstrip(b"\0"))  # checks leave most slots empty
+    for start in range(begin // each * each, min(end, len(out) * each), each):
+        if known := codes[start : start + each].replace(b"\0", b""):
+            constant = known.count(known[0]) == len(known)
+            out[start // each] = known[0] if constant else encode(sum([values[code] for code in known]) / len(known))
     return bytes(out)
 
 
@@ -128,9 +126,9 @@ def merge_column(column: bytearray, metric: int, at: int, codes: bytes) -> None:
         codes, at = codes[-at:], 0
     codes = codes[: len(column) - at]
     there = column[at : at + len(codes)]
-    if not any(codes):
+    if codes.count(0) == len(codes):
         return
-    if not any(there):
+    if there.count(0) == len(there):
         column[at : at + len(codes)] = codes
         return
     values, encode = SCALES[metric].values, SCALES[metric].encode
@@ -139,6 +137,17 @@ def merge_column(column: bytearray, metric: int, at: int, codes: bytes) -> None:
             column[offset] = new
         elif new and new != old:
             column[offset] = encode((values[old] + values[new]) / 2)
+
+
+def repeat_values(columns: Sequence[bytearray], begin: int, end: int, most: int) -> None:
+    """Between `begin` and `end`, copy each slot of a node into up to `most` following slots in which no metric has a value."""
+    used = 0
+    for column in columns:
+        used |= int.from_bytes(column[begin:end])
+    for match in re.finditer(rb"[^\0]\0{1,%d}" % most, used.to_bytes(end - begin)):
+        at, length = begin + match.start(), len(match[0])
+        for column in columns:
+            column[at : at + length] = column[at : at + 1] * length
 
 
 DEFLATE_LEVEL = 6

@@ -20,7 +20,7 @@ from ...errors import StateError
 from . import codec as packing
 from . import serialiser
 from .recording import Recording
-from .schema import MIGRATIONS, TIERS, StorageTier
+from .schema import CHECKS, MIGRATIONS, TIERS, StorageTier
 from .serialiser import RowKind
 
 _RULE = re.compile(r"[a-z]+(\.[a-z]+)*", re.ASCII)
@@ -135,11 +135,16 @@ def _copy(
                 facts = redactor.redact_facts(serialiser.loads(facts)) if facts else None
             shown = redactor.redact_name(name) if redactor else name
             cursor.execute("INSERT INTO nodes VALUES (?, ?, ?, ?)", (number, shown, body, facts))
-        ids = packing.pack([array("I", numbers).tobytes()])
-        spans = [(max(since, begin), min(until, end), ids) for begin, end in recording.spans]
-        cursor.executemany(
-            "INSERT INTO spans (since, until, nodes) VALUES (?, ?, ?)", [span for span in spans if span[0] < span[1]]
-        )
+        for span, segment in enumerate(recording.list_segments(since, until, recording.until), 1):
+            begin, end = max(since, segment.since), min(until, segment.until)
+            ids = array("I", [number for number, name in numbers.items() if segment.includes(name)])
+            if begin < end and ids:
+                cursor.execute(
+                    "INSERT INTO spans VALUES (?, ?, ?, ?)", (span, begin, end, packing.pack([ids.tobytes()]))
+                )
+                if segment.checked:
+                    schedule = serialiser.dumps({"interval": segment.interval})
+                    cursor.execute("INSERT INTO about VALUES (?, ?)", (f"{CHECKS}{span}", schedule))
         for name, states in recording.states(names, since, since).items():
             for time, (verdict, reach) in states:
                 body = serialiser.encode_state(verdict, reach)

@@ -30,6 +30,8 @@ from .writer import SLOTS_PER_HOUR, RecordingWriter, WriteBatch
 
 RECENT_SLOTS = 90
 """15 minutes: more than the longest plot at the default intervals."""
+MAX_PLOTTED_AGE = 300.0
+"""Seconds for which a live plot shows the value of a check. An older one would pass for a measurement of the last minutes."""
 RECENT_EVENTS = 1000
 """The size of the event log."""
 
@@ -205,7 +207,7 @@ class Recorder:
                 continue  # the clock was set back by less than a slot; values go into the next one
             await self._collect_slot(slot)
             due = time.monotonic() - self._flushed_at >= FLUSH_INTERVAL
-            if due or self._batch.events or slot % SLOTS_PER_HOUR == SLOTS_PER_HOUR - 1:
+            if due or self._batch.events or self._batch.states or slot % SLOTS_PER_HOUR == SLOTS_PER_HOUR - 1:
                 self._schedule_flush()
 
     def _schedule_flush(self) -> None:
@@ -262,6 +264,8 @@ class Recorder:
             following = self._pending[0]
             following.events[:0] = oldest.events
             del following.events[:-MAX_PENDING_EVENTS]
+            names = {node.name for node in following.nodes}
+            following.states[:0] = [state for state in oldest.states[-MAX_PENDING_EVENTS:] if state[1] in names]
             if following.begins is None:
                 following.begins = oldest.begins
 
@@ -339,7 +343,9 @@ class Recorder:
         with Recording.open(path) as recording:
             now = self._clock()
             last = int(now) // STEP
-            columns = recording.columns(FINE, last + 1 - RECENT_SLOTS, RECENT_SLOTS, self._nodes)
+            columns = recording.fill_columns(
+                FINE, last + 1 - RECENT_SLOTS, RECENT_SLOTS, self._nodes, now, MAX_PLOTTED_AGE
+            )
             # Skip later events from another dashboard; this process sees them itself.
             events = recording.newest(self._began, RECENT_EVENTS)
             return RecentHistory(

@@ -9,7 +9,7 @@ import contextlib
 import math
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Self
 
@@ -19,13 +19,24 @@ from ...events import Event
 from ...model import Facts, Node, PingMethod, Reach, RoundTrips, Sample, State, Status, Verdict, clean
 from . import codec, serialiser
 from .codec import COUNT, RECORDED, SCALES, SERIES_NAMES, decode_series, downsample, merge_column
-from .schema import COARSE, FINE, MIDDLE, MIGRATIONS, TABLES, TIERS, StorageTier, tier_for
+from .schema import (
+    CHECKS,
+    COARSE,
+    FINE,
+    MAX_CHECK_INTERVAL,
+    MIDDLE,
+    MIGRATIONS,
+    MIN_GAP,
+    TABLES,
+    TIERS,
+    StorageTier,
+    get_longest_pause,
+    tier_for,
+)
 from .writer import unpack_node_ids
 
 MAX_NODE_QUERIES = 40
 """More nodes are read with a single query."""
-MIN_GAP = 90.0
-"""Seconds; longer than the flush interval, because the newest minute is not written yet."""
 NOMINAL_PINGS = 200
 """Expresses a recorded loss, which has a resolution of 0.5 %, as a count of pings."""
 _STATES = f"kind IN ({int(serialiser.RowKind.CHANGED)}, {int(serialiser.RowKind.STATE)})"
@@ -44,6 +55,21 @@ class Series:
     start: float
     step: float
     values: Sequence[float]
+
+
+@dataclass(frozen=True, slots=True)
+class Segment:
+    """A period that a monitor or a series of checks has recorded."""
+
+    since: float
+    until: float
+    checked: frozenset[str] | None = None
+    """The nodes of the checks; None for a monitor."""
+    interval: float = 0.0
+    """Seconds between the checks, if they are regular."""
+
+    def includes(self, name: str | None) -> bool:
+        return name is None or self.checked is None or name in self.checked
 
 
 class Recording:
@@ -67,11 +93,20 @@ class Recording:
                 self.nodes[node.name] = node
                 self._ids[node.name] = int(number)
             self._names = {number: name for name, number in self._ids.items()}
-            self.spans = [
-                (serialiser.read_number(since), serialiser.read_number(until))
-                for since, until in database.rows("SELECT since, until FROM spans ORDER BY since")
-            ]
+            self._segments = list(self._read_segments())
+            self.spans = [(segment.since, segment.until) for segment in self._segments]
             """Start and end of each recorded segment, sorted by start. They may overlap."""
+
+    def _read_segments(self) -> Iterator[Segment]:
+        names: dict[bytes, frozenset[str]] = {}
+        for number, since, until, ids in self.database.rows("SELECT id, since, until, nodes FROM spans ORDER BY since"):
+            segment = Segment(serialiser.read_number(since), serialiser.read_number(until))
+            if schedule := self.about.get(f"{CHECKS}{number}"):
+                if ids not in names:
+                    names[ids] = frozenset(self._names[node] for node in unpack_node_ids(ids) if node in self._names)
+                interval = serialiser.read_number(serialiser.loads(schedule)["interval"])
+                segment = replace(segment, checked=names[ids], interval=min(max(interval, 0), MAX_CHECK_INTERVAL))
+            yield segment
 
     @classmethod
     def open(cls, path: Path) -> Self:
@@ -118,16 +153,25 @@ class Recording:
         """End time; 0 if empty."""
         return max((until for _, until in self.spans), default=0.0)
 
-    def gaps(self, since: float, until: float) -> list[tuple[float, float]]:
-        """Return the unrecorded periods longer than `MIN_GAP`."""
+    def list_segments(self, since: float, until: float, now: float) -> list[Segment]:
+        """Return the segments that touch a period. One whose next check is not overdue at `now` lasts until then."""
+        segments = []
+        for segment in self._segments:
+            if segment.interval and 0 < now - segment.until <= get_longest_pause(segment.interval):
+                segment = replace(segment, until=now)
+            if segment.since <= until and segment.until >= since:
+                segments.append(segment)
+        return segments
+
+    def gaps(self, since: float, until: float, name: str | None = None) -> list[tuple[float, float]]:
+        """Return the periods longer than `MIN_GAP` in which nothing, or nothing of the node `name`, was recorded."""
         found = []
         end = since
-        for begin, finish in self.spans:
-            if begin > until:
-                break
-            if begin - end > MIN_GAP:
-                found.append((end, begin))
-            end = max(end, finish)
+        for segment in self.list_segments(since, until, max(until, self.until)):
+            if segment.includes(name):
+                if segment.since - end > MIN_GAP:
+                    found.append((end, segment.since))
+                end = max(end, segment.until)
         if until - end > MIN_GAP:
             found.append((end, until))
         return found
@@ -181,6 +225,27 @@ class Recording:
                 means = piece if each == 1 else [downsample(metric, codes, each) for metric, codes in enumerate(piece)]
                 put(node, start // each, means)
         return {ids[node]: [bytes(column) for column in columns] for node, columns in found.items()}
+
+    def fill_columns(
+        self, tier: StorageTier, first: int, slots: int, names: Iterable[str], now: float, max_age: float = math.inf
+    ) -> dict[str, list[bytes]]:
+        """Like `columns`, but repeat the values of a check until the next one is due, for at most `max_age` seconds."""
+        repeats = {
+            segment: math.ceil(min(segment.interval or MIN_GAP, max_age) / tier.step)
+            for segment in self.list_segments(first * tier.step, (first + slots) * tier.step, now)
+            if segment.checked
+        }
+        lead = max(repeats.values(), default=0)
+        first, slots = first - lead, slots + lead
+        by_node = self.columns(tier, first, slots, names)
+        for name in by_node if repeats else ():
+            columns = [bytearray(column) for column in by_node[name]]
+            for segment, count in reversed(repeats.items()):
+                begin, end = (int(time) // tier.step - first for time in (segment.since, segment.until))
+                if segment.includes(name) and begin < end:
+                    codec.repeat_values(columns, max(0, begin), min(slots, end + 1), count)
+            by_node[name] = [bytes(column[lead:]) for column in columns]
+        return by_node
 
     def _pieces(
         self, tier: StorageTier, first: int, slots: int, ids: Mapping[int, str], unmerged: bool = False
@@ -328,10 +393,10 @@ class Recording:
             slots,
             tier.step,
             self.nodes,
-            self.columns(tier, first, slots, self.nodes),
+            self.fill_columns(tier, first, slots, self.nodes, self.until),
             self.states(self.nodes, since, until),
             self.facts(),
-            self.spans,
+            self.list_segments(-math.inf, math.inf, self.until),
         )
 
     def at(self, time: float) -> Mapping[str, Status]:
@@ -352,13 +417,13 @@ class RecordingSlice:
         columns: Mapping[str, Sequence[bytes]],
         states: Mapping[str, Sequence[tuple[float, serialiser.StateSnapshot]]],
         facts: Mapping[str, Facts],
-        spans: Sequence[tuple[float, float]],
+        segments: Sequence[Segment],
     ) -> None:
         self.step = step
         self.since, self.until = float(first * step), float((first + slots) * step)
         self._first, self._slots = first, slots
         self._nodes, self._columns, self._states, self._facts = nodes, columns, states, facts
-        self._spans = spans
+        self._segments = segments
         self._times = {name: [time for time, _ in rows] for name, rows in states.items()}
 
     def metrics(self, name: str, time: float) -> dict[str, float]:
@@ -384,12 +449,15 @@ class RecordingSlice:
         at = bisect_right(times, time) if times else 0
         return self._states[name][at - 1][1] if at else None
 
-    def recorded(self, time: float) -> bool:
-        return any(since - self.step <= time <= until + self.step for since, until in self._spans)
+    def recorded(self, time: float, name: str | None = None) -> bool:
+        return any(
+            segment.since - self.step <= time <= segment.until + self.step and segment.includes(name)
+            for segment in self._segments
+        )
 
     def status(self, name: str, time: float) -> Status:
         node = self._nodes[name]
-        snapshot = self.find_state(name, time) if self.recorded(time) else None
+        snapshot = self.find_state(name, time) if self.recorded(time, name) else None
         if snapshot is None:
             reach = Reach(time, error="not recorded at this time", pending=True)
             return Status(node, reach, RoundTrips(PingMethod.ICMP), Verdict(name, State.UNKNOWN, 0.0))

@@ -33,7 +33,8 @@ MIGRATIONS = (
     """,
 )
 TABLES = ("about", "nodes", "spans", "journal", "pieces", "happened")
-
+CHECKS = "checks:"
+"""With a span's id, the name of the row in `about` that marks a segment of checks. Its JSON has their `interval`, or 0."""
 
 DAY = 86400
 
@@ -55,6 +56,15 @@ TIERS = (FINE, MIDDLE, COARSE)
 
 STEP = FINE.step
 """Seconds per slot."""
+MIN_GAP = 90.0
+"""Seconds; longer than the flush interval, because the newest minute is not written yet."""
+MAX_CHECK_INTERVAL = 3600.0
+"""Seconds. The time between rarer checks counts as not recorded."""
+
+
+def get_longest_pause(interval: float) -> float:
+    """Return the seconds after a check at which the next one counts as missed."""
+    return max(MIN_GAP, 1.05 * interval + 25)
 
 
 def tier_for(step: float) -> StorageTier:

@@ -14,19 +14,21 @@ from pathlib import Path
 
 from ..._base import store
 from ..._base.store.database import Database, is_damaged, set_aside
-from ...errors import GridtuiError, StateError
+from ...errors import GridtuiError, LockedError, StateError
 from ...events import Event
 from ...model import Facts, Node, Reach
 from ...settings import HistorySettings
 from . import codec, serialiser
 from .codec import COUNT, downsample, merge_pieces
-from .schema import COARSE, DAY, FINE, MIDDLE, MIGRATIONS, STEP, TIERS
+from .schema import CHECKS, COARSE, DAY, FINE, MIDDLE, MIGRATIONS, STEP, TIERS
 
 SLOTS_PER_HOUR = FINE.window // STEP
 NODES_PER_STEP = 8
 """About 7 ms of CPU per call of `compact`."""
 BUSY_TIMEOUT = 1.0
 """Seconds. After a timeout, the data waits for the next flush."""
+CHECK_TIMEOUT = 10.0
+"""Seconds to wait for a check that is writing."""
 MIN_STEADY_TIME = 3600.0
 """Seconds without a clock jump before data is deleted by age, so that a wrong clock does not erase the history."""
 
@@ -77,83 +79,98 @@ class _Hour:
 class RecordingWriter:
     """A locked recording, open for writing. Its methods raise StateError."""
 
-    def __init__(self, path: Path, settings: HistorySettings) -> None:
-        """Raises LockedError if another process is recording."""
+    def __init__(self, path: Path, settings: HistorySettings, for_check: bool = False) -> None:
+        """Wait for a check that is writing. Raises LockedError if a monitor is recording."""
         self.path = path
         self._settings = settings
-        self._span = 0
+        self.span = 0
         self._ids: dict[str, int] = {}
-        self._width = 0
+        self._for_check = for_check
         self._packing: _Hour | None = None
-        with contextlib.ExitStack() as stack:
+        with contextlib.ExitStack() as stack, contextlib.ExitStack() as opening:
+            # Only checks keep this first lock, so whoever finds the second one taken knows that a monitor has it.
+            try:
+                turn = store.lock(f"{path.stem}.check", path.parent, CHECK_TIMEOUT)
+                (stack if for_check else opening).enter_context(turn)
+            except LockedError as error:
+                raise StateError(f"{path} cannot be written: {error.message}", hint=error.hint) from None
             stack.enter_context(store.lock(path.stem, path.parent))
             self._open()
             self._stack = stack.pop_all()
 
     def _open(self) -> None:
-        self._database = Database.open(
+        self.database = Database.open(
             self.path.stem, MIGRATIONS, self.path.parent, replace_damaged=True, timeout=BUSY_TIMEOUT
         )
 
     def close(self) -> None:
         """Release the file and lock. Idempotent."""
-        self._database.close()
+        self.database.close()
         self._stack.close()
 
     def recover(self, error: StateError) -> bool:
         """Start a new file if `error` indicates damage, and return whether it does."""
         if not is_damaged(error):
             return False
-        self._database.close()
+        self.database.close()
         set_aside(self.path)
         self._open()
-        self._span = 0
+        self.span = 0
         return True
 
     @property
     def begun(self) -> bool:
         """Whether a segment is open."""
-        return self._span > 0
+        return self.span > 0
 
     def begin(self, nodes: Iterable[Node], now: float, sources: Sequence[str] = ()) -> None:
         """Start a segment with these nodes, in this order."""
         every = list(nodes)
-        with self._database.write() as cursor:
-            cursor.execute("INSERT OR REPLACE INTO about VALUES ('sources', ?)", ("\n".join(sources),))
+        self.store_nodes(every, sources)
+        self.add_segment([node.name for node in every], now)
+
+    def store_nodes(self, nodes: Iterable[Node], sources: Sequence[str]) -> None:
+        with self.database.write() as cursor:
+            cursor.execute(_SET_ABOUT, ("sources", "\n".join(sources)))
             cursor.executemany(
                 "INSERT INTO nodes (name, body) VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET body = excluded.body",
-                [(node.name, serialiser.encode_node(node)) for node in every],
+                [(node.name, serialiser.encode_node(node)) for node in nodes],
             )
-            known: dict[str, int] = dict(cursor.execute("SELECT name, id FROM nodes"))
-            ids = array("I", [known[node.name] for node in every])
-            cursor.execute(
-                "INSERT INTO spans (since, until, nodes) VALUES (?, ?, ?)", (now, now, codec.pack([ids.tobytes()]))
-            )
-            self._span = cursor.lastrowid or 0
-        self._ids = known
-        self._width = COUNT * len(every)
+        self._ids = dict(self.database.rows("SELECT name, id FROM nodes"))
+
+    def pack_ids(self, names: Iterable[str]) -> bytes:
+        return codec.pack([array("I", [self._ids[name] for name in names]).tobytes()])
+
+    def add_segment(self, names: Iterable[str], now: float) -> None:
+        with self.database.write() as cursor:
+            cursor.execute("INSERT INTO spans (since, until, nodes) VALUES (?, ?, ?)", (now, now, self.pack_ids(names)))
+            self.span = cursor.lastrowid or 0
+
+    def set_about(self, name: str, value: str) -> None:
+        with self.database.write() as cursor:
+            cursor.execute(_SET_ABOUT, (name, value))
 
     def add(self, batch: WriteBatch) -> None:
         rows = []
         for event, reach in batch.events:
             if row := serialiser.encode_event(event, reach):
                 time, node, kind, body = row
-                rows.append((time, self._ids.get(node) if node else None, int(kind), self._span, body))
+                rows.append((time, self._ids.get(node) if node else None, int(kind), self.span, body))
         for time, name, (verdict, reach) in batch.states:
             rows.append(
                 (
                     time,
                     self._ids[name],
                     int(serialiser.RowKind.STATE),
-                    self._span,
+                    self.span,
                     serialiser.encode_state(verdict, reach),
                 )
             )
-        with self._database.write() as cursor:
+        with self.database.write() as cursor:
             if batch.slots:
                 cursor.execute(
-                    "INSERT INTO journal VALUES (?, ?, ?, ?)",
-                    (self._span, batch.start, len(batch.slots), codec.pack(batch.slots)),
+                    "INSERT OR REPLACE INTO journal VALUES (?, ?, ?, ?)",
+                    (self.span, batch.start, len(batch.slots), codec.pack(batch.slots)),
                 )
             cursor.executemany("INSERT INTO happened (time, node, kind, span, body) VALUES (?, ?, ?, ?, ?)", rows)
             for name, facts in batch.facts.items():
@@ -161,19 +178,20 @@ class RecordingWriter:
                 cursor.execute(
                     "UPDATE nodes SET facts = ? WHERE id = ? AND facts IS NOT ?", (text, self._ids[name], text)
                 )
-            cursor.execute("UPDATE spans SET until = max(until, ?) WHERE id = ?", (batch.until, self._span))
+            cursor.execute("UPDATE spans SET until = max(until, ?) WHERE id = ?", (batch.until, self.span))
 
     # ---- compaction ----
 
     def compact(self, now: float) -> bool:
         """Do one idempotent compaction step, and return whether more may remain."""
-        hour = self._database.rows(
-            "SELECT span, start / ? FROM journal WHERE span <> ? OR start / ? < ? ORDER BY start LIMIT 1",
-            (SLOTS_PER_HOUR, self._span, SLOTS_PER_HOUR, int(now) // FINE.window),
+        # A check leaves the current hour alone: checks of other nodes may continue their segments.
+        hour = self.database.rows(
+            "SELECT span, start / ? FROM journal WHERE (span <> ? AND NOT ?) OR start / ? < ? ORDER BY start LIMIT 1",
+            (SLOTS_PER_HOUR, self.span, self._for_check, SLOTS_PER_HOUR, int(now) // FINE.window),
         )
         if hour:
             return self._pack_hour(*hour[0])
-        day = self._database.value(
+        day = self.database.value(
             "SELECT min(start * ?) / ? FROM pieces WHERE tier = ? AND span > 0 AND start < ?",
             (MIDDLE.step, DAY, MIDDLE.number, int(now) // DAY * DAY // MIDDLE.step),
         )
@@ -188,7 +206,7 @@ class RecordingWriter:
             columns = [work.slots[index * COUNT + metric :: work.width] for metric in range(COUNT)]
             pieces += self._pieces(work.nodes[index], hour, span, columns)
         done = work.done + NODES_PER_STEP >= len(work.nodes)
-        with self._database.write() as cursor:
+        with self.database.write() as cursor:
             cursor.executemany(_ADD_PIECE, pieces)
             if done:
                 first = hour * SLOTS_PER_HOUR
@@ -203,10 +221,10 @@ class RecordingWriter:
 
     def _read_hour(self, span: int, hour: int) -> _Hour:
         first = hour * SLOTS_PER_HOUR
-        nodes = unpack_node_ids(self._database.value("SELECT nodes FROM spans WHERE id = ?", (span,)))
+        nodes = unpack_node_ids(self.database.value("SELECT nodes FROM spans WHERE id = ?", (span,)))
         width = COUNT * len(nodes)
         slots = [bytes(width)] * SLOTS_PER_HOUR
-        rows = self._database.rows(
+        rows = self.database.rows(
             "SELECT start, slots, body FROM journal WHERE span = ? AND start >= ? AND start < ? ORDER BY start",
             (span, first, first + SLOTS_PER_HOUR),
         )
@@ -230,19 +248,19 @@ class RecordingWriter:
     def _pack_day(self, day: int) -> bool:
         slots = DAY // MIDDLE.step
         first = day * slots
-        nodes = self._database.rows(
+        nodes = self.database.rows(
             "SELECT DISTINCT node FROM pieces WHERE tier = ? AND start >= ? AND start < ? AND span > 0 LIMIT ?",
             (MIDDLE.number, first, first + slots, NODES_PER_STEP),
         )
         for (node,) in nodes:
-            rows = self._database.rows(
+            rows = self.database.rows(
                 "SELECT start, slots, body FROM pieces WHERE tier = ? AND node = ? AND start >= ? AND start < ? ORDER BY span",
                 (MIDDLE.number, node, first, first + slots),
             )
             columns = merge_pieces(((start, codec.unpack(body, count)) for start, count, body in rows), first, slots)
             each = COARSE.step // MIDDLE.step
             means = [downsample(metric, column, each) for metric, column in enumerate(columns)]
-            with self._database.write() as cursor:
+            with self.database.write() as cursor:
                 cursor.execute(
                     "DELETE FROM pieces WHERE tier = ? AND node = ? AND start >= ? AND start < ?",
                     (MIDDLE.number, node, first, first + slots),
@@ -262,7 +280,7 @@ class RecordingWriter:
         """Enforce the size limit and, if the clock has been `steady` for enough seconds, the age limits."""
         if steady >= MIN_STEADY_TIME:
             keep = self._settings.keep
-            with self._database.write() as cursor:
+            with self.database.write() as cursor:
                 for tier in TIERS:
                     oldest = now - DAY * min(tier.days or keep, keep)
                     cursor.execute(
@@ -270,7 +288,11 @@ class RecordingWriter:
                         (tier.number, (oldest - tier.window) // tier.step),
                     )
                 cursor.execute("DELETE FROM happened WHERE time < ?", (now - DAY * keep,))
-                cursor.execute("DELETE FROM spans WHERE until < ? AND id <> ?", (now - DAY * keep, self._span))
+                cursor.execute("DELETE FROM spans WHERE until < ? AND id <> ?", (now - DAY * keep, self.span))
+                cursor.execute(
+                    "DELETE FROM about WHERE name LIKE ? AND name NOT IN (SELECT ? || id FROM spans)",
+                    (f"{CHECKS}%", CHECKS),
+                )
             self._delete_stale_files(now - DAY * keep)
         limit = self._settings.limit * 1_000_000
         if self.count_used_bytes() > limit:
@@ -284,30 +306,32 @@ class RecordingWriter:
                     with store.lock(path.stem, path.parent):
                         for ending in ("", "-wal", "-shm", "-journal"):
                             Path(f"{path}{ending}").unlink(missing_ok=True)
-                    path.with_suffix(".lock").unlink(missing_ok=True)
+                    for suffix in (".lock", ".check.lock"):
+                        path.with_suffix(suffix).unlink(missing_ok=True)
 
     def count_used_bytes(self) -> int:
-        pages = self._database.value("PRAGMA page_count") - self._database.value("PRAGMA freelist_count")
-        return int(pages) * int(self._database.value("PRAGMA page_size"))
+        pages = self.database.value("PRAGMA page_count") - self.database.value("PRAGMA freelist_count")
+        return int(pages) * int(self.database.value("PRAGMA page_size"))
 
     def _shrink(self, wanted: int) -> None:
         for tier in TIERS:
             while self.count_used_bytes() > wanted:
-                oldest = self._database.value("SELECT min(start) FROM pieces WHERE tier = ?", (tier.number,))
+                oldest = self.database.value("SELECT min(start) FROM pieces WHERE tier = ?", (tier.number,))
                 if oldest is None:
                     break
-                with self._database.write() as cursor:
+                with self.database.write() as cursor:
                     cursor.execute(
                         "DELETE FROM pieces WHERE tier = ? AND start < ?", (tier.number, oldest + 6 * 3600 // tier.step)
                     )
         while self.count_used_bytes() > wanted:
-            newest = self._database.value("SELECT id FROM happened ORDER BY id LIMIT 1 OFFSET 999")
+            newest = self.database.value("SELECT id FROM happened ORDER BY id LIMIT 1 OFFSET 999")
             if newest is None:
                 break
-            with self._database.write() as cursor:
+            with self.database.write() as cursor:
                 cursor.execute("DELETE FROM happened WHERE id <= ?", (newest,))
 
 
+_SET_ABOUT = "INSERT INTO about VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value"
 _ADD_PIECE = "INSERT OR REPLACE INTO pieces (tier, node, start, span, slots, body) VALUES (?, ?, ?, ?, ?, ?)"
 
 

@@ -317,7 +317,7 @@ async def history(access: AgentAccess, arguments: HistoryArguments) -> Findings[
     since = amounts.parse_time(arguments.since, time.time())
     names = await access.choose(arguments.where)
     if (path := access.fleet.recording) is None:
-        raise UsageError("no recording for this inventory yet", hint="the dashboard and `gridtui watch` record")
+        raise UsageError("no recording for this inventory yet", hint="`check`, `watch` and the dashboard record")
     return await asyncio.to_thread(_read_history, path, names, since, arguments.metric)
 
 

@@ -175,7 +175,7 @@ def test_stale_recordings_are_deleted(tape: RecordingWriter) -> None:
 def test_a_malformed_recording_is_rejected(tape: RecordingWriter, sql: str) -> None:
     feed(tape, START, 1.2)
     settled(tape, START + 1.2 * HOUR)
-    with tape._database.write() as cursor:
+    with tape.database.write() as cursor:
         cursor.execute("INSERT INTO happened (time, node, kind, span, body) VALUES (?, 1, 1, 1, '{}')", (START,))
     tape.close()
     with sqlite3.connect(tape.path) as database:
