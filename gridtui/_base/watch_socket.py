@@ -22,11 +22,11 @@ TIMEOUT = 3.0
 """Seconds of silence after which the monitor counts as hung. While it works, it sends empty frames."""
 
 
-def identify(sources: Iterable[str]) -> str:
-    """Return a short name for the inventory with these sources."""
+def identify(origin: Iterable[str | os.PathLike[str]]) -> str:
+    """Return a short name for an inventory, from the result of `find_origin`."""
     import hashlib
 
-    return hashlib.sha256(os.fsencode("\0".join(map(os.path.realpath, sources)))).hexdigest()[:16]
+    return hashlib.sha256(os.fsencode("\0".join(map(os.fspath, origin)))).hexdigest()[:16]
 
 
 def get_directory() -> str:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from .._base import library_warnings
-from ..errors import GridtuiError, UsageError
+from ..errors import GridtuiError, InventoryError, UsageError
 from ..model import amounts, clean
 from . import exits, output
 
@@ -39,6 +39,8 @@ class CliContext:
     monitor_source: str | None = None
     arguments: list[str] = field(default_factory=list)
     """The whole command line."""
+    follows_move: bool = False
+    """Whether to use an inventory at the place to which it has moved. Only for commands that change no node."""
 
     def settings(self) -> Settings:
         """Load the settings and apply command-line overrides."""
@@ -55,8 +57,16 @@ class CliContext:
     def fleet(self, *, warn: bool = True, need_nodes: bool = True, **options: Any) -> Fleet:
         """Open the fleet and, with `warn`, print its warnings. With `need_nodes`, raise if Prometheus cannot list them."""
         from ..fleet import Fleet
+        from ..inventory import identity
 
-        fleet = Fleet.open(self.sources, self.settings(), **options)
+        settings = self.settings()
+        fleet = Fleet.open(self._follow_move() or self.sources, settings, **options)
+        identity.find_origin(fleet.inventory, lambda error: self.warnings.append(str(error)))
+        if self.follows_move and (copy := identity.find_differing_copy(fleet.inventory)):
+            old = fleet.inventory.sources
+            text = f"using {old[0]}, but its copy {copy[0]} has other nodes; fix: keep only the copy"
+            if identity.claim_notice(old, "copied") or output.live():
+                output.warning(clean(text))
         fleet.note = lambda node, text: output.note(clean(f"{node}: {text}" if node else text))
         fleet.warnings = (*self.warnings, *fleet.warnings)
         for text in fleet.warnings if warn else ():
@@ -68,6 +78,22 @@ class CliContext:
 
             output.note(notice(self.sources))
         return fleet
+
+    def _follow_move(self) -> tuple[Path, ...]:
+        """Return the new place of the named inventory if it has moved. Without `follows_move`, raise InventoryError instead."""
+        from ..inventory import find, identity
+
+        if not (moved := identity.find_move(named := find(self.sources))):
+            return ()
+        import shlex
+
+        text = clean(f"the inventory {', '.join(map(str, named))} has moved to {', '.join(map(str, moved))}")
+        if not self.follows_move:
+            options = " ".join(f"-i {shlex.quote(str(path))}" for path in moved)
+            raise InventoryError(text, hint=clean(f"fix: use {options}"))
+        if identity.claim_notice(named, "moved") or output.live():  # cron would mail it every minute
+            output.warning(f"{text}; using it from there")
+        return moved
 
     def warn_of_network_state(self) -> None:
         """Warn if the databases are on a network file system. For the commands that write to them most."""

@@ -149,6 +149,7 @@ def cli(ctx: click.Context, config: Path | None, host_keys: str | None, source: 
     context.host_keys = host_keys
     context.monitor_source = source
     context.read_only = read_only
+    context.follows_move = ctx.invoked_subcommand in ("check", "watch", "history", "events", "replay")
     if ctx.invoked_subcommand is None:
         from .commands.dashboard import dashboard
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from ..errors import SshError, StateError
+from ..inventory.identity import find_origin
 from ..model import (
     NOTHING,
     Node,
@@ -102,7 +103,7 @@ async def scan_posture(
     from ..monitor import posture_scans
 
     nodes = await resolve_nodes(self, names, where, exclude)
-    stored = posture_scans.open_store(self.nodes, self.inventory.sources, on_error)
+    stored = posture_scans.open_store(self.nodes, find_origin(self.inventory), on_error)
     settings = self.settings.posture if sudo is None else replace(self.settings.posture, sudo=sudo)
     gate = asyncio.Semaphore(posture_scans.MAX_CONCURRENT)
     as_root = SudoPosture(password, gate).ask if password and sudo is not False else None
@@ -134,7 +135,7 @@ async def read_stored_posture(
     """Yield the stored posture reports without contacting any node. Each takes 1 ms, so other tasks run in between."""
     from ..monitor import posture_scans
 
-    record = posture_scans.open_store(self.nodes, self.inventory.sources, on_error)
+    record = posture_scans.open_store(self.nodes, find_origin(self.inventory), on_error)
     for name in self.nodes:
         if record.answer(name):
             yield record.build_report(name)

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from ..errors import InventoryError, UnknownNodeError
 from ..model import Node, login_key
 from .contents import Inventory, localhost
+from .identity import find_move, find_origin
 from .loader import list_vars_directories, load
 from .names import fold
 
@@ -121,6 +122,8 @@ def load_again(before: Inventory, sources: Sequence[Path]) -> Inventory:
     """Like `load`, but also raise InventoryError for a new error that would only skip a file or disable a node."""
     try:
         reject_pipes(sources)
+        if moved := find_move(sources):
+            raise InventoryError(f"moved to {', '.join(map(str, moved))}", file=str(sources[0]))
         after = load(sources) if sources else localhost()
     except OSError as error:
         raise InventoryError(f"cannot be read: {error.strerror}", file=str(error.filename or sources[0])) from None
@@ -133,7 +136,9 @@ def load_again(before: Inventory, sources: Sequence[Path]) -> Inventory:
     for name, node in after.nodes.items():
         if node.problem and name in before.nodes and not before.nodes[name].problem:
             raise next(error for error in after.errors if str(error) == node.problem)
-    return replace(after, nodes=MappingProxyType(ReloadedNodes(after.nodes)))
+    after = replace(after, nodes=MappingProxyType(ReloadedNodes(after.nodes)))
+    find_origin(after)  # reads files now, so that the event loop need not
+    return after
 
 
 def describe_changes(before: Mapping[str, Node], after: Mapping[str, Node]) -> str:

@@ -71,8 +71,8 @@ def from_json(document: object) -> PostureDigest | None:
 
 
 def get_store_path(sources: Iterable[Path]) -> Path:
-    """Return the path of an inventory's posture file. Raises StateError."""
-    identity = "\0".join(str(source.resolve()) for source in sources)
+    """Return the path of an inventory's posture file, from the result of `find_origin`. Raises StateError."""
+    identity = "\0".join(str(source.absolute()) for source in sources)
     return (
         store.ensure_state_dir()
         / f"posture-{hashlib.sha256(identity.encode('utf-8', 'surrogateescape')).hexdigest()[:16]}.json"

@@ -34,13 +34,13 @@ MIN_STEADY_TIME = 3600.0
 
 
 def path_for(sources: Iterable[Path], names: Iterable[str]) -> Path:
-    """Return the recording's path for an inventory, identified by its sources or else its node names. Raises StateError."""
+    """Return the recording's path for an inventory, identified by `find_origin` or else its node names. Raises StateError."""
     folder = store.ensure_state_dir() / "history"
     try:
         folder.mkdir(mode=0o700, exist_ok=True)
     except OSError as error:
         raise StateError(f"{folder} cannot be created: {error.strerror}") from error
-    identity = "\0".join(str(source.resolve()) for source in sources) or "\n".join(names)
+    identity = "\0".join(str(source.absolute()) for source in sources) or "\n".join(names)
     return folder / f"{hashlib.sha256(identity.encode('utf-8', 'surrogateescape')).hexdigest()[:16]}.db"
 
 
