@@ -26,7 +26,7 @@ def identify(origin: Iterable[str | os.PathLike[str]]) -> str:
     """Return a short name for an inventory, from the result of `find_origin`."""
     import hashlib
 
-    return hashlib.sha256(os.fsencode("\0".join(map(os.fspath, origin)))).hexdigest()[:16]
+    return hashlib.sha256(os.fsencode("\0".join(map(str, origin)))).hexdigest()[:16]
 
 
 def get_directory() -> str:

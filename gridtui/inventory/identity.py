@@ -58,7 +58,7 @@ def find_origin(inventory: Inventory, on_error: Callable[[GridtuiError], None] |
             origin = place.origin if place else paths
             # An empty or incomplete inventory says nothing about its fleet, and a pipe has no place.
             complete = inventory.nodes and not inventory.left_out and not is_missing(paths)
-            if complete and (not place or place.superseded or place.nodes != _hash_nodes(inventory)):
+            if complete and (not place or place.superseded or place.notice or place.nodes != _hash_nodes(inventory)):
                 with _edit_places() as places:
                     origin = _register(places, inventory).origin
         except GridtuiError as error:
@@ -248,7 +248,7 @@ def _edit_places() -> Iterator[list[_Place]]:
         before = [dict(vars(place)) for place in places]
         yield places
         if list(map(vars, places)) != before:
-            # The place of an origin stays, or another inventory there would inherit its state.
+            # Keep the last place of an origin with state, or another inventory could take that origin.
             gone = [place for place in places if place.gone and (place.superseded or not _has_state(place.origin))]
             entries = [vars(place) for place in places if place not in gone[:-_MAX_GONE]]
             store.write(state_folder() / _FILE, json.dumps({"schema": 1, "places": entries}))  # paths need not be UTF-8
