@@ -52,7 +52,7 @@ def fill(folder: Path) -> None:
 
 @needs_root
 def test_a_full_disk(program: Program) -> None:
-    with mounted(program.state, "size=64k,mode=0700"):
+    with mounted(program.state, "size=1m,mode=0700"):
         fill(program.state)
         for _ in range(2):
             reports_with_one_warning(program.run("check"), "No space left on device")
@@ -63,7 +63,7 @@ def test_a_full_disk(program: Program) -> None:
 
 @needs_root
 def test_a_disk_that_fills_up_keeps_the_old_state(program: Program) -> None:
-    with mounted(program.state, "size=64k,mode=0700"):
+    with mounted(program.state, "size=1m,mode=0700"):
         assert program.run("check").status == 0
         (file,) = (program.state / "gridtui").glob("check-*.json")
         before = file.read_bytes()
