@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from .. import inventory as inventories
 from ..errors import LockedError, StateError
+from ..inventory.identity import find_origin
 from ..model import NOTHING, Layer, PingMethod, Reach, State, Verdict, split_key
 from ..monitor import health, posture_schedule, shortage
 from ..monitor.commands import NodeCommands
@@ -147,13 +148,21 @@ def _remember(
         if is_partial and old and state.verdict.layer and not state.verdict.blamed:  # the cause may not be selected
             state = replace(state, verdict=replace(state.verdict, blamed=old.health.verdict.blamed))
         observed[name] = NodeMemory(state, stored.counters.get(name, {}))
-    events = memory.save(fleet.nodes, observed)
+    if (events := memory.save(fleet.nodes, observed)) is None or not fleet.settings.history.on:
+        return
+    from ..monitor.recorder import checks, path_for
+
     after = stored.states.get(health.CONTROLLER) or health.HealthState(
         Verdict(health.CONTROLLER, State.OK, report.time)
     )
     if health.has_changed(controller.verdict if controller else None, after.verdict):
         events.append(describe_controller(after.verdict, report.time))
-    # RECORD
+    confirmed = tuple(replace(node, verdict=observed[node.name].health.verdict) for node in report.nodes)
+    try:
+        path = path_for(find_origin(fleet.inventory), fleet.prometheus.identity if fleet.prometheus else fleet.nodes)
+        checks.record_check(path, fleet.settings.history, fleet.inventory, replace(report, nodes=confirmed), events)
+    except StateError as error:
+        on_error(error)
 
 
 async def read_history(fleet: FleetCore) -> dict[str, Any]:
@@ -249,7 +258,7 @@ def plan_posture(
     if stored.path is None:
         return None
     try:
-        stored.posture.refresh(posture_schedule.get_store_path(inventory.sources), settings.every)
+        stored.posture.refresh(posture_schedule.get_store_path(find_origin(inventory)), settings.every)
     except StateError as error:
         on_error(error)
     names = [name for name in names if not inventory.nodes[name].ping_only]
@@ -259,7 +268,7 @@ def plan_posture(
     from ..monitor.posture_scans import PostureRound, open_store
 
     until = None if max_runtime is None else started + max_runtime - _POSTURE_MARGIN
-    return PostureRound(open_store(inventory.nodes, inventory.sources, on_error), due_names, settings.sudo, until)
+    return PostureRound(open_store(inventory.nodes, find_origin(inventory), on_error), due_names, settings.sudo, until)
 
 
 def build_report(

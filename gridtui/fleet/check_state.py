@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import Any
 
 from .._base import store
+from .._base.watch_socket import identify
 from ..errors import LockedError, NewerFormatError, StateError
 from ..model import Layer, State, Verdict, clean, split_key
 from ..monitor import health
 from ..monitor.health.causes import is_unobserved
 from ..monitor.health.messages import NOT_MEASURED, is_recovering
 from ..monitor.health.rules import FLAPPING
-from ..monitor.memory import hash_identity
 from ..monitor.posture_schedule import PostureSchedule
 
 SCHEMA = 1
@@ -88,7 +88,7 @@ class CheckState:
     @staticmethod
     def locate(identity: Sequence[str]) -> Path:
         """Raises StateError."""
-        return store.ensure_state_dir() / f"check-{hash_identity(identity)}.json"
+        return store.ensure_state_dir() / f"check-{identify(identity)}.json"
 
     def begin_run(self) -> None:
         """Prepare a state that stays in memory for its next run."""

@@ -19,6 +19,7 @@ from .._base.lazy import import_in_steps
 from ..errors import GridtuiError, SelectionError, ShellError
 from ..events import Event, MessageLogged
 from ..inventory.discovery import refresh_members
+from ..inventory.identity import find_origin
 from ..inventory.sources import serf_seeds
 from ..model import (
     Node,
@@ -136,7 +137,7 @@ class FleetCore:
         paths = self.inventory.sources if sources is None else _list_paths(sources)
         discovered = self.prometheus.inventory if self.prometheus and not paths else None
         loaded = discovered or await asyncio.to_thread(reload.load_again, self.inventory, paths)
-        return await self._lifecycle.run(self._replace_inventory(loaded, paths))
+        return await self._lifecycle.run(self._replace_inventory(loaded))
 
     def _set_thresholds(self, thresholds: dict[str, Any]) -> bool:
         """Replace the thresholds of the settings, unless the background monitor applies its own. Raises SettingsError."""
@@ -146,11 +147,11 @@ class FleetCore:
         self.settings = replace(self.settings, thresholds=thresholds)
         return True
 
-    async def _replace_inventory(self, loaded: Inventory, paths: Sequence[Path]) -> str:
+    async def _replace_inventory(self, loaded: Inventory) -> str:
         from ..inventory import reload
 
         before, monitor = self.nodes, self._monitor
-        if self._recorder and monitor and paths != self.inventory.sources:  # which have another recording
+        if self._recorder and monitor and find_origin(loaded) != find_origin(self.inventory):  # another recording
             await self._recorder.close()
             self._recorder = None
         try:
@@ -241,7 +242,7 @@ class FleetCore:
 
         has_posture = self.settings.posture.check and not self.prometheus
         memory = MemorySync(
-            lambda: identify_check(self), lambda: get_store_path(self.inventory.sources) if has_posture else None
+            lambda: identify_check(self), lambda: get_store_path(find_origin(self.inventory)) if has_posture else None
         )
         await asyncio.to_thread(memory.load)
         return memory
@@ -249,7 +250,7 @@ class FleetCore:
     async def _attach(self, pool: Pool) -> AttachedSource | None:
         from .._base import watch_socket
 
-        name = watch_socket.identify(map(str, self.inventory.sources))
+        name = watch_socket.identify(find_origin(self.inventory))
         if not await asyncio.to_thread(Path(watch_socket.get_directory(), name).is_socket):
             return None
         from ..monitor.attached import AttachedSource
@@ -357,7 +358,7 @@ class FleetCore:
             if alarm or not self.attached:  # the background monitor is expected to hold the lock
                 monitor.emit(MessageLogged(time.time(), None, text, alarm=alarm))
 
-        sources = self.inventory.sources
+        sources = find_origin(self.inventory)
         self._recorder = recorder.Recorder(
             lambda: recorder.path_for(sources, self.prometheus.identity if self.prometheus else self.nodes),
             self.settings.history,
@@ -374,7 +375,9 @@ class FleetCore:
         """The path of this inventory's recording, or None if there is none. Raises StateError."""
         from ..monitor import recorder
 
-        path = recorder.path_for(self.inventory.sources, self.prometheus.identity if self.prometheus else self.nodes)
+        path = recorder.path_for(
+            find_origin(self.inventory), self.prometheus.identity if self.prometheus else self.nodes
+        )
         return path if path.exists() else None
 
     @property
@@ -581,7 +584,7 @@ class FleetCore:
 
 
 def identify_check(fleet: FleetCore, where: str = "", exclude: str = "") -> list[str]:
-    sources = [str(source.resolve()) for source in fleet.inventory.sources]
+    sources = map(str, find_origin(fleet.inventory))
     return [*sources, where, exclude, *(fleet.prometheus.identity if fleet.prometheus else ())]
 
 

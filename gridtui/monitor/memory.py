@@ -5,7 +5,6 @@ For each node, the latest observation wins. All methods but `recall` block.
 
 from __future__ import annotations
 
-import hashlib
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -14,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from .._base import store
+from .._base.watch_socket import identify
 from ..errors import LockedError, StateError
 from ..events import Event, MessageLogged, VerdictChanged
 from ..model import Node, State, Verdict
@@ -37,10 +37,6 @@ class NodeMemory:
     @property
     def reboots(self) -> tuple[Reboot, ...]:
         return restore_reboots(self.counters.get("commands"))
-
-
-def hash_identity(identity: Sequence[str]) -> str:
-    return hashlib.sha256("\0".join(identity).encode("utf-8", "surrogateescape")).hexdigest()[:16]
 
 
 def is_logged(before: Verdict | None, after: Verdict) -> bool:
@@ -67,7 +63,7 @@ class FleetMemory:
 
     def __init__(self, identity: Sequence[str], on_error: Callable[[StateError], None]) -> None:
         self.identity, self._on_error = identity, on_error
-        self._name = f"nodes-{hash_identity(identity)}"
+        self._name = f"nodes-{identify(identity)}"
         self._path = state_folder() / f"{self._name}.json"
         self._stamp: object = None
         self._entries: dict[str, dict[str, Any]] = {}
@@ -119,8 +115,8 @@ class FleetMemory:
 
     def save(
         self, nodes: Mapping[str, Node], observed: Mapping[str, NodeMemory], is_monitor: bool = False
-    ) -> list[Event]:
-        """Store what is not outdated, and return what no process had stored before. `nodes` is the whole inventory."""
+    ) -> list[Event] | None:
+        """Store what is not outdated, and return what no process had stored before; None on failure. `nodes` is the whole inventory."""
         try:
             with store.lock(self._name, timeout=LOCK_TIMEOUT):
                 self._read()
@@ -138,7 +134,7 @@ class FleetMemory:
                 return events
         except (StateError, LockedError) as error:
             self._on_error(error if isinstance(error, StateError) else StateError(str(error)))
-            return []
+            return None
 
     def _merge(self, node: Node, new: NodeMemory) -> list[Event]:
         old = self.recall(node)

@@ -11,10 +11,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from .._base import store
+from .._base.watch_socket import identify
 from ..errors import HostKeyError, LockedError, LoginError, SshError, StateError
 from ..model import Node, clean, login_key
 from ..settings import SshSettings, config_folder, state_folder
-from .memory import LOCK_TIMEOUT, RETENTION, hash_identity
+from .memory import LOCK_TIMEOUT, RETENTION
 
 if TYPE_CHECKING:
     from .oneshot import Examination
@@ -36,8 +37,8 @@ class _Rejection:
     hint: str
 
 
-def _identify(node: Node) -> str:
-    return hash_identity([repr(login_key(node))])
+def _name_login(node: Node) -> str:
+    return identify([repr(login_key(node))])
 
 
 def _is_rejection(error: SshError) -> bool:
@@ -56,7 +57,7 @@ class LoginBackoff:
         """Return the error of each node that must not be tried now."""
         known = self._read() if self._is_unattended else {}
         for node in nodes if known else ():
-            if (last := known.get(_identify(node))) and last.setup == self._describe_setup(node):
+            if (last := known.get(_name_login(node))) and last.setup == self._describe_setup(node):
                 until = last.time + PAUSES[min(last.count, len(PAUSES)) - 1]
                 if last.time <= time.time() < until:
                     note = time.strftime("not tried again until %H:%M, except by hand", time.localtime(until))
@@ -79,13 +80,13 @@ class LoginBackoff:
         known = {key: last for key, last in before.items() if now - last.time < RETENTION}
         for exam in exams:
             node, error = exam.node, exam.setup_error
-            if known and exam.reach.up and (last := known.pop(_identify(node), None)):
+            if known and exam.reach.up and (last := known.pop(_name_login(node), None)):
                 if not self._is_unattended and last.setup != self._describe_setup(node):
                     # The user's agent may have a key that cron lacks.
-                    known[_identify(node)] = replace(last, count=min(last.count, 2))
+                    known[_name_login(node)] = replace(last, count=min(last.count, 2))
             elif self._is_unattended and error and _is_rejection(error) and node.name not in self._paused:
-                count = last.count + 1 if (last := known.get(_identify(node))) else 1
-                known[_identify(node)] = _Rejection(now, count, self._describe_setup(node), error.message, error.hint)
+                count = last.count + 1 if (last := known.get(_name_login(node))) else 1
+                known[_name_login(node)] = _Rejection(now, count, self._describe_setup(node), error.message, error.hint)
         return known
 
     def _describe_setup(self, node: Node) -> str:
@@ -95,7 +96,7 @@ class LoginBackoff:
             facts += (
                 str(path.stat().st_ctime_ns) for path in paths if path.is_file() and "known_hosts" not in path.name
             )
-        return hash_identity(facts)
+        return identify(facts)
 
     def _read(self) -> dict[str, _Rejection]:
         try:

@@ -100,12 +100,17 @@ def _open_fleet(context: CliContext, ask: SecretPrompt | None) -> Fleet:
 
 
 async def _await_successor(context: CliContext, fleet: Fleet, hangup: asyncio.Event) -> Fleet:
-    """Return a new fleet after `hangup` or a change of the settings. An invalid one never ends the running one."""
+    """Return a new fleet after `hangup`, a change of the settings or a move of the inventory. An invalid one never ends the running one."""
     import asyncio
 
+    from ...inventory.identity import find_move, find_origin
     from ...settings import describe_monitoring
 
+    origin = find_origin(fleet.inventory)
+
     def reopen(forced: bool) -> Fleet | None:
+        if find_move(fleet.inventory.sources) or find_origin(fleet.inventory) != origin:
+            context.sources, forced = fleet.inventory.sources, True
         changed = describe_monitoring(context.settings()) != describe_monitoring(fleet.configured)
         return _open_fleet(context, fleet.ask) if forced or changed else None
 
@@ -128,7 +133,7 @@ async def _answer_check(root: click.Group, server: WatchServer, request: Any, re
     import asyncio
 
     from ... import inventory
-    from ..._base import watch_socket
+    from ...inventory.identity import is_same_inventory
     from ...monitor import health
     from ...servers.watch.checks import CheckDeclined
     from ...settings import describe_monitoring
@@ -142,7 +147,7 @@ async def _answer_check(root: click.Group, server: WatchServer, request: Any, re
     sources = [cwd / source for source in inventory.find(context.sources, cwd, environ)]
     config = context.config or environ.get("GRIDTUI_CONFIG")
     context.config = cwd / config if config else None
-    if options.direct or watch_socket.identify(map(str, sources)) != server.name:
+    if options.direct or not await asyncio.to_thread(is_same_inventory, sources, fleet.inventory):
         raise CheckDeclined
     if describe_monitoring(context.settings()) != describe_monitoring(fleet.configured):
         raise CheckDeclined("it has other settings")

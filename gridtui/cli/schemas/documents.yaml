@@ -78,6 +78,8 @@ types:
     kind: (changed rebooted noted)
     before?, after?: verdict; Only for the kind changed.
     text?: string; Only for the kind noted.
+    clean?: boolean?; Only for the kind rebooted. Whether the shutdown was clean; null if unknown.
+    booted?: time?; Only for the kind rebooted. When the node booted; null if unknown.
   events:
     <<: *period
     events: event[]
@@ -99,6 +101,7 @@ types:
         states:
           - <<: *verdict
             time: time
+        gaps: time[][]; The periods in which this node was not recorded.
   log_line: &log_line
     time: time; By the node's clock.
     node, source, text: string

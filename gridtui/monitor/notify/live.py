@@ -19,6 +19,7 @@ from ..._base.watch_socket import identify
 from ...errors import GridtuiError, LockedError, SettingsError
 from ...events import MessageLogged
 from ...inventory import Inventory
+from ...inventory.identity import find_origin, list_node_names
 from ...model import State, Verdict
 from ...model.metrics import CHECK, FROM_COMMANDS
 from ...settings import NotifySettings, Settings, state_folder
@@ -45,11 +46,11 @@ ABANDONED_AFTER = 30.0
 
 
 def _scope(inventory: Inventory) -> str:
-    return identify(map(str, inventory.sources))
+    return identify(find_origin(inventory))
 
 
 def _list_nodes(inventory: Inventory) -> Container[str] | None:
-    return None if inventory.left_out else inventory.nodes
+    return None if inventory.left_out else list_node_names(inventory)
 
 
 def _is_abandoned(scope: str) -> bool:
@@ -149,7 +150,7 @@ class LiveNotifier:
             return
         outbox = await asyncio.to_thread(Outbox, settings)
         if outbox.services:
-            await asyncio.to_thread(outbox.add_findings, scope, findings, _list_nodes(inventory))
+            await asyncio.to_thread(lambda: outbox.add_findings(scope, findings, _list_nodes(inventory)))
             if self._delivery is None or self._delivery.done():
                 self._delivery = asyncio.create_task(self._deliver(outbox))
 

@@ -18,6 +18,7 @@ from ..._base.store.files import translate_errors
 from ...errors import GridtuiError, LockedError, StateError
 from ...events import MessageLogged, NodeRebooted, VerdictChanged
 from ...fleet import Fleet
+from ...inventory.identity import find_origin
 from ...inventory.reload import InventoryWatch
 from ...model import State
 from ...monitor.attached import share_nodes
@@ -61,7 +62,7 @@ class WatchServer:
 
     def __init__(self, fleet: Fleet, on_check: CheckHandler, log: Callable[[str], None]) -> None:
         self.fleet, self.log, self._on_check = fleet, log, on_check
-        self.name = watch_socket.identify(map(str, fleet.inventory.sources))
+        self.name = watch_socket.identify(find_origin(fleet.inventory))
         self._build = watch_socket.get_build()
         self._files = InventoryWatch(fleet.inventory)
         self._invalid = ""
