@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -389,6 +390,17 @@ class Jobs:
     def _warn(self, node: str | None, text: str) -> None:
         self._fleet.alarm(node, text)
         self.on_warning(f"{node}: {text}" if node else text)
+
+    def _take_session_warnings(self, reported: set[str]) -> Sequence[str]:
+        """Warn about the nodes whose jobs do not outlive this process, unless they are in `reported`, and add them to it."""
+        from ..inventory import fold
+        from .summaries import session_bound_warnings
+
+        holder = self.dispatcher_info()
+        ours = holder.fleeting if holder is not None and holder.pid == os.getpid() else {}
+        new = {name: reason for name, reason in ours.items() if name not in reported}
+        reported |= new.keys()
+        return session_bound_warnings(new, fold)
 
     def _is_idle(self) -> bool:
         counts = self._queue.counts()

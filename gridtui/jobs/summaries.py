@@ -111,3 +111,11 @@ def overall_state(counts: Mapping[JobState, int]) -> JobState:
 def format_counts(counts: Mapping[JobState, int]) -> str:
     """Format counts as `12 running, 3 failed, 640 succeeded`."""
     return ", ".join(f"{counts[state]:,} {state}" for state in STATE_ORDER if counts.get(state))
+
+
+def session_bound_warnings(by_node: Mapping[str, str], fold: Callable[[Iterable[str]], str]) -> list[str]:
+    """Warn about nodes whose jobs do not outlive the dispatcher's connection, one line per reason."""
+    reasons: dict[str, list[str]] = {}
+    for node, reason in by_node.items():
+        reasons.setdefault(reason, []).append(node)
+    return [f"jobs on {fold(names)} end when the dispatcher disconnects: {reason}" for reason, names in reasons.items()]

@@ -4,15 +4,20 @@ import asyncio
 import contextlib
 import re
 import signal
+import socket
 import sys
 import threading
+import urllib.request
 
 import pytest
 
 from gridtui import Fleet, sim
 from gridtui.events import MessageLogged
-from gridtui.jobs import JobId
+from gridtui.jobs import JobId, JobState, Spec
+from gridtui.jobs.dispatch.dispatcher import Dispatcher
 from gridtui.model import State
+from gridtui.servers import exporter
+from gridtui.servers.watch import server
 from tests.receivers import HttpReceiver
 from tests.waiting import async_until, until
 
@@ -290,3 +295,51 @@ def test_the_dashboard_notifies_and_closing_the_terminal_ends_a_monitor(site):
         until(lambda: len(site.http.messages) > 1, timeout=60)
     until(lambda: not site.count_connections(), timeout=60)
     assert [title.split()[0] for title in site.http.titles] == ["CRITICAL", "RESOLVED"]
+
+
+async def test_the_monitor_dispatches_and_exports_as_soon_as_it_can(site, monkeypatch):
+    site.start_nodes(1)
+    log = []
+
+    async def expect(*texts):
+        await async_until(lambda: all(text in "".join(log) for text in texts), timeout=60)
+
+    @contextlib.asynccontextmanager
+    async def watch():
+        log.clear()
+        stop = asyncio.Future()
+        monitor = server.WatchServer(Fleet.open(site.inventory), None, log.append, jobs=True, export=True)
+        running = asyncio.create_task(monitor.run(stop))
+        try:
+            yield
+        finally:
+            stop.set_result(None)
+            await running
+
+    def scrape():
+        with urllib.request.urlopen("http://{}:{}/metrics".format(*exporter.ADDRESS)) as reply:
+            return reply.read().decode()
+
+    monkeypatch.setattr(server, "RESTART_INTERVAL", 0.1)
+    with socket.create_server(("127.0.0.1", 0)) as port, contextlib.closing(Fleet.open(site.inventory).jobs) as jobs:
+        monkeypatch.setattr(exporter, "ADDRESS", port.getsockname())
+        async with watch():
+            with monkeypatch.context() as patch:
+                patch.setattr(Dispatcher, "_restore", lambda self: 1 / 0)
+                with jobs._queue.lease():
+                    await expect("standing by to dispatch jobs", "address already in use")
+                await expect("cannot dispatch jobs: internal error", "ZeroDivisionError")
+            port.close()
+            await expect("dispatching jobs", "exporting metrics")
+            await asyncio.to_thread(scrape)
+            assert len(log) == len(set(log))
+        async with watch():  # as after a reload
+            await expect("dispatching jobs", "exporting metrics")
+            (job,) = await jobs.wait([JobId(await jobs.submit(Spec("true")))])
+            assert job.state is JobState.SUCCEEDED
+            assert re.search(r"gridtui_up{.*} 1", await asyncio.to_thread(scrape))
+            assert "cannot" not in "".join(log)
+        site.settings.write_text("guard.read_only = true")
+        monkeypatch.setenv("GRIDTUI_CONFIG", str(site.settings))
+        async with watch():
+            await expect("cannot dispatch jobs", "read-only", "exporting metrics")

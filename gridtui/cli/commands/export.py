@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ...errors import GridtuiError, UsageError
+from ...errors import UsageError
+from ...servers.exporter import ADDRESS, require_extra
 from .. import exits, output
 from ..base import CliContext, run, selection_options, subcommand
 
@@ -28,7 +29,7 @@ def _parse_address(_: click.Context, __: click.Parameter, value: str) -> tuple[s
 @selection_options
 @click.option(
     "--listen",
-    default="127.0.0.1:9722",
+    default="{}:{}".format(*ADDRESS),
     show_default=True,
     metavar="HOST:PORT",
     callback=_parse_address,
@@ -95,14 +96,9 @@ def _write_targets(fleet: Fleet, where: str, exclude: str, file: str, port: int)
 async def _serve(fleet: Fleet, where: str, exclude: str, host: str, port: int) -> int:
     from ...inventory import combine_selections
 
-    try:
-        from ...servers.exporter.server import FleetExporter
-    except ModuleNotFoundError as error:
-        if not (error.name or "").startswith("prometheus_client"):
-            raise
-        from ..._base.extras import describe_missing
+    require_extra()
+    from ...servers.exporter.server import FleetExporter
 
-        raise GridtuiError(describe_missing("export")) from None
     selection = combine_selections(where, exclude, fleet.inventory)
     if not fleet.candidates(selection):
         output.warning("nothing is selected")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import signal
 from typing import TYPE_CHECKING
 
@@ -111,13 +110,9 @@ async def _warn_session_bound(fleet: Fleet) -> None:
     """Warn once about each node whose jobs do not outlive this process."""
     reported: set[str] = set()
     while True:
-        holder = fleet.jobs.dispatcher_info()
-        ours = holder.fleeting if holder is not None and holder.pid == os.getpid() else {}
-        if new := {name: reason for name, reason in ours.items() if name not in reported}:
-            reported |= new.keys()
+        for line in fleet.jobs._take_session_warnings(reported):
             output.progress("")
-            for line in formats.session_bound_warnings(new, fleet.fold):
-                output.warning(line)
+            output.warning(line)
         await asyncio.sleep(_INTERVAL)
 
 

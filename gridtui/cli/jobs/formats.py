@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ...jobs.model import ENDED, PLACED, Attempt, Job, JobLimits, JobState, Spec, SubmissionStage
@@ -153,14 +153,6 @@ def submission_document(submission: SubmissionProgress) -> dict[str, Any]:
         "ended": submission.ended if submission.group is SubmissionStage.ENDED else None,
         "why": wait_reason(submission) or None,
     }
-
-
-def session_bound_warnings(by_node: Mapping[str, str], fold: Callable[[Iterable[str]], str]) -> list[str]:
-    """Warn about nodes whose jobs do not outlive the dispatcher's connection, one line per reason."""
-    reasons: dict[str, list[str]] = {}
-    for node, reason in by_node.items():
-        reasons.setdefault(reason, []).append(node)
-    return [f"jobs on {fold(names)} end when the dispatcher disconnects: {reason}" for reason, names in reasons.items()]
 
 
 def attempt_document(attempt: Attempt) -> dict[str, Any]:

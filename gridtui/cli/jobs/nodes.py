@@ -15,7 +15,7 @@ import click
 from ...errors import InventoryError, SelectionError, UsageError
 from ...jobs.model import EngineNode, JobState, Needs
 from ...jobs.queue.model import MAX_WRONG_RESULTS
-from ...jobs.summaries import describe_refusals, format_free, summarise_offer
+from ...jobs.summaries import describe_refusals, format_free, session_bound_warnings, summarise_offer
 from ...model import Node, clean, duration, name_gpu, size
 from .. import exits, output
 from ..base import CliContext, Duration, as_json, run, subcommand
@@ -184,7 +184,7 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
             unlimited.setdefault(str(offer.limits), []).append(offer.node)
     for text, names in unlimited.items():
         output.note(clean(f"{fold(names)}: {text}", 1000))
-    for line in formats.session_bound_warnings(session_bound, fold):
+    for line in session_bound_warnings(session_bound, fold):
         output.warning(line)
     output.note(
         "no dispatcher is running"

@@ -40,7 +40,9 @@ class FleetExporter(Collector):
             warn(text)
 
     @asynccontextmanager
-    async def listen(self, host: str, port: int) -> AsyncIterator[str]:
+    async def listen(
+        self, host: str, port: int, hint: str = "choose another address with --listen"
+    ) -> AsyncIterator[str]:
         """Answer scrapes for the duration of the context, and yield the URL. Raises GridtuiError."""
         registry = CollectorRegistry()
         registry.register(self)
@@ -48,9 +50,7 @@ class FleetExporter(Collector):
             server, _ = await asyncio.to_thread(start_http_server, port, host, registry)
         except (OSError, UnicodeError) as error:
             reason = (error.strerror or "").lower() if isinstance(error, OSError) else "invalid host name"
-            raise GridtuiError(
-                f"cannot listen on {join_address(host, port)}: {reason}", hint="choose another address with --listen"
-            ) from None
+            raise GridtuiError(f"cannot listen on {join_address(host, port)}: {reason}", hint=hint) from None
         # A client that resets its connection would cause a traceback.
         server.handle_error = lambda *_: None  # type: ignore[method-assign]
         try:

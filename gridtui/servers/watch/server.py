@@ -18,20 +18,24 @@ from ..._base.store.files import translate_errors
 from ...errors import GridtuiError, LockedError, StateError
 from ...events import MessageLogged, NodeRebooted, VerdictChanged
 from ...fleet import Fleet
+from ...inventory import combine_selections
 from ...inventory.identity import find_origin
 from ...inventory.reload import InventoryWatch
-from ...model import State
+from ...model import State, clean
 from ...monitor.attached import share_nodes
 from ...monitor.event_text import explain_event
 from ...monitor.notify.live import send_heartbeats
 from ...monitor.workers.link import WorkerLink
 from ...settings import describe_monitoring
+from .. import exporter
 from .checks import CheckDeclined, LiveChecks
 
 MAX_REQUEST = 4 << 20
 POSTURE_INTERVAL = 60.0
 """Seconds between looks for due posture scans."""
 WATCHDOG_INTERVAL = 10.0
+STANDBY_INTERVAL, RESTART_INTERVAL = 1.0, 10.0
+"""Seconds between looks at the dispatcher's lease, and until a failed dispatcher or exporter is started again."""
 
 Reply = Callable[[Any], Awaitable[None]]
 CheckHandler = Callable[["WatchServer", Any, Reply], Awaitable[None]]
@@ -58,9 +62,22 @@ def _bind(path: Path) -> socket.socket:
 
 
 class WatchServer:
+    """The background monitor. With `jobs` it is also the dispatcher, and with `export` the exporter."""
+
     checks: LiveChecks
 
-    def __init__(self, fleet: Fleet, on_check: CheckHandler, log: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        fleet: Fleet,
+        on_check: CheckHandler,
+        log: Callable[[str], None],
+        *,
+        jobs: bool = False,
+        export: bool = False,
+    ) -> None:
+        self._jobs, self._export = jobs, export
+        self._reported: dict[str, str] = {}
+        """The last message about each of those two roles."""
         self.fleet, self.log, self._on_check = fleet, log, on_check
         self.name = watch_socket.identify(find_origin(fleet.inventory))
         self._build = watch_socket.get_build()
@@ -95,6 +112,8 @@ class WatchServer:
                     await self._work(stop)
                 finally:
                     server.close()
+                    if self._jobs:
+                        await fleet.jobs.stop_dispatcher()
                     for task in self._tasks:
                         task.cancel()
                     await asyncio.gather(*self._tasks, self.checks.close(), return_exceptions=True)
@@ -105,6 +124,10 @@ class WatchServer:
         async with asyncio.TaskGroup() as group:
             parts = [group.create_task(part()) for part in (self._log_events, self._follow_files, self._scan_posture)]
             parts.append(group.create_task(send_heartbeats(self.fleet.settings.notify, self.log)))
+            if self._jobs:
+                self._spawn(self._keep_running("dispatch jobs", self._dispatch_jobs))
+            if self._export:
+                self._spawn(self._keep_running("export metrics", self._export_metrics))
             notify_systemd("READY=1\nSTATUS=monitoring")
             self.log(f"monitoring {len(self.fleet.nodes):,} node{'s' * (len(self.fleet.nodes) != 1)}")
             while not stop.done():
@@ -116,6 +139,52 @@ class WatchServer:
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         self._tasks.add(task := asyncio.create_task(work))
         task.add_done_callback(self._tasks.discard)
+
+    async def _keep_running(self, role: str, work: Callable[[Callable[[str], None]], Awaitable[None]]) -> None:
+        """Run `work` again whenever it ends. It gets a function that reports its state."""
+
+        def report(text: str, alarm: bool = False) -> None:
+            if self._reported.get(role) != text:
+                self._reported[role] = text
+                self.fleet.alarm(None, text) if alarm else self.log(text)
+                notify_systemd(f"STATUS={clean('; '.join(['monitoring', *self._reported.values()]), 1000)}")
+
+        while True:
+            pause = RESTART_INTERVAL
+            try:
+                await work(report)
+            except LockedError as error:
+                report(f"standing by to {role}: {error.message}")
+                pause = STANDBY_INTERVAL
+            except GridtuiError as error:
+                report(f"cannot {role}: {error}", alarm=True)
+            except Exception as error:  # whatever the cause, monitoring and alerts must continue
+                report(f"cannot {role}: internal error: {error!r}", alarm=True)
+            await asyncio.sleep(pause)
+
+    async def _dispatch_jobs(self, report: Callable[[str], None]) -> None:
+        dispatcher, warned = asyncio.create_task(self.fleet.jobs.dispatch()), set[str]()
+        try:
+            while not (await asyncio.wait([dispatcher], timeout=STANDBY_INTERVAL))[0]:
+                report("dispatching jobs")
+                for text in self.fleet.jobs._take_session_warnings(warned):
+                    self.log(text)
+        finally:
+            dispatcher.cancel()
+            await asyncio.gather(dispatcher, return_exceptions=True)
+        dispatcher.result()
+
+    async def _export_metrics(self, report: Callable[[str], None]) -> None:
+        exporter.require_extra()
+        from ..exporter.server import FleetExporter
+
+        # Its warnings are about policies, which the notifier reports too.
+        metrics = FleetExporter(self.fleet, combine_selections("", "", self.fleet.inventory), lambda text: None)
+        async with metrics.listen(
+            *exporter.ADDRESS, hint="stop the program that uses it, such as `gridtui export`"
+        ) as url:
+            report(f"exporting metrics at {url}")
+            await asyncio.Future()
 
     async def _log_events(self) -> None:
         async for event in self.fleet.events(statuses=False):
