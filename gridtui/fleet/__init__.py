@@ -4,6 +4,7 @@ core                          what all operations share: inventory, connections,
 selection, queries, changes   the operations, as functions; `check` and `gpus` are the two large queries
 grid, job, results            `connect_async`; `blocking` makes `connect` of it, with the thread of `loop`
 interface, sync               `Fleet` and `SyncFleet`: all operations, with all options
+job_view                      the nodes as the job login sees them, for placement
 executor, joblib              Python functions as jobs
 """
 

@@ -7,9 +7,10 @@ import itertools
 import math
 import os
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Coroutine, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
     from ..monitor.recorder import Recorder
     from ..ops.audit import AuditTrail
     from ..ssh import Connection, Pool
+    from .job_view import JobView
 
 SecretPrompt = Callable[[str], Awaitable["str | None"]]
 """Prompts the user for a secret, such as a passphrase. Returns None if no user is present."""
@@ -156,7 +158,8 @@ class FleetCore:
             self._recorder = None
         try:
             if monitor:
-                monitor.set_nodes({name: node.for_jobs() for name, node in loaded.nodes.items()})
+                monitor.set_nodes(loaded.nodes)
+            self._job_view.set_nodes(loaded.nodes)
             self.inventory, self.warnings = loaded, loaded.warnings
         finally:
             if monitor and self.settings.history.on and not self._recorder:
@@ -216,8 +219,7 @@ class FleetCore:
             source = PrometheusSource(self.prometheus)
         self._pool = self._pool or self._make_pool()
         shared = await self._attach(self._pool) if attach and not source and self.settings.monitor.attach else None
-        nodes = {name: node.for_jobs() for name, node in self.nodes.items()}
-        monitor = Monitor(nodes, self.settings, self._pool, self.alerts.store, source or shared)
+        monitor = Monitor(self.nodes, self.settings, self._pool, self.alerts.store, source or shared)
         monitor.recall = memory.recall
         self._monitor = self._last_monitor = monitor
         if self.attached:
@@ -230,9 +232,7 @@ class FleetCore:
         self._tasks.append(asyncio.create_task(memory.run(monitor, lambda: self.attached)))
         if source:
             source.start(monitor)
-        if any(map(serf_seeds, self.inventory.sources)):
-            self._tasks.append(asyncio.create_task(self._follow_members()))
-        self._tasks.append(asyncio.create_task(self._remember_facts(monitor)))
+        self._tasks += map(asyncio.create_task, self._list_upkeep(monitor))
         if self.notifies:
             self._tasks.append(asyncio.create_task(self._follow_alerts(monitor)))
 
@@ -266,6 +266,11 @@ class FleetCore:
         if source := await AttachedSource.open(name, request, pool):
             self.attached, source.on_lost = True, detach
         return source
+
+    def _list_upkeep(self, monitor: Monitor) -> list[Coroutine[Any, Any, None]]:
+        """Return the work beside a monitor that does not depend on its login."""
+        members = [self._follow_members()] if any(map(serf_seeds, self.inventory.sources)) else []
+        return [*members, self._remember_facts(monitor)]
 
     async def _remember_facts(self, monitor: Monitor) -> None:
         """Store what it takes to wake each node."""
@@ -319,6 +324,7 @@ class FleetCore:
         """Stop dispatching and monitoring, and close all connections."""
         if self._jobs:
             await self._jobs.stop_dispatcher()
+            await self._job_view.close()
         await self._lifecycle.run(self._disconnect())
         if self._jobs:
             self._jobs.close()
@@ -470,16 +476,17 @@ class FleetCore:
     def retry(self, name: str) -> None:
         """Reconnect to a node now, even after a rejected login."""
         if self._monitor:
-            self._monitor.pool.forget(self.nodes[name])  # the watcher resets only the job login
+            self._monitor.pool.forget(self.nodes[name].for_jobs())  # the watcher resets only its own login
             self._monitor.watch(name).retry()
+        self._job_view.retry_login(name)
 
     async def _connect_admin(self, name: str) -> Connection:
         """Return a connection to a monitored node as the admin login, which may use sudo. Raises SshError."""
         watch = self._monitor.watch(name) if self._monitor else None
         if watch is None or self._pool is None or not (watch.connection or watch.reach.up or self.prometheus):
             raise ShellError(f"{name} is not connected")
-        if (node := self.nodes[name]).job_user or watch.connection is None:
-            self._pool.wake(node)
+        if watch.connection is None:
+            self._pool.wake(node := self.nodes[name])
             return await self._pool.connect(node)
         return watch.connection
 
@@ -511,6 +518,8 @@ class FleetCore:
     def _on_mutes_changed(self) -> None:
         if self._monitor:
             self._monitor.apply_mutes()
+        if self._jobs:
+            self._job_view.apply_mutes()
 
     @property
     def audit(self) -> AuditTrail:
@@ -525,8 +534,14 @@ class FleetCore:
         """The job queue and its dispatcher."""
         from ..jobs.jobs import Jobs
 
-        self._jobs = self._jobs or Jobs(self)
+        self._jobs = self._jobs or Jobs(self._job_view)
         return self._jobs
+
+    @cached_property
+    def _job_view(self) -> JobView:
+        from .job_view import JobView
+
+        return JobView(self)
 
     def require_writable(self) -> None:
         """Raise UsageError in read-only mode."""

@@ -125,7 +125,7 @@ class Node:
     encrypted: frozenset[str] = frozenset()
     """Fields encrypted with ansible-vault. They are never printed, stored or put on a command line; see `public`."""
     job_user: str | None = None
-    """`gridtui_job_user`: the login for jobs and live metrics; None: `user`."""
+    """`gridtui_job_user`: the login for jobs and their placement; None: `user`."""
     checks: tuple[CustomCheck, ...] = ()
     """`gridtui_checks`."""
     ping_only: bool = False

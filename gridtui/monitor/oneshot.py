@@ -230,7 +230,7 @@ async def _query_node(
         connection = await pool.connect(node)
         try:
             node_facts = (
-                await read_facts(node, connection, _choose_timeout(SAMPLE_TIMEOUT * 2, until)) if facts else None
+                await read_facts(node, connection, _choose_timeout(SAMPLE_TIMEOUT * 2, until), pool) if facts else None
             )
             latest, after = await _take_sample(node, connection, counters, until) if sample else (None, None)
             if latest and after is not None and rules:

@@ -283,7 +283,7 @@ class NodeWatcher(MonitoredNode):
 
     async def _load_facts(self, connection: Connection) -> None:
         try:
-            facts = await read_facts(self.node, connection, FACTS_TIMEOUT)
+            facts = await read_facts(self.node, connection, FACTS_TIMEOUT, self._pool)
         except SshError as error:
             self._host.emit(MessageLogged(time.time(), self.node.name, f"cannot read facts: {error}"))
             return
@@ -296,7 +296,7 @@ class NodeWatcher(MonitoredNode):
                     MessageLogged(time.time(), self.node.name, f"attestation: {text}", alarm=text != ATTESTED)
                 )
             await asyncio.sleep(ATTEST_INTERVAL)
-            if (facts := await _attest(facts, connection)) != self.facts:
+            if (facts := await _attest(facts, self.node, connection, self._pool)) != self.facts:
                 self.set_facts(facts)
 
     async def _wait(self, seconds: float | None, connection: Connection | None = None) -> None:
@@ -467,22 +467,27 @@ class SshSource:
             raise
 
 
-async def read_facts(node: Node, connection: Connection, timeout: float) -> Facts:
+async def read_facts(node: Node, connection: Connection, timeout: float, pool: Pool) -> Facts:
     """Raises SshError, also if the login shell does not run the command."""
     result = await connection.run(probes.facts_command(), timeout=timeout)
     facts = probes.parse_facts(node.name, result.stdout, time.time())
     if not facts.kernel and not facts.memory:
         status = f" (exit status {result.exit_status})" if result.exit_status else ""
         raise ShellError(f"logged in, but the node sent no facts{status}", hint=SHELL_HINT)
-    return await _attest(facts, connection)
+    return await _attest(facts, node, connection, pool)
 
 
-async def _attest(facts: Facts, connection: Connection) -> Facts:
+async def _attest(facts: Facts, node: Node, connection: Connection, pool: Pool) -> Facts:
     """Attest an enrolled node. The result belongs to this connection, which a reboot would end."""
     from . import attestation
 
     if not attestation.is_enrolled(facts.node):
         return _with_attestation(facts, "")
+    if (login := node.for_jobs()) is not node:  # which is the one that may use the TPM
+        try:
+            connection = await pool.connect(login)
+        except SshError as error:
+            return _with_attestation(facts, f"{attestation.AttestationStatus.UNREACHABLE}: {error}")
     result = await attestation.attest_node(facts.node, connection, explain=False)
     # The prefix matters: the reason may be the node's own text.
     return _with_attestation(facts, ATTESTED if result.ok else f"{result.status}: {result.why}")

@@ -45,6 +45,9 @@ class FakeFleet:
         facts = Facts(name, cpus=self._cpus)
         return Status(self.nodes[name], reach, RoundTrips(PingMethod.ICMP), verdict, sample, facts)
 
+    def sample_for(self, selections: object) -> None:
+        pass
+
     def select(self, text: str) -> list[str]:
         if text not in self.nodes:
             raise SelectionError(f"nothing is called {text}")

@@ -78,12 +78,12 @@ def test_posture_and_exec_take_the_password(program: Program) -> None:
     assert done.json["results"][0]["stdout"] == "admin root\n"
 
 
-async def test_the_dashboard_uses_the_job_login(lab: Lab, program: Program) -> None:
+async def test_the_dashboard_uses_the_admin_login(lab: Lab, program: Program) -> None:
     async with Fleet.open([program.folder / "inventory.yaml"], Settings()) as fleet:
         while fleet.status("node1").sample is None:  # noqa: ASYNC110
             await asyncio.sleep(0.1)
         users = lab.run("node1", ["ps", "-o", "user=", "-C", "sh"]).stdout.split()
-        assert "grid" in users and "admin" not in users
+        assert "admin" in users and "grid" not in users
         assert {one.user for one in await fleet.top("node1", 1000) if one.ours} == {"admin"}
 
 

@@ -48,6 +48,7 @@ def dispatch_command(
     fleet = context.fleet(ask=passphrase_prompt())
     context.warn_of_network_state()
     fleet.require_writable()
+    fleet._job_view.judges_health = not until_done  # a service records history; a single run needs only the job login
     return run(_dispatch(fleet, until_done, standby))
 
 

@@ -40,6 +40,7 @@ class EngineLoop:
         """Take over the engine's stored attempts, and start watching it."""
         self._context, self.engine = context, context.engine
         self._queue, self._tracker, self._inbox = context.queue, context.tracker, context.inbox
+        self._fleet = context.fleet
         self.place_step = PlaceStep(self.engine, context.fleet, self._tracker, context.settings.licences)
         self._poll_step: PollStep | ClusterPollStep
         self.start_step: StartStep | ClusterStartStep
@@ -158,6 +159,8 @@ class EngineLoop:
             self.requests_pending = False
 
     def plan(self, ready: Sequence[ReadyJobs]) -> None:
+        self._fleet.sample_for(submission.spec.where for submission in ready)
+        self._fleet.sample_for([""] if self._tracker else [])
         if isinstance(self._poll_step, PollStep):
             demands = {(submission.spec.where, submission.spec.needs) for submission in ready}
             if demands != self._demands or loop_time() >= self._demands_expire:

@@ -34,6 +34,7 @@ class NodeSurvey:
         for engine in map(self._engines.get_or_unavailable, engines_in_use(self._fleet, self._queue)):
             if not engine.self_placing:
                 async with self._fleet.monitoring():
+                    self._fleet.sample_for([""] if contact else [])
                     for offer in await self._read_offers(
                         engine, self._build_scheduler(engine), self._fleet.nodes if contact else ()
                     ):
@@ -65,6 +66,7 @@ class NodeSurvey:
         place_step = self._build_scheduler(engine, JobId(submission.number, submission.ready[0]))
         limit = placement.limit_obstacle(submission, place_step.licences())
         async with self._fleet.monitoring():
+            self._fleet.sample_for([submission.spec.where])
             if engine.self_placing:
                 nodes = await list_nodes(engine)
                 if is_live(submission.spec.where):

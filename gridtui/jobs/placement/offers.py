@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from ..._base.compat import install_aliases
-from ...model import Node, Sample, Status, duration
+from ...model import Layer, Node, Sample, Status, duration
 from ...monitor.mutes import REBOOT_LEAD
 from ...monitor.network import Machine, split_interfaces
 from ...monitor.probes.gpus import BUSY_PERCENT, Gpu
@@ -305,6 +305,8 @@ def _closed_reason(status: Status, cpus: float, capabilities: NodeCapabilities |
     reach = status.reach
     if status.node.maintenance or status.verdict.maintenance:
         return IN_MAINTENANCE
+    if reach.failed in (Layer.LOGIN, Layer.SHELL) and status.node.job_user and status.node.job_user == status.node.user:
+        return f"down: cannot use gridtui_job_user: {reach.error}"
     if reach.failed is not None:
         return "asleep" if status.verdict.asleep else f"down: {reach.error or reach.failed.value}"
     if reach.pending and reach.error:
