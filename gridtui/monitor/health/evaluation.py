@@ -340,7 +340,8 @@ def _update_objects(
 ) -> dict[str, RuleState]:
     """Return the states of those objects of a metric that have a problem. `start` is the previous state of the others."""
     find_rule, levels = partial(rules.find, metric), {}
-    readings = {} if value is None else read_objects(metric, value, observation.parts, find_rule)
+    failing = {name for name, level in troubled.items() if level.missing or not level.last_bad_text}
+    readings = {} if value is None else read_objects(metric, value, observation.parts, find_rule, failing)
     for name in {**troubled, **readings}:
         if (rule := find_rule(name)) is None:
             continue

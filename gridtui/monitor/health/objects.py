@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from typing import Any
 
 from ...model import Reading, clean
@@ -24,16 +24,32 @@ OBJECT_RULES = frozenset({*_GAUGES, *_LISTS, "fs.readonly", "fs.errors", "raid.s
 
 
 def read_objects(
-    metric: str, value: float, parts: Mapping[str, Any], is_watched: Callable[[str], object]
+    metric: str,
+    value: float,
+    parts: Mapping[str, Any],
+    is_watched: Callable[[str], object],
+    failing: Container[str] = (),
 ) -> Mapping[str, Reading]:
-    """Return the readings of a measured metric by object. The object is '' if the sample names none."""
+    """Return the readings of a measured metric by object. The object is '' if the sample names none. `failing` were bad when last measured."""
     readings: Mapping[str, Reading] | None = parts.get("readings", {}).get(metric)
     if metric in _GAUGES:
         readings = _read_gauge(metric, parts) or None
-    elif metric == "units.failed" and (names := [name for name, _ in _list_items(parts, "units", "name")]):
-        count = value - sum(not is_watched(name) for name in names)  # the thresholds are on the number of units
-        readings = {name: Reading(count, f"{name} has failed") for name in names}
+    elif metric == "units.failed":
+        readings = _read_units(value, parts, is_watched, failing) or None
     return {"": Reading(value)} if readings is None else readings
+
+
+def _read_units(
+    value: float, parts: Mapping[str, Any], is_watched: Callable[[str], object], failing: Container[str]
+) -> dict[str, Reading]:
+    texts = {name: "has failed" for name, _ in _list_items(parts, "units", "name")}
+    unfinished = part if isinstance(part := parts.get("unfinished"), tuple) else ()
+    again = [name for name in unfinished if name in failing and name not in texts]
+    texts |= dict.fromkeys(again, "has failed and is running again")
+    count = (
+        value + len(again) - sum(not is_watched(name) for name in texts)
+    )  # the thresholds are on the number of units
+    return {name: Reading(count, f"{name} {text}") for name, text in texts.items()}
 
 
 def _list_items(parts: Mapping[str, Any], part: str, attribute: str) -> list[tuple[str, Any]]:

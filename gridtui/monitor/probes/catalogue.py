@@ -22,6 +22,7 @@ _MODULES = (
     "reboot",
     "users",
     "units",
+    "unfinished",
     "ids",
     "power",
     "filesystems",

@@ -1,0 +1,34 @@
+"""Units whose current run has no result yet. Format: systemctl(1), `list-units --plain --no-legend`, then `show` of timers.
+
+systemd forgets that a unit has failed as soon as it starts again. A daemon is repaired once it runs, but a backup only once it has ended.
+"""
+
+from __future__ import annotations
+
+import re
+
+from ...model import Unsupported, clean
+from .frame import Tier
+from .probe import Probe, marker
+
+_CHANGING = re.compile(rb"^(?:[^ -~]{1,4} |\* )? {0,8}(\S{1,256}) +\S{1,32} +(?:de)?activating ", re.M)
+_REPEATS = re.compile(
+    rb"^Timers\w{1,16}=\{ On(?:Calendar|Unit)", re.M
+)  # other timers may start a daemon after the boot
+
+
+def parse(text: bytes) -> tuple[str, ...] | Unsupported:
+    """Return the units that are starting or stopping, or that run and have a repeating timer."""
+    listed, separator, timers = text.partition(b"\ntimers")
+    if not separator:
+        return Unsupported("no systemd")
+    names = _CHANGING.findall(listed)
+    for paragraph in filter(_REPEATS.search, timers.split(b"\n\n")):
+        names += re.findall(rb"^Unit=(\S{1,256})$", paragraph, re.M)
+    return tuple(sorted({clean(name, 256) for name in names}))
+
+
+# The probe `units` sets $U and $UT.
+_SHELL = f"""{marker("unfinished")}; if [ -d /run/systemd/system ]; then printf '%s\\ntimers\\n%s\\n' "$U" "$UT"; fi"""
+
+PROBE = Probe("unfinished", Tier.SLOW, parse, sections=("unfinished",), fragment=_SHELL)
