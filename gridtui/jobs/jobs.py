@@ -101,7 +101,7 @@ class Jobs:
     """
 
     def __init__(self, fleet: JobsFleet) -> None:
-        self._fleet = fleet
+        self._fleet: JobsFleet = getattr(fleet, "_job_view", fleet)  # callers may pass a whole `Fleet`
         self._opened: Queue | None = None
         self.on_warning: Callable[[str], None] = lambda text: None
         """Receives one-line warnings from the dispatcher and about engines, for callers that do not read the fleet's events."""

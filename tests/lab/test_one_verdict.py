@@ -9,6 +9,7 @@ import pytest
 from gridtui import Fleet
 from gridtui.fleet import job_view
 from gridtui.jobs import JobId, JobState, Spec
+from gridtui.monitor import attestation
 from gridtui.settings import load
 
 from ..waiting import async_until, until
@@ -78,3 +79,16 @@ def test_jobs_do_not_try_the_admin_login(lab, program):
     assert not was_tried()
     assert program.run("check").status == 2
     until(was_tried)
+
+
+async def test_the_job_login_answers_attestation(lab, program, monkeypatch):
+    async def name_login(name, connection, **_):
+        login = (await connection.run("id -un", timeout=60)).stdout.decode().strip()
+        return attestation.Attestation(name, attestation.AttestationStatus.FAILED, login)
+
+    monkeypatch.setattr(attestation, "is_enrolled", lambda name: True)
+    monkeypatch.setattr(attestation, "attest_node", name_login)
+    use_inventory(lab, program, node1=NODE)
+    async with Fleet.open(program.env["GRIDTUI_INVENTORY"]) as fleet:
+        facts = await async_until(lambda: fleet.status("node1").facts, timeout=100)
+    assert facts.extra["attestation"] == "failed: grid"
