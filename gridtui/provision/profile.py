@@ -17,7 +17,7 @@ from ..inventory import documents
 from ..model import NOTHING, Node, clean
 
 DEFAULT = "default"
-PLAYBOOKS = ("base", "ssh", "firewall", "sandbox")
+PLAYBOOKS = ("base", "ssh", "firewall", "sandbox", "visibility")
 """The default profile, in order."""
 
 _VARIABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]*", re.ASCII)

@@ -100,6 +100,7 @@ def test_a_dry_run_only_reports(program: Program, inventory: Path, sshd: Sshd) -
         "ssh": "would",
         "firewall": "would",
         "sandbox": "would",
+        "visibility": "would",
     }
     assert found["new1"]["status"] == "planned"
     assert found["new1"]["fingerprint"].startswith("SHA256:")

@@ -163,7 +163,18 @@ def test_from_a_password_to_ready(bare: Bare, program: Program, record_property:
     for name, result in results(done).items():
         assert result["status"] == "changed"
         found = states(result)
-        assert list(found) == ["contact", "key", "root", "python", "base", "ssh", "firewall", "sandbox", "ready"]
+        assert list(found) == [
+            "contact",
+            "key",
+            "root",
+            "python",
+            "base",
+            "ssh",
+            "firewall",
+            "sandbox",
+            "visibility",
+            "ready",
+        ]
         assert found["python"] == found["base"] == found["ssh"] == found["firewall"] == found["sandbox"] == "changed"
         assert bare.run(name, ["id", "-un", "grid"]).stdout == "grid\n"
         assert bare.run(name, ["stat", "-c", "%a %U", "/root/.ssh/authorized_keys"]).stdout == "600 root\n"

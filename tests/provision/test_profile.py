@@ -55,7 +55,9 @@ def test_profile_contents(file: Path) -> None:
 
 
 def test_without_a_file_there_is_a_default() -> None:
-    assert load(None).select(Node("a", "a")).playbooks == PLAYBOOKS == ("base", "ssh", "firewall", "sandbox")
+    assert (
+        load(None).select(Node("a", "a")).playbooks == PLAYBOOKS == ("base", "ssh", "firewall", "sandbox", "visibility")
+    )
     with pytest.raises(UsageError, match="unknown profile"):
         load(None).select(Node("a", "a", vars={"gridtui_profile": "render"}))
 

@@ -1,0 +1,3 @@
+---
+# Documented in meta/argument_specs.yml.
+visibility_state: "{{ gridtui_undo | default(false) | bool | ternary('absent', 'present') }}"
