@@ -25,6 +25,7 @@ TOPICS = {
     r"playbooks/(roles/)?(ids|updates|sandbox)\b": "node_setup",
     r"playbooks/(roles/)?reboot\b": "updates",
     r"playbooks/(roles/)?ssh\b": "lab/test_sshd logins",
+    r"playbooks/(roles/)?visibility\b|gridtui/monitor/(probes/)?commands": "blind_spots",
     r"playbooks/roles/guard/": "late sshd.py firewall",
     r"playbooks/": "test_role guarded_roles catalogue rack odd_nodes",
     r"gridtui/(\w+\.py|\w+/__init__|cli/|fleet/|_base/compat)": "compat/",

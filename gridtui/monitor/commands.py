@@ -16,13 +16,17 @@ from typing import TYPE_CHECKING, Any
 from ..errors import ProbeError, ShellError, SshError
 from ..model import CustomCheck, Reading, Sample, Unsupported, clean, duration, join_key, size
 from ..model.metrics import CHECK
+from .blind_spots import FIND_HANG, find_failed_probes, select_spots, suggest_ignoring
 from .gpus import IdleCards, compare_cards, get_gpus, restore_idle, track_idle
 from .health import Rules
 from .health.messages import TOP_RESOURCES
-from .probes import commands
+from .health.report import BlindSpot
+from .probes import commands, filesystems
+from .probes.commands import Result
 from .probes.faults import NETWORK_TYPES
 from .probes.oom import OomKills
 from .probes.probe import find_maxima
+from .probes.queries import Queries
 from .probes.sampler import SampleMetrics, SampleParts
 from .probes.top import MAX_PROCESSES, Process
 from .queries import list_processes
@@ -36,7 +40,7 @@ INTERVAL = 60.0
 OOM_WINDOW = 600.0
 """Seconds for which a kill is a problem."""
 SUDO_PAUSE = 86400.0
-"""Seconds before a refused sudo is tried again, because nodes log each refusal."""
+"""Seconds before a refused sudo is tried again, because nodes log each refusal. A change of sudoers ends the pause."""
 MAX_RUNNING = 4
 """Per node: sshd allows ten sessions by default."""
 _QUERIES = {
@@ -45,7 +49,9 @@ _QUERIES = {
     "mounts": ("mounts.state", None),
 }
 """Function of `commands.sh` -> its rule and interval."""
-_TOP, _SHUTDOWN = "top", "shutdown"
+_SHUTDOWN = "shutdown"
+_TOP = "top"
+_SPACE = "space"
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,17 +61,10 @@ class _Command:
     rule: str
     interval: float | None = None
     check: CustomCheck | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class _Result:
-    time: float
-    readings: Mapping[str, Reading] | None = None
-    """None if the query failed."""
-    values: Mapping[str, float] = field(default_factory=dict)
-    """Performance data."""
-    problem: str = ""
-    """What cannot be watched, and why."""
+    stamp: str = ""
+    """Changes with what a query can see, so that it runs at once."""
+    points: tuple[str, ...] = ()
+    """The mount points that `space` is asked for."""
 
 
 @dataclass(slots=True)
@@ -73,9 +72,9 @@ class _Memory:
     """What is known since the node's boot."""
 
     boot_id: str = ""
-    results: dict[str, _Result] = field(default_factory=dict)
+    results: dict[str, Result] = field(default_factory=dict)
     refused: dict[str, float] = field(default_factory=dict)
-    """When sudo was refused, by query."""
+    """When sudo was refused, by program."""
     writable: list[str] = field(default_factory=list)
     oom: tuple[int, int] | None = None
     kills: list[tuple[float, int]] = field(default_factory=list)
@@ -85,18 +84,26 @@ class _Memory:
     reboots: tuple[Reboot, ...] = ()
     has_rebooted: bool = False
     """Whether this boot is still missing in `reboots`."""
+    stamp: str = ""
+    """The `Queries.stamp` to which `refused` applies."""
 
     @classmethod
     def from_json(cls, data: Any) -> _Memory:
         """Damaged data costs only the history."""
 
-        def read(entry: Any) -> _Result:
-            found = entry["readings"] and {
+        def read(entry: Any) -> Result:
+            found = {
                 clean(name): Reading(math.nan if value is None else float(value), clean(text))
-                for name, (value, text) in entry["readings"].items()
+                for name, (value, text) in (entry["readings"] or {}).items()
             }
             values = {clean(name): float(value) for name, value in entry["values"].items()}
-            return _Result(float(entry["time"]), found, values, clean(entry["problem"]))
+            spots = tuple(BlindSpot(*(clean(text, 500) for text in spot)) for spot in entry.get("blind_spots", ()))
+            sources = {clean(name): clean(source) for name, source in entry.get("sources", {}).items()}
+            stamp, is_measured = (
+                str(entry.get("stamp", "")),
+                bool(entry.get("is_measured", entry["readings"] is not None)),
+            )
+            return Result(float(entry["time"]), found, values, spots, sources, stamp, is_measured)
 
         try:
             return cls(
@@ -110,6 +117,7 @@ class _Memory:
                 {clean(key): clean(title) for key, title in data.get("gpus", {}).items()},
                 reboots=restore_reboots(data),
                 has_rebooted=data.get("has_rebooted") is True,
+                stamp=str(data.get("stamp", "")),
             )
         except (LookupError, TypeError, ValueError, AttributeError, OverflowError):
             return cls()
@@ -117,7 +125,8 @@ class _Memory:
     def to_json(self) -> dict[str, Any]:
         data = asdict(self)
         for result in data["results"].values():
-            for name, entry in (result["readings"] or {}).items():
+            result["blind_spots"] = list(map(list, result["blind_spots"]))
+            for name, entry in result["readings"].items():
                 result["readings"][name] = None if math.isnan(entry["value"]) else entry["value"], entry["text"]
         return data
 
@@ -129,7 +138,7 @@ class NodeCommands:
         self._memory = _Memory.from_json(stored) if stored else _Memory()
         self._commands: list[_Command] = []
         self._running: set[str] = set()
-        self._expired: dict[str, _Result] = {}
+        self._expired: dict[str, Result] = {}
         self._slots = asyncio.Semaphore(MAX_RUNNING)
         self._basis: tuple[object, object] = None, None
         """The slow parts and the rules from which the following were built."""
@@ -153,7 +162,7 @@ class NodeCommands:
     # ---- samples ----
 
     def extend(self, sample: Sample, rules: Rules) -> None:
-        """Add the latest results to a new sample, as metrics and as the parts `readings`, `top`, `idle`, `pending` and `unwatched`."""
+        """Add the latest results to a new sample, as metrics and as the parts `readings`, `top`, `idle`, `pending` and `blind_spots`."""
         parts, metrics = sample.parts, sample.metrics
         if type(parts) is SampleParts and type(metrics) is SampleMetrics and metrics.eager:
             stale = self._metrics
@@ -168,22 +177,36 @@ class NodeCommands:
 
     def _rebuild(self, sample: Sample, slow: Mapping[str, Any], rules: Rules) -> None:
         self._follow_boots(sample)
-        results, needed = self._memory.results, slow.get("queries")
+        results = self._memory.results
+        queries = part if isinstance(part := slow.get("queries"), Queries) else Queries()
+        if self._memory.stamp != queries.stamp:
+            self._memory.stamp, self._memory.refused = queries.stamp, {}
+        spots = list(find_failed_probes(slow, queries.failed, rules))
+        points: tuple[str, ...] = ()
+        values: dict[str, float] = {}
+        if queries.mounts:
+            slow, points = self._add_private_mounts(slow, queries.mounts, rules, spots)
+            values |= filesystems.metrics(slow["filesystems"] if isinstance(slow["filesystems"], tuple) else ())
+        stamp = f"{queries.stamp} {rules.sudo}"
         self._commands = [
-            _Command(name, rule, interval)
+            _Command(name, rule, interval, stamp=stamp)
             for name, (rule, interval) in _QUERIES.items()
-            if isinstance(needed, frozenset) and name in needed and rule in rules.metrics
+            if name in queries.needed and rule in rules.metrics
         ]
+        if points:
+            self._commands.append(_Command(_SPACE, "disk", stamp=f"{stamp} {points}", points=points))
         self._commands += [_Command(_identify(check), CHECK, check.interval, check) for check in rules.checks]
         self._commands += [_Command(_SHUTDOWN, "")] if self._memory.has_rebooted else []
         for id in results.keys() - {_TOP, *(command.id for command in self._commands)}:
             del results[id]
+        if all(command.id in results for command in self._commands):
+            self._expired = {}
         readings: dict[str, dict[str, Reading]] = {}
         for part in slow.get("faults"), slow.get("restarts"):
             readings |= part if isinstance(part, dict) else {}
         if "fs.readonly" in readings:
             readings["fs.readonly"] = self._find_turned_read_only(readings["fs.readonly"])
-            if isinstance(needed, frozenset) and "mounts" not in needed:
+            if queries.stamp and "mounts" not in queries.needed:
                 readings["mounts.state"] = {}
         if isinstance(kills := slow.get("oom"), OomKills):
             readings["oom.kills"] = {"": self._count_kills(kills, sample.time)}
@@ -191,15 +214,16 @@ class NodeCommands:
         if gpus or (memory.gpus and slow.get("gpus") not in (None, Unsupported("skipped"))):
             readings["gpu.state"] = compare_cards(memory.gpus, gpus)
             memory.idle = track_idle(memory.idle, gpus, slow["taken"]["gpus"])
-        values: dict[str, float] = {}
         for command in self._commands:
             result = results.get(command.id)
             if check := command.check:
                 found = result.readings if result and result.readings else {check.name: Reading(math.nan)}
                 readings.setdefault(CHECK, {}).update(found)
                 values |= dict(result.values) if result else {}
-            elif result and result.readings is not None:
-                readings[command.rule] = dict(result.readings)
+            elif result:
+                spots += result.blind_spots
+                if result.is_measured and command.id != _SPACE:
+                    readings[command.rule] = dict(result.readings)
         top = results.get(_TOP)
         self._metrics = {**find_maxima(readings), **values}
         self._parts = {
@@ -207,9 +231,11 @@ class NodeCommands:
             "readings": readings,
             "idle": memory.idle,
             "reboots": memory.reboots,
-            "top": {name: reading.text for name, reading in (top.readings or {}).items()} if top else {},
-            "pending": any(command.id not in results for command in self._commands),
-            "unwatched": tuple(result.problem for result in results.values() if result.problem),
+            "top": {name: reading.text for name, reading in top.readings.items()} if top else {},
+            "pending": any(
+                command.id not in results or results[command.id].stamp != command.stamp for command in self._commands
+            ),
+            "blind_spots": select_spots(spots, sample.node, rules) if spots else (),
         }
 
     def _follow_boots(self, sample: Sample) -> None:
@@ -217,16 +243,37 @@ class NodeCommands:
         if boot.startswith(memory.boot_id):  # either may be unknown, or lack the start of a container
             memory.boot_id = boot
         elif not memory.boot_id.startswith(boot):
+            containers = (self._expired | memory.results).get("containers")
             self._memory, self._expired = _Memory(boot, gpus=memory.gpus, reboots=memory.reboots, has_rebooted=True), {}
+            if containers:  # a reboot does not repair those that cannot be seen
+                self._memory.results["containers"] = containers.hide()
         self._memory.reboots = tuple(reboot for reboot in memory.reboots if sample.time - reboot.noticed < RETENTION)
 
-    async def _record_reboot(self, connection: Connection, sample: Sample, sudo: bool) -> _Result:
+    async def _record_reboot(self, connection: Connection, sample: Sample, sudo: bool) -> Result:
         from .shutdown import read_shutdown
 
         memory, booted = self._memory, sample.time - sample.metrics.get("uptime", 0.0)
         reboot = Reboot(sample.node, memory.boot_id, booted, sample.time, await read_shutdown(connection, sudo))
         memory.reboots, memory.has_rebooted = (*memory.reboots, reboot)[-MAX_REBOOTS:], False
-        return _Result(0.0)
+        return Result(0.0)
+
+    def _add_private_mounts(
+        self, slow: Mapping[str, Any], mounts: bytes, rules: Rules, spots: list[BlindSpot]
+    ) -> tuple[Mapping[str, Any], tuple[str, ...]]:
+        """Return the parts with the file systems that root has measured, and the mount points that need root. Adds to `spots`."""
+        own = slow.get("filesystems.own", slow.get("filesystems"))  # a check extends its sample twice
+        systems, points = own if isinstance(own, tuple) else (), []
+        readings = self._memory.results.get(_SPACE, Result()).readings
+        for point, line in filesystems.find_unmeasured(mounts, systems).items():
+            if line.startswith(filesystems.RISKY):
+                text = f"{point} is not watched: it is below a mount that can hang"
+                spots.append(
+                    BlindSpot("disk", point, text, f"mount it elsewhere, or {suggest_ignoring('disk', point)}")
+                )
+            elif rules.find("disk", point):
+                points.append(point)
+                systems += filesystems.parse_one(line, readings[point].text) if point in readings else ()
+        return {**slow, "filesystems.own": own, "filesystems": systems or own}, tuple(points)
 
     def _find_turned_read_only(self, readings: Mapping[str, Reading]) -> dict[str, Reading]:
         before = set(self._memory.writable)
@@ -263,14 +310,15 @@ class NodeCommands:
         for command in wanted:
             pause = 0.95 * (command.interval or 0) if direct else command.interval or INTERVAL
             last = results.get(command.id)
-            if command.id not in self._running and not (last and 0 <= sample.time - last.time < pause):
+            is_fresh = last and last.stamp == command.stamp and 0 <= sample.time - last.time < pause
+            if command.id not in self._running and not is_fresh:
                 self._running.add(command.id)
                 due.append(command)
         return due
 
-    async def run(self, command: _Command, connection: Connection, sample: Sample, sudo: bool) -> str:
-        """Store the result, unless the connection ends. Returns what cannot be watched, if that is news."""
-        before = self._memory.results.get(command.id) or self._expired.get(command.id) or _Result(0.0)
+    async def run(self, command: _Command, connection: Connection, sample: Sample, sudo: bool) -> None:
+        """Store the result, unless the connection ends."""
+        before = self._memory.results.get(command.id) or self._expired.get(command.id) or Result(0.0)
         try:
             async with self._slots:
                 if command.check:
@@ -280,40 +328,50 @@ class NodeCommands:
                 elif command.id == _TOP:
                     result = await _find_top(connection)
                 else:
-                    result = await self._query(command.id, connection, before, sample, sudo)
+                    result = await self._query(command, connection, before, sample, sudo)
         except SshError:
-            return ""
+            return
         finally:
             self._running.discard(command.id)
-        self._memory.results[command.id], self._basis = replace(result, time=sample.time), (None, None)
-        return result.problem if result.problem != before.problem else ""
+        self._memory.results[command.id] = replace(result, time=sample.time, stamp=command.stamp)
+        self._basis = None, None
 
     def give_up(self, command: _Command) -> None:
         """Record that a check had no time left for a command. It stays due."""
         if check := command.check:
             self._memory.results[command.id] = _describe_failure(check, "did not finish within --max-runtime")
-            self._basis = None, None
+        elif command.rule:
+            before = self._memory.results.get(command.id) or Result()
+            spots = _describe_failed_query(command, "did not finish within --max-runtime", "raise --max-runtime")
+            self._memory.results[command.id] = before.hide(*spots)
+        self._basis = None, None
 
-    async def _query(self, name: str, connection: Connection, before: _Result, sample: Sample, sudo: bool) -> _Result:
+    async def _query(
+        self, command: _Command, connection: Connection, before: Result, sample: Sample, sudo: bool
+    ) -> Result:
         refused = self._memory.refused
-        sudo = sudo and not 0 <= sample.time - refused.get(name, -math.inf) < SUDO_PAUSE
-        script, output = commands.build_input(name, NETWORK_TYPES, sudo=sudo), None
+        paused = [program for program, when in refused.items() if 0 <= sample.time - when < SUDO_PAUSE]
+        script, output = commands.build_input(command.id, NETWORK_TYPES, sudo=sudo, refused=paused), None
         with suppress(ShellError):
             done = await connection.run(commands.SHELL, input=script, timeout=2 * INTERVAL, limit=commands.LIMIT)
             output = None if done.truncated else commands.strip_noise(done.stdout)
         if output is None:
-            return _Result(0.0, problem=f"{name} are not watched: the query failed")
-        if re.search(rb"^@refused$", output, re.M):
-            refused[name] = sample.time
-        if name == "disks":
-            readings = commands.parse_disks(output, before.readings or {}) or None
-        elif name == "containers":
-            now = sample.time + sample.metrics.get("clock", 0.0)
-            readings = commands.parse_containers(output, before.readings or {}, now)
-        else:
-            readings = commands.parse_mounts(output)
-        problem = re.search(rb"^@problem (.*)", output, re.M)
-        return _Result(0.0, readings, problem=clean(problem[1], 200) if problem else "")
+            return before.hide(*_describe_failed_query(command, "failed", FIND_HANG))
+        for program in re.findall(rb"^@refused (gridtui-visibility|smartctl|docker|podman|stat)$", output, re.M):
+            refused[program.decode()] = sample.time
+        if command.id == "disks":
+            return commands.parse_disks(output, before)
+        if command.id == "containers":
+            return commands.parse_containers(output, before, sample.time + sample.metrics.get("clock", 0.0))
+        return commands.parse_space(output, command.points) if command.points else commands.parse_mounts(output)
+
+
+def _describe_failed_query(command: _Command, why: str, fix: str) -> list[BlindSpot]:
+    subjects = {point: f"{point} is" for point in command.points} or {"": f"{command.id} are"}
+    return [
+        BlindSpot(command.rule, name, f"{subject} not watched: the query {why}", fix)
+        for name, subject in subjects.items()
+    ]
 
 
 def _identify(check: CustomCheck) -> str:
@@ -321,11 +379,11 @@ def _identify(check: CustomCheck) -> str:
     return f"{check.name} {digest[:4]}"  # too short to reveal a secret
 
 
-def _describe_failure(check: CustomCheck, text: str) -> _Result:
-    return _Result(0.0, {check.name: Reading(3.0, f"check {check.name} {text}")}, {f"{CHECK}.{check.name}": 3.0})
+def _describe_failure(check: CustomCheck, text: str) -> Result:
+    return Result(0.0, {check.name: Reading(3.0, f"check {check.name} {text}")}, {f"{CHECK}.{check.name}": 3.0})
 
 
-async def _run_check(check: CustomCheck, connection: Connection) -> _Result:
+async def _run_check(check: CustomCheck, connection: Connection) -> Result:
     script, started = (
         commands.build_input("plugin", f"{check.timeout:g}", check.command, sudo=check.sudo),
         time.monotonic(),
@@ -340,14 +398,14 @@ async def _run_check(check: CustomCheck, connection: Connection) -> _Result:
     output = commands.strip_noise(done.stdout) or b""
     reading, data = commands.parse_plugin(check.name, done.exit_status, output, done.stderr)
     values = {f"{CHECK}.{check.name}.{label}": value for label, value in data.items()}
-    return _Result(0.0, {check.name: reading}, {f"{CHECK}.{check.name}": reading.value, **values})
+    return Result(0.0, {check.name: reading}, {f"{CHECK}.{check.name}": reading.value, **values})
 
 
-async def _find_top(connection: Connection) -> _Result:
+async def _find_top(connection: Connection) -> Result:
     try:
-        return _Result(0.0, describe_top(await list_processes(connection, MAX_PROCESSES)))
+        return Result(0.0, describe_top(await list_processes(connection, MAX_PROCESSES)))
     except (ProbeError, ShellError):
-        return _Result(0.0)
+        return Result(0.0)
 
 
 def describe_top(processes: Iterable[Process]) -> dict[str, Reading]:

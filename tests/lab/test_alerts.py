@@ -89,7 +89,7 @@ def test_a_failing_disk_needs_sudo_and_is_asked_rarely(lab, program):
         refused = program.run(
             "-c", program.inventory("posture.sudo = false\n" + disable_rules(), "own.toml"), "check", "-w", "node2"
         )
-        assert (refused.status, "node2: disks are not watched: smartctl needs root" in refused.stderr) == (0, True)
+        assert (refused.status, "1 blind spot" in refused.stdout) == (0, True)
         assert "/dev/sda is failing" in program.run("check").stdout
         shell(lab, "node2", "rm /run/disk.json")()
         assert "CRITICAL  node2  /dev/sda is failing" in program.run("check").stdout

@@ -63,6 +63,7 @@ def _encode_node(node: NodeReport) -> dict[str, Any]:
         "layer": verdict.layer.value if verdict.layer else None,
         "since": verdict.since,
         "reasons": [encode_reason(reason) for reason in distinct_reasons(verdict)],
+        "blind_spots": [spot._asdict() for spot in node.blind_spots],
         "up": None if node.unknown else node.up,
         "alert": verdict.alert,
         "maintenance": verdict.maintenance,

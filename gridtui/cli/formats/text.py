@@ -50,6 +50,8 @@ def summarise(report: CheckReport) -> str:
     ]
     if report.state is State.OK and any(policy.matching for policy in report.policies):
         parts.append("tolerated by policy")
+    if spots := sum(len(node.blind_spots) for node in report.nodes):
+        parts.append(f"{spots} blind spot{'s' * (spots > 1)}")
     if report.left_out:
         more = f" and {len(report.left_out) - 1} more" if len(report.left_out) > 1 else ""
         parts.append(f"inventory incomplete: cannot read {clean(report.left_out[0], 150)}{more}")
@@ -211,6 +213,8 @@ def render(
     for label, colour, names, text in rows:
         pad = " " * max(0, name_width - display_width(names))
         lines.append(f"{paint(label, colour)}{' ' * (label_width - len(label))}  {names}{pad}  {text}".rstrip())
+    if not changed and any(node.blind_spots for node in report.nodes):
+        lines.append("`gridtui doctor` lists the blind spots and their fixes")
     return "\n".join([*lines, *list_fixes(shown, fold, accept)]) + "\n"
 
 

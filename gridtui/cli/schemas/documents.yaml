@@ -338,6 +338,9 @@ commands:
       - <<: [*health, *cause]
         name, error: string
         reasons: reason[]
+        blind_spots:
+          - rule, text, fix: string
+            object: string; The mount point or disk that the rule cannot see; empty if it is unknown what is hidden.
         up: boolean?; Null if the node was not checked in time.
         alert, maintenance, flapping: boolean
         changed: boolean; Since the previous run; with --changed or --notify, since the previous such run.

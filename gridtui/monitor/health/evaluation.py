@@ -349,7 +349,9 @@ def _update_objects(
             rule = replace(rule, clear_after=1)
         reading = readings.get(name)
         if reading is None and value is not None and (not name or is_fine_when_absent(metric, name)):
-            reading = Reading(0.0)
+            spots = observation.parts.get("blind_spots", ()) if name else ()
+            is_hidden = any(spot.object == name and metric.startswith(spot.rule) for spot in spots)
+            reading = None if is_hidden else Reading(0.0)
         if reading is not None and not math.isnan(reading.value):
             level = _update_metric(troubled.get(name, start), rule, reading, observation, now)
         elif observation.is_partial:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 from ..._base.compat import install_aliases
 from ...errors import SshError
@@ -14,6 +14,16 @@ from ..reboots import Reboot
 from .causes import CONTROLLER, is_down
 from .policies import PolicyResult, find_covered
 from .rules import Rules
+
+
+class BlindSpot(NamedTuple):
+    """What a rule cannot see on a node; an item of `Sample.parts["blind_spots"]`."""
+
+    rule: str
+    object: str
+    """Empty if it is unknown what is hidden."""
+    text: str
+    fix: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +48,11 @@ class NodeReport:
     @property
     def name(self) -> str:
         return self.verdict.node
+
+    @property
+    def blind_spots(self) -> tuple[BlindSpot, ...]:
+        """What the rules could not see. It does not affect the state."""
+        return tuple(self.parts.get("blind_spots", ()))
 
     @property
     def up(self) -> bool:

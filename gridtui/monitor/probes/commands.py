@@ -1,7 +1,7 @@
 """Disks, containers, mounts and custom checks: the calls of `commands.sh`, and parsers for its output.
 
 Formats: smartctl(8) `--json`; `State` of `docker inspect` and `podman inspect`; the monitoring-plugins guidelines, "Plugin Output".
-A reading of NaN means that the object exists but was not measured. `before` are the previous readings.
+A reading of NaN means that the object exists but was not measured. `before` is the previous result.
 """
 
 from __future__ import annotations
@@ -10,14 +10,17 @@ import json
 import math
 import re
 import shlex
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass, field
 from datetime import datetime
 from functools import cache
 from pathlib import Path
 from typing import Any
 
 from ...model import Reading, clean
+from ..blind_spots import FIND_HANG, PLAYBOOK, suggest_ignoring
+from ..health.report import BlindSpot
 from .filesystems import unescape
 from .restarts import WINDOW
 
@@ -40,17 +43,45 @@ _FACTORS = {"ms": 1e-3, "us": 1e-6, "ns": 1e-9} | {
     f"{prefix}{unit}": 1024.0**power for power, prefix in enumerate("kmgt", 1) for unit in ("b", "ib")
 }
 
-Readings = Mapping[str, Reading]
+UNMEASURED = Reading(math.nan)
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """What a command has found."""
+
+    time: float = 0.0
+    """0 if the command is still due."""
+    readings: Mapping[str, Reading] = field(default_factory=dict)
+    values: Mapping[str, float] = field(default_factory=dict)
+    """Performance data."""
+    blind_spots: tuple[BlindSpot, ...] = ()
+    sources: Mapping[str, str] = field(default_factory=dict)
+    """The list that each container is in, or the kind of each disk. They tell whether an absent one is gone or hidden."""
+    stamp: str = ""
+    """That of the command."""
+    is_measured: bool = True
+    """Whether the rule has a value."""
+
+    def hide(self, *spots: BlindSpot) -> Result:
+        """Return the same objects, none of them measured."""
+        return Result(
+            readings=dict.fromkeys(self.readings, UNMEASURED),
+            blind_spots=spots,
+            sources=self.sources,
+            is_measured=False,
+        )
 
 
 @cache
 def _read_script() -> bytes:
-    return Path(__file__).with_suffix(".sh").read_bytes()
+    return b"".join(Path(__file__).with_name(name).read_bytes() for name in ("reports.sh", "commands.sh"))
 
 
-def build_input(function: str, *words: str, sudo: bool) -> bytes:
+def build_input(function: str, *words: str, sudo: bool, refused: Iterable[str] = ()) -> bytes:
     """Return the input for `SHELL`. Only a custom check keeps the login's locale."""
     setup = "" if function == "plugin" else "export LC_ALL=C; exec 2>/dev/null; "
+    setup += f"refused={shlex.quote(' '.join(refused))}; "
     call = f"{setup}sudo='{'sudo -n' * sudo}'; echo; echo @gridtui; {shlex.join((function, *words))} </dev/null; exit\n"
     return _read_script() + call.encode(errors="replace")
 
@@ -61,15 +92,63 @@ def strip_noise(stdout: bytes) -> bytes | None:
     return output if found else None
 
 
-def parse_disks(output: bytes, before: Readings) -> Readings:
-    """A sleeping disk keeps its previous reading."""
-    readings = {}
-    _, *pieces = re.split(rb"^@disk (.{1,100})\n", output, flags=re.M)
-    for name, text in zip(map(clean, pieces[::2]), pieces[1::2], strict=True):
-        with suppress(ValueError, TypeError, KeyError, AttributeError, RecursionError):
-            if reading := _evaluate_disk(name, json.loads(text)) or before.get(name):
-                readings[name] = reading
-    return readings
+def _suggest_access(output: bytes) -> str:
+    if b"@confined\n" in output:  # as in the unit of `watch`
+        return "NoNewPrivileges forbids sudo here; if this is the controller, let the inventory reach it over SSH"
+    return PLAYBOOK
+
+
+def parse_disks(output: bytes, before: Result) -> Result:
+    """A sleeping disk keeps its previous reading. A virtual one is expected to answer only if it did before."""
+    head, *pieces = re.split(rb"^@disk (.{1,100})\n", output, flags=re.M)
+    kinds = {clean(name): clean(kind) for name, kind in re.findall(rb"^@device (\S{1,100}) (\w{1,9})$", head, re.M)}
+    if cause := re.search(rb"^@(denied|missing) ", head, re.M):
+        text = f"disks are not watched: smartctl {'needs root' if cause[1] == b'denied' else 'is not installed'}"
+        is_expected = before.readings or set(kinds.values()) - {"virtual"}
+        return (
+            before.hide(BlindSpot("smart.state", "", text, _suggest_access(output))) if is_expected else before.hide()
+        )
+    replies = dict(zip(map(clean, pieces[::2]), pieces[1::2], strict=True))
+    kinds = dict.fromkeys(replies, "fixed") | kinds
+    readings, errors = {}, {}
+    for name, kind in kinds.items():
+        reading, error = _read_disk(name, replies.get(name, b""))
+        if reading := reading or (None if error else before.readings.get(name)):
+            readings[name] = reading
+        elif error and name in before.readings:
+            readings[name], errors[name] = UNMEASURED, error
+        # The volume of a RAID controller has no SMART, but its disks are read.
+        elif error and kind != "virtual" and ("," in name or not any("," in other for other in replies)):
+            errors[name] = error
+    fixed, earlier = ({name for name in disks if disks[name] == "fixed"} for disks in (kinds, before.sources))
+    if len(fixed) < len(earlier):  # a replacement may have another name
+        for name in sorted(earlier - kinds.keys()):
+            kinds[name], errors[name] = "fixed", "it has disappeared"
+    spots = tuple(
+        BlindSpot(
+            "smart.state",
+            name,
+            f"{name} is not watched: {error}",
+            f"check the disk and its cable, or {suggest_ignoring('smart.state', name)}",
+        )
+        for name, error in errors.items()
+    )
+    is_measured = any(not math.isnan(reading.value) for reading in readings.values())
+    return Result(readings=readings, blind_spots=spots, sources=kinds, is_measured=is_measured)
+
+
+def _read_disk(name: str, reply: bytes) -> tuple[Reading | None, str]:
+    """Return a reading or an error; neither if the disk sleeps."""
+    try:
+        disk = json.loads(reply)
+        if reading := _evaluate_disk(name, disk):
+            return reading, ""
+        message = "; ".join(entry["string"] for entry in disk.get("smartctl", {}).get("messages", ()))
+    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+        return None, "smartctl is older than version 7" if b"UNRECOGNIZED" in reply else "no reply from smartctl"
+    if re.search("Device is in .{1,40} mode", message):
+        return None, ""
+    return None, clean(message, 150) or "it reports no SMART data"
 
 
 def _evaluate_disk(name: str, disk: dict[str, Any]) -> Reading | None:
@@ -91,21 +170,44 @@ def _evaluate_disk(name: str, disk: dict[str, Any]) -> Reading | None:
     return Reading(0.0) if passed or log or raw else None
 
 
-def parse_containers(output: bytes, before: Readings, now: float) -> Readings:
+def parse_containers(output: bytes, before: Result, now: float) -> Result:
     """List the containers that have a problem, except those of jobs. `now` is the node's time."""
-    lines = output.decode(errors="replace").split("\n")
-    readings = dict.fromkeys(before if "@incomplete" in lines else (), Reading(math.nan))
-    for line in lines:
-        with suppress(ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
-            name, restarts, terminal, policy, text = line.split(" ", 4)
-            name, state = clean(name.removeprefix("/"), 100), json.loads(text)
-            is_service = policy not in ("=", "=no") or name in before
-            problem = _evaluate_container(state, int(restarts), is_service, terminal == "true", now)
-            if problem and not name.startswith("gridtui-"):
-                readings[name] = Reading(1.0, f"container {name} {problem}")
-            elif name in readings and math.isnan(readings[name].value):
-                del readings[name]
-    return readings
+    readings, sources = dict.fromkeys(before.readings, UNMEASURED), dict(before.sources)
+    source, complete, spots = "", set(), []
+    for line in output.decode(errors="replace").split("\n"):
+        match line.split(" ", 4):
+            case ["@source", name]:
+                source = clean(name, 20)
+            case ["@complete"]:
+                complete.add(source)
+            case ["@denied", "docker" | "podman" as engine]:
+                spots.append(
+                    (f"root's {engine} containers are not watched: {engine} needs root", _suggest_access(output))
+                )
+            case ["@failed", "docker" | "podman" as engine]:
+                command = f"`{'sudo ' * source.startswith('root')}{engine} ps -a`"
+                spots.append((f"containers are not watched: {command} fails", f"run {command} on the node to see why"))
+            case [name, restarts, terminal, policy, text]:
+                with suppress(ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
+                    name = clean(name.removeprefix("/"), 100)
+                    is_service = policy not in ("=", "=no") or name in before.readings
+                    problem = _evaluate_container(json.loads(text), int(restarts), is_service, terminal == "true", now)
+                    if problem and not name.startswith("gridtui-"):
+                        readings[name], sources[name] = Reading(1.0, f"container {name} {problem}"), source
+                    elif readings.get(name) is UNMEASURED and sources.get(name, source) == source:
+                        del readings[name]
+    if complete and not spots:
+        complete.add("")  # older releases stored no source
+    readings = {
+        name: reading
+        for name, reading in readings.items()
+        if reading is not UNMEASURED or sources.get(name, "") not in complete
+    }
+    return Result(
+        readings=readings,
+        blind_spots=tuple(BlindSpot("containers.failed", "", *spot) for spot in dict.fromkeys(spots)),
+        sources={name: source for name, source in sources.items() if name in readings},
+    )
 
 
 def _evaluate_container(state: dict[str, Any], restarts: int, is_service: bool, has_terminal: bool, now: float) -> str:
@@ -132,17 +234,38 @@ def _evaluate_container(state: dict[str, Any], restarts: int, is_service: bool, 
     )
 
 
-def parse_mounts(output: bytes) -> Readings:
-    readings = {}
+def parse_space(output: bytes, points: Iterable[str]) -> Result:
+    """The text of each reading has the numbers of `stat -f` for one of the mount points."""
+    rows = {clean(name, 256): numbers for numbers, name in re.findall(rb"^((?:\d{1,20} ){6})(/.*)", output, re.M)}
+    why, fix = (
+        ("the login cannot reach it", _suggest_access(output))
+        if b"@denied stat\n" in output
+        else ("`stat -f` fails", FIND_HANG)
+    )
+    readings, spots = {}, []
+    for point in points:
+        if point in rows:
+            readings[point] = Reading(0.0, rows[point].decode().strip())
+        else:
+            spots.append(BlindSpot("disk", point, f"{point} is not watched: {why}", fix))
+    return Result(readings=readings, blind_spots=tuple(spots))
+
+
+def parse_mounts(output: bytes) -> Result:
+    readings, spots = {}, []
     for kind, point, detail in re.findall(rb"^(missing|hung|failed) (/\S*) ?(.*)$", output, re.M):
         name = clean(unescape(point), 256).rstrip("/") or "/"
         if kind == b"missing":
             readings[name] = Reading(1.0 if detail == b"nofail" else 2.0, f"{name} is in /etc/fstab, but not mounted")
         elif kind == b"hung":
             readings[name] = Reading(2.0, f"{name} hangs: no reply within 5 s")
-        elif not re.search(rb"ermission denied|not permitted|[Kk]ey |No such file", detail):  # another user's
+        elif re.search(rb"ermission denied|not permitted|[Kk]ey ", detail):
+            fix = f"give the login access to it, or {suggest_ignoring('mounts.state', name)}"
+            readings[name] = UNMEASURED
+            spots.append(BlindSpot("mounts.state", name, f"{name} is not watched: {clean(detail, 80)}", fix))
+        elif b"No such file" not in detail:  # just unmounted
             readings[name] = Reading(2.0, f"{name} cannot be read: {clean(detail, 80)}")
-    return readings
+    return Result(readings=readings, blind_spots=tuple(sorted(spots)))
 
 
 def parse_plugin(name: str, status: int, output: bytes, stderr: bytes) -> tuple[Reading, dict[str, float]]:

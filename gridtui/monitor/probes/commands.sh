@@ -1,23 +1,29 @@
 # The queries that are too slow or too risky for the probe loop. Each runs in a session of its own: see `commands.py`.
-# $sudo is `sudo -n` if the node may be asked that way. A line `@problem TEXT` says what cannot be watched.
-: "${sudo=}"
+# They follow `reports.sh`. $sudo is `sudo -n` if the node may be asked that way, and $refused lists what it has refused.
+: "${sudo=}" "${refused=}"
 PATH=$PATH:/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin:/snap/bin
 
-# limit SECONDS COMMAND...
-limit() {
-    if timeout -k 1 5 true 2>/dev/null; then timeout -k 1 "$@"; else timeout "$@"; fi
-}
-
-# may_sudo PROGRAM: set $as to the prefix that runs it as root. Fails if there is none.
-may_sudo() {
-    as=
-    [ "$(id -u)" != 0 ] || return 0
-    as=$sudo
-    [ "$sudo" ] && $sudo "$1" --version >/dev/null 2>&1 && return
-    [ -z "$sudo" ] || echo @refused
-    sudo=
+# try_sudo PROGRAM [ARGUMENT]. Nodes log each refusal, and may mail it to root.
+try_sudo() {
+    case " $refused " in *" ${1##*/} "*) return 1 ;; esac
+    [ "$sudo" ] || return 1
+    if [ $# = 1 ]; then $sudo "$1"; else $sudo "$@" >/dev/null; fi && return
+    [ $? != 1 ] || echo "@refused ${1##*/}" # the script exits with 2 if it is too old for a report
     return 1
 }
+
+# report_as_root REPORT PROGRAM: use the script of the playbook `visibility`, or else sudo for the program itself.
+# shellcheck disable=SC2034
+report_as_root() (
+    script=/usr/libexec/gridtui-visibility
+    if [ "$(id -u)" != 0 ]; then
+        if grep -qs '^NoNewPrivs:.1' /proc/self/status; then printf '@confined\n@denied %s\n' "$2" && return; fi
+        [ -x $script ] && echo "$1" | try_sudo $script && return
+        try_sudo "$2" --version || { echo "@denied $2" && return; }
+        as=$sudo
+    fi
+    "report_$1"
+)
 
 # plugin SECONDS COMMAND. Through a pipe, because sudo logs arguments and other users can read them.
 plugin() {
@@ -28,45 +34,30 @@ plugin() {
 }
 
 disks() {
-    may_sudo smartctl || { echo '@problem disks are not watched: smartctl needs root; fix: allow it in sudoers' && return; }
-    # shellcheck disable=SC2086
-    limit 10 $as smartctl --scan | while read -r device _ type _; do
-        case $type in
-        *,*) echo "@disk $device $type" && set -- -d "$type" ;; # behind a RAID controller
-        /* | '') continue ;;
-        *) echo "@disk $device" && set -- ;;
-        esac
-        limit 10 $as smartctl --json --nocheck=standby --info --health --attributes "$@" "$device" </dev/null
-    done
+    list_disks
+    if command -v smartctl >/dev/null; then report_as_root disks smartctl; else echo '@missing smartctl'; fi
 }
 
-# inspect ENGINE [PREFIX]
-inspect() {
-    # shellcheck disable=SC2086
-    if ids=$(limit 10 $2 "$1" ps -aq) && { [ -z "$ids" ] || limit 10 $2 "$1" container inspect --format \
-        '{{.Name}} {{.RestartCount}} {{.Config.Tty}} ={{.HostConfig.RestartPolicy.Name}} {{json .State}}' $ids; }; then :; else
-        echo "@incomplete" # also if a container was just removed
-        [ "$ids" ] || echo "@problem containers are not watched: \`$1 ps\` fails"
-    fi
-}
+space() { report_as_root space stat; }
 
+# Each list begins with `@source NAME`, and ends with `@complete` if it is.
 containers() {
-    if command -v docker >/dev/null && { [ -S /run/docker.sock ] || [ -S "${XDG_RUNTIME_DIR-}/docker.sock" ]; }; then
-        if systemctl -q is-active docker.socket && ! systemctl -q is-active docker.service; then
-            echo @incomplete # asking would start the daemon
-        elif [ -w /run/docker.sock ] || [ -S "${XDG_RUNTIME_DIR-}/docker.sock" ]; then
-            inspect docker
-        elif may_sudo docker; then
-            inspect docker "$as"
-        else
-            printf '@incomplete\n@problem containers are not watched: docker needs root; fix: allow it in sudoers\n'
-        fi
+    if command -v docker >/dev/null; then
+        echo '@source docker'
+        if [ -S "${XDG_RUNTIME_DIR-}/docker.sock" ]; then inspect_containers docker; fi
+        echo '@source root-docker'
+        if [ -w /run/docker.sock ]; then report_docker; elif has_docker; then report_as_root docker docker; fi
     fi
-    # podman creates directories and a process for a user who has never run it.
     command -v podman >/dev/null || return 0
-    if grep -qs '"id"' "${XDG_DATA_HOME:-$HOME/.local/share}"/containers/storage/*-containers/containers.json; then inspect podman; fi
-    [ -d /run/libpod ] || [ -d /var/lib/containers/storage ] || return 0
-    if may_sudo podman; then inspect podman "$as"; fi
+    echo '@source podman'
+    # podman creates directories and a process for a user who has never run it.
+    if grep -qs '"id"' "${XDG_DATA_HOME:-$HOME/.local/share}"/containers/storage/*-containers/containers.json; then
+        inspect_containers podman
+    else
+        echo @complete
+    fi
+    echo '@source root-podman'
+    if has_podman; then report_as_root podman podman; fi
 }
 
 # Print `missing POINT OPTIONS`, `hung POINT` or `failed POINT ERROR`. Mount points have the escapes of fstab(5).
@@ -77,7 +68,9 @@ mounts() {
         if grep -qs '^Name:.stat$' "$file"; then tr '\0' '\n' <"${file%/*}/cmdline"; fi
     done)
     printf '%s\n' "$table" | grep -E " - ($1) " | sed 64q | {
-        while read -r id _ _ _ point _; do
+        while read -r id _ _ _ point rest; do
+            # Even root cannot enter the private FUSE mount of another user.
+            case $rest in *allow_other*) ;; *user_id=*) case $rest in *"user_id=$(id -u),"*) ;; *) continue ;; esac ;; esac
             case $stuck in *"gridtui-$id-"*) printf 'hung %s\n' "$point" ;; *) try_mount "$id" "$point" & ;; esac
         done
         wait

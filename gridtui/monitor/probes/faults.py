@@ -125,7 +125,7 @@ _SETUP = (
     'for i in /sys/block/md*/md; do set -- "$@" "$i/array_state" "$i/degraded" "$i/sync_action" "$i/metadata_version"; done; '
     'for i in /sys/class/hwmon/*/in0_lcrit_alarm; do set -- "$@" "$i" "${i%/*}/name"; done; '
     '$T grep -s . /dev/null "$@" /proc/spl/kstat/zfs/*/state /sys/fs/btrfs/*/label '
-    "/sys/fs/btrfs/*/devinfo/*/error_stats /sys/fs/btrfs/*/devinfo/*/missing; set -f; }"
+    '/sys/fs/btrfs/*/devinfo/*/error_stats /sys/fs/btrfs/*/devinfo/*/missing; [ $? -lt 124 ] || QF="$QF faults"; set -f; }'
 )
 _SHELL = f"{marker('faults.mounts')}; fm; {marker('faults.files')}; fs"
 

@@ -8,7 +8,7 @@ root is not free.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from ...model import Unsupported, clean
@@ -16,6 +16,7 @@ from .frame import Tier
 from .probe import Probe, lines, malformed, marker
 
 MAX_MOUNTS = 256
+RISKY = b"risky "
 
 LOCAL_TYPES = "ext2|ext3|ext4|xfs|btrfs|zfs|f2fs|jfs|reiserfs|vfat|msdos|exfat|ntfs|ntfs3|hfs|hfsplus|bcachefs|nilfs2|ubifs|jffs2|ufs"
 # Types that cannot hang but are not disks. Any type in neither list is assumed to be able to hang.
@@ -105,6 +106,23 @@ def parse(mounts: bytes, figures: bytes) -> tuple[FileSystem, ...] | Unsupported
     return tuple(item for item in systems if not (item.read_only and item.device in writable))
 
 
+def find_unmeasured(mounts: bytes, measured: Iterable[FileSystem]) -> dict[str, bytes]:
+    """Return the lines of the writable mounts that lack figures, by mount point. A line begins with `RISKY` if none were asked for."""
+    devices = {system.device for system in measured}
+    return {
+        point: line
+        for line in lines(mounts, MAX_MOUNTS)
+        for device, point, is_writable in list_mounts(line.removeprefix(RISKY))
+        if is_writable and device not in devices
+    }
+
+
+def parse_one(line: bytes, numbers: str) -> tuple[FileSystem, ...]:
+    """Combine a line of `find_unmeasured` with the numbers that root has read."""
+    systems = parse(line, f"{numbers} ".encode() + unescape(line.split(b" ")[-1]))
+    return systems if isinstance(systems, tuple) else ()
+
+
 def metrics(value: tuple[FileSystem, ...]) -> Mapping[str, float]:
     # Read-only file systems (images, rescue partitions) are often full by design.
     writable = [item for item in value if not item.read_only]
@@ -120,7 +138,7 @@ def metrics(value: tuple[FileSystem, ...]) -> Mapping[str, float]:
 
 # mountinfo: id parent major:minor root mount-point options [optional fields] - type source super-options. Spaces are octal escapes.
 # The table is parsed again only when its text changes. The selected mount points are stored in "$@", and the devices whose
-# file system is read-only in $R.
+# file system is read-only in $R. Mounts out of reach wait in $FL for a second pass, because their device may have a better one.
 _SETUP = (
     "tab='\t'; "
     'm() { dev=$3; root=$4; mp=$5; op=$6; shift 6; while [ $# -gt 0 ] && [ "$1" != - ]; do shift; done; ty=$2; so=$4; }; '
@@ -130,24 +148,31 @@ _SETUP = (
     "*) e=$e$r; return;; esac; done; }; "
     # below: is $mp at or below a mount point that can hang?
     """b() { IFS=$nl; for h in $X; do case $mp/ in "$h"/*) IFS=' '; return 0;; esac; done; """
-    """for h in $A; do case $mp in "$h"/*) IFS=' '; return 0;; esac; done; IFS=' '; return 1; }"""
+    """for h in $A; do case $mp in "$h"/*) IFS=' '; return 0;; esac; done; IFS=' '; return 1; }; """
+    # private: is $e below a directory that the login cannot enter?
+    'fp() { r=$e; while [ "$r" ] && [ ! -e "$r" ]; do r=${r%/*}; done; [ -d "$r" ] && [ ! -e "$r/." ]; }'
 )
 _SCAN = (
-    "M=$x; X=; A=; L=; R=; D=' '; c=0; set --; IFS=$nl; "
+    "M=$x; X=; A=; L=; R=; FL=; FH=; D=' '; c=0; set --; IFS=$nl; "
     f"for l in $x; do IFS=' '; m $l; case $ty in autofs) A=$A$mp$nl;; {LOCAL_TYPES}|{_HARMLESS}) ;; *) if [ \"$mp\" != / ]; then X=$X$mp$nl; fi;; esac; done; "
-    "IFS=$nl; for l in $x; do IFS=' '; m $l; "
+    "for FP in 1 2; do IFS=$nl; for l in $x; do IFS=' '; m $l; "
     f"case $ty:$mp in overlay:/|tmpfs:/|tmpfs:/tmp) ;; *) case $ty in {LOCAL_TYPES}) ;; *) continue;; esac;; esac; "
-    'case ,$op, in *,ro,*) op=ro;; *) op=rw;; esac; case $D in *" $dev:rw "*|*" $dev:$op "*) continue;; esac; b && continue; e; '
+    'case ,$op, in *,ro,*) op=ro;; *) op=rw;; esac; case $D in *" $dev:rw "*|*" $dev:$op "*) continue;; esac; e; '
     # Skip bind-mounted files such as a container's /etc/hosts: they belong to the host.
-    '[ -d "$e" ] || continue; D="$D$dev:$op "; case ,$so, in *,ro,*|*,emergency_ro,*|*,shutdown,*) R="$R $dev";; esac; '
-    f'L="$L$dev $ty $op $mp$nl"; set -- "$@" "$e"; c=$((c+1)); [ $c -ge {MAX_MOUNTS} ] && break; done; IFS=\' \''
+    'if [ $FP = 1 ]; then if b || fp; then FL=$FL$l$nl; continue; fi; [ -d "$e" ] || { [ ! -e "$e" ] || FH="$FH $dev "; continue; }; '
+    # Docker's and podman's layers are part of a file system that is measured elsewhere.
+    'else case $FH:$mp in *" $dev "*|*/zfs/graph/*|*/storage/zfs/*|*/devicemapper/mnt/*|*/.zfs/*) continue;; esac; '
+    'if b; then L="${L}risky $dev $ty $op $mp$nl"; D="$D$dev:$op "; continue; fi; fi; '
+    'D="$D$dev:$op "; case ,$so, in *,ro,*|*,emergency_ro,*|*,shutdown,*) R="$R $dev";; esac; '
+    f'L="$L$dev $ty $op $mp$nl"; set -- "$@" "$e"; c=$((c+1)); [ $c -ge {MAX_MOUNTS} ] && break 2; done; x=$FL; done; IFS=\' \''
 )
 _SHELL = (
     # The variable is for a local node, whose disks appear read-only inside gridtui's systemd unit.
     'x=$(cat "${GRIDTUI_MOUNTINFO:-/proc/self/mountinfo}" || cat /proc/self/mountinfo); '
     f'if [ "$x" != "$M" ]; then {_SCAN}; fi; '
     f"{marker('filesystems')}; printf '%s' \"$L\"; {marker('filesystems.figures')}; "
-    f"if [ $# -gt 0 ]; then $T stat -f -c '{_FORMAT}' -- \"$@\"; fi"
+    "QM=; case $L in *'risky '*) QM=$L;; esac; "
+    f"if [ $# -gt 0 ]; then $T stat -f -c '{_FORMAT}' -- \"$@\" || QM=$L; fi"
 )
 
 PROBE = Probe(

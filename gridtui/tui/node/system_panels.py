@@ -87,6 +87,19 @@ def format_unsupported(status: Status, width: int) -> list[StyledText]:
     return lines
 
 
+def format_blind_spots(status: Status, width: int) -> list[StyledText]:
+    """What the rules cannot see, grouped by its fix."""
+    groups: dict[str, list[tuple[str, str]]] = {}
+    for spot in probe_value(status, "blind_spots") or ():
+        groups.setdefault(spot.fix, []).append((spot.text, "text"))
+    return [
+        ((line, role),)
+        for fix, rows in groups.items()
+        for words, role in (*rows, (f"fix: {fix}", "dim"))
+        for line in text.wrap(text.plain(words), max(20, width))
+    ]
+
+
 def is_measured(status: Status, name: str) -> bool:
     return not isinstance(probe_value(status, name), Unsupported | None)
 

@@ -31,6 +31,7 @@ from .panels import PANELS
 
 BOXES: tuple[tuple[tuple[str, ...], tuple[str, ...]], ...] = (
     ((), ("why",)),
+    ((), ("blind",)),
     ((), ("jobs",)),
     (("cpu",), ("cpu",)),
     ((), ("processes",)),
@@ -51,7 +52,7 @@ BOXES: tuple[tuple[tuple[str, ...], tuple[str, ...]], ...] = (
     ((), ("events",)),
 )
 """The boxes of the overview in order, each with its plots and the panels below them."""
-FULL_WIDTH_PANELS = frozenset({"why", "jobs", "events"})
+FULL_WIDTH_PANELS = frozenset({"why", "blind", "jobs", "events"})
 
 
 class NodePanel(Panel, can_focus=True):

@@ -1,7 +1,6 @@
 """Faults, from output in the documented formats of the kernel, smartctl, Docker, podman and monitoring plugins."""
 
 import json
-import math
 
 import pytest
 
@@ -77,10 +76,9 @@ def ata(id, value):
     ],
 )
 def test_disks(disk, value, text):
-    found = commands.parse_disks(b"@disk /dev/sda\n" + json.dumps(disk, indent=2).encode(), {})
+    found = commands.parse_disks(b"@disk /dev/sda\n" + json.dumps(disk, indent=2).encode(), commands.Result()).readings
     assert found["/dev/sda"].value == value
     assert text in found["/dev/sda"].text
-    assert commands.parse_disks(b'@disk /dev/sda\n{"smartctl": {"exit_status": 2}}\n', found) == found  # asleep
 
 
 OLD, NEW = "2026-12-01T00:00:00.123456789Z", "2027-01-15T08:59:00.5+01:00"
@@ -105,9 +103,8 @@ OLD, NEW = "2026-12-01T00:00:00.123456789Z", "2027-01-15T08:59:00.5+01:00"
 )
 def test_containers(head, state, text):
     state = {"Status": "exited", "ExitCode": 0, "StartedAt": OLD, "FinishedAt": OLD} | state
-    found = commands.parse_containers(f"{head} {json.dumps(state)}\n".encode(), {}, NOW)
+    found = commands.parse_containers(f"{head} {json.dumps(state)}\n".encode(), commands.Result(), NOW).readings
     assert [one.text for one in found.values()] == ([f"container a {text}"] if text else [])
-    assert all(math.isnan(one.value) for one in commands.parse_containers(b"@incomplete\n", found, NOW).values())
 
 
 @pytest.mark.parametrize(

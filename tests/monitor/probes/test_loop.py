@@ -15,7 +15,7 @@ import pytest
 
 from gridtui.model import Sample, Unsupported
 from gridtui.monitor.probes import COMMAND, Block, Decoder, Sampler, Tier, new_nonce, script
-from gridtui.monitor.probes.filesystems import FileSystem
+from gridtui.monitor.probes.filesystems import FileSystem, find_unmeasured
 from tests.programs import need
 from tests.waiting import until
 
@@ -311,6 +311,31 @@ def test_only_local_file_systems_that_cannot_hang_are_queried(tmp_path: Path) ->
     with node(change=mounts(tmp_path, *rows)) as here:
         found = here.ask(Tier.SLOW).parts["filesystems"]
     assert [Path(item.mount).name for item in found] == ["root", "auto2", "data", "nfsx"]
+
+
+@pytest.mark.parametrize("shell", SHELLS)
+def test_mounts_out_of_reach_are_named(shell: tuple[str, ...], tmp_path: Path) -> None:
+    (tmp_path / "home").mkdir(mode=0)
+    (tmp_path / "open").mkdir()
+    (tmp_path / "hosts").touch()
+    rows = [
+        ("8:1", "home/bound", "ext4"),  # measured at its other mount point
+        ("8:1", "open", "ext4"),
+        ("8:2", "home/my data", "xfs"),
+        ("0:50", "home/docker/overlay2/1/merged", "overlay"),
+        ("0:51", "home/docker/zfs/graph/1", "zfs"),
+        ("8:3", "home/key", "ext4"),  # files of a container's host
+        ("8:3", "hosts", "ext4"),
+        ("8:4", "covered", "ext4"),
+        ("0:52", "nfs", "nfs4"),
+        ("8:5", "nfs/scratch", "ext4"),
+    ]
+    table = mounts(tmp_path, *((device, str(tmp_path / name), kind) for device, name, kind in rows))
+    without_rights = ("setpriv", "--bounding-set=-all", "--inh-caps=-all") * (os.geteuid() == 0)
+    with node(*without_rights, *shell, "-c", LOOP, change=table) as here:
+        parts = here.ask(Tier.SLOW).parts
+    points = find_unmeasured(parts["queries"].mounts, parts["filesystems"])
+    assert [Path(point).name for point in points] == ["my data", "scratch"]
 
 
 def test_a_changed_mount_table_is_noticed(tmp_path: Path) -> None:

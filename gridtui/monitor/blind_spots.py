@@ -1,0 +1,74 @@
+"""Blind spots: what a rule should watch on a node, but cannot see. They raise no alert."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any
+
+from ..model import Unsupported, join_key
+from .health import CheckReport, Rules
+from .health.report import BlindSpot
+
+PLAYBOOK = "gridtui playbook run visibility -K -w "
+"""A fix that lacks only its nodes."""
+FIND_HANG = "look for a hanging device or mount in `sudo dmesg` on the node"
+_CHECK_SYSTEMD = "make `systemctl --failed` work for the login; it needs the service dbus"
+_PROBES = {
+    "filesystems": ("file systems", ("disk", "disk.inodes", "fs.readonly", "mounts.state")),
+    "faults": ("RAID and file system errors", ("raid.state", "fs.errors", "fs.readonly")),
+    "temperatures": ("temperatures", ("temp",)),
+    "gpus": ("GPUs", ("gpu.state", "gpu.temp")),
+    "units": ("failed units", ("units.failed",)),
+    "restarts": ("restarting services", ("units.restarts",)),
+    "oom": ("kills for memory", ("oom.kills",)),
+    "ids": ("intrusions", ("ids.age",)),
+    "queries": ("disks, containers and mounts", ("smart.state", "containers.failed", "mounts.state")),
+}
+"""What each probe watches, and for which rules."""
+
+
+def suggest_ignoring(rule: str, name: str) -> str:
+    return f"add `{json.dumps(join_key(rule, name), ensure_ascii=False)}: off` to gridtui_thresholds"
+
+
+def find_failed_probes(parts: Mapping[str, Any], failed: frozenset[str], rules: Rules) -> Iterator[BlindSpot]:
+    """`failed` is `Queries.failed`. A probe that has nothing to measure on this node hides nothing."""
+    for probe, (subject, names) in _PROBES.items():
+        why = part.why if isinstance(part := parts.get(probe), Unsupported) else ""
+        if why == "skipped" or probe in failed:
+            why, fix = "reading them hangs", FIND_HANG
+        elif why.startswith("systemctl"):
+            fix = _CHECK_SYSTEMD
+        elif probe == "gpus" and "nvidia-smi" in failed:
+            why, fix = "nvidia-smi is missing", "install the nvidia-smi of the node's driver"
+        elif why.startswith("malformed"):
+            fix = ""
+        else:
+            continue
+        if rule := next((name for name in names if rules.find(name, "")), None):
+            yield BlindSpot(rule, "", f"{subject} are not watched: {why}", fix or suggest_ignoring(rule, ""))
+
+
+def select_spots(spots: Iterable[BlindSpot], node: str, rules: Rules) -> tuple[BlindSpot, ...]:
+    """Leave out those whose rule is off, and complete the fixes."""
+    fix = PLAYBOOK + shlex.quote(node) if rules.sudo else "remove `posture.sudo = false` from the settings"
+    return tuple(
+        spot._replace(fix=fix) if spot.fix == PLAYBOOK else spot for spot in spots if rules.find(spot.rule, spot.object)
+    )
+
+
+def diagnose(report: CheckReport, fold: Callable[[Iterable[str]], str]) -> Iterator[tuple[bool, str, str]]:
+    """Yield the findings of `doctor`: whether all is well, a text and a fix."""
+    groups: dict[tuple[str, str], list[str]] = {}
+    for node in report.nodes:
+        for spot in node.blind_spots:
+            fix = PLAYBOOK if spot.fix.startswith(PLAYBOOK) else spot.fix
+            groups.setdefault((spot.text, fix), []).append(node.name)
+        if not node.up:
+            groups.setdefault(("not checked", "gridtui check"), []).append(node.name)
+    for (text, fix), names in groups.items():
+        yield False, f"{fold(names)}: {text}", fix + shlex.quote(fold(names)) * (fix == PLAYBOOK)
+    if not groups:
+        yield True, "none", ""

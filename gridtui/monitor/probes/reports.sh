@@ -1,0 +1,1 @@
+../../../playbooks/roles/visibility/files/reports.sh

@@ -1,0 +1,142 @@
+"""What a node hides, from one check to the next. The messages of smartctl are those of version 7.3."""
+
+import json
+import marshal
+from types import SimpleNamespace
+
+import pytest
+
+from gridtui.model import Node, Reach, Sample, Unsupported
+from gridtui.monitor import health
+from gridtui.monitor.commands import NodeCommands
+from gridtui.monitor.probes import filesystems, queries
+from gridtui.monitor.probes.devices import Devices
+from gridtui.monitor.probes.sampler import SampleMetrics, SampleParts
+from gridtui.settings import Settings
+from gridtui.tui.node.system_panels import format_blind_spots
+
+
+class Checks:
+    """Checks of a node whose query gives the reply that the test chooses."""
+
+    def __init__(self, needed="", thresholds=None):
+        node = Node("n1", "n1", thresholds=thresholds or {})
+        self.rules = health.rules_by_node([node], Settings())["n1"].undamped()
+        self.needed, self.stored, self.time, self.calls = needed, None, 1.8e9, []
+        self.state = health.HealthState.blank("n1", self.time)
+
+    async def run(self, reply="", after=3600, boot="1", mounts=b"", **slow):
+        """Return the blind spots and the problems. A reply of None is a failed query."""
+
+        async def answer(_, input, **options):
+            self.calls.append(input.splitlines()[-1].decode())
+            return SimpleNamespace(truncated=reply is None, stdout=f"@gridtui\n{reply}\n".encode())
+
+        self.time += after
+        parts = SampleParts(b"", None, 0, Devices(), {"queries": queries.parse(self.needed.encode(), mounts), **slow})
+        self.sample = sample = Sample("n1", self.time, boot, parts, SampleMetrics({"uptime": 1.0}, parts))
+        commands = NodeCommands(self.stored)
+        commands.extend(sample, self.rules)
+        for command in commands.take_due(sample, self.rules, direct=True):
+            await commands.run(command, SimpleNamespace(run=answer), sample, True)
+        commands.extend(sample, self.rules)
+        assert marshal.dumps(commands.to_json())
+        self.stored = json.loads(json.dumps(commands.to_json(), allow_nan=False))
+        observation = health.Observation(Reach(self.time), sample.metrics, parts, self.time)
+        self.state = health.evaluate(self.state, observation, self.rules)
+        return [spot.text for spot in parts["blind_spots"]], [reason.key for reason in self.state.verdict.reasons]
+
+
+def disk(kind="fixed", message="", name="/dev/sda", **status):
+    reply = {"smartctl": {"messages": [{"string": message}]}, "smart_status": status}
+    return f"@device {name} {kind}\n@disk {name}\n{json.dumps(reply)}"
+
+
+CLOSED = "Smartctl open device: /dev/sda failed: No such device"
+DENIED = "@device /dev/sda fixed\n@refused smartctl\n@denied smartctl"
+
+
+@pytest.mark.parametrize(
+    ("before", "reply", "why"),
+    [
+        ("", DENIED, "smartctl needs root"),
+        ("", "@device /dev/sda usb\n@missing smartctl", "smartctl is not installed"),
+        ("", DENIED.replace("fixed", "virtual"), None),
+        ("", disk("virtual"), None),
+        ("", disk(), "it reports no SMART data"),
+        ("", disk() + '\n@disk /dev/bus/0 megaraid,0\n{"smart_status": {"passed": true}}', None),
+        ("", "@disk /dev/sda", "no reply from smartctl"),
+        (disk(passed=False), disk(message="Device is in STANDBY mode, exit(2)"), None),
+        (disk(passed=False), disk(message=CLOSED), CLOSED),
+        (disk(passed=False), None, "the query failed"),
+        (disk("virtual", passed=True), disk("virtual", CLOSED), CLOSED),
+        (disk(passed=True), "", "it has disappeared"),
+        (disk(passed=True), disk(name="/dev/sdb", passed=True), None),
+        (disk("usb", passed=True), "", None),
+    ],
+)
+async def test_disks(before, reply, why):
+    checks = Checks("disks")
+    _, problems = await checks.run(before)
+    for after in (3600, 60, 3600):
+        spots, later = await checks.run(reply, after)
+        assert ([spot.partition("not watched: ")[2] for spot in spots], later) == ([why] if why else [], problems)
+    assert len(checks.calls) == 3
+
+
+async def test_a_refused_sudo_is_tried_again_when_sudoers_changes():
+    checks = Checks("disks\nstamp 1")
+    await checks.run(DENIED)
+    await checks.run(DENIED)
+    assert [line[0][0] for line in format_blind_spots(checks, 80)] == [
+        "disks are not watched: smartctl needs root",
+        "fix: gridtui playbook run visibility -K -w n1",
+    ]
+    checks.needed = "disks\nstamp 2"
+    assert await checks.run(disk(passed=False), after=1) == ([], ["smart.state:/dev/sda"])
+    assert ["refused=smartctl" in call for call in checks.calls] == [False, True, False]
+
+
+async def test_a_container_is_gone_only_if_its_own_list_is_complete():
+    checks, crash = Checks("containers"), '0 false =always {"Status": "exited", "ExitCode": 1}\n@complete\n'
+    assert len((await checks.run(f"@source podman\nown {crash}@source root-podman\nweb {crash}"))[1]) == 2
+    assert len((await checks.run(None))[1]) == 2
+    hidden = "@source podman\n@complete\n@source root-podman\n"
+    for reply, boot in (("@denied podman", "1"), ("@failed podman", "2"), ("", "2")):
+        spots, problems = await checks.run(hidden + reply, boot=boot)
+        assert (len(spots), problems) == (bool(reply), ["containers.failed:web"])
+    assert await checks.run(hidden + "@complete", boot="2") == ([], [])
+
+
+async def test_a_full_drive_that_turns_private_is_not_unplugged():
+    mounts = b"8:1 ext4 rw /\n8:2 ext4 rw /media/a\\040b"
+    parts = {"mounts": mounts, "filesystems": filesystems.parse(mounts, b"4096 9 9 9 9 9 /")}
+    checks, full = Checks(), ["disk:/media/a b"]
+    assert await checks.run("4096 9 0 0 9 9 /media/a b", **parts) == ([], full)
+    assert await checks.run("@denied stat", **parts) == (["/media/a b is not watched: the login cannot reach it"], full)
+
+
+@pytest.mark.parametrize(
+    ("needed", "observed", "rule"),
+    [
+        ("disks", {"reply": disk(message=CLOSED)}, "smart.state:/dev/sda"),
+        ("mounts", {"reply": "failed /nfs Permission denied"}, "mounts.state:/nfs"),
+        ("temperatures", {}, "temp"),
+        ("", {"temperatures": Unsupported("skipped"), "units": Unsupported("no systemd")}, "temp"),
+        ("", {"units": Unsupported("systemctl exited with status 1")}, "units.failed"),
+        ("", {"mounts": b"risky 8:1 ext4 rw /nfs/a"}, "disk:/nfs/a"),
+    ],
+)
+async def test_a_rule_that_is_off_has_no_blind_spot(needed, observed, rule):
+    spots, problems = await Checks(needed).run(**observed)
+    assert (len(spots), problems) == (1, [])
+    assert await Checks(needed, {rule: "off"}).run(**observed) == ([], [])
+
+
+async def test_the_memory_of_an_older_release_is_read():
+    checks = Checks("containers")
+    result = {"time": 1.8e9, "readings": {"web": [1, "crashed"]}, "values": {}, "problem": ""}
+    checks.stored = {"boot_id": "1", "refused": {"disks": 1.8e9}, "writable": ["/"], "oom": None, "kills": []}
+    checks.stored["results"] = {"containers": result, "disks": result | {"readings": None}}
+    await checks.run("@source root-docker\n@denied docker")
+    assert (checks.stored["writable"], list(checks.stored["results"]["containers"]["readings"])) == (["/"], ["web"])
