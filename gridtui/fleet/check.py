@@ -210,11 +210,6 @@ def conclude_check(
     if mutes.error:
         on_error(mutes.error)
     members, warnings = bind_policies(fleet.settings, inventory)
-    unwatched: dict[str, list[str]] = {}
-    for name, exam in exams.items():
-        for text in exam.sample.parts.get("unwatched", ()) if exam and exam.sample else ():
-            unwatched.setdefault(text, []).append(name)
-    warnings += [f"{inventories.fold(names)}: {text}" for text, names in unwatched.items()]
     if fleet.prometheus and any(other.checks for other in rules.values()):
         warnings.append("gridtui_checks do not run with Prometheus as the source")
     for text in warnings:
