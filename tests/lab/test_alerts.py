@@ -63,7 +63,7 @@ def test_units_containers_and_power(lab, program):
         shell(
             lab,
             "node1",
-            "systemctl stop loop; systemctl reset-failed second; echo 0 > /sys/class/hwmon/hwmon0/in0_lcrit_alarm",
+            "systemctl stop loop; systemctl reset-failed second loop\\*; echo 0 > /sys/class/hwmon/hwmon0/in0_lcrit_alarm",
         )()
 
     with faults.watch(program) as pager:
@@ -87,9 +87,9 @@ def test_a_failing_disk_needs_sudo_and_is_asked_rarely(lab, program):
     shell(lab, "node2", f"""{script}; echo '{{"smart_status": {{"passed": false}}}}' > /run/disk.json""")()
     try:
         refused = program.run(
-            "-c", program.inventory("posture.sudo = false\n" + disable_rules(), "own.toml"), "check", "-w", "node2"
+            "-c", program.inventory("posture.sudo = false\n" + disable_rules(), "own.toml"), "check", "--json"
         )
-        assert (refused.status, "1 blind spot" in refused.stdout) == (0, True)
+        assert (refused.status, "disks are not watched: smartctl needs root" in refused.stdout) == (0, True)
         assert "/dev/sda is failing" in program.run("check").stdout
         shell(lab, "node2", "rm /run/disk.json")()
         assert "CRITICAL  node2  /dev/sda is failing" in program.run("check").stdout
