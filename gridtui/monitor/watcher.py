@@ -97,7 +97,7 @@ class NodeWatcher(MonitoredNode):
         self._retry: asyncio.Event | None = None
         self._early_retry_at = 0.0
         self._commands = NodeCommands()
-        self._command_tasks: set[asyncio.Task[str]] = set()
+        self._command_tasks: set[asyncio.Task[None]] = set()
 
     @property
     def logins_pending(self) -> bool:
@@ -400,10 +400,10 @@ class NodeWatcher(MonitoredNode):
                 self._command_tasks.add(task)
                 task.add_done_callback(self._on_command_done)
 
-    def _on_command_done(self, task: asyncio.Task[str]) -> None:
+    def _on_command_done(self, task: asyncio.Task[None]) -> None:
         self._command_tasks.discard(task)
-        if not task.cancelled() and (problem := task.result()):
-            self._host.emit(MessageLogged(time.time(), self.node.name, problem))
+        if not task.cancelled():
+            task.result()
 
 
 class SshSource:

@@ -121,6 +121,20 @@ def _check_setup(context: CliContext) -> Iterator[SetupFinding]:
     if fleet is not None:
         yield from _check_engines(fleet)
         yield from run(_check_job_limits(fleet))
+        yield from _check_blind_spots(fleet)
+
+
+def _check_blind_spots(fleet: Fleet) -> Iterator[SetupFinding]:
+    from ...monitor.blind_spots import diagnose
+
+    if fleet.prometheus:
+        return
+    try:
+        findings = list(diagnose(run(fleet.check(keep=False, max_runtime=NODE_TIMEOUT)), fleet.fold))
+    except GridtuiError as error:
+        findings = [(False, f"not checked: {error}", "gridtui check")]
+    for ok, text, fix in findings:
+        yield SetupFinding("blind spots", ok, text, fix, needed=False)
 
 
 def _check_libraries() -> Iterator[SetupFinding]:
