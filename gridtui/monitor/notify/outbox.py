@@ -120,7 +120,6 @@ class Outbox:
             raise SettingsError(
                 "no notification service is configured", hint=f"add an Apprise URL to {self.settings.path}"
             )
-        services.require_apprise()
 
     def read(self) -> NotifyState:
         path = state_folder() / f"{NAME}.json"
