@@ -12,7 +12,6 @@ _MODULES = {
     "export": "prometheus_client",
     "kubernetes": "lightkube",
     "mcp": "mcp",
-    "notify": "apprise",
     "serve": "textual_serve",
 }
 

@@ -106,20 +106,20 @@ def test_items_may_have_any_line_end():
         (
             "pipx_metadata.json",
             {"url": "file:///src", "dir_info": {}},
-            "pipx install --force 'gridtui[mcp,notify] @ file:///src'",
+            "pipx install --force 'gridtui[mcp,serve] @ file:///src'",
         ),
         (
             "uv-receipt.toml",
             {"url": "https://h/g", "vcs_info": {"vcs": "git", "commit_id": "abc"}},
-            "uv tool install --force 'gridtui[mcp,notify] @ git+https://h/g@abc'",
+            "uv tool install --force 'gridtui[mcp,serve] @ git+https://h/g@abc'",
         ),
-        ("pyvenv.cfg", {}, "-m pip install 'gridtui[mcp,notify]'"),
+        ("pyvenv.cfg", {}, "-m pip install 'gridtui[mcp,serve]'"),
     ],
 )
 def test_a_missing_extra_names_the_command_for_this_installation(tmp_path, monkeypatch, marker, source, command):
     (tmp_path / marker).touch()
     monkeypatch.setattr(sys, "prefix", str(tmp_path))
-    monkeypatch.setattr(extras.util, "find_spec", lambda name: name == "apprise")
+    monkeypatch.setattr(extras.util, "find_spec", lambda name: name == "textual_serve")
     monkeypatch.setattr(
         metadata, "distribution", lambda name: SimpleNamespace(read_text=lambda file: json.dumps(source))
     )

@@ -7,7 +7,6 @@ import re
 from base64 import b64encode
 from dataclasses import dataclass, field
 from functools import lru_cache
-from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote, unquote_to_bytes, urlsplit
@@ -72,17 +71,9 @@ def _parse_line(line: str, path: Path, number: int) -> Service:
     return Service(url, tag, f"{tag or scheme} (line {number})")
 
 
-def require_apprise() -> None:
-    if find_spec("apprise") is None:
-        from ..._base.extras import describe_missing
-
-        raise SettingsError(describe_missing("notify"))
-
-
 @lru_cache(256)
 def load_plugin(service: Service) -> apprise.NotifyBase:
     """One object per service, because it keeps the pace that the service allows. Raises SettingsError."""
-    require_apprise()
     import apprise
 
     asset = apprise.AppriseAsset(service_timeout=0)  # its timeout would abandon a thread that may still deliver
