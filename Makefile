@@ -29,7 +29,7 @@ PEER_NEEDS := btop fping pdsh parallel-ssh parallel nmap ssh-audit
 BENCH_NEEDS := ssh ssh-keygen sshd rsync tc node_exporter prometheus debootstrap dockerd $(PEER_NEEDS)
 SCRIPTS := .ci/run tests/needs.sh tests/ansibles.sh tests/lab/lab tests/lab/kubernetes.sh tests/lab/kernel.sh gridtui/monitor/posture/scan.sh playbooks/roles/guard/files/guard
 # Run on nodes by whatever their /bin/sh is.
-NODE_SCRIPTS := gridtui/ops/logs/node.sh gridtui/monitor/shutdown.sh gridtui/monitor/probes/commands.sh $(wildcard gridtui/ops/files/*.sh) gridtui/playbooks/drift.sh gridtui/playbooks/losses.sh gridtui/push/precheck.sh $(wildcard gridtui/jobs/*.sh) gridtui/ops/network/power.sh gridtui/monitor/attestation/quote.sh $(wildcard playbooks/roles/*/files/*.sh) $(foreach room,runner sandbox functions engines engines/*,$(wildcard gridtui/jobs/$(room)/*.sh))
+NODE_SCRIPTS := gridtui/cli/service/key.sh gridtui/ops/logs/node.sh gridtui/monitor/shutdown.sh gridtui/monitor/probes/commands.sh $(wildcard gridtui/ops/files/*.sh) gridtui/playbooks/drift.sh gridtui/playbooks/losses.sh gridtui/push/precheck.sh $(wildcard gridtui/jobs/*.sh) gridtui/ops/network/power.sh gridtui/monitor/attestation/quote.sh $(wildcard playbooks/roles/*/files/*.sh) $(foreach room,runner sandbox functions engines engines/*,$(wildcard gridtui/jobs/$(room)/*.sh))
 
 .PHONY: demo test test-portable test-changed test-all lab-test coverage needs check lint types contracts playbooks scripts bench pictures venv upgrade clean
 .DELETE_ON_ERROR:

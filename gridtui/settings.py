@@ -518,6 +518,15 @@ def state_folder() -> Path:
     return _xdg("XDG_STATE_HOME", ".local/state")
 
 
+SERVICE_VARIABLE = "GRIDTUI_SERVICE"
+"""Set in what `cron --install` and `watch --install` write, to the kind of service."""
+
+
+def get_service_key() -> Path:
+    """Return the path of the services' dedicated SSH key. Not in the configuration directory, which people publish."""
+    return state_folder() / "service-key"
+
+
 def _xdg(variable: str, fallback: str) -> Path:
     # The XDG base directory specification requires ignoring relative paths.
     base = os.environ.get(variable, "")

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import os
+import shlex
 import subprocess
 import sys
 from collections.abc import Sequence
 from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING
+
+import click
 
 from .. import __version__
 from ..errors import SshError, UsageError
@@ -22,6 +25,24 @@ if TYPE_CHECKING:
 PATH = "/usr/bin:/bin"
 """Cron's default, see crontab(5)."""
 TIMEOUT = 10.0
+
+
+notify_option = click.option("--notify", "url", metavar="URL", help="With --install: send alerts to this Apprise URL.")
+
+
+def parse_notify_option(url: str | None, install: bool) -> str | None:
+    if url is None:
+        return None
+    if not install:
+        raise UsageError("--notify needs --install")
+    from ..monitor.notify.services import parse_url
+
+    return parse_url(url)
+
+
+def build_install_command(argv: Sequence[str], *words: str) -> str:
+    """Return the command that installs a service again from any directory. `argv` is the program with its global options."""
+    return shlex.join(["gridtui", *argv[(locate_program([*argv, *words]) or 0) + 1 :], *words, "--install"])
 
 
 def build_argv(context: CliContext, fleet: Fleet) -> list[str]:

@@ -1,7 +1,8 @@
 """The systemd units of `gridtui watch`, `cron --systemd` and `job dispatch`: build, install, remove and verify them.
 
 The first two are system units that run as the user who installs them. A user unit stops at logout, and gets its sandbox only where the
-kernel permits unprivileged user namespaces. The dispatcher's is a user unit without a sandbox, because jobs deliver files anywhere.
+kernel permits unprivileged user namespaces, so the monitor becomes one only without root.
+The dispatcher's is a user unit without a sandbox, because jobs deliver files anywhere.
 """
 
 from __future__ import annotations
@@ -14,13 +15,16 @@ import shlex
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
+from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ..errors import GridtuiError, SshError, UsageError
 from ..model import clean
+from ..settings import SERVICE_VARIABLE
 from . import exits, invocation, output
+from .service.trial import MAX_RUNTIME, Service, start_process
 
 if TYPE_CHECKING:
     from ..fleet import Fleet
@@ -31,7 +35,14 @@ MARK = "# Written by gridtui, which replaces this file. Make changes with `syste
 """The first line of every unit. A file without it is never changed."""
 MAX_EXPOSURE = 3.0
 """On the scale of `systemd-analyze security`, from 0 to 10."""
+CALENDARS = {
+    **{f"{minutes}m": f"*:0/{minutes}" for minutes in (1, 2, 5, 10, 15, 30)},
+    "1h": "hourly",
+    "1d": "07:00",
+}
+"""The intervals of `cron --every`, as in systemd.time(7)."""
 
+_USER_WATCH = "gridtui-watch.service"
 _WATCH = """\
 Type=notify
 ExecReload=/bin/sh -c "kill -HUP $$MAINPID"
@@ -55,17 +66,14 @@ KillMode=process
 TimeoutStopSec=30
 SuccessExitStatus=143
 """
-_JOBS_VARIABLES = ("GRIDTUI_CONFIG", "GRIDTUI_HOST_KEYS", "KUBECONFIG", "SLURM_CONF", "CONDOR_CONFIG")
+_JOBS_VARIABLES = ("KUBECONFIG", "SLURM_CONF", "CONDOR_CONFIG")
 """Without these, the unit could send jobs to another cluster than this shell does."""
 _OWN_MARKS = (MARK.encode(), b"# Template of the job dispatcher unit")
 """The second is that of earlier releases."""
 # No ProtectProc, ProcSubset, PrivateDevices or ProtectClock (which closes GPUs), because this machine can be a node.
 # No MemoryDenyWriteExecute, because a ProxyCommand can have a JIT compiler.
-_SANDBOX = """\
+_KERNEL_SANDBOX = """\
 NoNewPrivileges=yes
-ProtectSystem=strict
-ProtectHome=read-only
-PrivateTmp=yes
 PrivateMounts=yes
 ProtectControlGroups=yes
 ProtectHostname=yes
@@ -76,28 +84,51 @@ LockPersonality=yes
 RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK
 RestrictNamespaces=yes
 RestrictRealtime=yes
-RestrictSUIDSGID=yes
 SystemCallArchitectures=native
 SystemCallFilter=@system-service
-SystemCallFilter=~@privileged @resources
 SystemCallErrorNumber=EPERM
+"""
+_FILE_SANDBOX = """\
+ProtectSystem=strict
+ProtectHome=read-only
+PrivateTmp=yes
+RestrictSUIDSGID=yes
+SystemCallFilter=~@privileged @resources
 UMask=0077
 """
 
 
-def manage_watch_unit(context: CliContext, action: str) -> int:
-    """`install`, `remove` or `print` the unit of the background monitor."""
+def manage_watch_unit(context: CliContext, action: str, flags: Sequence[str] = (), url: str | None = None) -> int:
+    """`install`, `remove` or `print` the unit of the background monitor, which runs with `flags`."""
     name = _name_unit("watch", "service")
+    user = (_USER_WATCH, True) in list_installed()
     if action == "remove":
-        return _remove([name])
+        return _remove([_USER_WATCH if user else name], user)
     fleet = context.fleet()
-    service = _build_service(context, fleet, "background monitor", ["watch"], _WATCH)
-    units = {name: f"{service}\n[Install]\nWantedBy=multi-user.target\n"}
-    return _install(context, fleet, units) if action == "install" else _print(units)
+    if action == "install" and _is_booted() and os.geteuid() and not (user or os.path.lexists(FOLDER / name)):
+        output.note("trying sudo for a system unit; without it, you get a user unit")
+        try:
+            _require_root("")
+        except GridtuiError:
+            user = True
+    name, args = _USER_WATCH if user else name, ["watch", *flags]
+    service = _build_service(context, fleet, "background monitor", args, _WATCH, user)
+    units = {name: f"{service}\n[Install]\nWantedBy={'default' if user else 'multi-user'}.target\n"}
+    if action == "print":
+        return _print(units, user)
+    dropped = {"--jobs", "--export"}.intersection(_read_service(name, user)[0]).difference(flags)
+    status = _install(context, fleet, units, args, url, user)
+    if dropped:
+        output.warning(f"the service no longer has {' '.join(sorted(dropped))}; fix: add that to this command")
+    if user:
+        output.note("a user unit has no sandbox: it can change all your files")
+    elif "--jobs" in flags:
+        output.note("with --jobs, the sandbox does not protect your files, because jobs deliver results anywhere")
+    return status
 
 
-def manage_check_units(context: CliContext, action: str, calendar: str) -> int:
-    """`install`, `remove` or `print` a service for `check --changed` and its timer. `calendar` follows systemd.time(7)."""
+def manage_check_units(context: CliContext, action: str, every: str, url: str | None = None) -> int:
+    """`install`, `remove` or `print` a service for `check --changed` and its timer."""
     service, timer = _name_unit("check", "service"), _name_unit("check", "timer")
     if action == "remove":
         return _remove([timer, service])
@@ -105,9 +136,15 @@ def manage_check_units(context: CliContext, action: str, calendar: str) -> int:
     units = {
         service: _build_service(context, fleet, "health check", ["check", "--changed"], _CHECK),
         timer: f"{MARK}\n[Unit]\nDescription=gridtui health check\n\n"
-        f"[Timer]\nOnCalendar={calendar}\nAccuracySec=1s\n\n[Install]\nWantedBy=timers.target\n",
+        f"[Timer]\nOnCalendar={CALENDARS[every]}\nAccuracySec=1s\n\n[Install]\nWantedBy=timers.target\n",
     }
-    return _install(context, fleet, units) if action == "install" else _print(units)
+    return _install(context, fleet, units, _describe_timer(units[timer]), url) if action == "install" else _print(units)
+
+
+def _describe_timer(text: str) -> list[str]:
+    """Return the arguments with which gridtui writes this timer."""
+    every = [f"--every={name}" for name, calendar in CALENDARS.items() if f"={calendar}\n" in text and name != "1m"]
+    return ["cron", "--systemd", *every]
 
 
 def manage_jobs_unit(context: CliContext, action: str) -> int:
@@ -116,7 +153,7 @@ def manage_jobs_unit(context: CliContext, action: str) -> int:
     if action == "remove":
         return _remove([name], user=True)
     fleet = context.fleet(need_nodes=False)
-    names = list(_JOBS_VARIABLES)
+    names = ["GRIDTUI_CONFIG", "GRIDTUI_HOST_KEYS", *_JOBS_VARIABLES]
     if any(map(shutil.which, ("sbatch", "condor_submit"))) or os.environ.get("KUBECONFIG"):
         names.append("PATH")  # schedulers and credential plug-ins are often outside systemd's
     variables = {name: os.environ[name] for name in names if os.environ.get(name)}
@@ -131,9 +168,8 @@ def manage_jobs_unit(context: CliContext, action: str) -> int:
         return _print(units, user=True)
     fleet.require_writable()
     _require_own(name, user=True)
-    _write_and_start(fleet, units, user=True)
-    if not Path("/var/lib/systemd/linger", _name_user()).exists():
-        output.note("the unit stops when you log out; `loginctl enable-linger` keeps it running")
+    _write_and_start(units, user=True)
+    invocation.note_locked_keys(fleet, "the unit")
     return exits.OK
 
 
@@ -167,32 +203,45 @@ def _name_unit(purpose: str, kind: str) -> str:
     return f"gridtui-{purpose}-{_name_user()}.{kind}" if os.geteuid() else f"gridtui-{purpose}.{kind}"
 
 
-def _build_service(context: CliContext, fleet: Fleet, title: str, args: list[str], behaviour: str) -> str:
+def _build_service(
+    context: CliContext, fleet: Fleet, title: str, args: list[str], behaviour: str, user: bool = False
+) -> str:
     from ..settings import state_folder
 
     variables = {
         "HOME": str(Path.home()),
         "PATH": ":".join(dict.fromkeys(filter(os.path.isabs, os.get_exec_path()))),  # for ProxyCommand and Ansible
-        "ANSIBLE_LOCAL_TEMP": "/tmp",  # noqa: S108 - private to the unit; Ansible's default is in the read-only home
-        "GRIDTUI_MOUNTINFO": "/proc/1/mountinfo",  # the sandbox shows disks as read-only, and those are not checked
+        SERVICE_VARIABLE: args[0],
     }
     if config := os.environ.get("ANSIBLE_CONFIG"):
         variables["ANSIBLE_CONFIG"] = os.path.abspath(os.path.expanduser(config))
-    writable = [str(state_folder()), *(f"-{path}" for path in _find_known_hosts(fleet))]
-    lines = [
-        *_describe_process(context, fleet, args, variables),
-        f"User={_name_user()}",
-        f"ReadWritePaths={' '.join(map(_quote, writable))}",
-        # Root pings through a raw socket, and may use files in another user's home.
-        f"CapabilityBoundingSet={'' if os.geteuid() else 'CAP_NET_RAW CAP_DAC_READ_SEARCH'}",
-    ]
+    if jobs := "--jobs" in args:
+        variables |= {name: os.environ[name] for name in _JOBS_VARIABLES if os.environ.get(name)}
+        behaviour += "# Do not kill jobs that run on this machine.\nKillMode=process\n"
+    if user:
+        lines, sandbox = ["Environment=SSH_AUTH_SOCK="], ""  # a desktop's agent would pass the trial, and end at logout
+    else:
+        lines = [f"User={_name_user()}"]
+        variables["GRIDTUI_MOUNTINFO"] = "/proc/1/mountinfo"  # the sandbox shows disks as read-only
+        if jobs:  # those on this machine inherit the sandbox, and must be able to build their own
+            sandbox = "ProtectSystem=full\n" + _KERNEL_SANDBOX * (not any(node.local for node in fleet.nodes.values()))
+        else:
+            sandbox = _KERNEL_SANDBOX + _FILE_SANDBOX
+            variables["ANSIBLE_LOCAL_TEMP"] = "/tmp"  # noqa: S108 - private to the unit; the default is in the read-only home
+            writable = [str(state_folder()), *(f"-{path}" for path in _find_known_hosts(fleet))]
+            lines += [
+                f"ReadWritePaths={' '.join(map(_quote, writable))}",
+                # Root pings through a raw socket, and may use files in another user's home.
+                f"CapabilityBoundingSet={'' if os.geteuid() else 'CAP_NET_RAW CAP_DAC_READ_SEARCH'}",
+            ]
+    lines = _describe_process(context, fleet, args, variables) + lines
     if os.path.exists("ansible.cfg"):
         invocation.require_printable(os.getcwd(), "a systemd unit")
         lines.append(f"WorkingDirectory={os.getcwd().replace('%', '%%')}/")  # this setting takes no quotes
     return (
         f"{MARK}\n[Unit]\nDescription=gridtui {title}\nWants=network-online.target\n"
         "After=network-online.target remote-fs.target nss-user-lookup.target\nStartLimitIntervalSec=0\n\n"
-        f"[Service]\n{behaviour}" + "".join(f"{line}\n" for line in lines) + _SANDBOX
+        f"[Service]\n{behaviour}" + "".join(f"{line}\n" for line in lines) + sandbox
     )
 
 
@@ -221,37 +270,75 @@ def _print(units: dict[str, str], user: bool = False) -> int:
     return exits.OK
 
 
-def _install(context: CliContext, fleet: Fleet, units: dict[str, str]) -> int:
-    """Install system units, if their sandbox lets them work."""
+def _install(
+    context: CliContext, fleet: Fleet, units: dict[str, str], words: list[str], url: str | None, user: bool = False
+) -> int:
+    """Try the first unit, which is the service, and install all. `words` are the installing command and its options."""
     from .._base.store import ensure_state_dir
+    from .service.setup import prepare_service
 
     if not _is_booted():
         raise GridtuiError("cannot install a unit: systemd is not running", hint="use cron: gridtui cron --install")
     for name in units:
-        _require_own(name)
-    for word in [*invocation.build_argv(context, fleet), str(ensure_state_dir())]:
+        _require_own(name, user)
+    argv, (name, text) = invocation.build_argv(context, fleet), next(iter(units.items()))
+    for word in [*argv, str(ensure_state_dir())] if _FILE_SANDBOX in text else ():
         if os.path.isabs(word) and os.path.realpath(word).startswith(("/tmp/", "/var/tmp/")):  # noqa: S108
             raise UsageError(f"cannot use {word}: the unit has its own temporary directories", hint="move it")
-    _require_root("print the unit, and ask an administrator to install it; or use cron: gridtui cron --install")
+    if user:
+        hint = "log in directly, not with su; or use cron: gridtui cron --install"
+        _run(["systemctl", "--user", "daemon-reload"], hint=hint, user=True)
+    else:
+        _require_root("print the unit, and ask an administrator to install it; or use cron: gridtui cron --install")
     for path in _find_known_hosts(fleet):
         with contextlib.suppress(OSError):  # only an existing file can be made writable
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             os.close(os.open(path, os.O_CREAT | os.O_RDONLY, 0o600))
-    _write_and_start(fleet, units)
-    return exits.OK
+
+    def start(args: list[str]) -> str:
+        return _run_copy(name, text, _describe_process(context, fleet, args, {})[0], user)
+
+    service = Service(name, invocation.build_install_command(argv, *words), start, "--jobs" in words)
+    status = prepare_service(fleet, service, url)
+    _write_and_start(units, user)
+    return status
 
 
-def _write_and_start(fleet: Fleet, units: dict[str, str], user: bool = False) -> None:
-    """Write the units, then enable and start the last one."""
+def _run_copy(name: str, text: str, command: str, user: bool) -> str:
+    """Run another `ExecStart=` line in a copy of a service, with its sandbox and overrides. Return why that failed, or ''."""
+    folder, systemctl = _get_folder(user), ["systemctl", *["--user"] * user]
+    path = folder / f"gridtui-trial-{os.getpid()}.service"
+    files = sorted(map(str, (folder / f"{name}.d").glob("*.conf")))
+    overrides = [_run(["cat", file], user=user) for file in files]
+    once = (
+        "[Unit]\nCollectMode=inactive-or-failed\n[Service]\nType=oneshot\nRestart=no\nWatchdogSec=0\n"
+        f"SuccessExitStatus=\nTimeoutStartSec={MAX_RUNTIME}\nExecStart=\n{command}\n"
+    )
+    try:
+        _write(path, "\n".join([text, *overrides, once]), user, 0o600)  # an override may hold a secret
+        _run([*systemctl, "daemon-reload"], user=user)
+        _run([*systemctl, "start", path.name], hint=f"see `journalctl {'--user ' * user}-u {path.name}`", user=user)
+    except GridtuiError as error:
+        return str(error)
+    finally:
+        _run(["rm", "-f", "--", str(path)], user=user)
+    return ""
+
+
+def _write(path: Path, text: str, user: bool, mode: int = 0o644) -> None:
     from .._base.store import files
 
+    if user:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        files.write(path, text, mode)
+    else:
+        _run(["install", "-m", f"{mode:o}", "/dev/stdin", str(path)], text)
+
+
+def _write_and_start(units: dict[str, str], user: bool = False) -> None:
+    """Write the units, then enable and start the last one."""
     for name, text in units.items():
-        path = _get_folder(user) / name
-        if user:
-            path.parent.mkdir(parents=True, exist_ok=True)
-            files.write(path, text, 0o644)
-        else:
-            _run(["install", "-m", "644", "/dev/stdin", str(path)], text)
+        _write(path := _get_folder(user) / name, text, user)
         output.note(f"wrote {path}")
     *_, last = units
     log = f"{'sudo ' if os.geteuid() and not user else ''}journalctl {'--user ' * user}-u {next(iter(units))}"
@@ -259,7 +346,12 @@ def _write_and_start(fleet: Fleet, units: dict[str, str], user: bool = False) ->
     for args in (["daemon-reload"], ["enable", last], ["restart", last]):
         _run(["systemctl", *["--user"] * user, *args], hint=hint, user=user)
     output.note(f"started {last} for the user {_name_user()}; log: {log}")
-    invocation.note_locked_keys(fleet, "the unit")
+    if user and not _lingers():
+        output.note("the unit stops when you log out; `loginctl enable-linger` keeps it running")
+
+
+def _lingers() -> bool:
+    return Path("/var/lib/systemd/linger", _name_user()).exists()
 
 
 def _remove(names: Sequence[str], user: bool = False) -> int:
@@ -313,7 +405,7 @@ def _require_root(hint: str) -> None:
         raise GridtuiError(f"a system unit needs root: {error.message}", hint=hint) from None
 
 
-def _run(argv: list[str], text: str = "", hint: str = "", user: bool = False) -> None:
+def _run(argv: list[str], text: str = "", hint: str = "", user: bool = False) -> str:
     """Run a command as root, through sudo if needed, or as the `user`. No time limit: sudo may prompt, and systemctl has its own."""
     if os.geteuid() and not user:
         argv = ["sudo", *([] if sys.stdin.isatty() else ["-n"]), *argv]
@@ -324,6 +416,7 @@ def _run(argv: list[str], text: str = "", hint: str = "", user: bool = False) ->
     if done.returncode:
         reason = done.stderr.decode("utf-8", "replace").strip().partition("\n")[0].rstrip(".")
         raise GridtuiError(f"`{shlex.join(argv)}` failed: {clean(reason, 300)}", hint=hint)
+    return os.fsdecode(done.stdout)
 
 
 def _query(*argv: str) -> str:
@@ -335,34 +428,63 @@ def _query(*argv: str) -> str:
     return os.fsdecode(done.stdout).strip()
 
 
-def diagnose_units() -> Iterator[tuple[bool, str, str]]:
-    """Yield (ok, text, fix) for each of the user's units that is installed. Overrides from `systemctl edit` count."""
-    for purpose, kind, fix in (
-        ("watch", "service", "gridtui watch --install"),
-        ("check", "timer", "gridtui cron --systemd --install"),
-    ):
-        unit, service = _name_unit(purpose, kind), _name_unit(purpose, "service")
-        if _is_booted() and any(os.path.lexists(FOLDER / name) for name in (unit, service)):
-            yield _diagnose_unit(unit, service, fix)
+def list_installed() -> list[tuple[str, bool]]:
+    """Return the services of the monitor and the timer that exist, each with whether it is a user unit."""
+    units = (_name_unit("watch", "service"), False), (_USER_WATCH, True), (_name_unit("check", "service"), False)
+    return [(name, user) for name, user in units if os.path.lexists(_get_folder(user) / name)]
 
 
-def _diagnose_unit(unit: str, service: str, reinstall: str) -> tuple[bool, str, str]:
-    systemctl = "sudo systemctl" if os.geteuid() else "systemctl"
-    log = f"{'sudo ' if os.geteuid() else ''}journalctl -e -u {service}"
-    commands = re.findall(r"^ExecStart=(.*)", _query("systemctl", "cat", service), re.MULTILINE)
-    argv = []
-    with contextlib.suppress(ValueError, IndexError):
-        program, *args = shlex.split(commands[-1].replace("%%", "%"))
-        argv = [program, *(word.replace("$$", "$") for word in args)]
+def _read_service(name: str, user: bool) -> tuple[list[str], dict[str, str], str]:
+    """Return the command, variables and directory of an installed service. Overrides from `systemctl edit` count."""
+    argv, variables, directory = [], dict[str, str](), "/"
+    for line in _query("systemctl", *["--user"] * user, "cat", name).replace("%%", "%").splitlines():
+        key, _, value = line.partition("=")
+        with contextlib.suppress(ValueError):
+            if key == "ExecStart":
+                program, *args = shlex.split(value)
+                argv = [program, *(word.replace("$$", "$") for word in args)]
+            elif key == "Environment":
+                variables |= dict(word.split("=", 1) for word in shlex.split(value))
+            elif key == "WorkingDirectory":
+                directory = value
+    return argv, variables, directory
+
+
+def diagnose_units() -> list[tuple[bool, str, str, Service]]:
+    """Return (ok, text, fix, service) for each of the user's services. A trial of these has no sandbox, which would need root."""
+    return [_diagnose_service(name, user) for name, user in list_installed() if _is_booted()]
+
+
+def _diagnose_service(name: str, user: bool) -> tuple[bool, str, str, Service]:
+    argv, variables, directory = _read_service(name, user)
+    program = list(takewhile(lambda word: word not in ("check", "watch"), argv))
+    unit, words = name, argv[len(program) :] or ["watch"]
+    if name == _name_unit("check", "service"):
+        unit = _name_unit("check", "timer")
+        words = _describe_timer(_query("systemctl", "cat", unit))
+    install = invocation.build_install_command(program, *words)
+    service = Service(
+        name, install, lambda args: start_process(program + args, variables, directory), "--jobs" in words
+    )
+    return *_diagnose_unit(unit, name, argv, invocation.build_install_command([], *words), user), service
+
+
+def _diagnose_unit(unit: str, service: str, argv: list[str], reinstall: str, user: bool) -> tuple[bool, str, str]:
+    sudo, scope = "sudo " * bool(os.geteuid() and not user), ["--user"] * user
+    systemctl, log = f"{sudo}systemctl{' --user' * user}", f"{sudo}journalctl{' --user' * user} -e -u {service}"
     if fault := invocation.diagnose(argv, "systemd"):
         return False, f"{service}: {fault}", reinstall
-    enabled, active = (_query("systemctl", question, unit) for question in ("is-enabled", "is-active"))
+    enabled, active = (_query("systemctl", *scope, question, unit) for question in ("is-enabled", "is-active"))
     if enabled != "enabled" or active == "inactive":
         return False, f"{unit} is {enabled or 'missing'} and {active}", f"{systemctl} enable --now {unit}"
     if active not in ("active", "reloading"):
         return False, f"{unit} is not running: {active}", log
-    if _query("systemctl", "is-failed", service) == "failed":
+    if _query("systemctl", *scope, "is-failed", service) == "failed":
         return False, f"the last run of {service} failed", log
+    if user and not _lingers():
+        return False, f"{unit} stops when you log out", "loginctl enable-linger"
+    if user or "--jobs" in argv:
+        return True, f"{unit} is active and calls this gridtui; no sandbox protects your files", ""
     match = re.search(r"Overall exposure level for \S+ ([\d.]+)", _query("systemd-analyze", "security", service))
     if match and float(match[1]) >= MAX_EXPOSURE:
         text = f"{service} has exposure {match[1]}, which should be below {MAX_EXPOSURE:g}"

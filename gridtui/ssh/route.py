@@ -15,7 +15,7 @@ from pathlib import Path
 
 from ..errors import ResolveError
 from ..model import Node, clean
-from ..settings import SshSettings
+from ..settings import SERVICE_VARIABLE, SshSettings, get_service_key
 from . import config as ssh_config
 from .config import PORT, Options, home, local_user
 
@@ -186,6 +186,14 @@ def build_jump_node(spec: str, before: tuple[str, ...], after: Node) -> Node:
     )
 
 
+def list_service_keys(options: Options) -> list[Path]:
+    """Return the keys to add in a service that has a dedicated one. Naming it turns the default keys off, so they are named too."""
+    if not os.environ.get(SERVICE_VARIABLE) or not os.path.exists(key := get_service_key()):
+        return []
+    defaults = () if "identityfile" in options else tuple(f"~/.ssh/{name}" for name in DEFAULT_KEYS)
+    return [*filter(os.path.exists, _split_paths(None, defaults)), key]
+
+
 def _build_route(node: Node, settings: SshSettings, options: Options) -> Route:
     def one(keyword: str, default: str = "") -> str:
         value = options.get(keyword, (default,))[0]
@@ -220,6 +228,7 @@ def _build_route(node: Node, settings: SshSettings, options: Options) -> Route:
         user_files = (Path(settings.known_hosts).expanduser(),)
     timeout, alive = int(one("connecttimeout", "0")), int(one("serveraliveinterval", "0"))
     rekey = one("rekeylimit", "0 0").split()
+    identities = (*paths("identityfile"), *list_service_keys(options))
     return Route(
         name=node.name,
         endpoint=Endpoint(host, port, user, jump=bool(jumps or command)),
@@ -231,7 +240,7 @@ def _build_route(node: Node, settings: SshSettings, options: Options) -> Route:
         pins=user_files[0] if user_files else None,
         accept_new=settings.host_keys == "accept-new" and checking not in ("yes", "true"),
         hash_names=one("hashknownhosts") == "yes",
-        identities=tuple(paths("identityfile")) if "identityfile" in options else None,
+        identities=identities if identities or "identityfile" in options else None,
         certificates=tuple(paths("certificatefile")),
         identities_only=one("identitiesonly") == "yes",
         agent=_agent(options.get("identityagent", ("SSH_AUTH_SOCK",))[0], tokens),

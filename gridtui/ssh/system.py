@@ -17,7 +17,7 @@ from ..settings import SshSettings
 from . import config as ssh_config
 from . import shared
 from .config import Options, quote_path
-from .route import DEFAULT_KEYS, USER_KNOWN_HOSTS, RouteCache, build_jump_node
+from .route import DEFAULT_KEYS, USER_KNOWN_HOSTS, RouteCache, build_jump_node, list_service_keys
 
 ALIVE = 5
 """Keepalive interval in seconds."""
@@ -141,6 +141,7 @@ def _add_overrides(
     ]
     argv += ssh_config.inventory_args(node)
     argv += [part for name, value in list_home_options(config) for part in ("-o", f"{name}={value}")]
+    argv += [part for path in list_service_keys(config) for part in ("-o", f"IdentityFile={quote_path(path)}")]
     if "connecttimeout" not in config:
         argv += ["-o", f"ConnectTimeout={math.ceil(settings.connect_timeout)}"]
     return argv
@@ -154,7 +155,7 @@ def _jump_options(node: Node, settings: SshSettings, chain: tuple[str, ...]) -> 
     has_own_trust = (
         settings.known_hosts or settings.host_keys == "accept-new" or "userknownhostsfile" in node.ssh_options
     )
-    if not (has_own_trust or ssh_config.has_other_home() or shared.list_for([node], settings)):
+    if not (has_own_trust or list_service_keys({}) or ssh_config.has_other_home() or shared.list_for([node], settings)):
         return []
     via = build_jump_node(hops[-1], hops[:-1], node)
     if via.name in chain:

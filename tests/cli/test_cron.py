@@ -10,7 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from gridtui._base import store
+
 from ..program import Program
+from ..receivers import HttpReceiver
+from ..thresholds import CALM, disable_rules
 
 LOCAL = "all:\n  hosts:\n    here: {ansible_connection: local}\n"
 OTHERS = b"# m h dom mon dow\nMAILTO=me\n\n0 4 * * * backup  \n#* * * * * old # gridtui cron\n\xff\r\n"
@@ -126,6 +130,47 @@ def test_a_key_with_a_passphrase_is_noted(program: Program, crontab: Path) -> No
         assert ("no key without a passphrase was found for web[1-3]" in done.stderr) is noted, done
 
 
+def test_a_url_is_stored_once_and_only_if_it_works(program: Program, crontab: Path) -> None:
+    path = program.settings("").with_name("notify.conf")
+    for url in ("", "s3cret", "unknown://s3cret", "json://localhost\njson://s3cret"):
+        done = program.run("cron", "--install", "--notify", url)
+        assert done.status == 2 and "s3cret" not in done.stderr and not crontab.exists()
+    path.write_text("# mine")
+    with HttpReceiver() as receiver:
+        for answer, status, added in ((404, 1, ""), *[(200, 0, f"\n{receiver.url}\n")] * 2):
+            receiver.status = answer
+            done = program.run("cron", "--install", "--notify", receiver.url)
+            assert (done.status, path.read_text()) == (status, f"# mine{added}"), done
+            assert "s3cret" not in done.stdout + done.stderr + crontab.read_text()
+    assert receiver.titles == ["gridtui test"] * 2
+    assert path.stat().st_mode & 0o777 == 0o600
+    assert not list(program.state.rglob("*.json")), "a trial stores no health and no alert"
+
+
+@pytest.mark.parametrize("broken", ["inventory", "settings"])
+def test_a_check_that_cannot_start_notifies_once(program: Program, broken: str) -> None:
+    def check_twice() -> list[str]:
+        for _ in range(2):
+            program.run("-i", files["inventory"], "check", "--changed")
+        return [title.partition(" on ")[0] for title in receiver.titles]
+
+    files = {
+        "inventory": program.inventory(LOCAL),
+        "settings": program.settings(f'[notify]\nfile = "~/urls"\n{disable_rules(CALM)}'),
+    }
+    with HttpReceiver() as receiver:
+        (program.home / "urls").write_text(receiver.url)
+        assert check_twice() == []
+        [lock] = program.state.rglob("check-*.lock")
+        with store.lock(lock.stem, lock.parent):
+            assert check_twice() == [], "the previous run is still working"
+        valid = files[broken].read_text()
+        files[broken].write_text("all: [")
+        assert check_twice() == ["CRITICAL gridtui check"]
+        files[broken].write_text(valid)
+        assert check_twice() == ["CRITICAL gridtui check", "RESOLVED gridtui check"]
+
+
 def doctor(program: Program) -> list[tuple[bool, str, str]]:
     findings = program.run("doctor", "--json").json["findings"]
     return [(found["ok"], found["text"], found["mend"]) for found in findings if found["name"] == "cron"]
@@ -135,6 +180,11 @@ def test_doctor_tries_the_lines_that_call_gridtui(program: Program, crontab: Pat
     assert doctor(program) == []
     inventory = program.inventory(LOCAL)
     program.run("-i", inventory, "cron", "--install")
+    crontab.write_text('MAILTO=""\n' + crontab.read_text())
+    assert doctor(program) == [
+        (False, "the alerts of cron reach nobody", f"gridtui -i {inventory} cron --install --notify URL")
+    ]
+    program.settings("").with_name("notify.conf").write_text("json://localhost:1")
     [(ok, _, _)] = doctor(program)
     assert ok
     inventory.unlink()

@@ -11,7 +11,8 @@ import pytest
 
 from gridtui.cli import units
 from gridtui.cli.base import CliContext
-from gridtui.cli.commands.cron import CALENDARS, SCHEDULES
+from gridtui.cli.commands.cron import SCHEDULES
+from gridtui.cli.units import CALENDARS
 
 from ..program import Program
 
@@ -38,7 +39,7 @@ def test_units_are_valid_and_hardened(
     monkeypatch.setattr(os, "geteuid", lambda: uid)
     monkeypatch.setattr(units, "_name_user", lambda: "grid" if uid else "root")
     units.manage_watch_unit(context, "print")
-    units.manage_check_units(context, "print", CALENDARS["5m"])
+    units.manage_check_units(context, "print", "5m")
     files = []
     for text, name in re.findall(r"(?s)(.+?)# End of \S+/(\S+)\n", capsys.readouterr().out):
         files.append(tmp_path / name)

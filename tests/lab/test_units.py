@@ -14,6 +14,7 @@ import pytest
 from tests.waiting import until
 
 from ..thresholds import CALM, disable_rules
+from .controller import RECEIVER
 from .lab import Lab
 from .test_job_unit import NEEDED, NODE, _install
 
@@ -35,18 +36,6 @@ APPRISE = (
     "requests_oauthlib",
     "urllib3",
 )
-RECEIVER = """
-import http.server
-
-class Handler(http.server.BaseHTTPRequestHandler):
-    def do_POST(self):
-        with open("/tmp/messages", "ab") as file:
-            file.write(self.rfile.read(int(self.headers["Content-Length"])) + b"\\n")
-        self.send_response(200)
-        self.end_headers()
-
-http.server.HTTPServer(("", 8099), Handler).serve_forever()
-"""
 
 
 @dataclass
@@ -97,6 +86,7 @@ def account(controller: Lab, request: pytest.FixtureRequest) -> Account:
     remote = {"ansible_host": controller.node("node2").address, "ansible_user": "grid"}
     inventory = {"all": {"hosts": {"here": {"ansible_connection": "local"}, "node2": remote}}}
     account.shell(f"echo {quote(json.dumps(inventory))} > inventory.yaml")
+    account.shell("umask 077; mkdir gridtui; echo json://localhost:8099 > gridtui/notify.conf")
     return account
 
 
@@ -187,8 +177,8 @@ def test_the_monitor_notifies_from_its_sandbox(account: Account) -> None:
     lab.run(NODE, ["systemd-run", "-q", "--collect", "-u", "receiver", "python3", "-c", RECEIVER])
     try:
         account.save_settings(disable_rules(CALM))
-        account.shell("umask 077; echo json://localhost:8099 > gridtui/notify.conf; gridtui watch --install")
-        until(lambda: bool(account.shell("cat ~/.ssh/known_hosts", check=False)), "no connection", timeout=60)
+        account.shell("gridtui watch --install")
+        until(lambda: account.shell("gridtui check", check=False).startswith("OK"), "no connection", timeout=60)
         lab.stop("node2")
         until(lambda: bool(list_titles()), "no alert", timeout=60)
         lab.start("node2")

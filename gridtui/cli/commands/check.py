@@ -14,7 +14,7 @@ import click
 
 from ..._base import platform
 from ...errors import LockedError, SettingsError, StateError
-from ...model import State
+from ...model import State, clean
 from .. import output
 from ..base import CliContext, Duration, run, selection_options, subcommand
 
@@ -93,10 +93,10 @@ def command(context: CliContext, **values: Any) -> int:
     a row agree, so one lost packet sends no mail.
     """
     options = CheckOptions(**values)
-    outbox = open_outbox(context, options)
-    if outbox:
-        start_heartbeat(outbox, output.warning)
+    outbox = report = None
     try:
+        if outbox := open_outbox(context, options):
+            start_heartbeat(outbox, output.warning)
         fleet, report = _check(context, options)
         named = fleet.inventory.sources if context.sources or os.environ.get("GRIDTUI_INVENTORY") else ()
         text = render_report(report, options, context, fleet, named, output.coloured())
@@ -106,12 +106,19 @@ def command(context: CliContext, **values: Any) -> int:
             store.write(options.file, text.encode(), mode=0o644)
         elif text:
             output.data(text)
-    except Exception:
+    except Exception as failure:
+        if options.damped and report is None:
+            from ..service.startup import StartupAlert
+
+            StartupAlert(context, output.warning).announce("check", failure)
         for error in outbox.ping("failure") if outbox else ():
             output.warning(error)
         raise
     if outbox:
+        from ..service.startup import StartupAlert
+
         output.flush()
+        StartupAlert(context, output.warning).resolve(outbox.settings)
         notify_report(outbox, fleet, report, options, output.warning)
     return int(report.state)
 
@@ -132,9 +139,14 @@ def _check(context: CliContext, options: CheckOptions) -> tuple[Fleet, CheckRepo
         done += 1
         output.progress(f"{done} nodes checked")
 
+    def on_notice(node: str, text: str) -> None:
+        output.progress("")
+        output.note(clean(f"{node}: {text}" if node else text))
+
     def on_error(error: StateError) -> None:
         output.warning(f"{error}; continuing without stored state")
 
+    fleet.note = on_notice
     report = run(
         fleet.check(
             options.where,

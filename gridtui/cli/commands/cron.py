@@ -8,14 +8,20 @@ import shlex
 import shutil
 import subprocess
 from collections.abc import Iterator
-from typing import Any
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from ...errors import GridtuiError, UsageError
 from ...model import amounts, clean
+from ...settings import SERVICE_VARIABLE, get_service_key
 from .. import exits, invocation, output
 from ..base import CliContext, subcommand
+
+if TYPE_CHECKING:
+    from ..service.trial import Service
 
 MARK = "# gridtui cron"
 """Shell comment that identifies the managed line."""
@@ -25,12 +31,9 @@ SCHEDULES = {
     "1h": "0 * * * *",
     "1d": "0 7 * * *",
 }
-CALENDARS = {
-    **{f"{minutes}m": f"*:0/{minutes}" for minutes in (1, 2, 5, 10, 15, 30)},
-    "1h": "hourly",
-    "1d": "07:00",
-}
-"""The same schedules for systemd."""
+NO_DAEMON = "no cron daemon was found running", "sudo service cron start"
+_CHECK = "check --changed"
+_SCHEDULE = r"\s*(?:@\w+|[^\s#]\S*(?:\s+\S+){4})\s+"
 
 
 class _CronInterval(click.ParamType):  # type: ignore[type-arg]  # as in `cli.amounts`
@@ -60,37 +63,102 @@ class _CronInterval(click.ParamType):  # type: ignore[type-arg]  # as in `cli.am
     help=f"Set the check interval: {', '.join(SCHEDULES)}.",
 )
 @click.option("--systemd", is_flag=True, help="Use a systemd service and timer instead of the crontab.")
-@click.option("--install", is_flag=True, help="Add the line to your crontab, or replace the one added before.")
-@click.option("--remove", is_flag=True, help="Remove the line from your crontab.")
-def command(context: CliContext, every: str, systemd: bool, install: bool, remove: bool) -> int:
+@click.option("--install", is_flag=True, help="Put the line into your crontab, and test its logins and alerts.")
+@invocation.notify_option
+@click.option("--remove", is_flag=True, help="Remove the line from your crontab, and its key from the nodes.")
+def command(context: CliContext, every: str, systemd: bool, install: bool, url: str | None, remove: bool) -> int:
     """Print the crontab line that runs `gridtui check --changed` with the current inventory, settings and state directory.
 
-    Cron mails the output: nodes whose state changed. Other lines of the crontab are never changed.
+    At a terminal, --install asks where alerts go, and offers a dedicated key if cron cannot log in.
+    Other lines of the crontab are never changed.
 
     With --systemd, the output goes to the journal. Installing and removing the units needs root or sudo.
     """
     if install and remove:
         raise UsageError("cannot combine --install and --remove")
+    url = invocation.parse_notify_option(url, install)
     if systemd:
         from ..units import manage_check_units
 
-        return manage_check_units(context, "install" if install else "remove" if remove else "print", CALENDARS[every])
+        status = manage_check_units(context, "install" if install else "remove" if remove else "print", every, url)
+        return release_key(context) if remove else status
     if remove:
         _update_crontab("")
-        return exits.OK
+        return release_key(context)
     fleet = context.fleet()
-    variables = [f"{name}={quote(value)}" for name, value in invocation.inherited_variables().items()]
-    argv = [*invocation.build_argv(context, fleet), "check", "--changed"]
-    line = " ".join([SCHEDULES[every], *variables, *map(quote, argv), MARK])
-    if install:
-        _update_crontab(line)
-        for other, _ in check_lines(read_crontab()):
-            if not is_managed(other):
-                output.warning(f"your crontab also calls gridtui in `{other}`; fix: crontab -e")
+    variables = {SERVICE_VARIABLE: "cron"} | invocation.inherited_variables()
+    assignments = [f"{name}={quote(value)}" for name, value in variables.items()]
+    line = " ".join([SCHEDULES[every], *assignments, *map(quote, invocation.build_argv(context, fleet)), _CHECK, MARK])
+    if not install:
+        output.data(line)
+        invocation.note_locked_keys(fleet, "cron")
+        output.note("to add this line, and test its logins and alerts, use --install")
+        return exits.OK
+    from ..service.setup import prepare_service
+
+    service = find_service(replace_line(read_crontab(), line))
+    assert service
+    status = prepare_service(fleet, service, url)
+    _update_crontab(line)
+    for other, _ in check_lines(read_crontab()):
+        if not is_managed(other):
+            output.warning(f"your crontab also calls gridtui in `{other}`; fix: crontab -e")
+    if is_daemon_missing():
+        output.warning("; fix: ".join(NO_DAEMON))
     output.data(line)
-    if not shutil.which("sendmail", path="/usr/sbin:/usr/lib:/usr/bin"):
-        output.note("note: no sendmail found: cron discards the output; fix: install a mail server, such as postfix")
-    invocation.note_locked_keys(fleet, "cron")
+    return status
+
+
+def find_service(crontab: str) -> Service | None:
+    """Describe the managed line, with the environment that crontab(5) gives it."""
+    from ..service.trial import Service, start_process
+
+    variables = {"PATH": invocation.PATH, "SHELL": "/bin/sh"}
+    for line in crontab.split("\n"):
+        if match := re.match(r"\s*(\w+)\s*=\s*(.*?)\s*$", line):
+            variables[match[1]] = match[2].strip("\"'")
+        elif is_managed(line) and (match := re.match(rf"{_SCHEDULE}(.+) {_CHECK}", line)):
+            break
+    else:
+        return None
+    program = match[1].replace(r"\%", "%")
+    every = [f"--every={name}" for name, text in SCHEDULES.items() if line.startswith(text) and name != "1m"]
+    try:
+        install = invocation.build_install_command(shlex.split(program), "cron", *every)
+    except ValueError:
+        return None  # the user has wrapped the command in another one
+
+    def start(args: list[str]) -> str:
+        return start_process([variables["SHELL"], "-c", f"{program} {shlex.join(args)}"], variables, str(Path.home()))
+
+    mails = variables.get("MAILTO") != "" and bool(shutil.which("sendmail", path="/usr/sbin:/usr/lib:/usr/bin"))
+    return Service("cron", install, start, mails=mails)
+
+
+def is_daemon_missing() -> bool:
+    """Whether root's processes are visible and cron is not among them, as in WSL and containers."""
+    for path in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            if b"cron" in (path / "comm").read_bytes():
+                return False
+    return os.access("/proc/1/comm", os.R_OK)
+
+
+def release_key(context: CliContext) -> int:
+    """Remove the dedicated key, unless another service is installed."""
+    if get_service_key().exists():
+        from ..service.key import remove_key
+        from ..units import list_installed
+
+        users = [unit for unit, _ in list_installed()]
+        if shutil.which("crontab") and any(
+            map(is_managed, _run_crontab("-l").stdout.decode(errors="replace").split("\n"))
+        ):
+            users.append("cron")
+        if users:
+            output.note(f"the dedicated key stays, for {' and '.join(users)}")
+        else:
+            remove_key(context)
     return exits.OK
 
 
@@ -151,7 +219,7 @@ def check_lines(crontab: str) -> Iterator[tuple[str, str]]:
     for line in crontab.splitlines():
         if match := re.match(r"\s*PATH\s*=\s*(.*?)\s*$", line):
             path = match[1].strip("\"'")
-        elif match := re.match(r"\s*(?:@\w+|[^\s#]\S*(?:\s+\S+){4})\s+(.+)", line):
+        elif match := re.match(f"{_SCHEDULE}(.+)", line):
             command = re.split(r"(?<!\\)%", match[1])[0].replace(r"\%", "%")
             lexer = shlex.shlex(command, posix=True, punctuation_chars=True)
             lexer.whitespace_split = True

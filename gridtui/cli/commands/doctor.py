@@ -14,6 +14,8 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import click
+
 from ..._base import libraries
 from ...errors import GridtuiError, SshError
 from ...model import clean
@@ -26,6 +28,7 @@ if TYPE_CHECKING:
     from ...monitor.prometheus.reader import PrometheusReader
     from ...settings import Settings
     from ...ssh.route import Route
+    from ..service.trial import Service
 
 NODE_TIMEOUT = 60.0
 DESCRIPTORS_PER_NODE = 2
@@ -50,11 +53,17 @@ class SetupFinding:
 
 @subcommand("doctor")
 @as_json
-def command(context: CliContext, as_json: bool) -> int:
+@click.option("--trial", type=click.Path(exists=True, path_type=Path), hidden=True, allow_from_autoenv=False)
+def command(context: CliContext, as_json: bool, trial: Path | None) -> int:
     """Check this machine's setup and the nodes' job limits, and print a fix for each problem.
 
     Exits with 1 if a requirement is missing. Problems that affect only some features are marked `note`.
     """
+    if trial:
+        from ..service.trial import answer_trial
+
+        answer_trial(context, trial)
+        return exits.OK
     findings = list(_check_setup(context))
     missing = any(not finding.ok and finding.needed for finding in findings)
     if as_json:
@@ -346,14 +355,28 @@ def _check_cron() -> Iterator[SetupFinding]:
     from . import cron
 
     try:
-        calls = list(cron.check_lines(cron.read_crontab()))
+        calls = list(cron.check_lines(crontab := cron.read_crontab()))
     except GridtuiError:
         return
     for line, fault in calls:
         fix = (
             "gridtui cron --install" if cron.is_managed(line) else "crontab -e, with the line printed by: gridtui cron"
         )
-        yield SetupFinding("cron", not fault, fault or "the crontab calls this gridtui", fix)
+        finding = SetupFinding("cron", not fault, fault or "the crontab calls this gridtui", fix)
+        yield from _try_service(finding, cron.find_service(crontab) if cron.is_managed(line) else None)
+    if calls and cron.is_daemon_missing():
+        yield SetupFinding("cron daemon", False, *cron.NO_DAEMON, needed=False)  # systemd-cron needs none
+
+
+def _try_service(finding: SetupFinding, service: Service | None) -> list[SetupFinding]:
+    """Replace the finding about a correctly installed service if that cannot log in, or alerts nobody."""
+    from ..service.trial import run_trial
+
+    try:
+        problems = list(run_trial(service).list_problems(service)) if service and finding.ok else []
+    except GridtuiError as error:
+        problems = [(f"not tested: {error.message}", error.hint)]
+    return [SetupFinding(finding.name, False, clean(text), fix) for text, fix in problems] or [finding]
 
 
 def _check_integrations(settings: Settings | None) -> Iterator[SetupFinding]:
@@ -361,8 +384,8 @@ def _check_integrations(settings: Settings | None) -> Iterator[SetupFinding]:
     from ...monitor import notify
     from .. import definitions, units
 
-    for ok, text, fix in units.diagnose_units():
-        yield SetupFinding("systemd", ok, clean(text), fix)
+    for ok, text, fix, service in units.diagnose_units():
+        yield from _try_service(SetupFinding("systemd", ok, clean(text), fix), service)
     for kind, ok, text, fix in definitions.diagnose_definitions():
         yield SetupFinding(kind, ok, clean(text), clean(fix))
     for ok, text, fix in notify.diagnose(settings) if settings else ():

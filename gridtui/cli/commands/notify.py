@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 import click
 
 from ...errors import UsageError
-from ...model import State
 from .. import exits, output
 from ..base import CliContext, as_json, format_timestamp, run, subcommand
 
@@ -41,13 +40,11 @@ def command(context: CliContext, test: bool, dry_run: bool, retry: bool, as_json
 
 
 def _send_tests(outbox: Outbox) -> int:
-    import socket
+    from ...monitor.notify.services import send_test
 
-    from ...monitor.notify.services import send
-
-    status, body = exits.OK, f"This is a test from gridtui on {socket.gethostname()}."
+    status = exits.OK
     for service in outbox.services:
-        error = send(service, "gridtui test", body, State.OK, outbox.settings.timeout)
+        error = send_test(service, outbox.settings.timeout)
         output.data(f"{service.label}: {error or 'sent'}")
         status = exits.FAILED if error else status
     return status

@@ -7,6 +7,7 @@ import signal
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -14,7 +15,7 @@ import click
 
 from ...errors import GridtuiError, UsageError
 from ...model import clean
-from .. import exits, output
+from .. import exits, invocation, output
 from ..base import CliContext, run, subcommand
 
 if TYPE_CHECKING:
@@ -25,15 +26,27 @@ if TYPE_CHECKING:
 
 SETTINGS_INTERVAL = 2.0
 """Seconds between reads of the settings."""
-_MAY_DIFFER = ("GRIDTUI_INVENTORY", "GRIDTUI_CONFIG", "GRIDTUI_READ_ONLY", "GRIDTUI_MOUNTINFO", "ANSIBLE_LOCAL_TEMP")
+_MAY_DIFFER = (
+    "GRIDTUI_INVENTORY",
+    "GRIDTUI_CONFIG",
+    "GRIDTUI_READ_ONLY",
+    "GRIDTUI_MOUNTINFO",
+    "GRIDTUI_SERVICE",
+    "ANSIBLE_LOCAL_TEMP",
+)
 """Variables that are compared by their effect, have none on a check, or adapt the monitor to its systemd unit."""
 
 
 @subcommand("watch")
-@click.option("--install", is_flag=True, help="Install and start it as a systemd service.")
-@click.option("--remove", is_flag=True, help="Stop and remove the service.")
+@click.option("--jobs", is_flag=True, help="Also dispatch jobs, like `job dispatch`.")
+@click.option("--export", is_flag=True, help="Also serve metrics for Prometheus, like `export`.")
+@click.option("--install", is_flag=True, help="Install it as a systemd service, and test its logins and alerts.")
+@invocation.notify_option
+@click.option("--remove", is_flag=True, help="Stop and remove the service, and its key.")
 @click.option("--print-unit", is_flag=True, help="Print the service instead of installing it.")
-def command(context: CliContext, install: bool, remove: bool, print_unit: bool) -> int:
+def command(
+    context: CliContext, jobs: bool, export: bool, install: bool, url: str | None, remove: bool, print_unit: bool
+) -> int:
     """Monitor all nodes until stopped: record their history and send notifications.
 
     While it runs, `check` and the dashboard use its connections. It follows changes to the inventory and settings. Without a terminal,
@@ -42,19 +55,32 @@ def command(context: CliContext, install: bool, remove: bool, print_unit: bool) 
     actions = [name for name, chosen in (("install", install), ("remove", remove), ("print", print_unit)) if chosen]
     if len(actions) > 1:
         raise UsageError("cannot combine --install, --remove and --print-unit")
+    url = invocation.parse_notify_option(url, install)
     if actions:
         from ..units import manage_watch_unit
+        from .cron import release_key
 
-        return manage_watch_unit(context, actions[0])
+        if install:
+            _require_roles(context, jobs, export)
+        status = manage_watch_unit(context, actions[0], ["--jobs"] * jobs + ["--export"] * export, url)
+        return release_key(context) if remove else status
     from ..prompts import passphrase_prompt
+    from ..service.startup import StartupAlert
 
     os.environ.pop("GRIDTUI_CONFIG", None)  # `context` has it, and it must not apply to clients
-    fleet = _open_fleet(context, passphrase_prompt())
+    alert = StartupAlert(context, _log)
+    try:
+        _require_roles(context, jobs, export)
+        fleet = _open_fleet(context, passphrase_prompt())
+    except Exception as error:
+        alert.announce("watch", error)
+        raise
+    alert.resolve(fleet.settings.notify)
     context.warn_of_network_state()
     root = click.get_current_context().find_root().command
     assert isinstance(root, click.Group)
     try:
-        run(_watch(context, fleet, root))
+        run(_watch(context, fleet, root, jobs, export))
     except KeyboardInterrupt:
         return exits.INTERRUPTED
     except SystemExit as stop:
@@ -63,12 +89,21 @@ def command(context: CliContext, install: bool, remove: bool, print_unit: bool) 
     return exits.OK
 
 
+def _require_roles(context: CliContext, jobs: bool, export: bool) -> None:
+    if jobs:
+        context.settings().guard.allow_changes()
+    if export and not find_spec("prometheus_client"):
+        from ..._base.extras import describe_missing
+
+        raise GridtuiError(describe_missing("export"))
+
+
 def _log(text: str) -> None:
     with suppress(OSError):  # monitoring matters more than its log
         output.note(clean(text))
 
 
-async def _watch(context: CliContext, fleet: Fleet, root: click.Group) -> None:
+async def _watch(context: CliContext, fleet: Fleet, root: click.Group, jobs: bool, export: bool) -> None:
     import asyncio
 
     from ...servers.watch.server import WatchServer
@@ -82,7 +117,7 @@ async def _watch(context: CliContext, fleet: Fleet, root: click.Group) -> None:
         fleet.notifies = True
         successor = asyncio.create_task(_await_successor(context, fleet, hangup))
         try:
-            await WatchServer(fleet, partial(_answer_check, root), _log).run(successor)
+            await WatchServer(fleet, partial(_answer_check, root), _log, jobs=jobs, export=export).run(successor)
         finally:
             successor.cancel()
         fleet = successor.result()
@@ -137,6 +172,7 @@ async def _answer_check(root: click.Group, server: WatchServer, request: Any, re
     from ...monitor import health
     from ...servers.watch.checks import CheckDeclined
     from ...settings import describe_monitoring
+    from ..service.startup import StartupAlert
     from . import check
 
     args, directory, environ, terminal = request
@@ -171,6 +207,7 @@ async def _answer_check(root: click.Group, server: WatchServer, request: Any, re
     await reply((int(report.state), text, list(map(clean, warnings)), str(cwd / options.file) if options.file else ""))
     if outbox:
         await asyncio.to_thread(check.start_heartbeat, outbox, server.log)
+        await asyncio.to_thread(StartupAlert(context, server.log, environ).resolve, outbox.settings)
         await asyncio.to_thread(check.notify_report, outbox, fleet, report, options, server.log)
 
 
@@ -191,7 +228,7 @@ def _parse_check(root: click.Group, args: list[str]) -> tuple[CliContext, Any]:
 
     if not {"-h", "--help", "--version"}.isdisjoint(args):
         raise CheckDeclined
-    context = CliContext()
+    context = CliContext(arguments=list(args))
     try:
         outer = root.make_context("gridtui", list(args), obj=context)
         name, *rest = root.make_parser(outer).parse_args(list(args))[1] or [""]

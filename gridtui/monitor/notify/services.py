@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import re
 from base64 import b64encode
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote, unquote_to_bytes, urlsplit
 
-from ...errors import SettingsError
+from ..._base.store import files
+from ...errors import SettingsError, UsageError
 from ...model import State, clean
 from ...settings import NotifySettings, decode_text
 
@@ -71,6 +74,33 @@ def _parse_line(line: str, path: Path, number: int) -> Service:
     return Service(url, tag, f"{tag or scheme} (line {number})")
 
 
+def parse_url(text: str) -> str:
+    """Return the Apprise URL that a user has entered. Raises UsageError, which does not repeat it."""
+    with suppress(SettingsError):
+        if text.strip().isprintable() and not (service := _parse_line(text.strip(), Path(), 1)).tag:
+            load_plugin(service)
+            return service.url
+    raise UsageError(
+        "invalid notification URL", hint="use an Apprise URL, such as ntfys://TOPIC, or jsons://HOST/PATH for a webhook"
+    )
+
+
+def add_service(settings: NotifySettings, url: str, undo: ExitStack) -> Service | None:
+    """Append a URL to the file, unless it is there. `undo` takes it back. Raises SettingsError or StateError."""
+    path, text = settings.path, ""
+    with files.translate_errors(path, "be written"):
+        if not path.exists():
+            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            undo.callback(path.unlink, missing_ok=True)
+        elif any(service.url == url and not service.tag for service in read_services(settings)):
+            return None
+        else:
+            text = decode_text(before := path.read_bytes(), str(path))
+            undo.callback(files.write, path, before, path.stat().st_mode & 0o777)
+    files.write(path, "\n".join([*text.splitlines(), url, ""]))
+    return read_services(settings)[-1]
+
+
 @lru_cache(256)
 def load_plugin(service: Service) -> apprise.NotifyBase:
     """One object per service, because it keeps the pace that the service allows. Raises SettingsError."""
@@ -99,6 +129,10 @@ def send(service: Service, title: str, body: str, state: State, timeout: float) 
         title = ""
     with apprise.Apprise(plugin).notify(body, title, _TYPES[state], body_format="text") as result:
         return "" if result else _redact(next((entry.message for entry in result.logs()), "not accepted"), service)
+
+
+def send_test(service: Service, timeout: float) -> str:
+    return send(service, "gridtui test", f"This is a test from gridtui on {os.uname().nodename}.", State.OK, timeout)
 
 
 def ping(service: Service) -> str:

@@ -1,0 +1,88 @@
+"""node1 as a user's computer: gridtui, cron without a mail server, a key that only an agent can use, and a web server for alerts."""
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+from shlex import quote
+
+import pytest
+from ptyprocess import PtyProcessUnicode
+
+from ..thresholds import disable_rules
+from . import image
+from .docker import ENV
+
+IMAGES = {12: image.Recipe(name="controller", base=image.NODE, packages=("cron",), setup="")}
+SAME_PYTHON = pytest.mark.skipif(
+    (sys.base_prefix, *sys.version_info[:2]) != ("/usr", 3, 11), reason="the node's Python cannot run this environment"
+)
+URL = "json://localhost:8099/secret-topic"
+RECEIVER = """
+import http.server
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        with open("/tmp/messages", "ab") as file:
+            file.write(self.rfile.read(int(self.headers["Content-Length"])) + b"\\n")
+        self.send_response(200)
+        self.end_headers()
+
+http.server.HTTPServer(("", 8099), Handler).serve_forever()
+"""
+_SESSION = f"cd; export PATH={quote(sys.prefix)}/bin:$PATH LANG=C.UTF-8 SSH_AUTH_SOCK=~/agent XDG_RUNTIME_DIR=/run/user/$(id -u)\n"
+
+
+class Controller:
+    """The user is `grid`, who has no sudo."""
+
+    def __init__(self, lab):
+        self.lab, self.container = lab, lab.node("node1").container
+        folders = [sys.prefix, *(Path(__file__).parents[2] / name for name in ("gridtui", "playbooks"))]
+        copy = f'tar -cP "$@" | docker exec -i {self.container} tar -xP'
+        subprocess.run(["sh", "-c", copy, "sh", *folders], env=ENV, check=True)
+        self.root(
+            f"chmod a+x /root; touch /tmp/messages; systemd-run -q -p StandardError=null python3 -c {quote(RECEIVER)}"
+        )
+        self.shell(
+            "ssh-agent -a ~/agent; mkdir -p .ssh .config/gridtui; ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519\n"
+            "ssh-add; ssh-keygen -p -N passphrase -f .ssh/id_ed25519"
+        )
+        self.write(".config/gridtui/config.toml", disable_rules())
+
+    def root(self, script, node="node1"):
+        return self.lab.run(node, ["sh", "-ec", script]).stdout
+
+    def shell(self, script, status=0):
+        """Run a script without a terminal, and return both streams."""
+        argv = ["runuser", "-u", "grid", "--", "sh", "-ec", f"exec 2>&1; {_SESSION}{script}"]
+        done = self.lab.run("node1", argv, check=False, timeout=300)
+        assert done.returncode == status, done.stdout
+        return done.stdout
+
+    def write(self, path, text):
+        self.shell(f"printf %s {quote(text)} > {path}")
+
+    def authorize(self, node, user):
+        script = f"cd; mkdir -p .ssh; printf %s {quote(self.shell('ssh-add -L'))} >> .ssh/authorized_keys"
+        self.lab.run(node, ["runuser", "-u", user, "--", "sh", "-ec", script])
+
+    def read_messages(self):
+        return self.root("cat /tmp/messages")
+
+    def type(self, script, consent="y", status=0):
+        """Run a script in a terminal, and answer its questions."""
+        answers = {r"(?i)password[^\n]*: $": image.ADMIN_PASSWORD, r"\[y/N\]:? $": consent, r"URL \(.*\): $": URL}
+        argv = ["docker", "exec", "-it", "-u", "grid", self.container, "sh", "-ec", _SESSION + script]
+        terminal, text = PtyProcessUnicode.spawn(argv, env=ENV, dimensions=(50, 200)), ""
+        try:
+            while True:
+                text += terminal.read()
+                for question, answer in answers.items():
+                    if re.search(question, text[-200:]):
+                        terminal.write(f"{answer}\n")
+        except EOFError:
+            assert terminal.wait() == status, text
+        finally:
+            terminal.close()
+        return re.sub(r"\x1b\[[0-9;?]*\w", "", text).replace("\r\n", "\n")
