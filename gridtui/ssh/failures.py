@@ -187,6 +187,7 @@ def mask_encrypted(error: SshError, node: Node) -> SshError:
     values += node.ssh_options.values() if "ssh_options" in node.encrypted else ()
     if not (words := [re.escape(str(value)) for value in values if value and value != node.name]):
         return error
+    words.append(r"\|1\|\S+")  # a hashed address is easy to guess
     pattern = re.compile(rf"(?<!\w)(?:{'|'.join(sorted(words, key=len, reverse=True))})(?!\w)", re.IGNORECASE)
 
     def hide(text: str) -> str:

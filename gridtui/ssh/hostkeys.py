@@ -111,6 +111,7 @@ class KnownHosts:
     patterns: list[KnownHostEntry] = field(default_factory=list)
     hashed: list[_HashedEntry] = field(default_factory=list)
     asked: set[str] = field(default_factory=set)
+    lacks_newline: bool = False
 
     def find(self, name: str) -> list[KnownHostEntry]:
         """Entries for `host` or `[host]:port`, in lower case."""
@@ -130,7 +131,7 @@ class KnownHosts:
 
 def parse(text: str, file: Path) -> KnownHosts:
     """Index the text of a known_hosts file, skipping invalid lines as ssh does."""
-    known = KnownHosts(file)
+    known = KnownHosts(file, lacks_newline=text[-1:] not in ("", "\n"))
     for number, raw in enumerate(text.split("\n"), 1):
         line = raw.strip()
         if not line or line[0] == "#":
@@ -224,6 +225,7 @@ class HostKeyVerifier:
         *,
         pins: Path | None = None,
         accept_new: bool = False,
+        always_strict: bool = False,
         hash_names: bool = False,
     ) -> None:
         self.name = known_hosts_name(host, port)
@@ -234,7 +236,12 @@ class HostKeyVerifier:
         self.proposed: list[str] = []
         """The algorithms proposed to the server, if known."""
         self._host = host.lower()
-        self._pins, self._accept_new, self._hash_names = pins, accept_new, hash_names
+        self._pins, self._accept_new, self._hash_names = (
+            None if pins == Path(os.devnull) else pins,
+            accept_new,
+            hash_names,
+        )
+        self._always_strict = always_strict
         self._certified: asyncssh.SSHKey | None = None
         """The key of a valid host certificate."""
         self._signer: asyncssh.SSHKey | None = None
@@ -309,10 +316,11 @@ class HostKeyVerifier:
         elif self._accept_new and self._pins is not None:
             return self._pin(presented, fingerprint)
         else:
+            accept = ", or set ssh.host_keys to accept-new" if self._pins and not self._always_strict else ""
             self.error = HostKeyUnknown(
                 f"the {_key_type(presented)} host key {fingerprint} of {self.name} is not in known_hosts",
                 fingerprint=fingerprint,
-                hint=f"{self._add_hint(presented)}, or set ssh.host_keys to accept-new",
+                hint=self._add_hint(presented) + accept,
             )
         return False
 
@@ -357,7 +365,7 @@ class HostKeyVerifier:
         return None
 
     def _mismatch_error(self, presented: asyncssh.SSHKey, fingerprint: str) -> HostKeyError:
-        """The error for a key that differs from the known ones. Its hint never removes a key that may be right."""
+        """The error for a key that differs from the known ones. Only a changed key makes the others suspect."""
         same = [entry for entry in self._keys if entry.key and entry.key.algorithm == presented.algorithm]
         entry = (same or self._keys)[0]
         assert entry.key is not None
@@ -365,13 +373,10 @@ class HostKeyVerifier:
         more = len(self._keys) - 1
         known += f" and {more} more)" if more else ")"
         if same:
-            remove = f"ssh-keygen -f {shlex.quote(str(entry.file))} -R '{self.name}'"
-            if len(same) < len(self._keys):  # -R would remove the others too
-                remove = f"sed -i {entry.line}d {shlex.quote(str(entry.file))}"
             return HostKeyChanged(
                 f"ALARM: the host key of {self.name} has CHANGED: received {_key_type(presented)} {fingerprint}, expected {known}",
                 fingerprint=fingerprint,
-                hint=f"find out why first: a reinstalled node, or a man-in-the-middle attack; only then run `{remove}`",
+                hint=f"find out why first: a reinstalled node, or a man-in-the-middle attack; to trust the key, {self._add_hint(presented, replace=True)}",
             )
         asked = {_plain(name) for name in self.proposed}
         if asked and asked.isdisjoint(name for item in self._keys for name in _signature_algorithms(item)):
@@ -387,15 +392,35 @@ class HostKeyVerifier:
             hint=f"find out why first: a new key type, a reinstalled node, or a man-in-the-middle attack; to trust the key, {self._add_hint(presented)}",
         )
 
-    def _add_hint(self, presented: asyncssh.SSHKey) -> str:
-        """How to verify a key and add it."""
-        kind = _key_type(presented).lower()
-        host, _, port = self.name.rpartition(":") if self.name.startswith("[") else (self.name, "", "")
-        scan = f"ssh-keyscan -t {kind} " + (f"-p {port} {host.strip('[]')}" if port else host)
-        return (
-            f"compare it with `ssh-keygen -lf /etc/ssh/ssh_host_{kind}_key.pub` on the node's console, "
-            f"then add it with `{scan} >> {self._pins or '~/.ssh/known_hosts'}`"
-        )
+    def _add_hint(self, presented: asyncssh.SSHKey, replace: bool = False) -> str:
+        """How to verify a key and add it. Not with ssh-keyscan, which knows no jump hosts or aliases, and may get another key."""
+        if self._pins is None:
+            return "name a file for host keys with ssh.known_hosts in the settings: UserKnownHostsFile stores none"
+        commands = self._list_removals() if replace else []
+        target = shlex.quote(str(self._pins))
+        if (known := read(self._pins)) is None:
+            commands.append(shlex.join(["mkdir", "-p", "-m", "700", str(self._pins.parent)]))
+        elif known.lacks_newline:
+            commands.append(f"echo >> {target}")
+        # With a random salt, every check would report a new text.
+        salt = hashlib.sha256(presented.public_data).digest()[:20]
+        line = _format_line(hash_name(self.name, salt) if self._hash_names else self.name, presented)
+        commands.append(f"echo {shlex.quote(line)} >> {target}")
+        show = f"ssh-keygen -lf /etc/ssh/ssh_host_{_key_type(presented).lower()}_key.pub"
+        # For several nodes, `check` prints only one message, but all that their hints have between backticks.
+        return f"compare `{presented.get_fingerprint()}` with `{show}` on the node's console, then run `{'; '.join(commands)}`"
+
+    def _list_removals(self) -> list[str]:
+        """The commands that remove the known keys, except from files where a pattern also covers other hosts."""
+        shared = {entry.file for entry in self._keys if re.search(r"[*?]", entry.names)}
+        # ssh-keygen replaces the file, so it would break a link.
+        files = dict.fromkeys(entry.file.resolve() for entry in self._keys if entry.file not in shared)
+        return [
+            shlex.join(
+                [*["sudo"] * (not os.access(file.parent, os.W_OK)), "ssh-keygen", "-f", str(file), "-R", self.name]
+            )
+            for file in files
+        ]
 
     def _pin(self, presented: asyncssh.SSHKey, fingerprint: str) -> bool:
         assert self._pins is not None
@@ -423,6 +448,10 @@ def _key_type(key: asyncssh.SSHKey) -> str:
     """The key type as ssh prints it: `ED25519`, `RSA`, `ECDSA`, `DSA`."""
     name = re.sub(r"^(sk-)?(ssh-)?", r"\1", clean(key.algorithm, 60))
     return re.split("[-@]", name)[0].upper().replace("DSS", "DSA")
+
+
+def _format_line(name: str, key: asyncssh.SSHKey) -> str:
+    return " ".join([name, *key.export_public_key("openssh").decode().split()[:2]])
 
 
 def _signature_algorithms(entry: KnownHostEntry) -> list[str]:
@@ -460,8 +489,7 @@ def pin(file: Path, name: str, key: asyncssh.SSHKey, *, hash_names: bool = False
                     f"ALARM: another host key of {name} was pinned meanwhile ({known[0].place})",
                     fingerprint=key.get_fingerprint(),
                 )
-            public = key.export_public_key("openssh").decode().split()
-            line = f"{hash_name(name) if hash_names else name} {public[0]} {public[1]}\n"
+            line = _format_line(hash_name(name) if hash_names else name, key) + "\n"
             if data and not data.endswith(b"\n"):
                 line = "\n" + line
             payload = line.encode()

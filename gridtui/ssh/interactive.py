@@ -114,7 +114,14 @@ class InteractiveLogins:
         if denial.key_accepted:
             text = f"{route.where} accepted the key, and asks for a second factor"
             return InteractiveLoginError(text, hint=master, evidence=denial.evidence)
+        if denial.offered:
+            copy = shlex.join(system.copy_id_argv(node, self._settings, denial.offered))
+            denial.hint = denial.hint.replace(
+                "authorized_keys on the node", f"authorized_keys on the node with `{copy}`"
+            )
         hint = f"{denial.hint}; to log in by hand, {master}" if "publickey" in denial.methods else master
+        if denial.has_fix and not denial.offered:
+            hint = denial.hint  # the same for all nodes, so it is printed once
         return InteractiveLoginError(denial.message, hint=hint, evidence=denial.evidence)
 
     async def _start(

@@ -146,6 +146,7 @@ AGENT_TIMEOUT = 20.0
 
 PASSPHRASE_ATTEMPTS = 3
 
+_EXPOSED = "ignored because other users can read it"
 HARDWARE_KEY = "a hardware key: add it to an agent with ssh-add"
 
 
@@ -158,6 +159,8 @@ class KeyOffer:
     """Display names: `~/.ssh/id_ed25519`, `agent: work laptop`."""
     skipped: list[str] = field(default_factory=list)
     """Skipped keys, with reasons."""
+    fixes: list[str] = field(default_factory=list)
+    """Commands that make skipped keys usable."""
     locked: list[Path] = field(default_factory=list)
     """Encrypted files whose key the server accepts, and which therefore justify a passphrase prompt."""
     unread: list[Path] = field(default_factory=list)
@@ -358,6 +361,10 @@ class Keyring:
             if file.public and file.problem in ("", "no such file"):
                 reason = "only the public key, and not in the agent"
             offer.skipped.append(f"{path} ({reason})")
+            if file.problem == _EXPOSED:
+                offer.fixes.append(f"chmod 600 {shlex.quote(str(path))}")
+            elif file.encrypted:
+                offer.fixes += [*['eval "$(ssh-agent)"'] * (not offer.agent), f"ssh-add {shlex.quote(str(path))}"]
 
     def _certified(
         self,
@@ -413,7 +420,7 @@ class Keyring:
             file.problem = "too large for a key"
             return file
         if exposed and b"PRIVATE KEY" in data:  # authfile.c, sshkey_perm_ok
-            file.problem = f"ignored because other users can read it; fix: chmod 600 {shlex.quote(str(path))}"
+            file.problem = _EXPOSED
         elif file.public is None or b"PRIVATE KEY" in data:
             try:
                 file.private = asyncssh.import_private_key(data)

@@ -53,6 +53,10 @@ class KeysInsufficient(LoginError):
 
     methods: Sequence[str] = ()
     """What the server offered last."""
+    offered: Sequence[str] = ()
+    """The names of the keys."""
+    has_fix = False
+    """Whether the hint has a command that makes a key usable."""
     key_accepted = False
     has_token = False
 
@@ -206,6 +210,7 @@ async def _login(
         route.known_hosts,
         pins=route.pins,
         accept_new=route.accept_new,
+        always_strict=route.always_strict,
         hash_names=route.hash_names,
     )
     client = LoginClient(trust, offer, route.algorithms.get("pubkeyacceptedalgorithms"))
@@ -223,7 +228,7 @@ async def _login(
             await proxy.close()
         if not isinstance(error, Exception):
             raise
-        raise _build_error(error, client, route, offer.names, offer.skipped, login_timeout, detail) from error
+        raise _build_error(error, client, route, offer, login_timeout, detail) from error
     patches.release_login_data(connection)
     return LoginResult(connection, client, time.monotonic() - begun, proxy)
 
@@ -352,8 +357,7 @@ def _build_error(
     error: Exception,
     client: LoginClient,
     route: Route,
-    offered: list[str],
-    skipped: list[str],
+    offer: KeyOffer,
     timeout: float,
     detail: str,
 ) -> SshError:
@@ -376,6 +380,7 @@ def _build_error(
         if route.proxy_command and stage is LoginStage.BANNER and failures.is_abrupt_close(error):
             failure.hint = "check ProxyCommand in ssh_config: it exited, or the server disconnected"
         return failure
+    offered, skipped = offer.names, offer.skipped
     text = f"permission denied for {route.where}: "
     text += f"offered {', '.join(offered)}" if offered else "no key to offer"
     if skipped:
@@ -385,6 +390,8 @@ def _build_error(
         hint = "name your key with IdentityFile in ssh_config, load it with `ssh-add FILE`, or create one: `ssh-keygen -t ed25519`"
     else:
         hint = f"put a public key into ~{clean(route.endpoint.user, 60)}/.ssh/authorized_keys on the node"
+    if offer.fixes:
+        hint = f"run `{'; '.join(dict.fromkeys(offer.fixes))}`" + f", or {hint}" * bool(offered)
     if others:
         hint += f" (the server also accepts {', '.join(others)})"
     if refusal := refusals.find(client.verdict):
@@ -395,6 +402,7 @@ def _build_error(
     if refusal or not (others or has_token or not client.methods or "pkcs11" in route.other_methods):
         return LoginError(clean(text, 600), hint=hint, evidence=failure.evidence)
     denial = KeysInsufficient(clean(text, 600), hint=hint, evidence=failure.evidence)
-    denial.methods, denial.has_token = client.methods, has_token
+    denial.methods, denial.offered, denial.has_token = client.methods, offered, has_token
+    denial.has_fix = bool(offer.fixes) and "publickey" in client.methods
     denial.key_accepted = bool(client.last_pair) and "publickey" not in client.methods
     return denial

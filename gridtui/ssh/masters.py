@@ -189,7 +189,10 @@ class ControlMasters:
         try:
             return await self._login_unattended(node, config)
         except LoginError as error:
-            if error.retry or isinstance(error, HostKeyError):
+            if isinstance(error, HostKeyError):
+                await self._get_pool().connect(node)  # its error has the key and the command that adds it
+                raise
+            if error.retry:
                 raise
             if not await asyncio.to_thread(shared.adopt, node, self._settings):
                 if not self._ask and not re.search("keyboard-interactive|password", error.message):

@@ -57,6 +57,8 @@ class Route:
     pins: Path | None = None
     """Where `accept-new` writes: the first user file; None when there is none (`UserKnownHostsFile none`)."""
     accept_new: bool = False
+    always_strict: bool = False
+    """Whether ssh_config forbids `accept-new`."""
     hash_names: bool = False
     identities: tuple[Path, ...] | None = None
     """The IdentityFile values in order, or None to try the defaults."""
@@ -239,6 +241,7 @@ def _build_route(node: Node, settings: SshSettings, options: Options) -> Route:
         known_hosts=user_files + _split_paths(options.get("globalknownhostsfile"), _GLOBAL_KNOWN_HOSTS),
         pins=user_files[0] if user_files else None,
         accept_new=settings.host_keys == "accept-new" and checking not in ("yes", "true"),
+        always_strict=checking in ("yes", "true"),
         hash_names=one("hashknownhosts") == "yes",
         identities=identities if identities or "identityfile" in options else None,
         certificates=tuple(paths("certificatefile")),

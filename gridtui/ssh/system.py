@@ -7,8 +7,10 @@ value wins (ssh(1)).
 from __future__ import annotations
 
 import math
+import os
 import shlex
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from ..errors import ResolveError, UsageError
@@ -82,9 +84,20 @@ def shared_master_argv(node: Node, settings: SshSettings, control: Path, options
 
 def manual_argv(node: Node, settings: SshSettings, control: Path) -> list[str]:
     """Return a short command with which the user can open that master."""
+    return ["ssh", "-fNM", "-S", str(control).replace("%", "%%"), *_manual_options(node, settings), host(node)]
+
+
+def copy_id_argv(node: Node, settings: SshSettings, offered: Sequence[str]) -> list[str]:
+    """Return the command that installs the first of these keys that has a public file, or else those of the agent."""
+    files = (f"{name.removesuffix(' (agent)')}.pub" for name in offered)
+    key = next((["-i", file] for file in files if os.path.isfile(file)), [])
+    options = _manual_options(replace(node, user=None), settings)  # it has no -l
+    return ["ssh-copy-id", *key, *options, f"{node.user}@{host(node)}" if node.user else host(node)]
+
+
+def _manual_options(node: Node, settings: SshSettings) -> list[str]:
     known = ["-o", f"UserKnownHostsFile={quote_path(settings.known_hosts)}"] if settings.known_hosts else []
-    given = [*ssh_config.config_file_args(node, settings), *known, *ssh_config.inventory_args(node)]
-    return ["ssh", "-fNM", "-S", str(control).replace("%", "%%"), *given, host(node)]
+    return [*ssh_config.config_file_args(node, settings), *known, *ssh_config.inventory_args(node)]
 
 
 def agent_options(agent: str) -> list[tuple[str, str]]:

@@ -281,8 +281,7 @@ def asks_ssh(sshd: Sshd, *options: str) -> subprocess.CompletedProcess[str]:
             "known key is ED25519 .* which HostKeyAlgorithms excludes; add ssh-ed25519 to",
         ),
         ("rsa", "ed25519", "", "presents an unknown RSA host key .* expected ED25519 .*; to trust the key, compare"),
-        ("rsa", "stale-rsa ed25519", "", "CHANGED.*; only then run `sed -i 1d "),
-        ("rsa", "stale-rsa", "", "CHANGED.*; only then run `ssh-keygen -f .* -R "),
+        ("rsa", "stale-rsa ed25519", "", "CHANGED.*, then run `ssh-keygen -f .* -R "),
         (
             "rsa",
             "rsa",

@@ -108,7 +108,7 @@ async def test_key_readable_by_others_is_skipped(make_sshd: MakeSshd) -> None:
     theirs = await asyncio.to_thread(subprocess.run, sshd.ssh("true"), capture_output=True, check=False)
     assert theirs.returncode == 255
     async with Pool(sshd.settings()) as pool:
-        with pytest.raises(LoginError, match=re.escape(f"other users can read it; fix: chmod 600 {sshd.identity}")):
+        with pytest.raises(LoginError, match=re.escape(f"other users can read it); run `chmod 600 {sshd.identity}`")):
             await pool.connect(sshd.node("before"))
         sshd.identity.chmod(0o600)
         await pool.connect(sshd.node("after"))

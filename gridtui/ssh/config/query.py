@@ -13,6 +13,7 @@ import json
 import os
 import pwd
 import re
+import shlex
 import shutil
 import signal
 import stat
@@ -161,7 +162,9 @@ def config_file_args(node: Node, settings: SshSettings) -> tuple[str, ...]:
     except OSError:
         return ("-F", str(files.SYSTEM)) if files.SYSTEM.exists() else ()
     if seen.st_uid not in (0, os.getuid()) or seen.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
-        raise ResolveError(f"{own}: not trusted because other users can write to it", hint=f"fix: chmod 600 {own}")
+        raise ResolveError(
+            f"{own}: not trusted because other users can write to it", hint=f"fix: chmod 600 {shlex.quote(str(own))}"
+        )
     return "-F", str(own)
 
 
@@ -307,7 +310,7 @@ def _parse_error(stderr: bytes, arguments: list[str]) -> ResolveError:
     if match := re.match(r"Bad owner or permissions on (.*)", first):
         return ResolveError(
             f"{match[1]}: not trusted because other users can write to it",
-            hint=f"fix: chmod 600 {match[1]}",
+            hint=f"fix: chmod 600 {shlex.quote(match[1])}",
             evidence=evidence,
         )
     return ResolveError(f"ssh_config: {first}", evidence=evidence)
