@@ -196,6 +196,9 @@ def main(args: Sequence[str]) -> int:
 
 def _report_error(error: GridtuiError, context: CliContext, checking: bool, status: int) -> int:
     """Print the error and return the exit status. `check` prints UNKNOWN on standard output, which monitoring systems read."""
+    from .fixes import complete_hint
+
+    error.hint = complete_hint(context, error.hint)
     if checking:
         output.data(f"UNKNOWN: {output.format_error(error).replace('|', '¦')}")
         if context.verbosity:

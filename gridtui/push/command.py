@@ -215,6 +215,14 @@ _INSTALL_COMMANDS = {
     "nix-env -iA nixos.rsync": ("nixos",),
 }
 _COMMAND_BY_DISTRIBUTION = {name: command for command, names in _INSTALL_COMMANDS.items() for name in names}
+NODE_FIXES = {
+    "apt-get install rsync": "apt-get update; DEBIAN_FRONTEND=noninteractive apt-get install -y rsync",
+    "dnf install rsync": "dnf install -y rsync",
+    # The last matching rule wins, and sudo ignores files with a dot, which a login's name may have.
+    "a NOPASSWD rule for rsync": 'umask 337; echo "#$SUDO_UID ALL=(root) NOPASSWD: /usr/bin/rsync"'
+    " >/etc/sudoers.d/zz-rsync-$SUDO_UID",
+}
+"""A part of an error, and the script with which root ends it."""
 _DISTRIBUTION_ID = re.compile(r"[a-z0-9._-]{1,40}", re.ASCII)
 
 

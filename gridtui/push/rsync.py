@@ -253,7 +253,11 @@ def _explain_sudo_failure(stderr: RsyncStderr) -> str:
     cause = (
         "needs a password" if "password is required" in reason or "authentication is required" in reason else "refused"
     )
-    fix = "`Defaults:LOGIN !requiretty` to sudoers" if " tty" in reason else "a NOPASSWD rule for rsync (docs/EXEC.md)"
+    fix = (
+        "`Defaults:LOGIN !requiretty` to sudoers"
+        if " tty" in reason
+        else "a NOPASSWD rule for rsync, which amounts to full root access"
+    )
     return f"sudo {cause} ({reason.removeprefix('sudo: ')}); fix: add {fix}"
 
 

@@ -76,8 +76,8 @@ def test_findings_and_drift_match_the_node(lab: Lab, scanner: Scanner) -> None:
         (22, "sshd", "ssh.service")
     }
     fixes = {finding["id"]: finding["mend"] for finding in fresh["findings"]}
-    assert fixes["ssh-password"] == "gridtui playbook run ssh -w node1"
-    assert fixes["ssh-x11"] == """gridtui playbook run ssh -w node1 -e 'ssh_settings={"X11Forwarding": "no"}'"""
+    assert fixes["ssh-password"] == (command := f"gridtui -i {lab.inventory} playbook run ssh -w node1")
+    assert fixes["ssh-x11"] == command + """ -e 'ssh_settings={"X11Forwarding": "no"}'"""
 
     # Unchanged services come from the cache, with the same result.
     same = scanner.at("node1")

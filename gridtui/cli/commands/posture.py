@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import json
-import shlex
 import time
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 import click
@@ -14,6 +14,7 @@ from ...errors import StateError, UsageError
 from ...model import Node, Unsupported, clean, duration
 from .. import exits, output, passwords
 from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
+from ..fixes import format_command
 
 if TYPE_CHECKING:
     from ...monitor.posture import Finding, Posture, PostureDrift, PostureReport
@@ -21,6 +22,28 @@ if TYPE_CHECKING:
 Fold = Callable[[Iterable[str]], str]
 
 _COLOURS = {"high": "red", "medium": "yellow", "low": "cyan"}
+
+
+@dataclass(frozen=True, slots=True)
+class _PostureFixes:
+    context: CliContext
+    fold: Fold
+    locked: set[str]
+    """The nodes whose sudo needs a password."""
+
+    def format(self, finding: Finding, nodes: list[str]) -> str:
+        """Return the playbook command that fixes a finding on these nodes, or manual instructions."""
+        advice, _, arguments = finding.advice.partition("gridtui playbook run ")
+        if finding.playbook:
+            advice, arguments = "", finding.playbook
+        if not arguments:
+            return advice
+        words = [*arguments.split(), "-w", self.fold(nodes)]
+        for name, value in finding.variables.items():
+            words += ["-e", f"{name}={json.dumps(value)}"]
+        if self.locked.intersection(nodes):
+            words.append("-K")
+        return advice + format_command(self.context, "playbook", "run", *words)
 
 
 @subcommand("posture")
@@ -95,10 +118,15 @@ def command(
         output.warning("no stored report for the selected nodes" if known else "nothing is selected")
         return exits.NOTHING
     _check_accepted(fleet.nodes, reports)
+    # Where the scan did not get root by itself, a playbook does not either.
+    locked = {
+        name for name, report in reports.items() if password or not (report.posture and report.posture.privileged)
+    }
+    fixes = _PostureFixes(context, fleet.fold, locked)
     if as_json:
-        output.document(_document(reports), ascii_only=True)
+        output.document(_document(reports, fixes), ascii_only=True)
     else:
-        _print_reports(reports, fleet.fold, diff)
+        _print_reports(reports, fixes, diff)
     failed = [report for report in reports.values() if report.posture is None]
     for report in failed:
         output.warning(f"{report.node}: {report.layer + ': ' if report.layer else ''}{report.error}")
@@ -126,14 +154,14 @@ def _check_accepted(nodes: Mapping[str, Node], reports: Mapping[str, PostureRepo
         output.warning(f"unknown finding in gridtui_posture_accept: {', '.join(sorted(unknown))}")
 
 
-def _print_reports(reports: Mapping[str, PostureReport], fold: Fold, diff: bool) -> None:
+def _print_reports(reports: Mapping[str, PostureReport], fixes: _PostureFixes, diff: bool) -> None:
     shown = [(report, report.posture) for report in reports.values() if report.posture]
     if not shown:
         return
     head = ("NODE", "SCORE", "GRADE", "CHECKED", "HIGH", "MEDIUM", "LOW", "DRIFT", "WORST")
     output.table(head, (_row(report, posture) for report, posture in shown), (1, 3, 4, 5, 6))
-    _print_findings([posture for _, posture in shown], fold)
-    _print_unknowns([posture for _, posture in shown], fold)
+    _print_findings([posture for _, posture in shown], fixes)
+    _print_unknowns([posture for _, posture in shown], fixes)
     if diff or len(shown) == 1:
         for report, _ in shown:
             _print_drift(report)
@@ -166,7 +194,7 @@ def _summarise_drift(drift: PostureDrift | None) -> str:
     return "changed" if drift else "none"
 
 
-def _print_findings(postures: list[Posture], fold: Fold) -> None:
+def _print_findings(postures: list[Posture], fixes: _PostureFixes) -> None:
     """Print each finding once, grouping nodes with identical evidence."""
     groups: dict[str, list[tuple[str, Finding]]] = {}
     for posture in postures:
@@ -180,21 +208,13 @@ def _print_findings(postures: list[Posture], fold: Fold) -> None:
         for node, other in group:
             on_report.setdefault((other.seen, other.accepted), []).append(node)
         for (text, accepted), nodes in on_report.items():
-            output.data(clean(f"       {fold(nodes)}: {text}{' (accepted)' if accepted else ''}"))
+            output.data(clean(f"       {fixes.fold(nodes)}: {text}{' (accepted)' if accepted else ''}"))
         open_on = [node for node, finding in group if not finding.accepted]
         if open_on:
-            output.data(f"       fix: {format_fix(finding, fold(open_on))}")
+            output.data(f"       fix: {fixes.format(finding, open_on)}")
 
 
-def format_fix(finding: Finding, nodes: str) -> str:
-    """Return the playbook command that fixes a finding on the node set `nodes`, or manual instructions."""
-    if not finding.playbook:
-        return finding.advice
-    extra = "".join(f" -e {shlex.quote(f'{name}={json.dumps(value)}')}" for name, value in finding.variables.items())
-    return f"gridtui playbook run {finding.playbook} -w {shlex.quote(nodes)}{extra}"
-
-
-def _print_unknowns(postures: list[Posture], fold: Fold) -> None:
+def _print_unknowns(postures: list[Posture], fixes: _PostureFixes) -> None:
     """Print the checks that could not run, grouped by reason."""
     reasons: dict[tuple[str, tuple[str, ...]], list[str]] = {}
     for posture in postures:
@@ -206,7 +226,9 @@ def _print_unknowns(postures: list[Posture], fold: Fold) -> None:
     if reasons:
         output.data("\n" + output.styled("unknown", "dim") + ": not counted in the score")
     for (reason, checks), nodes in reasons.items():
-        output.data(clean(f"       {fold(nodes)}: {reason}: {', '.join(checks)}"))
+        output.data(clean(f"       {fixes.fold(nodes)}: {reason}: {', '.join(checks)}"))
+    if nodes := [posture.node for posture in postures if any(unknown.permission for unknown in posture.unknowns)]:
+        output.data(f"       fix: {format_command(fixes.context, 'posture', '-K', '-w', fixes.fold(nodes))}")
 
 
 def _print_drift(report: PostureReport) -> None:
@@ -256,11 +278,11 @@ def _print_details(report: PostureReport, posture: Posture) -> None:
     output.data(f"{len(posture.passed)} checks passed{when}")
 
 
-def _document(reports: Mapping[str, PostureReport]) -> dict[str, object]:
-    return {"schema": 1, "time": time.time(), "nodes": [_node_json(report) for report in reports.values()]}
+def _document(reports: Mapping[str, PostureReport], fixes: _PostureFixes) -> dict[str, object]:
+    return {"schema": 1, "time": time.time(), "nodes": [_node_json(report, fixes) for report in reports.values()]}
 
 
-def _node_json(report: PostureReport) -> dict[str, object]:
+def _node_json(report: PostureReport, fixes: _PostureFixes) -> dict[str, object]:
     posture, drift = report.posture, report.drift
     found: dict[str, object] = {
         "name": report.node,
@@ -277,7 +299,7 @@ def _node_json(report: PostureReport) -> dict[str, object]:
         "confidence": posture.confidence,
         "root": posture.privileged,
         "lynis": posture.lynis,
-        "findings": [_finding_json(finding, report.node) for finding in posture.findings],
+        "findings": [_finding_json(finding, fixes.format(finding, [report.node])) for finding in posture.findings],
         "unknown": [
             {"id": unknown.id, "title": unknown.title, "why": unknown.why, "needs_root": unknown.permission}
             for unknown in posture.unknowns
@@ -304,7 +326,7 @@ def _node_json(report: PostureReport) -> dict[str, object]:
     return found
 
 
-def _finding_json(finding: Finding, node: str) -> dict[str, object]:
+def _finding_json(finding: Finding, fix: str) -> dict[str, object]:
     return {
         "id": finding.id,
         "severity": finding.severity.word,
@@ -313,8 +335,8 @@ def _finding_json(finding: Finding, node: str) -> dict[str, object]:
         "weight": finding.weight,
         "playbook": finding.playbook or None,
         "variables": dict(finding.variables),
-        "fix": format_fix(finding, node),
-        "mend": format_fix(finding, node),  # the released name of `fix`
+        "fix": fix,
+        "mend": fix,  # the released name of `fix`
         "accepted": finding.accepted,
     }
 

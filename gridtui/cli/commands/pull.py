@@ -33,4 +33,4 @@ def command(context: CliContext, where: str, exclude: str, delete: bool, paths: 
         raise UsageError("pull needs at least one SRC and a DEST")
     options, run_options = parse_options(values)
     plan = TransferPlan(tuple(sources), destination, direction=Direction.PULL, options=replace(options, delete=delete))
-    return run(run_transfer(context.fleet(ask=passphrases()), plan, run_options, where, exclude))
+    return run(run_transfer(context, context.fleet(ask=passphrases()), plan, run_options, where, exclude))

@@ -179,7 +179,7 @@ def command(
     guard.check_sources(plan)
     if yes_delete or _confirm_delete(plan):
         plan = replace(plan, options=replace(plan.options, careful=False))
-    return run(run_transfer(fleet, plan, run_options, where, exclude))
+    return run(run_transfer(context, fleet, plan, run_options, where, exclude))
 
 
 def _reject_node_in_destination(context: CliContext, fleet: Fleet, paths: Sequence[str], *, is_selected: bool) -> None:
@@ -213,11 +213,12 @@ def _confirm_delete(plan: TransferPlan) -> bool:
 
 
 async def run_transfer(
-    fleet: Fleet, plan: TransferPlan, run_options: TransferRunOptions, where: str, exclude: str
+    context: CliContext, fleet: Fleet, plan: TransferPlan, run_options: TransferRunOptions, where: str, exclude: str
 ) -> int:
     """Run a plan, show progress and results, and return the exit status."""
     from ...push import Direction, SftpMode, Stop
-    from .. import transfer_output
+    from ...push.command import NODE_FIXES
+    from .. import fixes, transfer_output
 
     names = await fleet.choose(where, exclude)
     if not names:
@@ -257,4 +258,5 @@ async def run_transfer(
         transfer_output.print_changes(outcomes.values(), fleet.fold)
     results = list(outcomes.values())
     transfer_output.print_summary(results, seconds, fleet.fold)
+    fixes.print_node_fixes(context, NODE_FIXES, ((result.node, result.error) for result in results), fleet.fold)
     return interrupts.status if stop.count else choose_exit_status({result.status for result in results})
