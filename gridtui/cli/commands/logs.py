@@ -16,9 +16,10 @@ import click
 
 from ...errors import UsageError
 from ...model import amounts, clean
-from ...ops.logs.model import MAX_LINES, LogLine, LogNotice, LogQuery, format_time
+from ...ops.logs.model import MAX_LINES, VOLATILE, LogLine, LogNotice, LogQuery, format_time
 from .. import exits, output
 from ..base import CliContext, as_json, run, selection_options, subcommand
+from ..fixes import print_node_fixes
 from ..prompts import passphrase_prompt
 
 if TYPE_CHECKING:
@@ -28,6 +29,14 @@ _NODE_COLOURS = (36, 32, 35, 33, 34, 96, 92, 95, 93, 94)
 """SGR codes. Red is for errors."""
 _NOTICE_INTERVAL = 0.5
 """Seconds in which equal notices of many nodes are gathered into one line."""
+_FIXES = {
+    "needs group adm or systemd-journal": 'usermod -aG systemd-journal "$SUDO_USER"',
+    VOLATILE: "mkdir -p /etc/systemd/journald.conf.d /var/log/journal"
+    r' && printf "[Journal]\nStorage=persistent\n" >/etc/systemd/journald.conf.d/zz-persistent.conf'
+    " && systemd-tmpfiles --create --prefix /var/log/journal"
+    # While this flag exists, the lines so far stay in memory.
+    " && rm -f /run/systemd/journal/flushed && systemctl restart systemd-journald && journalctl --flush",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +69,9 @@ class _LogPatterns:
 @click.option("-p", "--priority", default="", metavar="LEVEL", help="Read only this journal priority or worse: `err`.")
 @click.option("--since", metavar="TIME", help="Start at TIME: `2h` ago, `14:30`, `2026-11-22T14:30`.")
 @click.option(
+    "-b", "--boot", type=int, metavar="N", help="Read only this boot: `0` is the current one, `-1` the one before."
+)
+@click.option(
     "-n",
     "--lines",
     type=click.IntRange(0, MAX_LINES),
@@ -80,6 +92,7 @@ def command(
     container: Sequence[str],
     priority: str,
     since: str | None,
+    boot: int | None,
     lines: int | None,
     follow: bool,
     grep: Sequence[str],
@@ -95,9 +108,9 @@ def command(
     Exit status: 0 ok, 1 a source failed on a node, 2 usage error, 3 nothing selected, 4 node unreachable, 130 interrupted.
     """
     start = None if since is None else amounts.parse_time(since, time.time())
-    query = LogQuery(unit, file, container, priority, start, lines, follow)
+    query = LogQuery(unit, file, container, priority, start, lines, follow, boot=boot)
     patterns = _LogPatterns(*([_compile(text) for text in texts] for texts in (grep, omit, highlight)))
-    return run(_print_logs(context.fleet(ask=passphrase_prompt()), query, where, exclude, patterns, as_json))
+    return run(_print_logs(context, context.fleet(ask=passphrase_prompt()), query, where, exclude, patterns, as_json))
 
 
 def _compile(text: str) -> re.Pattern[str]:
@@ -109,7 +122,7 @@ def _compile(text: str) -> re.Pattern[str]:
 
 
 async def _print_logs(
-    fleet: Fleet, query: LogQuery, where: str, exclude: str, patterns: _LogPatterns, as_json: bool
+    context: CliContext, fleet: Fleet, query: LogQuery, where: str, exclude: str, patterns: _LogPatterns, as_json: bool
 ) -> int:
     import asyncio
 
@@ -122,7 +135,7 @@ async def _print_logs(
     try:
         while not reading.done():
             await asyncio.wait([reading], timeout=_NOTICE_INTERVAL)
-            printer.print_notices()
+            printer.print_notices(context)
             if query.follow and _is_pipe_closed():
                 raise BrokenPipeError
         return reading.result()
@@ -197,9 +210,11 @@ class _LogPrinter:
         if problem and not self._query.follow:
             self._problems.append({name: getattr(notice, name) for name in ("node", "source", "kind", "text")})
 
-    def print_notices(self) -> None:
+    def print_notices(self, context: CliContext) -> None:
         for (problem, text), names in self._unprinted.items():
             (output.warning if problem else output.note)(f"{clean(self._fleet.fold(set(names)), 1000)}: {text}")
+        problems = ((name, text) for (_, text), names in self._unprinted.items() for name in names)
+        print_node_fixes(context, _FIXES, problems, self._fleet.fold)
         self._unprinted.clear()
 
 

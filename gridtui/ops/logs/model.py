@@ -23,6 +23,8 @@ MAX_TIME = 1e11
 MAX_FILES = 100
 MAX_CONTAINERS = 4
 """Per node: each one needs an SSH session."""
+_MAX_BOOTS = 100_000
+VOLATILE = "the journal is only in memory, so each reboot erases it"
 
 _NAMES = {
     "unit": (r"[\w:.@\\*?\[\]-]{1,255}", 100, "`nginx` or `php*`"),
@@ -49,6 +51,8 @@ class LogQuery:
     follow: bool = False
     merge_backlog: bool = True
     """Wait for the earlier lines of all responsive nodes. Otherwise, yield those of each node when they arrive."""
+    boot: int | None = None
+    """Read only one boot of each node: 0 is the current one, -1 the one before."""
 
     def __post_init__(self) -> None:
         for noun, (pattern, most, example) in _NAMES.items():
@@ -64,6 +68,14 @@ class LogQuery:
             raise UsageError(f"invalid priority `{clean(str(self.priority), 40)}`", hint=f"try {', '.join(PRIORITIES)}")
         if self.priority and not reads_journal(self):
             raise UsageError("files and containers have no priority", hint="remove it, or add a unit")
+        if self.boot is not None:
+            if self.boot not in range(-_MAX_BOOTS, 1):
+                hint = "try 0 for the current boot, or -1 for the one before"
+                raise UsageError(f"invalid boot `{clean(str(self.boot), 40)}`", hint=hint)
+            if self.files or self.containers:
+                raise UsageError("cannot select a boot of files or containers", hint="use --since instead")
+            if self.boot and self.follow:
+                raise UsageError("cannot follow an earlier boot", hint="remove --follow")
         if self.lines is not None and not 0 <= self.lines <= MAX_LINES:
             raise UsageError(f"invalid number of lines {self.lines}", hint=f"try 0 to {MAX_LINES}")
         if self.since is not None:

@@ -50,6 +50,13 @@ check_journal() {
     done
 }
 
+# check_boot OFFSET: print `missing` if the journal lacks that boot, and `volatile` if it is not written to disk.
+check_boot() {
+    [ "$(run journalctl -q -n 1 --boot="$1" 2>/dev/null)" ] || echo missing
+    current=$(tr -d - </proc/sys/kernel/random/boot_id)
+    [ "$(run journalctl -q -n 1 -D /var/log/journal _BOOT_ID="$current" 2>/dev/null)" ] || echo volatile
+}
+
 journal() {
     fields=--output-fields=MESSAGE,PRIORITY,SYSLOG_IDENTIFIER,_COMM
     journalctl "$fields" --version >/dev/null 2>&1 || fields=-q # before systemd 236

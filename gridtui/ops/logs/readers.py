@@ -18,7 +18,7 @@ from ...errors import ProbeError
 from ...exec.lines import LineSplitter, sanitise_line
 from ...model import clean, duration
 from .merge import LogMerger, measure
-from .model import MAX_TIME, LogLine, LogNotice, LogQuery, NoticeKind, format_time
+from .model import MAX_TIME, VOLATILE, LogLine, LogNotice, LogQuery, NoticeKind, format_time
 from .shell import LogShell
 
 RETRY = 2.0
@@ -64,7 +64,7 @@ class SourceReader:
         raise NotImplementedError
 
     def set_state(self, kind: NoticeKind, text: str = "") -> None:
-        if (state := LogNotice(self.node, self.source, kind, clean(text, 500))) != self.state:
+        if (state := LogNotice(self.node, self.source, kind, clean(text))) != self.state:
             self.state = state
             self.context.on_notice(state)
 
@@ -106,6 +106,9 @@ class JournalReader(SourceReader):
             raise ProbeError(problem)
         call = ["journal", *(f"--unit={unit}" for unit in units)]
         call += [f"--priority={self.query.priority}"] if self.query.priority else []
+        call += [] if self.query.boot is None else [f"--boot={self.query.boot}"]
+        if self.query.boot:
+            await self._check_boot(shell)
         if self.has_backlog:
             await self._read_new(shell, call, follow=False)  # some versions follow only the current boot
         else:
@@ -113,6 +116,15 @@ class JournalReader(SourceReader):
         self.set_state("failed" if problem else "ready", problem)
         if self.query.follow:
             await self._read_new(shell, [*call, "--follow"], follow=True)
+
+    async def _check_boot(self, shell: LogShell) -> None:
+        boot = self.query.boot
+        reply = await shell.call("check_boot", boot)
+        if b"missing" in reply:
+            reason = VOLATILE if b"volatile" in reply else "the journal does not go back that far"
+            raise ProbeError(f"cannot read boot {boot}: {reason}")
+        if b"volatile" in reply:
+            self.inform(f"boot {boot} may be much older: {VOLATILE}")
 
     async def _read_backlog(self, shell: LogShell, call: list[str]) -> None:
         since, wanted = int(self.convert_since(shell)), self.context.lines
