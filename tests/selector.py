@@ -40,6 +40,7 @@ TOPICS = {
     r"gridtui/playbooks/": "warm lab/test_guard late rack differential setups",
     r"gridtui/provision/": "contact logins python_example",
     r"gridtui/push/": "broadcast",
+    r"gridtui/ssh/(hostkeys|keys|login)|gridtui/cli/commands/(logs|posture)": "lab/test_fixes",
     r"gridtui/monitor/recorder/": "history replay",
     r"gridtui/sim/": "demo",
     r"gridtui/ssh/": "refused_logins every_command faults/ system_logins second_factor",
