@@ -21,8 +21,12 @@ def format_command(context: CliContext, *words: str) -> str:
 
 
 def complete_hint(context: CliContext, hint: str) -> str:
-    """Add the inventory and settings to the commands between backticks, except those for help."""
-    return re.sub(r"(?<=`)gridtui(?= [a-z](?![^`]*--help))", lambda _: format_command(context), hint)
+    """Add the inventory and settings to a command at the start or between backticks, except those for help."""
+    return re.sub(
+        r"(?:(?<=`)|^(?=gridtui (?:playbook|check)))gridtui(?= [a-z](?![^`]*--help))",
+        lambda _: format_command(context),
+        hint,
+    )
 
 
 def print_node_fixes(

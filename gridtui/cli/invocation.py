@@ -157,7 +157,9 @@ def diagnose(argv: Sequence[str], caller: str, path: str = PATH) -> str:
     version = done.stdout.decode("utf-8", "replace").strip()
     if version != f"gridtui {__version__}":
         return f"{program[0]} is {version or 'broken'}, and this is gridtui {__version__}"
+    from ..inventory.identity import find_move
+
     for name, kind in list_files(argv).items():
-        if not os.path.exists(home / os.path.expanduser(name)):
+        if not os.path.exists(file := home / os.path.expanduser(name)) and not find_move([file]):
             return f"{kind} {name} does not exist"
     return ""

@@ -165,7 +165,7 @@ def _host_line_hint(line: str, words: list[str], word: str, file: Path) -> str:
 
 def _rename_hint(file: Path) -> str:
     name = file.with_suffix("") if file.with_suffix("").suffix == ".yaml" else file.with_suffix(".yaml")
-    return f"this looks like YAML; fix: mv {shlex.quote(str(file))} {shlex.quote(str(name))}"
+    return f"this looks like YAML; fix: mv -i {shlex.quote(str(file))} {shlex.quote(str(name))}"
 
 
 def _parse_value(text: str, place: SourceLocation, tree: InventoryTree) -> Any:

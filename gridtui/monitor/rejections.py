@@ -14,7 +14,7 @@ from .._base import store
 from .._base.watch_socket import identify
 from ..errors import HostKeyError, LockedError, LoginError, SshError, StateError
 from ..model import Node, clean, login_key
-from ..settings import SshSettings, config_folder, state_folder
+from ..settings import SshSettings, get_service_key, state_folder
 from .memory import LOCK_TIMEOUT, RETENTION
 
 if TYPE_CHECKING:
@@ -92,7 +92,8 @@ class LoginBackoff:
     def _describe_setup(self, node: Node) -> str:
         facts, ssh = [repr(self._settings), os.environ.get("SSH_AUTH_SOCK", "")], Path.home() / ".ssh"
         with suppress(OSError, RuntimeError):
-            paths = sorted({*ssh.glob("*"), *config_folder().glob("*"), Path(node.identity or ssh).expanduser()})
+            keys = *ssh.glob("*"), Path(node.identity or ssh).expanduser()
+            paths = sorted([*keys, get_service_key().with_suffix(".json")])
             facts += (
                 str(path.stat().st_ctime_ns) for path in paths if path.is_file() and "known_hosts" not in path.name
             )

@@ -55,7 +55,7 @@ REFUSED: list[tuple[str, str | bytes, str]] = [
     ("a.yaml", "all: {hosts: {web1: {ansible_user: “root”}}}", 'FILE:1:22: the value of ansible_user is in typographic quotes; write "..."'),
     ("a.yaml", "```yaml\nall:\n```\n", "FILE:1:1: invalid YAML: while scanning for the next token, found character that cannot start any token; delete the lines that begin with ```"),
     # names of files
-    ("a.yaml.txt", YAML, "FILE:1: host `all:` ends in `:`; this looks like YAML; fix: mv FILE FOLDER/a.yaml"),
+    ("a.yaml.txt", YAML, "FILE:1: host `all:` ends in `:`; this looks like YAML; fix: mv -i FILE FOLDER/a.yaml"),
     # ssh syntax
     ("a.ini", "root@192.0.2.5\nweb1\n", "FILE:1: invalid host name `root@192.0.2.5`; write 192.0.2.5 ansible_user=root"),
     ("a.ini", "root@web[1:3] x=1 # y\n", "FILE:1: invalid host name `root@web[1:3]`; write web[1:3] ansible_user=root"),

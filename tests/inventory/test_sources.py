@@ -68,7 +68,7 @@ def test_stray_file_is_skipped_with_a_warning(tmp_path: Path, no_ansible: None) 
     assert loaded.warnings == (
         f"{tmp_path}/inventory/notes:5: skipped: `remember to restart web2` is not `name=value`",
         f"{tmp_path}/inventory/zz.config:1: skipped: host `plugin:` ends in `:`; "
-        f"this looks like YAML; fix: mv {tmp_path}/inventory/zz.config {tmp_path}/inventory/zz.yaml",
+        f"this looks like YAML; fix: mv -i {tmp_path}/inventory/zz.config {tmp_path}/inventory/zz.yaml",
     )
     assert inventory.validate([tmp_path / "inventory"])[0] == []
 

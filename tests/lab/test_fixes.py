@@ -79,7 +79,7 @@ CASES = {
     "key is not on the node": Case("exec -w node1 -- true", "permission denied", "make_key key ed25519"),
     "key has a passphrase": Case(EXEC, "encrypted", f"ssh-keygen -pf key -N '{PASSWORD}'"),
     "key is readable": Case(CHECK, "other users can read", "chmod 644 key", status=None),
-    "default key is readable": Case("doctor", "other users can read", "install -m 644 key .ssh/id_rsa", status=None),
+    "default key is readable": Case("doctor", "other users can read", "cat key | tee .ssh/id_rsa >.ssh/id_ecdsa", status=None),
     "ssh_config is writable": Case(EXEC, "other users can write", "chmod 666 .ssh/config"),
     "selection after the command": Case("exec true -w node1", "select no nodes", replaces=True),
     "node in the destination": Case("push file node1:/tmp/", "select no nodes", replaces=True),

@@ -6,7 +6,7 @@ import os
 import shlex
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -20,7 +20,7 @@ from ..base import CliContext, Duration, run, selection_options, subcommand
 
 if TYPE_CHECKING:
     from ...fleet import Fleet
-    from ...monitor.health import CheckReport
+    from ...monitor.health import CheckReport, NodeReport
     from ...monitor.notify import Outbox
 
 FORMATS = ("text", "json", "nagios", "prometheus")
@@ -170,6 +170,8 @@ def render_report(
     """`named` are the inventory's sources, if the user gave them."""
     from ..formats import render
 
+    if options.format == "json" and (context.sources or context.config):
+        report = replace(report, nodes=tuple(_complete_fixes(context, node) for node in report.nodes))
     return render(
         options.format,
         report,
@@ -179,6 +181,13 @@ def render_report(
         changed=options.changed,
         accept=_build_accept_command(context, fleet, named, options.where, options.exclude),
     )
+
+
+def _complete_fixes(context: CliContext, node: NodeReport) -> NodeReport:
+    from ..fixes import complete_hint
+
+    spots = [spot._replace(fix=complete_hint(context, spot.fix)) for spot in node.blind_spots]
+    return replace(node, parts={"blind_spots": spots}) if spots else node  # JSON needs no other part
 
 
 def open_outbox(context: CliContext, options: CheckOptions) -> Outbox | None:

@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 import resource
+import shlex
 import shutil
 import sys
 from collections.abc import Iterator
@@ -21,6 +22,7 @@ from ...errors import GridtuiError, SshError
 from ...model import clean
 from .. import exits, output
 from ..base import CliContext, as_json, run, subcommand
+from ..fixes import complete_hint, format_command
 
 if TYPE_CHECKING:
     from ...fleet import Fleet
@@ -116,11 +118,11 @@ def _check_setup(context: CliContext) -> Iterator[SetupFinding]:
                 needed=False,
             )
     except GridtuiError as error:
-        yield SetupFinding("inventory", False, str(error), "gridtui inventory validate")
+        yield SetupFinding("inventory", False, str(error), format_command(context, "inventory", "validate"))
     if fleet and fleet.prometheus:
         yield _check_prometheus(fleet.prometheus)
     yield from _check_programs()
-    yield from _check_keys(route)
+    yield from _check_keys(context, route)
     yield _check_ping()
     yield _check_descriptors(nodes)
     yield _check_state()
@@ -129,11 +131,11 @@ def _check_setup(context: CliContext) -> Iterator[SetupFinding]:
     yield from _check_integrations(settings)
     if fleet is not None:
         yield from _check_engines(fleet)
-        yield from run(_check_job_limits(fleet))
-        yield from _check_blind_spots(fleet)
+        yield from run(_check_job_limits(context, fleet))
+        yield from _check_blind_spots(context, fleet)
 
 
-def _check_blind_spots(fleet: Fleet) -> Iterator[SetupFinding]:
+def _check_blind_spots(context: CliContext, fleet: Fleet) -> Iterator[SetupFinding]:
     from ...monitor.blind_spots import diagnose
 
     if fleet.prometheus:
@@ -143,7 +145,7 @@ def _check_blind_spots(fleet: Fleet) -> Iterator[SetupFinding]:
     except GridtuiError as error:
         findings = [(False, f"not checked: {error}", "gridtui check")]
     for ok, text, fix in findings:
-        yield SetupFinding("blind spots", ok, text, fix, needed=False)
+        yield SetupFinding("blind spots", ok, text, complete_hint(context, fix), needed=False)
 
 
 def _check_libraries() -> Iterator[SetupFinding]:
@@ -157,7 +159,7 @@ def _check_libraries() -> Iterator[SetupFinding]:
             yield SetupFinding(name, False, f"this version is not tested: {loss}", fix, needed=False)
 
 
-async def _check_job_limits(fleet: Fleet) -> list[SetupFinding]:
+async def _check_job_limits(context: CliContext, fleet: Fleet) -> list[SetupFinding]:
     """Ask each node which limits its job login can get. Nothing is installed."""
     import asyncio
 
@@ -171,7 +173,7 @@ async def _check_job_limits(fleet: Fleet) -> list[SetupFinding]:
             connection = await pool.connect(node.for_jobs())
             done = await connection.run(portable(script.FIND_LIMITS), timeout=NODE_TIMEOUT)
         except SshError as error:
-            return f"not checked, because the node fails at the layer {error.layer}; fix: gridtui check"
+            return f"not checked, because the node fails at the layer {error.layer}; fix: {format_command(context, 'check')}"
         return str(parse_capabilities(done.stdout.decode(errors="replace")).job_limits or "unexpected reply")
 
     nodes = [node for node in fleet.nodes.values() if accepts_engine(node, "ssh") and not fleet.prometheus]
@@ -266,7 +268,7 @@ def _route(fleet: Fleet) -> Route | None:
     return None
 
 
-def _check_keys(route: Route | None) -> Iterator[SetupFinding]:
+def _check_keys(context: CliContext, route: Route | None) -> Iterator[SetupFinding]:
     folder = Path.home() / ".ssh"
     keys = sorted(
         path.name
@@ -283,7 +285,7 @@ def _check_keys(route: Route | None) -> Iterator[SetupFinding]:
         "known_hosts",
         known.is_file(),
         str(known) if known.is_file() else f"{known} does not exist: every host key is unknown",
-        "log in once with ssh, or: gridtui --host-keys accept-new check",
+        f"if you trust this network, run `{format_command(context, '--host-keys', 'accept-new', 'check')}`",
         needed=False,
     )
     try:
@@ -292,7 +294,10 @@ def _check_keys(route: Route | None) -> Iterator[SetupFinding]:
         loose = []
     if loose:
         yield SetupFinding(
-            "key modes", False, f"other users can read {', '.join(loose)}", f"chmod 600 ~/.ssh/{loose[0]}"
+            "key modes",
+            False,
+            f"other users can read {', '.join(loose)}",
+            shlex.join(["chmod", "600", *(str(folder / name) for name in loose)]),
         )
 
 

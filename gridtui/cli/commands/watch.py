@@ -115,7 +115,7 @@ async def _watch(context: CliContext, fleet: Fleet, root: click.Group, jobs: boo
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, on_hangup)
     while True:
         fleet.notifies = True
-        successor = asyncio.create_task(_await_successor(context, fleet, hangup))
+        successor = asyncio.create_task(_await_successor(context, fleet, hangup, jobs))
         try:
             await WatchServer(fleet, partial(_answer_check, root), _log, jobs=jobs, export=export).run(successor)
         finally:
@@ -134,7 +134,7 @@ def _open_fleet(context: CliContext, ask: SecretPrompt | None) -> Fleet:
     return fleet
 
 
-async def _await_successor(context: CliContext, fleet: Fleet, hangup: asyncio.Event) -> Fleet:
+async def _await_successor(context: CliContext, fleet: Fleet, hangup: asyncio.Event, jobs: bool) -> Fleet:
     """Return a new fleet after `hangup`, a change of the settings or a move of the inventory. An invalid one never ends the running one."""
     import asyncio
 
@@ -146,7 +146,9 @@ async def _await_successor(context: CliContext, fleet: Fleet, hangup: asyncio.Ev
     def reopen(forced: bool) -> Fleet | None:
         if find_move(fleet.inventory.sources) or find_origin(fleet.inventory) != origin:
             context.sources, forced = fleet.inventory.sources, True
-        changed = describe_monitoring(context.settings()) != describe_monitoring(fleet.configured)
+        new, old = context.settings(), fleet.configured
+        changed = describe_monitoring(new) != describe_monitoring(old)
+        changed |= jobs and (new.jobs, new.guard) != (old.jobs, old.guard)
         return _open_fleet(context, fleet.ask) if forced or changed else None
 
     reported = ""
