@@ -28,7 +28,7 @@ class Checks:
     async def run(self, reply="", after=3600, boot="1", mounts=b"", **slow):
         """Return the blind spots and the problems. A reply of None is a failed query."""
 
-        async def answer(_, input, **options):
+        async def answer(_, input=b"shutdown", **options):
             self.calls.append(input.splitlines()[-1].decode())
             return SimpleNamespace(truncated=reply is None, stdout=f"@gridtui\n{reply}\n".encode())
 
