@@ -60,7 +60,6 @@ async def run_check(
     started = time.time()
     with CheckState.open(identify_check(fleet, where, exclude), on_error, keep) as stored:
         keep = keep and stored.path is not None
-
         nodes, memory = [inventory.nodes[name] for name in names], FleetMemory(identify_check(fleet), on_error)
         memory.load()
         known = {node.name: recalled for node in nodes if (recalled := memory.recall(node))}
@@ -110,11 +109,9 @@ async def run_check(
         report = conclude_check(fleet, started, exams, rules, stored, states, own, damp, keep, on_error, on_warning)
         if keep:
             shared = stored
-            if own:
-                shared, usual = (
-                    CheckState(None, counters=stored.counters, posture=stored.posture),
-                    health.rules_by_node(nodes, fleet.settings),
-                )
+            if own:  # the memory gets the verdicts without these thresholds
+                shared = CheckState(None, counters=stored.counters, posture=stored.posture)
+                usual = health.rules_by_node(nodes, fleet.settings)
                 build_report(started, exams, usual, _list_parents(fleet), shared, fleet.alerts.store, states=states)
             backoff.record(exams.values())
             await asyncio.to_thread(_remember, fleet, memory, shared, report, controller, on_error)

@@ -108,7 +108,8 @@ class FleetMemory:
 
     def has_monitor(self) -> bool:
         with suppress(OSError, OverflowError):
-            if isinstance(self._monitor, int) and self._monitor > 0:
+            is_recent = time.time() - self.saved_at < 600  # else it is stopped, or another process has its id
+            if is_recent and isinstance(self._monitor, int) and self._monitor > 0:
                 os.kill(self._monitor, 0)
                 return True
         return False

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 NAME = "rejected-logins"
 PAUSES = (0.0, 660.0, 1320.0, 3570.0)
-"""Seconds after each rejection in a row. The second attempt confirms the first, because a booting node rejects logins too.
+"""Seconds after each rejection in a row. The second attempt confirms the first, as for any other problem.
 By default, fail2ban counts the failures of ten minutes (`findtime` in jail.conf).
 """
 
@@ -42,7 +42,7 @@ def _name_login(node: Node) -> str:
 
 
 def _is_rejection(error: SshError) -> bool:
-    return isinstance(error, LoginError) and not isinstance(error, HostKeyError)
+    return isinstance(error, LoginError) and not isinstance(error, HostKeyError)  # a timeout is no setup error
 
 
 class LoginBackoff:

@@ -21,6 +21,7 @@ from gridtui.monitor.posture_schedule import PostureDigest, get_store_path
 from gridtui.monitor.reboots import Reboot, list_reboots
 from gridtui.monitor.recorder import Recording
 from gridtui.settings import Settings
+from gridtui.sim import probe_loop
 from gridtui.sim.server import SimConnection
 from tests.monitor.fleets import QUICK
 from tests.thresholds import CALM
@@ -76,6 +77,13 @@ async def test_a_monitor_continues_where_others_have_stopped(site, workers, monk
     assert len((await site.monitor())[1]) == 1
     assert [line.split()[:2] for line in await site.mail()] == [["rebooted", NAME]]
     assert await site.mail() == []
+
+
+async def test_a_monitor_knows_what_a_check_saw_writable(site, monkeypatch):
+    monkeypatch.setitem(probe_loop.SECTIONS, "faults.mounts", lambda _: "8:1 ext4 rw /data\n")
+    assert await site.mail() == []
+    monkeypatch.setitem(probe_loop.SECTIONS, "faults.mounts", lambda _: "8:1 ext4 ro /data\nro  8:1\n")
+    assert [reason.key for reason in (await site.monitor())[0].reasons] == ["fs.readonly:/data"]
 
 
 async def test_a_start_does_not_confirm_a_peak_that_the_user_ignores(site):

@@ -145,7 +145,8 @@ def _evaluate_fully(health: HealthState, observation: Observation, rules: Rules)
         State.CRITICAL if reach.failed else worst(*(level.state for level in levels.values() if level is not INACTIVE))
     )
     before = health.verdict
-    history = health.history if reach.pending else (*health.history, int(raw))[-FLAP_WINDOW:]
+    is_rejected = observation.setup and reach.failed is Layer.LOGIN  # cron and the user may have different keys
+    history = health.history if reach.pending or is_rejected else (*health.history, int(raw))[-FLAP_WINDOW:]
     flaps = rules.flapping and is_flapping(history, before.flapping)
     layer = (reach.failed or before.layer) if down else None
     reasons = _reach_reasons(at_reach, reach, rules.reach, layer)
