@@ -188,7 +188,7 @@ def test_each_node_has_its_layer_and_its_line(fleet: Fleet, name: str, layer: st
     error = node["error"]
     assert isinstance(error, str)
     assert error
-    assert len(error) < 700
+    assert len(error) < 1000  # the fix for a host key has that key, and its file three times
     failed = next(entry for entry in fleet.runs["facts --json"].json["nodes"] if entry["name"] == name)
     reasons = node["reasons"]
     assert isinstance(reasons, list)

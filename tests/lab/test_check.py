@@ -241,7 +241,7 @@ def test_a_signal_in_the_middle(lab: Lab, program: Program, check: Check, number
 def read_state(program: Program) -> dict[str, object]:
     """Parse every file in the state directory except locks."""
     folder = program.state / "gridtui"
-    files = [path for path in sorted(folder.iterdir()) if path.suffix != ".lock"]
+    files = [path for path in sorted(folder.iterdir()) if path.suffix != ".lock" and path.is_file()]
     return {
         path.name: [json.loads(line) for line in path.read_text().splitlines()]
         if path.suffix == ".jsonl"
