@@ -30,10 +30,10 @@ def test_one_line_where_the_cursor_cannot_be_moved(
 ) -> None:
     with PseudoTerminal(*words, environment=environment) as terminal:
         assert terminal.status(30) == 2
-        terminal.wait_for("gridtui check`")
+        terminal.wait_for("gridtui -i /dev/null check`")
         assert terminal.output.decode() == (
             f"error: cannot draw the dashboard: TERM is `{environment['TERM']}`, a terminal that cannot move its cursor; "
-            f"fix: {fix}, or use `gridtui check`\r\n"
+            f"fix: {fix}, or use `gridtui -i /dev/null check`\r\n"
         )
 
 
