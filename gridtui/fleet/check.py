@@ -348,7 +348,7 @@ def build_report(
         if stored.states[name].verdict is not verdict:
             stored.states[name] = replace(stored.states[name], verdict=verdict)
     confirmed = blamed | {health.CONTROLLER: controller}
-    news = {name: stored.announce(verdict) for name, verdict in confirmed.items()} if damp else {}
+    news = {name: stored.announce(verdict, rules.get(name)) for name, verdict in confirmed.items()} if damp else {}
 
     def describe_change(name: str) -> dict[str, Any]:
         if not damp:

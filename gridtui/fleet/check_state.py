@@ -21,6 +21,7 @@ from ..monitor.posture_schedule import PostureSchedule
 
 SCHEMA = 1
 _HUNG_LAYERS = (Layer.BANNER, Layer.LOGIN, Layer.SHELL)
+_CLOSED = "no longer measured"
 
 Announced = dict[str, tuple[State, str]]
 """The state of each problem, and the text for its end, by `Reason.key`."""
@@ -104,7 +105,7 @@ class CheckState:
         self.warnings.add(warning)
         return new
 
-    def announce(self, verdict: Verdict) -> tuple[bool, tuple[str, ...]]:
+    def announce(self, verdict: Verdict, rules: health.Rules | None = None) -> tuple[bool, tuple[str, ...]]:
         """Return whether the node has a problem that was not announced in this state, and how announced ones have ended."""
         known = self.announced.get(verdict.node, {})
         if (not known and verdict.state is State.OK) or (verdict.flapping and FLAPPING in known):
@@ -124,10 +125,13 @@ class CheckState:
                 # The fix for a failed login is of no use once it works.
                 state, text, has_news = reason.state, reason.text.split("; ")[0] if verdict.layer else reason.text, True
             if state is not State.OK:
-                word = "no longer measured" if reason.text.startswith(NOT_MEASURED) else "resolved"
+                word = _CLOSED if reason.text.startswith(NOT_MEASURED) else "resolved"
                 current[reason.key] = state, f"{word}: {text}"
         self.announced[verdict.node] = current
-        return has_news, tuple(known[key][1] for key in ended)
+        off = {key for key in ended if rules and rules._is_off(key)}
+        return has_news, tuple(
+            f"{_CLOSED}: {known[key][1].partition(': ')[2]}" if key in off else known[key][1] for key in ended
+        )
 
     def apply_thresholds(self, shared: health.HealthState, metrics: Collection[str]) -> health.HealthState:
         """Return the state from the memory of the inventory, except for the metrics that have thresholds of this check."""

@@ -21,7 +21,7 @@ from .gpus import IdleCards, compare_cards, get_gpus, restore_idle, track_idle
 from .health import Rules
 from .health.messages import TOP_RESOURCES
 from .health.report import BlindSpot
-from .probes import commands, filesystems
+from .probes import commands, filesystems, unfinished
 from .probes.commands import Result
 from .probes.faults import NETWORK_TYPES
 from .probes.oom import OomKills
@@ -50,6 +50,7 @@ _QUERIES = {
 }
 """Function of `commands.sh` -> its rule and interval."""
 _SHUTDOWN = "shutdown"
+_RERUNS = "reruns"
 _TOP = "top"
 _SPACE = "space"
 
@@ -84,6 +85,9 @@ class _Memory:
     reboots: tuple[Reboot, ...] = ()
     has_rebooted: bool = False
     """Whether this boot is still missing in `reboots`."""
+    failed_units: tuple[str, ...] = ()
+    awaited_units: tuple[str, ...] = ()
+    """Those that failed in an earlier boot, and whose timer has not run them again."""
     stamp: str = ""
     """The `Queries.stamp` to which `refused` applies."""
 
@@ -117,6 +121,8 @@ class _Memory:
                 {clean(key): clean(title) for key, title in data.get("gpus", {}).items()},
                 reboots=restore_reboots(data),
                 has_rebooted=data.get("has_rebooted") is True,
+                failed_units=tuple(map(clean, data.get("failed_units", ()))),
+                awaited_units=tuple(map(clean, data.get("awaited_units", ()))),
                 stamp=str(data.get("stamp", "")),
             )
         except (LookupError, TypeError, ValueError, AttributeError, OverflowError):
@@ -151,7 +157,8 @@ class NodeCommands:
 
     def expire(self) -> None:
         """Run all commands again. Their stored results only serve for comparison."""
-        self._expired, self._memory.results = self._memory.results, {}
+        self._expired, self._memory.results = self._expired | self._memory.results, {}
+        self._basis = None, None
 
     def forget_gpus(self, problems: Container[str]) -> None:
         """Accept that the cards with these problem keys were removed."""
@@ -197,6 +204,7 @@ class NodeCommands:
             self._commands.append(_Command(_SPACE, "disk", stamp=f"{stamp} {points}", points=points))
         self._commands += [_Command(_identify(check), CHECK, check.interval, check) for check in rules.checks]
         self._commands += [_Command(_SHUTDOWN, "")] if self._memory.has_rebooted else []
+        self._commands += [_Command(_RERUNS, "")] if self._memory.awaited_units else []
         for id in results.keys() - {_TOP, *(command.id for command in self._commands)}:
             del results[id]
         if all(command.id in results for command in self._commands):
@@ -211,6 +219,8 @@ class NodeCommands:
         if isinstance(kills := slow.get("oom"), OomKills):
             readings["oom.kills"] = {"": self._count_kills(kills, sample.time)}
         memory, gpus = self._memory, get_gpus(slow)
+        if isinstance(units := slow.get("units"), tuple) and isinstance(running := slow.get("unfinished"), tuple):
+            memory.failed_units = tuple({unit.name for unit in units} | set(running).intersection(memory.failed_units))
         if gpus or (memory.gpus and slow.get("gpus") not in (None, Unsupported("skipped"))):
             readings["gpu.state"] = compare_cards(memory.gpus, gpus)
             memory.idle = track_idle(memory.idle, gpus, slow["taken"]["gpus"])
@@ -222,7 +232,7 @@ class NodeCommands:
                 values |= dict(result.values) if result else {}
             elif result:
                 spots += result.blind_spots
-                if result.is_measured and command.id != _SPACE:
+                if result.is_measured and command.rule and command.id != _SPACE:
                     readings[command.rule] = dict(result.readings)
         top = results.get(_TOP)
         self._metrics = {**find_maxima(readings), **values}
@@ -231,6 +241,7 @@ class NodeCommands:
             "readings": readings,
             "idle": memory.idle,
             "reboots": memory.reboots,
+            "awaited_units": memory.awaited_units,
             "top": {name: reading.text for name, reading in top.readings.items()} if top else {},
             "pending": any(
                 command.id not in results or results[command.id].stamp != command.stamp for command in self._commands
@@ -245,6 +256,7 @@ class NodeCommands:
         elif not memory.boot_id.startswith(boot):
             containers = (self._expired | memory.results).get("containers")
             self._memory, self._expired = _Memory(boot, gpus=memory.gpus, reboots=memory.reboots, has_rebooted=True), {}
+            self._memory.awaited_units = tuple({*memory.failed_units, *memory.awaited_units})
             if containers:  # a reboot does not repair those that cannot be seen
                 self._memory.results["containers"] = containers.hide()
         self._memory.reboots = tuple(reboot for reboot in memory.reboots if sample.time - reboot.noticed < RETENTION)
@@ -255,6 +267,15 @@ class NodeCommands:
         memory, booted = self._memory, sample.time - sample.metrics.get("uptime", 0.0)
         reboot = Reboot(sample.node, memory.boot_id, booted, sample.time, await read_shutdown(connection, sudo))
         memory.reboots, memory.has_rebooted = (*memory.reboots, reboot)[-MAX_REBOOTS:], False
+        return Result(0.0)
+
+    async def _follow_reruns(self, connection: Connection, sample: Sample) -> Result:
+        memory = self._memory
+        with suppress(ShellError):
+            done = await connection.run(
+                commands.SHELL, input=unfinished.build_query(memory.awaited_units), timeout=10, limit=commands.LIMIT
+            )
+            memory.awaited_units = unfinished.parse_awaited(done.stdout, sample.metrics.get("uptime", 0.0))
         return Result(0.0)
 
     def _add_private_mounts(
@@ -325,6 +346,8 @@ class NodeCommands:
                     result = await _run_check(command.check, connection)
                 elif command.id == _SHUTDOWN:
                     result = await self._record_reboot(connection, sample, sudo)
+                elif command.id == _RERUNS:
+                    result = await self._follow_reruns(connection, sample)
                 elif command.id == _TOP:
                     result = await _find_top(connection)
                 else:

@@ -61,4 +61,5 @@ def _describe_mute_change(event: VerdictChanged, now: float) -> str:
         from .health import describe_mute  # not needed for the dashboard's first paint
 
         return describe_mute(mute, now) if mute != before else ""
-    return "unmuted" if before is not None and event.after.alert and event.before.state is event.after.state else ""
+    is_unmuted = before is not None and event.after.alert and not event.after.acknowledged
+    return "unmuted" if is_unmuted and event.before.state is event.after.state else ""

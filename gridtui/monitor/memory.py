@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from .._base import store
+from .._base import platform, store
 from .._base.watch_socket import identify
 from ..errors import LockedError, StateError
 from ..events import Event, MessageLogged, VerdictChanged
@@ -107,12 +107,8 @@ class FleetMemory:
         return memory if memory.health.verdict.known else None
 
     def has_monitor(self) -> bool:
-        with suppress(OSError, OverflowError):
-            is_recent = time.time() - self.saved_at < 600  # else it is stopped, or another process has its id
-            if is_recent and isinstance(self._monitor, int) and self._monitor > 0:
-                os.kill(self._monitor, 0)
-                return True
-        return False
+        is_recent = time.time() - self.saved_at < 600  # else another process may have its id
+        return is_recent and isinstance(self._monitor, int) and platform.is_running(self._monitor)
 
     def save(
         self, nodes: Mapping[str, Node], observed: Mapping[str, NodeMemory], is_monitor: bool = False

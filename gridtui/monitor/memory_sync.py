@@ -64,7 +64,7 @@ class MemorySync:
         try:
             while True:
                 await asyncio.sleep(POLL_INTERVAL * max(1, len(monitor.nodes) / 100))
-                if is_attached():  # the background monitor does all this
+                if is_attached() or monitor.is_catching_up:  # others know better
                     continue
                 memory = await asyncio.to_thread(self.load)
                 watches = list(map(monitor.watch, monitor.nodes))
@@ -80,7 +80,7 @@ class MemorySync:
                     self._errors[text] = True
                     monitor.emit(MessageLogged(time.time(), None, text))
         finally:
-            if self._memory and not is_attached():
+            if self._memory and not (is_attached() or monitor.is_catching_up):
                 await _save(self._memory, monitor, False)
 
 

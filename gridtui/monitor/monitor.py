@@ -92,6 +92,8 @@ def _average_pings(trips: Sequence[float]) -> tuple[float, float]:
 HEARTBEAT = 1.0
 SUSPEND_THRESHOLD = 10.0
 """A heartbeat this many seconds late means that the controller was suspended rather than busy."""
+CATCH_UP_TIME = 15.0
+"""Seconds after a suspend in which verdicts may still be those from before it."""
 PARENT_GRACE = 2.5
 """Seconds to delay a node's alert while its parent is verified, so that a failed gateway raises one alert."""
 
@@ -145,6 +147,7 @@ class Monitor:
         self.source_problem = ""
         """A failure of the source, which becomes part of `controller`."""
         self.skew = 0.0
+        self._beat_at, self._resumed_at = time.time(), 0.0
         self._cut_off: frozenset[str] = frozenset()
         """Nodes that are unreachable because of the controller."""
         self._suspect_cache: tuple[float, frozenset[str | None]] = (0.0, frozenset())
@@ -225,6 +228,12 @@ class Monitor:
         if self._only_local:
             return PingMethod.LOCAL
         return self._source.method
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether this process was suspended so recently that others may know better."""
+        now = time.time()
+        return now - self._beat_at > HEARTBEAT + SUSPEND_THRESHOLD or 0 <= now - self._resumed_at < CATCH_UP_TIME
 
     def status(self, name: str) -> Status:
         return self.watch(name).status()
@@ -428,10 +437,10 @@ class Monitor:
     async def _run_heartbeat(self) -> None:
         """Evaluate the controller, and detect a suspend by the jump of the wall clock."""
         while True:
-            before = time.time()
             await asyncio.sleep(HEARTBEAT)
-            late = time.time() - before - HEARTBEAT
-            if late > SUSPEND_THRESHOLD:
+            before, self._beat_at = self._beat_at, time.time()
+            if (late := self._beat_at - before - HEARTBEAT) > SUSPEND_THRESHOLD:
+                self._resumed_at = self._beat_at
                 self.emit(
                     MessageLogged(time.time(), None, f"this machine slept or its clock jumped by {duration(late)}")
                 )

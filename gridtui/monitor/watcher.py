@@ -196,10 +196,13 @@ class NodeWatcher(MonitoredNode):
             self._channel.refresh()
 
     def on_resume(self) -> None:
-        """After a suspend of the controller, test the connection instead of timing it out."""
+        """After a suspend of the controller, test the connection instead of timing it out, and measure everything again."""
+        self._commands.expire()
+        self.wake()
         self._pings_lost = 0
         if self._channel:
             self._channel.reset_timeout()
+            self._channel.refresh()
 
     async def _locate(self) -> None:
         """Resolve the address and start pinging, unless the node is local or behind a gateway."""

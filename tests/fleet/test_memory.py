@@ -14,8 +14,8 @@ from gridtui.cli.formats import render
 from gridtui.events import MessageLogged, NodeRebooted, VerdictChanged
 from gridtui.fleet.check_state import CheckState
 from gridtui.fleet.core import identify_check
-from gridtui.model import Mute, MuteKind, State, Verdict
-from gridtui.monitor import rejections
+from gridtui.model import CustomCheck, Mute, MuteKind, Node, Reach, Reading, State, Verdict
+from gridtui.monitor import health, rejections
 from gridtui.monitor.health import parse_thresholds
 from gridtui.monitor.posture_schedule import PostureDigest, get_store_path
 from gridtui.monitor.reboots import Reboot, list_reboots
@@ -107,6 +107,23 @@ async def test_cron_reports_and_records_what_other_checks_saw_first(site):
     assert remaining.startswith("WARNING web01 ") and "clock" in remaining and ended.endswith("% full")
     with Recording.open(site.open().recording) as recording:
         assert list(map(type, recording.newest(time.time(), 9))) == [NodeRebooted, VerdictChanged, VerdictChanged]
+
+
+async def test_turning_a_rule_off_is_no_repair(site):
+    site.machine.full = True
+    assert await site.mail()
+    site.settings = replace(site.settings, thresholds=CALM)
+    assert (await site.mail())[0].startswith("OK web01 no longer measured: ")
+
+
+def test_a_check_that_turns_from_unknown_to_critical_is_never_a_warning():
+    rules = health.rules_for(Node("a", "a", checks=(CustomCheck("app", "true"),)), Settings())
+    state, seen = health.HealthState.blank("a"), []
+    for now, status in enumerate((3, 2, 2), 1):
+        parts = {"readings": {"check": {"app": Reading(status)}}}
+        state = health.evaluate(state, health.Observation(Reach(now), {"check": status}, parts, now), rules)
+        seen.append(state.verdict.state)
+    assert seen == [State.UNKNOWN, State.UNKNOWN, State.CRITICAL]
 
 
 async def test_thresholds_of_one_check_stay_out_of_the_memory(site):

@@ -26,6 +26,25 @@ pytestmark = pytest.mark.timeout(200)
 program = test_alerts.program
 
 
+def test_a_reboot_does_not_repair_a_backup(lab, program):
+    def check():
+        reasons = program.run("check", "--json").json["nodes"][0]["reasons"]
+        return {reason["object"]: reason["since"] for reason in reasons if reason["rule"] in ("units.failed", "reach")}
+
+    use_inventory(lab, program, node1={})
+    setup = r"""cd /etc/systemd/system
+        printf '[Service]\nType=oneshot\nExecStart=test -e /run/fine\n' | tee backup.service >once.service
+        printf '[Timer]\nOnCalendar=2099-01-01\n[Install]\nWantedBy=timers.target\n' >backup.timer
+        systemctl enable --now backup.timer; ! systemctl start backup once"""
+    shell(lab, "node1", setup)()
+    before = check()
+    assert before.pop("once.service")
+    lab.restart("node1")
+    assert check() == check() == before != {}
+    shell(lab, "node1", "touch /run/fine; systemctl start backup")()
+    assert check() == {}
+
+
 def test_a_failed_unit_is_resolved_when_it_succeeds(lab, program):
     def change(script, **states):
         for name, state in states.items():

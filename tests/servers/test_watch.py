@@ -343,3 +343,21 @@ async def test_the_monitor_dispatches_and_exports_as_soon_as_it_can(site, monkey
         monkeypatch.setenv("GRIDTUI_CONFIG", str(site.settings))
         async with watch():
             await expect("cannot dispatch jobs", "read-only", "exporting metrics")
+
+
+def test_cron_takes_over_from_a_suspended_monitor_which_then_adds_nothing(site):
+    site.start_nodes(2)
+    site.settings.write_text("[notify]\nlimit = 100\n[thresholds]\nflapping = false\n")
+    site.services.write_text(site.http.url)
+    site.switch(site.names[:1], False)
+    monitor = site.watch()
+    until(lambda: site.http.titles)
+    assert "down" in site.ask("--changed").stdout
+    monitor.send(signal.SIGSTOP)
+    site.switch(site.names[:1], True)
+    until(lambda: site.check("--changed") and len(site.http.titles) == 2, timeout=90)
+    assert re.search(rf"{site.names[0]} +up", site.program.run("events").stdout)
+    monitor.send(signal.SIGCONT)
+    site.ask()
+    assert site.ask("--changed").stdout == ""
+    assert [title.split()[0] for title in site.http.titles] == ["CRITICAL", "RESOLVED"]

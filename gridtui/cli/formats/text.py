@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from ...errors import HostKeyUnknown
-from ...model import Reason, State, Verdict, clean, duration
+from ...model import Reason, State, Verdict, clean, duration, worst
 from ...monitor.health import CONTROLLER, CheckReport, NodeReport, describe_mute
 from ...monitor.health.causes import generalise_error
 from ...monitor.health.messages import is_recovering
@@ -66,7 +66,7 @@ def distinct_reasons(verdict: Verdict) -> list[Reason]:
 
 def describe_problem(node: NodeReport, now: float = 0.0) -> str:
     """Describe a node's problems in one line, without setup hints; '' if it has none. With `now`, each has its age."""
-    if node.verdict.state is State.OK and not node.verdict.reasons:
+    if (node.ended or node.verdict.state is State.OK) and not node.verdict.reasons:
         return "; ".join(node.ended)
     reasons = distinct_reasons(node.verdict)
     hint = f"; {clean(node.setup_error.hint)}" if node.setup_error else ""
@@ -115,9 +115,12 @@ def describe_reboots(report: CheckReport, fold: Callable[[Iterable[str]], str]) 
 
 
 def _keep_confirmed(node: NodeReport) -> NodeReport:
-    """Leave out the problems that are only beginning or ending. They get a mail of their own."""
-    reasons = tuple(reason for reason in node.verdict.reasons if not (reason.soft or is_recovering(reason)))
-    return replace(node, verdict=replace(node.verdict, reasons=reasons))
+    """Leave out the problems that are muted, or only beginning or ending. They get a mail of their own."""
+    verdict = node.verdict
+    reasons = tuple(reason for reason in verdict.reasons if not (reason.soft or is_recovering(reason)))
+    state = worst(*(reason.state for reason in reasons)) if reasons else verdict.state
+    is_muted = node.ended and not verdict.alert
+    return replace(node, verdict=replace(verdict, state=state, reasons=() if is_muted else reasons))
 
 
 def list_fixes(nodes: Iterable[NodeReport], fold: Callable[[Iterable[str]], str], accept: str = "") -> list[str]:

@@ -428,6 +428,8 @@ def _update_metric(
     crit = step(old.crit if old else None, rule.crit)
     if not (warn.on or warn.count or crit.on or crit.count):
         return INACTIVE
+    if old and crit.count and not crit.on:  # a check that turns from UNKNOWN to CRITICAL is no WARNING meanwhile
+        unknown = old.unknown
     text = reading.text or describe_violation(rule.metric, value, parts=observation.parts)
     active, limit = (crit, rule.crit) if crit.on else (warn, rule.warn)
     is_fault = rule.metric == "units.failed" or rule.metric in observation.parts.get("readings", ())

@@ -44,11 +44,11 @@ def _read_units(
 ) -> dict[str, Reading]:
     texts = {name: "has failed" for name, _ in _list_items(parts, "units", "name")}
     unfinished = part if isinstance(part := parts.get("unfinished"), tuple) else ()
-    again = [name for name in unfinished if name in failing and name not in texts]
-    texts |= dict.fromkeys(again, "has failed and is running again")
-    count = (
-        value + len(again) - sum(not is_watched(name) for name in texts)
-    )  # the thresholds are on the number of units
+    held = dict.fromkeys(parts.get("awaited_units", ()), "has failed, and has not succeeded since the reboot")
+    held |= dict.fromkeys(unfinished, "has failed and is running again")
+    held = {name: text for name, text in held.items() if name in failing and name not in texts}
+    texts |= held
+    count = value + len(held) - sum(not is_watched(name) for name in texts)  # the thresholds count units
     return {name: Reading(count, f"{name} {text}") for name, text in texts.items()}
 
 

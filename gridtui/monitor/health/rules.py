@@ -184,6 +184,13 @@ class Rules:
                 rule = own
         return rule if rule and (rule.warn or rule.crit) else None
 
+    def _is_off(self, key: str) -> bool:
+        """Whether nothing looks for this problem, so that its end is no repair."""
+        metric, name = split_key(key)
+        if metric == CHECK and all(check.name != name for check in self.checks):
+            return True
+        return metric not in ("", REACH, PROBE, FLAPPING) and self.find(metric, name) is None
+
     def __post_init__(self) -> None:
         zones, limits = {}, {}
         for name, rule in self.metrics.items():

@@ -13,7 +13,7 @@ from ..health import CONTROLLER
 from ..health.causes import generalise_error, is_unobserved
 from ..health.messages import NOT_MEASURED, is_recovering
 from ..health.policies import PolicyResult, find_covered
-from ..health.rules import REACH
+from ..health.rules import REACH, Rules
 from ..reboots import Reboot, describe_reboot, group_reboots
 
 MAX_LINES = 40
@@ -66,6 +66,7 @@ class Findings:
     doubtful: frozenset[Key] = frozenset()
     """Problems that the latest observation did not show. They continue, but are no news."""
     reboots: Sequence[Reboot] = ()
+    rules: Mapping[str, Rules] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -156,6 +157,8 @@ def track(known: dict[Key, Problem], findings: Findings, now: float) -> None:
             continue
         if findings.is_fine(key):
             old.resolved = now
+            if (rules := findings.rules.get(old.subject)) and rules._is_off(key[1]):
+                old.closed = "no longer measured"
         elif old.subject in findings.explained and not old.announced:
             del known[key]
 

@@ -6,6 +6,7 @@ Observers debounce differently and would contradict each other, so only the hold
 from __future__ import annotations
 
 import asyncio
+import os
 import re
 import time
 from collections.abc import Callable, Container, Mapping, Sequence
@@ -56,7 +57,9 @@ def _list_nodes(inventory: Inventory) -> Container[str] | None:
 def _is_abandoned(scope: str) -> bool:
     """Whether the holder of the lock is stopped, like a dashboard after Ctrl-Z."""
     try:
-        return time.time() - (state_folder() / f"notify-{scope}.lock").stat().st_mtime > ABANDONED_AFTER
+        lock = state_folder() / f"notify-{scope}.lock"
+        is_own = lock.read_bytes() == b"%d\n" % os.getpid()  # it has just been continued, and its verdicts are old
+        return not is_own and time.time() - lock.stat().st_mtime > ABANDONED_AFTER
     except OSError:
         return True
 
@@ -76,6 +79,7 @@ def add_report(
         except LockedError:
             alone = outbox.dry_run or _is_abandoned(scope)
         findings = find_problems(verdicts, report.policies, selection, lambda rule: alone or rule in own)
+        findings = replace(findings, rules={node.name: node.rules for node in report.nodes if node.rules})
         if alone and any(node.parts.get("reboots") for node in report.nodes):
             (mutes := MuteStore(inventory.nodes)).refresh()
             recent = ((node.verdict, node.parts.get("reboots", ())) for node in report.nodes)
@@ -101,10 +105,7 @@ class LiveNotifier:
     async def run(self) -> None:
         with self._lock:
             while True:
-                before = time.time()
                 await asyncio.sleep(POLL_INTERVAL)
-                if time.time() - before > WARM_UP:  # this process was stopped, and its verdicts are old
-                    await asyncio.sleep(WARM_UP)
                 try:
                     await self._poll()
                 except Exception as error:  # whatever the cause, later alerts must be tried
@@ -129,7 +130,7 @@ class LiveNotifier:
         if not configured:
             return
         scope = _scope(inventory)
-        if not await asyncio.to_thread(self._claim, scope):
+        if monitor.is_catching_up or not await asyncio.to_thread(self._claim, scope):
             return
         findings = find_problems(verdicts, policies, "", lambda _: True)
         is_warm, is_fine = time.time() >= self._warm_at, findings.is_fine
@@ -140,6 +141,7 @@ class LiveNotifier:
         findings = replace(
             findings,
             is_fine=lambda key: is_warm and key[0] not in waiting and is_fine(key),
+            rules={name: monitor.watch(name).rules for name in monitor.nodes},
             doubtful=findings.doubtful | remembered,
             reboots=list_reboots(
                 ((verdicts[name], monitor.watch(name).reboots) for name in monitor.nodes), monitor.mutes
@@ -149,7 +151,7 @@ class LiveNotifier:
         if not self._is_due((problems, [policy.matching for policy in policies], findings.explained, findings.reboots)):
             return
         outbox = await asyncio.to_thread(Outbox, settings)
-        if outbox.services:
+        if outbox.services and not monitor.is_catching_up:
             await asyncio.to_thread(lambda: outbox.add_findings(scope, findings, _list_nodes(inventory)))
             if self._delivery is None or self._delivery.done():
                 self._delivery = asyncio.create_task(self._deliver(outbox))

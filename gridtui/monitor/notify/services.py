@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 import re
+import warnings
 from base64 import b64encode
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
@@ -106,6 +107,7 @@ def load_plugin(service: Service) -> apprise.NotifyBase:
     """One object per service, because it keeps the pace that the service allows. Raises SettingsError."""
     import apprise
 
+    warnings.filterwarnings("ignore", "'imghdr' is deprecated", DeprecationWarning)  # imported by a plugin
     asset = apprise.AppriseAsset(service_timeout=0)  # its timeout would abandon a thread that may still deliver
     asset.app_id = asset.app_desc = "gridtui"
     if not (plugin := apprise.Apprise.instantiate(service.url, asset)):

@@ -37,6 +37,8 @@ def record_check(
     with suppress(LockedError), closing(RecordingWriter(path, settings, for_check=True)) as writer:
         try:
             _write_report(writer, inventory, report, events)
+            if writer.is_guest:
+                return
             while writer.compact(report.time):
                 pass
             _prune(writer, report.time)

@@ -235,7 +235,12 @@ class WatchServer:
             async with time_limit(watch_socket.TIMEOUT):
                 size = min(MAX_REQUEST, int.from_bytes(await reader.readexactly(4)))
                 kind, build, request = marshal.loads(await reader.readexactly(size))  # noqa: S302  # the directory has mode 0700
+            # This fails if the client gave up while the monitor was stopped. Its check would take news from the next one.
+            writer.write(watch_socket.encode(None))
+            await writer.drain()
             try:
+                if self.fleet.monitor and self.fleet.monitor.is_catching_up:
+                    raise CheckDeclined("it was suspended until a moment ago")
                 if build != self._build:
                     raise CheckDeclined("it runs another installation of gridtui; restart it")
                 if self.fleet.prometheus or not self.is_current():

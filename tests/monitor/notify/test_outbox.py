@@ -208,6 +208,9 @@ def test_a_check_leaves_alerts_to_a_monitor_unless_that_is_stopped(site):
         assert add_report(site.outbox, nodes, report) == []
         assert len(add_report(site.outbox, nodes, report, thresholds=["disk=80"])) == 1
         os.utime(lock, (0, time.time() - 31))
+        assert add_report(site.outbox, nodes, report) == [], "the monitor itself, after it was continued"
+        lock.write_text("1\n")
+        os.utime(lock, (0, time.time() - 31))
         assert len(add_report(site.outbox, nodes, report)) == 1
 
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from gridtui.events import MessageLogged, VerdictChanged
+from gridtui.events import MessageLogged
 from gridtui.fleet import Fleet
 from gridtui.monitor.recorder import Recording
 from gridtui.settings import HistorySettings, Intervals, Settings
@@ -24,6 +23,7 @@ async def test_plots_are_prefilled_after_a_restart() -> None:
     async with Fleet.open(settings=QUICK) as fleet:
         await async_until(lambda: len(fleet.history("localhost", "mem")) > 3)
         assert fleet.recording_error == ""
+        fleet.alarm(None, "before the restart")
     path = fleet.recording
     assert path is not None
     with Recording.open(path) as recording:
@@ -34,18 +34,13 @@ async def test_plots_are_prefilled_after_a_restart() -> None:
         ]
         assert recording.facts()["localhost"].cpus > 0
     slow = replace(QUICK, intervals=Intervals(fast=60.0))
-    restarted = time.time()
-
-    def found() -> list[float]:
-        return [event.time for event in fleet.log() if isinstance(event, VerdictChanged)]
-
     async with Fleet.open(settings=slow) as fleet:
         await async_until(lambda: fleet._recorder and fleet._recorder.recent)
         await async_until(lambda: fleet.history("localhost", "mem"))
         values = fleet.history("localhost", "mem")
         assert [value for value in values if value == value]
-        await async_until(lambda: found()[-1] >= restarted)
-        assert len(found()) == 2 and found()[0] < restarted
+        before, start = (event.text for event in fleet.log() if isinstance(event, MessageLogged))
+        assert before == "before the restart" and "nobody watched" in start
 
 
 async def test_it_can_be_switched_off() -> None:
