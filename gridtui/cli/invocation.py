@@ -42,7 +42,12 @@ def parse_notify_option(url: str | None, install: bool) -> str | None:
 
 def build_install_command(argv: Sequence[str], *words: str) -> str:
     """Return the command that installs a service again from any directory. `argv` is the program with its global options."""
-    return shlex.join(["gridtui", *argv[(locate_program([*argv, *words]) or 0) + 1 :], *words, "--install"])
+    from ..inventory.identity import find_move
+
+    options = list(argv[(locate_program([*argv, *words]) or 0) + 1 :])
+    if options.count("-i") == 1 and len(moved := find_move([Path(options[at := options.index("-i") + 1])])) == 1:
+        options[at] = str(moved[0])
+    return shlex.join(["gridtui", *options, *words, "--install"])
 
 
 def build_argv(context: CliContext, fleet: Fleet) -> list[str]:

@@ -111,14 +111,18 @@ def manage_watch_unit(context: CliContext, action: str, flags: Sequence[str] = (
             _require_root("")
         except GridtuiError:
             user = True
-    name, args = _USER_WATCH if user else name, ["watch", *flags]
+    name = _USER_WATCH if user else name
+    installed = {"--jobs", "--export"}.intersection(_read_service(name, user)[0] if action == "install" else ())
+    if installed and not flags:  # the command is repeated for each new node
+        flags = sorted(installed, reverse=True)
+        output.note(f"the service keeps {' '.join(flags)}; to end that, use --remove first")
+    args = ["watch", *flags]
     service = _build_service(context, fleet, "background monitor", args, _WATCH, user)
     units = {name: f"{service}\n[Install]\nWantedBy={'default' if user else 'multi-user'}.target\n"}
     if action == "print":
         return _print(units, user)
-    dropped = {"--jobs", "--export"}.intersection(_read_service(name, user)[0]).difference(flags)
     status = _install(context, fleet, units, args, url, user)
-    if dropped:
+    if dropped := installed.difference(flags):
         output.warning(f"the service no longer has {' '.join(sorted(dropped))}; fix: add that to this command")
     if user:
         output.note("a user unit has no sandbox: it can change all your files")

@@ -24,6 +24,7 @@ from ..settings import SshSettings
 from . import agent, children, refusals, shared, system
 from .agent import PassphrasePrompt
 from .login import KeysInsufficient
+from .refusals import SERVICE_HINT
 from .route import Route
 from .shared import InteractiveLoginError
 from .system_errors import translate_ssh_error
@@ -114,6 +115,8 @@ class InteractiveLogins:
         if denial.key_accepted:
             text = f"{route.where} accepted the key, and asks for a second factor"
             return InteractiveLoginError(text, hint=master, evidence=denial.evidence)
+        if denial.hint == SERVICE_HINT:
+            return InteractiveLoginError(denial.message, hint=denial.hint, evidence=denial.evidence)
         if denial.offered:
             copy = shlex.join(system.copy_id_argv(node, self._settings, denial.offered))
             denial.hint = denial.hint.replace(

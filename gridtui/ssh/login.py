@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import os
 import time
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
@@ -19,6 +20,7 @@ from asyncssh.mac import get_mac_algs
 from .._base.cancellation import time_limit
 from ..errors import LoginError, ResolveError, SshError
 from ..model import clean
+from ..settings import SERVICE_VARIABLE
 from . import failures, patches, refusals
 from .failures import LoginStage
 from .hostkeys import HostKeyVerifier
@@ -396,6 +398,8 @@ def _build_error(
         hint += f" (the server also accepts {', '.join(others)})"
     if refusal := refusals.find(client.verdict):
         text, hint = f"{text}: {refusal.text}", refusal.hint
+    elif os.environ.get(SERVICE_VARIABLE):
+        text, hint = text.partition("; skipped ")[0], refusals.SERVICE_HINT
     elif offered:
         hint += f"; {refusals.LOG_HINT}"
     has_token = any(HARDWARE_KEY in reason for reason in skipped)

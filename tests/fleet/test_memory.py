@@ -142,12 +142,14 @@ async def test_a_monitor_applies_the_posture_rules_of_a_check(site):
 
 async def test_a_rejected_login_pauses_only_unattended_checks(site, monkeypatch):
     attempts, key = [], site.files.identity.read_bytes()
+    monkeypatch.setenv("GRIDTUI_SERVICE", "cron")
     monkeypatch.setattr(SimConnection, "begin_auth", lambda self, _: attempts.append(1) or True)
     await site.mail()
     site.files.identity.write_bytes(asyncssh.generate_private_key("ssh-ed25519").export_private_key())
     attempts.clear()
     assert [bool(await site.mail()) for _ in range(5)] == [False, True, False, False, False]
-    assert "not tried again until" in (await site.open().check(damp=True)).nodes[0].reach.error
+    error = (await site.open().check(damp=True)).nodes[0].reach.error
+    assert "not tried again until" in error and "repeat its --install" in error
     assert len(attempts) == 2
     await site.open().check()
     assert len(attempts) == 3

@@ -56,6 +56,8 @@ def test_the_key_needs_consent_follows_the_inventory_and_leaves_nothing(laptop):
     assert laptop.root("journalctl -u ssh", "node3").count("authenticating user") == 1
     assert read_keys(laptop).count("\nrestrict ssh-ed25519 ") == 2
 
+    laptop.shell("mv inventory.yaml .config/gridtui/; gridtui doctor; mv .config/gridtui/inventory.yaml .")
+
     laptop.root("systemctl stop ssh", "node3")
     assert "still on node3" in laptop.shell("rm inventory.yaml; gridtui cron --remove", status=1)
     laptop.root("systemctl start ssh", "node3")
@@ -90,6 +92,7 @@ def test_one_system_unit_runs_jobs_and_exports_through_a_jump_host(laptop):
     name_nodes(laptop, "node3", ansible_ssh_common_args=f"-J lab@{laptop.lab.node('node2').address}")
     printed = laptop.type(f"gridtui watch --install --jobs --export --notify {URL}; gridtui doctor")
     assert "started gridtui-watch-grid.service" in printed and "grid@node3" in printed
+    assert "keeps --jobs --export" in laptop.type("gridtui watch --install")
     laptop.shell(
         "mkdir /tmp/project; cd /tmp/project; echo 42 > in; gridtui -i ~/inventory.yaml run --detach -- cp in out"
     )

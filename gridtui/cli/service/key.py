@@ -139,6 +139,7 @@ async def _change_logins(
         statuses.update({name: "failed" if name in failed else "ok" for name in statuses})
     for name, reason in failed.items():
         output.warning(f"cannot {verb} the key {place} {name}: {reason}")
-    if changed := statuses.keys() - failed.keys():
+    done = (node for node, error in zip(nodes, errors, strict=True) if not error)
+    if changed := {f"{node.public('user')}@" * (node.user == (node.job_user or "")) + node.name for node in done}:
         output.note(f"{'added' if add else 'removed'} the key {place} {fold(changed)}")
     return errors

@@ -37,8 +37,14 @@ def prepare_service(fleet: Fleet, service: Service, url: str | None) -> int:
         if added and result.receivers.get(added.label) == "":
             undo.pop_all()
             output.note(f"stored the URL in {settings.path}")
+            if others := [label for label in result.receivers if label != added.label]:
+                output.warning(f"alerts also go to {', '.join(others)}; if that is wrong, delete it in {settings.path}")
         elif added:  # a mistyped one would fail forever, also beside its correction
             output.warning("the URL is not stored, because its test failed")
+            if added.label in result.receivers:
+                result.receivers["the new URL"] = result.receivers.pop(added.label)
+        elif result.receivers:
+            output.note(f"to change where alerts go, edit {settings.path}")
     if keyless := set(result.select("keyless")):
         from .key import offer_key
 

@@ -34,7 +34,7 @@ class StartupAlert:
         """Send the alert, unless a person sees the error or another run is doing the work."""
         if isinstance(error, LockedError) or any(map(os.isatty, (0, 1, 2))):
             return
-        reason = error.message if isinstance(error, GridtuiError) else type(error).__name__
+        reason = str(error).removesuffix(f"; {error.hint}") if isinstance(error, GridtuiError) else type(error).__name__
         subject = f"gridtui {command} on {os.uname().nodename}"
         problem = Problem(subject, "", State.CRITICAL, f"cannot start: {reason}", time.time())
         try:

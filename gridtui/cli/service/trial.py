@@ -110,6 +110,7 @@ def answer_trial(context: CliContext, path: Path) -> None:
     from ...monitor.notify import Outbox, services
 
     request, result = store.read_json(path), TrialResult()
+    context.follows_move = True  # as the service does
     try:
         fleet = context.fleet(warn=False)
         outbox = Outbox(fleet.settings.notify)
