@@ -15,7 +15,11 @@ DASHBOARD = (sys.executable, "-m", "gridtui", "-i", "/dev/null")
 REPLAY = (sys.executable, "-m", "gridtui", "replay")
 
 
-@pytest.mark.parametrize("words", [DASHBOARD, DEMO, REPLAY], ids=["dashboard", "demo", "replay"])
+@pytest.mark.parametrize(
+    ("words", "check"),
+    [(DASHBOARD, "gridtui -i /dev/null check"), (DEMO, "gridtui check"), (REPLAY, "gridtui check")],
+    ids=["dashboard", "demo", "replay"],
+)
 @pytest.mark.parametrize(
     ("environment", "fix"),
     [
@@ -26,14 +30,14 @@ REPLAY = (sys.executable, "-m", "gridtui", "replay")
     ids=["dumb", "unknown", "emacs"],
 )
 def test_one_line_where_the_cursor_cannot_be_moved(
-    words: tuple[str, ...], environment: dict[str, str], fix: str
+    words: tuple[str, ...], check: str, environment: dict[str, str], fix: str
 ) -> None:
     with PseudoTerminal(*words, environment=environment) as terminal:
         assert terminal.status(30) == 2
-        terminal.wait_for("gridtui -i /dev/null check`")
+        terminal.wait_for(f"{check}`")
         assert terminal.output.decode() == (
             f"error: cannot draw the dashboard: TERM is `{environment['TERM']}`, a terminal that cannot move its cursor; "
-            f"fix: {fix}, or use `gridtui -i /dev/null check`\r\n"
+            f"fix: {fix}, or use `{check}`\r\n"
         )
 
 
