@@ -182,7 +182,7 @@ def test_the_monitor_notifies_from_its_sandbox(account: Account) -> None:
         lab.stop("node2")
         until(lambda: bool(list_titles()), "no alert", timeout=60)
         lab.start("node2")
-        until(lambda: "RESOLVED" in list_titles()[-1], "no recovery", timeout=60)
+        until(lambda: "RESOLVED node2" in account.root("cat /tmp/messages"), "no recovery", timeout=60)
         assert list_titles()[0].startswith("CRITICAL node2 (down)")
     finally:
         account.shell("gridtui watch --remove")
