@@ -12,7 +12,7 @@ from typing import Any
 from .._base import store
 from .._base.watch_socket import identify
 from ..errors import LockedError, NewerFormatError, StateError
-from ..model import Layer, State, Verdict, clean, split_key
+from ..model import Layer, State, Verdict, clean, split_key, worst
 from ..monitor import health
 from ..monitor.health.causes import is_unobserved
 from ..monitor.health.messages import NOT_MEASURED, is_recovering
@@ -108,12 +108,13 @@ class CheckState:
     def announce(self, verdict: Verdict, rules: health.Rules | None = None) -> tuple[bool, tuple[str, ...]]:
         """Return whether the node has a problem that was not announced in this state, and how announced ones have ended."""
         known = self.announced.get(verdict.node, {})
-        if (not known and verdict.state is State.OK) or (verdict.flapping and FLAPPING in known):
+        if not known and verdict.state is State.OK:
             return False, ()
+        flaps = verdict.flapping and FLAPPING in known  # then only what gets worse is news, which cannot repeat
         present = {reason.key for reason in verdict.reasons}
         confirmed = [reason for reason in verdict.reasons if not reason.soft]
         is_ending = bool(confirmed) and all(map(is_recovering, confirmed))  # the next run can report all at once
-        ended = [] if is_ending or is_unobserved(verdict) else [key for key in known if key not in present]
+        ended = [] if flaps or is_ending or is_unobserved(verdict) else [key for key in known if key not in present]
         current, has_news = {key: entry for key, entry in known.items() if key not in ended}, False
         if not verdict.known and verdict.alert and not known:
             current[""], has_news = (State.UNKNOWN, "resolved: not checked in time"), True
@@ -121,7 +122,7 @@ class CheckState:
             state, ending = known.get(reason.key, (State.OK, ""))
             text = ending.partition(": ")[2]
             is_alert = verdict.alert and reason.key not in verdict.acknowledged and not is_recovering(reason)
-            if is_alert and state is not reason.state:
+            if is_alert and state is not (worst(state, reason.state) if flaps else reason.state):
                 # The fix for a failed login is of no use once it works.
                 state, text, has_news = reason.state, reason.text.split("; ")[0] if verdict.layer else reason.text, True
             if state is not State.OK:

@@ -14,7 +14,7 @@ from gridtui.cli.formats import render
 from gridtui.events import MessageLogged, NodeRebooted, VerdictChanged
 from gridtui.fleet.check_state import CheckState
 from gridtui.fleet.core import identify_check
-from gridtui.model import CustomCheck, Mute, MuteKind, Node, Reach, Reading, State, Verdict
+from gridtui.model import CustomCheck, Mute, MuteKind, Node, Reach, Reading, Reason, State, Verdict, worst
 from gridtui.monitor import health, rejections
 from gridtui.monitor.health import parse_thresholds
 from gridtui.monitor.posture_schedule import PostureDigest, get_store_path
@@ -189,3 +189,18 @@ async def test_a_check_of_a_release_continues(path, where, tmp_path, monkeypatch
     assert not report.nodes[0].changed
     assert report.nodes[0].verdict.problem_since == min(stored["memory"]["since"], report.time)
     assert len(report.reboots) == ("commands" in stored["counters"])
+
+
+def test_a_flapping_node_hides_no_new_problem():
+    stored = CheckState(None)
+
+    def announce(flapping, **problems):
+        problems |= {"flapping": State.WARNING} if flapping else {}
+        reasons = tuple(Reason(rule, state, rule, 0) for rule, state in problems.items())
+        return stored.announce(Verdict("a", worst(*problems.values()), 0, reasons=reasons, flapping=flapping))
+
+    assert announce(True) == (True, ())
+    states = State.WARNING, None, State.WARNING, State.CRITICAL, State.WARNING, State.CRITICAL, None
+    seen = [announce(True, **{"disk": state} if state else {}) for state in states]
+    assert seen == [(at in (0, 3), ()) for at in range(7)]
+    assert announce(False) == (False, ("resolved: flapping", "resolved: disk"))
