@@ -18,8 +18,8 @@ from typing import Any, Protocol, TypeVar
 
 from ..._base.cancellation import time_limit
 from ...errors import GridtuiError, LockedError, StateError
-from ...events import Event, FactsReceived, MessageLogged, StatusUpdated
-from ...model import Node, Status, clean
+from ...events import Event, FactsReceived, MessageLogged, StatusUpdated, VerdictChanged
+from ...model import Node, Reach, Status, Verdict, clean
 from ...settings import HistorySettings
 from ..health import CONTROLLER
 from . import codec
@@ -127,6 +127,8 @@ class Recorder:
         self._began = 0.0
         self._last_slot = 0
         self._has_snapshot = False
+        self._before: dict[str, Verdict] = {}
+        """The verdict at the start of this slot, where it has changed since."""
         self._controller_changed = False
         """An outage of the source changes the nodes' states without an event for each."""
         self._chunk_pause = CHUNK_PAUSE
@@ -176,6 +178,8 @@ class Recorder:
             if event.node in self._nodes:
                 self._batch.facts[event.node] = event.facts
             return
+        if isinstance(event, VerdictChanged):
+            self._before.setdefault(event.node, event.before)
         if isinstance(event, MessageLogged) and event.node is None and event.text.startswith(CONTROLLER):
             self._controller_changed = True
         if isinstance(event, StatusUpdated):
@@ -226,10 +230,11 @@ class Recorder:
         elif slot % SLOTS_PER_HOUR == 0:
             self._queue_batch()
         if not self._has_snapshot or slot * STEP // DAY != self._last_slot * STEP // DAY:
-            await self._snapshot_states(slot * STEP)
+            await self._snapshot_states(slot * STEP, self._before)
         elif self._controller_changed:
             self._controller_changed = False
-            await self._snapshot_states(self._clock())
+            await self._snapshot_states(self._clock(), {})
+        self._before.clear()
         encoded = {name: codec.encode(self._source.read_values(name)) async for name in self._iter_names()}
         if not self._batch.slots:
             self._batch.start = slot
@@ -237,12 +242,13 @@ class Recorder:
         self._batch.slots.append(b"".join(encoded.get(name) or bytes(codec.COUNT) for name in self._nodes))
         self._last_slot = slot
 
-    async def _snapshot_states(self, now: float) -> None:
+    async def _snapshot_states(self, now: float, before: Mapping[str, Verdict]) -> None:
         """Record every node's state, as a starting point for replays."""
         states = []
         async for name in self._iter_names():
-            status = self._source.status(name)
-            states.append((now, name, (status.verdict, status.reach)))
+            status, was = self._source.status(name), before.get(name)
+            state = (was, Reach(now, was.layer, pending=not was.known)) if was else (status.verdict, status.reach)
+            states.append((now, name, state))
         self._batch.states += [state for state in states if state[1] in self._nodes]
         self._has_snapshot = True
 

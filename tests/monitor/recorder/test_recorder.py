@@ -283,3 +283,12 @@ async def test_values_stay_with_their_nodes_when_the_nodes_change(tmp_path: Path
         found = {name: known(recording.series(name, "cpu", START, START + 60).values) for name in "abc"}
         assert found == {"a": [20.0] * 3, "b": [40.0] * 6, "c": [60.0] * 3}
         assert list(recording.events(START, START + 60)) == [event]
+
+
+async def test_a_change_after_the_start_is_not_backdated(tmp_path: Path) -> None:
+    field = FakeSource()
+    field.state = State.CRITICAL
+    change = VerdictChanged(START + 8, "web01", Verdict("web01", State.OK, 1), field.status("web01").verdict)
+    await recorded(tmp_path / "a.db", field, 2, events=[change])
+    with Recording.open(tmp_path / "a.db") as recording:
+        assert [recording.at(START + time)["web01"].verdict.state for time in (7, 9)] == [State.OK, State.CRITICAL]
