@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from .. import inventory as inventories
 from ..errors import LockedError, StateError
-from ..inventory.identity import find_origin
+from ..inventory.identity import find_origin, list_node_names
 from ..model import NOTHING, Layer, PingMethod, Reach, State, Verdict, split_key
 from ..monitor import health, posture_schedule, shortage
 from ..monitor.commands import NodeCommands
@@ -196,6 +196,9 @@ def conclude_check(
     stored.has_thresholds = bool(own_metrics)
     if own_metrics:
         states = {name: stored.apply_thresholds(state, own_metrics) for name, state in states.items()}
+    if absent := stored.announced.keys() - inventory.nodes.keys() - {health.CONTROLLER}:
+        for gone in absent - list_node_names(inventory):
+            del stored.announced[gone]
     report = build_report(started, exams, rules, _list_parents(fleet), stored, mutes, damp, states)
     try:
         if stored.ended and keep and not own_metrics:
@@ -283,8 +286,6 @@ def build_report(
     for gone in stored.states.keys() - parents.keys():
         del stored.states[gone]
         stored.counters.pop(gone, None)
-    for gone in stored.announced.keys() - parents.keys() - {health.CONTROLLER}:
-        del stored.announced[gone]
     for gone in stored.posture.summaries.keys() - parents.keys():
         del stored.posture.summaries[gone]
     exams, skew = _correct_clocks(exams)

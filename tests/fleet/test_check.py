@@ -72,7 +72,7 @@ def test_a_node_that_left_the_inventory_leaves_the_file() -> None:
     del runs.nodes["gate"]
     runs.check("kid")
     with checking.CheckState.open(["a"]) as stored:
-        assert stored.states.keys() == stored.announced.keys() == {"kid"}
+        assert stored.states.keys() == {"kid"}
 
 
 def test_a_check_without_damping_reports_this_run_and_keeps_the_memory_for_the_next() -> None:

@@ -204,3 +204,18 @@ def test_a_flapping_node_hides_no_new_problem():
     seen = [announce(True, **{"disk": state} if state else {}) for state in states]
     assert seen == [(at in (0, 3), ()) for at in range(7)]
     assert announce(False) == (False, ("resolved: flapping", "resolved: disk"))
+
+
+async def test_a_copy_with_fewer_nodes_does_not_make_cron_repeat_itself(tmp_path, monkeypatch):
+    for variable in ("XDG_STATE_HOME", "XDG_CONFIG_HOME"):
+        monkeypatch.setenv(variable, str(tmp_path))
+    (tmp_path / "gridtui").mkdir()
+    first, copy = tmp_path / "hosts.yaml", tmp_path / "gridtui/inventory.yaml"
+
+    async def list_news(path, names):
+        path.write_text(json.dumps({"all": {"hosts": {name: {"ansible_connection": "local"} for name in names}}}))
+        report = await Fleet.open(path, Settings(thresholds=CALM | {"uptime": {"warn": 1}})).check(damp=True)
+        return "".join(node.name for node in report.nodes if node.changed)
+
+    steps = (first, "abc"), (copy, "ab"), (first, "abc"), (first, "ab"), (first, "abc")
+    assert [await list_news(*step) for step in steps] == ["abc", "", "", "", "c"]
