@@ -47,7 +47,22 @@ def build_install_command(argv: Sequence[str], *words: str) -> str:
     options = list(argv[(locate_program([*argv, *words]) or 0) + 1 :])
     if options.count("-i") == 1 and len(moved := find_move([Path(options[at := options.index("-i") + 1])])) == 1:
         options[at] = str(moved[0])
-    return shlex.join(["gridtui", *options, *words, "--install"])
+    missing = {name for name in list_files(argv) if os.path.isabs(name) and not os.path.exists(name)}
+    return shlex.join(["gridtui", *("NEW_PATH" if word in missing else word for word in options), *words, "--install"])
+
+
+def open_service_fleet(context: CliContext, installed: Sequence[str]) -> Fleet:
+    """Open the fleet of a service whose command line is `installed`. It keeps its inventory if none is named or found."""
+    from ..inventory import find
+
+    old = [Path(name) for name, kind in list_files(installed).items() if kind == "inventory"]
+    if old and not (context.monitor_source or find(context.sources)):
+        context.sources, context.follows_move = tuple(old), True
+    fleet = context.fleet()
+    new = set(map(os.path.realpath, fleet.inventory.sources))
+    if dropped := [str(path) for path in old if os.path.exists(path) and os.path.realpath(path) not in new]:
+        output.warning(clean(f"this replaces the service's inventory {', '.join(dropped)}"))
+    return fleet
 
 
 def build_argv(context: CliContext, fleet: Fleet) -> list[str]:

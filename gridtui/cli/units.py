@@ -104,7 +104,8 @@ def manage_watch_unit(context: CliContext, action: str, flags: Sequence[str] = (
     user = (_USER_WATCH, True) in list_installed()
     if action == "remove":
         return _remove([_USER_WATCH if user else name], user)
-    fleet = context.fleet()
+    before = _read_service(_USER_WATCH if user else name, user)[0] if action == "install" else []
+    fleet = invocation.open_service_fleet(context, before)
     if action == "install" and _is_booted() and os.geteuid() and not (user or os.path.lexists(FOLDER / name)):
         output.note("trying sudo for a system unit; without it, you get a user unit")
         try:
@@ -112,7 +113,7 @@ def manage_watch_unit(context: CliContext, action: str, flags: Sequence[str] = (
         except GridtuiError:
             user = True
     name = _USER_WATCH if user else name
-    installed = {"--jobs", "--export"}.intersection(_read_service(name, user)[0] if action == "install" else ())
+    installed = {"--jobs", "--export"}.intersection(before)
     if installed and not flags:  # the command is repeated for each new node
         flags = sorted(installed, reverse=True)
         output.note(f"the service keeps {' '.join(flags)}; to end that, use --remove first")
@@ -136,7 +137,7 @@ def manage_check_units(context: CliContext, action: str, every: str, url: str | 
     service, timer = _name_unit("check", "service"), _name_unit("check", "timer")
     if action == "remove":
         return _remove([timer, service])
-    fleet = context.fleet()
+    fleet = invocation.open_service_fleet(context, _read_service(service, False)[0] if action == "install" else [])
     units = {
         service: _build_service(context, fleet, "health check", ["check", "--changed"], _CHECK),
         timer: f"{MARK}\n[Unit]\nDescription=gridtui health check\n\n"
@@ -470,7 +471,7 @@ def _diagnose_service(name: str, user: bool) -> tuple[bool, str, str, Service]:
     service = Service(
         name, install, lambda args: start_process(program + args, variables, directory), "--jobs" in words
     )
-    return *_diagnose_unit(unit, name, argv, invocation.build_install_command([], *words), user), service
+    return *_diagnose_unit(unit, name, argv, install, user), service
 
 
 def _diagnose_unit(unit: str, service: str, argv: list[str], reinstall: str, user: bool) -> tuple[bool, str, str]:

@@ -96,6 +96,18 @@ def test_install_changes_one_line(program: Program, crontab: Path, others: bytes
     assert crontab.read_bytes() == (others or b"") + b"@daily after\n"
 
 
+def test_a_repeated_install_keeps_the_inventory(program: Program, crontab: Path) -> None:
+    inventory = program.inventory(LOCAL, "fleet.yaml")
+    line = program.run("-i", inventory, "cron", "--install").out
+    assert program.run("cron", "--install").out == line
+    other = program.inventory(LOCAL.replace("here", "there"), "other.yaml")
+    done = program.run("-i", other, "cron", "--install")
+    assert f"replaces the service's inventory {inventory}" in done.stderr
+    other.unlink()
+    assert str(other) in program.run("cron", "--install").stderr
+    assert crontab.read_bytes() == done.out
+
+
 @pytest.mark.quick
 def test_another_line_that_calls_gridtui_is_kept_and_named(program: Program, crontab: Path) -> None:
     crontab.write_text("* * * * * gridtui check\n")
@@ -189,7 +201,7 @@ def test_doctor_tries_the_lines_that_call_gridtui(program: Program, crontab: Pat
     assert ok
     inventory.unlink()
     [(ok, text, fix)] = doctor(program)
-    assert (ok, text, fix) == (False, f"inventory {inventory} does not exist", "gridtui cron --install")
+    assert (ok, text, fix) == (False, f"inventory {inventory} does not exist", "gridtui -i NEW_PATH cron --install")
 
     other = program.folder / "old" / "gridtui"
     other.parent.mkdir()

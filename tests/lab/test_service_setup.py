@@ -44,6 +44,9 @@ def test_the_key_needs_consent_follows_the_inventory_and_leaves_nothing(laptop):
     assert "cron cannot log in to node2" in laptop.shell("gridtui doctor", status=1)
     assert "Risk:" in laptop.type("gridtui cron --install", consent="n", status=1)
     assert read_keys(laptop) == before
+    laptop.shell("mv .ssh/known_hosts known_hosts")
+    assert "fix: accept the host keys" in laptop.type("gridtui cron --install", status=1)
+    laptop.shell("mv known_hosts .ssh/")
     assert "cron can log in to node2" in laptop.type("gridtui cron --install")
     assert "authenticating user" not in laptop.root("journalctl -u ssh", "node2"), "fail2ban counts these"
     laptop.shell("gridtui doctor")

@@ -85,7 +85,8 @@ def command(context: CliContext, every: str, systemd: bool, install: bool, url: 
     if remove:
         _update_crontab("")
         return release_key(context)
-    fleet = context.fleet()
+    before = find_service(read_crontab()) if install else None
+    fleet = invocation.open_service_fleet(context, before.argv if before else [])
     variables = {SERVICE_VARIABLE: "cron"} | invocation.inherited_variables()
     assignments = [f"{name}={quote(value)}" for name, value in variables.items()]
     line = " ".join([SCHEDULES[every], *assignments, *map(quote, invocation.build_argv(context, fleet)), _CHECK, MARK])
@@ -124,7 +125,7 @@ def find_service(crontab: str) -> Service | None:
     program = match[1].replace(r"\%", "%")
     every = [f"--every={name}" for name, text in SCHEDULES.items() if line.startswith(text) and name != "1m"]
     try:
-        install = invocation.build_install_command(shlex.split(program), "cron", *every)
+        argv = shlex.split(program)
     except ValueError:
         return None  # the user has wrapped the command in another one
 
@@ -132,7 +133,7 @@ def find_service(crontab: str) -> Service | None:
         return start_process([variables["SHELL"], "-c", f"{program} {shlex.join(args)}"], variables, str(Path.home()))
 
     mails = variables.get("MAILTO") != "" and bool(shutil.which("sendmail", path="/usr/sbin:/usr/lib:/usr/bin"))
-    return Service("cron", install, start, mails=mails)
+    return Service("cron", invocation.build_install_command(argv, "cron", *every), start, mails=mails, argv=argv)
 
 
 def is_daemon_missing() -> bool:
@@ -192,6 +193,8 @@ def _update_crontab(line: str) -> None:
     if done.returncode:
         raise GridtuiError(f"cannot write your crontab: {_describe_failure(done)}")
     output.note("your crontab is updated")
+    for old in filter(is_managed, before.split("\n") if line else ()):
+        output.note(clean(f"the previous line was: {old}"))
 
 
 def replace_line(crontab: str, line: str) -> str:

@@ -364,11 +364,10 @@ def _check_cron() -> Iterator[SetupFinding]:
     except GridtuiError:
         return
     for line, fault in calls:
-        fix = (
-            "gridtui cron --install" if cron.is_managed(line) else "crontab -e, with the line printed by: gridtui cron"
-        )
+        service = cron.find_service(crontab) if cron.is_managed(line) else None
+        fix = service.install if service else clean(f"crontab -e, and replace `{line}` by the output of: gridtui cron")
         finding = SetupFinding("cron", not fault, fault or "the crontab calls this gridtui", fix)
-        yield from _try_service(finding, cron.find_service(crontab) if cron.is_managed(line) else None)
+        yield from _try_service(finding, service)
     if calls and cron.is_daemon_missing():
         yield SetupFinding("cron daemon", False, *cron.NO_DAEMON, needed=False)  # systemd-cron needs none
 

@@ -32,21 +32,21 @@ _STORED_OPTIONS = ("config", "proxyjump", "userknownhostsfile", "hostkeyalias", 
 """Others, such as ProxyCommand, may contain secrets."""
 
 
-def offer_key(fleet: Fleet, logins: Mapping[str, Node], interactive: bool) -> list[str]:
-    """Add the key to these logins, if the user agrees or has agreed for this inventory's nodes. Return those that got it."""
+def offer_key(fleet: Fleet, logins: Mapping[str, Node], interactive: bool) -> dict[str, str]:
+    """Add the key to these logins, if the user agrees or has agreed for this inventory's nodes. Return each one's error, or ''."""
     if fleet.settings.guard.read_only:
         output.note("no dedicated key is offered in read-only mode")
-        return []
+        return {}
     path, sources = get_service_key(), [os.path.realpath(source) for source in fleet.inventory.sources]
     with store.lock(path.name):
         record = _read_record()
         if sources not in record["inventories"] or any(name.startswith(JUMP_HOST) for name in logins):
             if not interactive:
-                return []
+                return {}
             output.note("The service has no SSH agent, and no other key that works.")
             output.note(_RISK.format(logins=fold(logins), path=path))
             if not prompts.confirm("Add the key?"):
-                return []
+                return {}
             record["inventories"].append(sources)
         if not path.exists():
             store.write(path, asyncssh.generate_private_key("ssh-ed25519").export_private_key())
@@ -56,7 +56,7 @@ def offer_key(fleet: Fleet, logins: Mapping[str, Node], interactive: bool) -> li
             store.write_json(path.with_suffix(".json"), record)
 
         errors = run(_change_logins(fleet, list(logins.values()), True, on_connected))
-    return [name for name, error in zip(logins, errors, strict=True) if not error]
+    return dict(zip(logins, errors, strict=True))
 
 
 def remove_key(context: CliContext) -> None:

@@ -29,6 +29,7 @@ TIMEOUT = 60.0
 MAX_RUNTIME = 300
 JUMP_HOST, NO_FORWARDING = "jump host ", "does not forward"
 """The words of `ssh` in the name of a jump host, and in the error of a node behind it."""
+UNKNOWN_HOST = "is not in known_hosts"
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +42,8 @@ class Service:
     jobs: bool = False
     mails: bool = False
     """Whether its output goes to a mail server."""
+    argv: Sequence[str] = ()
+    """The program and its global options, if they were read from the crontab."""
 
 
 @dataclass(slots=True)
@@ -48,7 +51,7 @@ class TrialResult:
     error: str = ""
     """Why the service cannot start."""
     logins: dict[str, tuple[str, str]] = field(default_factory=dict)
-    """`ok`, `keyless`, `failed` or `down` for each of `list_logins`, and the reason."""
+    """`ok`, `keyless`, `untrusted`, `failed` or `down` for each of `list_logins`, and the reason."""
     receivers: dict[str, str] = field(default_factory=dict)
     """The label of each notification service, and why it did not get the message."""
 
@@ -60,9 +63,12 @@ class TrialResult:
         if self.error:
             yield f"{service.name} cannot start: {self.error}", service.install
             return
-        fixes = {"keyless": f"run this at a terminal, and accept the dedicated key: {service.install}"}
+        fixes = {
+            "keyless": f"run this at a terminal, and accept the dedicated key: {service.install}",
+            "untrusted": f"accept the host keys as `gridtui check` explains, then repeat: {service.install}",
+        }
         reaches_no_node = all(name.startswith(JUMP_HOST) for name in self.select("ok"))
-        for outcome in ("keyless", "failed", *["down"] * reaches_no_node):
+        for outcome in ("keyless", "untrusted", "failed", *["down"] * reaches_no_node):
             if names := self.select(outcome):
                 text = f"{service.name} cannot log in to {fold(names)}: {self.logins[names[0]][1]}"
                 yield text, fixes.get(outcome, "gridtui check")
@@ -172,6 +178,8 @@ async def _try_logins(fleet: Fleet, logins: Mapping[str, Node]) -> dict[str, tup
             if node.name in fleet.nodes:  # a jump host need not run commands
                 await connection.run("true", timeout=TIMEOUT)
         except SshError as error:
+            if UNKNOWN_HOST in error.message:
+                return "untrusted", error.message
             if isinstance(error, LoginError) and not error.retry:
                 return "keyless" if "permission denied" in error.message else "failed", error.message
             if NO_FORWARDING in error.message:  # the key may be there from before it became a jump host
