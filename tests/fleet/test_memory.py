@@ -17,6 +17,7 @@ from gridtui.fleet.core import identify_check
 from gridtui.model import CustomCheck, Mute, MuteKind, Node, Reach, Reading, Reason, State, Verdict, worst
 from gridtui.monitor import health, rejections
 from gridtui.monitor.health import parse_thresholds
+from gridtui.monitor.health.mutes import get_location
 from gridtui.monitor.posture_schedule import PostureDigest, get_store_path
 from gridtui.monitor.reboots import Reboot, list_reboots
 from gridtui.monitor.recorder import Recording
@@ -219,3 +220,15 @@ async def test_a_copy_with_fewer_nodes_does_not_make_cron_repeat_itself(tmp_path
 
     steps = (first, "abc"), (copy, "ab"), (first, "abc"), (first, "ab"), (first, "abc")
     assert [await list_news(*step) for step in steps] == ["abc", "", "", "", "c"]
+
+
+async def test_a_repair_does_not_read_as_acknowledged(site):
+    site.machine.clock = 500
+    await site.mail()
+    fleet = site.open()
+    mute = Mute(MuteKind.ACKNOWLEDGED, NAME, time.time(), rules=(("clock", State.WARNING),))
+    fleet.alerts.store.add([replace(mute, place=get_location(fleet.nodes[NAME]))])
+    for site.machine.full in (True, False):
+        await site.mail()
+        (line,) = await site.mail()
+    assert line.startswith("acknowledged web01 resolved: ") and "% full; other problems acknowledged" in line

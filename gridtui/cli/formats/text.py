@@ -235,5 +235,6 @@ def _build_row(nodes: list[NodeReport], text: str, fold: Callable[[Iterable[str]
         behind = f"behind {clean(verdict.blamed)}, which is down"
         text = f"{behind if verdict.blamed != CONTROLLER else 'because of this machine'}; {text}"
     if verdict.state is not State.OK and (note := _describe_mute(verdict)):
-        text += f"; {note}"
+        is_of_others = label == "acknowledged" and nodes[0].ended and not verdict.reasons
+        text += f"; other problems {note}" if is_of_others else f"; {note}"
     return label, colour, clean(fold([node.name for node in nodes])), text
