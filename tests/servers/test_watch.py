@@ -9,6 +9,7 @@ import sys
 import threading
 import urllib.request
 
+import asyncssh
 import pytest
 
 from gridtui import Fleet, sim
@@ -17,7 +18,8 @@ from gridtui.jobs import JobId, JobState, Spec
 from gridtui.jobs.dispatch.dispatcher import Dispatcher
 from gridtui.model import State
 from gridtui.servers import exporter
-from gridtui.servers.watch import server
+from gridtui.servers.watch import checks, server
+from gridtui.sim.server import SimConnection
 from tests.receivers import HttpReceiver
 from tests.waiting import async_until, until
 
@@ -361,3 +363,32 @@ def test_cron_takes_over_from_a_suspended_monitor_which_then_adds_nothing(site):
     site.ask()
     assert site.ask("--changed").stdout == ""
     assert [title.split()[0] for title in site.http.titles] == ["CRITICAL", "RESOLVED"]
+
+
+async def test_a_monitor_repeats_a_rejected_login_after_a_pause(tmp_path, monkeypatch):
+    attempts = []
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setattr(server, "WATCHDOG_INTERVAL", 0.05)
+    monkeypatch.setattr(SimConnection, "begin_auth", lambda self, _: attempts.append(1) or True)
+    async with sim.serve(1, tmp_path / "sim", calm=True) as simulation:
+        identity = simulation.folder.identity
+        key = identity.read_bytes()
+        identity.write_bytes(asyncssh.generate_private_key("ssh-ed25519").export_private_key())
+        fleet, stop = Fleet.open(simulation.folder.inventory), asyncio.Future()
+        watch = server.WatchServer(fleet, None, lambda text: None)
+        running = asyncio.create_task(watch.run(stop))
+        try:
+            await async_until(lambda: fleet.status("web01").reach.failed)
+            options = {"damp": False, "is_unattended": False, "max_runtime": 9, "all_metrics": False}
+            for _ in range(3):
+                with pytest.raises(checks.CheckDeclined):
+                    await watch.checks.check("", "", {}, {}, agent="a", warnings=(), on_warning=print, **options)
+                await async_until(lambda: len(attempts) > 1)
+                await asyncio.sleep(0.3)
+            assert len(attempts) == 2
+            identity.write_bytes(key)
+            monkeypatch.setattr(checks, "PAUSES", (0, 1, 1))
+            await async_until(lambda: fleet.status("web01").reach.up, timeout=30)
+        finally:
+            stop.set_result(None)
+            await running

@@ -22,7 +22,7 @@ from ...model import Node, Sample, Status, split_key
 from ...monitor import health
 from ...monitor.monitor import MAX_SAMPLE_AGE
 from ...monitor.oneshot import PING_COUNT, Examination
-from ...monitor.rejections import LoginBackoff
+from ...monitor.rejections import PAUSES, LoginBackoff
 from ...monitor.state import MonitoredNode, get_eager_metrics
 
 if TYPE_CHECKING:
@@ -64,6 +64,21 @@ class LiveChecks:
         self._closing = asyncio.Event()
         self._posture = self._get_state("", "").state.posture
         """Shared by all states."""
+        self._rejections: dict[str, tuple[float, int]] = {}
+        """When the monitor last tried each rejected login, and how often."""
+
+    def retry_logins(self, by_hand: bool = False) -> None:
+        """Repeat the rejected logins whose pause is over. `by_hand` allows the second attempt at once, and then the shortest pause."""
+        now, before, self._rejections = time.monotonic(), self._rejections, {}
+        for name in () if self._fleet.ask else self._fleet.nodes:  # nobody may be there to answer
+            watch = self._monitor.watch(name)
+            if watch.reach.failed and watch.setup_error and not watch.setup_error.retry:
+                last, count = before.get(name, (now, 1))
+                pauses = PAUSES[:2] if by_hand else PAUSES[1:]
+                if now - last >= pauses[min(count, len(pauses)) - 1]:
+                    last, count = now, count + 1
+                    self._fleet.retry(name)
+                self._rejections[name] = last, count
 
     def has_other_keys(self, names: Iterable[str], agent: str) -> bool:
         """Whether a client with this SSH agent, or with a prompt for passphrases, may log in where the monitor cannot."""
@@ -99,6 +114,7 @@ class LiveChecks:
         if len(direct) > MAX_DIRECT:
             raise CheckDeclined(f"it has no current samples of {len(direct):,} nodes")
         if direct and self.has_other_keys(names, agent):
+            self.retry_logins(by_hand=not is_unattended)
             raise CheckDeclined("it cannot log in everywhere, and you may have other keys")
         all_metrics |= "cpu.core" in chosen.fields
         exams: dict[str, Examination | None] = {
@@ -206,7 +222,7 @@ def _read_stamp(path: Path) -> int:
 
 
 def _is_current(watch: MonitoredNode, now: float, facts: bool) -> bool:
-    """The monitor never repeats a rejected login or host key, so it would not notice that the user has fixed it."""
+    """The monitor rarely repeats a rejected login or host key, so it would be late to notice that the user has fixed it."""
     if watch.reach.failed:
         return watch.setup_error is None or watch.setup_error.retry
     if watch.node.ping_only or not watch.is_complete:
