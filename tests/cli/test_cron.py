@@ -217,7 +217,8 @@ PATH={other.parent}
 0 4 * * * backup /srv/gridtui
 """
     )
-    seen = [text for _, text, _ in doctor(program)]
+    _, seen, fixes = zip(*doctor(program), strict=True)
+    assert "replace line 2 " in fixes[0]
     assert seen[0] == "cron cannot start gridtui: No such file or directory"
     assert seen[1] == f"cron cannot start {other}: Permission denied"
     assert seen[2] == "the crontab calls this gridtui"

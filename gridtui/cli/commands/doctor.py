@@ -365,7 +365,8 @@ def _check_cron() -> Iterator[SetupFinding]:
         return
     for line, fault in calls:
         service = cron.find_service(crontab) if cron.is_managed(line) else None
-        fix = service.install if service else clean(f"crontab -e, and replace `{line}` by the output of: gridtui cron")
+        number = crontab.splitlines().index(line) + 1  # its text may contain secrets
+        fix = service.install if service else f"crontab -e, and replace line {number} by the output of: gridtui cron"
         finding = SetupFinding("cron", not fault, fault or "the crontab calls this gridtui", fix)
         yield from _try_service(finding, service)
     if calls and cron.is_daemon_missing():
