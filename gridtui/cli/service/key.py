@@ -56,6 +56,9 @@ def offer_key(fleet: Fleet, logins: Mapping[str, Node], interactive: bool) -> di
             store.write_json(path.with_suffix(".json"), record)
 
         errors = run(_change_logins(fleet, list(logins.values()), True, on_connected))
+        if not record["logins"]:  # the service would offer a key that no node accepts
+            path.unlink()
+            path.with_suffix(".json").unlink(missing_ok=True)
     return dict(zip(logins, errors, strict=True))
 
 
