@@ -70,7 +70,9 @@ class LiveChecks:
     def retry_logins(self, by_hand: bool = False) -> None:
         """Repeat the rejected logins whose pause is over. `by_hand` allows the second attempt at once, and then the shortest pause."""
         now, before, self._rejections = time.monotonic(), self._rejections, {}
-        for name in () if self._fleet.ask else self._fleet.nodes:  # nobody may be there to answer
+        if self._fleet.ask or self._fleet.prometheus:  # nobody may be there to answer a prompt
+            return
+        for name in self._fleet.nodes:
             watch = self._monitor.watch(name)
             if watch.reach.failed and watch.setup_error and not watch.setup_error.retry:
                 last, count = before.get(name, (now, 1))

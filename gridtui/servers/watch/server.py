@@ -132,8 +132,7 @@ class WatchServer:
             self.log(f"monitoring {len(self.fleet.nodes):,} node{'s' * (len(self.fleet.nodes) != 1)}")
             while not stop.done():
                 notify_systemd("WATCHDOG=1")
-                if not self.fleet.prometheus:
-                    self.checks.retry_logins()
+                self.checks.retry_logins()
                 await asyncio.wait([stop], timeout=WATCHDOG_INTERVAL)
             for task in parts:
                 task.cancel()
