@@ -105,7 +105,7 @@ async def _read_line(question: str, echo: bool) -> str | None:
     return line.decode("utf-8", "replace").rstrip("\r\n") or None
 
 
-def passphrase_prompt() -> SecretPrompt | None:
+def passphrase_prompt(timeout: float | None = None) -> SecretPrompt | None:
     """Return a callback that asks for one passphrase at a time. Without a terminal return None, which skips encrypted keys."""
     if not (sys.stdin.isatty() and has_terminal()):
         return None
@@ -113,6 +113,8 @@ def passphrase_prompt() -> SecretPrompt | None:
 
     async def ask(question: str) -> str | None:
         async with lock:
-            return await read_secret(question)
+            with contextlib.suppress(TimeoutError):
+                return await asyncio.wait_for(read_secret(question), timeout)
+            return None
 
     return ask

@@ -51,3 +51,10 @@ async def test_a_closed_terminal_ends_the_prompt(user: int, monkeypatch: pytest.
         monkeypatch.setattr(termios, "tcsetattr", gone)
     asyncio.get_running_loop().call_later(0.1, os.write, user, b"x\n")
     assert await asyncio.wait_for(prompts.read_secret("Password: "), 5) is None
+
+
+async def test_an_unanswered_question_can_time_out(monkeypatch):
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    monkeypatch.setattr(prompts, "has_terminal", lambda: True)
+    monkeypatch.setattr(prompts, "read_secret", lambda question: asyncio.Future())
+    assert await prompts.passphrase_prompt(0.01)("Password") is None

@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 SETTINGS_INTERVAL = 2.0
 """Seconds between reads of the settings."""
+ANSWER_TIMEOUT = 120.0
+"""Seconds, like sshd's LoginGraceTime. While a question is open, its node keeps its old state."""
 _MAY_DIFFER = (
     "GRIDTUI_INVENTORY",
     "GRIDTUI_CONFIG",
@@ -71,7 +73,7 @@ def command(
     alert = StartupAlert(context, _log)
     try:
         _require_roles(context, jobs, export)
-        fleet = _open_fleet(context, passphrase_prompt())
+        fleet = _open_fleet(context, passphrase_prompt(ANSWER_TIMEOUT))
     except Exception as error:
         alert.announce("watch", error)
         raise
