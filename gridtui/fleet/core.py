@@ -34,7 +34,7 @@ from ..model import (
     list_names,
 )
 from ..model.metrics import CHECK
-from ..settings import Settings, describe_monitoring, load, scale_intervals
+from ..settings import Settings, describe_monitoring, load, scale_intervals, state_folder
 
 if TYPE_CHECKING:
     from ..inventory import Inventory
@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from ..monitor.health import ReasonDetail
     from ..monitor.memory_sync import MemorySync
     from ..monitor.mutes import FleetAlerts
+    from ..monitor.precedence import Precedence
     from ..monitor.prometheus.reader import PrometheusReader
     from ..monitor.recorder import Recorder
     from ..ops.audit import AuditTrail
@@ -74,6 +75,7 @@ class FleetCore:
         """Whether to send notifications about alerts while started, if they are configured."""
         self.attached = False
         """Whether the samples come from the background monitor."""
+        self._is_background = False
         self._tasks: list[asyncio.Task[None]] = []
         self._monitor: Monitor | None = None
         """The running monitor."""
@@ -292,7 +294,15 @@ class FleetCore:
     async def _follow_alerts(self, monitor: Monitor) -> None:
         from ..monitor.notify.live import LiveNotifier
 
-        await LiveNotifier(self.settings, lambda: self.inventory, monitor).run()
+        await LiveNotifier(self.settings, lambda: self.inventory, monitor, self._get_precedence()).run()
+
+    def _get_precedence(self) -> Precedence:
+        from .._base.watch_socket import identify
+        from ..monitor.precedence import Precedence
+
+        return Precedence(
+            lambda: state_folder() / f"wanted-{identify(find_origin(self.inventory))}.lock", self._is_background
+        )
 
     @property
     def monitor(self) -> Monitor | None:
@@ -372,6 +382,7 @@ class FleetCore:
             monitor.create_averager(recorder.RECORDED),
             on_notice,
             [str(source) for source in sources],
+            precedence=self._get_precedence(),
         )
         monitor.bus.listener = self._recorder.add_event
         await self._recorder.start()

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import re
 import signal
 import socket
@@ -392,3 +393,26 @@ async def test_a_monitor_repeats_a_rejected_login_after_a_pause(tmp_path, monkey
         finally:
             stop.set_result(None)
             await running
+
+
+async def test_a_monitor_takes_history_and_notifications_from_a_dashboard(site, monkeypatch):
+    def list_holders():
+        locks = *site.program.state.glob("gridtui/notify-*.lock"), *site.program.state.glob("gridtui/history/*.lock")
+        return [path.read_text().strip() for path in locks if "check" not in path.name]
+
+    site.start_nodes(2)
+    site.services.write_text(site.http.url)
+    monkeypatch.setenv("XDG_STATE_HOME", str(site.program.state))
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(site.settings.parents[1]))
+    monkeypatch.setattr("gridtui.monitor.precedence.REQUEST_LIFETIME", 15)
+    fleet = Fleet.open([site.inventory])
+    fleet.notifies = True
+    async with fleet:
+        await async_until(lambda: list_holders() == [str(os.getpid())] * 2)
+        monitor = await asyncio.to_thread(site.watch)
+        await async_until(lambda: list_holders() == [str(monitor.pid)] * 2, timeout=60)
+        site.switch(site.names[:1], False)
+        await async_until(lambda: site.http.messages, timeout=60)
+        monitor.send(signal.SIGKILL)
+        await async_until(lambda: list_holders() == [str(os.getpid())] * 2, timeout=60)
+    assert len({sent["message"] for sent in site.http.messages}) == 1  # a kill during the delivery repeats it

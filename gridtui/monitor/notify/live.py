@@ -33,6 +33,7 @@ from .outbox import Outbox
 
 if TYPE_CHECKING:
     from .. import Monitor
+    from ..precedence import Precedence
 
 POLL_INTERVAL = 1.0
 SETTLE_TIME, MAX_DELAY = 3.0, 30.0
@@ -90,8 +91,15 @@ def add_report(
 class LiveNotifier:
     """Notifies about a monitor's alerts, and logs changes of policies. The file with the services may be created or corrected later."""
 
-    def __init__(self, settings: Settings, inventory: Callable[[], Inventory], monitor: Monitor) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        inventory: Callable[[], Inventory],
+        monitor: Monitor,
+        precedence: Precedence | None = None,
+    ) -> None:
         self._settings, self._inventory, self._monitor = settings, inventory, monitor
+        self._precedence = precedence
         self._bound: tuple[Inventory, Mapping[Policy, list[str]]] | None = None
         self._policy_states: dict[str, State] = {}
         self._lock = ExitStack()
@@ -158,12 +166,17 @@ class LiveNotifier:
 
     def _claim(self, scope: str) -> bool:
         """Return whether this process notifies."""
-        if self._locked is None or self._locked.stem != f"notify-{scope}":
+        must_yield = self._precedence and self._precedence.must_yield()
+        if must_yield or self._locked is None or self._locked.stem != f"notify-{scope}":
             self._lock.close()
             self._locked = None
+            if must_yield:
+                return False
             try:
                 self._locked = self._lock.enter_context(store.lock(f"notify-{scope}"))
             except LockedError:
+                if self._precedence:
+                    self._precedence.request()
                 return _is_abandoned(scope)
         with suppress(OSError):
             self._locked.touch()

@@ -22,6 +22,7 @@ from ...events import Event, FactsReceived, MessageLogged, StatusUpdated, Verdic
 from ...model import Node, Reach, Status, Verdict, clean
 from ...settings import HistorySettings
 from ..health import CONTROLLER
+from ..precedence import Precedence
 from . import codec
 from .codec import SERIES_NAMES, decode_series
 from .recording import Recording
@@ -106,6 +107,7 @@ class Recorder:
         sources: Sequence[str] = (),
         clock: Callable[[], float] = time.time,
         pause: Callable[[float], Awaitable[None]] = asyncio.sleep,
+        precedence: Precedence | None = None,
     ) -> None:
         self.error = ""
         """Why this process is not recording, or ''."""
@@ -120,6 +122,7 @@ class Recorder:
         self._sources = sources
         self._clock = clock
         self._pause = pause
+        self._precedence = precedence
         self._thread = ThreadPoolExecutor(1, "history")
         self._writer: RecordingWriter | None = None
         self._batch = WriteBatch()
@@ -211,6 +214,7 @@ class Recorder:
                 continue  # the clock was set back by less than a slot; values go into the next one
             await self._collect_slot(slot)
             due = time.monotonic() - self._flushed_at >= FLUSH_INTERVAL
+            due |= bool(self._writer and self._precedence and await asyncio.to_thread(self._must_yield))
             if due or self._batch.events or self._batch.states or slot % SLOTS_PER_HOUR == SLOTS_PER_HOUR - 1:
                 self._schedule_flush()
 
@@ -289,6 +293,7 @@ class Recorder:
             await self._write(writer)
             self._clear_error()
             await self._compact_and_prune(writer)
+            await self._in_thread(self._release_if_requested)
         except LockedError as error:
             # Another process records the same nodes, so nothing is lost.
             self._pending.clear()
@@ -304,8 +309,24 @@ class Recorder:
 
     def _open(self) -> RecordingWriter:
         # Assigned in the thread: the awaiting task may be cancelled, which would leak the lock.
-        writer = self._writer = self._writer or RecordingWriter(self._path(), self._settings)
-        return writer
+        if self._writer is None:
+            if self._must_yield():
+                raise LockedError("the background monitor does that")
+            try:
+                self._writer = RecordingWriter(self._path(), self._settings)
+            except LockedError:
+                if self._precedence:
+                    self._precedence.request()
+                raise
+        return self._writer
+
+    def _must_yield(self) -> bool:
+        return self._precedence is not None and self._precedence.must_yield()
+
+    def _release_if_requested(self) -> None:
+        if self._writer and self._must_yield():
+            writer, self._writer = self._writer, None
+            writer.close()
 
     async def _write(self, writer: RecordingWriter) -> None:
         self._queue_batch()

@@ -102,6 +102,7 @@ class WatchServer:
                 holder = error.message.partition(self.name)[2]
                 raise LockedError(f"a background monitor is already running for this inventory{holder}") from None
             try:
+                fleet._is_background = True
                 await fleet.start(attach=False)
                 assert fleet.monitor
                 self.checks = LiveChecks(fleet, fleet.monitor, lambda error: self.log(str(error)))
