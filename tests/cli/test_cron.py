@@ -10,7 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from gridtui import Fleet
 from gridtui._base import store
+from gridtui.cli.service import key
+from gridtui.settings import Settings, get_service_key
 
 from ..program import Program
 from ..receivers import HttpReceiver
@@ -240,3 +243,20 @@ def test_doctor_finds_ansible_beside_the_running_python(program: Program) -> Non
     assert os.access(beside, os.X_OK)
     findings = program.run("doctor", "--json", env={"PATH": "/usr/bin:/bin"}).json["findings"]
     assert [found["text"] for found in findings if found["name"] == "ansible-inventory"] == [str(beside)]
+
+
+@pytest.mark.parametrize("existed", [False, True])
+def test_a_failed_offer_deletes_only_the_key_that_it_made(existed, tmp_path, monkeypatch):
+    async def fail(*_):
+        return ["unreachable"]
+
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setattr(key, "_change_logins", fail)
+    monkeypatch.setattr(key.prompts, "confirm", lambda _: True)
+    (tmp_path / "hosts.yaml").write_text(LOCAL)
+    fleet = Fleet.open(tmp_path / "hosts.yaml", Settings())
+    if existed:  # without a record, as after restoring only the key from a backup
+        store.ensure_state_dir()
+        get_service_key().write_text("key")
+    assert key.offer_key(fleet, fleet.nodes, True) == {"here": "unreachable"}
+    assert get_service_key().exists() is existed

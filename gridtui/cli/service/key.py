@@ -48,7 +48,7 @@ def offer_key(fleet: Fleet, logins: Mapping[str, Node], interactive: bool) -> di
             if not prompts.confirm("Add the key?"):
                 return {}
             record["inventories"].append(sources)
-        if not path.exists():
+        if is_new := not path.exists():
             store.write(path, asyncssh.generate_private_key("ssh-ed25519").export_private_key())
 
         def on_connected(nodes: Sequence[Node]) -> None:  # before the change, so that no interruption hides a copy
@@ -56,7 +56,7 @@ def offer_key(fleet: Fleet, logins: Mapping[str, Node], interactive: bool) -> di
             store.write_json(path.with_suffix(".json"), record)
 
         errors = run(_change_logins(fleet, list(logins.values()), True, on_connected))
-        if not record["logins"]:  # the service would offer a key that no node accepts
+        if is_new and not record["logins"]:  # the service would offer a key that no node accepts
             path.unlink()
             path.with_suffix(".json").unlink(missing_ok=True)
     return dict(zip(logins, errors, strict=True))
