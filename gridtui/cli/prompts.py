@@ -11,6 +11,7 @@ import os
 import sys
 import termios
 
+from .._base.cancellation import time_limit
 from .._base.fanout import Stop
 from ..fleet import SecretPrompt
 
@@ -114,7 +115,8 @@ def passphrase_prompt(timeout: float | None = None) -> SecretPrompt | None:
     async def ask(question: str) -> str | None:
         async with lock:
             with contextlib.suppress(TimeoutError):
-                return await asyncio.wait_for(read_secret(question), timeout)
+                async with time_limit(timeout):
+                    return await read_secret(question)
             return None
 
     return ask

@@ -92,11 +92,7 @@ class LiveNotifier:
     """Notifies about a monitor's alerts, and logs changes of policies. The file with the services may be created or corrected later."""
 
     def __init__(
-        self,
-        settings: Settings,
-        inventory: Callable[[], Inventory],
-        monitor: Monitor,
-        precedence: Precedence | None = None,
+        self, settings: Settings, inventory: Callable[[], Inventory], monitor: Monitor, precedence: Precedence
     ) -> None:
         self._settings, self._inventory, self._monitor = settings, inventory, monitor
         self._precedence = precedence
@@ -166,7 +162,7 @@ class LiveNotifier:
 
     def _claim(self, scope: str) -> bool:
         """Return whether this process notifies."""
-        must_yield = self._precedence and self._precedence.must_yield()
+        must_yield = self._precedence.must_yield()
         if must_yield or self._locked is None or self._locked.stem != f"notify-{scope}":
             self._lock.close()
             self._locked = None
@@ -175,8 +171,7 @@ class LiveNotifier:
             try:
                 self._locked = self._lock.enter_context(store.lock(f"notify-{scope}"))
             except LockedError:
-                if self._precedence:
-                    self._precedence.request()
+                self._precedence.request()
                 return _is_abandoned(scope)
         with suppress(OSError):
             self._locked.touch()
