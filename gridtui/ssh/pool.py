@@ -1,6 +1,6 @@
 """Share one connection per node and user, throttle logins, and back off after failures.
 
-The pool never reconnects by itself: callers call `connect` again. A rejected login is retried only at the user's request, because retry
+The pool never reconnects by itself: callers call `connect` again. A rejected login is retried only after `forget`, because retry
 loops would trigger fail2ban and sshd's PerSourcePenalties.
 """
 
