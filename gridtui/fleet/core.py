@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from ..monitor import Examination, Monitor
     from ..monitor.attached import AttachedSource
     from ..monitor.health import ReasonDetail
+    from ..monitor.history import LiveHistory
     from ..monitor.memory_sync import MemorySync
     from ..monitor.mutes import FleetAlerts
     from ..monitor.precedence import Precedence
@@ -463,6 +464,17 @@ class FleetCore:
         echoes = metric in ("rtt", "echoes")
         every = node.ping_interval or intervals.ping if echoes else node.interval or intervals.fast
         return [*past.values(name, metric, every, missing), *live]
+
+    def _copy_histories(self, names: Iterable[str], wanted: Container[str]) -> dict[str, LiveHistory]:
+        """Return the monitor's values with their times, for `read_timeline`."""
+        if (monitor := self._last_monitor) is None:
+            return {}
+        histories = {name: monitor.watch(name).copy_history(wanted) for name in names}
+        return (
+            {name: self.prometheus.extend_history(name, own) for name, own in histories.items()}
+            if self.prometheus
+            else histories
+        )
 
     def log(self) -> Sequence[Event]:
         """Return the last 1,000 events except status updates, oldest first, including those recorded before the start."""

@@ -18,7 +18,7 @@ from ..ssh import Pool
 from . import health, shortage
 from .bus import EventBus
 from .health.mutes import is_planned_outage
-from .history import BUFFER_LENGTH, PLOTTED_METRICS
+from .history import BUFFER_LENGTH, PLOTTED_METRICS, Presence, find_presence
 from .memory import NodeMemory, describe_controller, is_logged
 from .mutes import MuteStore
 from .posture_schedule import PostureDigest
@@ -105,6 +105,11 @@ CHILD_GRACE = 10.0
 
 def _describe_access(node: Node) -> object:
     return login_key(node), node.problem, node.ping_only
+
+
+def _note_presence(watch: MonitoredNode) -> None:
+    presence = Presence.UNSEEN if watch.outage else find_presence(watch.published, watch.reach)
+    watch.history.set_presence(presence, time.time())
 
 
 def _create_ssh_source(nodes: int, settings: Settings, pool: Pool) -> NodeSource:
@@ -258,7 +263,7 @@ class Monitor:
             return watch.echoes()
         if metric == "rtt":
             return [math.nan if value == math.inf else value for value in watch.echoes()]
-        return watch.history.values(metric)
+        return watch.history.values(metric, watch.count_missed_samples())
 
     length = BUFFER_LENGTH
 
@@ -294,6 +299,7 @@ class Monitor:
                 self._deferred[name] = asyncio.get_running_loop().call_later(PARENT_GRACE, self._publish, name)
             else:
                 self._publish(name)
+        _note_presence(watch)
         self.bus.notify_status(name)
         if bool(watch.outage) != (name in self._unobserved):
             self._unobserved ^= {name}
@@ -309,6 +315,7 @@ class Monitor:
         blamed = self._find_cause(name)
         after = self.mutes.apply(replace(verdict, blamed=blamed) if blamed else verdict, time.time())
         watch.published = after
+        _note_presence(watch)
         if health.has_changed(before, after):
             if health.CONTROLLER not in (after.blamed, before.blamed if after.state is State.OK else None):
                 self._emit_change(watch, before)  # else the controller's alert covers it
@@ -445,5 +452,7 @@ class Monitor:
                     MessageLogged(time.time(), None, f"this machine slept or its clock jumped by {duration(late)}")
                 )
                 for watch in self._watchers.values():
+                    watch.history.set_presence(Presence.UNSEEN, before)
+                    _note_presence(watch)
                     watch.on_resume()
             self._check_controller()

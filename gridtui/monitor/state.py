@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Container, Mapping, Sequence
 from dataclasses import replace
@@ -14,7 +15,7 @@ from ..model.metrics import MEASURED_BY_MONITOR
 from . import health
 from .health.evaluation import drop_unmeasured, resume
 from .health.rules import PROBE
-from .history import MetricBuffer, PingBuffer
+from .history import OBJECT_INTERVAL, PLOTTED_METRICS, LiveHistory, MetricBuffer, PingBuffer, TimedValues
 from .memory import NodeMemory
 from .posture_schedule import PostureDigest
 from .probes.sampler import SampleMetrics
@@ -158,12 +159,37 @@ class MonitoredNode:
         """Return recent round trips, oldest first: infinite if lost, NaN if not sent (during a suspend, for example)."""
         return self.ring.values(self._count_unsent())
 
+    def count_missed_samples(self) -> int:
+        """Count the samples that were due since the last one."""
+        if self.sample and self.reach.up:
+            return self._count_missed(self.sample.time, self.sample_interval)
+        times = self.history.times()
+        return max(1, round((time.time() - times[-1]) / self.sample_interval) - 1) if times else 0
+
+    def copy_history(self, wanted: Container[str]) -> LiveHistory:
+        """`wanted` has names of series, and prefixes such as `disk:` for all objects."""
+        history, every = self.history, self.sample_interval
+        times = history.times()
+        series = {name: TimedValues(times, history.values(name), every) for name in PLOTTED_METRICS if name in wanted}
+        if "rtt" in wanted:
+            times, pings, pause = self.ring.times(), self.ring.values(), self._ping_interval
+            series["rtt"] = TimedValues(times, [math.nan if rtt == math.inf else rtt for rtt in pings], pause)
+            series["loss"] = TimedValues(times, [100.0 * (rtt == math.inf) for rtt in pings], pause)
+        times = [when for when, _ in history.objects]
+        for name in {name for _, values in history.objects for name in values}:
+            if name in wanted or name[: name.find(":") + 1] in wanted:
+                column = [values.get(name, math.nan) for _, values in history.objects]
+                series[name] = TimedValues(times, column, max(every, OBJECT_INTERVAL))
+        return LiveHistory({name: values for name, values in series.items() if values.times}, tuple(history.presence))
+
     def _count_unsent(self) -> int:
-        if self.node.local:
-            return 0
-        by_samples = self.method is PingMethod.SSH
-        every = self.sample_interval if by_samples else self.node.ping_interval or self._host.intervals.ping
-        return self._count_missed(self._last_ping_at, every)
+        return 0 if self.node.local else self._count_missed(self._last_ping_at, self._ping_interval)
+
+    @property
+    def _ping_interval(self) -> float:
+        if self.method is PingMethod.SSH:
+            return self.sample_interval
+        return self.node.ping_interval or self._host.intervals.ping
 
     @property
     def sample_interval(self) -> float:
@@ -223,7 +249,7 @@ class MonitoredNode:
         if now - self._last_ping_at > GAP_MARGIN:
             self.ring.add_gap(self._count_unsent())
         self._last_ping_at = now
-        self.ring.add(rtt)
+        self.ring.add(rtt, now)
         self._recent.add(rtt)
 
     def add_sample(self, sample: Sample, rechecked: Container[str] = ()) -> None:
@@ -247,15 +273,14 @@ class MonitoredNode:
         self.evaluate(health.Observation(self.reach, metrics, parts, sample.time, False, rechecked, is_partial))
 
     def _store_sample(self, sample: Sample) -> None:
-        previous, self.sample = self.sample, sample
+        self.history.add_gap(self.count_missed_samples())
+        self.sample = sample
         if (reboots := sample.parts.get("reboots", self.reboots)) is not self.reboots:
             for event in list_reboot_events(self.reboots, reboots):
                 self._host.emit(event)
             self.reboots = reboots
-        # While the node was down, each failed attempt already added a gap.
-        if previous and not self.reach.failed and (missed := self._count_missed(previous.time, self.sample_interval)):
-            self.history.add_gap(missed)
-        self.history.add(get_eager_metrics(sample))
+        self.history.add(get_eager_metrics(sample), sample.time)
+        self.history.add_objects(sample.parts, sample.time)
         if not self.reach.up:
             # Pings lost while the node was down must not raise a loss alert.
             self._recent = ping.RoundTripRing(PING_WINDOW)
@@ -275,7 +300,6 @@ class MonitoredNode:
         now, self.setup_error = time.time(), setup_error
         if self.reach.failed is not layer or self.reach.error != error:
             self.reach = Reach(now, layer, error, self.method)
-        self.history.add_gap()
         self.evaluate(health.Observation(reach=self.reach, time=now))
 
     def mark_unknown(self, error: str) -> None:
@@ -284,7 +308,6 @@ class MonitoredNode:
         if not self.reach.pending or self.reach.error != error:
             self.reach = Reach(now, None, error, self.method, pending=True)
         self.sample = None
-        self.history.add_gap()
         self.evaluate(health.Observation(reach=self.reach, time=now))
 
     def mark_unobserved(self, outage: str) -> None:

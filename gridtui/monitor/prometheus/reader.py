@@ -20,7 +20,7 @@ from ...inventory import Inventory, from_nodes
 from ...inventory.reload import ReloadedNodes
 from ...model import Layer, Node, PingMethod, Reach, RoundTrips, Sample, clean, duration
 from ...settings import MAX_INTERVAL, MIN_INTERVAL, Settings
-from ..history import BUFFER_LENGTH
+from ..history import BUFFER_LENGTH, LiveHistory, TimedValues
 from ..oneshot import Examination
 from ..probes.clock import ClockOffset
 from . import PrometheusError
@@ -100,6 +100,8 @@ class PrometheusReader:
         """Adopts a changed `inventory`."""
         self.charts: Mapping[tuple[str, str], Sequence[float]] = {}
         """Values from before monitoring began, by node and metric."""
+        self._charts_end = self._charts_step = 0.0
+        """The time of their last values, and the seconds between them."""
         if not MIN_INTERVAL <= self.interval <= MAX_INTERVAL:
             raise SettingsError(f"invalid prometheus.interval {self.interval:g}", hint="try 15")
 
@@ -271,4 +273,13 @@ class PrometheusReader:
                 charts[name, labels.get(FIELD, "")] = array("f", (values.get(at, math.nan) for at in positions))
 
         self._client.query_range(self._queries.build_charts(listing.window), listing.time - step, step, count, add)
-        self.charts = charts
+        self._charts_end, self._charts_step, self.charts = listing.time - step, step, charts
+
+    def extend_history(self, node: str, history: LiveHistory) -> LiveHistory:
+        """Put the node's `charts` before its values, until the buffer has dropped any."""
+        series = dict(history.series)
+        for name, (times, values, interval) in history.series.items():
+            if len(times) < BUFFER_LENGTH and (earlier := self.charts.get((node, name))):
+                before = [self._charts_end - back * self._charts_step for back in reversed(range(len(earlier)))]
+                series[name] = TimedValues([*before, *times], [*earlier, *values], interval)
+        return history._replace(series=series)

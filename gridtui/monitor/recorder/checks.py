@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from ...errors import LockedError, StateError
 from ...events import Event, VerdictChanged
 from ...model import Reach, Verdict
+from ..history import measure_objects
 from . import codec, serialiser
 from .schema import CHECKS, DAY, FINE, MAX_CHECK_INTERVAL, MIN_GAP, STEP, get_longest_pause
 from .writer import MIN_STEADY_TIME, SLOTS_PER_HOUR, RecordingWriter, WriteBatch
@@ -58,6 +59,7 @@ def _write_report(writer: RecordingWriter, inventory: Inventory, report: CheckRe
     batch.events = [(event, reaches.get(event.node or "")) for event in events]
     if values := [[node.metrics.get(metric, codec.NAN) for metric in codec.RECORDED] for node in report.nodes]:
         batch.slots.append(b"".join(map(codec.encode, values)))
+        batch.objects.append({node.name: codec.encode_objects(measure_objects(node.parts)) for node in report.nodes})
     changed = {event.node for event in events if isinstance(event, VerdictChanged) and event.time <= now}
     recorded = _summarise_recorded(writer, now)
     for node in report.nodes:

@@ -22,6 +22,7 @@ from . import serialiser
 from .recording import Recording
 from .schema import CHECKS, MIGRATIONS, TIERS, StorageTier
 from .serialiser import RowKind
+from .writer import ADD_PIECE
 
 _RULE = re.compile(r"[a-z]+(\.[a-z]+)*", re.ASCII)
 _FACTS = ("time", "os", "os_version", "arch", "cpus", "cores", "sockets", "memory")
@@ -64,6 +65,11 @@ class _Anonymiser:
             for key, value in labels.items()
         }
         return serialiser.dumps(redacted)
+
+    def redact_series(self, name: str) -> str:
+        metric, _, mount = name.partition(":")
+        is_named = metric.endswith("disk") and mount
+        return f"{metric}:{self._placeholder('part', f'disk:{mount}')}" if is_named else name
 
     def redact_facts(self, data: Mapping[str, Any]) -> str:
         return serialiser.dumps({key: data[key] for key in _FACTS if key in data})
@@ -165,23 +171,13 @@ def _copy(
     for tier in TIERS:
         for first, slots in _iter_windows(recording, tier, since, until):
             for at in range(0, len(names), NODES_PER_CHUNK):
-                columns = recording.columns(tier, first, slots, names[at : at + NODES_PER_CHUNK])
+                pieces = recording.merge_pieces(tier, first, slots, names[at : at + NODES_PER_CHUNK])
                 lead = max(0, int(since) // tier.step - first)
                 rest = min(slots, math.ceil(until / tier.step) - first)
                 with database.write() as cursor:
-                    cursor.executemany(
-                        "INSERT INTO pieces (tier, node, start, span, slots, body) VALUES (?, ?, ?, 0, ?, ?)",
-                        [
-                            (
-                                tier.number,
-                                recording.get_node_id(name),
-                                first,
-                                slots,
-                                packing.pack(_blank_outside(codes, lead, rest)),
-                            )
-                            for name, codes in columns.items()
-                        ],
-                    )
+                    for name, piece in pieces.items():
+                        cells = packing.pack_piece(_prepare_piece(piece, lead, rest, redactor))
+                        cursor.execute(ADD_PIECE, (tier.number, recording.get_node_id(name), first, 0, *cells))
 
 
 _INSERT_EVENT = "INSERT INTO happened (time, node, kind, span, body) VALUES (?, ?, ?, 1, ?)"
@@ -198,7 +194,7 @@ def _iter_windows(recording: Recording, tier: StorageTier, since: float, until: 
         yield window * slots, slots
 
 
-def _blank_outside(columns: Sequence[bytes], lead: int, rest: int) -> Iterator[bytes]:
-    """Blank the slots outside the exported period."""
-    for codes in columns:
-        yield bytes(lead) + codes[lead:rest] + bytes(len(codes) - rest)
+def _prepare_piece(piece: packing.Piece, lead: int, rest: int, redactor: _Anonymiser | None) -> packing.Piece:
+    """Blank the slots outside the exported period, and redact mount points."""
+    rename = redactor.redact_series if redactor else str
+    return {rename(name): bytes(lead) + codes[lead:rest] + bytes(len(codes) - rest) for name, codes in piece.items()}

@@ -1,6 +1,6 @@
 """Collect events and one value per metric every ten seconds (a slot), and write them in a thread.
 
-The event loop spends about 25 µs per node and slot. If the disk is full or the file is locked, data is buffered for an hour and monitoring
+The event loop spends about 40 µs per node and slot. If the disk is full or the file is locked, data is buffered for an hour and monitoring
 continues.
 """
 
@@ -22,6 +22,7 @@ from ...events import Event, FactsReceived, MessageLogged, StatusUpdated, Verdic
 from ...model import Node, Reach, Status, Verdict, clean
 from ...settings import HistorySettings
 from ..health import CONTROLLER
+from ..history import measure_objects
 from ..precedence import Precedence
 from . import codec
 from .codec import SERIES_NAMES, decode_series
@@ -53,7 +54,7 @@ class RecentHistory:
         columns = self._columns.get(name)
         if columns is None or count <= 0 or metric not in SERIES_NAMES:
             return ()
-        values = decode_series(metric, columns.__getitem__)
+        values = decode_series(metric, lambda name: columns[codec.INDEX[name]])
         begin = self.until / STEP - self._first
         step = interval / STEP
         oldest = next((at for at, value in enumerate(values) if value == value), None)
@@ -77,7 +78,7 @@ MAX_PENDING_SLOTS = SLOTS_PER_HOUR
 MAX_PENDING_EVENTS = 10_000
 PRUNE_INTERVAL = 3600.0
 NODES_PER_CHUNK = 32
-"""Nodes to process before yielding to the loop: about 0.8 ms."""
+"""Nodes to process before yielding to the loop: about 1.3 ms."""
 CHUNK_PAUSE = 0.005
 """Seconds between chunks, enough to handle a key press. 5,000 nodes take one second."""
 COMPACTION_PAUSE = 0.02
@@ -239,11 +240,18 @@ class Recorder:
             self._controller_changed = False
             await self._snapshot_states(self._clock(), {})
         self._before.clear()
-        encoded = {name: codec.encode(self._source.read_values(name)) async for name in self._iter_names()}
+        encoded, objects = {}, {}
+        async for name in self._iter_names():
+            encoded[name] = codec.encode(self._source.read_values(name))
+            if encoded[name][codec.INDEX["mem"]] and (
+                sample := self._source.status(name).sample
+            ):  # else the sample is old
+                objects[name] = codec.encode_objects(measure_objects(sample.parts))
         if not self._batch.slots:
             self._batch.start = slot
         # The nodes may have changed meanwhile.
         self._batch.slots.append(b"".join(encoded.get(name) or bytes(codec.COUNT) for name in self._nodes))
+        self._batch.objects.append({name: codes for name, codes in objects.items() if name in self._nodes})
         self._last_slot = slot
 
     async def _snapshot_states(self, now: float, before: Mapping[str, Verdict]) -> None:

@@ -10,6 +10,8 @@ import math
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import groupby
+from operator import itemgetter
 from pathlib import Path
 from typing import Self
 
@@ -17,8 +19,9 @@ from ..._base.store.database import Database
 from ...errors import StateError
 from ...events import Event
 from ...model import Facts, Node, PingMethod, Reach, RoundTrips, Sample, State, Status, Verdict, clean
+from ..history import Presence, find_presence
 from . import codec, serialiser
-from .codec import COUNT, RECORDED, SCALES, SERIES_NAMES, decode_series, downsample, merge_column
+from .codec import RECORDED, SCALES, SERIES_NAMES, decode_series, downsample
 from .schema import (
     CHECKS,
     COARSE,
@@ -35,17 +38,19 @@ from .schema import (
 )
 from .writer import unpack_node_ids
 
-MAX_NODE_QUERIES = 40
-"""More nodes are read with a single query."""
 NOMINAL_PINGS = 200
 """Expresses a recorded loss, which has a resolution of 0.5 %, as a count of pings."""
 _STATES = f"kind IN ({int(serialiser.RowKind.CHANGED)}, {int(serialiser.RowKind.STATE)})"
 
-_ALARMS = f"""SELECT time FROM happened WHERE kind = {int(serialiser.RowKind.REBOOTED)}
+_REBOOTED = int(serialiser.RowKind.REBOOTED)
+_IS_ALARM = f"""kind = {_REBOOTED}
     OR kind = {int(serialiser.RowKind.NOTED)} AND body LIKE '%"alarm":1}}'
     OR kind = {int(serialiser.RowKind.CHANGED)} AND (body LIKE '{{"v":{{"s":1,%' OR body LIKE '{{"v":{{"s":2,%')
-        AND instr(body, '"b":') = 0 AND instr(body, '"m":1') = 0 AND instr(body, '"u":') = 0
-    ORDER BY time"""  # noqa: S608 - constants only
+        AND instr(body, '"b":') = 0 AND instr(body, '"m":1') = 0 AND instr(body, '"u":') = 0"""
+_PRESENCE = f"""SELECT time, CASE WHEN body GLOB '{{"v":{{"s":[01],*' THEN NULL ELSE body END FROM happened
+    WHERE node = ?1 AND time < ?3 AND {_STATES} AND time >= coalesce(
+        (SELECT time FROM happened WHERE node = ?1 AND time <= ?2 AND {_STATES} ORDER BY time DESC LIMIT 1), ?2)
+    ORDER BY time, id"""  # noqa: S608 - constants only
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +87,7 @@ class Recording:
             found = {name for (name,) in database.rows("SELECT name FROM sqlite_master WHERE type = 'table'")}
             if not found.issuperset(TABLES):
                 raise StateError(f"{self.path} is not a recording")
+            self._has_objects = database.value("PRAGMA user_version") > 1
             self.about = {
                 str(name): clean(str(value)) for name, value in database.rows("SELECT name, value FROM about")
             }
@@ -137,7 +143,7 @@ class Recording:
         # Any cell of an untrusted file may have any type.
         try:
             yield
-        except (TypeError, ValueError, OverflowError, IndexError, KeyError) as error:
+        except (TypeError, ValueError, OverflowError, LookupError, AttributeError, RecursionError) as error:
             raise StateError(f"{self.path} is damaged: {error}") from error
 
     def get_node_id(self, name: str) -> int:
@@ -197,34 +203,19 @@ class Recording:
         return wanted
 
     def columns(self, tier: StorageTier, first: int, slots: int, names: Iterable[str]) -> dict[str, list[bytes]]:
-        """Return each node's encoded columns for `slots` slots from `first`. Nodes without data are omitted."""
-        ids = {number: name for name in names if (number := self._ids.get(name)) is not None}
-        found: dict[int, list[bytearray]] = {}
+        """Return each node's encoded columns of `RECORDED` for `slots` slots from `first`. Nodes without data are omitted."""
+        pieces = self.merge_pieces(tier, first, slots, names, frozenset(RECORDED))
+        return {name: [piece[metric] for metric in RECORDED] for name, piece in pieces.items()}
 
-        def put(node: int, start: int, piece: Sequence[bytes]) -> None:
-            columns = found.get(node)
-            if columns is None:
-                columns = found[node] = [bytearray(slots) for _ in range(COUNT)]
-            for metric, codes in enumerate(piece[:COUNT]):
-                merge_column(columns[metric], metric, start - first, codes)
-
-        with self._translate_errors():
-            for node, start, piece in self._pieces(tier, first, slots, ids):
-                put(node, start, piece)
-            if tier is COARSE:
-                # Unfinished days exist only as hours in the finer tier.
-                each = COARSE.step // MIDDLE.step
-                for node, start, piece in self._pieces(MIDDLE, first * each, slots * each, ids, unmerged=True):
-                    put(
-                        node,
-                        start // each,
-                        [downsample(metric, codes, each) for metric, codes in enumerate(piece[:COUNT])],
-                    )
-            each = tier.step // FINE.step
-            for node, start, piece in self._journal(first * each, slots * each, ids):
-                means = piece if each == 1 else [downsample(metric, codes, each) for metric, codes in enumerate(piece)]
-                put(node, start // each, means)
-        return {ids[node]: [bytes(column) for column in columns] for node, columns in found.items()}
+    def merge_pieces(
+        self, tier: StorageTier, first: int, slots: int, names: Iterable[str], wanted: frozenset[str] | None = None
+    ) -> dict[str, codec.Piece]:
+        """Like `columns`, for any series and their peaks; see `codec.is_wanted`."""
+        by_node: dict[str, list[tuple[int, codec.Piece]]] = {}
+        for name, step, start, piece in self.read_pieces(tier, first, slots, names, wanted):
+            each = tier.step // step
+            by_node.setdefault(name, []).append((start // each, codec.shrink_piece(piece, each) if each > 1 else piece))
+        return {name: codec.merge_pieces(pieces, first, slots) for name, pieces in by_node.items()}
 
     def fill_columns(
         self, tier: StorageTier, first: int, slots: int, names: Iterable[str], now: float, max_age: float = math.inf
@@ -247,55 +238,70 @@ class Recording:
             by_node[name] = [bytes(column[lead:]) for column in columns]
         return by_node
 
-    def _pieces(
-        self, tier: StorageTier, first: int, slots: int, ids: Mapping[int, str], unmerged: bool = False
-    ) -> Iterator[tuple[int, int, list[bytes]]]:
-        span = " AND span > 0" if unmerged else ""
-        sql = f"SELECT node, start, slots, body FROM pieces WHERE tier = ? AND start > ? AND start < ?{span}"  # noqa: S608 - constants only
-        bounds = (tier.number, first - tier.window // tier.step, first + slots)
-        if len(ids) <= MAX_NODE_QUERIES:
-            rows = [
-                row for node in ids for row in self.database.rows(f"{sql} AND node = ? ORDER BY span", (*bounds, node))
-            ]
-        else:
-            rows = self.database.rows(f"{sql} ORDER BY span", bounds)
-        for node, start, count, body in rows:
-            if node in ids:
-                yield node, start, codec.unpack(body, count)
+    def read_pieces(
+        self, tier: StorageTier, first: int, slots: int, names: Iterable[str], wanted: frozenset[str] | None
+    ) -> list[tuple[str, int, int, codec.Piece]]:
+        """Return node, seconds per slot, first slot and values of what touches these slots. The newest values have a finer step."""
+        ids = {number: name for name in names if (number := self._ids.get(name)) is not None}
+        minutes, tens = tier.step // MIDDLE.step, tier.step // FINE.step
+        # One snapshot, or a compaction between two queries would hide an hour.
+        with self._translate_errors(), self.database.read():
+            pieces = list(self._pieces(tier, first, slots, ids, wanted))
+            if tier is COARSE:  # unfinished days exist only as hours in the finer tier
+                pieces += self._pieces(MIDDLE, first * minutes, slots * minutes, ids, wanted, unmerged=True)
+            pieces += self._journal(first * tens, slots * tens, ids, wanted)
+        return pieces
 
-    def _journal(self, first: int, slots: int, ids: Mapping[int, str]) -> Iterator[tuple[int, int, list[bytes]]]:
+    def _pieces(
+        self,
+        tier: StorageTier,
+        first: int,
+        slots: int,
+        ids: Mapping[int, str],
+        wanted: frozenset[str] | None,
+        unmerged: bool = False,
+    ) -> Iterator[tuple[str, int, int, codec.Piece]]:
+        span, names = " AND span > 0" if unmerged else "", "names" if self._has_objects else "NULL"
+        sql = f"SELECT start, slots, body, {names} FROM pieces WHERE tier = ? AND start > ? AND start < ? AND node = ?{span} ORDER BY start"  # noqa: S608 - constants only
+        bounds = (tier.number, first - tier.window // tier.step, first + slots)
+        for node, name in ids.items():
+            for start, count, body, more in self.database.rows(sql, (*bounds, node)):
+                yield name, tier.step, int(start), codec.unpack_piece(count, body, more, wanted)
+
+    def _journal(
+        self, first: int, slots: int, ids: Mapping[int, str], wanted: frozenset[str] | None
+    ) -> Iterator[tuple[str, int, int, codec.Piece]]:
         """Yield the newest values, which are not compacted yet."""
+        objects = "objects" if self._has_objects else "NULL"
         rows = self.database.rows(
-            "SELECT span, start, slots, body FROM journal WHERE start > ? AND start < ? ORDER BY span, start",
-            (first - 3600, first + slots),
+            f"SELECT span, start, slots, body, {objects} FROM journal WHERE start + slots > ? AND start < ? ORDER BY span, start",  # noqa: S608 - constants only
+            (first, first + slots),
         )
-        for span in dict.fromkeys(row[0] for row in rows):
+        for span, group in groupby(rows, itemgetter(0)):
+            blocks = [row[1:] for row in group]
             order = unpack_node_ids(self.database.value("SELECT nodes FROM spans WHERE id = ?", (span,)))
-            width = COUNT * len(order)
-            blocks = [
-                (start, codec.unpack(body, width)[:count]) for number, start, count, body in rows if number == span
-            ]
             begin = blocks[0][0] // 90 * 90  # aligned to the slots of all tiers
-            end = max(start + len(item) for start, item in blocks)
-            if not 0 <= end - begin <= 1 << 20:
+            end = -(-max(start + count for start, count, *_ in blocks) // 90) * 90
+            if not 0 <= (end - begin) * len(order) <= 1 << 26:
                 raise StateError(f"{self.path} is damaged: invalid journal length")
-            every = [bytes(width)] * (-(-(end - begin) // 90) * 90)
-            for start, block in blocks:
-                every[start - begin : start - begin + len(block)] = block
-            together = b"".join(every)
+            read_node = codec.unpack_journal(blocks, begin, end - begin, order, wanted)
             for index, node in enumerate(order):
                 if node in ids:
-                    yield node, begin, [together[index * COUNT + metric :: width] for metric in range(COUNT)]
+                    yield ids[node], FINE.step, begin, read_node(index)
 
     def series(self, node: str, metric: str, since: float, until: float, step: float = 0.0) -> Series:
-        """Return one of `SERIES_NAMES` for a node. With `step` 0, a stored resolution is used. Raises KeyError for other metrics."""
+        """Return one of `SERIES_NAMES` or an object's series, such as `disk:/home`. Raises KeyError for other metrics.
+
+        With `step` 0, a stored resolution is used.
+        """
         tier = self.tier(step or (until - since) / 2000, since)
         each = max(1, round(step / tier.step)) if step else 1
         first = int(since) // tier.step // each * each
         slots = max(1, math.ceil(until / tier.step) - first)
         slots = -(-slots // each) * each
-        columns = self.columns(tier, first, slots, [node]).get(node, [bytes(slots)] * COUNT)
-        values = decode_series(metric, lambda at: downsample(at, columns[at], each) if each > 1 else columns[at])
+        wanted = frozenset(("rtt", "loss") if metric == "echoes" else (metric,))
+        piece = self.merge_pieces(tier, first, slots, [node], wanted).get(node, {})
+        values = decode_series(metric, lambda name: downsample(name, piece.get(name, bytes(slots)), each))
         return Series(float(first * tier.step), float(tier.step * each), values)
 
     # ---- events and states ----
@@ -348,8 +354,46 @@ class Recording:
     def alarms(self) -> list[float]:
         """Return the times of alerts, reboots and alarms. Matches in SQL instead of parsing, as there may be a million rows."""
         with self._translate_errors():
-            rows = self.database.rows(_ALARMS)
+            rows = self.database.rows(f"SELECT time FROM happened WHERE {_IS_ALARM} ORDER BY time")  # noqa: S608
             return [float(time) for (time,) in rows]
+
+    def list_alarms(self, since: float, until: float, names: Iterable[str]) -> list[tuple[float, str, int]]:
+        """Return time, node and id of the alerts and alarms of these nodes, without parsing them."""
+        ids = {number: name for name in names if (number := self._ids.get(name)) is not None}
+        with self._translate_errors():
+            rows = self.database.rows(
+                f"SELECT time, node, id FROM happened WHERE time >= ? AND time < ? AND kind <> {_REBOOTED} AND ({_IS_ALARM})",  # noqa: S608
+                (since, until),
+            )
+            return [(float(time), ids[node], number) for time, node, number in rows if node in ids]
+
+    def list_reboots(self, since: float) -> list[Event]:
+        """Return the reboots that were noticed after a time."""
+        with self._translate_errors():
+            rows = self.database.rows(f"SELECT id FROM happened WHERE time >= ? AND kind = {_REBOOTED}", (since,))  # noqa: S608
+            return [event for (number,) in rows if (event := self.find_event(number))]
+
+    def find_event(self, number: int) -> Event | None:
+        with self._translate_errors():
+            for time, node, kind, body in self.database.rows(
+                "SELECT time, node, kind, body FROM happened WHERE id = ?", (number,)
+            ):
+                return serialiser.read_event(int(kind), float(time), self._names.get(node), serialiser.loads(body))
+        return None
+
+    def list_presence(self, name: str, since: float, until: float) -> list[tuple[float, Presence]]:
+        """Return a node's presence at `since`, followed by its changes. Parses only the rows that may mean an outage."""
+        with self._translate_errors():
+            rows = self.database.rows(_PRESENCE, (self._ids.get(name), since, until))
+            changes = [(-math.inf, Presence.UNSEEN)]
+            for time, body in rows:
+                presence = Presence.UP
+                if body is not None:
+                    verdict, reach = serialiser.read_state(name, float(time), serialiser.loads(body))
+                    presence = find_presence(verdict, reach)
+                if presence is not changes[-1][1]:
+                    changes.append((float(time), presence))
+            return changes
 
     def states(
         self, names: Iterable[str], since: float, until: float
@@ -442,7 +486,7 @@ class RecordingSlice:
         if columns is None or metric not in SERIES_NAMES:
             return []
         end = max(0, min(self._slots, int(time) // self.step - self._first + 1))
-        return decode_series(metric, lambda at: columns[at][max(0, end - count) : end])
+        return decode_series(metric, lambda name: columns[codec.INDEX[name]][max(0, end - count) : end])
 
     def find_state(self, name: str, time: float) -> serialiser.StateSnapshot | None:
         times = self._times.get(name)

@@ -31,6 +31,13 @@ MIGRATIONS = (
     CREATE INDEX happened_by_time ON happened (time);
     CREATE INDEX happened_by_node ON happened (node, time);
     """,
+    """
+    -- A JSON list that names the columns after those of the metrics: single file systems and GPUs, and peaks.
+    ALTER TABLE pieces ADD COLUMN names TEXT;
+
+    -- Deflated JSON: for each node id and name of such a series, one byte per slot in hexadecimal.
+    ALTER TABLE journal ADD COLUMN objects BLOB;
+    """,
 )
 TABLES = ("about", "nodes", "spans", "journal", "pieces", "happened")
 CHECKS = "checks:"

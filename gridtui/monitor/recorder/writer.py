@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 from array import array
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -19,11 +19,10 @@ from ...events import Event
 from ...model import Facts, Node, Reach
 from ...settings import HistorySettings
 from . import codec, serialiser
-from .codec import COUNT, downsample, merge_pieces
 from .schema import CHECKS, COARSE, DAY, FINE, MIDDLE, MIGRATIONS, STEP, TIERS
 
 SLOTS_PER_HOUR = FINE.window // STEP
-NODES_PER_STEP = 8
+NODES_PER_STEP = 4
 """About 7 ms of CPU per call of `compact`."""
 BUSY_TIMEOUT = 1.0
 """Seconds. After a timeout, the data waits for the next flush."""
@@ -58,6 +57,8 @@ class WriteBatch:
     """The first slot."""
     slots: list[bytes] = field(default_factory=list)
     """The encoded values of all nodes, per slot."""
+    objects: list[Mapping[str, Mapping[str, int]]] = field(default_factory=list)
+    """Those of single file systems and GPUs, per slot, node and series."""
     events: list[tuple[Event, Reach | None]] = field(default_factory=list)
     facts: dict[str, Facts] = field(default_factory=dict)
     states: list[tuple[float, str, serialiser.StateSnapshot]] = field(default_factory=list)
@@ -71,8 +72,7 @@ class _Hour:
     span: int
     hour: int
     nodes: Sequence[int]
-    width: int
-    slots: bytes
+    read_node: Callable[[int], codec.Piece]
     done: int = 0
 
 
@@ -149,6 +149,9 @@ class RecordingWriter:
             )
         self._ids = dict(self.database.rows("SELECT name, id FROM nodes"))
 
+    def get_node_id(self, name: str) -> int:
+        return self._ids[name]
+
     def pack_ids(self, names: Iterable[str]) -> bytes:
         return codec.pack([array("I", [self._ids[name] for name in names]).tobytes()])
 
@@ -179,9 +182,10 @@ class RecordingWriter:
             )
         with self.database.write() as cursor:
             if batch.slots:
+                objects = [{self._ids[name]: codes for name, codes in slot.items()} for slot in batch.objects]
                 cursor.execute(
-                    "INSERT OR REPLACE INTO journal VALUES (?, ?, ?, ?)",
-                    (self.span, batch.start, len(batch.slots), codec.pack(batch.slots)),
+                    "INSERT OR REPLACE INTO journal VALUES (?, ?, ?, ?, ?)",
+                    (self.span, batch.start, len(batch.slots), codec.pack(batch.slots), codec.pack_objects(objects)),
                 )
             cursor.executemany("INSERT INTO happened (time, node, kind, span, body) VALUES (?, ?, ?, ?, ?)", rows)
             for name, facts in batch.facts.items():
@@ -214,11 +218,10 @@ class RecordingWriter:
         work = self._packing
         pieces = []
         for index in range(work.done, min(work.done + NODES_PER_STEP, len(work.nodes))):
-            columns = [work.slots[index * COUNT + metric :: work.width] for metric in range(COUNT)]
-            pieces += self._pieces(work.nodes[index], hour, span, columns)
+            pieces += self._pieces(work.nodes[index], hour, span, work.read_node(index))
         done = work.done + NODES_PER_STEP >= len(work.nodes)
         with self.database.write() as cursor:
-            cursor.executemany(_ADD_PIECE, pieces)
+            cursor.executemany(ADD_PIECE, pieces)
             if done:
                 first = hour * SLOTS_PER_HOUR
                 cursor.execute(
@@ -233,27 +236,19 @@ class RecordingWriter:
     def _read_hour(self, span: int, hour: int) -> _Hour:
         first = hour * SLOTS_PER_HOUR
         nodes = unpack_node_ids(self.database.value("SELECT nodes FROM spans WHERE id = ?", (span,)))
-        width = COUNT * len(nodes)
-        slots = [bytes(width)] * SLOTS_PER_HOUR
         rows = self.database.rows(
-            "SELECT start, slots, body FROM journal WHERE span = ? AND start >= ? AND start < ? ORDER BY start",
+            "SELECT start, slots, body, objects FROM journal WHERE span = ? AND start >= ? AND start < ? ORDER BY start",
             (span, first, first + SLOTS_PER_HOUR),
         )
-        for start, count, body in rows:
-            for offset, record in enumerate(codec.unpack(body, width)[:count], start - first):
-                if offset < SLOTS_PER_HOUR:
-                    slots[offset] = record
-        return _Hour(span, hour, nodes, width, b"".join(slots))
+        return _Hour(span, hour, nodes, codec.unpack_journal(rows, first, SLOTS_PER_HOUR, nodes))
 
-    def _pieces(self, node: int, hour: int, span: int, columns: Sequence[bytes]) -> list[tuple[object, ...]]:
-        if not any(map(any, columns)):
+    def _pieces(self, node: int, hour: int, span: int, piece: codec.Piece) -> list[tuple[object, ...]]:
+        if not any(map(any, piece.values())):
             return []
-        each = MIDDLE.step // FINE.step
-        means = [downsample(metric, column, each) for metric, column in enumerate(columns)]
-        start = hour * SLOTS_PER_HOUR
+        each, start = MIDDLE.step // FINE.step, hour * SLOTS_PER_HOUR
         return [
-            (FINE.number, node, start, span, SLOTS_PER_HOUR, codec.pack(columns)),
-            (MIDDLE.number, node, start // each, span, SLOTS_PER_HOUR // each, codec.pack(means)),
+            (FINE.number, node, start, span, *codec.pack_piece(piece)),
+            (MIDDLE.number, node, start // each, span, *codec.pack_piece(codec.shrink_piece(piece, each))),
         ]
 
     def _pack_day(self, day: int) -> bool:
@@ -265,24 +260,22 @@ class RecordingWriter:
         )
         for (node,) in nodes:
             rows = self.database.rows(
-                "SELECT start, slots, body FROM pieces WHERE tier = ? AND node = ? AND start >= ? AND start < ? ORDER BY span",
+                "SELECT start, slots, body, names FROM pieces WHERE tier = ? AND node = ? AND start >= ? AND start < ? ORDER BY span",
                 (MIDDLE.number, node, first, first + slots),
             )
-            columns = merge_pieces(((start, codec.unpack(body, count)) for start, count, body in rows), first, slots)
+            hours = ((start, codec.add_peaks(codec.unpack_piece(*cells))) for start, *cells in rows)
+            piece = codec.merge_pieces(hours, first, slots)
             each = COARSE.step // MIDDLE.step
-            means = [downsample(metric, column, each) for metric, column in enumerate(columns)]
+            pieces = [
+                (MIDDLE.number, node, first, 0, *codec.pack_piece(piece)),
+                (COARSE.number, node, first // each, 0, *codec.pack_piece(codec.shrink_piece(piece, each))),
+            ]
             with self.database.write() as cursor:
                 cursor.execute(
                     "DELETE FROM pieces WHERE tier = ? AND node = ? AND start >= ? AND start < ?",
                     (MIDDLE.number, node, first, first + slots),
                 )
-                cursor.executemany(
-                    _ADD_PIECE,
-                    [
-                        (MIDDLE.number, node, first, 0, slots, codec.pack(columns)),
-                        (COARSE.number, node, first // each, 0, slots // each, codec.pack(means)),
-                    ],
-                )
+                cursor.executemany(ADD_PIECE, pieces)
         return True
 
     # ---- retention ----
@@ -343,7 +336,7 @@ class RecordingWriter:
 
 
 _SET_ABOUT = "INSERT INTO about VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value"
-_ADD_PIECE = "INSERT OR REPLACE INTO pieces (tier, node, start, span, slots, body) VALUES (?, ?, ?, ?, ?, ?)"
+ADD_PIECE = "INSERT OR REPLACE INTO pieces (tier, node, start, span, slots, body, names) VALUES (?, ?, ?, ?, ?, ?, ?)"
 
 
 def unpack_node_ids(blob: bytes | None) -> Sequence[int]:

@@ -32,7 +32,7 @@ class PingForwarder(PingBuffer):
     def __init__(self, number: int, link: WorkerLink) -> None:
         self._number, self._link = number, link
 
-    def add(self, rtt: float | None) -> None:
+    def add(self, rtt: float | None, time: float = math.nan) -> None:
         if not self._link.congested and not (rtt and math.isnan(rtt)):  # the main process finds gaps itself
             self._link.send("ping", self._number, rtt)
 
@@ -131,8 +131,6 @@ class MirroredNode(MonitoredNode):
             self.reach, self.outage = self._reported, ""
             if self.reach.up:
                 self._pool.wake(self.node)  # for this process's own connection, which runs jobs
-        if self.reach.failed:
-            self.history.add_gap()
         if "facts" in changes:
             self.set_facts(changes["facts"])
         self._host.on_change(self)

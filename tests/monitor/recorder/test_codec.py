@@ -45,7 +45,7 @@ def test_zero_stays_zero(metric: str) -> None:
 
 @given(st.binary(max_size=600))
 def test_coarser_values_lie_between_the_finer_ones(column: bytes) -> None:
-    made = codec.downsample(codec.INDEX["cpu"], column, 6)
+    made = codec.downsample("cpu", column, 6)
     assert len(made) == len(column) // 6
     for index, code in enumerate(made):
         known = [one for one in column[6 * index : 6 * index + 6] if one]
@@ -79,16 +79,12 @@ def test_an_invalid_block_is_rejected(blob: bytes) -> None:
 def test_a_lost_ping_differs_from_a_gap(rtt: float, loss: float, echo: float) -> None:
     values = {"rtt": rtt, "loss": loss}
     one = codec.encode([values.get(metric, NAN) for metric in codec.RECORDED])
-    (found,) = codec.decode_series("echoes", lambda at: one[at : at + 1])
-    (known,) = codec.decode_series("rtt", lambda at: one[at : at + 1])
+    (found,) = codec.decode_series("echoes", lambda name: one[codec.INDEX[name] :][:1])
+    (known,) = codec.decode_series("rtt", lambda name: one[codec.INDEX[name] :][:1])
     assert found == pytest.approx(echo, rel=0.05, nan_ok=True)
     assert known == pytest.approx(rtt, rel=0.05, nan_ok=True)
 
 
 def test_overlapping_values_are_averaged() -> None:
-    cpu = codec.INDEX["cpu"]
-    first = [bytes(4)] * codec.COUNT
-    again = list(first)
-    first[cpu], again[cpu] = bytes([0, 11, 21, 0]), bytes([31, 0, 41, 0])
-    column = merge_pieces([(100, first), (100, again)], 99, 5)[cpu]
-    assert column == bytes([0, 31, 11, 31, 0])
+    pieces = [(100, codec.add_peaks({"cpu": bytes(codes)})) for codes in ([0, 11, 21, 0], [31, 0, 41, 0])]
+    assert merge_pieces(pieces, 99, 5) == {"cpu": bytes([0, 31, 11, 31, 0]), "^cpu": bytes([0, 31, 11, 41, 0])}
