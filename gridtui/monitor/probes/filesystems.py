@@ -24,6 +24,11 @@ _HARMLESS = (
     "proc|sysfs|devtmpfs|devpts|tmpfs|ramfs|rootfs|cgroup|cgroup2|mqueue|overlay|aufs|squashfs|erofs|cramfs|romfs|iso9660|udf|securityfs|debugfs"
     "|tracefs|configfs|bpf|pstore|efivarfs|hugetlbfs|nsfs|binfmt_misc|rpc_pipefs|fusectl|selinuxfs|nfsd|resctrl|autofs"
 )
+# The system's own tmpfs mounts: there are many, and some are full by design.
+_SYSTEM_TMPFS = "|".join(
+    f"tmpfs:{pattern}"
+    for pattern in ("/run", "/run/*", "/dev", "/dev/*", "/sys/*", "/proc/*", "/snap/*", "/var/snap/*", "/var/lib/*")
+)
 _FORMAT = "%S %b %f %a %c %d %n"
 
 _MOUNT = re.compile(rb"(\d{1,7}:\d{1,7}) (\S{1,32}) (ro|rw) (/\S*)")
@@ -156,7 +161,7 @@ _SCAN = (
     "M=$x; X=; A=; L=; R=; FL=; FH=; D=' '; c=0; set --; IFS=$nl; "
     f"for l in $x; do IFS=' '; m $l; case $ty in autofs) A=$A$mp$nl;; {LOCAL_TYPES}|{_HARMLESS}) ;; *) if [ \"$mp\" != / ]; then X=$X$mp$nl; fi;; esac; done; "
     "for FP in 1 2; do IFS=$nl; for l in $x; do IFS=' '; m $l; "
-    f"case $ty:$mp in overlay:/|tmpfs:/|tmpfs:/tmp) ;; *) case $ty in {LOCAL_TYPES}) ;; *) continue;; esac;; esac; "
+    f"case $ty:$mp in {_SYSTEM_TMPFS}) continue;; overlay:/|tmpfs:*) ;; *) case $ty in {LOCAL_TYPES}) ;; *) continue;; esac;; esac; "
     'case ,$op, in *,ro,*) op=ro;; *) op=rw;; esac; case $D in *" $dev:rw "*|*" $dev:$op "*) continue;; esac; e; '
     # Skip bind-mounted files such as a container's /etc/hosts: they belong to the host.
     'if [ $FP = 1 ]; then if b || fp; then FL=$FL$l$nl; continue; fi; [ -d "$e" ] || { [ ! -e "$e" ] || FH="$FH $dev "; continue; }; '

@@ -302,7 +302,8 @@ def test_only_local_file_systems_that_cannot_hang_are_queried(tmp_path: Path) ->
         ("8:6", at("data"), "btrfs"),
         ("8:6", at("again"), "btrfs"),  # the same device again
         ("0:54", at("fuse"), "fuse.sshfs"),
-        ("0:55", at("files"), "tmpfs"),
+        ("0:55", at("files"), "tmpfs"),  # the administrator's
+        ("0:57", "/dev/shm", "tmpfs"),  # the system's
         ("8:7", at("nfsx"), "ext4"),  # begins like a network mount, is none
         ("8:8", at("hosts"), "ext4"),  # a file, as containers have them
         ("0:56", at("gone"), "lustre"),
@@ -310,7 +311,7 @@ def test_only_local_file_systems_that_cannot_hang_are_queried(tmp_path: Path) ->
     ]
     with node(change=mounts(tmp_path, *rows)) as here:
         found = here.ask(Tier.SLOW).parts["filesystems"]
-    assert [Path(item.mount).name for item in found] == ["root", "auto2", "data", "nfsx"]
+    assert [Path(item.mount).name for item in found] == ["root", "auto2", "data", "files", "nfsx"]
 
 
 @pytest.mark.parametrize("shell", SHELLS)
