@@ -137,7 +137,7 @@ def common_options(function: Body) -> Body:
             expose_value=False,
             callback=_sources,
             allow_from_autoenv=False,  # `inventory.find` reads its variable, once for both places
-            help="Use this Ansible inventory. Repeatable.",
+            help="Use this Ansible inventory, or hosts: `web1,ann@web2:2222,`. Repeatable.",
         ),
         click.option(
             "-v",

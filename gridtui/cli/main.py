@@ -5,9 +5,12 @@ from __future__ import annotations
 import difflib
 import importlib
 import os
+import re
+import shlex
 import signal
 import sys
 from collections.abc import Sequence
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
@@ -110,7 +113,13 @@ class LazyGroup(click.Group):
         name, *_ = args = [*_GUESSES.get(args[0], args[0]).split(" "), *args[1:]]
         if name not in COMMANDS:
             near = difflib.get_close_matches(name, COMMANDS, 1)
+            hosts = list(takewhile(lambda word: word not in COMMANDS and re.fullmatch(r"\w[\w.@:,-]*", word), args))
             hint = f"did you mean `{near[0]}`?" if near else "see `gridtui --help`"
+            if hosts and not (near and name.isalpha()):
+                line = shlex.join(
+                    ["gridtui", "-i", ",".join(word.strip(",") for word in hosts) + ",", *args[len(hosts) :]]
+                )
+                hint = f"for hosts, run `{line}`; for commands, see `gridtui --help`"
             raise UsageError(f"unknown command `{name}`", hint=hint)
         return super().resolve_command(ctx, args)
 

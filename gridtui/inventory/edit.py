@@ -23,6 +23,7 @@ from .contents import Inventory
 from .documents import VAULT_HEADER, VaultValue
 from .editor import FileEditor, IniEditor, Mention
 from .gridtui_vars import LABEL
+from .host_list import is_host_list
 from .names import PatternError, check_name, expand_pattern, fold
 from .patch import FilePatch, InventoryPatch
 from .reload import reject_pipes
@@ -201,6 +202,10 @@ class InventoryDraft:
         reject_pipes(self._sources)
         if any(map(serf_seeds, self._sources)):
             raise self.refusal("cannot edit an inventory with a Serf source")
+        if any(map(is_host_list, self._sources)):
+            raise UsageError(
+                "cannot edit the hosts of -i HOST,HOST,", hint="start gridtui with another list, or a file"
+            )
         if not inventory.sources and not self._sources[0].exists():
             editor = self._editors[self._sources[0].resolve()] = YamlEditor(self._sources[0], None)
             editor.text = "all:\n"

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from .. import settings
 from ..errors import InventoryError
+from ..model import clean
 from . import ansible_cfg, documents, ini_file, yaml_file
 from .documents import Locator, SourceLocation
 from .tree import ErrorCallback, InventoryTree
@@ -28,7 +29,8 @@ _SETTINGS = (
 _NO_INVENTORY = """\
 no inventory found: only this machine is used. To add machines:
 gridtui inventory import > inventory.yaml
-or, with an Ansible inventory: gridtui -i FILE"""
+or, with an Ansible inventory: gridtui -i FILE
+or, without a file: gridtui -i HOST,HOST,"""
 
 
 def find(paths: Sequence[Path] = (), cwd: Path = Path(), environ: Mapping[str, str] = os.environ) -> list[Path]:
@@ -51,6 +53,8 @@ def _find(paths: Sequence[Path], cwd: Path = Path(), environ: Mapping[str, str] 
     if paths:
         return [_locate(str(path)) for path in paths], ""
     if named := environ.get("GRIDTUI_INVENTORY"):
+        if "," in named and "/" not in named and "serf:" not in named:  # a colon is a port then
+            return [_locate(named)], ""
         return [_locate(part) for part in re.findall(r"serf:[^:]+(?::[0-9]+(?:,[^:]+)?(?=:|$))*|[^:]+", named)], ""
     for candidate in (cwd / "inventory.yaml", settings.config_folder() / "inventory.yaml"):
         if candidate.is_file():
@@ -74,6 +78,10 @@ def _locate(source: str) -> Path:
                 "invalid source: name one or a few members", file=source, hint="write serf:NODE[,NODE]"
             )
         return settings.state_folder() / "serf" / f"{name}.json"
+    if "," in source and "/" not in source and not os.path.lexists(source):
+        from .host_list import store_host_list
+
+        return store_host_list(source)
     return Path(source).expanduser()
 
 
@@ -173,7 +181,8 @@ def read_sources(sources: Sequence[Path], fail: ErrorCallback, locator: Locator)
 def _read_static(source: Path, locator: Locator) -> str | None:
     """Return the text of a static inventory, or None if it needs Ansible. Raises InventoryError."""
     if not os.path.lexists(source) and source.resolve() not in locator.drafts:
-        hint = "fix: write the hosts to a file, one per line" if "," in source.name else ""
+        is_host = source.parent == Path() and source.suffix not in (*_YAML_SUFFIXES, ".ini", ".toml")
+        hint = f"for a host, add a comma: -i {clean(str(source), 80)}," if is_host else ""
         raise InventoryError("no such inventory", file=str(source), hint=hint)
     # Ansible runs any executable file and falls back to reading it. Check the header too, because on some file systems every file is
     # executable.

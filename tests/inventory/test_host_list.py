@@ -1,0 +1,57 @@
+"""`-i HOST,HOST,`."""
+
+from pathlib import Path
+
+import pytest
+
+from gridtui import inventory
+from gridtui.errors import InventoryError, UsageError
+from gridtui.inventory.edit import InventoryDraft
+
+
+def load(source):
+    return inventory.load(inventory.find([Path(source)]))
+
+
+@pytest.mark.parametrize(
+    ("source", "nodes"),
+    [
+        ("web1,", [("web1", "web1", None, None)]),
+        (" web1 ,, ann@web2:2222", [("web1", "web1", None, None), ("web2", "web2", "ann", 2222)]),
+        ("ann@corp.example@192.0.2.1,", [("192.0.2.1", "192.0.2.1", "ann@corp.example", None)]),
+        ("[2001:db8::1]:22,::1", [("2001:db8::1", "2001:db8::1", None, 22), ("::1", "::1", None, None)]),
+        ("a,a", [("a", "a", None, None)]),
+        ("a:1,bo@a:2", [("a-1", "a", None, 1), ("bo-a-2", "a", "bo", 2)]),
+    ],
+)
+def test_hosts(source, nodes):
+    assert [(node.name, node.address, node.user, node.port) for node in load(source).nodes.values()] == nodes
+    assert load(source).sources == load(source).sources  # and so is the history
+
+
+@pytest.mark.parametrize(
+    ("source", "message"),
+    [
+        (",", "the list has no hosts"),
+        ("a:0,", "invalid host `a:0`"),
+        ("a:ssh,", "invalid host"),
+        ("-oProxyCommand=x,", "-oProxyCommand"),
+        ("ann:secret@a,", "invalid host"),
+        ("web1", "for a host, add a comma: -i web1,"),
+    ],
+)
+def test_invalid_hosts(source, message):
+    with pytest.raises(InventoryError, match=message) as error:
+        load(source)
+    assert "secret" not in str(error.value)
+
+
+def test_a_file_with_a_comma_is_still_a_file(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("a,b").write_text("c\n")
+    assert list(load("a,b").nodes) == ["c"]
+
+
+def test_a_list_cannot_be_edited():
+    with pytest.raises(UsageError, match="cannot edit the hosts of -i"):
+        InventoryDraft(load("a,"))
