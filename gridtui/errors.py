@@ -39,7 +39,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import ClassVar, Literal
+from typing import Any, ClassVar, Literal
 
 from ._base.compat import install_aliases
 
@@ -239,6 +239,9 @@ class HostKeyError(LoginError):
 
 class HostKeyUnknown(HostKeyError):
     """No known_hosts entry for this node."""
+
+    new_key: Any = None
+    """Private: the `NewHostKey`, if the user may simply trust it."""
 
 
 class HostKeyChanged(HostKeyError):

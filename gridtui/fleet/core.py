@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Self
 from .. import inventory as inventories
 from .._base.cancellation import ShieldedSteps
 from .._base.lazy import import_in_steps
-from ..errors import GridtuiError, SelectionError, ShellError
+from ..errors import GridtuiError, SelectionError, ShellError, SshError
 from ..events import Event, MessageLogged
 from ..inventory.discovery import refresh_members
 from ..inventory.identity import find_origin
@@ -501,7 +501,18 @@ class FleetCore:
         if self._monitor:
             self._monitor.pool.forget(self.nodes[name].for_jobs())  # the watcher resets only its own login
             self._monitor.watch(name).retry()
+            if self.attached and self.status(name).reach.needs_login:
+                self._tasks = [task for task in self._tasks if not task.done()]
+                self._tasks.append(asyncio.create_task(self._log_in(self._monitor, name)))
         self._job_view.retry_login(name)
+
+    async def _log_in(self, monitor: Monitor, name: str) -> None:
+        """The background monitor cannot ask questions, but it uses the master that this login leaves."""
+        try:
+            await monitor.pool.connect(self.nodes[name])
+        except SshError as error:
+            monitor.emit(MessageLogged(time.time(), name, str(error)))
+        monitor.watch(name).retry()
 
     async def _connect_admin(self, name: str) -> Connection:
         """Return a connection to a monitored node as the admin login, which may use sudo. Raises SshError."""
@@ -512,6 +523,11 @@ class FleetCore:
             self._pool.wake(node := self.nodes[name])
             return await self._pool.connect(node)
         return watch.connection
+
+    def _get_setup_error(self, name: str) -> SshError | None:
+        """Return what the user must fix before gridtui can log in to a node."""
+        watch = self._monitor.watch(name) if self._monitor else None
+        return watch.setup_error if watch and watch.reach.failed else None
 
     def explain_verdict(self, name: str) -> Sequence[ReasonDetail]:
         """Return the threshold and sample counts behind each reason of a node's verdict."""

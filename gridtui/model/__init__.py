@@ -192,6 +192,8 @@ class Reach:
     method: PingMethod = PingMethod.ICMP
     pending: bool = False
     """The first attempt has not finished yet or, with an `error`, the node cannot be observed."""
+    needs_login: bool = False
+    """The login waits for a person: a password, a code or a passphrase. The node may be fine."""
 
     @property
     def up(self) -> bool:

@@ -42,7 +42,8 @@ class Presence(IntEnum):
 
 
 def find_presence(verdict: Verdict, reach: Reach) -> Presence:
-    if verdict.blamed == CONTROLLER or (verdict.state is State.UNKNOWN and (reach.pending or not verdict.reasons)):
+    is_unknown = verdict.state is State.UNKNOWN and (reach.pending or not verdict.reasons)
+    if is_unknown or verdict.blamed == CONTROLLER or reach.needs_login:
         return Presence.UNSEEN
     if verdict.layer is None:
         return Presence.UP

@@ -296,10 +296,12 @@ class MonitoredNode:
         # One lost ping of the first few is not a rate.
         self.evaluate(health.Observation(self.reach, trip_metrics(trips) if trips.sent >= 20 else {}, time=now))
 
-    def mark_down(self, layer: Layer, error: str, setup_error: SshError | None = None) -> None:
+    def mark_down(
+        self, layer: Layer, error: str, setup_error: SshError | None = None, needs_login: bool = False
+    ) -> None:
         now, self.setup_error = time.time(), setup_error
         if self.reach.failed is not layer or self.reach.error != error:
-            self.reach = Reach(now, layer, error, self.method)
+            self.reach = Reach(now, layer, error, self.method, needs_login=needs_login)
         self.evaluate(health.Observation(reach=self.reach, time=now))
 
     def mark_unknown(self, error: str) -> None:

@@ -62,6 +62,8 @@ MAX_PINGS_LOST = 5
 """Lost pings in a row after which a ping-only host is down. Nothing else can confirm it, and switches answer pings last."""
 NO_PING_REPLY = "no reply to ping"
 NO_ICMP = "cannot ping: this user may not send ICMP, and TCP gets no reply; fix: see `gridtui doctor`"
+WAITING = "the login waits for your answer"
+QUESTION_POLL = 1.0
 PROBE_PAUSE = 30.0
 """Seconds before a failed channel is reopened; the cause is the shell, not the network."""
 ATTEST_INTERVAL = 60.0
@@ -137,7 +139,7 @@ class NodeWatcher(MonitoredNode):
                     await self._locate()  # the name may resolve differently now
             while True:
                 try:
-                    self._connection = await self._pool.connect(self.node)
+                    self._connection = await self._connect()
                 except SshError as error:
                     await self._on_connect_error(error)
                     if self._endpoint and not self._endpoint.jump and self._address != self._endpoint.host:
@@ -149,6 +151,36 @@ class NodeWatcher(MonitoredNode):
                     self._connection = None
         finally:
             self.stop()
+
+    async def _connect(self) -> Connection:
+        """A login may wait for an answer without end, and the node must not look up meanwhile."""
+
+        timer: asyncio.TimerHandle
+
+        def check() -> None:
+            nonlocal timer
+            timer = self._loop.call_later(QUESTION_POLL, check)
+            if (self.reach.failed not in (None, Layer.LOGIN) and self._pings_lost) or not self._pool.waits_for_user(
+                self.node
+            ):
+                return
+            if not self.reach.pending:
+                self._mark_needs_login(InteractiveLoginError(WAITING))
+            elif not self.reach.needs_login:  # no alert for the first login
+                self.reach = replace(self.reach, error=WAITING, needs_login=True)
+                self._host.on_change(self)
+
+        timer = self._loop.call_later(QUESTION_POLL, check)
+        try:
+            return await self._pool.connect(self.node)
+        finally:
+            timer.cancel()
+
+    def _mark_needs_login(self, error: SshError) -> None:
+        if self._ping_answered and self._pings_lost >= MAX_PINGS_LOST:
+            self.mark_down(Layer.ICMP, NO_PING_REPLY)
+        else:
+            self.mark_down(Layer.LOGIN, str(error), error, needs_login=True)
 
     def stop(self) -> None:
         """End sampling at once; cancelling `run` takes effect later."""
@@ -240,7 +272,9 @@ class NodeWatcher(MonitoredNode):
         if self._lost_at is None:
             self._lost_at = now
         confirmed = self._failures >= 2 or now - self._lost_at >= RECONNECT_GRACE or not self.reach.up
-        if confirmed or not error.retry:
+        if isinstance(error, InteractiveLoginError):
+            self._mark_needs_login(error)
+        elif confirmed or not error.retry:
             self.mark_down(
                 find_failed_layer(error, self.method, self._pings_lost >= 2), str(error), as_setup_error(error)
             )

@@ -214,6 +214,25 @@ def hash_name(name: str, salt: bytes | None = None) -> str:
     return f"|1|{base64.b64encode(salt).decode()}|{base64.b64encode(digest).decode()}"
 
 
+@dataclass(frozen=True, slots=True)
+class NewHostKey:
+    """The key of a host that has none in known_hosts, as the host has presented it."""
+
+    host: str
+    kind: str
+    fingerprint: str
+    text: bytes
+    file: Path
+    hash_names: bool
+
+    def trust(self) -> None:
+        """Blocks. Raises HostKeyError, also if the host has got another key meanwhile."""
+        try:
+            pin(self.file, self.host, asyncssh.import_public_key(self.text), hash_names=self.hash_names)
+        except OSError as error:
+            raise HostKeyUnknown(f"cannot add the host key of {self.host} to {self.file}: {error.strerror}") from None
+
+
 class HostKeyVerifier:
     """Verifies the host key for one login."""
 
@@ -322,6 +341,11 @@ class HostKeyVerifier:
                 fingerprint=fingerprint,
                 hint=self._add_hint(presented) + accept,
             )
+            if self._pins and accept:
+                text = presented.export_public_key("openssh")
+                self.error.new_key = NewHostKey(
+                    self.name, _key_type(presented), fingerprint, text, self._pins, self._hash_names
+                )
         return False
 
     def rejection_error(self, reason: str) -> HostKeyError:

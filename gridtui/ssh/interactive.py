@@ -12,6 +12,7 @@ import os
 import secrets
 import shlex
 import tempfile
+import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
@@ -33,6 +34,8 @@ PERSIST = 600
 """Seconds for which an unused master stays."""
 HUMAN_TIMEOUT = 90.0
 """Seconds to wait for the server, which may be waiting for a telephone or a touch."""
+LATE_ANSWER = 20.0
+"""Seconds after which sshd may have ended a login (LoginGraceTime). A later first answer goes to a new login instead."""
 _POLL = 0.05
 _TYPED = ("keyboard-interactive", "password")
 _KERBEROS = "gssapi-with-mic"
@@ -49,6 +52,7 @@ class InteractiveLogins:
     def __init__(self, settings: SshSettings, note: Callable[[str, str], None]) -> None:
         self._settings, self._note = settings, note
         self._turn = asyncio.Lock()
+        self.is_asking = False
         self._declined = False
         """Whether the user left a question unanswered. Other hosts then do not ask."""
         self._rejected: dict[Path, LoginError] = {}
@@ -150,7 +154,10 @@ class InteractiveLogins:
                     ]
                     argv = await asyncio.to_thread(system.shared_master_argv, node, self._settings, path, options)
                     try:
-                        await self._run(argv, node, route, Path(folder), ask)
+                        late = await self._run(argv, node, route, Path(folder), ask)
+                        while late:
+                            with tempfile.TemporaryDirectory(dir=path.parent) as again:
+                                late = await self._run(argv, node, route, Path(again), ask, late)
                     except InteractiveLoginError as error:
                         outcome.write(error.message)
                         raise
@@ -158,12 +165,22 @@ class InteractiveLogins:
             path.with_suffix(".lock").unlink()
         return path
 
-    async def _run(self, argv: list[str], node: Node, route: Route, folder: Path, ask: PassphrasePrompt | None) -> None:
+    async def _run(
+        self,
+        argv: list[str],
+        node: Node,
+        route: Route,
+        folder: Path,
+        ask: PassphrasePrompt | None,
+        late: tuple[str, str] | None = None,
+    ) -> tuple[str, str] | None:
+        """Return the first question and its answer, unsent, if that came too late. `late` is such a pair."""
         (folder / "askpass").write_text(_ASKPASS)
         (folder / "askpass").chmod(0o700)
         # Before 8.4, ssh uses the script only with DISPLAY and without a terminal.
         env = {"DISPLAY": "none", **os.environ, "SSH_ASKPASS": str(folder / "askpass"), "SSH_ASKPASS_REQUIRE": "force"}
         loop, arrived, answered = asyncio.get_running_loop(), asyncio.Event(), False
+        started = time.time()  # unlike the loop's clock, this runs while the laptop is closed
         seconds = HUMAN_TIMEOUT if ask else self._settings.login_timeout
         with contextlib.ExitStack() as stack:
             questions, answers = (_open_pipe(folder / name, stack) for name in ("question", "answer"))
@@ -193,7 +210,17 @@ class InteractiveLogins:
                     question = _word_question(text, route)
                     if kind == b"none":  # such as `Confirm user presence for key`
                         self._note(node.name, question)
-                    elif ask and (answer := await ask(f"{question}: ")) is not None:
+                    elif (
+                        ask
+                        and (
+                            answer := late[1]
+                            if late and late[0] == question and not answered
+                            else await self._ask(ask, question)
+                        )
+                        is not None
+                    ):
+                        if not answered and time.time() - started > LATE_ANSWER and (question, answer) != late:
+                            return question, answer
                         os.write(answers, answer.encode(errors="surrogateescape")[:1023] + b"\n")
                         answered = True
                     else:  # ssh would send an empty answer, which counts against the account
@@ -215,6 +242,14 @@ class InteractiveLogins:
                     hint="gridtui does not ask again by itself",
                     evidence=failure.evidence,
                 )
+        return None
+
+    async def _ask(self, ask: PassphrasePrompt, question: str) -> str | None:
+        self.is_asking = True
+        try:
+            return await ask(f"{question}: ")
+        finally:
+            self.is_asking = False
 
 
 def _word_question(text: bytes, route: Route) -> str:

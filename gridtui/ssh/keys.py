@@ -219,6 +219,7 @@ class Keyring:
         self, ask: PassphrasePrompt | None = None, fetch: Callable[[Path], Awaitable[tuple[bytes, str]]] | None = None
     ) -> None:
         self.ask, self._fetch = ask, fetch
+        self.is_asking = False
         self._unlocked = get_unlocked(ask)
         self.can_unlock = bool(ask or fetch)
         self._files: dict[Path, _IdentityFile] = {}
@@ -296,7 +297,11 @@ class Keyring:
             for _ in range(PASSPHRASE_ATTEMPTS):
                 if self.ask is None or file.encrypted is None:
                     return
-                answer = await self.ask(question)
+                self.is_asking = True
+                try:
+                    answer = await self.ask(question)
+                finally:
+                    self.is_asking = False
                 if answer is None:
                     file.encrypted, file.problem = None, "encrypted, and no passphrase was given"
                     return

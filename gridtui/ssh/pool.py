@@ -67,6 +67,8 @@ class _PoolEntry:
     connection: RemoteConnection | LocalConnection | None = None
     attempt: asyncio.Task[RemoteConnection | LocalConnection] | None = None
     waiting: int = 0
+    is_interactive: bool = False
+    """Whether the attempt has gone on to the system's ssh."""
     watch: asyncio.Task[None] | None = None
     retirement: asyncio.Task[None] | None = None
 
@@ -147,15 +149,24 @@ class Pool:
 
     def forget(self, node: Node) -> None:
         """Clear the back-off, a rejected login and the cached route, for a retry requested by the user."""
-        nodes = [node]
         self._interactive.forget()
-        with contextlib.suppress(SshError):
-            jump = route.jump if (route := self._routes.known(node)) else ()
-            nodes += [build_jump_node(spec, jump[:at], node) for at, spec in enumerate(jump)]
-        for found in nodes:
+        for found in self._list_hops(node):
             self._routes.forget(found.name)
             self.logins.forget(login_key(found))
             self.wake(found)
+
+    def waits_for_user(self, node: Node) -> bool:
+        """Whether a question is open that holds up the login to this node or to one of its jump hosts."""
+        if not (self._interactive.is_asking or self.keys.is_asking):
+            return False
+        entries = [self._entries.get(login_key(hop)) for hop in self._list_hops(node)]
+        return self.keys.is_asking or any(entry and entry.is_interactive for entry in entries)
+
+    def _list_hops(self, node: Node) -> list[Node]:
+        with contextlib.suppress(SshError):
+            jump = route.jump if (route := self._routes.known(node)) else ()
+            return [node, *(build_jump_node(spec, jump[:at], node) for at, spec in enumerate(jump))]
+        return [node]
 
     def retire(self, nodes: Iterable[Node]) -> None:
         """Close the connections of these logins once their commands have ended, unless they are requested again."""
@@ -256,6 +267,7 @@ class Pool:
             except LoginError as error:
                 if error.retry or isinstance(error, HostKeyError | shared.InteractiveLoginError):
                     raise
+                entry.is_interactive = True
                 path = await self._interactive.open(node, route, error, self.keys.ask, proves)
         return MultiplexedConnection(path, route.where, node.name, self._settings.sessions, time.monotonic() - began)
 
@@ -320,7 +332,9 @@ class Pool:
             connection = await self._connect(via, chain)
         except SshError as error:
             # Report the jump host's layer, because the node itself was never reached.
-            raise type(error)(f"{via.name}: {error.message}", hint=error.hint, evidence=error.evidence) from error
+            own = type(error)(f"{via.name}: {error.message}")
+            vars(own).update(vars(error), message=own.message)
+            raise own from error
         assert isinstance(connection, RemoteConnection | MultiplexedConnection)
         return connection
 
@@ -342,7 +356,7 @@ class Pool:
 
 
 def _forget_attempt(entry: _PoolEntry, task: asyncio.Task[RemoteConnection | LocalConnection]) -> None:
-    entry.attempt = None
+    entry.attempt, entry.is_interactive = None, False
     if not task.cancelled():
         task.exception()  # mark it as retrieved, in case no waiter is left
 

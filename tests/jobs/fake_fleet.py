@@ -40,6 +40,7 @@ class FakeFleet:
     def status(self, name: str) -> Status:
         now = time.time()
         reach = Reach(now, self._failed.get(name), "no answer" if name in self._failed else "")
+        reach = replace(reach, needs_login=reach.failed is Layer.LOGIN)
         sample = Sample(name, now, metrics={"load": 0.0, "mem.total": float(8 << 30), "mem.free": float(8 << 30)})
         verdict = Verdict(name, State.OK, now)
         facts = Facts(name, cpus=self._cpus)
@@ -62,10 +63,10 @@ class FakeFleet:
         while True:
             yield await queue.get()
 
-    def away(self, name: str, gone: bool) -> None:
+    def away(self, name: str, gone: bool, layer: Layer = Layer.TCP) -> None:
         """Make the node unreachable, or reachable again."""
         if gone:
-            self._failed[name] = Layer.TCP
+            self._failed[name] = layer
         else:
             self._failed.pop(name, None)
         for reader in self._readers:

@@ -23,6 +23,7 @@ from gridtui.ssh.route import Endpoint, Route
 from .openssh import keygen, public
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user")]
+GRACE_TIME = 5
 
 
 class Prompt:
@@ -51,7 +52,9 @@ async def passwords(tmp_path):
             return password == "right"
 
     key = keygen(tmp_path / "host")
-    async with asyncssh.listen("127.0.0.1", 0, server_factory=Server, server_host_keys=[key]) as server:
+    async with asyncssh.listen(
+        "127.0.0.1", 0, server_factory=Server, server_host_keys=[key], login_timeout=GRACE_TIME
+    ) as server:
         (tmp_path / "known").write_text(f"[127.0.0.1]:{server.get_port()} {public(key)}\n")
         nodes = [Node(user, "127.0.0.1", port=server.get_port(), user=user) for user in ("one", "two")]
         yield SshSettings(config="none", known_hosts=str(tmp_path / "known")), nodes, tried
@@ -80,6 +83,21 @@ async def test_no_answer_ends_the_questions_until_the_user_retries(passwords):
         ask.answer = "right"
         pool.forget(nodes[1])
         assert (await pool.connect(nodes[1])).is_open
+
+
+async def test_an_answer_after_the_server_has_given_up_is_not_lost(passwords, monkeypatch):
+    settings, (node, _), tried = passwords
+
+    async def answer_late(question):
+        assert pool.waits_for_user(node)
+        await asyncio.sleep(GRACE_TIME + 0.5)
+        return await prompt(question)
+
+    monkeypatch.setattr(interactive, "LATE_ANSWER", GRACE_TIME / 2)
+    prompt = Prompt("right")
+    async with Pool(settings, answer_late) as pool:
+        assert (await pool.connect(node)).is_open and not pool.waits_for_user(node)
+    assert tried == ["right"] and len(prompt.questions) == 1
 
 
 async def test_neither_a_password_nor_a_master_proves_that_keys_work(passwords):

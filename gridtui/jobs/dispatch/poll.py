@@ -40,6 +40,8 @@ class PollStep:
         )
         self._lost_after = context.settings.lost_after
         self.up: set[str] = set()
+        self._locked_out: set[str] = set()
+        """Nodes whose login waits for a person. Their silence says nothing about their jobs."""
         self._indirect = False
         """Samples come from Prometheus, so a node that is up may be unreachable from this machine."""
         self._removed: set[str] = set()
@@ -85,6 +87,7 @@ class PollStep:
         name, self._indirect = status.node.name, status.reach.method is PingMethod.NONE
         if name not in self._fleet.nodes:
             self._removed.add(name)
+        (self._locked_out.add if status.reach.needs_login else self._locked_out.discard)(name)
         if not status.reach.up:
             self.up.discard(name)
         elif name not in self.up:
@@ -110,7 +113,7 @@ class PollStep:
                 self._removed.discard(node)
                 self._context.spawn(self._poll(node))
             others = responsive if node in self._local else remote
-            if others and others != {node}:
+            if others and others != {node} and node not in self._locked_out:
                 record.unresponsive_for += elapsed
             remaining = []
             for key, attempt in record.attempts.items():

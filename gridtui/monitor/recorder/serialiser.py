@@ -64,6 +64,8 @@ def _encode_reach(value: Reach) -> dict[str, Any]:
         data["e"] = value.error
     if value.pending:
         data["p"] = 1
+    if value.needs_login:
+        data["n"] = 1
     return data
 
 
@@ -177,6 +179,7 @@ def _read_reach(data: Mapping[str, Any]) -> Reach:
         clean(str(data.get("e", ""))),
         PingMethod(data["m"]),
         bool(data.get("p")),
+        bool(data.get("n")),
     )
 
 

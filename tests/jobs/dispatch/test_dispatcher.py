@@ -46,6 +46,7 @@ from gridtui.jobs.model import (
 )
 from gridtui.jobs.queue import Queue, WakeSocket, transitions
 from gridtui.jobs.queue.schema import MIGRATIONS
+from gridtui.model import Layer
 from tests.jobs.engines.memory import MemoryEngine, World
 from tests.waiting import async_until
 
@@ -612,6 +613,22 @@ async def test_no_job_is_lost_while_no_node_answers(
     (first, last) = grid.alarms
     assert first == (None, "all nodes are unreachable; running jobs continue, and their results will be fetched later")
     assert last == (None, "nodes are reachable again")
+
+
+@pytest.mark.slow
+@pytest.mark.invariant
+async def test_no_job_is_lost_while_its_node_needs_a_login(queue, world, grid, tmp_path):
+    grid.with_jobs(lost_after=0.3)
+    number = queue.submit(Spec(f"until [ -e {tmp_path}/go ]; do sleep 0.02; done"))
+    async with dispatching(queue, world, grid):
+        await async_until(lambda: state(queue, number) is JobState.RUNNING)
+        world.machines[node := queue.job(JobId(number)).node].reachable = False
+        grid.away(node, True, Layer.LOGIN)
+        (tmp_path / "go").touch()
+        await asyncio.sleep(1.5)
+        cut(world, grid, node, gone=False)
+        await async_until(lambda: ended(queue))
+    assert (state(queue, number), world.ran[JobId(number)]) == (JobState.SUCCEEDED, 1)
 
 
 @pytest.mark.slow
