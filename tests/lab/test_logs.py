@@ -39,6 +39,8 @@ async def test_units_priority_since_and_lines(lab: Lab, tmp_path: Path) -> None:
     async with fleet.hold_connections():
         assert (await LogCollector().read(fleet, "root", units="sho*", since=start, lines=2)).texts == ["TWO", "three"]
         assert (await LogCollector().read(fleet, "root", units="shop", since=start + 3600)).texts == []
+        for until, count in ((start - 2, 0), (time.time() + 2, 3)):
+            assert len((await LogCollector().read(fleet, "root", units="shop", until=until)).texts) == count
         log = await LogCollector().read(fleet, "root", units=["shop", "shpo"], priority="err")
         assert (log.texts, log.messages) == (["TWO"], ["unknown unit shpo"])
         sh(lab, "mv /usr/bin/journalctl /root/")

@@ -53,6 +53,8 @@ class LogQuery:
     """Wait for the earlier lines of all responsive nodes. Otherwise, yield those of each node when they arrive."""
     boot: int | None = None
     """Read only one boot of each node: 0 is the current one, -1 the one before."""
+    until: float | None = None
+    """Read only the journal's lines before this time."""
 
     def __post_init__(self) -> None:
         for noun, (pattern, most, example) in _NAMES.items():
@@ -76,6 +78,10 @@ class LogQuery:
                 raise UsageError("cannot select a boot of files or containers", hint="use --since instead")
             if self.boot and self.follow:
                 raise UsageError("cannot follow an earlier boot", hint="remove --follow")
+        if self.until is not None:
+            if self.files or self.containers or self.follow:
+                raise UsageError("cannot use `until` with files, containers or `follow`")
+            object.__setattr__(self, "until", min(max(1.0, self.until), MAX_TIME))
         if self.lines is not None and not 0 <= self.lines <= MAX_LINES:
             raise UsageError(f"invalid number of lines {self.lines}", hint=f"try 0 to {MAX_LINES}")
         if self.since is not None:

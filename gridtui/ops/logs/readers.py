@@ -107,6 +107,7 @@ class JournalReader(SourceReader):
         call = ["journal", *(f"--unit={unit}" for unit in units)]
         call += [f"--priority={self.query.priority}"] if self.query.priority else []
         call += [] if self.query.boot is None else [f"--boot={self.query.boot}"]
+        call += [] if self.query.until is None else [f"--until=@{max(1, int(self.query.until + shell.skew))}"]
         if self.query.boot:
             await self._check_boot(shell)
         if self.has_backlog:
@@ -139,9 +140,9 @@ class JournalReader(SourceReader):
         self._cursor, self._since, self.has_backlog = newest, max(since, shell.started), True
         backlog = [line for lines in reversed(entries) for line in lines]
         self.add_backlog(self.source, backlog, more=count > wanted, full=space < 0)
-        if since and count <= wanted:
+        if (earliest := since or self.query.until) and count <= wanted:
             start = (await shell.call("journal_start")).strip()
-            if start.isdigit() and since < int(start[:11]):
+            if start.isdigit() and earliest < int(start[:11]):
                 self.inform(f"the journal begins at {format_time(int(start[:11]))[:19]}; it has no earlier lines")
 
     async def _read_new(self, shell: LogShell, call: list[str], follow: bool) -> None:
