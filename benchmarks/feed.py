@@ -98,6 +98,9 @@ class Feed:
     def history(self, name: str, metric: str) -> Sequence[float]:
         return self._rtts[(len(name) + self._step) % VARIANTS]
 
+    def _copy_histories(self, names: object, wanted: object) -> dict[str, Any]:
+        return {}
+
     async def start(self) -> None:
         self._task = asyncio.create_task(self._run())
 

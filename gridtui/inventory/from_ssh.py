@@ -77,6 +77,18 @@ def import_hosts(config: Path | None = None, known_hosts: Path | None = None) ->
     return "\n".join(lines) + "\n"
 
 
+def list_aliases(config: str = "") -> dict[str, str]:
+    """Return `user@host` for each machine in the file that `ssh.config` names. Connects to none. Raises InventoryError."""
+    file = Path(config or "~/.ssh/config").expanduser()
+    hosts = _from_config(file).hosts if config != "none" and file.exists() else {}
+    return {
+        alias: f"{own.get('ansible_user', '')}@{own.get('ansible_host', alias)}:{own.get('ansible_port', '')}".strip(
+            "@:"
+        )
+        for alias, own in hosts.items()
+    }
+
+
 def _from_config(file: Path) -> _ImportedHosts:
     hosts = _ImportedHosts()
     try:

@@ -53,6 +53,7 @@ Scope = Literal[
     "file_diff",
     "form",
     "menu",
+    "checklist",
 ]
 """The screen, dialog or kind of widget in which an action works."""
 
@@ -79,6 +80,19 @@ class Action:
 
 
 _UNITS: tuple[Scope, ...] = ("services", "unit")
+_PLOTS: tuple[Scope, ...] = ("fleet", "node", "compare", "gpus")
+TIME_ACTIONS = (
+    Action("zoom_out", "minus", "zoom out", "Plot a longer time, up to 90 days", _PLOTS, footer=True),
+    Action("zoom_in", "plus", "zoom in", "Plot a shorter time", _PLOTS),
+    Action("pan_back", "left_curly_bracket", "earlier", "Plot an earlier time", _PLOTS),
+    Action("pan_forward", "right_curly_bracket", "later", "Plot a later time", _PLOTS),
+    Action("cursor_back", "comma", "cursor back", "Move the cursor of the plots back", _PLOTS),
+    Action("cursor_forward", "full_stop", "cursor", "Move the cursor of the plots forward", _PLOTS),
+    Action("previous_mark", "left_parenthesis", "previous mark", "Go to the previous reboot, alert or job", _PLOTS),
+    Action("next_mark", "right_parenthesis", "next mark", "Go to the next reboot, alert or job", _PLOTS),
+)
+"""They share their keys with the replay, and yield to it."""
+TIME_NAMES = frozenset(action.name for action in TIME_ACTIONS)
 
 REGISTRY: tuple[Action, ...] = (
     Action(
@@ -122,7 +136,7 @@ REGISTRY: tuple[Action, ...] = (
     ),
     Action("reverse", "r", "reverse", "Reverse the order", ("fleet", "processes", "node")),
     Action("problems", "0", "problems", "Sort problems first", ("fleet",)),
-    Action("group", "u", "group", "Cycle the grouping: group, state, label, none", ("fleet",), footer=True),
+    Action("group", "u", "group", "Cycle the grouping: group, state, label, system", ("fleet",), footer=True),
     Action("show_table", "1", "table", "Show the table", ("fleet",)),
     Action("show_map", "2", "map", "Show the heat map", ("fleet",)),
     Action("show_board", "3", "board", "Show the latency board", ("fleet",)),
@@ -141,7 +155,7 @@ REGISTRY: tuple[Action, ...] = (
     ),
     Action("fold", "z", "fold", "Fold or unfold the group", ("fleet", "alerts"), footer=True),
     Action("fold_all", "Z", "fold all", "Fold or unfold all groups", ("fleet", "alerts")),
-    Action("retry", "R", "retry", "Reconnect now, even after a rejected login", ("fleet", "node", "alerts")),
+    Action("retry", "R", "retry", "Log in or reconnect now, even after a rejected login", ("fleet", "node", "alerts")),
     Action(
         "back",
         "escape,backspace",
@@ -393,7 +407,7 @@ REGISTRY: tuple[Action, ...] = (
     ),
     Action("drain", "D", "drain", "Drain or undrain the node", ("jobs", "job", "node", "nodes"), changes=True),
     Action("nodes", "N", "cluster", "List the nodes of all job engines", ("fleet", "jobs"), footer=True),
-    Action("gpus", "ctrl+g", "GPUs", "Show who uses which GPU", ("fleet", "jobs")),
+    Action("gpus", "4,ctrl+g", "GPUs", "Show who uses which GPU", ("fleet", "jobs"), footer=True),
     Action("network", "ctrl+n", "network", "Measure the latency between the marked nodes, or all", ("fleet",)),
     Action("measure", "r", "measure", "Measure again", ("network",), footer=True),
     Action("show_holder", "enter", "process", "Open the card's largest process", ("gpus",), footer=True),
@@ -538,7 +552,7 @@ REGISTRY: tuple[Action, ...] = (
     Action("encoding", "c", "encoding", "Cycle the encoding, or show hex", ("file",), footer=True),
     Action("sort_files", "greater_than_sign", "sort", "Sort by name, time or size", ("files",), footer=True),
     Action("reload_file", "R", "refresh", "Read from the node again", ("files", "file", "file_versions"), footer=True),
-    Action("logs", "L", "logs", "Follow logs of the marked or selected nodes", ("fleet", "node", *_UNITS), footer=True),
+    Action("logs", "L", "logs", "Follow logs of the marked or selected nodes", (*_PLOTS, *_UNITS), footer=True),
     Action("pause_log", "space", "pause", "Pause or resume without losing lines", ("logs",), footer=True),
     Action(
         "log_source", "u", "source", "Choose units, files, containers and nodes", ("logs",), footer=True, prompt=True
@@ -565,7 +579,8 @@ REGISTRY: tuple[Action, ...] = (
         "edit_inventory", "ctrl+e", "inventory", "Open the inventory in your editor", ("fleet", "node"), changes=True
     ),
     Action("reload", "ctrl+r", "reload", "Reload the inventory", ("fleet",)),
-    Action("history", "H", "history", "Switch between replay and live data", ("app",)),
+    *TIME_ACTIONS,
+    Action("history", "H", "history", "Switch between replay and live data", ("app",), footer=True),
     Action("play", "semicolon", "play", "Play or pause the replay", ("replay",)),
     Action("step_back", "comma", "step back", "Go back one sample", ("replay",)),
     Action("step_forward", "full_stop", "step", "Go forward one sample", ("replay",)),
@@ -575,7 +590,7 @@ REGISTRY: tuple[Action, ...] = (
     Action("next_alert", "right_parenthesis", "next alert", "Go to the next alert", ("replay",)),
     Action("faster", "plus", "faster", "Speed up the replay", ("replay",)),
     Action("slower", "minus", "slower", "Slow down the replay", ("replay",)),
-    Action("command_line", "colon", "command", "Enter a command", ("app",), palette=False, prompt=True),
+    Action("command_line", "colon", "command", "Enter a command", ("app",), footer=True, palette=False, prompt=True),
     Action("navigate_back", "alt+left", "back", "Go back one breadcrumb", ("app",), palette=False),
     Action("navigate_forward", "alt+right", "forward", "Go forward one breadcrumb", ("app",), palette=False),
     Action("menu", "X", "menu", "List the actions for the selected row", ("app",), footer=True),
@@ -588,6 +603,13 @@ REGISTRY: tuple[Action, ...] = (
     Action("complete_field", "tab", "complete", "Complete, or go to the next field", ("form",), palette=False),
     Action("submit_form", "enter", "confirm", "Submit the form", ("form",), palette=False),
     Action("cancel_form", "escape", "cancel", "Close the form", ("form",), palette=False),
+    Action("tick", "space", "tick", "Tick or untick the line", ("checklist",), palette=False),
+    Action("tick_all", "asterisk", "all", "Tick or untick all lines", ("checklist",), palette=False),
+    Action(
+        "use_ticked", "enter", "confirm", "Watch the ticked hosts, or the selected one", ("checklist",), palette=False
+    ),
+    Action("accept_ticked", "y", "confirm", "Trust the ticked host keys", ("checklist",), palette=False),
+    Action("close_checklist", "escape,n", "not now", "Close the list", ("checklist",), palette=False),
     Action("yes", "y", "yes", "Confirm", ("confirm",), palette=False),
     Action("no", "n,escape", "no", "Cancel", ("confirm", "signals"), palette=False),
     Action("decline", "escape", "cancel", "Cancel the prompt", ("secret",), palette=False),
@@ -650,7 +672,7 @@ RENAMED: Mapping[str, str] = {
 ADDED_SCOPES = frozenset(
     {
         *("custom", "services", "unit", "processes", "logs", "forwards", "form", "menu", "nodes", "gpus", "network"),
-        *("files", "file_versions", "download", "file", "file_review", "file_diff"),
+        *("files", "file_versions", "download", "file", "file_review", "file_diff", "checklist"),
     }
 )
 ADDED_ACTIONS = frozenset(
@@ -658,9 +680,12 @@ ADDED_ACTIONS = frozenset(
         *("logs", "services", "files", "forwards", "panes", "custom", "process_tree", "submit", "download_job"),
         *("add_node", "edit_node", "delete_node", "undo_inventory", "edit_inventory", "reload"),
         *("save_command", "preview_push", "menu", "copy_row", "copy", "redraw", "nodes", "gpus", "network"),
+        *TIME_NAMES,
         *(action.name for action in REGISTRY if ADDED_SCOPES.issuperset(action.scopes)),
     }
 )
+ADDED_AFTER_CUSTOM = frozenset({"nodes", "gpus", *TIME_NAMES})
+"""Their default keys also yield to those of custom commands."""
 ADDED_TO_SCOPE: Mapping[str, Scope] = {
     "processes": "fleet",
     "apply": "push",
@@ -713,6 +738,7 @@ TITLES: Mapping[Scope, str] = {
     "map": "Map",
     "form": "Forms",
     "menu": "Menus",
+    "checklist": "Hosts and host keys",
     "confirm": "Confirmation",
     "signals": "Signal dialog",
     "secret": "Password prompt",

@@ -35,6 +35,7 @@ from .fleet.columns import validate_columns
 from .fleet.screen import FleetScreen
 from .history.controls import REPLAY_KEYS, Playhead, ReplayControls
 from .inventory.controls import InventoryControls
+from .inventory.first_start import FirstStart
 from .jobs.state import free_cpus
 from .kit import themes
 from .kit.base_app import BaseApp
@@ -92,6 +93,8 @@ class Dashboard(BaseApp):
         """Whether the user wants `job handover` after quitting. None does not offer it."""
         self.load_settings: Callable[[], Settings] | None = None
         """Set it to follow changes of the settings file."""
+        self.guides_first_start = False
+        """Whether to offer the hosts of ssh_config and new host keys unasked."""
         self._is_started = False
         self._updated_at = 0.0
         self.context = context = DashboardContext(self, fleet, banner, clock)
@@ -105,6 +108,8 @@ class Dashboard(BaseApp):
         self.history = ReplayControls(context, self.fleet_screen)
         self.navigator = context.navigator = Navigator(context, self.fleet_screen)
         self.inventory = InventoryControls(context, self.navigator)
+        self._first_start = FirstStart(context, self.inventory.reload)
+        context.offer_host_key = self._first_start.ask_again
         self.commands = context.commands = CommandRunner(
             context,
             self.navigator,
@@ -161,6 +166,9 @@ class Dashboard(BaseApp):
             self.history.begin_replay(self.initial_replay)
         else:
             self.run_worker(self.inventory.follow(), group="inventory")
+            self.run_worker(self.context.absence.follow(), group="absence")
+            if self.guides_first_start and not self.context.is_guest:
+                self.run_worker(self._first_start.run(), group="first-start")
             if self.load_settings:
                 from .settings_watch import follow_settings
 
@@ -169,7 +177,7 @@ class Dashboard(BaseApp):
             self.context.dispatcher.start()
 
     def on_data_changed(self) -> None:
-        """Update the top page. The others catch up when they are resumed."""
+        """Update the top page, also behind a dialog. The others catch up when they are resumed."""
         context, feed = self.context, self.context.feed
         self.history.show_playhead()
         if feed.replay is None and context.queue.usage.due(now := context.clock()):
@@ -182,7 +190,8 @@ class Dashboard(BaseApp):
         if not (changed or self.app_focus) and time.time() // BLURRED_INTERVAL == self._updated_at // BLURRED_INTERVAL:
             return
         self._updated_at = time.time()
-        if (page := self.navigator.page) is not None and page.is_mounted and self.is_running:
+        page = next((screen for screen in reversed(self.screen_stack) if isinstance(screen, Page)), None)
+        if page is not None and page.is_mounted and self.is_running:
             with self.batch_update():
                 page.update_view(changed)
                 page.show_breadcrumbs()
@@ -221,6 +230,13 @@ class Dashboard(BaseApp):
         name = action.rpartition(".")[2].partition("(")[0] if isinstance(action, str) else action[1]
         if isinstance(default_namespace, Input):
             name = ""  # a text field's actions only edit text, even if named like ours (`submit`, `copy`)
+        if (
+            name in ("back", "clear")
+            and (page := self.navigator.page)
+            and page.plots
+            and page.plots.resume(name == "clear")
+        ):
+            return True
         self.prompting = self.prompting or (name in BY_NAME and BY_NAME[name].prompt)
         handled = self.context.refuses(name) or await super().run_action(action, default_namespace, namespaces)
         self.navigator.show_breadcrumbs()

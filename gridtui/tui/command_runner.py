@@ -18,6 +18,7 @@ from .fleet import columns, completion
 from .fleet.metrics import METRICS
 from .fleet.order import group_keys
 from .fleet.views import LAYOUTS, describe_view
+from .history.time_view import RANGE_LABELS, RANGES
 from .kit.completion import Completion, Word
 from .navigation import Navigator
 from .page import Page
@@ -169,6 +170,7 @@ def _argument_sources(context: DashboardContext) -> ArgumentSources:
         "custom": lambda: ((command.name, command.summary) for command in context.custom.all()),
         "duration": lambda: DURATIONS,
         "time": lambda: ((duration, f"{about} ago") for duration, about in (*DURATIONS, ("7d", "1 week"))),
+        "range": lambda: [(name, RANGE_LABELS[seconds]) for name, seconds in RANGES.items()],
         "reason": lambda: dict.fromkeys((mute.why, "used before") for mute in context.fleet.mutes() if mute.why),
         "command": lambda: ((command, "") for command in reversed(context.activity.commands())),
     }

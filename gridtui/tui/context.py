@@ -15,7 +15,10 @@ from .alerts.notifier import AlertNotifier
 from .custom.model import CommandStore
 from .feed import FleetSource, StatusFeed
 from .fleet.completion import SelectionIndex
+from .fleet.usage import UsageSurvey
 from .fleet.views import ViewStore
+from .history.absence import Absence
+from .history.time_view import TimeView
 from .jobs.state import BackgroundDispatcher, QueueSnapshot
 from .kit.base_app import BaseApp
 from .kit.dialogs import SecretPrompter
@@ -32,6 +35,7 @@ if TYPE_CHECKING:
     from .commands import CommandCall, CommandSpec
     from .kit.breadcrumbs import ForwardHistory
     from .kit.completion import Completion
+    from .node.query import QueryResult
     from .runs.activity_log import ActivityLog
     from .runs.operations import Operation
 
@@ -85,6 +89,8 @@ class DashboardContext:
 
     navigator: Navigation
     commands: Commands
+    offer_host_key: Callable[[str], bool]
+    """Opens the dialog for a node's unknown host key, and returns whether it has one."""
 
     def __init__(self, app: BaseApp, fleet: FleetSource, banner: str, clock: Callable[[], float]) -> None:
         settings = fleet.settings.dashboard
@@ -94,13 +100,18 @@ class DashboardContext:
         self.feed = StatusFeed(fleet, app.post_message, clock)
         self.clock = self.feed.now
         self.marks = Marks(fleet.nodes)
+        self.time_view = TimeView()
         self.is_guest = app.in_browser and fleet.settings.guard.read_only
         """Whether the user may only look. In a terminal, a read-only user has a shell on this machine anyway."""
         self.storage = DashboardStorage(app.warn, persistent=not self.is_guest)
+        self.absence = Absence(self.feed, self.storage)
         self.views = ViewStore(settings.views, self.storage)
         self.custom = CommandStore(settings.commands, app.keys, app.warn)
         self.prompter = SecretPrompter(app)
         self.posture = PostureCache(app, self.feed)
+        self.usage = UsageSurvey(self.feed)
+        self.processes: dict[str, QueryResult] = {}
+        """The last process lists of the latest nodes, as evidence if one freezes."""
         self.queue = QueueSnapshot(lambda: fleet.jobs, clock)
         self.dispatcher = BackgroundDispatcher(lambda: fleet.jobs)
         self.shells = Shells(app, self.feed)
@@ -161,14 +172,21 @@ class DashboardContext:
         if name not in self.fleet.nodes:
             self.app.warn(f"{name} is not in the inventory")
             return
-        self.fleet.retry(name)
+        if self.offer_host_key(name):
+            return
+        fleet = self.fleet
+        waiting = [other for other in fleet.nodes if self.feed.status(other).reach.needs_login]
+        for other in waiting if name in waiting else [name]:  # one answer may serve all, as for a jump host
+            fleet.retry(other)
         self.app.notify(f"retrying {name}", timeout=3)
 
     async def close(self) -> None:
         await self.shells.close()
         if "activity" in vars(self):
             await self.activity.close()
+        await self.usage.close()
         await self.dispatcher.stop()
+        self.absence.save()
         await self.storage.close()
 
 

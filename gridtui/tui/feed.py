@@ -46,6 +46,8 @@ class StatusFeed:
         self._post = post
         self._statuses = {name: fleet.status(name) for name in fleet.nodes}
         self._changed = False
+        self.version = 0
+        """Counts the changes that the app has taken."""
         self.replay: Replay | None = None
         """Shown instead of the fleet, whose events are still read."""
 
@@ -85,6 +87,7 @@ class StatusFeed:
     def take_changed(self) -> bool:
         """Whether a verdict, a fact or the event log changed since the last call."""
         changed, self._changed = self._changed, False
+        self.version += changed
         return changed
 
     async def run(self, started: Callable[[], None] = lambda: None) -> None:
@@ -120,6 +123,7 @@ class StatusFeed:
             if (
                 before is None
                 or before.reach.up != event.status.reach.up
+                or before.reach.error != event.status.reach.error
                 or before.verdict.alert != verdict.alert
                 # No other event reports that a healthy node entered maintenance.
                 or before.verdict.maintenance != verdict.maintenance

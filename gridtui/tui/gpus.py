@@ -8,17 +8,28 @@ from typing import ClassVar
 from textual import on
 from textual.app import ComposeResult
 from textual.binding import BindingType
+from textual.containers import Horizontal
 
 from ..fleet.gpus import HIDDEN, HIDDEN_NOTE, Board, Card, format_holder, list_cards
 from .actions import bindings
+from .history.plots import PagePlots, PlotRequest
 from .kit import text
 from .kit.bars import TextLine
+from .kit.chart import Chart, Curve
 from .kit.lines import Lines
+from .kit.plot import Plot
 from .kit.table import TableColumn
 from .kit.text import Span, StyledText
 from .page import TablePage
 
 MAX_PROCESS_LINES = 4
+OTHER_LINES = 7
+MIN_PLOT_HEIGHT, MAX_PLOT_HEIGHT = 7, 16
+_CHARTS = {
+    "gpu": Chart("load", text.percent, 100.0),
+    "gpu.mem.used": Chart("memory", text.percent, 100.0),
+    "gpu.temp": Chart("temperature", text.degrees, 100.0),
+}
 _STATES = {
     "free": ("○", "ok"),
     "busy": ("●", "text"),
@@ -63,7 +74,8 @@ class GpusScreen(TablePage[Card]):
     """One row per card, and below them the processes of the selected one."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("gpus")]
-    DEFAULT_CSS = "GpusScreen { #users { height: 1; } #holders { height: 0; } &.-tiny #users, &.-tiny #holders { display: none; } }"
+    DEFAULT_CSS = "GpusScreen { #users { height: 1; } #holders { height: 0; } &.-tiny #users, &.-tiny #holders { display: none; } Plot { width: 1fr; height: 100%; } }"
+    plots: PagePlots
     breadcrumb = "gpus"
 
     def __init__(self) -> None:
@@ -71,10 +83,13 @@ class GpusScreen(TablePage[Card]):
         self._board = Board(0.0, ())
         self._users = TextLine("raised", cut=True, id="users")
         self._holders = TextLine("raised", cut=True, id="holders")
+        self._plots = {metric: Plot(chart) for metric, chart in _CHARTS.items()}
+        self._graphs = Horizontal(*self._plots.values())
+        self.plots = PagePlots(self, self._request_plots, self._draw_plots)
 
     def compose(self) -> ComposeResult:
         summary, table, *rest = super().compose()
-        yield from (summary, self._users, table, self._holders, *rest)
+        yield from (summary, self._users, table, self._holders, self._graphs, self.plots.bar, *rest)
 
     def on_mount(self) -> None:
         self.update_view(True)
@@ -91,6 +106,27 @@ class GpusScreen(TablePage[Card]):
         if (board := Board(0.0, cards, down)) != self._board or not self.rows:
             self._board = board
             self.set_rows(cards, "no node has reported a GPU")
+        room = self.size.height - OTHER_LINES - MAX_PROCESS_LINES
+        lines = min(MAX_PLOT_HEIGHT, room - len(cards))
+        if not self.context.time_view.is_default:  # the user has asked for them
+            lines = max(lines, min(MIN_PLOT_HEIGHT, room - 2))
+        self._graphs.display = self.plots.bar.display = lines >= MIN_PLOT_HEIGHT and bool(cards)
+        self._graphs.styles.height = max(0, lines)
+        self._plots["gpu.temp"].display = self.size.width >= 120
+        self.plots.update(changed)
+
+    def _request_plots(self) -> PlotRequest:
+        if not (card := self.table.selected) or not self._graphs.display:
+            return PlotRequest()
+        series = frozenset(f"{metric}:{card.label}" for metric in _CHARTS)
+        return PlotRequest((card.node,), series, min(plot.cells for plot in self._plots.values() if plot.display))
+
+    def _draw_plots(self) -> None:
+        if card := self.table.selected:
+            axis = self.plots.build_axis([card.node])
+            for metric, plot in self._plots.items():
+                track = self.plots.timeline.track(card.node, f"{metric}:{card.label}")
+                plot.show([Curve(text.plain(f"{card.node} GPU {card.label}"), track, "flow3")], axis, self.plots.note)
 
     def summary(self) -> list[StyledText]:
         board, fold = self._board, self.context.fleet.fold
@@ -112,6 +148,7 @@ class GpusScreen(TablePage[Card]):
 
     @on(Lines.Moved)
     def _show_holders(self) -> None:
+        self.plots.update()
         holders = card.holders if (card := self.table.selected) else []
         lines: list[StyledText] = []
         for user, pid, memory, age, job, command in map(format_holder, holders[:MAX_PROCESS_LINES]):
@@ -149,13 +186,16 @@ class GpusScreen(TablePage[Card]):
         card = self.table.selected
         if action == "show_holder":
             return card is not None and bool(card.gpu.processes)
-        return card is not None or action not in ("submit_here", "show_node")
+        return card is not None or action not in ("submit_here", "show_node", "logs")
 
     @on(Lines.Chosen)
     def action_show_holder(self) -> None:
         if (card := self.table.selected) and card.gpu.processes and not self.context.refuses("processes"):
             largest = max(card.gpu.processes, key=lambda process: process.memory or 0)
             self.context.navigator.open_processes([card.node], str(largest.pid))
+
+    def action_logs(self) -> None:
+        self.context.navigator.open_logs(self.selected_nodes)
 
     def action_show_node(self) -> None:
         if card := self.table.selected:

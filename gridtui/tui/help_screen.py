@@ -31,7 +31,7 @@ _STATE_HELP = {
     StateKind.WARNING: "past a warning threshold, or only just unreachable",
     StateKind.CRITICAL: "past a critical threshold",
     StateKind.DOWN: "unreachable; shows the first failed layer: icmp, tcp, banner, login, shell",
-    StateKind.UNKNOWN: "reachable, but its health is unknown",
+    StateKind.UNKNOWN: "its health is unknown, or its login needs you",
     StateKind.PENDING: "no reply yet",
     StateKind.EXPLAINED: "behind a gateway that is down; no separate alert",
     StateKind.MAINTENANCE: "monitored, but raises no alerts",
@@ -42,10 +42,12 @@ _TASKS = {
     "mark": "mark mark_range mark_all invert_marks clear_marks",
     "arrange": "column_left column_right reverse problems group fold fold_all show_table show_map show_board next_layout "
     "next_metric columns views process_tree shift_left shift_right",
+    "plots": "zoom_out zoom_in pan_back pan_forward cursor_back cursor_forward previous_mark next_mark",
     "edit the inventory": "add_node edit_node delete_node undo_inventory edit_inventory reload",
 }
 _SELECTIONS = (
-    ("web0 timeout", "filter only: words in the name, address, groups, labels or reason"),
+    ("web0 timeout", "filter only: words in the name, address, groups, labels, reason, users, system or kernel"),
+    ("free  who  reboot  kernel", "filter only: which is free, who works where, which needs a reboot, what they run"),
     ("node[01-20]", "nodes by name; also web* and db?"),
     ("@web", "the nodes of a group; @* is all nodes"),
     ("state=down", "a state: up, down, ok, warning, critical, maintenance"),

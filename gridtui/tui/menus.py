@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from .actions import BY_NAME
+from .actions import BY_NAME, TIME_NAMES
 from .context import DashboardContext
 from .kit import clipboard, text
 from .kit.bars import PINNED_ACTIONS, sort_actions
@@ -16,6 +16,7 @@ from .page import Page
 _VIEW_ACTIONS = frozenset(
     {
         *PINNED_ACTIONS,
+        *TIME_NAMES,
         *("add_node", "undo_inventory", "edit_inventory", "reload"),
         *("filter", "filter_lines", "clear", "search", "next_match", "previous_match", "next_tab", "previous_tab"),
         *("column_left", "column_right", "reverse", "problems", "group", "fold_all", "columns", "views"),
@@ -37,6 +38,11 @@ _VIEW_ACTIONS = frozenset(
 """Not in the menu, because they do not concern the selected row."""
 
 
+def _identify_selection(page: Page) -> object:
+    lines = page.focused if page.scope != "fleet" else None  # the lines of its map are not nodes
+    return set(page.targets), lines.line_key(lines.cursor) if isinstance(lines, Lines) and lines.count else None
+
+
 class RowMenus:
     def __init__(self, context: DashboardContext) -> None:
         self._context, self._app = context, context.app
@@ -44,11 +50,14 @@ class RowMenus:
     def action_menu(self) -> None:
         if not isinstance(page := self._app.screen, Page):
             return
+        if isinstance(page.focused, Lines):
+            page.focused.pin_cursor()
+        selection = _identify_selection(page)
         actions = [action for action in sort_actions(page.scope) if action.palette and action.name not in _VIEW_ACTIONS]
         entries = [
             MenuEntry(
                 action.text,
-                partial(self._app.run_action, action.name, page),
+                partial(self._run, page, selection, action.name),
                 action.help,
                 self._app.keys.get(action.name, action.key).split(",")[0],
             )
@@ -57,10 +66,22 @@ class RowMenus:
         ]
         if BY_NAME["custom"] in actions and page.offers(BY_NAME["custom"]):
             entries += [
-                MenuEntry(command.name, partial(self._app.run_action, command.action), command.summary, command.key)
+                MenuEntry(
+                    command.name, partial(self._run, page, selection, command.action), command.summary, command.key
+                )
                 for command in self._context.custom.all()
             ]
         self._app.push_screen(MenuScreen(self._context.fleet.fold(page.targets) or page.breadcrumb, entries))
+
+    async def _run(self, page: Page, selection: object, action: str) -> None:
+        if _identify_selection(page) != selection:  # the page has gone on behind the menu
+            self._app.warn("the selected row has changed; nothing was done")
+        elif page.scope == "fleet" and action in ("services", "processes"):  # their keys mean all listed nodes
+            navigator = self._context.navigator
+            if not self._context.refuses(action):
+                (navigator.open_services if action == "services" else navigator.open_processes)(page.targets)
+        else:
+            await self._app.run_action(action, page)
 
     def _list_choices(self) -> list[tuple[str, str | Callable[[], str]]]:
         """The texts that can be copied, each with its label, starting with the selected row."""

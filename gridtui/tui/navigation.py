@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, cast
 
 from textual.screen import Screen
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
     from .runs.playbook_screen import PlaybookScreen
     from .runs.run_screen import RunScreen
 
+LOGS_AFTER_CURSOR = 30.0
+"""Seconds. The logs at the cursor of a plot are the lines that led up to this time after it."""
 LAZY_SCREENS = (
     *("node.process_search", "services.screen"),
     *("node.screen", "help_screen", "palette", "alerts.screen", "alerts.events_screen", "alerts.mute_dialog"),
@@ -220,6 +223,9 @@ class Navigator:
     def open_log_query(self, nodes: Sequence[str], query: LogQuery) -> None:
         from .logs.screen import LogsScreen
 
+        cursor = self._context.time_view.cursor
+        if cursor and self.page and self.page.plots and not (query.files or query.containers):
+            query = replace(query, until=cursor + LOGS_AFTER_CURSOR)
         if nodes and not self._context.refuses("logs"):
             self._app.push_screen(LogsScreen(nodes, query))
 

@@ -14,15 +14,17 @@ from textual.widget import Widget
 from textual.widgets import Input, Static
 
 from ..errors import CommandError, GridtuiError, SelectionError
-from .actions import LIVE_ONLY, TITLES, Action, Handlers, Scope, bindings
+from .actions import LIVE_ONLY, TIME_NAMES, TITLES, Action, Handlers, Scope, bindings
 from .context import DashboardContext, get_context
 from .fleet import summary
+from .history.plots import PagePlots
 from .kit.bars import KeyBar, TextLine, key_bar_actions
 from .kit.breadcrumbs import Breadcrumbs
 from .kit.completion import has_words, search_words
 from .kit.inputs import Candidates, CompletingInput
 from .kit.keys import format_key
 from .kit.lines import RIGHT_BUTTON, Lines
+from .kit.plot import Plot
 from .kit.storage import InputHistory
 from .kit.table import RowT, Table, TableColumn
 from .kit.text import StyledText, plain
@@ -105,6 +107,7 @@ class Page(Screen[None]):
     VERTICAL_BREAKPOINTS = [(0, "-tiny"), (9, "-short"), (16, "-tall")]  # noqa: RUF012 - as declared by Textual
 
     _breadcrumbs_visible = True
+    plots: PagePlots | None = None
 
     @property
     def context(self) -> DashboardContext:
@@ -112,7 +115,7 @@ class Page(Screen[None]):
 
     @cached_property
     def handlers(self) -> Handlers:
-        return Handlers(self, *self.controllers())
+        return Handlers(self, *self.controllers(), self.plots)
 
     def controllers(self) -> Sequence[object]:
         """Objects that implement more actions and commands for this page."""
@@ -127,12 +130,15 @@ class Page(Screen[None]):
         """Whether an action would do anything now. The key bar and the menu hide the others. Called after every key, so keep it cheap."""
         return True
 
+    def check_action(self, action: str, parameters: tuple[object, ...]) -> bool:
+        return action not in TIME_NAMES or self.context.feed.replay is None
+
     def offers(self, action: Action) -> bool:
         """Whether an action applies, is allowed, and has a key that no prompt would take."""
         context = self.context
         if (action.changes and context.read_only) or (action.name in LIVE_ONLY and context.feed.replay is not None):
             return False
-        if context.browser_refusal(action.name):
+        if context.browser_refusal(action.name) or not self.check_action(action.name, ()):
             return False
         if isinstance(self.focused, Input):
             key = context.keys.get(action.name, action.key).split(",")[0]
@@ -156,6 +162,16 @@ class Page(Screen[None]):
     def on_click(self, event: events.Click) -> None:
         if event.button == RIGHT_BUTTON:
             self.app.call_later(self.app.run_action, "menu")
+
+    @on(Plot.Clicked)
+    def _point_at(self, event: Plot.Clicked) -> None:
+        if self.plots:
+            self.plots.point_at(event.moment)
+
+    @on(Plot.Resized)
+    def _fit_plots(self) -> None:
+        if self.plots:
+            self.plots.update()
 
     def update_view(self, changed: bool) -> None:
         """Show new data. `changed` is true if states or facts changed, and not only numbers."""

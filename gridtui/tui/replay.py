@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left, bisect_right
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
@@ -20,6 +20,7 @@ from ..settings import Settings
 
 if TYPE_CHECKING:
     from ..monitor.health import ReasonDetail
+    from ..monitor.history import LiveHistory
     from ..monitor.posture.model import PostureReport
 
 PAST_VALUES = 300
@@ -175,6 +176,9 @@ class Replay:
     def history(self, name: str, metric: str) -> Sequence[float]:
         """Values up to the current position, `step` seconds apart."""
         return self._stretch.history(name, metric, self.time, PAST_VALUES) if self._stretch else ()
+
+    def _copy_histories(self, names: Iterable[str], wanted: Container[str]) -> dict[str, LiveHistory]:
+        return {}  # plots read the recording
 
     def log(self) -> Sequence[Event]:
         return self._log

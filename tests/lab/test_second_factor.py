@@ -172,12 +172,20 @@ def test_the_users_own_master_is_used(program):
     assert program.run("push", "inventory.yaml", "copy").status == 0
 
 
-def test_the_dashboard_asks_once(program):
+def test_the_dashboard_asks_once_and_again_when_the_master_ends(site, program):
     with Terminal(program.folder, env=program.env) as terminal:
         terminal.type(f"cd {program.folder}; gridtui")
         terminal.until(lambda: "One-time password" in terminal.screen(), 30)
         terminal.type(next_code())
-        terminal.until(lambda: "password" not in terminal.screen() and terminal.screen().count("%") >= 6, 30)
+        terminal.until(lambda: "password" not in terminal.screen() and "2 up" in terminal.screen(), 30)
+        site.run("node1", ["pkill", "-u", "lab", "sshd"])
+        terminal.until(lambda: "password" in terminal.screen() and terminal.screen().count("needs login") >= 2, 40)
+        terminal.press("Escape")
+        terminal.until(lambda: "One-time password" not in terminal.screen() and "R logs in" in terminal.screen(), 20)
+        terminal.press("R")
+        terminal.until(lambda: "One-time password" in terminal.screen(), 30)
+        terminal.type(next_code())
+        terminal.until(lambda: "needs login" not in terminal.screen() and "2 up" in terminal.screen(), 30)
 
 
 def test_every_command_works_with_kerberos(site, program):

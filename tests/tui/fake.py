@@ -40,6 +40,7 @@ from gridtui.model import (
     Verdict,
 )
 from gridtui.monitor.health import DEFAULT_RULES, ReasonDetail, mutes
+from gridtui.monitor.history import LiveHistory, Presence, TimedValues
 from gridtui.monitor.posture.model import PostureReport
 from gridtui.monitor.probes import Container, Containers, Journal, Process
 from gridtui.monitor.probes.cpu import Core, Cpu
@@ -77,6 +78,10 @@ from .fake_services import FakeServices
 START = 1_790_000_000.0
 LENGTH = 300
 GIB = 1 << 30
+
+
+def timed(values, last, interval):
+    return TimedValues([last - interval * back for back in reversed(range(len(values)))], list(values), interval)
 
 
 class FakeNode:
@@ -433,6 +438,25 @@ class FakeFleet:
         if metric == "rtt":
             return [math.nan if trip == math.inf else trip for trip in fake.trips]
         return list(fake.trips if metric == "echoes" else fake.history.get(metric, ()))
+
+    def _copy_histories(self, names, wanted):
+        histories = {}
+        for name in names:
+            fake = self.fakes[name]
+            series = {
+                metric: timed(values, fake.sample.time, 2.0)
+                for metric, values in fake.history.items()
+                if metric in wanted
+            }
+            if "rtt" in wanted:
+                series["rtt"] = timed(self.history(name, "rtt"), self.now, 1.0)
+                series["loss"] = timed([100.0 * (trip == math.inf) for trip in fake.trips], self.now, 1.0)
+            presence = [(self.now - 2.0 * fake.step, Presence.UP), *[(fake.since, Presence.DOWN)] * bool(fake.failed)]
+            histories[name] = LiveHistory(series, sorted(presence))
+        return histories
+
+    def _get_setup_error(self, name):
+        return None
 
     def log(self) -> Sequence[Event]:
         return tuple(self._log)

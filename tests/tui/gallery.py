@@ -35,6 +35,7 @@ from gridtui.tui.forwards.screen import ForwardsScreen
 from gridtui.tui.gpus import GpusScreen
 from gridtui.tui.help_screen import HelpScreen
 from gridtui.tui.history.controls import Playhead
+from gridtui.tui.inventory.checklist import Checklist
 from gridtui.tui.inventory.dialogs import PatchScreen
 from gridtui.tui.jobs.job_list import JobLines
 from gridtui.tui.jobs.job_screen import JobScreen
@@ -113,9 +114,18 @@ async def settle(app: Dashboard, pilot: Pilot[int]) -> None:
     await pilot.pause()
     # A pause ends when the process seems idle, which also happens when it is starved.
     before = ""
-    while (now := screen_text(app)) != before or any(lines._unpainted for lines in app.screen.query(Lines)):
+    while (
+        (now := screen_text(app)) != before
+        or is_loading(app)
+        or any(lines._unpainted for lines in app.screen.query(Lines))
+    ):
         before = now
         await pilot.pause()
+
+
+def is_loading(app: Dashboard) -> bool:
+    plots = (getattr(screen, "plots", None) for screen in app.screen_stack)
+    return app.context.usage.is_pending or any(own.is_loading for own in plots if own)
 
 
 async def act(pilot: Pilot[int], *names: str) -> None:
@@ -559,6 +569,27 @@ async def _form(app: Dashboard, pilot: Pilot[int]) -> None:
     await until(pilot, lambda: "← →" in screen_text(app))
 
 
+async def _past(app: Dashboard, pilot: Pilot[int]) -> None:
+    fleet = app.context.fleet
+    assert isinstance(fleet, FakeFleet)
+    fleet.recording = recording(files.ensure_state_dir() / "recorded.db", fleet.nodes)
+    app.fleet_screen.update_totals()
+    await act(pilot, "zoom_out")
+
+
+async def _node_past(app: Dashboard, pilot: Pilot[int]) -> None:
+    await _past(app, pilot)
+    app.navigator.open_node(next(iter(app.context.fleet.nodes)))
+    await until(pilot, lambda: isinstance(app.screen, NodeScreen) and app.screen.plots.timeline.marks)
+    await act(pilot, "next_mark")
+
+
+async def _host_keys(app: Dashboard, pilot: Pilot[int]) -> None:
+    rows = [(name, "ED25519 SHA256:" + "3xoF0c+" * 6 + "A") for name in list(app.context.fleet.nodes)[:4]]
+    app.push_screen(Checklist("Trust 4 new host keys?", rows[2][0], rows, "trust", ticked=True))
+    await until(pilot, lambda: "SHA256" in screen_text(app))
+
+
 SCENES: dict[str, Scene] = {
     "fleet": _fleet,
     "fleet-grouped": _grouped,
@@ -619,6 +650,9 @@ SCENES: dict[str, Scene] = {
     "engine-nodes": _engine_nodes,
     "gpus": _gpus,
     "network": _network,
+    "past": _past,
+    "node-past": _node_past,
+    "host-keys": _host_keys,
 }
 """Scenes by name. Add new ones at the end: the position chooses the theme of a snapshot."""
 
@@ -636,6 +670,7 @@ DIALOG_SCENES = (
     "cancel",
     "menu",
     "form",
+    "host-keys",
 )
 """Scenes that show a dialog."""
 
@@ -675,5 +710,6 @@ SCREEN_CLASSES: dict[str, type[Screen[Any]]] = {
     "logs": LogsScreen,
     "menu": MenuScreen,
     "form": FormScreen,
+    "host-keys": Checklist,
 }
 """One scene for each screen class."""

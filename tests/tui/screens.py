@@ -53,7 +53,8 @@ def busy(app: App[Any]) -> bool:
     screen = app.screen
     pumps = (app, screen, *screen.walk_children())
     unpainted = screen._layout_required or screen._repaint_required or screen._dirty_widgets or not screen.size
-    return bool(unpainted) or any(pump.message_queue_size for pump in pumps)
+    plots = getattr(screen, "plots", None)
+    return bool(unpainted or (plots and plots.is_loading)) or any(pump.message_queue_size for pump in pumps)
 
 
 def table(app: Dashboard) -> FleetTable:

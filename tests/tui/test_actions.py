@@ -29,6 +29,8 @@ from gridtui.tui.forwards.screen import ForwardsScreen
 from gridtui.tui.gpus import GpusScreen
 from gridtui.tui.help_screen import HelpScreen
 from gridtui.tui.history.controls import ReplayControls
+from gridtui.tui.history.plots import PagePlots
+from gridtui.tui.inventory.checklist import Checklist
 from gridtui.tui.inventory.controls import InventoryControls
 from gridtui.tui.jobs.job_screen import JobScreen
 from gridtui.tui.jobs.nodes_screen import EngineNodesScreen
@@ -101,6 +103,7 @@ OWNERS = {
     "logs": LogsScreen,
     "form": FormScreen,
     "menu": MenuScreen,
+    "checklist": Checklist,
 }
 CONTROLLERS = {
     "app": [Navigator, CommandRunner, ReplayControls, MuteControls, RowMenus],
@@ -117,6 +120,8 @@ CONTROLLERS = {
 }
 CONTROLLERS["fleet"].append(InventoryControls)
 CONTROLLERS["node"].append(InventoryControls)
+for scope in ("fleet", "node", "compare", "gpus"):
+    CONTROLLERS.setdefault(scope, []).append(PagePlots)
 for scope in ("exec", "job", "file", "file_diff", "file_review"):
     CONTROLLERS.setdefault(scope, []).append(OutputSearch)
 
@@ -150,8 +155,9 @@ def test_bindings_carry_their_action_as_id(scope: actions.Scope) -> None:
     [
         ({"quit": "ctrl+x"}, {"quit": "ctrl+x"}),
         ({"filter": "f, /"}, {"filter": "f,slash"}),
-        ({"group": "comma", "step_back": "f9"}, {"group": "comma", "step_back": "f9"}),
-        ({"group": ",", "step_back": "f9"}, {"group": "comma", "step_back": "f9"}),
+        ({"group": "comma", "step_back": "f9"}, {"group": "comma", "step_back": "f9", "cursor_back": "none"}),
+        ({"group": ",", "step_back": "f9"}, {"group": "comma", "step_back": "f9", "cursor_back": "none"}),
+        ({"show_board": "4"}, {"show_board": "4", "gpus": "ctrl+g"}),
         ({"help": "@, \\"}, {"help": "at,backslash"}),
         ({"help": "L", "sudo": "f5"}, {"help": "L", "sudo": "f5", "logs": "none"}),  # added actions yield
         ({"retry": "f5"}, {"retry": "f5", "process_tree": "v"}),

@@ -1,56 +1,40 @@
-"""Round values and ages, and where they stand."""
+"""Round values and times, and where they stand."""
 
 from __future__ import annotations
+
+import time
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gridtui.tui.kit.braille import format_tick, round_interval, tick_values, time_axis
+from gridtui.tui.kit.braille import tick_values
+from gridtui.tui.kit.chart import format_availability, list_ticks
+
+SUNDAY = 1_792_886_400
+"""2026-10-25 00:00 UTC. An hour later, summer time ends in Berlin."""
 
 
 @pytest.mark.parametrize(
-    ("seconds", "round_"), [(0.2, 1), (1, 1), (3, 5), (61, 120), (86400, 86400), (90000, 172800), (0, 1)]
-)
-def test_spans_are_round(seconds: float, round_: float) -> None:
-    assert round_interval(seconds) == round_
-
-
-@pytest.mark.parametrize(
-    ("cells", "step", "line"),
+    ("zone", "step", "ticks"),
     [
-        (40, 1, "−30s┐          −15s┐           now┐"),
-        (40, 5, "−3m┐        −2m┐         −1m┐        now┐"),
-        (3, 1, ""),
-        (0, 1, ""),
+        ("UTC", 2, [(0, "Sun 25"), (15, "00:00:30")]),
+        ("UTC", 60, [(0, "Sun 25"), (10, "00:10"), (20, "00:20")]),
+        ("UTC", 7200, [(0, "Sun 25"), (12, "Mon 26"), (24, "Tue 27")]),
+        ("UTC", 86400, [(1, "Oct 26"), (15, "Nov 9")]),
+        ("IST-5:30", 450, [(4, "06:00"), (12, "07:00"), (20, "08:00")]),
+        ("CET-1CEST,M3.5.0,M10.5.0/3", 450, [(0, "02:00"), (8, "02:00"), (16, "03:00"), (24, "04:00")]),
     ],
 )
-def test_ages_are_round(cells: int, step: float, line: str) -> None:
-    found = time_axis(cells, step)
-    assert len(found) == cells and found.split() == line.split()
+def test_ticks_are_round_local_times(zone, step, ticks, monkeypatch):
+    monkeypatch.setenv("TZ", zone)
+    time.tzset()
+    assert list_ticks(SUNDAY, step, 25) == ticks
 
 
-@pytest.mark.slow
-@given(st.integers(0, 300), st.sampled_from([0.5, 1.0, 2.0, 5.0, 10.0, 60.0, 3600.0]))
-def test_ages_stand_over_their_moment(cells: int, step: float) -> None:
-    line = time_axis(cells, step)
-    assert len(line) == cells
-    shown = {
-        f"−{format_tick(number * round_interval(step * 11))}┐": number * round_interval(step * 11)
-        for number in range(1, 300)
-    }
-    at = -1
-    for word in line.split():
-        at = line.index(word, at + 1) + len(word) - 1
-        if word != "now┐":
-            assert abs((cells - 1 - at) * step - shown[word]) <= step
-
-
-@pytest.mark.parametrize(
-    ("seconds", "words"), [(30, "30s"), (90, "1:30"), (5400, "1:30h"), (300, "5m"), (7200, "2h"), (172800, "2d")]
-)
-def test_age(seconds: float, words: str) -> None:
-    assert format_tick(seconds) == words
+@pytest.mark.parametrize(("percent", "shown"), [(100, "100%"), (99.9999, "99.99%"), (87.29, "87.2%"), (0, "0%")])
+def test_an_outage_is_not_rounded_away(percent, shown):
+    assert format_availability(percent) == shown
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ SCREENS = [scope for scope in TITLES if any(action.name in ("back", "background"
 
 def named(scope: str, cells: int) -> list[str]:
     needs = [(one, len(format_key(one.key.split(",")[0])) + 3 + len(one.text)) for one in key_bar_actions(scope)]  # type: ignore[arg-type]
-    return [action.name for action in fit_actions(needs, cells)]
+    return [action.name for action in fit_actions(needs, cells, scope)]
 
 
 @pytest.mark.parametrize("scope", ["fleet", *SCREENS])
@@ -42,7 +42,7 @@ def test_the_order_names_actions_that_are_there_and_shown() -> None:
 
 
 def test_the_main_fleet_keys_fit_80_columns() -> None:
-    assert named("fleet", 80)[:5] == ["open", "filter", "mark", "exec", "shell"]
+    assert named("fleet", 80) == ["open", "filter", "exec", "history", "command_line", "menu", "quit", "help"]
 
 
 @pytest.mark.parametrize("key", ["x", "P", "b", "s", "J", "e", "R", "slash", "space", "o", "A", "t", "H"])
@@ -61,7 +61,7 @@ _MEANT = {
     "e": {"events", "edit", "enable", "problems"},
     "R": {"retry", "recheck", "refresh"},
     "slash": {"filter", "search"},
-    "space": {"mark", "show", "pause"},
+    "space": {"mark", "show", "pause", "tick"},
     "o": {"posture", "node", "go to"},
     "A": {"activity"},
     "t": {"theme"},

@@ -22,7 +22,6 @@ from gridtui.tui.fleet.compare import (
     difference,
     fact_rows,
     format_legend,
-    resample,
     value_rows,
 )
 from gridtui.tui.fleet.metrics import METRICS, find_metric
@@ -153,20 +152,6 @@ def test_rows_keep_to_their_cells(names: list[str], cells: int, numbers: list[fl
         assert text.width(words) <= max(cells, least)
         assert "\x1b" not in words and "\n" not in words
     assert len(format_legend(names, [display_state(one) for one in nodes], cells, 0)) == len(names)
-
-
-@pytest.mark.parametrize(
-    ("history", "interval", "step", "found"),
-    [
-        ([1, 2, 3], 2, 2, [1, 2, 3]),
-        ([1, 2, 3, 4, 5, 6], 1, 2, [2, 4, 6]),
-        ([1, 2, 3, 4, 5, 6, 7], 1, 3, [4, 7]),
-        ([], 1, 2, []),
-        ([1], 1, 5, []),
-    ],
-)
-def test_resample(history: list[float], interval: float, step: float, found: list[float]) -> None:
-    assert resample(history, interval, step) == found
 
 
 # ---- the screen ----

@@ -16,7 +16,7 @@ from gridtui.monitor.recorder import Recording
 from gridtui.settings import Settings
 from gridtui.tui.app import Dashboard
 from gridtui.tui.fleet.compare import CompareScreen
-from gridtui.tui.fleet.latency_board import LatencyBoard, compute_stats
+from gridtui.tui.fleet.latency_board import LatencyBoard
 from gridtui.tui.kit.plot import Plot
 from gridtui.tui.node.screen import NodeScreen
 from gridtui.tui.replay import Replay
@@ -45,14 +45,14 @@ async def on_the_board(app: Dashboard, pilot: Pilot[int]) -> None:
     """A node that always answered has lost nothing; the other one has."""
     await pilot.press("3")
     await until(pilot, lambda: app.screen.query(LatencyBoard) and "×" in line(app, "lossy"))
-    assert "%" not in line(app, "well") and "×" not in line(app, "well")
-    assert "% " in line(app, "lossy") and " 0% " not in line(app, "lossy")
+    assert "×" not in line(app, "well")
+    assert [line(app, name).count("% ") for name in NAMES] == [1, 2]  # the availability, and the loss
 
 
 async def test_in_a_replay(tmp_path: Path) -> None:
     field = field_at(1_790_000_000.0)
     await recorded(tmp_path / "a.db", field, 12, *NAMES)
-    field.now += 600
+    field.now += 60
     await recorded(tmp_path / "a.db", field, 12, *NAMES)
     replay = Replay(tmp_path / "a.db", Settings())
     replay.open()
@@ -60,7 +60,6 @@ async def test_in_a_replay(tmp_path: Path) -> None:
     well, lossy = (replay.history(name, "echoes") for name in NAMES)
     assert len(well) == 300 and 23 <= sum(value == value for value in well) <= 25  # the rest was not recorded
     assert math.inf not in well and lossy.count(math.inf) == 6
-    assert compute_stats(well).lost == 0.0 and compute_stats(lossy).lost == pytest.approx(25, abs=1)
     app = Dashboard(replay, "RECORDING")
     app.initial_replay = replay
     async with app.run_test(size=WIDE) as pilot:
@@ -72,7 +71,7 @@ async def test_in_a_replay(tmp_path: Path) -> None:
         await pilot.press("equals_sign")
         await until(pilot, lambda: isinstance(app.screen, CompareScreen) and "×" in screen_text(app))
         plot = app.screen.query_one("#plot-rtt", Plot)
-        assert sum(plot.render_line(y).text.count("×") for y in range(plot.size.height)) <= 4
+        assert sum(plot.render_line(y).text.count("×") for y in range(plot.size.height)) <= plot.cells // 5 + 2
     await app.history.close_sources()
 
 
@@ -124,7 +123,6 @@ async def test_after_a_restart(sshd: Sshd, tmp_path: Path) -> None:
         released = fleet.history("lossy", "rtt")
         assert math.inf not in released and any(value != value for value in released)
         assert math.inf in fleet.history("lossy", "echoes") and math.inf not in fleet.history("well", "echoes")
-        assert compute_stats(fleet.history("well", "echoes")).lost == 0.0
         assert "×" not in line(app, "well")
         await on_the_board(app, pilot)
         app.navigator.open_node("well")

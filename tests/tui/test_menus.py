@@ -10,6 +10,7 @@ from gridtui.tui.kit import clipboard, themes
 from gridtui.tui.kit.completion import complete_path
 from gridtui.tui.kit.forms import FormField, FormScreen, MenuLines, MenuScreen
 from gridtui.tui.kit.table import GAP, TableColumn, fit_columns
+from gridtui.tui.services.screen import ServicesScreen
 
 from .fake import FakeFleet
 from .gallery import open_scene
@@ -33,6 +34,22 @@ async def test_a_right_click_selects_a_row_and_lists_its_actions():
             assert app.screen is app.fleet_screen
             read_only(fleet)
             table(app).move_cursor(2)
+
+
+async def test_a_menu_acts_only_on_the_node_in_its_title():
+    app = make_dashboard(fleet := FakeFleet(5))
+    fleet.advance()
+    async with app.run_test(size=(120, 40)) as pilot:
+        await wait_for_start(app, pilot)
+        name = table(app).node
+        await pilot.press("X", "S")
+        await until(pilot, lambda: isinstance(app.screen, ServicesScreen))
+        assert app.screen.nodes == (name,)
+        await pilot.press("escape", "X")
+        table(app).move_cursor(3)  # as if the node had left the filter
+        await pilot.press("x")
+        await until(pilot, lambda: "the selected row has changed" in notices(app))
+        assert app.screen is app.fleet_screen
 
 
 async def test_rows_and_cells_are_copied_in_full():

@@ -50,7 +50,7 @@ def test_missing_metrics_are_unknown() -> None:
 
 
 def test_histories_are_ones_that_are_kept() -> None:
-    assert {metric.series for metric in WITH_HISTORY} <= {*PLOTTED_METRICS, "echoes"}
+    assert {metric.name for metric in WITH_HISTORY} <= {*PLOTTED_METRICS, "rtt"}
 
 
 def test_an_unknown_metric_names_the_nearest() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -12,7 +13,7 @@ from hypothesis import strategies as st
 from textual.pilot import Pilot
 
 from gridtui.errors import ShellError
-from gridtui.model import Node, Reach, Reason, RoundTrips, State, Status, Unsupported, Verdict
+from gridtui.model import Layer, Node, Reach, Reason, RoundTrips, State, Status, Unsupported, Verdict
 from gridtui.model import PingMethod as Method
 from gridtui.monitor.health import Range, ReasonDetail
 from gridtui.monitor.probes import Containers, Journal, Process
@@ -83,6 +84,30 @@ async def test_all_panels_are_shown_and_fit(size: tuple[int, int]) -> None:
         assert len(first) == max(1, min(4, (size[0] - 1 + GAP) // (38 + GAP)))
 
 
+async def test_what_btop_shows_fits_80_by_24():
+    app = make_dashboard()
+    async with app.run_test(size=(80, 24)) as pilot:
+        await page(pilot, app, "web06")
+        titles = (" CPU ", " Memory ", " Network ", " Disk I/O ", "/boot/efi", "postgres")
+        await until(pilot, lambda: all(title in screen_text(app) for title in titles))
+
+
+async def test_a_frozen_node_keeps_its_dated_process_list():
+    app = make_dashboard(fleet := mixed_fleet(12, ticks=4))
+    dated = time.strftime("as of %H:%M:%S", time.gmtime(fleet.now))
+    async with app.run_test(size=SIZE) as pilot:
+        await page(pilot, app, "web06")
+        await until(pilot, lambda: "postgres" in screen_text(app))
+        assert dated not in screen_text(app)
+        fleet.now += 60
+        fleet.fail("web06", Layer.SHELL, "no sample for 60 s")
+        for _ in range(2):  # also after a visit to the table
+            await until(pilot, lambda: dated in screen_text(app) and "postgres" in screen_text(app))
+            assert {role for row in app.screen.query_one("#panel-processes")._lines[1:] for _, role in row} == {"faint"}
+            await pilot.press("escape")
+            await page(pilot, app, "web06")
+
+
 async def test_a_user_without_a_terminal_is_listed() -> None:
     fleet = mixed_fleet(12, ticks=4)
     fleet._list_uses = lambda name: asyncio.sleep(0, parse_uses("process ann runs sleep\nend"))
@@ -99,7 +124,7 @@ async def test_empty_panels_are_hidden() -> None:
         await until(pilot, lambda: screen.query_one("#panel-cpu").size.width)
         for name in ("why", "gpus", "units", "containers", "jobs"):
             assert not screen.query_one(f"#panel-{name}").display, name
-        assert screen.query_one("#box-units").size.height == 0
+        assert screen.query_one("#panel-units").parent.size.height == 0
         assert "no nvidia-smi" in "".join(
             words for parts in screen.query_one("#panel-absent", NodePanel)._lines for words, _ in parts
         )

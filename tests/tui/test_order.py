@@ -97,13 +97,14 @@ def test_nodes_without_group_or_label_come_last() -> None:
 
 
 def test_available_groupings() -> None:
-    assert group_keys([Node("a", "a")]) == ("", "state")
+    assert group_keys([Node("a", "a")]) == ("", "state", "system")
     assert group_keys([Node("a", "a", groups=("g",), labels={"z": "1", "b": "2"})]) == (
         "",
         "group",
         "state",
         "label:b",
         "label:z",
+        "system",
     )
 
 

@@ -261,13 +261,14 @@ async def test_groups_cycle() -> None:
     async with app.run_test(size=WIDE) as pilot:
         await wait_for_start(app, pilot)
         titles = []
-        for _ in range(4):
+        for _ in range(5):
             await pilot.press("u")
             titles.append([line.title for line in table(app)._lines if isinstance(line, GroupHeader)])
         assert "web" in titles[0]
         assert titles[1][0] == "down"
         assert "role=db" in titles[2]
         assert "site=oslo" in titles[3]
+        assert titles[4][0] == "Debian 12, 6.1.0-25-amd64"
         await pilot.press("u")
         assert not any(isinstance(line, GroupHeader) for line in table(app)._lines)
         here = table(app).node
@@ -535,7 +536,7 @@ async def test_quit() -> None:
 async def test_remapped_keys() -> None:
     settings = Settings(dashboard=DashboardSettings(keys={"group": "f5", "quit": "ctrl+x"}))
     app = make_dashboard(FakeFleet(3, settings=settings))
-    async with app.run_test(size=WIDE) as pilot:
+    async with app.run_test(size=(240, 50)) as pilot:
         await wait_for_start(app, pilot)
         assert "F5 group" in screen_text(app)
         await pilot.press("f5")

@@ -5,14 +5,10 @@ from dataclasses import replace
 from gridtui.settings import Settings
 from gridtui.tui import Dashboard, commands, settings_watch
 from gridtui.tui.fleet.columns import FAR, arrange_columns
-from gridtui.tui.fleet.graphs import FleetGraphs, _average
+from gridtui.tui.fleet.graphs import FleetGraphs
 
 from .fake import mixed_fleet
 from .screens import until
-
-
-def test_the_mean_skips_lost_and_missing_values():
-    assert _average([[1.0, 2.0, 3.0], [float("inf"), 5.0], [float("nan")]]) == [1.0, 2.0, 4.0]
 
 
 def test_a_constant_round_trip_gives_way_to_the_disk():

@@ -36,6 +36,7 @@ async def show(fleet: Fleet, banner: str = "", notice: str = "", context: CliCon
 
     app = tui.Dashboard(fleet, banner)
     app.load_settings = context.settings if context else None
+    app.guides_first_start = context is not None
     if notice:
         app.notify(notice, markup=False, timeout=20 if banner else 5)
     app.hands_over = False if context else None

@@ -30,6 +30,7 @@ from ..kit.states import (
 from ..kit.text import StyledText
 from . import rounding
 from .reasons import fit_causes, list_causes
+from .usage import Usage
 
 if TYPE_CHECKING:
     from ...monitor.posture.model import Posture
@@ -62,6 +63,7 @@ class CellData:
     """Returns a metric's recent values, oldest first."""
     depth: int = 0
     """The number of groups around the node."""
+    usage: Callable[[Status], Usage] = lambda status: Usage()
 
     def metric(self, name: str) -> float | None:
         sample = self.status.sample
@@ -139,10 +141,10 @@ def metric_column(
     return FleetColumn(name, title, width, priority, cell, key, right=True, live=True, total=header, about=about)
 
 
-def _hide_flat(line: str) -> str:
-    """A single step counts as flat: any noise at the border of two steps causes it."""
+def _flatten(line: str) -> str:
+    """A single step counts as flat: any noise at the border of two steps causes it, and would be redrawn with every sample."""
     steps = line.replace(" ", "") or " "
-    return line if text.LOST in line or ord(max(steps)) - ord(min(steps)) > 1 else " " * len(line)
+    return line if text.LOST in line or ord(max(steps)) - ord(min(steps)) > 1 else line.replace(max(steps), min(steps))
 
 
 def _history_column(name: str, priority: int, default_from: int, *metrics: str, least: float = 0.0) -> FleetColumn:
@@ -152,10 +154,12 @@ def _history_column(name: str, priority: int, default_from: int, *metrics: str, 
         series = [data.history(metric)[-width:] for metric in metrics]
         values = series[0] if len(series) == 1 else [sum(some) for some in zip(*series, strict=False)]
         line = text.ticks(values, width, None if least else 100.0, least)
-        return ((_hide_flat(line), "faint" if data.stale else "flow0"),)
+        return ((_flatten(line), "faint" if data.stale else "flow0"),)
 
     about = f"history of {name[:-1]}"
-    return FleetColumn(name, name.upper(), 8, priority, cell, live=True, default_from=default_from, about=about)
+    return FleetColumn(
+        name, f"{name[:-1].upper()} TREND", 9, priority, cell, live=True, default_from=default_from, about=about
+    )
 
 
 def _role(data: CellData, name: str, value: float | None) -> str:
@@ -205,7 +209,7 @@ def _rtt(data: CellData, width: int) -> StyledText:
 
 
 def _spark(data: CellData, width: int) -> StyledText:
-    line = _hide_flat(text.spark(data.trips, width, MIN_RTT_RANGE))
+    line = _flatten(text.spark(data.trips, width, MIN_RTT_RANGE))
     if text.LOST not in line:
         return ((line, "flow0"),)
     return tuple((part, "critical" if part[0] == text.LOST else "flow0") for part in re.findall(r"×+|[^×]+", line))
@@ -228,12 +232,42 @@ def _labels(data: CellData, width: int) -> StyledText:
 
 def _reason(data: CellData, width: int) -> StyledText:
     if not (causes := list_causes(data.status, data.state)):
-        return ((" " * width, "dim"),)
+        return ((text.fit(" needs a reboot" * bool(data.metric("reboot")), width), "dim"),)
     verdict = data.status.verdict
     # A muted node keeps its state, but its reason is dimmed.
     quiet = verdict.mute is not None or data.state.kind is StateKind.UP
     lead = f" {MUTE_GLYPHS[verdict.mute.hush]} " if verdict.mute is not None else " "
     return ((text.fit(lead + fit_causes(causes, width - len(lead)), width), "dim" if quiet else data.state.role),)
+
+
+def _users(data: CellData, width: int) -> StyledText:
+    usage = data.usage(data.status)
+    role = "faint" if data.stale else "accent" if usage.users else "ok" if usage.word == "free" else "dim"
+    content, more = f" {usage}", f" +{len(usage.users) - 1}"
+    if usage.users[1:] and text.width(content) > width:
+        content = text.fit(f" {usage.users[0]}", width - len(more)).rstrip() + more
+    return ((text.fit(content, width), role),)
+
+
+def format_system(status: Status) -> str:
+    """`Debian 12`, `Ubuntu 24.04.1 LTS`."""
+    facts = status.facts
+    name = (facts.os_name or f"{facts.os} {facts.os_version}") if facts else ""
+    return re.sub(r" (GNU/)?Linux| \(.*\)", "", name).strip()
+
+
+def format_kernel(status: Status) -> str:
+    return status.facts.kernel if status.facts else ""
+
+
+def _fact_column(name: str, width: int, read: Callable[[Status], str], about: str) -> FleetColumn:
+    def cell(data: CellData, cells: int) -> StyledText:
+        return ((text.fit(f" {read(data.status)}", cells), "dim"),)
+
+    def key(status: Status) -> str | None:
+        return re.sub(r"\d+", lambda number: number[0].zfill(9), read(status)) or None  # 6.12 is after 6.8
+
+    return FleetColumn(name, f" {name.upper()}", width, 20, cell, key, default_from=200, descending=False, about=about)
 
 
 def _posture(data: CellData, width: int) -> StyledText:
@@ -270,7 +304,7 @@ COLUMNS: tuple[FleetColumn, ...] = (
     metric_column("mem", "MEM", 4, 4, "mem", text.percent, about="memory in use"),
     _history_column("mem~", 18, sys.maxsize, "mem"),  # flat on most fleets
     metric_column("disk", "DISK", 5, 6, "disk", text.percent, about="fullest file system"),
-    metric_column("load.cpu", "LD/CPU", 6, 8, "load.cpu", rounding.load, about="load average per CPU"),
+    metric_column("load.cpu", "LOAD/CPU", 8, 8, "load.cpu", rounding.load, about="load average per CPU"),
     replace(metric_column("load", "LOAD", 5, 8, "load", rounding.load, about="load average"), default_from=sys.maxsize),
     metric_column("gpu", "GPU", 4, 12, "gpu", text.percent, about="GPU in use"),
     metric_column("temp", "TEMP", 5, 11, "temp", text.degrees, about="hottest sensor"),
@@ -279,11 +313,16 @@ COLUMNS: tuple[FleetColumn, ...] = (
     _history_column("net~", 17, 200, "net.rx", "net.tx", least=10_240.0),
     metric_column("uptime", "UP", 5, 15, "uptime", rounding.age, total="", about="time since boot"),
     FleetColumn("rtt", "RTT", 6, 5, _rtt, _rtt_key, right=True, live=True, total=_RTT_MEAN, about="round trip"),
-    FleetColumn("trips", "TRIPS", 8, 9, _spark, lambda status: status.trips.jitter, live=True, about="history of rtt"),
+    FleetColumn(
+        "trips", "RTT TREND", 9, 9, _spark, lambda status: status.trips.jitter, live=True, about="history of rtt"
+    ),
     FleetColumn("loss", "LOSS", 5, 13, _loss, _loss_key, right=True, live=True, total=_LOSS_MEAN, about="lost pings"),
     FleetColumn(
         "posture", "POSTURE", 8, 7, _posture, _posture_key, right=True, descending=False, about="security score"
     ),
+    FleetColumn("users", " USERS", 12, 7, _users, live=True, about="who works there, or free"),
+    _fact_column("system", 19, format_system, "distribution"),
+    _fact_column("kernel", 22, format_kernel, "kernel release"),
     FleetColumn("why", " WHY", 26, 2, _reason, about="cause of the problem"),
     FleetColumn("labels", "LABELS", 22, 21, _labels, format_labels, descending=False, about="inventory labels"),
 )
@@ -297,7 +336,7 @@ _GROWTH: Mapping[float, Mapping[str, int]] = {
     10: {"cpu": 11, "mem": 11},
     13.5: {"why": 46},
     21.5: {"cpu~": 14, "net~": 14, "mem~": 14, "trips": 14},
-    22: {"labels": 36},
+    22: {"labels": 36, "users": 24},
     23: {"cpu": 15, "mem": 15},
     24: {"disk": 16},
     25: {"why": 60},
@@ -338,20 +377,32 @@ class TableLayout:
 
 
 def arrange_columns(
-    width: int, longest_name: int, without: frozenset[str] = frozenset(), only: Sequence[str] = (), sort: str = ""
+    width: int,
+    longest_name: int,
+    without: frozenset[str] = frozenset(),
+    only: Sequence[str] = (),
+    sort: str = "",
+    asked: Sequence[str] = (),
 ) -> TableLayout:
     """Choose and stretch the columns that fit `width` cells.
 
-    `without` names columns without data. `only` is the user's choice and order. The column `sort` replaces less important ones.
+    `without` names columns without data. `only` is the user's choice and order. The column `sort` replaces less important ones,
+    and so do those that the filter has `asked` for.
     """
     gap = 2 if width >= 200 else 1
-    candidates = [BY_NAME[name] for name in only] or [column for column in COLUMNS if width >= column.default_from]
+    wanted = {sort, *asked}
+    candidates = [BY_NAME[name] for name in dict.fromkeys((*only, *asked) if only else ())] or [
+        column for column in COLUMNS if width >= column.default_from or column.name in wanted
+    ]
     candidates = [column for column in candidates if column.name not in (without & RARE if only else without)]
     if FAR in without:
         candidates = [replace(column, priority=9) if column.name == "rtt" else column for column in candidates]
+    if "users" in asked:
+        candidates = [replace(column, min_width=24) if column.name == "users" else column for column in candidates]
     widths = _share_width(candidates, width, gap, longest_name, bool(only))
-    if sort not in widths and sort in BY_NAME:
-        promoted = [replace(column, priority=3) if column.name == sort else column for column in candidates]
+    if wanted.intersection(BY_NAME).difference(widths):
+        ranks = {sort: 3} | dict.fromkeys(asked, 1)
+        promoted = [replace(column, priority=min(column.priority, ranks.get(column.name, 99))) for column in candidates]
         widths = _share_width(promoted, width, gap, longest_name, bool(only))
     return TableLayout(
         width, gap, tuple((column, widths[column.name]) for column in candidates if column.name in widths)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import statistics
 from collections import Counter
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import ClassVar
 
 from textual.app import ComposeResult
@@ -16,14 +15,16 @@ from ...errors import UsageError
 from ...model import Facts, Status
 from ...model import size as in_bytes
 from ..actions import bindings
+from ..history.plots import PagePlots, PlotRequest
 from ..kit import text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
+from ..kit.chart import Curve
 from ..kit.panel import Panel
-from ..kit.plot import Curve, Plot
+from ..kit.plot import Plot
 from ..kit.states import DisplayState, display_state
 from ..kit.text import Span, StyledText
 from ..page import Page
-from .metrics import METRICS, WITH_HISTORY, DisplayMetric, fit_scale, history_interval
+from .metrics import METRICS, WITH_HISTORY, DisplayMetric, build_chart, list_series
 from .rows import node_cells
 
 MIN_NODES, MAX_NODES = 2, 6
@@ -235,14 +236,6 @@ def _add_fact(
     lines.append(tuple(parts))
 
 
-def resample(values: Sequence[float], interval: float, step: float) -> list[float]:
-    """Resample a history to a longer interval, taking the latest value of each step."""
-    if interval <= 0 or step <= interval * 1.001:
-        return list(values)
-    count = int(len(values) * interval / step)
-    return [values[-1 - round(back * step / interval)] for back in range(count - 1, -1, -1)] if values else []
-
-
 class CompareBody(VerticalScroll, inherit_bindings=False):
     """Scrolls plots and tables with the keys of a list."""
 
@@ -267,20 +260,9 @@ class CompareBody(VerticalScroll, inherit_bindings=False):
         self.scroll_end(animate=False)
 
 
-def build_plot(metric: DisplayMetric) -> Plot:
-    return Plot(
-        metric.title,
-        metric.form,
-        high=metric.high,
-        least=metric.min_top,
-        binary=metric.binary,
-        scale=partial(fit_scale, metric, fine=True) if metric.log else None,
-        id=f"plot-{metric.name.replace('.', '-')}",
-    )
-
-
 class CompareScreen(Page):
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("compare")]
+    plots: PagePlots
     HORIZONTAL_BREAKPOINTS = [(0, "-narrow"), (70, "-medium"), (120, "-wide"), (200, "-huge")]  # noqa: RUF012 - as declared by Textual
 
     def __init__(self, names: Sequence[str]) -> None:
@@ -288,6 +270,11 @@ class CompareScreen(Page):
         self.names = list(names)
         self.chosen = 0
         """The index of the selected node."""
+        self._plots = {
+            metric.name: Plot(build_chart(metric), id=f"plot-{metric.name.replace('.', '-')}")
+            for metric in WITH_HISTORY
+        }
+        self.plots = PagePlots(self, self._request_plots, self._draw_plots)
 
     @property
     def selected_nodes(self) -> Sequence[str]:
@@ -313,8 +300,8 @@ class CompareScreen(Page):
             yield Panel("Values and distance from the median", id="values")
             yield Panel("Facts that differ", id="facts")
             with Container(id="plots"):
-                for metric in WITH_HISTORY:
-                    yield build_plot(metric)
+                yield from self._plots.values()
+        yield self.plots.bar
         yield KeyBar(key_bar_actions("compare"), self.context.keys, id="keys")
 
     def on_mount(self) -> None:
@@ -322,6 +309,7 @@ class CompareScreen(Page):
 
     def on_screen_resume(self) -> None:
         self.update_view(True)
+        self.plots.draw()
 
     def update_view(self, changed: bool) -> None:
         context = self.context
@@ -334,27 +322,34 @@ class CompareScreen(Page):
         scores = [context.posture.score(name) for name in self.names]
         legend = format_legend(names, [display_state(status) for status in statuses], self.size.width, self.chosen)
         self.query_one("#summary", TextLine).show((legend, self.status_chunks()))
-        for metric in WITH_HISTORY:
-            self._draw(metric)
+        self.plots.update(changed)
+        body, plots = self.query_one(CompareBody), self.query_one("#plots")
+        if (body.children[0] is plots) == context.time_view.is_default:  # once the user asks for them, they come first
+            body.sort_children(key=lambda child: (child is plots) == context.time_view.is_default)
         chosen = self.chosen
         self.query_one("#values", Panel).show(lambda width: value_rows(statuses, scores, width, chosen))
         self.query_one("#facts", Panel).show(lambda width: fact_rows(statuses, width))
 
-    def _draw(self, metric: DisplayMetric) -> None:
-        fleet = self.context.fleet
-        found: list[tuple[int, Sequence[float], float]] = []
-        for number, name in enumerate(self.names):
-            own = history_interval(fleet.status(name).node, fleet.settings, metric.name)
-            found.append((number, fleet.history(name, metric.series), own))
-        step = max(own for _, _, own in found)
-        curves = [
-            Curve("", resample(values, own, step), curve_role(number), LETTERS[number]) for number, values, own in found
-        ]
-        # Draw the selected node's curve on top.
-        curves.append(curves.pop(self.chosen))
-        plot = self.query_one(f"#plot-{metric.name.replace('.', '-')}", Plot)
-        plot.display = any(value == value for curve in curves for value in curve.values)
-        plot.show(curves, step)
+    def _request_plots(self) -> PlotRequest:
+        cells = min((plot.cells for plot in self._plots.values() if plot.display and plot.cells), default=0)
+        return PlotRequest(tuple(self.names), list_series(*self._plots), cells)
+
+    def _draw_plots(self) -> None:
+        timeline, axis = self.plots.timeline, self.plots.build_axis(self.names, self.node)
+        for metric, plot in self._plots.items():
+            curves = [
+                Curve(
+                    "",
+                    timeline.track(name, metric),
+                    curve_role(at),
+                    LETTERS[at],
+                    timeline.track(name, "loss" * (metric == "rtt")).means,
+                )
+                for at, name in enumerate(self.names)
+            ]
+            curves.append(curves.pop(self.chosen))  # on top
+            plot.display = metric == "cpu" or any(curve.track.means or curve.loss for curve in curves)
+            plot.show(curves, axis, self.plots.note)
 
     # ---- keys ----
 
@@ -367,9 +362,13 @@ class CompareScreen(Page):
     def _pick(self, step: int) -> None:
         self.chosen = (self.chosen + step) % len(self.names)
         self.update_view(False)
+        self.plots.draw()
 
     def action_open(self) -> None:
         self.context.navigator.open_node(self.node)
+
+    def action_logs(self) -> None:
+        self.context.navigator.open_logs(self.names)
 
     def action_remove_node(self) -> None:
         if len(self.names) <= MIN_NODES:

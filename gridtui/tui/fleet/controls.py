@@ -46,7 +46,7 @@ class FilterControls:
             self._entered,
             self.action_clear,
             lambda: context.storage.history("filter"),
-            "part of a name, address, label or reason, or a selection:  @web & load>4",
+            "a name, label, reason, user or system; free, reboot, kernel; or a selection:  @web & load>4",
             id="filter",
         )
 

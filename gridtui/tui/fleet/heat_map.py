@@ -252,7 +252,10 @@ class HeatMap(Lines):
                 segments.append(Segment("▐", style("primary", under)))
             else:
                 segments.append(Segment(marker, style("accent")))
-            segments += [Segment(text, style(role, surface if here != at else under)) for text, role, surface in parts]
+            for text, role, surface in parts:  # the colour of a problem stays
+                segments.append(
+                    Segment(text, style(role, surface if here != at or surface.startswith("heat") else under))
+                )
             used += self._grid.tile.cells
         if here is not None and tiles and here == len(tiles) - 1 and used < width:
             segments.append(Segment("▐", style("primary", under)))

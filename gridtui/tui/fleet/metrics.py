@@ -5,13 +5,14 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Literal
 
 from ...errors import UsageError
-from ...model import Node, PingMethod, Status
-from ...settings import Settings
+from ...model import PingMethod, Status
 from ..kit import text
 from ..kit.braille import Scale, ceiling
+from ..kit.chart import Chart
 from ..kit.completion import suggest
 from ..kit.states import STATE_LABELS, StateKind, display_state
 
@@ -42,8 +43,8 @@ class DisplayMetric:
     """Round numbers are multiples of 1024."""
     bad: Literal["high", "low", ""] = "high"
     """Which end of the scale is bad, if any."""
-    series: str = ""
-    """The name of the metric's history, if it has one. `echoes` distinguishes lost pings from missing values."""
+    has_history: bool = False
+    """Whether the board and the comparison plot it."""
 
 
 def _sampled(name: str) -> Callable[[Status, Posture | None], float | None]:
@@ -72,9 +73,9 @@ def _kind(status: Status, posture: Posture | None) -> float:
 
 
 def rate(value: float | None) -> str:
-    """Bytes per second: `512/s`, `12.3M/s`."""
+    """Bytes per second: `512B/s`, `12.3M/s`."""
     known = text.amount(value)
-    return known if known == text.UNKNOWN else f"{known}/s"
+    return known if known == text.UNKNOWN else f"{known}{'B' * known.isdigit()}/s"
 
 
 def _count(value: float | None) -> str:
@@ -86,12 +87,12 @@ def _state_label(value: float | None) -> str:
 
 
 METRICS: tuple[DisplayMetric, ...] = (
-    DisplayMetric("cpu", "CPU", text.percent, _sampled("cpu"), high=100.0, series="cpu"),
-    DisplayMetric("mem", "memory", text.percent, _sampled("mem"), high=100.0, series="mem"),
-    DisplayMetric("load", "load", text.number, _sampled("load"), series="load"),
+    DisplayMetric("cpu", "CPU", text.percent, _sampled("cpu"), high=100.0, has_history=True),
+    DisplayMetric("mem", "memory", text.percent, _sampled("mem"), high=100.0, has_history=True),
+    DisplayMetric("load", "load", text.number, _sampled("load"), has_history=True),
     DisplayMetric("disk", "fullest disk", text.percent, _sampled("disk"), high=100.0),
     DisplayMetric(
-        "rtt", "round trip", text.seconds, _rtt, cells=7, min_top=0.001, colour_floor=0.0001, log=True, series="echoes"
+        "rtt", "round trip", text.seconds, _rtt, cells=7, min_top=0.001, colour_floor=0.0001, log=True, has_history=True
     ),
     DisplayMetric("loss", "packet loss", text.percent, _loss, high=100.0),
     DisplayMetric(
@@ -104,13 +105,13 @@ METRICS: tuple[DisplayMetric, ...] = (
         log=True,
         binary=True,
         bad="",
-        series="net.rx",
+        has_history=True,
     ),
     DisplayMetric(
-        "net.tx", "sent", rate, _sampled("net.tx"), 7, min_top=1024.0, log=True, binary=True, bad="", series="net.tx"
+        "net.tx", "sent", rate, _sampled("net.tx"), 7, min_top=1024.0, log=True, binary=True, bad="", has_history=True
     ),
-    DisplayMetric("gpu", "GPU", text.percent, _sampled("gpu"), high=100.0, bad="", series="gpu"),
-    DisplayMetric("temp", "temperature", text.degrees, _sampled("temp"), low=20.0, high=100.0, series="temp"),
+    DisplayMetric("gpu", "GPU", text.percent, _sampled("gpu"), high=100.0, bad="", has_history=True),
+    DisplayMetric("temp", "temperature", text.degrees, _sampled("temp"), low=20.0, high=100.0, has_history=True),
     DisplayMetric("posture", "posture", _count, _score, high=100.0, bad="low"),
     DisplayMetric("state", "state", _state_label, _kind, cells=11, high=float(max(StateKind)), bad="low"),
 )
@@ -118,7 +119,7 @@ METRICS: tuple[DisplayMetric, ...] = (
 
 BY_NAME = {metric.name: metric for metric in METRICS}
 
-WITH_HISTORY = tuple(metric for metric in METRICS if metric.series)
+WITH_HISTORY = tuple(metric for metric in METRICS if metric.has_history)
 
 
 def find_metric(name: str) -> DisplayMetric:
@@ -128,11 +129,14 @@ def find_metric(name: str) -> DisplayMetric:
     return BY_NAME[name]
 
 
-def history_interval(node: Node, settings: Settings, metric: str) -> float:
-    """Seconds between two values of a node's history."""
-    return (
-        node.ping_interval or settings.intervals.ping if metric == "rtt" else node.interval or settings.intervals.fast
-    )
+def build_chart(metric: DisplayMetric) -> Chart:
+    scale = partial(fit_scale, metric, fine=True) if metric.log else None
+    return Chart(metric.title, metric.form, metric.high, metric.min_top, metric.binary, scale)
+
+
+def list_series(*names: str) -> frozenset[str]:
+    """The series that plots of these metrics need."""
+    return frozenset((*names, "loss") if "rtt" in names else names)
 
 
 def cycle_metric(metric: DisplayMetric, among: Iterable[DisplayMetric] = METRICS, step: int = 1) -> DisplayMetric:

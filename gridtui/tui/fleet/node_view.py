@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 from textual.widget import Widget
 
@@ -19,7 +19,7 @@ from ..kit.states import StateKind
 from ..page import Page
 from . import summary
 from .columns import BY_NAME, FAR, OPTIONAL, SORTS
-from .metrics import DisplayMetric, cycle_metric, find_metric, history_interval
+from .metrics import DisplayMetric, cycle_metric, find_metric
 from .order import (
     GroupHeader,
     Line,
@@ -34,6 +34,9 @@ from .order import (
 from .search import NodeSearch
 from .table import FleetLines, FleetTable, MetricPane, Pane, TableHeader
 from .views import LAYOUTS, LayoutName
+
+if TYPE_CHECKING:
+    from .latency_board import LatencyBoard
 
 Ordered = tuple[list[Line], Mapping[StateKind, int]]
 """The visible lines, and the number of nodes in each state."""
@@ -83,6 +86,11 @@ class NodeView:
     def metric_pane(self) -> MetricPane | None:
         """The visible pane if it is the map or the board."""
         return self._metric_panes.get(self.layout)
+
+    @property
+    def board(self) -> LatencyBoard | None:
+        """The visible pane if it is the board."""
+        return cast("LatencyBoard | None", self.metric_pane if self.layout == "board" else None)
 
     @property
     def body(self) -> Widget:
@@ -152,7 +160,7 @@ class NodeView:
             "loss": lossy,
             "trips": lossy or total.unsteady,
             FAR: FAR in self.table.hidden_columns and any(map(self._is_far, self.context.fleet.nodes)),
-            "labels": self._groups[-1].startswith("label:"),
+            "labels": any(key.startswith("label:") for key in self._groups),
         }
         hidden = {name for name in self.table.hidden_columns - {"rtt"} if not filled.get(name)}
         self.table.hide_columns(hidden | {"rtt"} if self.context.fleet.ping_method is PingMethod.NONE else hidden)
@@ -167,8 +175,13 @@ class NodeView:
         """Rebuilt when the set of nodes changes, as in a replay."""
         nodes = self.context.fleet.nodes
         if self._search is None or self._search.nodes is not nodes:
-            self._search = NodeSearch(nodes, self.context.feed.status)
+            self._search = NodeSearch(nodes, self.context.feed.status, self.context.usage.read)
         return self._search
+
+    @property
+    def has_words(self) -> bool:
+        """Whether the filter is made of search words."""
+        return bool(self.selection) and not self.search.is_selection(self.selection)
 
     def check_filter(self, query: str) -> None:
         """Raises SelectionError for an invalid selection. Search words are always valid."""
@@ -177,7 +190,7 @@ class NodeView:
 
     def filtered(self) -> Work[list[str]]:
         """The matching nodes in inventory order, or all nodes if the selection has become invalid."""
-        if self.selection and not self.search.is_selection(self.selection):
+        if self.has_words:
             return (yield from self.search.find(self.selection))
         if self.selection:
             try:
@@ -209,14 +222,7 @@ class NodeView:
             return HeatMap(context.feed.status, context.marks.__contains__, context.posture.posture, id="map")
         from .latency_board import LatencyBoard
 
-        return LatencyBoard(
-            context.feed.fresh_status,
-            self.history,
-            lambda name, metric: history_interval(context.feed.status(name).node, context.fleet.settings, metric),
-            context.clock,
-            context.marks.__contains__,
-            id="board",
-        )
+        return LatencyBoard(context.feed.fresh_status, context.marks.__contains__, id="board")
 
     def history(self, name: str, metric: str) -> Sequence[float]:
         """Looks up the fleet on each call, because a replay replaces it."""
@@ -323,8 +329,7 @@ class NodeView:
             self.folded,
         )
         # Search words look for particular nodes, so their matches are not folded away.
-        searching = self.selection and not self.search.is_selection(self.selection)
-        if counts.get(StateKind.EXPLAINED) and self.layout != "map" and not searching:
+        if counts.get(StateKind.EXPLAINED) and self.layout != "map" and not self.has_words:
             lines = yield from bundle_dependents(lines, status, self.expanded)
         return lines, counts
 
@@ -349,8 +354,10 @@ class NodeView:
             self._measured_grouping = self.grouping
             for pane in self._page.query(FleetLines):
                 pane.name_width = 0
-        self.table.set_sort(self.sort)
+        self.table.set_sort(self.sort, self.search.columns if self.has_words else ())
         self.pane.placeholder = summary.describe_empty(self.selection, self.context.key("clear"))
+        if self.has_words and self.context.usage.is_pending:
+            self.pane.placeholder = (("asking the nodes who works there…", "dim"),)
         self.pane.show(self.lines)
         if self.context.posture:
             self.table.hide_columns(self.table.hidden_columns - {"posture"})
@@ -410,14 +417,14 @@ class NodeView:
         self.order()
 
     def command_group(self, query: str) -> None:
-        """Group by `group`, `state`, a label or `none`. Raises UsageError."""
+        """Group by `group`, `state`, `system`, a label or `none`. Raises UsageError."""
         self.group_by(query.strip())
         self.order()
 
     def group_by(self, name: str) -> None:
         """Set the grouping without reordering."""
         known = {"": "", "none": ""} | {key: key for key in self._groups}
-        known |= {key.removeprefix("label:"): key for key in self._groups if key not in ("group", "state")}
+        known |= {key.removeprefix("label:"): key for key in self._groups if key not in ("group", "state", "system")}
         if name not in known:
             raise UsageError(f"cannot group by `{text.plain(name)}`", hint=suggest(name, known))
         self.grouping = known[name]

@@ -11,7 +11,7 @@ from ...monitor.health import CONTROLLER
 from ..kit.slices import Work, batches
 from ..kit.states import STATE_LABELS, StateKind, display_state
 from ..kit.text import plural
-from .columns import BY_NAME, COLUMNS, INDENT, MIN_RTT_RANGE
+from .columns import BY_NAME, COLUMNS, INDENT, MIN_RTT_RANGE, format_kernel, format_system
 
 _TOTALS = [column.total for column in COLUMNS if column.total is not None and column.name not in ("rtt", "loss")]
 _MEANS = tuple(total.metric for total in _TOTALS if not total.summed)
@@ -133,7 +133,7 @@ def group_keys(nodes: Iterable[Node]) -> tuple[str, ...]:
     for node in nodes:
         groups = groups or bool(node.groups)
         labels.update(dict.fromkeys(node.labels))
-    return ("", *(("group",) if groups else ()), "state", *(f"label:{name}" for name in sorted(labels)))
+    return ("", *(("group",) if groups else ()), "state", *(f"label:{name}" for name in sorted(labels)), "system")
 
 
 def arrange_nodes(
@@ -265,6 +265,8 @@ def _grouping_key(
         return lambda name: tuple(paths.get(name, ()))
     if group == "state":
         return lambda name: display_state(status(name)).kind
+    if group == "system":
+        return lambda name: (format_system(status(name)), format_kernel(status(name)))
     label = group.removeprefix("label:")
     return lambda name: status(name).node.labels.get(label)
 
@@ -276,6 +278,9 @@ def _path(grouped: Hashable, group: str) -> GroupPath:
     if group == "state":
         assert isinstance(grouped, StateKind)
         return ((grouped, STATE_LABELS[grouped]),)
+    if group == "system":
+        assert isinstance(grouped, tuple)
+        return ((0, ", ".join(grouped)) if all(grouped) else (1, "(not known)"),)
     label = group.removeprefix("label:")
     return ((1, f"(no {label})") if grouped is None else (0, f"{label}={grouped}"),)
 

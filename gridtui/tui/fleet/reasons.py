@@ -44,8 +44,8 @@ def list_causes(status: Status, state: DisplayState) -> list[str]:
     verdict = status.verdict
     if state.kind is StateKind.EXPLAINED:
         return [text.plain(state.label)]
-    if state.kind is StateKind.PENDING:
-        return [text.plain(status.reach.error) or "waiting for the first reply"]
+    if state.kind is StateKind.PENDING or status.reach.needs_login:
+        return [format_cause(status.reach.error) or "waiting for the first reply"]
     if status.reach.failed is not None and status.reach.error:
         return [format_cause(describe_outage(status.reach.failed, status.reach.error))]
     return [format_cause(reason.text) for reason in verdict.reasons[: 1 if state.no_data else None]]

@@ -14,12 +14,18 @@ from .columns import BY_NAME, GUTTER, CellData, ColumnTotal, TableLayout, format
 from .metrics import METRICS
 from .order import GroupHeader
 from .reasons import list_causes
+from .usage import Usage
 
 if TYPE_CHECKING:
     from ...monitor.posture.model import Posture
 
 STALE_AFTER = 3.0
 """Fast intervals without a sample after which values are dimmed."""
+
+
+def is_stale(status: Status, now: float, interval: float) -> bool:
+    sample = status.sample
+    return sample is not None and now - sample.time > STALE_AFTER * (status.node.interval or interval) + 1
 
 
 def node_row(
@@ -31,11 +37,11 @@ def node_row(
     posture: Posture | None = None,
     history: Callable[[str], Sequence[float]] = lambda metric: (),
     depth: int = 0,
+    usage: Callable[[Status], Usage] = lambda status: Usage(),
 ) -> StyledText:
     """`interval` is the time between fast samples, in seconds."""
-    sample = status.sample
-    stale = sample is not None and now - sample.time > STALE_AFTER * (status.node.interval or interval) + 1
-    data = CellData(status, display_state(status), now, trips, stale, posture, history, depth)
+    stale = is_stale(status, now, interval)
+    data = CellData(status, display_state(status), now, trips, stale, posture, history, depth, usage)
     parts: list[Span] = []
     gap = (" " * layout.gap, "text")
     unused = 0

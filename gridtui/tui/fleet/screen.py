@@ -12,8 +12,10 @@ from textual.binding import BindingType
 from textual.widgets import Input
 
 from ...model import PingMethod
+from ...settings import state_folder
 from ..actions import bindings
 from ..context import DashboardContext
+from ..history.plots import PagePlots, PlotRequest
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.lines import Lines
 from ..kit.slices import SlicedWork
@@ -21,7 +23,7 @@ from ..kit.text import StyledText, fit, plain
 from ..page import NodeActions, Page, format_error
 from . import summary
 from .controls import FilterControls, MarkControls, ViewControls
-from .graphs import FleetGraphs
+from .graphs import MIN_HEIGHT, FleetGraphs
 from .node_view import NodeView
 from .order import GroupHeader, total_nodes
 from .table import FleetTable, TableHeader
@@ -30,7 +32,7 @@ REORDER_INTERVAL = 2.0
 """Minimum seconds between reorderings while only numbers change, so that rows stay readable."""
 BACKOFF_FACTOR = 60
 """Work that took t seconds waits at least this many times t before it repeats, and so uses under 2 % of a core."""
-OTHER_LINES, MIN_TABLE_LINES = 7, 4
+OTHER_LINES, MIN_TABLE_LINES = 8, 4
 """The lines around the table, including an empty one below it, and the least that the plots leave to it."""
 
 
@@ -38,6 +40,7 @@ class FleetScreen(Page):
     """All nodes, problems first."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("fleet")]
+    plots: PagePlots
 
     def __init__(self, context: DashboardContext) -> None:
         super().__init__()
@@ -46,6 +49,7 @@ class FleetScreen(Page):
         self.marks = MarkControls(self, self.nodes)
         self.views = ViewControls(self, self.nodes)
         self._graphs = FleetGraphs()
+        self.plots = PagePlots(self, self._request_plots, self._draw_plots)
         self._total = GroupHeader("", {})
         self._pending_totals: SlicedWork[GroupHeader] | None = None
         self._totals_at = self._totals_seconds = 0.0
@@ -103,6 +107,7 @@ class FleetScreen(Page):
         context = self.context
         settings = context.fleet.settings
         yield TextLine("raised", id="summary")
+        yield TextLine("raised", cut=True, id="absence")
         yield TableHeader(id="titles")
         yield FleetTable(
             context.feed.fresh_status,
@@ -112,9 +117,11 @@ class FleetScreen(Page):
             context.posture.posture,
             context.marks.__contains__,
             self.nodes.history,
+            context.usage.read,
             id="table",
         )
         yield self._graphs
+        yield self.plots.bar
         yield TextLine("raised", cut=True, id="detail")
         yield self.filter.filter_box()
         yield KeyBar(key_bar_actions("fleet"), context.keys, id="keys")
@@ -125,11 +132,14 @@ class FleetScreen(Page):
 
     def on_screen_resume(self) -> None:
         self.nodes.order()
+        self.plots.draw()
 
     # ---- updates ----
 
     def update_view(self, changed: bool) -> None:
         now = time.monotonic()
+        self._arrange_plots(changed)
+        self._survey_usage()
         self._order_outdated = self._order_outdated or changed
         due = self.nodes.ordered_at + max(
             0.0 if self._order_outdated else REORDER_INTERVAL, BACKOFF_FACTOR * self.nodes.order_seconds
@@ -156,6 +166,8 @@ class FleetScreen(Page):
 
     def _update_bars(self) -> None:
         self.filter.show_status()
+        self._arrange_plots()
+        self._survey_usage()
         self.update_summary()
         self.update_detail()
 
@@ -212,8 +224,39 @@ class FleetScreen(Page):
         ]
         order = summary.format_order(self.nodes.sort, self.nodes.descending, self.nodes.grouping)
         self.query_one("#summary", TextLine).show((first, self.status_chunks()), (second, order))
-        free = self.size.height - OTHER_LINES - max(nodes, len(self.nodes.lines), MIN_TABLE_LINES)
-        self._graphs.show(context.fleet, self.nodes.node, self.size.width, 0 if self.nodes.layout == "board" else free)
+        line, news = self.query_one("#absence", TextLine), context.absence.chunks
+        line.display = bool(news) and context.feed.replay is None
+        line.show((news, [((context.key("events"), "key"), (" events", "dim"))] * wide))
+
+    def _arrange_plots(self, changed: bool = False) -> None:
+        context, room = self.context, self.size.height - OTHER_LINES - bool(self.context.absence.chunks)
+        lines = room - max(len(context.fleet.nodes), len(self.nodes.lines), MIN_TABLE_LINES)
+        if not context.time_view.is_default:  # the user has asked for them
+            lines = max(lines, min(max(MIN_HEIGHT + 1, room // 3), room - 2))
+        self._graphs.arrange_plots(context.fleet, self.size.width, 0 if self.nodes.board else lines)
+        self.plots.bar.display = bool(self._request_plots().cells)
+        self.plots.update(changed)
+
+    def _survey_usage(self) -> None:
+        nodes = self.nodes
+        is_shown = nodes.layout == "table" and "users" in nodes.table.visible_columns and self.app.app_focus
+        is_asked = nodes.has_words and (not nodes.lines or "users" in nodes.search.columns)
+        is_typing = self.has_class("-filtering")  # half a word is no question yet
+        self.context.usage.update(is_asked and not is_typing, is_shown or is_asked)
+
+    def _request_plots(self) -> PlotRequest:
+        return board.request if (board := self.nodes.board) else self._graphs.request
+
+    def _draw_plots(self) -> None:
+        if board := self.nodes.board:
+            board.set_timeline(self.plots.timeline, self.plots.build_axis(board.request.nodes, self.nodes.node))
+        elif self._graphs.display:
+            self._graphs.draw(self.plots, self.nodes.node)
+
+    @on(Lines.Moved)
+    def _follow_selection(self) -> None:
+        self.plots.update()
+        self.plots.draw()
 
     def _name_inventory(self) -> str:
         """Return the file's name, with its directory if all inventories are called like that. A banner says more."""
@@ -221,6 +264,8 @@ class FleetScreen(Page):
         if not sources:
             return "gridtui"
         first = sources[0].absolute()
+        if first.parent == state_folder() / "hosts":  # of `-i HOST,HOST,`
+            return "gridtui"
         name = f"{first.parent.name}/{first.name}" if first.stem in ("inventory", "hosts") else first.name
         return fit(plain(name), 32).rstrip() + f" +{len(sources) - 1}" * (len(sources) > 1)
 
@@ -240,7 +285,8 @@ class FleetScreen(Page):
             return
         now, status = self.context.clock(), self.context.feed.status
         if (name := self.nodes.node) is not None:
-            line.show((summary.describe_node(status(name), now), ()))
+            login = [((self.context.key("retry"), "key"), (" logs in", "text"))] * status(name).reach.needs_login
+            line.show((summary.describe_node(status(name), now), login))
         elif (header := self.nodes.header) is not None:
             worst = status(header.worst) if header.worst is not None else None
             line.show((summary.describe_group(header, worst, now), ()))
@@ -260,6 +306,11 @@ class FleetScreen(Page):
     @on(Input.Changed, "#filter")
     def _filter_changed(self, event: Input.Changed) -> None:
         self.filter.text_changed(event.value)
+
+    def action_clear(self) -> None:
+        self.context.absence.dismiss()
+        self.filter.action_clear()
+        self.update_summary()
 
     def action_columns(self) -> None:
         from .dialogs import ColumnsScreen
@@ -310,4 +361,5 @@ class FleetScreen(Page):
         self.context.navigator.open_alerts()
 
     def action_events(self) -> None:
+        self.context.absence.dismiss()
         self.context.navigator.open_events()

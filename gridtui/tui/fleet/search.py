@@ -7,25 +7,40 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 
 from ...model import Node, State, Status
-from ..kit.completion import fold_case, has_words, search_words
+from ..kit.completion import fold_case, search_words
 from ..kit.slices import Work, batches
 from ..kit.states import STATE_LABELS, StateKind, display_state
 from ..kit.text import Span
+from .columns import format_kernel, format_system
+from .usage import Usage
 
 _OPERATOR = re.compile(r"[*?\[(),&!^=<>~]|(?<!\S)@")
 """The operators of the selection language. `@` counts only at the start of a word: `root@web1` is text."""
 _LABEL = re.compile(r"""(?<!\S)([a-z][a-z0-9_.-]*)=(?=[^\s"'=]|\Z)""", re.ASCII | re.IGNORECASE)
 """The start of `site=oslo`. A quoted value makes it a selection."""
+_TITLES = {
+    **dict.fromkeys(("who", "user", "users"), ("users",)),
+    **dict.fromkeys(("os", "system", "kernel"), ("system", "kernel")),
+}
+_MIN_WORD = 3
+"""Shorter words do not match the start of a user or a version: `12` is meant for `web12`."""
 _MAX_PHRASE_WORDS = 6
 """The longest label value, in words, that is matched as a phrase."""
 
 
 class NodeSearch:
-    """Searches the name, address, groups, labels and state reason of each node."""
+    """Searches the name, address, groups, labels, state reason, users, system and kernel of each node."""
 
-    def __init__(self, nodes: Mapping[str, Node], status: Callable[[str], Status]) -> None:
+    def __init__(
+        self,
+        nodes: Mapping[str, Node],
+        status: Callable[[str], Status],
+        usage: Callable[[Status], Usage] = lambda status: Usage(),
+    ) -> None:
         self.nodes = nodes
-        self._status = status
+        self._status, self._usage = status, usage
+        self.columns: Sequence[str] = ()
+        """The columns that show why the last search matched."""
 
     def is_selection(self, text: str) -> bool:
         """Whether the text contains a selection operator other than the `=` after a label name."""
@@ -36,14 +51,37 @@ class NodeSearch:
         """The nodes that match every word, in inventory order."""
         phrases = self._phrases(search_words(words))
         texts, found = self._texts, []
+        # The name of a column shows it for all nodes, unless the inventory uses that word.
+        titles = [
+            word for word in phrases if word in _TITLES and not any(f"\n{word}" in text for text in texts.values())
+        ]
+        columns = {column for word in titles for column in _TITLES[word]}
+        phrases = [phrase for phrase in phrases if phrase not in titles]
         for batch in batches(list(self.nodes)):
             for name in batch:
                 text = texts[name]
                 missing = [phrase for phrase in phrases if phrase not in text]
-                if not missing or ((why := state_text(self._status(name))) and has_words(why, missing)):
+                matches = [self._match(self._status(name), word) for word in missing]
+                if all(matches):
                     found.append(name)
+                    columns.update(matches)
             yield
+        self.columns = tuple(sorted(columns - {"why"}))
         return found
+
+    def _match(self, status: Status, word: str) -> str:
+        """Return the column in which a word matches, or ''."""
+        if word in ("free", "busy"):  # a reason such as `2 GB free` means the opposite
+            return "users" * (self._usage(status).word == word)
+        if word in fold_case(state_text(status)):
+            return "why"
+        if len(word) < _MIN_WORD:
+            return "users" * (word in self._usage(status).users)
+        if any(fold_case(user).startswith(word) for user in self._usage(status).users):
+            return "users"
+        if status.facts and f" {word}" in fold_case(f" {format_system(status)} {status.facts.os}"):
+            return "system"
+        return "kernel" * fold_case(format_kernel(status)).startswith(word)
 
     def first(self, text: str, names: Sequence[str]) -> str | None:
         """The best of the matches: the node with exactly this name or address, otherwise the first."""
@@ -99,8 +137,9 @@ class NodeSearch:
 def state_text(status: Status) -> str:
     """The searchable text of a node's state and reasons."""
     reasons = status.verdict.reasons
+    reboot = "needs a reboot" if status.reach.up and status.sample and status.sample.metrics.get("reboot") else ""
     if not reasons and status.verdict.state is State.OK and status.reach.up and not status.verdict.maintenance:
-        return ""  # fast path for most nodes
+        return reboot  # fast path for most nodes
     state = display_state(status)
     why = () if state.kind is StateKind.UP else (state.label, STATE_LABELS[state.kind], status.reach.error)
-    return "\n".join([*why, *(reason.text for reason in reasons)])
+    return "\n".join([*why, reboot, *(reason.text for reason in reasons)])

@@ -19,6 +19,7 @@ from ..kit.themes import palette, strip
 from .columns import GUTTER, INDENT, OPTIONAL, TableLayout, arrange_columns
 from .order import GroupHeader, Line, find_parents
 from .rows import group_cells, group_row, header_row, node_cells, node_row
+from .usage import Usage
 
 if TYPE_CHECKING:
     from ...monitor.posture.model import Posture
@@ -137,6 +138,7 @@ class FleetTable(FleetLines):
         posture: Callable[[str], Posture | None] = lambda name: None,
         marked: Callable[[str], bool] = lambda name: False,
         history: Callable[[str, str], Sequence[float]] = lambda name, metric: (),
+        usage: Callable[[Status], Usage] = lambda status: Usage(),
         *,
         id: str | None = None,
     ) -> None:
@@ -146,14 +148,15 @@ class FleetTable(FleetLines):
         self._clock = clock
         self._posture = posture
         self._sort = ""
-        self._history = history
+        self._asked: Sequence[str] = ()
+        self._history, self._usage = history, usage
         self.hidden_columns = OPTIONAL
         self.column_layout = arrange_columns(80, 10)
 
-    def set_sort(self, column: str) -> None:
-        """Keep the sort column visible."""
-        if column != self._sort:
-            self._sort = column
+    def set_sort(self, column: str, asked: Sequence[str] = ()) -> None:
+        """Keep the sort column visible, and those that the filter has asked for."""
+        if (column, asked) != (self._sort, self._asked):
+            self._sort, self._asked = column, asked
             self.lay_out()
 
     def choose(self, columns: Sequence[str]) -> None:
@@ -190,6 +193,7 @@ class FleetTable(FleetLines):
             self._posture(line),
             partial(self._history, line),
             self._depths[index],
+            self._usage,
         )
 
     def on_resize(self, event: events.Resize) -> None:
@@ -198,7 +202,9 @@ class FleetTable(FleetLines):
 
     def lay_out(self) -> None:
         width = self.scrollable_content_region.width or self.column_layout.width  # no width while another pane is shown
-        self.column_layout = arrange_columns(width, self.name_width, self.hidden_columns, self._only, self._sort)
+        self.column_layout = arrange_columns(
+            width, self.name_width, self.hidden_columns, self._only, self._sort, self._asked
+        )
         self._line_cache.clear()
         self._strips.clear()
         self.refresh()

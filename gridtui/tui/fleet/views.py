@@ -30,7 +30,7 @@ class SavedView:
     """A column, `problems` or `inventory`."""
     descending: bool = False
     group: str = ""
-    """`group`, `state` or `label:NAME`."""
+    """`group`, `state`, `system` or `label:NAME`."""
     folded: tuple[str, ...] = ()
     """The folded groups: `group/web`, `label:site/site=oslo`."""
     columns: tuple[str, ...] = ()

@@ -129,6 +129,7 @@ class Playhead(Widget):
 class ReplayControls:
     def __init__(self, context: DashboardContext, home: FleetScreen) -> None:
         self._app, self._feed, self._home = context.app, context.feed, home
+        self._view = context.time_view
         self.replay: Replay | None = None
         self._playing = self._opening = False
         self._speed = 10.0
@@ -145,6 +146,8 @@ class ReplayControls:
             self._app.run_worker(self._go_live(), group="replay")
         elif self.replay is not None:
             self._app.notify("cannot go live: only a recording is open", timeout=3)
+        elif (cursor := self._view.cursor) and isinstance(page := self._app.screen, Page) and page.plots:
+            self._start_replay(lambda replay: cursor, playing=False)
         else:
             event = screen.selected_time if isinstance(screen := self._app.screen, Page) else None
             self._start_replay(
@@ -162,7 +165,7 @@ class ReplayControls:
         else:
             self._start_replay(at)
 
-    def _start_replay(self, at: Callable[[Replay], float]) -> None:
+    def _start_replay(self, at: Callable[[Replay], float], playing: bool = True) -> None:
         from ..replay import Replay
 
         try:
@@ -175,10 +178,11 @@ class ReplayControls:
         elif not self._opening:
             self._opening = True
             self._app.run_worker(
-                self._open(Replay(path, self._feed.source.settings, self._feed.source.nodes), at), group="replay"
+                self._open(Replay(path, self._feed.source.settings, self._feed.source.nodes), at, playing),
+                group="replay",
             )
 
-    async def _open(self, replay: Replay, at: Callable[[Replay], float]) -> None:
+    async def _open(self, replay: Replay, at: Callable[[Replay], float], playing: bool) -> None:
         try:
             await replay.start()
             await replay.seek(at(replay))
@@ -188,13 +192,14 @@ class ReplayControls:
             return
         finally:
             self._opening = False
-        self.begin_replay(replay)
+        self.begin_replay(replay, playing)
         self._refresh_all()
 
-    def begin_replay(self, replay: Replay) -> None:
+    def begin_replay(self, replay: Replay, playing: bool = True) -> None:
         """Make a replay the data source of all screens."""
         self.replay = replay
-        self._playing = True
+        self._playing = playing
+        self._view.resume()
         replay.set_nodes(self._feed.fleet.nodes)  # they may have changed while it was opened
         self._feed.replay = replay
         self._home.reload_nodes()

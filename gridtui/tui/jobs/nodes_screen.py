@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import ClassVar
@@ -19,6 +19,7 @@ from ...jobs.model import EngineNode, JobId
 from ...jobs.placement.offers import NOT_CONTACTED
 from ...jobs.summaries import format_free, format_options, summarise_offer
 from ..actions import BY_NAME, bindings
+from ..fleet.usage import is_loaded
 from ..kit import text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.forms import MenuEntry, MenuScreen
@@ -93,15 +94,15 @@ COLUMNS: Sequence[TableColumn[EngineNodeRow]] = (
 
 
 def build_rows(
-    listings: Mapping[str, EngineListing], jobs: JobsByNode, restricted: Mapping[str, str]
+    listings: Mapping[str, EngineListing], jobs: JobsByNode, restricted: Mapping[str, str], busy: Container[str] = ()
 ) -> list[EngineNodeRow]:
     """Sort by engine and name, so that no row moves when its state changes. `restricted` has this queue's reasons by node."""
     rows = []
     for listing in listings.values():
         for node in listing.nodes:
-            is_unused = node.closed == NOT_CONTACTED  # watching installs no runner
-            closed = ("" if is_unused else node.closed) or restricted.get(node.name, "")
-            opened = "unused" if is_unused else "ready"
+            is_new = node.closed == NOT_CONTACTED  # watching installs no runner
+            closed = ("" if is_new else node.closed) or restricted.get(node.name, "")
+            opened = "busy" if node.name in busy else "standby" if is_new else "ready"
             state = node.state or ("down" if closed.startswith("down: ") else "closed" if closed else opened)
             on_node = jobs.get((node.engine, node.name), ())
             rows.append(EngineNodeRow(node, state, closed, on_node, bool(listing.error), format_options(node.labels)))
@@ -212,8 +213,9 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
             restricted = {
                 name: restriction.closed(now) for name, restriction in self.context.queue.availability.items()
             }
-            listings = dict(self.listings)
-            rows = await asyncio.to_thread(build_rows, listings, jobs, restricted)
+            listings, feed = dict(self.listings), self.context.feed
+            busy = {name for name in feed.fleet.nodes if is_loaded(feed.status(name))}
+            rows = await asyncio.to_thread(build_rows, listings, jobs, restricted, busy)
             self._totals = await asyncio.to_thread(format_totals, rows)
             columns = await asyncio.to_thread(self._choose_columns, rows)
             if len(self.query("#summary, #notes, #detail")) < 3:

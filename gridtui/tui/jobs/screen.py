@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Collection
 from typing import TYPE_CHECKING, ClassVar
@@ -13,16 +14,18 @@ from textual.widgets import Input
 
 from ...jobs.model import Job, JobId, JobState
 from ...jobs.summaries import overall_state
+from ...monitor.timeline import Track, Window
 from ..actions import bindings
 from ..context import DashboardContext
 from ..fleet.controls import LARGE_FILTER_DELAY
 from ..kit import text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.breadcrumbs import ForwardStep
+from ..kit.chart import MARGIN, Chart, Curve, TimeAxis
 from ..kit.completion import Word
 from ..kit.inputs import CompletingInput
 from ..kit.lines import ColumnTitles, Lines
-from ..kit.plot import LABEL_WIDTH, Curve, Plot
+from ..kit.plot import Plot
 from ..kit.text import StyledText
 from . import text as job_text
 from .controls import JobPage
@@ -88,7 +91,7 @@ class JobsScreen(JobPage):
     def compose(self) -> ComposeResult:
         yield TextLine("raised", cut=True, id="summary")
         if self.number is None:
-            yield Plot("CPUs", _format_cpus, id="use")
+            yield Plot(Chart("CPUs", _format_cpus, latest=math.inf), id="use")
         yield TextLine(cut=True, id="tabs")
         yield ColumnTitles(self._list.titles)
         yield self._lines
@@ -158,10 +161,11 @@ class JobsScreen(JobPage):
             ([*before, *job_text.format_tabs(self._list.views, self._tab, sizes)], ())
         )
         if self.number is None:
-            used, free, step = queue.usage.chart(now, 2 * max(1, self.size.width - LABEL_WIDTH - 2))
+            used, free, step = queue.usage.chart(now, 2 * max(1, self.size.width - MARGIN))
             plot = self.query_one("#use", Plot)
             plot.set_class(not any(queue.counts.values()), "-unused")
-            plot.show([Curve("free", free, "second"), Curve("used by jobs", used)], step)
+            curves = [Curve("free", Track(free, free), "second"), Curve("used by jobs", Track(used, used))]
+            plot.show(curves, TimeAxis(Window.ending(now, step * len(used), len(used) // 2, 2)))
         if (placeholder := ((self._empty_message(), "dim"),)) != self._lines.placeholder:
             self._lines.placeholder = placeholder
             self._lines.refresh()

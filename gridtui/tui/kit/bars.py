@@ -18,20 +18,23 @@ from .themes import palette, strip
 PINNED_ACTIONS = ("menu", "back", "background", "help")
 """Shown last and dropped last: with "back" and "help", a user can find every other key."""
 _PINNED = {name: rank for rank, name in enumerate(PINNED_ACTIONS, 1)}
+_PINNED_AT_HOME = {name: rank for rank, name in enumerate(("history", "command_line", "menu", "quit", "help"), 1)}
 
 _KEY_ORDER: dict[Scope, tuple[str, ...]] = {
     "fleet": (
         "open",
         "filter",
-        "mark",
         "exec",
+        "mark",
         "shell",
+        "zoom_out",
         "nodes",
         "logs",
         "services",
         "files",
         "jobs",
         "alerts",
+        "gpus",
         "next_layout",
         "group",
         "column_right",
@@ -133,19 +136,24 @@ def sort_actions(scope: Scope, among: Sequence[Action] | None = None) -> list[Ac
     first = {name: number for number, name in enumerate(_KEY_ORDER.get(scope, ()))}
     return sorted(
         actions_for(scope) if among is None else among,
-        key=lambda action: (_PINNED.get(action.name, 0), first.get(action.name, len(first))),
+        key=lambda action: (_get_pinned(scope).get(action.name, 0), first.get(action.name, len(first))),
     )
 
 
-def fit_actions(needs: Sequence[tuple[Action, int]], space: int) -> list[Action]:
+def _get_pinned(scope: str) -> Mapping[str, int]:
+    return _PINNED_AT_HOME if scope == "fleet" else _PINNED
+
+
+def fit_actions(needs: Sequence[tuple[Action, int]], space: int, scope: str = "") -> list[Action]:
     """The actions that fit, given the width of each. Pinned actions get space first."""
     chosen: dict[str, Action] = {}
-    for action, need in sorted(needs, key=lambda item: -_PINNED.get(item[0].name, 0)):
-        if action.name in PINNED_ACTIONS and need <= space:
+    pinned = _get_pinned(scope)
+    for action, need in sorted(needs, key=lambda item: -pinned.get(item[0].name, 0)):
+        if action.name in pinned and need <= space:
             chosen[action.name] = action
             space -= need
     for action, need in needs:
-        if action.name not in PINNED_ACTIONS and need <= space:
+        if action.name not in pinned and need <= space:
             chosen[action.name] = action
             space -= need
     return [action for action, _ in needs if action.name in chosen]
@@ -251,7 +259,8 @@ class KeyBar(Widget):
         actions = self._shown = self._list_offered()
         keys = {action.name: format_key(self._keys.get(action.name, action.key).split(",")[0]) for action in actions}
         needs = [(action, width(keys[action.name]) + 1 + width(action.text) + GAP) for action in actions]
-        for action in fit_actions(needs, space + GAP - 1):  # the last one needs only one trailing space
+        scope = getattr(self.screen, "scope", "")
+        for action in fit_actions(needs, space + GAP - 1, scope):  # the last one needs only one trailing space
             key = keys[action.name]
             space -= width(key) + 1 + width(action.text) + GAP
             target = f"app.{action.name}" if "app" in action.scopes else f"screen.{action.name}"

@@ -6,9 +6,6 @@ import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-TICK_INTERVALS = (1, 2, 5, 10, 15, 20, 30, 60, 120, 300, 600, 900, 1200, 1800, 3600, 7200, 14400, 21600, 43200, 86400)
-"""Round tick intervals, in seconds."""
-
 _ROUND = (1.0, 2.0, 2.5, 5.0)
 # The bit of each dot in a braille cell (Unicode block 2800), by row from the top and column.
 _BITS = ((0x01, 0x08), (0x02, 0x10), (0x04, 0x20), (0x40, 0x80))
@@ -17,46 +14,6 @@ DotGrid = list[list[int]]
 _CHARS = " " + "".join(chr(0x2800 | bits) for bits in range(1, 256))
 STEPS = 7
 """The number of steps of a scale. Each has its own glyph and shade."""
-
-
-def round_interval(seconds: float) -> float:
-    """Round up to a tick interval."""
-    return next(
-        (float(interval) for interval in TICK_INTERVALS if interval >= seconds * (1 - 1e-9)),
-        TICK_INTERVALS[-1] * math.ceil(seconds / TICK_INTERVALS[-1]),
-    )
-
-
-def time_axis(width: int, step: float, minimum: int = 11, corner: str = "┐") -> str:
-    """A time axis of `cells` cells of `step` seconds each, ending at `now`. `corner` is the tick character."""
-    line = [" "] * width
-    if width < 4 or step <= 0:
-        return "".join(line)
-    line[-4:] = "now" + corner
-    gap = round_interval(step * minimum)
-    free = width - 4
-    for number in range(1, width):
-        at = width - 1 - round(number * gap / step)
-        label = f"−{format_tick(number * gap)}{corner}"
-        start = at - len(label) + 1
-        if start < 0:
-            break
-        if at < free:
-            line[start : at + 1] = label
-            free = start
-    return "".join(line)
-
-
-def format_tick(seconds: float) -> str:
-    """A round age: `30s`, `5m`, `4:30`, `2h`, `1:30h`, `3d`."""
-    whole = round(seconds)
-    if whole < 60:
-        return f"{seconds:.0f}s"
-    if whole < 3600:
-        return f"{whole // 60}:{whole % 60:02}" if whole % 60 else f"{whole // 60}m"
-    if whole < 86400 or whole % 86400:
-        return f"{whole // 3600}:{whole % 3600 // 60:02}h" if whole % 3600 else f"{whole // 3600}h"
-    return f"{whole // 86400}d"
 
 
 def tick_values(low: float, high: float, limit: int, binary: bool = False) -> list[float]:
@@ -112,6 +69,21 @@ def draw_curve(values: Sequence[float], width: int, rows: int, low: float, high:
         for dot in range(first, last + 1):
             grid[dot >> 2][cell] |= _BITS[dot & 3][column]
         before = y
+    return grid
+
+
+def draw_peaks(
+    means: Sequence[float], peaks: Sequence[float], width: int, rows: int, high: float, fill: bool
+) -> DotGrid:
+    """Draw every second dot from each peak down to its mean. Without `fill`, stop at the height of the neighbouring peaks."""
+    grid: DotGrid = [[0] * width for _ in range(rows)]
+    top = rows * 4 - 1
+    for x, (mean, peak) in enumerate(zip(means[: 2 * width], peaks, strict=False)):
+        if peak > mean:
+            foot = mean if fill else max(mean, *peaks[max(0, x - 1) : x], *peaks[x + 1 : x + 2], mean)
+            first, last = (top - round(min(max(value, 0.0), high) / high * top) for value in (peak, foot))
+            for dot in range(first, max(first + 1, last), 2):
+                grid[dot >> 2][x >> 1] |= _BITS[dot & 3][x & 1]
     return grid
 
 

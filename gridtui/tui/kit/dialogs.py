@@ -152,13 +152,14 @@ class SecretPrompter:
 
     async def ask_secret(self, question: str) -> str | None:
         """Return the secret, or None if the user entered none."""
-        return await self._ask(partial(SecretScreen, question))
+        return await self.ask(partial(SecretScreen, question))
 
     async def confirm(self, title: str, lines: Sequence[Span]) -> bool:
         """Ask a yes/no question."""
-        return bool(await self._ask(partial(ConfirmScreen, title, lines, self._app.key("yes"), self._app.key("no"))))
+        return bool(await self.ask(partial(ConfirmScreen, title, lines, self._app.key("yes"), self._app.key("no"))))
 
-    async def _ask(self, create: Callable[[], Dialog[AnswerT | None]]) -> AnswerT | None:
+    async def ask(self, create: Callable[[], Dialog[AnswerT | None]]) -> AnswerT | None:
+        """Return the result of any dialog."""
         async with self._lock:
             await self._app.wait_for_typing_pause()  # otherwise the rest of that line would become the answer
             answer: asyncio.Future[AnswerT | None] = asyncio.get_running_loop().create_future()

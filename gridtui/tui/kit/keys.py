@@ -11,7 +11,18 @@ from typing import get_args
 from textual.keys import Keys
 
 from ...errors import SettingsError
-from ..actions import ADDED_ACTIONS, ADDED_SCOPES, ADDED_TO_SCOPE, BY_NAME, REGISTRY, RENAMED, Action, Scope
+from ..actions import (
+    ADDED_ACTIONS,
+    ADDED_AFTER_CUSTOM,
+    ADDED_SCOPES,
+    ADDED_TO_SCOPE,
+    BY_NAME,
+    REGISTRY,
+    RENAMED,
+    TIME_NAMES,
+    Action,
+    Scope,
+)
 from .completion import suggest
 
 _NO_KEY = "none"
@@ -57,6 +68,7 @@ _SCREENS = frozenset(get_args(Scope)) - {
     "confirm",
     "form",
     "menu",
+    "checklist",
 }
 """The screens on which the global keys and the keys of lists are active."""
 
@@ -64,7 +76,7 @@ _SCREENS = frozenset(get_args(Scope)) - {
 def build_keymap(keys: Mapping[str, str], custom: Collection[object] = ()) -> dict[str, str]:
     """Convert `dashboard.keys` for `App.set_keymap`. Raises SettingsError for unknown actions, invalid keys and conflicts.
 
-    `custom` has the keys of custom commands. The action `nodes` is younger than they are, so its default key yields to them.
+    `custom` has the keys of custom commands.
     """
     checked: dict[str, str] = {}
     for name, key in keys.items():
@@ -75,24 +87,33 @@ def build_keymap(keys: Mapping[str, str], custom: Collection[object] = ()) -> di
             )
         parts = [part.strip() for part in (key.split(",") if key != "," else ["comma"])]
         checked[RENAMED.get(name, name)] = ",".join(_parse_key(part, where) for part in parts)
-    keymap = dict(checked)
+    keymap, custom_keys = dict(checked), {_name_key(key) for key in custom if isinstance(key, str)}
     taken: dict[tuple[Scope, str], str] = {}
     for action in sorted(REGISTRY, key=lambda action: action.name not in checked):
         name, screens = action.name, sorted(_active_screens(action))
         wanted = checked.get(name, action.key).split(",")
         if name in ADDED_ACTIONS and name not in checked:
             free = [key for key in wanted if not any(taken.get((scope, key)) in checked for scope in screens)]
-            free = [key for key in free if name != "nodes" or key not in custom]
+            free = [key for key in free if name not in ADDED_AFTER_CUSTOM or key not in custom_keys]
             if free != wanted:
                 keymap[name], wanted = ",".join(free) or _NO_KEY, free
         for key, scope in product(wanted, screens):
             first = taken.setdefault((scope, key), name)
-            if first != name and not (first in checked and _did_not_meet(first, name, scope)):
+            if (
+                first != name
+                and not _take_turns(first, name)
+                and not (first in checked and _did_not_meet(first, name, scope))
+            ):
                 raise SettingsError(
                     f"dashboard.keys.{first}: the key {format_key(key)} is already bound to `{name}`",
                     hint=f"bind `{name}` to another key",
                 )
     return keymap
+
+
+def _take_turns(*names: str) -> bool:
+    """Whether one action works only in a replay, and the other only outside."""
+    return not TIME_NAMES.isdisjoint(names) and any("replay" in BY_NAME[name].scopes for name in names)
 
 
 def _did_not_meet(first: str, second: str, scope: Scope) -> bool:
@@ -127,13 +148,14 @@ def format_key(key: str) -> str:
     return "+".join([*(modifier.capitalize() for modifier in modifiers), last])
 
 
+def _name_key(key: str) -> str:
+    return next((_TEXTUAL.get(name, name) for name, char in _CHARACTERS.items() if char == key), key)
+
+
 def _parse_key(key: str, where: str) -> str:
     """Textual's name of a key: `slash` for `/`. Raises SettingsError."""
     if len(key) == 1 and key.isprintable() and not key.isspace():
-        for name, char in _CHARACTERS.items():
-            if char == key:
-                return _TEXTUAL.get(name, name)
-        return key
+        return _name_key(key)
     *modifiers, last = key.split("+")
     for modifier in modifiers:
         if modifier not in _MODIFIERS:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Callable, Sequence
 from fractions import Fraction
 from typing import ClassVar
@@ -18,6 +19,10 @@ MIN_COLUMN_WIDTH = 38
 MAX_COLUMNS = 4
 GAP = 1
 """Cells between columns, and lines between panels."""
+MAX_STEADY_CHANGES = 3
+"""Panels keep their columns unless more than this many change their height at once, as the plots do after a resize."""
+MIN_AIRY_HEIGHT = 30
+"""In a lower terminal, panels have no lines between them."""
 
 
 class Panel(Widget):
@@ -67,7 +72,7 @@ def count_columns(width: int) -> int:
 
 
 def place_panels(
-    heights: list[int], spans: list[bool], count: int, before: list[int] | None = None
+    heights: list[int], spans: list[bool], count: int, before: list[int] | None = None, gap: int = GAP
 ) -> list[tuple[int, int]]:
     """The (column, line) of each panel, given its height and whether it spans all columns.
 
@@ -80,12 +85,12 @@ def place_panels(
             line = max(ends)
             found.append((0, line))
             if height:
-                ends = [line + height + GAP] * count
+                ends = [line + height + gap] * count
             continue
         column = before[index] if before else ends.index(min(ends))
         found.append((column, ends[column]))
         if height:
-            ends[column] += height + GAP
+            ends[column] += height + gap
     return found
 
 
@@ -95,6 +100,7 @@ class _Masonry(Layout):
     def __init__(self) -> None:
         self._key: tuple[object, ...] = ()
         self._columns: list[int] = []
+        self._heights: list[int] = []
 
     def arrange(self, parent: Widget, children: list[Widget], size: Size, greedy: bool = True) -> ArrangeResult:
         parent.pre_layout(self)
@@ -107,9 +113,11 @@ class _Masonry(Layout):
             width = size.width if span else cells
             box = child._get_box_model(Size(width, size.height), viewport, Fraction(width), Fraction(size.height))
             heights.append(int(box.height))
-        key = (count, *(child.id for child, height in zip(children, heights, strict=True) if height))
-        found = place_panels(heights, spans, count, self._columns if key == self._key else None)
-        self._key, self._columns = key, [column for column, _ in found]
+        key = (count, *(child for child, height in zip(children, heights, strict=True) if height))
+        gap = GAP if viewport.height >= MIN_AIRY_HEIGHT else 0
+        is_steady = key == self._key and sum(map(operator.ne, heights, self._heights)) <= MAX_STEADY_CHANGES
+        found = place_panels(heights, spans, count, self._columns if is_steady else None, gap)
+        self._key, self._columns, self._heights = key, [column for column, _ in found], heights
         return [
             WidgetPlacement(
                 Region(column * (cells + GAP), line, size.width if span else cells, height),

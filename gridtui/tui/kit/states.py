@@ -93,6 +93,7 @@ _WARNING = DisplayState(StateKind.WARNING, "warning")
 _FLAPPING = DisplayState(StateKind.WARNING, "flapping")
 _CRITICAL = DisplayState(StateKind.CRITICAL, "critical")
 _UNKNOWN = DisplayState(StateKind.UNKNOWN, "unknown")
+_NEEDS_LOGIN = DisplayState(StateKind.UNKNOWN, "needs login", no_data=True)
 _PENDING = DisplayState(StateKind.PENDING, "pending", no_data=True)
 _MAINTENANCE = DisplayState(StateKind.MAINTENANCE, "maintenance")
 _RETURNING = DisplayState(StateKind.WARNING, "returning")
@@ -101,6 +102,8 @@ _RETURNING = DisplayState(StateKind.WARNING, "returning")
 def display_state(status: Status) -> DisplayState:
     """A verdict takes several samples to confirm. Until then, an unreachable node is shown as `failing`."""
     reach, verdict = status.reach, status.verdict
+    if reach.needs_login:
+        return _NEEDS_LOGIN
     if reach.pending and verdict.layer is None:
         if not verdict.reasons:
             return _PENDING

@@ -121,7 +121,10 @@ class LogsScreen(DetailPage):
         self.show_message("")
 
     async def _read(self) -> None:
-        fleet, query = self.context.fleet, replace(self.log_query, follow=True, merge_backlog=False)
+        fleet, query = (
+            self.context.fleet,
+            replace(self.log_query, follow=self.log_query.until is None, merge_backlog=False),
+        )
         if query.lines is None and query.since is None:
             query = replace(query, lines=min(BACKLOG_LINES, MAX_ROWS // len(self.names)))
         try:
@@ -163,7 +166,7 @@ class LogsScreen(DetailPage):
         elif connecting:
             empty = "connecting…"
         else:
-            empty = f"{'no lines yet' if ready else 'cannot read this log'}; {self.context.key('log_source')} changes the source"
+            empty = f"{'no lines' + ' yet' * (self.log_query.until is None) if ready else 'cannot read this log'}; {self.context.key('log_source')} changes the source"
         self.lines.placeholder = ((plain(empty), "dim"),)
         self.lines.set_rows(self.buffer.shown)
         self.query_one("#summary", TextLine).show((self._summary(len(ready), connecting), self.status_chunks()))
@@ -200,7 +203,7 @@ class LogsScreen(DetailPage):
 
     def _summary(self, ready: int, connecting: int) -> list[StyledText]:
         query, waiting, total = self.log_query, len(self.buffer.waiting), len(self.names)
-        state = ("▸ following", "ok") if ready else ("", "text")
+        state = ("▸ following", "ok") if ready and query.until is None else ("", "text")
         if self.lines.paused:
             state = (f"‖ paused, {waiting:,}{'+' * self.buffer.is_full} new" if waiting else "‖ paused", "warning")
         spans = [
@@ -208,6 +211,7 @@ class LogsScreen(DetailPage):
             state,
             (query.priority and f"{query.priority} or worse", "accent"),
             ("" if query.since is None else f"since {format_time(query.since)[5:16]}", "accent"),
+            ("" if query.until is None else f"until {format_time(query.until)[5:19]}", "accent"),
             ("" if total == 1 else f"{ready} of {total} nodes" if ready < total else f"{total} nodes", "text"),
             (f"{connecting} connecting" if connecting else "", "dim"),
             (self._node_set, "dim"),

@@ -37,6 +37,7 @@ def build_fields(query: LogQuery, nodes: str) -> list[FormField]:
         FormField("containers", _join(query.containers), "web db-*"),
         FormField("priority", query.priority or "all", choices=("all", *PRIORITIES[-2::-1])),
         FormField("since", "" if query.since is None else format_time(query.since)[:19], "2h, 14:30"),
+        FormField("until", "" if query.until is None else format_time(query.until)[:19], "empty: follow"),
         FormField("lines", "" if query.lines is None else str(query.lines), "earlier lines per node"),
         FormField("nodes", nodes, "@web"),
     ]
@@ -54,6 +55,7 @@ def parse_fields(values: FormValues, now: float) -> LogQuery:
         values["priority"].removeprefix("all"),
         amounts.parse_time(values["since"], now) if values["since"] else None,
         int(lines) if lines else None,
+        until=amounts.parse_time(values["until"], now) if values["until"] else None,
     )
 
 

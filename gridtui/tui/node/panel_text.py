@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 MAX_LINES = 12
 """Lines per panel in the overview. An expanded panel shows all."""
+MAX_LIST_AGE = 30.0
+"""Seconds after which a process list is dimmed and dated."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,6 +113,15 @@ class PanelData:
     shift: int = 0
     """Cells by which command lines are scrolled."""
     uses: QueryResult | None = None
+    is_stale: bool = False
+    """The node sends no samples, so the last one is not the present."""
+
+    @property
+    def has_old_processes(self) -> bool:
+        result = self.processes
+        return bool(
+            result and result.value and (self.is_stale or result.is_outdated or self.now - result.time > MAX_LIST_AGE)
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,9 +156,13 @@ class PanelSpec:
         return lines + [()] * (self.height - len(lines))
 
 
-def sample_key(data: PanelData) -> Sample | None:
+def sample_key(data: PanelData) -> tuple[Sample | None, bool]:
     """The cache key of panels that depend only on the sample."""
-    return data.status.sample
+    return data.status.sample, data.is_stale
+
+
+def dim(parts: StyledText) -> StyledText:
+    return tuple((content, "track" if role == "track" else "faint") for content, role in parts)
 
 
 def status_rows(formatter: Callable[[Status, int], list[StyledText]]) -> Callable[[PanelData, int], list[PanelRow]]:

@@ -6,11 +6,12 @@ An unsupported probe has no panel and is listed with its reason under "Not on th
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 
 from ..jobs.text import format_node_jobs
 from ..kit import text
 from . import processes, resource_panels, system_panels
-from .panel_text import PanelData, PanelRow, PanelSpec, sample_key, status_rows
+from .panel_text import PanelData, PanelRow, PanelSpec, dim, sample_key, status_rows
 from .resource_panels import (
     format_connection,
     format_disks,
@@ -27,13 +28,19 @@ def _if_measured(
     name: str, rows: Callable[[PanelData, int], list[PanelRow]]
 ) -> Callable[[PanelData, int], list[PanelRow]]:
     """The rows of a panel that is hidden unless the probe `name` has a value."""
-    return lambda data, width: rows(data, width) if is_measured(data.status, name) else []
+    return lambda data, width: _dim_if_stale(data, rows(data, width)) if is_measured(data.status, name) else []
+
+
+def _dim_if_stale(data: PanelData, rows: list[PanelRow]) -> list[PanelRow]:
+    return [replace(row, parts=dim(row.parts)) for row in rows] if data.is_stale else rows
 
 
 def _cores_rows(data: PanelData, width: int) -> list[PanelRow]:
     # Only this panel shows "not measured yet".
     return (
-        resource_panels.cpu_rows(data, width) if data.status.sample is None or is_measured(data.status, "cpu") else []
+        _dim_if_stale(data, resource_panels.cpu_rows(data, width))
+        if data.status.sample is None or is_measured(data.status, "cpu")
+        else []
     )
 
 
@@ -80,11 +87,11 @@ PANELS: tuple[PanelSpec, ...] = (
         "processes",
         "Processes",
         processes.process_rows,
-        lambda view: (view.processes, view.order, view.tree, view.shift),
-        max_lines=8,
+        lambda view: (view.processes, view.order, view.tree, view.shift, view.has_old_processes),
+        max_lines=6,
         show_count=True,
         header=processes.process_titles,
-        height=10,
+        height=8,
     ),
     PanelSpec(
         "containers",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -20,7 +21,7 @@ from ..kit.dialogs import Dialog, confirm, wrap_styled
 from ..kit.lines import Lines
 from ..kit.panel import Panel
 from ..kit.text import Span, StyledText
-from .panel_text import LazyRows, PanelData, PanelRow
+from .panel_text import LazyRows, PanelData, PanelRow, dim
 
 if TYPE_CHECKING:
     from ...monitor.probes import Process
@@ -51,8 +52,8 @@ CELLS: Mapping[str, Callable[[Process], Span]] = {
     "COMMAND": lambda process: (process.command, "text") if process.command else (process.name, "dim"),
 }
 _COLUMNS = (
-    *(("PID", 7, 0), ("USER", 10, 60), ("S", 1, 60), ("CPU", 5, 0), ("MEM", 6, 0)),
-    *(("TIME", 7, 52), ("THR", 4, 100), ("NI", 3, 100)),
+    *(("PID", 7, 46), ("USER", 9, 0), ("S", 1, 60), ("CPU", 5, 0), ("MEM", 6, 0)),
+    *(("TIME", 7, 62), ("THR", 4, 100), ("NI", 3, 100)),
 )
 """The columns before the command: title, width, and the panel width from which they are shown."""
 MAX_INDENT = 48
@@ -118,6 +119,12 @@ def process_titles(data: PanelData, width: int) -> StyledText:
         arrow = sort_arrow(title, data.order)
         return arrow + title, "header-sort" if arrow else "header"
 
+    if data.has_old_processes:
+        form = "%H:%M:%S" if data.now - data.processes.time < 43200 else "%b %-d %H:%M"
+        return (
+            *_fit_columns(heading, width),
+            (time.strftime(f"as of {form}", time.localtime(data.processes.time)), "warning"),
+        )
     return (*_fit_columns(heading, width), heading("COMMAND"))
 
 
@@ -128,9 +135,12 @@ def process_rows(data: PanelData, width: int) -> Sequence[PanelRow]:
     if result.message:
         return [PanelRow(((result.message, result.role),))]
     processes = sort_processes(result.value or (), *data.order)
+    shade = dim if data.has_old_processes else tuple
     return LazyRows(
         build_tree(processes) if data.tree and data.expanded else [(process, "") for process in processes],
-        lambda row: _line(row[0] if data.expanded else replace(row[0], command=row[0].name), row[1], width, data.shift),
+        lambda row: shade(
+            _line(row[0] if data.expanded else replace(row[0], command=row[0].name), row[1], width, data.shift)
+        ),
         lambda row: search_text(row[0]),
         lambda row: process_key(row[0]),
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from ...errors import GridtuiError
@@ -24,6 +24,10 @@ class QueryResult:
     value: Any = None
     message: str = ""
     role: str = "warning"
+    time: float = 0.0
+    """When the value was read."""
+    is_outdated: bool = False
+    """A later query has failed."""
 
 
 LOADING = QueryResult(message="loading …", role="faint")
@@ -32,8 +36,9 @@ LOADING = QueryResult(message="loading …", role="faint")
 class NodeQuery:
     """A repeatable query. Its last result stays available until the next one arrives."""
 
-    def __init__(self, on_change: Callable[[], None]) -> None:
-        self._on_change = on_change
+    def __init__(self, on_change: Callable[[], None], clock: Callable[[], float] | None = None) -> None:
+        """With a `clock`, results are dated, and a failure keeps the last value."""
+        self._on_change, self._clock = on_change, clock
         self.result: QueryResult | None = None
         self.rested_at = 0.0
         """The earliest monotonic time for an automatic repeat."""
@@ -70,6 +75,10 @@ class NodeQuery:
             if generation == self._generation:
                 self._in_progress = False
         if generation == self._generation:
+            if self._clock and result.value:
+                result = replace(result, time=self._clock())
+            elif self._clock and self.result.value:
+                result = replace(self.result, is_outdated=True)
             now = time.monotonic()
             self.result, self.rested_at = result, now + REST_FACTOR * (now - started)
             self._on_change()

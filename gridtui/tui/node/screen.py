@@ -20,15 +20,19 @@ from ...model import PingMethod, Status
 from ...monitor.probes.top import MAX_PROCESSES, Process
 from ..actions import bindings
 from ..alerts import event_text
+from ..fleet.rows import is_stale
+from ..history.plots import PagePlots, PlotRequest
 from ..jobs.controls import toggle_drain
 from ..kit import text
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.breadcrumbs import ForwardStep
 from ..kit.lines import Lines
+from ..kit.panel import MIN_AIRY_HEIGHT
+from ..kit.plot import Plot
 from ..kit.states import STATE_ROLES, display_state
 from ..kit.text import StyledText
 from ..page import NodeActions, Page
-from . import panels, processes
+from . import panels, plots, processes
 from .panel_text import PanelData, probe_value
 from .processes import ask_signal
 from .query import LOADING, NodeQuery
@@ -40,6 +44,7 @@ OVERVIEW_PAUSE = 6.0
 """More seconds between refreshes while only the top processes are visible."""
 USES_PAUSE = 15.0
 """Seconds between two queries of who uses the node."""
+KEPT_PROCESS_LISTS = 20
 SHIFT_STEP = 24
 _BY_NAME = {spec.name: spec for spec in (*panels.PANELS, panels.JOURNAL)}
 
@@ -48,12 +53,13 @@ _PROCESS_ACTIONS = ("signal", "process_tree", "column_left", "column_right", "re
 
 class NodeScreen(Page):
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("node")]
-    VERTICAL_BREAKPOINTS = [*Page.VERTICAL_BREAKPOINTS, (50, "-high")]  # noqa: RUF012 - Textual's declaration
+    VERTICAL_BREAKPOINTS = [*Page.VERTICAL_BREAKPOINTS, (MIN_AIRY_HEIGHT, "-airy"), (50, "-high")]  # noqa: RUF012 - Textual's declaration
+    plots: PagePlots
 
     def __init__(self, name: str) -> None:
         super().__init__()
         self.node = name
-        self._processes = NodeQuery(self._query_changed)
+        self._processes = NodeQuery(self._query_changed, lambda: self.context.clock())
         self._containers = NodeQuery(self._query_changed)
         self._uses = NodeQuery(self._query_changed)
         self._journal = NodeQuery(self._query_changed)
@@ -63,6 +69,7 @@ class NodeScreen(Page):
         self._expanded: list[str] = []
         """The stack of expanded panels; the last one is visible."""
         self._events: tuple[Event, ...] = ()
+        self.plots = PagePlots(self, self._request_plots, self._draw_plots)
 
     def controllers(self) -> Sequence[object]:
         return [NodeActions(self.context, lambda: [self.node])]
@@ -108,6 +115,7 @@ class NodeScreen(Page):
         yield TextLine("raised", cut=True, id="summary")
         yield NodeOverview(id="body")
         yield ExpandedPanel(lambda: self.context.storage.history("narrow"), id="expanded")
+        yield self.plots.bar
         yield KeyBar(key_bar_actions("node"), self.context.keys, id="keys")
 
     def on_mount(self) -> None:
@@ -117,6 +125,7 @@ class NodeScreen(Page):
     def on_screen_resume(self) -> None:
         self._refresh_processes()
         self.update_view(True)
+        self.plots.draw()
 
     # ---- display ----
 
@@ -131,17 +140,29 @@ class NodeScreen(Page):
         context.queue.read_node(node)
         self._summarise(status)
         data = self._panel_data(status)
-        if self._expanded:
-            self.query_one(ExpandedPanel).set_data(data)
+        (self.query_one(ExpandedPanel) if self._expanded else self.query_one(NodeOverview)).set_data(data)
+        self.plots.update(changed)
+
+    def _request_plots(self) -> PlotRequest:
+        cells = self.query_one("#expanded-plot" if self._expanded else "#plot-cpu", Plot).cells
+        self.plots.bar.display = self._expanded in ([], ["filesystems"])
+        return PlotRequest((self.node,), plots.SERIES, cells * self.plots.bar.display)
+
+    @on(Lines.Moved)
+    def _draw_plots(self) -> None:
+        timeline = self.plots.timeline.nodes.get(self.node)
+        if timeline is None or not self.plots.bar.display:
             return
-        page = self.query_one(NodeOverview)
-        page.set_data(data)
-        intervals, inventory = context.fleet.settings.intervals, status.node
-        page.update_plots(
-            lambda metric: context.fleet.history(node, metric),
-            inventory.ping_interval or intervals.ping,
-            inventory.interval or intervals.fast,
-        )
+        axis, note = self.plots.build_axis([self.node]), self.plots.note
+        if self._expanded:
+            curves = plots.build_mount_curves(timeline, self.query_one(ExpandedPanel).lines.key)
+            self.query_one("#expanded-plot", Plot).show(curves, axis, note)
+            return
+        status = self.context.feed.status(self.node)
+        for name in plots.CHARTS:
+            plot, curves = self.query_one(f"#plot-{name}", Plot), plots.build_curves(timeline, name)
+            plot.display = plots.is_shown(name, curves, status)
+            plot.show(curves, axis, note)
 
     def _panel_data(self, status: Status) -> PanelData:
         queue = self.context.queue
@@ -152,7 +173,7 @@ class NodeScreen(Page):
             self._events,
             tuple(queue.on_node),
             queue.availability.get(self.node),
-            self._processes.result,
+            None if self.context.feed.replay else self._processes.result,
             self._containers.result,
             self._unit,
             self._journal.result,
@@ -161,9 +182,16 @@ class NodeScreen(Page):
             self._tree,
             self._shift,
             self._uses.result,
+            is_stale(status, self.context.clock(), self.context.fleet.settings.intervals.fast) or not status.reach.up,
         )
 
     def _query_changed(self) -> None:
+        if (result := self._processes.result) and result.value:
+            kept = self.context.processes
+            kept.pop(self.node, None)
+            kept[self.node] = result
+            for name in list(kept)[:-KEPT_PROCESS_LISTS]:
+                del kept[name]
         if self.is_mounted and self.is_current:
             with self.app.batch_update():
                 self.update_view(False)
@@ -176,7 +204,7 @@ class NodeScreen(Page):
             ((f"{style.glyph} ", style.role), (text.plain(self.node), "strong")),
             ((text.plain(status.node.public("address")), "dim"),),
         ]
-        if sample is not None and not status.reach.up:
+        if sample is not None and (not status.reach.up or is_stale(status, now, context.fleet.settings.intervals.fast)):
             first.append(((f"last sample {text.age(now - sample.time)} ago", "warning"),))
         elif sample is not None and (up := sample.metrics.get("uptime")) is not None:
             first.append((("up ", "dim"), (text.age(up), "text")))
@@ -191,6 +219,8 @@ class NodeScreen(Page):
             second.append(((text.plain(status.reach.error), "text"),))
         for reason in verdict.reasons if self._expanded else ():  # otherwise the panel `why` shows them
             second.append(((text.plain(reason.text), STATE_ROLES[reason.state]), (" (pending)" * reason.soft, "dim")))
+        if status.reach.needs_login:
+            second.append(((context.key("retry"), "key"), (" logs in", "text")))
         if not verdict.reasons and status.reach.up:
             second.append((("no problems", "dim"),))
         self.query_one("#summary", TextLine).show((first, self.status_chunks()), (second, ()))
@@ -234,8 +264,8 @@ class NodeScreen(Page):
         if self._expanded:
             data = self._panel_data(self.context.feed.fresh_status(self.node))
             self.query_one(ExpandedPanel).open(_BY_NAME[self._expanded[-1]], data)
-        else:
-            self.update_view(True)
+        self.update_view(True)
+        self.plots.draw()
 
     def _leave(self) -> None:
         """Collapse the top panel and add it to the forward history."""
@@ -311,6 +341,8 @@ class NodeScreen(Page):
                 and status.sample is not None
                 and feed.fleet.ping_method is not PingMethod.NONE
             )
+        if not (is_due or self._processes.active or feed.replay):
+            self._processes.result = self.context.processes.get(self.node)
         if is_due:
             self._query_processes()
             if not self._uses.active or time.monotonic() >= self._uses.rested_at + USES_PAUSE:

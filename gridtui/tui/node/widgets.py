@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Hashable, Sequence
 from typing import Any, ClassVar, cast
 
@@ -22,36 +21,20 @@ from ..kit.completion import search_words
 from ..kit.inputs import CompletingInput
 from ..kit.lines import Lines
 from ..kit.panel import Masonry, Panel
-from ..kit.plot import Curve, Plot
+from ..kit.plot import Plot
 from ..kit.storage import InputHistory
 from ..kit.text import StyledText, fit, width
 from ..kit.themes import palette, strip
 from .panel_text import PanelData, PanelRow, PanelSpec, filter_rows, find_row
 from .panels import PANELS
+from .plots import CHARTS
 
-BOXES: tuple[tuple[tuple[str, ...], tuple[str, ...]], ...] = (
-    ((), ("why",)),
-    ((), ("blind",)),
-    ((), ("jobs",)),
-    (("cpu",), ("cpu",)),
-    ((), ("processes",)),
-    (("mem",), ("memory",)),
-    ((), ("units",)),
-    (("gpu",), ("gpus",)),
-    (("rtt",), ("reach",)),
-    ((), ("filesystems",)),
-    (("net",), ("network",)),
-    (("disk",), ("disks",)),
-    (("load",), ("pressure",)),
-    ((), ("temperatures",)),
-    ((), ("containers",)),
-    ((), ("users",)),
-    ((), ("facts",)),
-    ((), ("inventory",)),
-    ((), ("absent",)),
-    ((), ("events",)),
+BOXES = (
+    *("why", "jobs", "plot:cpu", "processes", "plot:mem", "filesystems", "plot:net", "plot:disk", "units", "blind"),
+    *("plot:gpu gpus", "plot:rtt reach", "plot:filesystems", "plot:load pressure", "cpu", "memory", "network", "disks"),
+    *("temperatures", "containers", "users", "facts", "inventory", "absent", "events"),
 )
-"""The boxes of the overview in order, each with its plots and the panels below them."""
+"""The boxes of the overview, each with a plot or a panel or both. Those up to the disks fit 80×24."""
 FULL_WIDTH_PANELS = frozenset({"why", "blind", "jobs", "events"})
 
 
@@ -114,22 +97,6 @@ class NodePanel(Panel, can_focus=True):
             self.post_message(self.Chosen(self.spec.name))
 
 
-def _rate(value: float | None) -> str:
-    return text.UNKNOWN if value is None or math.isnan(value) else f"{text.amount(value)}/s"
-
-
-def _plot(name: str) -> Plot:
-    id = f"plot-{name}"
-    match name:
-        case "rtt":
-            return Plot("round trip", text.seconds, least=0.001, id=id)
-        case "load":
-            return Plot("load", text.number, id=id)
-        case "net" | "disk":
-            return Plot("network" if name == "net" else name, _rate, least=1024.0, binary=True, id=id)
-    return Plot({"cpu": "CPU", "mem": "memory", "gpu": "GPU"}[name], text.percent, high=100.0, id=id)
-
-
 class NodeOverview(VerticalScroll, inherit_bindings=False):
     """All plots and panels. Scrolls with the list keys, even if no panel has the focus."""
 
@@ -138,13 +105,10 @@ class NodeOverview(VerticalScroll, inherit_bindings=False):
     def compose(self) -> ComposeResult:
         known = {spec.name: spec for spec in PANELS}
         with Masonry(id="panels"):
-            for plots, panels in BOXES:
-                span = " -span" if FULL_WIDTH_PANELS & {*panels} else ""
-                with Vertical(id=f"box-{(*panels, *plots)[0]}", classes=f"box{span}"):
-                    for plot in plots:
-                        yield _plot(plot)
-                    for panel in panels:
-                        yield NodePanel(known[panel])
+            for box in BOXES:
+                with Vertical(classes="box" + " -span" * (box in FULL_WIDTH_PANELS)):
+                    for kind, _, name in (part.rpartition(":") for part in box.split()):
+                        yield Plot(CHARTS[name], id=f"plot-{name}") if kind else NodePanel(known[name])
 
     def set_data(self, data: PanelData) -> None:
         for panel in self.query(NodePanel):
@@ -152,32 +116,6 @@ class NodeOverview(VerticalScroll, inherit_bindings=False):
 
     def watch_has_focus(self, _has_focus: bool) -> None:
         """No style depends on this focus. Textual would restyle every panel, three times while the page opens."""
-
-    def update_plots(
-        self, history: Callable[[str], Sequence[float]], ping_interval: float, sample_interval: float
-    ) -> None:
-        """`history` returns a metric's values. The intervals are in seconds."""
-        self._draw("rtt", ping_interval, (("", "echoes", "flow3"),), history)
-        for name in ("cpu", "mem", "load", "gpu"):
-            self._draw(name, sample_interval, (("", name, "flow3"),), history)
-        self._draw("net", sample_interval, (("rx", "net.rx", "flow3"), ("tx", "net.tx", "second")), history)
-        self._draw(
-            "disk", sample_interval, (("read", "disk.read", "flow3"), ("write", "disk.write", "second")), history
-        )
-
-    def _draw(
-        self,
-        name: str,
-        interval: float,
-        curves: Sequence[tuple[str, str, str]],
-        history: Callable[[str], Sequence[float]],
-    ) -> None:
-        plot = self.query_one(f"#plot-{name}", Plot)
-        found = [Curve(part, history(metric), role) for part, metric, role in curves]
-        # Hide a plot without measurements. A lost ping counts as one.
-        plot.display = any(value == value for curve in found for value in curve.values)
-        if plot.display:
-            plot.show(found, interval)
 
     # ---- scrolling ----
 
@@ -256,6 +194,7 @@ class ExpandedPanel(Vertical):
         yield TextLine("base", id="expanded-head")
         yield ExpandedLines(id="expanded-lines")
         yield TextLine("raised", id="expanded-detail")
+        yield Plot(CHARTS["filesystems"], id="expanded-plot")
         yield CompletingInput(
             lambda text: (),
             self._filter_submitted,
@@ -276,6 +215,7 @@ class ExpandedPanel(Vertical):
     def open(self, spec: PanelSpec, data: PanelData) -> None:
         self.spec, self._words, self._cache_key, self._fresh = spec, (), None, True
         self.query_one(Input).display = False
+        self.set_class(spec.name == "filesystems", "-plotted")
         self.lines.rows = ()
         self.lines.reload_lines(0)
         self.set_data(data)

@@ -1,0 +1,109 @@
+"""Who works on each node, and which node is free.
+
+Samples show only terminals, desktops and GPU programs. The rest needs the test that `sleep` and `reboot` use, which is asked separately.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, NamedTuple
+
+from ...errors import GridtuiError
+from ...model import NOTHING, PingMethod, Status
+from ..feed import StatusFeed
+from ..kit.states import StateKind, display_state
+
+if TYPE_CHECKING:
+    from ...playbooks.uses import NodeUse
+
+INTERVAL, ASKED_INTERVAL = 60.0, 15.0
+"""Seconds between two questions to a node: for the column, and while the user searches."""
+MAX_AGE = 150.0
+"""Seconds for which an answer counts."""
+MAX_UNASKED_NODES = 100
+CONCURRENCY = 16
+BUSY_CPU, BUSY_LOAD = 25.0, 0.5
+"""The percentage, and the load per CPU, from which a node without users is not free."""
+
+
+class Usage(NamedTuple):
+    users: Sequence[str] = ()
+    word: str = ""
+    """Without users: `free`, `busy`, or empty if that is not known."""
+
+    def __str__(self) -> str:
+        return ", ".join(self.users) or self.word
+
+
+def is_loaded(status: Status) -> bool:
+    metrics = status.sample.metrics if status.sample and status.reach.up else NOTHING
+    return bool(metrics.get("cpu", 0) >= BUSY_CPU or metrics.get("load.cpu", 0) >= BUSY_LOAD)
+
+
+def judge_usage(status: Status, uses: Sequence[NodeUse] | None) -> Usage:
+    """`uses` is None if the node was not asked. It is then never free."""
+    state = display_state(status)
+    if state.no_data or (sample := status.sample) is None:
+        return Usage()
+    logins, gpus = (part if isinstance(part := sample.parts.get(name), tuple) else () for name in ("users", "gpus"))
+    users = {login.user for login in logins if uses is None or not login.user.startswith("uid ")}
+    users |= {use.user for use in uses or () if use.kind != "unseen"}
+    users |= {process.user for gpu in gpus for process in gpu.processes}
+    if names := sorted(users - {""}):
+        return Usage(names)
+    cpu, kinds = sample.metrics.get("cpu"), {use.kind for use in uses or ()}
+    if (users and kinds != {"unknown"}) or is_loaded(status):
+        return Usage(word="busy")
+    is_usable = state.kind in (StateKind.UP, StateKind.WARNING) and status.reach.up
+    return Usage(word="free" * (is_usable and cpu is not None and uses is not None and not users))
+
+
+class UsageSurvey:
+    """Asks the nodes only while the fleet screen needs the answers."""
+
+    def __init__(self, feed: StatusFeed) -> None:
+        self._feed = feed
+        self._answers: dict[str, tuple[float, Sequence[NodeUse]]] = {}
+        self._asked: dict[str, float] = {}
+        self._task: asyncio.Task[None] | None = None
+        self._checked_at = 0.0
+
+    def read(self, status: Status) -> Usage:
+        since, uses = self._answers.get(status.node.name, (-math.inf, ()))
+        is_current = self._feed.replay is None and 0 <= self._feed.wall_clock() - since < MAX_AGE
+        return judge_usage(status, uses if is_current else None)
+
+    @property
+    def is_pending(self) -> bool:
+        return self._task is not None and not self._task.done()
+
+    def update(self, is_asked: bool, is_shown: bool) -> None:
+        """Unless the user has asked, a large fleet is left alone, and so is one that the background monitor watches."""
+        fleet, now = self._feed.fleet, time.monotonic()
+        if self.is_pending or self._feed.replay is not None or fleet.ping_method is PingMethod.NONE:
+            return
+        is_cheap = len(fleet.nodes) <= MAX_UNASKED_NODES and not getattr(fleet, "attached", False)
+        if (is_asked or (is_shown and is_cheap)) and now >= self._checked_at + len(fleet.nodes) / 500:
+            self._checked_at, since = now, now - (ASKED_INTERVAL if is_asked else INTERVAL)
+            due = (self._feed.status(name) for name in fleet.nodes if self._asked.get(name, -math.inf) < since)
+            if names := [status.node.name for status in due if status.reach.up and status.sample]:
+                self._task = asyncio.create_task(self._ask(names))
+
+    async def _ask(self, names: list[str]) -> None:
+        async def work() -> None:
+            while names:
+                self._asked[name := names.pop()] = time.monotonic()
+                with suppress(GridtuiError, KeyError):  # the node is down or removed, which the table shows
+                    self._answers[name] = self._feed.wall_clock(), await self._feed.fleet._list_uses(name)
+
+        await asyncio.gather(*(work() for _ in range(CONCURRENCY)))
+        self._feed.invalidate()
+
+    async def close(self) -> None:
+        if self._task:
+            self._task.cancel()
+            await asyncio.wait([self._task])
