@@ -59,6 +59,21 @@ def test_states_follow_one_another(
     assert list(_merge_intervals(states, gaps, 100)) == reported
 
 
+def test_plots(program, recorded):
+    def run(*words):
+        return program.run("history", "--plot", "--from", recorded, "--since", "4h", *words)
+
+    done = run("-w", "web-acme", "-m", "cpu,disk:/none")
+    assert done.status == 0 and done.is_clean(), done
+    assert (
+        "× down  · nobody watched" in done.stdout
+        and " CPU  web-acme 42% ─" in done.stdout
+        and "no values" in done.stdout
+    )
+    assert "A web-acme 42%  B gw-acme 42%" in run().stdout
+    assert run("--json").status == run("-m", "cpu:0").status == 2
+
+
 def test_values_of_a_span(program: Program, recorded: Path) -> None:
     done = program.run(
         "history",

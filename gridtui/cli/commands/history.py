@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...model import duration, size
+from ...model import clean, duration, size
 from ...model.metrics import METRICS
 from ...monitor.event_text import format_reasons, label_verdict
 from .. import exits, output, recordings
@@ -32,12 +32,16 @@ MAX_VALUES = 2_000_000
 
 
 def _parse_metrics(_: click.Context, __: click.Parameter, value: str | None) -> tuple[str, ...]:
+    from ...monitor.history import OBJECT_METRICS
     from ...monitor.recorder import RECORDED
 
     names = tuple(filter(None, (part.strip() for part in (value or "").split(","))))
     for name in names:
-        if name not in RECORDED:
-            raise click.BadParameter(f"metric {name!r} is not recorded; choose from {', '.join(RECORDED)}")
+        metric, part = name.partition(":")[::2]
+        if name not in RECORDED and not (part and metric in OBJECT_METRICS):
+            raise click.BadParameter(
+                f"metric {name!r} is not recorded; choose from {', '.join(RECORDED)}, disk:MOUNT, gpu:NUMBER"
+            )
     return names
 
 
@@ -49,7 +53,7 @@ def _parse_metrics(_: click.Context, __: click.Parameter, value: str | None) -> 
     "metrics",
     metavar="M,M",
     callback=_parse_metrics,
-    help="Show these metrics instead of states: `cpu,rtt`.",
+    help="Show these metrics instead of states: `cpu,rtt,disk:/home,gpu:0`.",
 )
 @recordings.period_options("1h")
 @click.option(
@@ -67,6 +71,7 @@ def _parse_metrics(_: click.Context, __: click.Parameter, value: str | None) -> 
     help="Choose the output format.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON, like --format json.")
+@click.option("--plot", is_flag=True, help="Draw the metrics, by default `cpu,mem`, with outages and events.")
 def show(
     context: CliContext,
     where: str,
@@ -78,11 +83,14 @@ def show(
     step: float | None,
     form: str,
     as_json: bool,
+    plot: bool,
 ) -> int:
     """Show the recorded states of nodes, or metrics averaged over each step.
 
     Exit status: 0, or 3 if nothing is selected.
     """
+    if plot and (step or as_json or form != "text"):
+        raise click.UsageError("cannot combine --plot with --step, --format or --json")
     with recordings.open_or_empty(context, source) as recording:
         begin, end = recordings.parse_period(recording, since, until, source is not None)
         names = recordings.select_nodes(recording, where, exclude, end)
@@ -90,12 +98,19 @@ def show(
             output.warning("nothing is selected")
             return exits.NOTHING
         resolution = step or _choose_step(end - begin)
-        if metrics and len(names) * len(metrics) * (end - begin) / resolution > MAX_VALUES:
+        if metrics and not plot and len(names) * len(metrics) * (end - begin) / resolution > MAX_VALUES:
             raise click.UsageError(
                 f"more than {MAX_VALUES:,} values; use a larger --step, fewer nodes or a shorter period"
             )
         form = "json" if as_json else form
-        if metrics:
+        if plot:
+            from ..history_plots import show_plots
+
+            # A monitor has not yet written its last minute.
+            end = recording.until if begin < recording.until and 0 < end - recording.until < 70 else end
+            path = recording.path if recording.spans else None
+            show_plots(path, names, metrics or ("cpu", "mem"), begin, end, has_jobs=source is None)
+        elif metrics:
             # Text distinguishes a lost ping from a missing value. In CSV and JSON, `loss` does.
             series_names = {metric: "echoes" if metric == "rtt" and form == "text" else metric for metric in metrics}
             found = {
@@ -165,7 +180,8 @@ def _show_values(
             for when, name, values in _iter_rows(found)
         ]
         if rows:
-            output.table(("TIME", "NODE", *(metric.upper() for metric in metrics)), rows, range(2, 2 + len(metrics)))
+            titles = (clean(metric) if ":" in metric else metric.upper() for metric in metrics)
+            output.table(("TIME", "NODE", *titles), rows, range(2, 2 + len(metrics)))
         else:
             output.note("no data recorded in this period")
 
@@ -175,7 +191,7 @@ def _format_value(metric: str, value: float) -> str:
         return "·"
     if value == math.inf:
         return "lost"
-    unit = METRICS[metric].unit
+    unit = METRICS[metric.partition(":")[0]].unit
     if unit == "s":
         return f"{value * 1000:.3g} ms" if value < 1 else f"{value:.3g} s"
     if unit in ("B", "B/s"):
