@@ -1,31 +1,56 @@
-"""The demo's fleet. Simulated nodes are on loopback and have just started, so it invents their distance and their last ten minutes."""
+"""The demo's fleet. Simulated nodes are on loopback and have just started, so it invents their distance and their last week."""
 
 from __future__ import annotations
 
+import asyncio
 import math
+import random
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
 from functools import cached_property
+from typing import Any
 
+from ..events import NodeRebooted, VerdictChanged
 from ..fleet import Fleet
-from ..model import Status
-from ..monitor.history import BUFFER_LENGTH
+from ..inventory import Inventory
+from ..inventory.identity import find_origin
+from ..model import Layer, Reach, Reason, State, Status, Verdict
+from ..monitor.history import PingBuffer
+from ..monitor.recorder import codec, path_for
+from ..monitor.recorder.schema import COARSE, DAY, FINE, StorageTier
+from ..monitor.recorder.writer import ADD_PIECE, RecordingWriter, WriteBatch
+from ..sim import proc
 from ..sim.machine import Machine
 from ..sim.population import NodeProfile, SimFault, generate_population
+from ..sim.probe_loop import use_gpu
+
+WEEK = 7 * DAY
+UNWATCHED = (4.6 * DAY, 4.2 * DAY)
+"""Ages between which nobody watched."""
+VARIANTS = 4
+"""Nodes of one role beyond this number repeat the values of an earlier one, so that a large demo starts quickly."""
 
 
 class DemoFleet(Fleet):
     seed = 0
+
+    def __init__(self, inventory: Inventory, *arguments: Any) -> None:
+        super().__init__(replace(inventory, nodes=dict(sorted(inventory.nodes.items()))), *arguments)
 
     @cached_property
     def _profiles(self) -> dict[str, NodeProfile]:
         count = sum(not node.local for node in self.nodes.values())
         return {profile.name: profile for profile in generate_population(count, self.seed)}
 
-    @cached_property
-    def _past(self) -> dict[str, dict[str, list[float]]]:
-        return {}
+    async def _start_monitoring(self, attach: bool) -> None:
+        if self.settings.history.on and not self.recording:
+            await asyncio.to_thread(self._invent_week, time.time())
+        await super()._start_monitoring(attach)
+        for name, profile in self._profiles.items():
+            if self.monitor:
+                self.monitor.watch(name).ring = _DistantPings(profile)
 
     def status(self, name: str) -> Status:
         status = super().status(name)
@@ -34,18 +59,43 @@ class DemoFleet(Fleet):
         base, last = _find_distance(profile), trips.last and _add_distance(profile, trips.last)
         return replace(status, trips=replace(trips, last=last, min=base, avg=1.2 * base, max=2 * base, jitter=base / 4))
 
-    def history(self, name: str, metric: str) -> Sequence[float]:
-        live = super().history(name, metric)
-        if (profile := self._profiles.get(name)) is None:
-            return live
-        live = live[next((at for at, value in enumerate(live) if value == value), len(live)) :]
-        if metric in ("rtt", "echoes"):
-            return [_add_distance(profile, value) for value in (*range(1 + len(live), BUFFER_LENGTH + 1), *live)]
-        if not 0 < len(live) < BUFFER_LENGTH:
-            return live
-        if name not in self._past:
-            self._past[name] = _recall(profile, self.seed, self.settings.intervals.fast)
-        return [*self._past[name].get(metric, [])[len(live) :], *live]
+    def _invent_week(self, now: float) -> None:
+        nodes = [self.nodes[name] for name in self._profiles]
+        with closing(
+            RecordingWriter(path_for(find_origin(self.inventory), self.nodes), self.settings.history)
+        ) as writer:
+            writer.store_nodes(self.nodes.values(), ())
+            for since, until in ((now - WEEK, now - UNWATCHED[0]), (now - UNWATCHED[1], now)):
+                writer.add_segment(self._profiles, since)
+                states = [(since, node.name, (Verdict(node.name, State.OK, since), Reach(since))) for node in nodes]
+                writer.add(WriteBatch(until=until, states=states))
+            batch, rows = WriteBatch(), []
+            invented: dict[object, list[tuple[int, int, int, bytes, str | None]]] = {}
+            for profile in self._profiles.values():
+                outage = _plan_outage(profile, now)
+                batch.events += _list_events(profile, *outage) if outage else ()
+                key = (
+                    profile.role,
+                    profile.faults,
+                    _find_distance(profile) if profile.index < 32 else profile.index % VARIANTS,
+                    outage,
+                )
+                if key not in invented:
+                    invented[key] = list(_invent_pieces(profile, self.seed, now, outage))
+                node = writer.get_node_id(profile.name)
+                rows += [(tier, node, start, 0, *cells) for tier, start, *cells in invented[key]]
+            writer.add(batch)
+            with writer.database.write() as cursor:
+                cursor.executemany(ADD_PIECE, rows)
+
+
+class _DistantPings(PingBuffer):
+    def __init__(self, profile: NodeProfile) -> None:
+        super().__init__()
+        self._profile = profile
+
+    def add(self, rtt: float | None, time: float = math.nan) -> None:
+        super().add(rtt and _add_distance(self._profile, rtt), time)
 
 
 def _find_distance(profile: NodeProfile) -> float:
@@ -61,28 +111,77 @@ def _find_distance(profile: NodeProfile) -> float:
 
 
 def _add_distance(profile: NodeProfile, measured: float) -> float:
-    """The jitter derives from the measured value, so that a plot keeps its shape while it scrolls."""
+    """The jitter derives from the measured value, so that the table and the plots agree."""
     if not math.isfinite(measured):
         return measured
     return _find_distance(profile) * (1 + (abs(math.sin(measured * 1e9 + profile.index)) * 1e4 % 1) ** 4)
 
 
-def _recall(profile: NodeProfile, seed: int, step: float) -> dict[str, list[float]]:
-    """Run the node's model for the time before the start. The rates follow those of `sim.proc`."""
-    machine = Machine(profile, seed, now := time.time())
-    machine.booted += BUFFER_LENGTH * step
-    past: dict[str, list[float]] = {}
-    for at in range(1, BUFFER_LENGTH + 1):
-        machine.advance(now + at * step)
-        received = machine.network[0] * (0.3 + (0.7 * machine.cpu + 0.3 * machine.io) * 7 / 3)
-        disks = machine.io * machine.disk_rate * (len(profile.hardware.disks) - 0.75)
-        values = {
-            "cpu": 100 * machine.cpu,
-            "mem": 100 * machine.memory,
-            "load": machine.load1,
-            "gpu": 100 * machine.gpu,
-        }
-        values |= {"net.rx": received, "net.tx": 1.7 * received, "disk.read": 0.4 * disks, "disk.write": 0.6 * disks}
-        for name, value in (values | {"temp": machine.temperature}).items():
-            past.setdefault(name, []).append(value)
-    return past
+def _plan_outage(profile: NodeProfile, now: float) -> tuple[float, float] | None:
+    """Every third of the first nodes was down once, for a quarter of an hour to four hours."""
+    if profile.index % 3 != 1 or profile.index > 24:
+        return None
+    since = now - DAY * (0.3 + profile.index * 0.73 % 3.6)
+    return since, since + 900 * (1 + profile.index * 7 % 16)
+
+
+def _list_events(profile: NodeProfile, since: float, until: float) -> list[tuple[VerdictChanged | NodeRebooted, Reach]]:
+    name, error = profile.name, "no reply to ping or SSH"
+    up = Verdict(name, State.OK, until)
+    down = Verdict(name, State.CRITICAL, since, Layer.ICMP, (Reason("reach", State.CRITICAL, f"down: {error}", since),))
+    return [
+        (VerdictChanged(since, name, up, down), Reach(since, Layer.ICMP, error)),
+        (NodeRebooted(until, name, profile.index % 2 == 0, until - 20), Reach(until)),
+        (VerdictChanged(until, name, down, up), Reach(until)),
+    ]
+
+
+def _invent_pieces(
+    profile: NodeProfile, seed: int, now: float, outage: tuple[float, float] | None
+) -> Iterator[tuple[int, int, int, bytes, str | None]]:
+    """Run the node's model for the time before the start: quarters of an hour for a week, and every slot of the last hour."""
+    gaps = [(now - UNWATCHED[0], now - UNWATCHED[1]), *([outage] if outage else ())]
+    for tier, seconds in ((COARSE, WEEK), (FINE, FINE.window + 300)):
+        machine, rng = Machine(profile, seed, now), random.Random(profile.index)  # noqa: S311 - repeatable on purpose
+        machine.booted += seconds
+        slots = tier.window // tier.step
+        pieces: dict[int, dict[str, bytearray]] = {}
+        for slot in range(int(now - seconds) // tier.step + 1, int(now) // tier.step + 1):
+            machine.advance((moment := slot * tier.step) + seconds)
+            if not any(since <= moment < until for since, until in gaps):
+                piece = pieces.setdefault(slot // slots, {})
+                for name, value in _read_model(machine, tier, now - moment, rng).items():
+                    (piece.get(name) or piece.setdefault(name, bytearray(slots)))[slot % slots] = codec.find_scale(
+                        name
+                    ).encode(value)
+        for number, piece in pieces.items():
+            yield tier.number, number * slots, *codec.pack_piece({name: bytes(codes) for name, codes in piece.items()})
+
+
+def _read_model(machine: Machine, tier: StorageTier, age: float, rng: random.Random) -> dict[str, float]:
+    """The rates follow those of `sim.proc`. Over the week, work follows the days and disks fill up."""
+    profile, is_coarse = machine.profile, tier is COARSE
+    work = 0.65 + 0.35 * math.cos(math.tau * age / DAY) if is_coarse else 1.0
+    cpu, io = work * machine.cpu, work * machine.io
+    received = machine.network[0] * (0.3 + (0.7 * cpu + 0.3 * io) * 7 / 3)
+    disks = io * machine.disk_rate * (len(profile.hardware.disks) - 0.75)
+    values = {"cpu": 100 * cpu, "mem": 100 * machine.memory, "load": work * machine.load1, "loss": 0.0}
+    values |= {"net.rx": received, "net.tx": 1.7 * received, "disk.read": 0.4 * disks, "disk.write": 0.6 * disks}
+    values["rtt"] = _find_distance(profile) * (1.1 + rng.random() / 5)
+    for volume in profile.hardware.volumes:
+        used = 100 * proc.usage(machine, volume)
+        values[f"disk:{volume.mount}"] = used = used * (1 - age / WEEK * (used / 130) ** 3)
+        values["disk"] = max(used, values.get("disk", 0.0))
+    for index, gpu in enumerate(profile.hardware.gpus):
+        _, used, works = use_gpu(machine, index)
+        share = 100 * work * machine.gpu * (0.82 if index else 1) * works
+        values |= {f"gpu:{index}": share, "gpu": max(share, values.get("gpu", 0.0))}
+        values[f"gpu.mem.used:{index}"] = 100 * used / gpu.memory
+        values[f"gpu.temp:{index}"] = machine.gpu_temperature(index) if works else 34 + index
+    if profile.hardware.sensors:
+        values["temp"] = machine.temperature
+    if is_coarse and rng.random() < 0.01:
+        values[f"{codec.PEAK}cpu"] = rng.uniform(max(80, 100 * cpu), 100)
+    elif is_coarse:
+        values[f"{codec.PEAK}cpu"] = 100 * cpu
+    return values

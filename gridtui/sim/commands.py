@@ -141,7 +141,8 @@ def _reply_to_query(command: str, machine: Machine) -> tuple[str, int] | None:
     if units := simulate_systemctl(command, get_units(machine), machine.now):
         return units, 0
     if " gridtui-uses " in command:
-        return "end\n", 0
+        jobs = any(not attempt.ended for attempt in machine.spool.attempts.values())
+        return "job demo has running jobs\n" * jobs + "end\n", 0
     if _SIGNAL.fullmatch(command):
         return "simulated\n", 0
     return None

@@ -59,7 +59,7 @@ def nvidia(machine: Machine) -> str:
     """`nvidia-smi --query-gpu=index,uuid,name,utilization.gpu,memory.total,memory.used,memory.free,temperature.gpu,power.draw`, and its status."""
     rows = []
     for index, gpu in enumerate(machine.profile.hardware.gpus):
-        name, used, works = _use_gpu(machine, index)
+        name, used, works = use_gpu(machine, index)
         share = min(1.0, machine.gpu * (1 if index == 0 else 0.82)) * works
         reserved, watts = gpu.memory // 90, gpu.watts * (0.1 + 0.88 * share)
         celsius = machine.gpu_temperature(index) if share else 34 + index
@@ -70,7 +70,7 @@ def nvidia(machine: Machine) -> str:
     return "".join(rows) + "status 0\n" * bool(rows)
 
 
-def _use_gpu(machine: Machine, index: int) -> tuple[str, int, bool]:
+def use_gpu(machine: Machine, index: int) -> tuple[str, int, bool]:
     """Return a card's UUID, the MiB in use, and whether it works."""
     process, memory = machine.gpu_process(index), machine.profile.hardware.gpus[index].memory
     works = process is not None and process.command != NOTEBOOK
@@ -80,7 +80,7 @@ def _use_gpu(machine: Machine, index: int) -> tuple[str, int, bool]:
 
 def gpu_apps(machine: Machine) -> str:
     """`nvidia-smi --query-compute-apps=gpu_uuid,pid,used_memory,process_name`."""
-    cards = [(_use_gpu(machine, at), machine.gpu_process(at)) for at in range(len(machine.profile.hardware.gpus))]
+    cards = [(use_gpu(machine, at), machine.gpu_process(at)) for at in range(len(machine.profile.hardware.gpus))]
     return "".join(
         f"{name}, {process.pid}, {used}, {process.command}\n" for (name, used, _), process in cards if process
     )

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 def command(context: CliContext, nodes: int, seed: int) -> int:
     """Open the dashboard with simulated nodes and this machine.
 
-    The simulated nodes are SSH servers on loopback. The node `this-machine` is real; the round trips and earlier history of the others are invented.
+    The simulated nodes are SSH servers on loopback. The node `this-machine` is real; the round trips and the last week of the others are invented.
     """
     require_terminal()
     return run(_run_demo(context, nodes, seed))
