@@ -13,6 +13,7 @@ SMOKE = (
     "tests/lab/test_kernel_smoke.py",
     "tests/compat/test_state.py",
     "tests/compat/test_surface.py",
+    "tests/tui/test_random_walk.py",
 )
 RECENT = 24 * 3600
 """Seconds before the newest commit in which a commit counts as recent."""
