@@ -18,6 +18,7 @@ TINY = {
     "exec": ("--nodes 1 2 --runs 1 --commands true", "sshd pdsh parallel-ssh", "parallel-ssh library"),
     "growth": ("", "", "target"),
     "hardening": ("base", "dockerd nmap ssh-audit", "posture score"),
+    "history": ("--nodes 2 --rounds 1", "ssh", "key meanwhile"),
     "jobs": ("--jobs 4 --starts 1", "dockerd parallel", "srun"),
     "key_exchange": ("", "sshd", "mlkem768x25519"),
     "ping": ("--hosts 10 --runs 1 --seconds 1", "fping", "per cent of a core"),

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from enum import StrEnum
+from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -258,6 +259,19 @@ def _read_pieces(
     return runs
 
 
+@lru_cache(16)
+def _list_slots(window: Window, step: int, start: int) -> list[tuple[int, int, int]]:
+    """Return each bucket with its slots, counted from `start`. A slot belongs to the bucket with its middle, or to all that it spans."""
+    ratio, slots = window.step / step, []
+    for at in range(window.length):
+        since, until = (window.first + at) * ratio, (window.first + at + 1) * ratio
+        low, high = (
+            (math.floor(since), math.ceil(until)) if ratio < 1 else (math.ceil(since - 0.5), math.ceil(until - 0.5))
+        )
+        slots.append((at, max(0, low - start), max(0, high - start)))
+    return slots
+
+
 class _Buckets:
     """Adds up one series."""
 
@@ -266,25 +280,18 @@ class _Buckets:
         self.sums, self.seconds, self.peaks = [0.0] * window.length, [0.0] * window.length, [-math.inf] * window.length
 
     def add_run(self, name: str, run: _Run, end: int, is_up: Sequence[bool]) -> None:
-        """Add recorded slots to the buckets before `end`. A slot belongs to the bucket with its middle, or to all that it spans."""
+        """Add recorded slots to the buckets before `end`."""
         (step, start, pieces), window, scale = run, self._window, codec.find_scale(name)
         columns = [piece.get(name) or bytes(len(next(iter(piece.values()), b""))) for piece in pieces]
-        means = b"".join(columns)
-        peaks = b"".join([piece.get(codec.PEAK + name) or own for piece, own in zip(pieces, columns, strict=True)])
-        touched, ratio = window.touch(start * step, (start + len(means)) * step), window.step / step
-        for at in range(touched.start, min(end, touched.stop)):
-            low, high = (math.ceil((window.first + edge) * ratio - 0.5) - start for edge in (at, at + 1))
-            if ratio < 1:
-                if step > FINE.step and not is_up[at]:  # a long slot would hide an outage within it
-                    continue
-                low, high = (
-                    math.floor((window.first + at) * ratio) - start,
-                    math.ceil((window.first + at + 1) * ratio) - start,
-                )
-            if high > 0 and (known := means[max(0, low) : high].replace(b"\0", b"")):
+        means, peak_name = b"".join(columns), codec.PEAK + name
+        peaks = b"".join([piece.get(peak_name, own) for piece, own in zip(pieces, columns, strict=True)])
+        touched = window.touch(start * step, (start + len(means)) * step)
+        is_long = step > max(window.step, FINE.step)  # such a slot would hide an outage within it
+        for at, low, high in _list_slots(window, step, start)[touched.start : max(0, min(end, touched.stop))]:
+            if (is_up[at] or not is_long) and (known := means[low:high].replace(b"\0", b"")):
                 self.sums[at] += scale.add_up(known) * step
                 self.seconds[at] += len(known) * step
-                self.peaks[at] = max(self.peaks[at], scale.values[max(peaks[max(0, low) : high])])
+                self.peaks[at] = max(self.peaks[at], scale.values[max(peaks[low:high])])
 
     def add_live(self, series: TimedValues, now: float) -> None:
         """A sample describes the time since the one before. The newest also stands until the next is overdue."""
@@ -318,7 +325,7 @@ def _build_tracks(
     is_up = _flag_buckets(window, (period[:2] for period in periods if period.presence is Presence.UP))
     is_checked = _flag_buckets(window, ((segment.since, segment.until) for segment in segments if segment.checked))
     repeats = [at for at in range(1, window.length) if is_checked[at] and is_up[at]]
-    recorded = {name.removeprefix(codec.PEAK) for run in runs for piece in run[2] for name in piece}
+    recorded = {name.removeprefix(codec.PEAK) for run in runs for name in set().union(*run[2])}
     tracks = {}
     for name in recorded | live.keys():
         buckets = _Buckets(window)

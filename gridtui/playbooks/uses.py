@@ -42,9 +42,13 @@ def parse_uses(output: str) -> list[NodeUse]:
     return sorted(uses, key=lambda use: (not use.user, use))
 
 
+@cache
+def _build_command(sudo: bool) -> str:
+    run = '/bin/sh -c "$1" gridtui-uses "${XDG_STATE_HOME:-$HOME/.local/state}"'
+    return "exec " + portable(f"sudo -n {run} || {run}" if sudo else run, build_script())
+
+
 async def read_uses(connection: Connection, *, sudo: bool = False) -> list[NodeUse]:
     """Ask a node; with `sudo`, as root if that needs no password. Raises SshError."""
-    run = '/bin/sh -c "$1" gridtui-uses "${XDG_STATE_HOME:-$HOME/.local/state}"'
-    command = portable(f"sudo -n {run} || {run}" if sudo else run, build_script())
-    done = await connection.run(f"exec {command}", timeout=50, limit=1 << 18)
+    done = await connection.run(_build_command(sudo), timeout=50, limit=1 << 18)
     return parse_uses(done.stdout.decode("utf-8", "replace"))

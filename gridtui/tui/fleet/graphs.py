@@ -18,7 +18,7 @@ from .metrics import BY_NAME, build_chart, list_series
 
 MIN_HEIGHT, MAX_HEIGHT = 7, 30
 MIN_WIDTH = 38
-INTERVAL = 10.0
+INTERVAL = 15.0
 """Seconds between redraws. Every cell of a plot moves, so each redraw costs as much traffic as seconds of the table."""
 _METRICS = ("cpu", "mem", "rtt", "net.rx")
 

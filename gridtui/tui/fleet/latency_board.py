@@ -36,6 +36,8 @@ from .table import FleetLines
 
 MIN_TIMELINE_WIDTH = 16
 """Statistics columns are dropped to keep this width, and at least 40 % of the line."""
+INTERVAL = 5.0
+"""Seconds between two loads, about the time of a cell. The column NOW follows every sample."""
 MIN_BUCKETS = 150
 """For the statistics of a row: one for every sample of five minutes."""
 _COLUMNS = ("now", "min", "med", "p95", "max", "loss", "up")
@@ -199,7 +201,7 @@ class LatencyBoard(FleetLines):
     def request(self) -> PlotRequest:
         first, last = self._visible()
         names = tuple(sorted(line for line in self._lines[first:last] if isinstance(line, str)))
-        return PlotRequest(names, list_series(self._metric.name), self._board_layout.timeline, split=self._split)
+        return PlotRequest(names, list_series(self._metric.name), self._board_layout.timeline, INTERVAL, self._split)
 
     @property
     def _split(self) -> int:

@@ -20,9 +20,9 @@ from ..kit.states import StateKind, display_state
 if TYPE_CHECKING:
     from ...playbooks.uses import NodeUse
 
-INTERVAL, ASKED_INTERVAL = 60.0, 15.0
+INTERVAL, ASKED_INTERVAL = 120.0, 15.0
 """Seconds between two questions to a node: for the column, and while the user searches."""
-MAX_AGE = 150.0
+MAX_AGE = 270.0
 """Seconds for which an answer counts."""
 MAX_UNASKED_NODES = 100
 CONCURRENCY = 16
