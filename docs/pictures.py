@@ -21,6 +21,7 @@ from gridtui.tui import Dashboard
 FOLDER = Path(__file__).parent / "pictures"
 SIZE = (132, 42)
 NODES = 24
+WEEK_NODE = "gpu01"
 SECONDS = 45
 """Seconds until the faults of the simulated nodes are confirmed."""
 QUEUED = 40
@@ -71,6 +72,11 @@ async def _screens(app: Dashboard, pilot: Pilot[int]) -> None:
     await _press(pilot, "end", "up", "enter")
     await pilot.pause(3)
     _save(app, "node")
+    await _press(pilot, "escape")
+    app.navigator.open_node(WEEK_NODE)
+    await _press(pilot, "minus", "minus", "minus")
+    _save(app, "week")
+    await _press(pilot, "plus", "plus", "plus")
     fleet = app.context.fleet
     ill = [name for name in fleet.nodes if fleet.status(name).verdict.alert]
     await fleet.mute(ill[:1], MuteKind.ACKNOWLEDGED, why="a new disk is on its way")
@@ -80,7 +86,7 @@ async def _screens(app: Dashboard, pilot: Pilot[int]) -> None:
     await _press(pilot, "escape", "J")
     await pilot.pause(QUEUED)
     _save(app, "jobs")
-    await _press(pilot, "escape", "ctrl+g")
+    await _press(pilot, "escape", "4")
     _save(app, "gpus")
     await _press(pilot, "escape")
 
