@@ -186,6 +186,7 @@ class Dashboard(BaseApp):
             return
         changed = feed.take_changed()
         if changed and self.initial_replay is None:
+            self._first_start.changed.set()
             context.notifier.update(map(feed.live_status, feed.fleet.nodes), controller=feed.fleet.controller)
         if not (changed or self.app_focus) and time.time() // BLURRED_INTERVAL == self._updated_at // BLURRED_INTERVAL:
             return

@@ -46,8 +46,6 @@ class StatusFeed:
         self._post = post
         self._statuses = {name: fleet.status(name) for name in fleet.nodes}
         self._changed = False
-        self.version = 0
-        """Counts the changes that the app has taken."""
         self.replay: Replay | None = None
         """Shown instead of the fleet, whose events are still read."""
 
@@ -87,7 +85,6 @@ class StatusFeed:
     def take_changed(self) -> bool:
         """Whether a verdict, a fact or the event log changed since the last call."""
         changed, self._changed = self._changed, False
-        self.version += changed
         return changed
 
     async def run(self, started: Callable[[], None] = lambda: None) -> None:

@@ -14,7 +14,7 @@ from ..history.plots import PagePlots, PlotRequest
 from ..kit.chart import MARGIN, Curve
 from ..kit.plot import Plot
 from ..kit.text import fit, plain
-from .metrics import BY_NAME, build_chart, list_series
+from .metrics import BY_NAME, build_chart
 
 MIN_HEIGHT, MAX_HEIGHT = 7, 30
 MIN_WIDTH = 38
@@ -47,7 +47,7 @@ class FleetGraphs(Horizontal):
             for name, plot in self._plots.items():
                 plot.display = name in names
             interval = INTERVAL if time.monotonic() > self._started + INTERVAL else 2.0  # the first samples are news
-            self.request = PlotRequest(tuple(fleet.nodes), list_series(*names), width // len(names) - MARGIN, interval)
+            self.request = PlotRequest(tuple(fleet.nodes), frozenset(names), width // len(names) - MARGIN, interval)
 
     def draw(self, plots: PagePlots, node: str | None) -> None:
         timeline, nodes = plots.timeline, self.request.nodes
@@ -60,6 +60,5 @@ class FleetGraphs(Horizontal):
         for name, plot in self._plots.items():
             curves = [Curve("mean" * bool(nodes[1:]), self._means[1][name], "flow1")]
             if node and nodes[1:]:
-                label, loss = fit(plain(node), 16).rstrip(), timeline.track(node, "loss" * (name == "rtt")).means
-                curves.append(Curve(label, timeline.track(node, name), "second", loss=loss))
+                curves.append(Curve(fit(plain(node), 16).rstrip(), timeline.track(node, name), "second"))
             plot.show(curves, axis, plots.note)

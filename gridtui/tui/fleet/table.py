@@ -187,7 +187,7 @@ class FleetTable(FleetLines):
         return node_row(
             self._status(line),
             self.column_layout,
-            self._history(line, "echoes"),
+            self._history(line, "echoes") if "trips" in self.visible_columns else (),
             self._clock(),
             self._interval,
             self._posture(line),

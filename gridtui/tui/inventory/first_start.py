@@ -28,6 +28,8 @@ class FirstStart:
         self._context, self._app, self._reload = context, context.app, reload
         self._fleet = cast("Fleet", context.feed.fleet)
         self._asked: set[NewHostKey] = set()
+        self.changed = asyncio.Event()
+        """The app sets it when the state of a node has changed."""
 
     async def run(self) -> None:
         """Offer hosts, and from then on every new host key once."""
@@ -36,11 +38,12 @@ class FirstStart:
                 await self._offer_hosts()
             except GridtuiError as error:
                 self._app.warn(plain(str(error)))
-        waited, version = 0, -1
+        waited = 0
         while True:
+            if not waited:
+                await self.changed.wait()
             await asyncio.sleep(POLL_INTERVAL)
-            if not waited and version == (version := self._context.feed.version):
-                continue
+            self.changed.clear()
             statuses = list(map(self._context.feed.live_status, self._fleet.nodes))
             names = [status.node.name for status in statuses if status.reach.failed is Layer.LOGIN]
             waited = waited + 1 if self._list_keys(names).keys() - self._asked else 0

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterable, Sequence
+from functools import lru_cache
 
 from rich.cells import cell_len, set_cell_size
 
@@ -35,6 +36,10 @@ def total_width(spans: Iterable[Span]) -> int:
 
 def fit(text: str, cells: int, right: bool = False) -> str:
     """Sanitise text, and pad or truncate it to exactly `cells` cells. Wide characters are never split."""
+    return (_fit_cell if len(text) < 32 else _fit)(text, cells, right)
+
+
+def _fit(text: str, cells: int, right: bool) -> str:
     if cells <= 0:
         return ""
     text = clean(text)
@@ -43,6 +48,10 @@ def fit(text: str, cells: int, right: bool = False) -> str:
         return set_cell_size(text, cells - 1) + "…"
     pad = " " * (cells - have)
     return pad + text if right else text + pad
+
+
+_fit_cell = lru_cache(4096)(_fit)
+"""Tables repeat the same names and numbers with every sample."""
 
 
 def plain(text: str) -> str:
