@@ -274,7 +274,8 @@ class Recorder:
     def _queue_batch(self) -> None:
         """Queue the current batch for writing, dropping the oldest slots if too many are pending."""
         batch = self._batch
-        batch.until, batch.nodes = self._clock(), self._nodes.values()
+        # After a suspend, the segment ends with the slot in which the machine fell asleep.
+        batch.until, batch.nodes = min(self._clock(), (self._last_slot + 2) * STEP + 1), self._nodes.values()
         self._batch = WriteBatch()
         self._pending.append(batch)
         while len(self._pending) > 1 and sum(len(batch.slots) for batch in self._pending) > MAX_PENDING_SLOTS:

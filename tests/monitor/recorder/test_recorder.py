@@ -292,3 +292,16 @@ async def test_a_change_after_the_start_is_not_backdated(tmp_path: Path) -> None
     await recorded(tmp_path / "a.db", field, 2, events=[change])
     with Recording.open(tmp_path / "a.db") as recording:
         assert [recording.at(START + time)["web01"].verdict.state for time in (7, 9)] == [State.OK, State.CRITICAL]
+
+
+async def test_a_suspend_is_not_watched_time(tmp_path):
+    recorder = (field := FakeSource()).recorder(tmp_path / "a.db")
+    await recorder.start()
+    await field.slot(3)
+    asleep = field.now
+    field.now += 3600
+    await field.slot(2)
+    await recorder.close()
+    with Recording.open(tmp_path / "a.db") as recording:
+        before, after = recording.list_segments(START, field.now, field.now + 999)
+    assert before.until == pytest.approx(asleep, abs=11) and after.since >= asleep + 3600
