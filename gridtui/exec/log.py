@@ -38,6 +38,7 @@ class LoggedRun:
     """Whether the run had standard input."""
     outcomes: tuple[ExecResult, ...]
     """In node order, without output."""
+    _sources: tuple[str, ...] = ()
 
     @property
     def failed(self) -> tuple[str, ...]:
@@ -117,6 +118,7 @@ def _parse_run(path: Path, document: Any) -> LoggedRun:
         None if timeout is None else float(timeout),
         bool(document["stdin"]),
         tuple(map(_parse_result, document["results"])),
+        tuple(map(str, document.get("inventory", ()))),
     )
 
 

@@ -9,6 +9,7 @@ import hashlib
 import json
 import re
 from collections import Counter
+from collections.abc import Iterable
 from pathlib import Path
 
 from .._base.store import files
@@ -23,6 +24,16 @@ _HOST = re.compile(
 
 def is_host_list(path: Path) -> bool:
     return path.parent == state_folder() / "hosts"
+
+
+def find_host_list(sources: Iterable[Path | str]) -> str:
+    """Return the list among an inventory's sources as one would type it, sorted, or ''. Raises StateError."""
+    words = []
+    for path in filter(is_host_list, map(Path, sources)):
+        for name, own in (files.read_json(path) or {}).get("all", {}).get("hosts", {}).items():
+            host, user, port = own.get("ansible_host", name), own.get("ansible_user"), own.get("ansible_port")
+            words.append(f"{user}@" * bool(user) + (f"[{host}]" if ":" in host else host) + f":{port}" * bool(port))
+    return "".join(f"{word}," for word in sorted(words))
 
 
 def store_host_list(source: str) -> Path:

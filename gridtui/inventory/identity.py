@@ -294,9 +294,8 @@ def _list_old_places(places: Sequence[_Place]) -> Iterator[_Place]:
 def _read_recording(file: Path) -> tuple[list[str], dict[str, str]]:
     """Return a recording's sources and nodes, or nothing if it cannot be read."""
     from .._base.store.database import Database
-    from ..monitor.recorder.schema import MIGRATIONS
 
-    with suppress(StateError, ValueError), closing(Database.view(file, MIGRATIONS)) as database:
+    with suppress(StateError, ValueError), closing(Database.view(file, ["version 1", "version 2"])) as database:
         sources = database.value("SELECT value FROM about WHERE name = 'sources'") or ""
         bodies = {name: json.loads(body) for name, body in database.rows("SELECT name, body FROM nodes")}
         nodes = {name: _hash_address(body.get("address", ""), body.get("port")) for name, body in bodies.items()}

@@ -10,6 +10,7 @@ from textual.dom import DOMNode
 from textual.screen import Screen
 
 from ..errors import GridtuiError
+from ..inventory.host_list import is_host_list
 from .actions import BY_NAME, LIVE_ONLY, OWNER_ONLY, TERMINAL_ONLY
 from .alerts.notifier import AlertNotifier
 from .custom.model import CommandStore
@@ -113,7 +114,7 @@ class DashboardContext:
         self.processes: dict[str, QueryResult] = {}
         """The last process lists of the latest nodes, as evidence if one freezes."""
         self.queue = QueueSnapshot(lambda: fleet.jobs, clock)
-        self.dispatcher = BackgroundDispatcher(lambda: fleet.jobs)
+        self.dispatcher = BackgroundDispatcher(lambda: fleet.jobs, any(map(is_host_list, fleet.inventory.sources)))
         self.shells = Shells(app, self.feed)
         self.notifier = AlertNotifier(app.bell if settings.bell else None, app.set_title if settings.title else None)
 

@@ -6,7 +6,11 @@ import pytest
 
 from gridtui import inventory
 from gridtui.errors import InventoryError, UsageError
+from gridtui.fleet import Fleet
 from gridtui.inventory.edit import InventoryDraft
+from gridtui.inventory.host_list import find_host_list
+from gridtui.jobs import JobId, Spec
+from gridtui.settings import Settings
 
 
 def load(source):
@@ -27,6 +31,7 @@ def load(source):
 def test_hosts(source, nodes):
     assert [(node.name, node.address, node.user, node.port) for node in load(source).nodes.values()] == nodes
     assert load(source).sources == load(source).sources  # and so is the history
+    assert load(find_host_list(load(source).sources)).nodes == load(source).nodes
 
 
 @pytest.mark.parametrize(
@@ -55,3 +60,21 @@ def test_a_file_with_a_comma_is_still_a_file(tmp_path, monkeypatch):
 def test_a_list_cannot_be_edited():
     with pytest.raises(UsageError, match="cannot edit the hosts of -i"):
         InventoryDraft(load("a,"))
+
+
+@pytest.mark.invariant
+@pytest.mark.parametrize(("first", "second"), [("a,", "b,"), ("a,", "hosts"), ("hosts", "a,")])
+async def test_a_list_never_shares_the_queue(first, second, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "hosts").write_text("a\n")
+    one, other = (Fleet(load(source), Settings()).jobs for source in (first, second))
+    number = await one.submit(Spec("true"), held=True)
+    for attempt in (lambda: other.submit(Spec("true")), other.dispatch):
+        with pytest.raises(UsageError, match="the queue has unfinished jobs for"):
+            await attempt()
+    other.cancel([JobId(number)])
+    with one._queue.lease(), pytest.raises(UsageError, match="dispatches for"):
+        await other.submit(Spec("true"))
+    assert await other.submit(Spec("true")) == number + 1
+    one.close()
+    other.close()

@@ -92,6 +92,7 @@ def command(
     Exit status: 0 ok, 1 failed on a node, 2 usage error, 3 nothing selected, 4 node unreachable, 130 interrupted.
     """
     from ...exec import FANOUT, LIMIT, ExecPlan, Task, join_command, log, parse_batches, parse_node_count
+    from ...inventory.host_list import find_host_list
 
     mode = _ExecOutputMode(gather, diff, as_json, raw)
     if raw and (as_json or diff):
@@ -122,6 +123,10 @@ def command(
     limit = 0 if mode.streamed else LIMIT
     fleet = context.fleet(ask=passphrases())
     fleet.require_writable()
+    if last and (hosts := find_host_list(last._sources)) != find_host_list(fleet.inventory.sources):
+        raise UsageError(
+            "cannot retry: the last run had other hosts", hint=f"add -i {hosts}" if hosts else "leave out -i"
+        )
     reject_misplaced(context, fleet, words)
     Task(text)  # validate before reading input or prompting
     if not sudo and (ask_become_pass or become_password_fd is not None):

@@ -225,8 +225,9 @@ class QueueSnapshot:
 class BackgroundDispatcher:
     """Dispatches jobs while the dashboard runs. Start it after the fleet, and stop it before the fleet closes."""
 
-    def __init__(self, jobs: Callable[[], Jobs]) -> None:
-        self._jobs = jobs
+    def __init__(self, jobs: Callable[[], Jobs], on_demand: bool = False) -> None:
+        """`on_demand` leaves the queue to others while it has no jobs."""
+        self._jobs, self._on_demand = jobs, on_demand
         self._task: asyncio.Task[None] | None = None
         self._stop = Stop()
         self._stopping = asyncio.Event()
@@ -255,7 +256,10 @@ class BackgroundDispatcher:
         while not self._stop.count:
             pause = LEASE_RETRY_DELAY
             try:
-                await self._jobs().dispatch(stop=self._stop)
+                if not self._on_demand:
+                    await self._jobs().dispatch(stop=self._stop)
+                elif self._jobs().has_active_jobs():
+                    await self._jobs().dispatch(stop=self._stop, until_done=True)
                 self.error = ""
             except LockedError:
                 self.error = ""
