@@ -16,7 +16,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 from .. import ping
-from ..errors import NameServerError, PingError, ProbeError, ResolveError, ShellError, SshError
+from ..errors import HostKeyUnknown, NameServerError, PingError, ProbeError, ResolveError, ShellError, SshError
 from ..events import MessageLogged
 from ..inventory.gridtui_vars import ATTESTED
 from ..model import Facts, Layer, Node, PingMethod, Reach, Sample
@@ -62,7 +62,7 @@ MAX_PINGS_LOST = 5
 """Lost pings in a row after which a ping-only host is down. Nothing else can confirm it, and switches answer pings last."""
 NO_PING_REPLY = "no reply to ping"
 NO_ICMP = "cannot ping: this user may not send ICMP, and TCP gets no reply; fix: see `gridtui doctor`"
-WAITING = "the login waits for your answer"
+WAITING = "the login waits for your answer, here or in another gridtui"
 QUESTION_POLL = 1.0
 PROBE_PAUSE = 30.0
 """Seconds before a failed channel is reopened; the cause is the shell, not the network."""
@@ -154,15 +154,13 @@ class NodeWatcher(MonitoredNode):
 
     async def _connect(self) -> Connection:
         """A login may wait for an answer without end, and the node must not look up meanwhile."""
-
         timer: asyncio.TimerHandle
 
         def check() -> None:
             nonlocal timer
             timer = self._loop.call_later(QUESTION_POLL, check)
-            if (self.reach.failed not in (None, Layer.LOGIN) and self._pings_lost) or not self._pool.waits_for_user(
-                self.node
-            ):
+            is_down = self.reach.failed not in (None, Layer.LOGIN) and self._pings_lost
+            if is_down or not self._pool.waits_for_user(self.node):
                 return
             if not self.reach.pending:
                 self._mark_needs_login(InteractiveLoginError(WAITING))
@@ -272,7 +270,7 @@ class NodeWatcher(MonitoredNode):
         if self._lost_at is None:
             self._lost_at = now
         confirmed = self._failures >= 2 or now - self._lost_at >= RECONNECT_GRACE or not self.reach.up
-        if isinstance(error, InteractiveLoginError):
+        if isinstance(error, InteractiveLoginError) or (isinstance(error, HostKeyUnknown) and error.new_key):
             self._mark_needs_login(error)
         elif confirmed or not error.retry:
             self.mark_down(

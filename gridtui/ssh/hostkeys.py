@@ -341,7 +341,9 @@ class HostKeyVerifier:
                 fingerprint=fingerprint,
                 hint=self._add_hint(presented) + accept,
             )
-            if self._pins and accept:
+            if self._portless:  # it may have been trusted by that entry until now
+                self.error.message += f", and differs from that of port 22 ({self._portless[0].place})"
+            elif self._pins and accept:
                 text = presented.export_public_key("openssh")
                 self.error.new_key = NewHostKey(
                     self.name, _key_type(presented), fingerprint, text, self._pins, self._hash_names

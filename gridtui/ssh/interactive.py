@@ -14,7 +14,7 @@ import shlex
 import tempfile
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import IO
 
@@ -52,7 +52,8 @@ class InteractiveLogins:
     def __init__(self, settings: SshSettings, note: Callable[[str, str], None]) -> None:
         self._settings, self._note = settings, note
         self._turn = asyncio.Lock()
-        self.is_asking = False
+        self.open_questions = 0
+        """Of this process, and of others for which it waits."""
         self._declined = False
         """Whether the user left a question unanswered. Other hosts then do not ask."""
         self._rejected: dict[Path, LoginError] = {}
@@ -140,7 +141,7 @@ class InteractiveLogins:
         typed: Sequence[str],
         proves: bool,
     ) -> Path:
-        async with _lock(path, route, None if ask else self._settings.login_timeout) as outcome:
+        async with self._lock(path, route, None if ask else self._settings.login_timeout) as outcome:
             if shared.claim(path):
                 return path
             with tempfile.TemporaryDirectory(dir=path.parent) as folder:
@@ -244,12 +245,40 @@ class InteractiveLogins:
                 )
         return None
 
-    async def _ask(self, ask: PassphrasePrompt, question: str) -> str | None:
-        self.is_asking = True
+    @contextlib.asynccontextmanager
+    async def _lock(self, path: Path, route: Route, timeout: float | None) -> AsyncIterator[IO[str]]:
+        """Let one process log in at a time. It writes a rejection to the file, and those who waited share it instead of asking again."""
+        with path.with_suffix(".lock").open("a+") as file:
+            waited = 0.0
+            while True:
+                try:
+                    fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    break
+                except BlockingIOError:
+                    if timeout is not None and waited > timeout:
+                        raise LoginTimeout(f"{route.where}: another gridtui process is still logging in") from None
+                    if timeout is None and waited <= 1 < waited + _POLL:
+                        self._note(route.name, "another gridtui is asking you for this login; answer it there")
+                    with self._waiting():
+                        await asyncio.sleep(_POLL)
+                    waited += _POLL
+            file.seek(0)
+            if waited and (rejection := file.read()):
+                raise InteractiveLoginError(rejection)
+            file.truncate(0)
+            yield file
+
+    @contextlib.contextmanager
+    def _waiting(self) -> Iterator[None]:
+        self.open_questions += 1
         try:
-            return await ask(f"{question}: ")
+            yield
         finally:
-            self.is_asking = False
+            self.open_questions -= 1
+
+    async def _ask(self, ask: PassphrasePrompt, question: str) -> str | None:
+        with self._waiting():
+            return await ask(f"{question}: ")
 
 
 def _word_question(text: bytes, route: Route) -> str:
@@ -263,27 +292,6 @@ def _open_pipe(path: Path, stack: contextlib.ExitStack) -> int:
     handle = os.open(path, os.O_RDWR | os.O_NONBLOCK)
     stack.callback(os.close, handle)
     return handle
-
-
-@contextlib.asynccontextmanager
-async def _lock(path: Path, route: Route, timeout: float | None) -> AsyncIterator[IO[str]]:
-    """Let one process log in at a time. It writes a rejection to the file, and those who waited share it instead of asking again."""
-    with path.with_suffix(".lock").open("a+") as file:
-        waited = 0.0
-        while True:
-            try:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                break
-            except BlockingIOError:
-                if timeout is not None and waited > timeout:
-                    raise LoginTimeout(f"{route.where}: another gridtui process is still logging in") from None
-                await asyncio.sleep(_POLL)
-                waited += _POLL
-        file.seek(0)
-        if waited and (rejection := file.read()):
-            raise InteractiveLoginError(rejection)
-        file.truncate(0)
-        yield file
 
 
 async def _has_ticket() -> bool:

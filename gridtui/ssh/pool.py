@@ -157,7 +157,7 @@ class Pool:
 
     def waits_for_user(self, node: Node) -> bool:
         """Whether a question is open that holds up the login to this node or to one of its jump hosts."""
-        if not (self._interactive.is_asking or self.keys.is_asking):
+        if not (self._interactive.open_questions or self.keys.is_asking):
             return False
         entries = [self._entries.get(login_key(hop)) for hop in self._list_hops(node)]
         return self.keys.is_asking or any(entry and entry.is_interactive for entry in entries)

@@ -605,9 +605,7 @@ REGISTRY: tuple[Action, ...] = (
     Action("cancel_form", "escape", "cancel", "Close the form", ("form",), palette=False),
     Action("tick", "space", "tick", "Tick or untick the line", ("checklist",), palette=False),
     Action("tick_all", "asterisk", "all", "Tick or untick all lines", ("checklist",), palette=False),
-    Action(
-        "use_ticked", "enter", "confirm", "Watch the ticked hosts, or the selected one", ("checklist",), palette=False
-    ),
+    Action("use_ticked", "enter", "confirm", "Watch the ticked hosts", ("checklist",), palette=False),
     Action("accept_ticked", "y", "confirm", "Trust the ticked host keys", ("checklist",), palette=False),
     Action("close_checklist", "escape,n", "not now", "Close the list", ("checklist",), palette=False),
     Action("yes", "y", "yes", "Confirm", ("confirm",), palette=False),

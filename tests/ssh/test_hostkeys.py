@@ -134,6 +134,23 @@ def test_accept_new_pins_only_what_is_new(text: str, port: int, pinned: bool, tm
         assert trust(after, tmp_path, port=port).verify_key(KEY)
 
 
+@pytest.mark.parametrize(
+    ("text", "port", "is_offered"),
+    [
+        ("", 2222, True),
+        (line("node", OTHER), 22, False),
+        (line("node", OTHER), 2222, False),
+        (line("node", KEY, "@revoked"), 22, False),
+        (line("node", OTHER, "@cert-authority"), 22, False),
+    ],
+    ids=count(),
+)
+def test_the_dashboard_gets_only_a_really_new_key(text, port, is_offered, tmp_path):
+    verdict = trust(text, tmp_path, port=port)
+    assert not verdict.verify_key(KEY)
+    assert bool(getattr(verdict.error, "new_key", None)) is is_offered
+
+
 def test_revoked_marker_followed_by_tab(tmp_path: Path) -> None:
     found = parse("@revoked\tnode ssh-ed25519 AAAA\n@cert-authority\t*.example\tssh-ed25519 AAAA\n", tmp_path / "k")
     assert [entry.marker for entry in found.find("node")] == ["revoked"]

@@ -19,6 +19,7 @@ from gridtui.ssh import Pool, interactive, multiplexed
 from gridtui.ssh.agent import get_unlocked, serve
 from gridtui.ssh.masters import ControlMasters
 from gridtui.ssh.route import Endpoint, Route
+from tests.waiting import async_until
 
 from .openssh import keygen, public
 
@@ -98,6 +99,20 @@ async def test_an_answer_after_the_server_has_given_up_is_not_lost(passwords, mo
     async with Pool(settings, answer_late) as pool:
         assert (await pool.connect(node)).is_open and not pool.waits_for_user(node)
     assert tried == ["right"] and len(prompt.questions) == 1
+
+
+async def test_a_question_of_another_process_holds_up_the_login_visibly(passwords):
+    settings, (node, _), tried = passwords
+    answer, notes = asyncio.Future(), []
+    second = Pool(settings, ask := Prompt("right"), note=lambda node, text: notes.append(text))
+    async with Pool(settings, lambda question: answer) as first, second:
+        logins = [asyncio.create_task(first.connect(node))]
+        await async_until(lambda: first.waits_for_user(node))
+        logins.append(asyncio.create_task(second.connect(node)))
+        await async_until(lambda: second.waits_for_user(node) and notes)
+        answer.set_result("right")
+        await asyncio.gather(*logins)
+    assert tried == ["right"] and not ask.questions and "answer it there" in notes[0]
 
 
 async def test_neither_a_password_nor_a_master_proves_that_keys_work(passwords):

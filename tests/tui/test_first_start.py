@@ -41,6 +41,7 @@ def test_ticked_hosts_are_saved_and_only_new_keys_are_offered(site):
     terminal.press("Space", "Down", "Space", "Enter")
     terminal.until(lambda: "Trust 1 new host key?" in terminal.screen(), 30)
     assert "[x] new" in terminal.screen() and "The key of changed has CHANGED" in terminal.screen()
+    assert "needs login" in terminal.screen()  # and no outage
     terminal.press("Enter", "Enter", "Escape")  # nothing but `y` trusts
     terminal.until(lambda: "Trust" not in terminal.screen(), 30)
     assert known_hosts.read_text() == before
@@ -62,3 +63,4 @@ def test_hosts_on_the_command_line_need_no_file(site):
     assert done.status == 2 and "`gridtui -i new,other, exec -- true`" in done.stderr
     source = f"{servers['new'].user}@new:{servers['new'].port},"
     assert program.run("-i", source, "--host-keys", "accept-new", "exec", "--", "true").status == 0
+    assert f"add -i {source}" in program.run("exec", "--retry-failed").stderr

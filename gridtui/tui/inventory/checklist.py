@@ -88,8 +88,10 @@ class Checklist(Dialog[list[int] | None]):
         self._lines.update_lines()
 
     def action_use_ticked(self) -> None:
-        if self._takes_enter:
-            self.answer(sorted(self._lines.ticked) or [self._lines.cursor])
+        if self._takes_enter and self._lines.ticked:
+            self.answer(sorted(self._lines.ticked))
+        elif self._takes_enter:
+            self._toggle()
 
     def action_accept_ticked(self) -> None:
         self.answer(sorted(self._lines.ticked))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -77,8 +78,8 @@ class FirstStart:
         return keys
 
     def _name_host(self, key: NewHostKey, node: str) -> str:
-        is_jump = self._fleet.status(node).reach.error.startswith("jump host")
-        return key.host if is_jump or node == key.host else f"{node} ({key.host})"
+        jump = re.match(r"jump host (\S+): ", self._fleet.status(node).reach.error)
+        return key.host if (name := jump[1] if jump else node) == key.host else f"{name} ({key.host})"
 
     def ask_again(self, name: str) -> bool:
         """Open the dialog if this node waits for it. Returns whether it does."""

@@ -178,6 +178,9 @@ class JobsScreen(JobPage):
         second = job_text.format_dispatcher(
             queue.holder, os.getpid(), now, self.context.dispatcher.error, self.context.dispatch_disabled
         )
+        feed = self.context.feed
+        if waiting := [name for name in feed.fleet.nodes if feed.live_status(name).reach.needs_login]:
+            second.insert(0, ((f"no news from {text.plain(feed.fleet.fold(waiting))}: needs login", "warning"),))
         excluded = [name for name, restriction in queue.availability.items() if restriction.closed(now)]
         if excluded:
             second.append(
