@@ -54,8 +54,11 @@ class CliContext:
             settings = replace(settings, guard=replace(settings.guard, read_only=True))
         return settings if self.monitor_source is None else _apply_source(settings, self.monitor_source)
 
-    def fleet(self, *, warn: bool = True, need_nodes: bool = True, **options: Any) -> Fleet:
-        """Open the fleet and, with `warn`, print its warnings. With `need_nodes`, raise if Prometheus cannot list them."""
+    def fleet(self, *, warn: bool = True, need_nodes: bool = True, explain: bool = True, **options: Any) -> Fleet:
+        """Open the fleet and, with `warn`, print its warnings. With `need_nodes`, raise if Prometheus cannot list them.
+
+        With `explain`, say how to add machines if there is no inventory.
+        """
         from ..fleet import Fleet
         from ..inventory import identity
 
@@ -73,7 +76,7 @@ class CliContext:
             output.warning(text)
         if fleet.prometheus and need_nodes:
             fleet.prometheus.require_nodes()
-        if not fleet.inventory.sources and not fleet.prometheus and output.live():
+        if not fleet.inventory.sources and not fleet.prometheus and output.live() and explain:
             from ..inventory import notice
 
             output.note(notice(self.sources))

@@ -49,10 +49,11 @@ def show_plots(
         ]
     )
     for metric in metrics:
-        unit = METRICS[metric.partition(":")[0]].unit
+        base, _, part = metric.partition(":")
+        unit = METRICS[base].unit
         least = {"s": 0.001, "B/s": 1024.0}.get(unit, 1.0)
         chart = Chart(
-            text.plain(_TITLES.get(metric, metric)),
+            text.plain(" ".join(filter(None, (_TITLES.get(base, base), part)))),
             _FORMATS[unit],
             100.0 if unit == "%" else None,
             least,

@@ -104,6 +104,7 @@ class SimLogShell:
         def read(seconds: range) -> Iterator[str]:
             return self._entries(seconds, units, int(level) if level.isdigit() else _PRIORITIES.index(level), journal)
 
+        now = min(now, int(options.get("--until", f"@{now}").lstrip("@")))
         self._next = max(now - _HISTORY, int(options.get("--cursor") or options["--since"].lstrip("@")))
         if "--follow" in options:
             self._follow = read

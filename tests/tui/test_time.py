@@ -128,7 +128,7 @@ async def test_the_second_start_says_what_happened_meanwhile(tmp_path):
     await app.context.close()
     (tmp_path / "a.db").unlink()
     async with show_recorded(tmp_path) as (app, pilot):
-        line = "since Mon 12:53:  db01 down for 5 min;  1 alert on db01;  nobody watched for 10 min"
+        line = "since Mon 12:53: db01 down for 5 min; 1 alert on db01; nobody watched for 10 min"
         await until(pilot, lambda: line in screen_text(app))
         await pilot.press("escape")
         await until(pilot, lambda: "since" not in screen_text(app))
@@ -141,11 +141,11 @@ async def test_the_second_start_says_what_happened_meanwhile(tmp_path):
         (300, [], [MarkKind.REBOOT], (0, 0), "a rebooted; nobody watched"),
         (7200, [], [], (0, 0), "nobody watched"),
         (7200, [(0, 7200, Presence.UP)], [], (0, 0), "no outage, reboot or alert"),
-        (7200, [(0, 7200, Presence.OFF)], [], (3, 1), "3 jobs succeeded; 1 job failed"),
+        (7200, [(0, 7200, Presence.OFF)], [], (3, 1), "1 job failed; 3 jobs succeeded"),
     ],
 )
 def test_the_line_after_an_absence(seconds, periods, marks, jobs, line):
     node = NodeTimeline({}, [Period(START + since, START + until, presence) for since, until, presence in periods])
     timeline = Timeline(Window(1, 1, START), {"a": node}, [Mark(START + 1, kind, "a", "") for kind in marks])
     chunks = describe_absence(timeline, START + seconds, jobs)
-    assert " ".join("".join(part for part, _ in chunk) for chunk in chunks[1:]) == line
+    assert "".join(part for chunk in chunks for part, _ in chunk[1:]) == line

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 def dashboard(context: CliContext) -> int:
     """Open the dashboard over the inventory."""
     require_terminal()
-    fleet = context.fleet()
+    fleet = context.fleet(explain=False)
     fleet.notifies = True
     context.warn_of_network_state()
     banner, notice = "", inventory.notice(context.sources)

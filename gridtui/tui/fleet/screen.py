@@ -11,8 +11,8 @@ from textual.app import ComposeResult
 from textual.binding import BindingType
 from textual.widgets import Input
 
+from ...inventory.host_list import is_host_list
 from ...model import PingMethod
-from ...settings import state_folder
 from ..actions import bindings
 from ..context import DashboardContext
 from ..history.plots import PagePlots, PlotRequest
@@ -240,9 +240,10 @@ class FleetScreen(Page):
     def _survey_usage(self) -> None:
         nodes = self.nodes
         is_shown = nodes.layout == "table" and "users" in nodes.table.visible_columns and self.app.app_focus
-        is_asked = nodes.has_words and (not nodes.lines or "users" in nodes.search.columns)
+        is_asked = nodes.has_words and "users" in nodes.search.columns
+        may_be_user = nodes.has_words and not nodes.lines
         is_typing = self.has_class("-filtering")  # half a word is no question yet
-        self.context.usage.update(is_asked and not is_typing, is_shown or is_asked)
+        self.context.usage.update(is_asked or (may_be_user and not is_typing), is_shown or may_be_user)
 
     def _request_plots(self) -> PlotRequest:
         return board.request if (board := self.nodes.board) else self._graphs.request
@@ -264,7 +265,7 @@ class FleetScreen(Page):
         if not sources:
             return "gridtui"
         first = sources[0].absolute()
-        if first.parent == state_folder() / "hosts":  # of `-i HOST,HOST,`
+        if is_host_list(first):
             return "gridtui"
         name = f"{first.parent.name}/{first.name}" if first.stem in ("inventory", "hosts") else first.name
         return fit(plain(name), 32).rstrip() + f" +{len(sources) - 1}" * (len(sources) > 1)

@@ -22,6 +22,7 @@ _TITLES = {
     **dict.fromkeys(("who", "user", "users"), ("users",)),
     **dict.fromkeys(("os", "system", "kernel"), ("system", "kernel")),
 }
+_USAGE_WORDS = ("free", "busy")
 _MIN_WORD = 3
 """Shorter words do not match the start of a user or a version: `12` is meant for `web12`."""
 _MAX_PHRASE_WORDS = 6
@@ -56,6 +57,9 @@ class NodeSearch:
             word for word in phrases if word in _TITLES and not any(f"\n{word}" in text for text in texts.values())
         ]
         columns = {column for word in titles for column in _TITLES[word]}
+        columns |= {
+            "users" for word in phrases if word in _USAGE_WORDS
+        }  # also without a match, so that nodes are asked
         phrases = [phrase for phrase in phrases if phrase not in titles]
         for batch in batches(list(self.nodes)):
             for name in batch:
@@ -71,7 +75,7 @@ class NodeSearch:
 
     def _match(self, status: Status, word: str) -> str:
         """Return the column in which a word matches, or ''."""
-        if word in ("free", "busy"):  # a reason such as `2 GB free` means the opposite
+        if word in _USAGE_WORDS:  # a reason such as `2 GB free` means the opposite
             return "users" * (self._usage(status).word == word)
         if word in fold_case(state_text(status)):
             return "why"

@@ -20,7 +20,7 @@ from ..kit.states import StateKind, display_state
 if TYPE_CHECKING:
     from ...playbooks.uses import NodeUse
 
-INTERVAL, ASKED_INTERVAL = 120.0, 15.0
+INTERVAL, ASKED_INTERVAL = 120.0, 5.0
 """Seconds between two questions to a node: for the column, and while the user searches."""
 MAX_AGE = 270.0
 """Seconds for which an answer counts."""
@@ -88,7 +88,7 @@ class UsageSurvey:
             return
         is_cheap = len(fleet.nodes) <= MAX_UNASKED_NODES and not getattr(fleet, "attached", False)
         if (is_asked or (is_shown and is_cheap)) and now >= self._checked_at + len(fleet.nodes) / 500:
-            self._checked_at, since = now, now - (ASKED_INTERVAL if is_asked else INTERVAL)
+            self._checked_at, since = now, now - (max(ASKED_INTERVAL, len(fleet.nodes) / 10) if is_asked else INTERVAL)
             due = (self._feed.status(name) for name in fleet.nodes if self._asked.get(name, -math.inf) < since)
             if names := [status.node.name for status in due if status.reach.up and status.sample]:
                 self._task = asyncio.create_task(self._ask(names))

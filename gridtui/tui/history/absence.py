@@ -79,13 +79,13 @@ def _read_absence(
 
 
 def describe_absence(timeline: Timeline, until: float, jobs: tuple[int, int]) -> list[StyledText]:
-    """`since Mon 18:02: web1 down for 12 min; db2 rebooted; …`. `jobs` have succeeded and failed."""
+    """`since Mon 18:02: web1 down for 12 min; db2 rebooted; …`, the worst first. `jobs` have succeeded and failed."""
     since, news = timeline.window.since, []
     down, watched = {}, 0.0
     for name, node in timeline.nodes.items():
         lengths = [(presence, max(0.0, min(end, until) - start)) for start, end, presence in node.periods]
         watched = max(watched, sum(seconds for _, seconds in lengths))
-        if seconds := sum(seconds for presence, seconds in lengths if presence is Presence.DOWN):
+        if (seconds := sum(seconds for presence, seconds in lengths if presence is Presence.DOWN)) >= 1:
             down[name] = seconds
     if down:
         news.append(
@@ -94,20 +94,21 @@ def describe_absence(timeline: Timeline, until: float, jobs: tuple[int, int]) ->
                 "critical",
             )
         )
+    succeeded, failed = jobs
+    news += [(f"{plural(failed, 'job')} failed", "warning")] * bool(failed)
     if rebooted := [mark.node for mark in timeline.marks if mark.kind is MarkKind.REBOOT]:
         news.append((f"{_name_nodes(rebooted)} rebooted", "warning"))
     if alerts := [mark for mark in timeline.marks if mark.kind is MarkKind.ALERT]:
         total = plural(sum(mark.total for mark in alerts), "alert")
         news.append((f"{total} on {_name_nodes([mark.node for mark in alerts])}", "warning"))
-    for count, outcome, role in zip(jobs, ("succeeded", "failed"), ("text", "warning"), strict=True):
-        news += [(f"{plural(count, 'job')} {outcome}", role)] * bool(count)
+    news += [(f"{plural(succeeded, 'job')} succeeded", "text")] * bool(succeeded)
     if not news and until - since < MIN_ABSENCE:
         return []
     if (unwatched := until - since - watched) > max(120.0, (until - since) / 20):
         news.append(("nobody watched" + f" for {duration(unwatched)}" * (watched > 120), "dim"))
     start = time.strftime("%a %H:%M" if until - since < 6 * 86400 else "%b %-d", time.localtime(since))
-    *first, last = news or [("no outage, reboot or alert", "text")]
-    return [((f"since {start}:", "strong"),), *((span, (";", "dim")) for span in first), (last,)]
+    spans = [part for span in news or [("no outage, reboot or alert", "text")] for part in (span, ("; ", "dim"))]
+    return [((f"since {start}: ", "strong"), *spans[:-1])]
 
 
 def _name_nodes(names: Sequence[str]) -> str:

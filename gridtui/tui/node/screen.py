@@ -204,7 +204,8 @@ class NodeScreen(Page):
             ((f"{style.glyph} ", style.role), (text.plain(self.node), "strong")),
             ((text.plain(status.node.public("address")), "dim"),),
         ]
-        if sample is not None and (not status.reach.up or is_stale(status, now, context.fleet.settings.intervals.fast)):
+        is_old = not status.reach.up or is_stale(status, now, context.fleet.settings.intervals.fast)
+        if sample is not None and is_old and context.feed.replay is None:
             first.append(((f"last sample {text.age(now - sample.time)} ago", "warning"),))
         elif sample is not None and (up := sample.metrics.get("uptime")) is not None:
             first.append((("up ", "dim"), (text.age(up), "text")))
