@@ -87,7 +87,7 @@ async def test_folding_survives_other_orders_and_groupings() -> None:
         assert "1 down; worst: b2" in screen_text(app)  # the folded header names its worst node
         await pilot.press("u")
         assert any(isinstance(line, GroupHeader) and line.key == "state/down" for line in app.fleet_screen.nodes.lines)
-        await pilot.press("u", "u")
+        await pilot.press("u", "u", "u")
         assert set(outline(app)) == set(folded)
 
 

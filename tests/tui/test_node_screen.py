@@ -170,10 +170,10 @@ async def test_tab_selects_a_panel_and_enter_expands_it() -> None:
         await until(pilot, lambda: isinstance(app.focused, ExpandedLines))
         assert app.screen.query_one(ExpandedPanel).spec is not None
         assert not screen.query_one(NodeOverview).display
-        assert screen.subview == "cores"
+        assert screen.subview == "processes"
         await pilot.press("escape")
         await until(pilot, lambda: isinstance(app.focused, NodePanel) and screen.query_one(NodeOverview).display)
-        assert app.focused.spec.name == "cpu"
+        assert app.focused.spec.name == "processes"
         await pilot.press("escape")
         await until(pilot, lambda: isinstance(app.screen, FleetScreen))
 

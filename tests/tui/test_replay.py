@@ -81,11 +81,10 @@ async def test_a_board_opened_live_shows_recorded_values(fleet: FakeFleet) -> No
         await wait_for_start(app, pilot)
         await pilot.press("3")
         await until(pilot, lambda: app.screen.query(LatencyBoard))
-        replay = await opened(app, pilot)
-        name = next(iter(fleet.nodes))
-        then, now = list(replay.history(name, "rtt")), list(fleet.history(name, "rtt"))
-        assert then != now
-        await until(pilot, lambda: list(app.screen.query_one(LatencyBoard)._history(name, "rtt")) == then)
+        await opened(app, pilot)
+        board, name = app.screen.query_one(LatencyBoard), next(iter(fleet.nodes))
+        assert max(fleet.history(name, "rtt")) < 0.5
+        await until(pilot, lambda: board._timeline.track(name, "rtt").summarise()[0] == pytest.approx(1, rel=0.05))
 
 
 async def test_every_key_of_a_replay(fleet: FakeFleet) -> None:

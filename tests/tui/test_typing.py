@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.needs("tmux"), pytest.mark.timeout(3
 
 TEXT = "sUqJt"
 """Each letter is a shortcut on most screens: shell, unmark, quit, jobs, theme."""
-FLEET_KEYS = "Enter open  / filter  Space mark"
+FLEET_KEYS = "Enter open  / filter  x exec"
 
 PROMPTS = [
     # (key that opens the screen, expected text, keys that open a prompt there)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
+from itertools import takewhile
 
 from ...model import Node, State, Status
 from ..kit.completion import fold_case, search_words
@@ -65,8 +66,9 @@ class NodeSearch:
             for name in batch:
                 text = texts[name]
                 missing = [phrase for phrase in phrases if phrase not in text]
-                matches = [self._match(self._status(name), word) for word in missing]
-                if all(matches):
+                status = self._status(name) if missing else None
+                matches = list(takewhile(bool, (self._match(status, word) for word in missing))) if status else []
+                if len(matches) == len(missing):
                     found.append(name)
                     columns.update(matches)
             yield
