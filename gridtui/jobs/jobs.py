@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from .._base.compat import install_aliases
 from .._base.fanout import Stop
-from .._base.store import database, files
+from .._base.store import database
 from ..errors import LockedError, StateError, UsageError
 from ..model import list_names
 from ..settings import state_folder
@@ -237,7 +237,7 @@ class Jobs:
         from .staging import snapshots
 
         self._queue.controllers.require_current()
-        self._claim_queue("submit", self.dispatcher_info())
+        self._queue.owners.claim("submit", hosts := self._host_list, self.dispatcher_info())
         async with self._open_replicas() as replicas:
             if self.dispatcher_info():
                 replicas = None  # it copies within a second
@@ -245,28 +245,16 @@ class Jobs:
                 await replicas.copy()  # notices an adoption
             async with snapshots.attach_snapshots(valid) as ready:
                 numbers = await self.when_unlocked(lambda: self._queue.submit_all(ready))
+            self._queue.owners.note_submissions(numbers, hosts)
             if replicas:
                 await replicas.copy()
         return numbers
 
-    def _claim_queue(self, action: str, holder: DispatcherInfo | None = None) -> None:
-        """A dispatcher sends every job to its own nodes, so the hosts of `-i HOST,HOST,` get the queue only for themselves."""
+    @property
+    def _host_list(self) -> str:
         from ..inventory.host_list import find_host_list
 
-        path, inventory = state_folder() / "queue-hosts.json", getattr(self._fleet, "inventory", None)
-        own, owner = (
-            find_host_list(inventory.sources if inventory else ()),
-            (files.read_json(path) or {}).get("list", ""),
-        )
-        if own == owner:
-            return
-        if holder or self.has_active_jobs():
-            raise UsageError(
-                f"cannot {action}: {f'process {holder.pid} dispatches' if holder else 'the queue has unfinished jobs'}"
-                f" for {f'-i {owner}' if owner else 'your inventory'}",
-                hint=f"{'use that too' if owner else 'leave out -i and choose nodes with -w'}, or wait until it is done",
-            )
-        files.write_json(path, {"list": own})
+        return find_host_list(inventory.sources) if (inventory := getattr(self._fleet, "inventory", None)) else ""
 
     async def when_unlocked(self, change: Callable[[], R]) -> R:
         """Make one change, such as `lambda: jobs.cancel(ids)`. If the queue is locked, wait up to 10 s without blocking the event loop."""
@@ -362,7 +350,7 @@ class Jobs:
         self._queue.controllers.require_current()
         try:
             with self._queue.lease() as waker:
-                self._claim_queue("dispatch")
+                self._queue.owners.claim("dispatch", self._host_list)
                 self._stop = stop
                 self._stopped.clear()
                 async with self._open_engines(self._queue.id) as engines, self._open_replicas() as replicas:

@@ -76,5 +76,13 @@ async def test_a_list_never_shares_the_queue(first, second, tmp_path, monkeypatc
     with one._queue.lease(), pytest.raises(UsageError, match="dispatches for"):
         await other.submit(Spec("true"))
     assert await other.submit(Spec("true")) == number + 1
+    with pytest.raises(UsageError, match="cannot retry: the queue has unfinished jobs"):
+        other.retry([JobId(number)])
+    other.cancel([JobId(number + 1)])
+    with pytest.raises(UsageError, match="cannot retry these jobs together"):
+        other.retry([JobId(number), JobId(number + 1)])
+    assert other.retry([JobId(number)])  # it returns to its own nodes
+    with pytest.raises(UsageError, match="cannot dispatch"):
+        await other.dispatch()
     one.close()
     other.close()

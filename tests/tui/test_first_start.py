@@ -57,6 +57,14 @@ def test_ticked_hosts_are_saved_and_only_new_keys_are_offered(site):
     assert {result["node"]: result["status"] for result in results} == {"new": "ok", "changed": "unreachable"}
 
 
+def test_a_key_that_is_trusted_elsewhere_counts(site):
+    program, terminal, servers = site
+    terminal.run(["gridtui", "-i", "new,"])
+    terminal.until(lambda: "Trust 1 new host key?" in terminal.screen(), 30)
+    (program.home / ".ssh/known_hosts").write_text(servers["new"].known_hosts_line() + "\n")
+    terminal.until(lambda: "needs login" not in terminal.screen() and "cpu " in terminal.screen(), 30)
+
+
 def test_hosts_on_the_command_line_need_no_file(site):
     program, _, servers = site
     done = program.run("new", "other", "exec", "--", "true")

@@ -137,7 +137,7 @@ async def test_the_second_start_says_what_happened_meanwhile(tmp_path):
 @pytest.mark.parametrize(
     ("seconds", "periods", "marks", "jobs", "line"),
     [
-        (300, [(0, 300, Presence.UP)], [], (0, 0), ""),
+        (300, [], [], (0, 0), ""),
         (300, [], [MarkKind.REBOOT], (0, 0), "a rebooted; nobody watched"),
         (7200, [], [], (0, 0), "nobody watched"),
         (7200, [(0, 7200, Presence.UP)], [], (0, 0), "no outage, reboot or alert"),

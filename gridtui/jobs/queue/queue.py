@@ -47,6 +47,7 @@ from .model import (
     SubmissionQuery,
     unknown_job_error,
 )
+from .owners import QueueOwners
 from .ready import ReadyCache, SpecCache
 from .reports import apply_reports
 from .schema import MIGRATIONS
@@ -80,6 +81,10 @@ class Queue:
         """Open or create the queue, by default in the state directory."""
         folder = folder or files.ensure_state_dir()
         return cls(Database.open(NAME, MIGRATIONS, folder), folder)
+
+    @property
+    def owners(self) -> QueueOwners:
+        return QueueOwners(self._directory, self.counts)
 
     def close(self) -> None:
         self._database.close()
@@ -190,6 +195,7 @@ class Queue:
 
     def retry(self, ids: Sequence[JobId], now: float | None = None) -> list[JobId]:
         """Requeue failed, lost or cancelled jobs with all retries, and end retry delays. Raises UsageError for a failed dependency."""
+        self.owners.claim_for_retry((id.number for id in ids), self.dispatcher_info())
         return self._change(lambda tx: control.retry(tx, ids), now)
 
     def hold(self, ids: Sequence[JobId]) -> list[JobId]:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ...errors import GridtuiError
 from ...model import NOTHING, PingMethod, Status
+from ...settings import state_folder
 from ..feed import StatusFeed
 from ..kit.states import StateKind, display_state
 
@@ -62,6 +63,13 @@ def judge_usage(status: Status, uses: Sequence[NodeUse] | None) -> Usage:
     return Usage(word="free" * (is_usable and cpu is not None and uses is not None and not users))
 
 
+def _read_queue_time() -> float:
+    """Return when the job queue last changed."""
+    with suppress(OSError):
+        return (state_folder() / "queue.db-wal").stat().st_mtime
+    return 0.0
+
+
 class UsageSurvey:
     """Asks the nodes only while the fleet screen needs the answers."""
 
@@ -88,15 +96,21 @@ class UsageSurvey:
             return
         is_cheap = len(fleet.nodes) <= MAX_UNASKED_NODES and not getattr(fleet, "attached", False)
         if (is_asked or (is_shown and is_cheap)) and now >= self._checked_at + len(fleet.nodes) / 500:
-            self._checked_at, since = now, now - (max(ASKED_INTERVAL, len(fleet.nodes) / 10) if is_asked else INTERVAL)
-            due = (self._feed.status(name) for name in fleet.nodes if self._asked.get(name, -math.inf) < since)
-            if names := [status.node.name for status in due if status.reach.up and status.sample]:
+            self._checked_at, now, queued_at = now, self._feed.wall_clock(), _read_queue_time()
+
+            def is_due(status: Status) -> bool:
+                asked_at = self._asked.get(status.node.name, -math.inf)
+                may_have_job = asked_at < queued_at <= now and self.read(status).word == "free"
+                pause = max(ASKED_INTERVAL, len(fleet.nodes) / 10) if is_asked or may_have_job else INTERVAL
+                return bool(status.reach.up and status.sample) and abs(now - asked_at) > pause
+
+            if names := [name for name in fleet.nodes if is_due(self._feed.status(name))]:
                 self._task = asyncio.create_task(self._ask(names))
 
     async def _ask(self, names: list[str]) -> None:
         async def work() -> None:
             while names:
-                self._asked[name := names.pop()] = time.monotonic()
+                self._asked[name := names.pop()] = self._feed.wall_clock()
                 with suppress(GridtuiError, KeyError):  # the node is down or removed, which the table shows
                     self._answers[name] = self._feed.wall_clock(), await self._feed.fleet._list_uses(name)
 

@@ -22,6 +22,8 @@ MIN_ABSENCE = 600.0
 """Seconds. After a shorter absence, the line appears only if something happened."""
 MIN_PAUSE = 60.0
 """Seconds by which the clock must jump to count as a closed laptop or a suspended program."""
+MIN_UNWATCHED = 70.0
+"""Seconds. The last minute of another monitor is not written yet."""
 TICK, SAVE_TICKS = 5.0, 60
 READS = 6
 """One in each tick: the first logins find reboots and problems that nobody saw."""
@@ -104,8 +106,8 @@ def describe_absence(timeline: Timeline, until: float, jobs: tuple[int, int]) ->
     news += [(f"{plural(succeeded, 'job')} succeeded", "text")] * bool(succeeded)
     if not news and until - since < MIN_ABSENCE:
         return []
-    if (unwatched := until - since - watched) > max(120.0, (until - since) / 20):
-        news.append(("nobody watched" + f" for {duration(unwatched)}" * (watched > 120), "dim"))
+    if (unwatched := until - since - watched) > max(MIN_UNWATCHED, (until - since) / 20):
+        news.append(("nobody watched" + f" for {duration(unwatched)}" * (watched > MIN_UNWATCHED), "dim"))
     start = time.strftime("%a %H:%M" if until - since < 6 * 86400 else "%b %-d", time.localtime(since))
     spans = [part for span in news or [("no outage, reboot or alert", "text")] for part in (span, ("; ", "dim"))]
     return [((f"since {start}: ", "strong"), *spans[:-1])]

@@ -87,12 +87,24 @@ class FirstStart:
             self._app.run_worker(self.offer_keys(), group="host-keys", exclusive=True)
         return is_waiting
 
+    async def _follow_known_hosts(self) -> None:
+        """Log in once the user has trusted a key elsewhere, with ssh or in another dashboard."""
+        before = None
+        while keys := self._list_keys(list(self._fleet.nodes)):
+            sizes = await asyncio.to_thread(lambda: {key.file.stat().st_size for key in keys if key.file.exists()})
+            if before not in (None, sizes):
+                for name in self._fleet.nodes.keys() & set().union(*keys.values()):
+                    self._fleet.retry(name)
+            before = sizes
+            await asyncio.sleep(4 * POLL_INTERVAL)
+
     async def offer_keys(self) -> None:
         from .checklist import Checklist
 
         fleet = self._fleet
         keys = self._list_keys(list(fleet.nodes))
         self._asked.update(keys)
+        self._app.run_worker(self._follow_known_hosts(), group="known-hosts", exclusive=True)
         note = "Compare each with `ssh-keygen -lf /etc/ssh/ssh_host_TYPE_key.pub` on the node's console."
         if changed := [name for name in fleet.nodes if isinstance(fleet._get_setup_error(name), HostKeyChanged)]:
             note += f" The key of {fleet.fold(changed)} has CHANGED, and cannot be accepted here."

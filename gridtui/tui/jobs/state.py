@@ -16,7 +16,7 @@ from itertools import pairwise
 from typing import TYPE_CHECKING
 
 from ..._base.fanout import Stop
-from ...errors import GridtuiError, LockedError
+from ...errors import GridtuiError, LockedError, UsageError
 from ...model import Status
 from ...settings import configured_engines
 
@@ -264,6 +264,6 @@ class BackgroundDispatcher:
             except LockedError:
                 self.error = ""
             except GridtuiError as error:
-                self.error, pause = str(error), ERROR_RETRY_DELAY
+                self.error, pause = str(error), pause if isinstance(error, UsageError) else ERROR_RETRY_DELAY
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._stopping.wait(), pause)

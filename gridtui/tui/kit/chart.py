@@ -233,6 +233,7 @@ def describe_period(
     if (share := 100 * watched / max(1.0, min(now, axis.window.until) - axis.window.since)) < 99:
         chunks.append((("watched ", "dim"), ("<1%" if 0 < share < 1 else f"{share:.0f}%", "text")))
     shown, kinds = set(axis.presence[: axis.window.locate(now)]), {mark.kind for mark in axis.marks}
+    shown |= set(axis.presence) - {Presence.UNSEEN}  # nobody has watched the future
     signs = [(PRESENCE[presence], label) for presence, label in PRESENCE_LABELS.items() if presence in shown]
     signs += [(sign, str(kind)) for kind, sign in MARKS.items() if kind in kinds]
     return chunks + [(sign, (f" {label}", "faint")) for sign, label in signs]
