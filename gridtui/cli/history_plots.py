@@ -12,7 +12,8 @@ from ..inventory import fold
 from ..jobs.queue.timeline import list_job_marks
 from ..model.metrics import METRICS
 from ..monitor.history import OBJECT_METRICS
-from ..monitor.timeline import Timeline, Window, combine_tracks, read_timeline
+from ..monitor.recorder.timeline import read_timeline
+from ..monitor.timeline import Timeline, Window, combine_tracks
 from ..tui.fleet.metrics import list_series, rate
 from ..tui.kit import text
 from ..tui.kit.chart import MARGIN, Chart, Curve, TimeAxis, describe_period

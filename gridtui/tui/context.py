@@ -10,7 +10,6 @@ from textual.dom import DOMNode
 from textual.screen import Screen
 
 from ..errors import GridtuiError
-from ..inventory.host_list import is_host_list
 from .actions import BY_NAME, LIVE_ONLY, OWNER_ONLY, TERMINAL_ONLY
 from .alerts.notifier import AlertNotifier
 from .custom.model import CommandStore
@@ -94,6 +93,8 @@ class DashboardContext:
     """Opens the dialog for a node's unknown host key, and returns whether it has one."""
 
     def __init__(self, app: BaseApp, fleet: FleetSource, banner: str, clock: Callable[[], float]) -> None:
+        from ..inventory.host_list import is_host_list
+
         settings = fleet.settings.dashboard
         self.app = app
         self.keys, self.key = app.keys, app.key

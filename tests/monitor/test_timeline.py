@@ -18,8 +18,9 @@ from gridtui.monitor.probes.filesystems import FileSystem
 from gridtui.monitor.probes.gpus import Gpu
 from gridtui.monitor.recorder import Recording, codec, export_recording
 from gridtui.monitor.recorder.schema import CHECKS, DAY
+from gridtui.monitor.recorder.timeline import read_timeline
 from gridtui.monitor.recorder.writer import RecordingWriter, WriteBatch
-from gridtui.monitor.timeline import MarkKind, Window, read_timeline
+from gridtui.monitor.timeline import MarkKind, Window
 from gridtui.settings import HistorySettings, Settings
 from gridtui.tui.history.time_view import RANGES
 from gridtui.tui.kit import text

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from ... import inventory
 from ..._base.terminals import require_terminal
+from .. import output
 from ..base import run
 
 if TYPE_CHECKING:
@@ -27,7 +28,10 @@ def dashboard(context: CliContext) -> int:
         banner, notice = "no inventory", f"{notice}\nor type :add_node"
     elif not fleet.nodes:
         banner, notice = "no machines", "\n".join(fleet.inventory.warnings)
-    return run(show(fleet, banner, notice, context))
+    status = run(show(fleet, banner, notice, context))
+    if not fleet.inventory.sources and not fleet.prometheus:  # unless the first start has saved one
+        output.note(inventory.notice(context.sources))
+    return status
 
 
 async def show(fleet: Fleet, banner: str = "", notice: str = "", context: CliContext | None = None) -> int:

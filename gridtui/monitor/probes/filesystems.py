@@ -69,8 +69,8 @@ def unescape(point: bytes) -> bytes:
 
 
 def list_mounts(text: bytes) -> list[tuple[str, str, bool]]:
-    """Return the device and mount point of each local mount, and whether it is mounted `rw`."""
-    matches = filter(None, map(_MOUNT.fullmatch, lines(text, MAX_MOUNTS)))
+    """Return the device and mount point of each local mount on a disk, and whether it is mounted `rw`."""
+    matches = (match for match in map(_MOUNT.fullmatch, lines(text, MAX_MOUNTS)) if match and match[2] != b"tmpfs")
     return [(match[1].decode(), clean(unescape(match[4]), 256), match[3] == b"rw") for match in matches]
 
 

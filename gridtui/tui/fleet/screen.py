@@ -11,7 +11,6 @@ from textual.app import ComposeResult
 from textual.binding import BindingType
 from textual.widgets import Input
 
-from ...inventory.host_list import is_host_list
 from ...model import PingMethod
 from ..actions import bindings
 from ..context import DashboardContext
@@ -261,6 +260,8 @@ class FleetScreen(Page):
 
     def _name_inventory(self) -> str:
         """Return the file's name, with its directory if all inventories are called like that. A banner says more."""
+        from ...inventory.host_list import is_host_list
+
         sources = () if self.context.banner else self.context.feed.fleet.inventory.sources
         if not sources:
             return "gridtui"

@@ -10,10 +10,9 @@ from contextlib import suppress
 
 from ...errors import GridtuiError
 from ...events import Event
-from ...inventory import fold
 from ...model import duration
 from ...monitor.history import Presence
-from ...monitor.timeline import MarkKind, Timeline, Window, read_timeline
+from ...monitor.timeline import MarkKind, Timeline, Window
 from ..feed import FleetSource, StatusFeed
 from ..kit.storage import DashboardStorage
 from ..kit.text import StyledText, plain, plural
@@ -74,6 +73,7 @@ def _read_absence(
     fleet: FleetSource, names: Sequence[str], log: Sequence[Event], since: float, until: float, now: float
 ) -> list[StyledText]:
     from ...jobs.queue.timeline import count_ended_jobs  # too slow for the first paint
+    from ...monitor.recorder.timeline import read_timeline
 
     window = Window(1, 1, since)  # one bucket, from `since` until decades later
     timeline = read_timeline(fleet.recording, window, names, frozenset(), now, log=log, each_node=True)
@@ -114,4 +114,6 @@ def describe_absence(timeline: Timeline, until: float, jobs: tuple[int, int]) ->
 
 
 def _name_nodes(names: Sequence[str]) -> str:
+    from ...inventory import fold
+
     return text if len(text := plain(fold(names))) <= 24 else plural(len(set(names)), "node")

@@ -13,7 +13,7 @@ from textual.screen import Screen
 
 from ...errors import GridtuiError, UsageError
 from ...monitor.history import LiveHistory, Presence
-from ...monitor.timeline import Mark, Timeline, Window, read_timeline
+from ...monitor.timeline import Timeline, Window
 from ..context import DashboardContext, get_context
 from ..kit.bars import TextLine
 from ..kit.chart import MARKS, PRESENCE_LABELS, TimeAxis, describe_period
@@ -75,30 +75,24 @@ class PagePlots:
         view, fleet, now = context.time_view, context.fleet, context.clock()
         live: dict[str, LiveHistory] = {}
         window = Window.ending(view.until or now, view.seconds, request.cells, request.split)
-        has_jobs, log, started = (
-            fleet is context.feed.fleet and context.feed.replay is None,
-            fleet.log(),
-            time.process_time(),
-        )
+        has_jobs, log, started = context.feed.replay is None, fleet.log(), time.process_time()
 
-        def read() -> Timeline:
-            timeline = read_timeline(fleet.recording, window, request.nodes, request.series, now, live, log)
-            return (
-                replace(timeline, marks=[*timeline.marks, *_list_job_marks(window, request.nodes)])
-                if has_jobs
-                else timeline
-            )
+        def read(has_files: bool) -> Timeline:
+            from ...jobs.queue.timeline import list_job_marks  # too slow for the first paint
+            from ...monitor.recorder.timeline import read_timeline
+
+            path = fleet.recording if has_files else None
+            timeline = read_timeline(path, window, request.nodes, request.series, now, live, log)
+            jobs = list_job_marks(window, request.nodes) if has_files and has_jobs else []
+            return replace(timeline, marks=[*timeline.marks, *jobs])
 
         try:
             for names in batches(request.nodes):
                 live |= fleet._copy_histories(names, request.series)
                 await asyncio.sleep(0)
-            self.timeline, self._error = await asyncio.to_thread(read), ""
+            self.timeline, self._error = await asyncio.to_thread(read, True), ""
         except GridtuiError as error:
-            self.timeline = await asyncio.to_thread(
-                read_timeline, None, window, request.nodes, request.series, now, live, log
-            )
-            self._error = plain(str(error))
+            self.timeline, self._error = await asyncio.to_thread(read, False), plain(str(error))
         finally:
             self.is_loading = False
         self._split, self._now = request.split, now
@@ -243,12 +237,6 @@ class PagePlots:
 
     def action_next_mark(self) -> None:
         self._go_to_mark(1)
-
-
-def _list_job_marks(window: Window, nodes: Sequence[str]) -> list[Mark]:
-    from ...jobs.queue.timeline import list_job_marks  # too slow for the first paint
-
-    return list_job_marks(window, nodes)
 
 
 def _format_moment(moment: float, seconds: float) -> str:
