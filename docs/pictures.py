@@ -21,7 +21,8 @@ from gridtui.tui import Dashboard
 FOLDER = Path(__file__).parent / "pictures"
 SIZE = (132, 42)
 NODES = 24
-WEEK_NODE = "gpu01"
+WEEK_NODE = "gpu02"
+"""It has had an outage, and runs no jobs."""
 SECONDS = 45
 """Seconds until the faults of the simulated nodes are confirmed."""
 QUEUED = 40

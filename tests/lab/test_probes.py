@@ -117,10 +117,9 @@ async def test_a_file_system_that_fills_up_is_seen(lab: Lab) -> None:
         lab.run("node2", ["sh", "-c", "head -c 7900000 /dev/zero > /srv/full/ballast"])
         found = await examine_node(lab, "node2")
         truth = lab.run("node2", ["df", "--output=pcent", "/srv/full"]).stdout.split()[-1]
-        # A tmpfs is no disk: it must not be in the way of the real ones.
         assert found.sample
         assert truth in ("94%", "95%")
-        assert found.sample.metrics["disk"] < 90
+        assert found.sample.metrics["disk"] == pytest.approx(float(truth[:-1]), abs=1)
     finally:
         lab.run("node2", ["umount", "/srv/full"])
 

@@ -2,6 +2,7 @@
 
 import hmac
 import itertools
+import re
 import shlex
 import subprocess
 
@@ -172,12 +173,16 @@ def test_the_users_own_master_is_used(program):
     assert program.run("push", "inventory.yaml", "copy").status == 0
 
 
+def has_values(terminal):
+    return len(re.findall(r"node\d .*% .*%", "\n".join(terminal.screen().splitlines()[4:6]))) == 2
+
+
 def test_the_dashboard_asks_once_and_again_when_the_master_ends(site, program):
     with Terminal(program.folder, env=program.env) as terminal:
         terminal.type(f"cd {program.folder}; gridtui")
         terminal.until(lambda: "One-time password" in terminal.screen(), 30)
         terminal.type(next_code())
-        terminal.until(lambda: "password" not in terminal.screen() and "2 up" in terminal.screen(), 30)
+        terminal.until(lambda: has_values(terminal), 30)
         site.run("node1", ["pkill", "-u", "lab", "sshd"])
         terminal.until(lambda: "password" in terminal.screen() and terminal.screen().count("needs login") >= 2, 40)
         terminal.press("Escape")
@@ -185,7 +190,7 @@ def test_the_dashboard_asks_once_and_again_when_the_master_ends(site, program):
         terminal.press("R")
         terminal.until(lambda: "One-time password" in terminal.screen(), 30)
         terminal.type(next_code())
-        terminal.until(lambda: "needs login" not in terminal.screen() and "2 up" in terminal.screen(), 30)
+        terminal.until(lambda: has_values(terminal), 30)
 
 
 def test_every_command_works_with_kerberos(site, program):

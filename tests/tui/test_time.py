@@ -111,6 +111,15 @@ async def test_a_damaged_recording_is_named_and_leaves_the_recent_values(tmp_pat
         assert "a.db" in read_bar(app) and app.screen.plots.timeline.track("db01", "cpu").means
 
 
+async def test_the_plots_follow_a_node_that_moves_under_the_cursor(tmp_path):
+    async with show_recorded(tmp_path, fleet := FakeFleet(3)) as (app, pilot):
+        app.screen.plots.command_zoom("1h")  # after a key, the cursor would follow its node
+        await until(pilot, lambda: "db01 up" in read_bar(app))
+        app.screen.plots.update = lambda changed=False: None  # no load is due
+        fleet.fail("web03", Layer.TCP, "refused")
+        await until(pilot, lambda: app.screen.nodes.node == "web03" and "web03 up" in read_bar(app))
+
+
 async def test_the_screen_goes_on_behind_a_dialog():
     app = make_dashboard(fleet := FakeFleet(3))
     fleet.advance(5)

@@ -48,6 +48,7 @@ class FleetScreen(Page):
         self.marks = MarkControls(self, self.nodes)
         self.views = ViewControls(self, self.nodes)
         self._graphs = FleetGraphs()
+        self._plotted_node: str | None = None
         self.plots = PagePlots(self, self._request_plots, self._draw_plots)
         self._total = GroupHeader("", {})
         self._pending_totals: SlicedWork[GroupHeader] | None = None
@@ -166,6 +167,8 @@ class FleetScreen(Page):
     def _update_bars(self) -> None:
         self.filter.show_status()
         self._arrange_plots()
+        if self.nodes.node != self._plotted_node:  # another node has moved under the cursor
+            self.plots.draw()
         self._survey_usage()
         self.update_summary()
         self.update_detail()
@@ -248,6 +251,7 @@ class FleetScreen(Page):
         return board.request if (board := self.nodes.board) else self._graphs.request
 
     def _draw_plots(self) -> None:
+        self._plotted_node = self.nodes.node
         if board := self.nodes.board:
             board.set_timeline(self.plots.timeline, self.plots.build_axis(board.request.nodes, self.nodes.node))
         elif self._graphs.display:

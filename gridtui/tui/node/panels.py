@@ -81,7 +81,11 @@ PANELS: tuple[PanelSpec, ...] = (
     PanelSpec("gpus", "GPUs", _if_measured("gpus", status_rows(format_gpus)), sample_key, max_lines=24),
     PanelSpec("units", "Failed units", _if_measured("units", system_panels.units_rows), sample_key, max_lines=8),
     PanelSpec(
-        "jobs", "Jobs", _jobs_rows, lambda view: (view.jobs, view.availability, int(view.now) if view.jobs else 0)
+        "jobs",
+        "Jobs",
+        _jobs_rows,
+        lambda view: (view.jobs, view.availability, int(view.now) if view.jobs else 0),
+        max_lines=3,
     ),
     PanelSpec(
         "processes",
