@@ -176,8 +176,17 @@ class _Buckets:
         times, values, interval = series
         (first, length, step), before, patience = self._window, -math.inf, 2 * interval + 1
         sums, seconds, peaks, earliest = self.sums, self.seconds, self.peaks, first * step - patience
+        last_narrow, half = len(times) - 1 if step >= patience else 0, interval / 2
         for index, (time, value) in enumerate(zip(times, values, strict=True), 1):
-            if time >= earliest and value == value:
+            if time < earliest or value != value or time != time:
+                pass
+            elif index <= last_narrow:  # the usual case, and three times as fast: it fits into one bucket
+                if 0 <= (at := int((time - half) // step) - first) < length:
+                    sums[at] += value * interval
+                    seconds[at] += interval
+                    if value > peaks[at]:
+                        peaks[at] = value
+            else:
                 since = before if 0 < time - before <= patience else time - interval
                 until = now if index == len(times) and 0 < now - time <= patience else time
                 low, high = math.ceil(since / step - 0.5) - first, math.ceil(until / step - 0.5) - first

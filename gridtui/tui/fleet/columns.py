@@ -11,6 +11,7 @@ import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from typing import TYPE_CHECKING, Literal
 
 from ...errors import SettingsError
@@ -106,6 +107,7 @@ class FleetColumn:
         return text.fit(content.rjust(self.min_width) if self.right else content, width)
 
 
+@lru_cache(256)
 def format_bar(percent: float | None, width: int, role: str = "") -> StyledText:
     """A bar coloured by its value, unless it has a `role`."""
     filled, rest = text.bar(percent, width)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from ...model import Status
@@ -61,7 +62,7 @@ def node_row(
         parts += (*column.cell(data, width), gap)
     if not explained:
         parts += why.cell(data, layout.width - GUTTER - text.total_width(parts))
-    return _merge_spans(parts, layout.width - GUTTER)
+    return _merge_row(tuple(parts), layout.width - GUTTER)
 
 
 def group_row(group: GroupHeader, layout: TableLayout, now: float = 0.0) -> StyledText:
@@ -151,3 +152,7 @@ def _merge_spans(parts: Sequence[Span], width: int) -> StyledText:
     if left > 0:
         joined.append((" " * left, joined[-1][1] if joined else "dim"))
     return tuple(joined)
+
+
+_merge_row = lru_cache(256)(_merge_spans)
+"""Rows are built more often than their values change."""
