@@ -85,7 +85,7 @@ PANELS: tuple[PanelSpec, ...] = (
         "Jobs",
         _jobs_rows,
         lambda view: (view.jobs, view.availability, int(view.now) if view.jobs else 0),
-        max_lines=3,
+        max_lines=5,
     ),
     PanelSpec(
         "processes",
