@@ -166,9 +166,7 @@ class JobsScreen(JobPage):
             plot.set_class(not any(queue.counts.values()), "-unused")
             curves = [Curve("free", Track(free, free), "second"), Curve("used by jobs", Track(used, used))]
             plot.show(curves, TimeAxis(Window.ending(now, step * len(used), len(used) // 2, 2)))
-        if (placeholder := ((self._empty_message(), "dim"),)) != self._lines.placeholder:
-            self._lines.placeholder = placeholder
-            self._lines.refresh()
+        self._lines.placeholder = ((self._empty_message(), "dim"),)
         self.show_detail()
         self.show_keys()
 

@@ -75,8 +75,19 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         self._strips: dict[int, tuple[tuple[object, ...], Strip]] = {}
         self._unpainted: dict[int, None] = {}
         self._painting = False
-        self.placeholder: StyledText = ()
+        self._placeholder: StyledText = ()
+
+    @property
+    def placeholder(self) -> StyledText:
         """Shown while the list is empty."""
+        return self._placeholder
+
+    @placeholder.setter
+    def placeholder(self, content: StyledText) -> None:
+        if content != self._placeholder:
+            self._placeholder = content
+            if not self._count:
+                self.refresh()
 
     # ---- for subclasses ----
 

@@ -250,8 +250,6 @@ class RunScreen(NodeListPage):
         self.query_one("#summary", TextLine).show(([first, *counts], self.status_chunks()))
         self.query_one("#results", TitledPane).set_title(self.results_title(), more)
         self.rows.placeholder = ((text.plain(self._folded(tuple(self.names))), "accent"),)
-        if not self.rows.count:
-            self.rows.refresh()
         options = "  ".join(self.options())
         for selector, content in (("#prompt-target", f"{describe(self.names)} ❯"), ("#options", options)):
             for label in self.query(selector).results(Static):
