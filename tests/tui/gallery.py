@@ -125,7 +125,7 @@ async def settle(app: Dashboard, pilot: Pilot[int]) -> None:
 
 def is_loading(app: Dashboard) -> bool:
     plots = (getattr(screen, "plots", None) for screen in app.screen_stack)
-    return app.context.usage.is_pending or any(own.is_loading for own in plots if own)
+    return bool(app.context.usage.list_awaited()) or any(own.is_loading for own in plots if own)
 
 
 async def act(pilot: Pilot[int], *names: str) -> None:

@@ -1,14 +1,20 @@
 """Which node is free, who works where, which needs a reboot, and what they run."""
 
+import asyncio
+import os
+from collections import defaultdict
 from dataclasses import replace
 
 import pytest
 
+from gridtui.errors import GridtuiError
 from gridtui.model import Layer, Reach
 from gridtui.monitor.probes.gpus import Gpu, GpuProcess
 from gridtui.monitor.probes.users import LoginSession
 from gridtui.playbooks.uses import NodeUse
-from gridtui.tui.fleet.usage import judge_usage
+from gridtui.settings import state_folder
+from gridtui.tui.feed import StatusFeed
+from gridtui.tui.fleet.usage import UsageSurvey, judge_usage
 
 from .fake import FakeFleet
 from .screens import make_dashboard, screen_text, table, until, wait_for_start
@@ -71,3 +77,59 @@ async def test_one_word_answers_at_80_columns(words, names, shown):
         await pilot.press("slash", *words, "enter")
         await until(pilot, lambda: sorted(table(app).names) == names)
         await until(pilot, lambda: shown in "".join(screen_text(app).splitlines()[4:9]))
+
+
+def make_waiting_fleet(count):
+    """Idle nodes, each of which answers with the next item of its queue."""
+
+    async def list_uses(name):
+        if isinstance(answer := await answers[name].get(), Exception):
+            raise answer
+        return answer
+
+    (fleet := FakeFleet(count)).advance(3)
+    fleet._list_uses, answers = list_uses, defaultdict(asyncio.Queue)
+    for name in fleet.nodes:
+        set_sample(fleet, name)
+    return fleet, answers
+
+
+@pytest.mark.parametrize("layout", ["table", "map", "board"])
+async def test_a_search_says_which_nodes_it_waits_for(layout):
+    fleet, answers = make_waiting_fleet(2)
+    app = make_dashboard(fleet)
+    async with app.run_test(size=(80, 24)) as pilot:
+        await wait_for_start(app, pilot)
+        app.fleet_screen.nodes.command_layout(layout)
+        await pilot.press("slash", *"ann", "enter")
+        await until(pilot, lambda: "asking 2 nodes who works there" in screen_text(app))
+        answers["db01"].put_nowait([])
+        await until(pilot, lambda: "asking gpu02 who works there" in screen_text(app))
+        answers["gpu02"].put_nowait([])
+        await until(pilot, lambda: 'no node matches "ann"' in screen_text(app))
+
+
+@pytest.mark.parametrize("cause", ["search", "new job"])
+async def test_a_free_node_is_asked_again_while_another_hangs(cause):
+    fleet, answers = make_waiting_fleet(2)
+    survey = UsageSurvey(StatusFeed(fleet, lambda message: None, lambda: fleet.now))
+
+    def read_usage():
+        survey.update(is_asked=cause == "search", is_shown=True)
+        return str(survey.read(fleet.status("db01")))
+
+    answers["db01"].put_nowait([])
+    await until(None, lambda: read_usage() == "free")
+    fleet.now += 6
+    if cause == "new job":
+        state_folder().mkdir(parents=True, exist_ok=True)
+        (queue := state_folder() / "queue.db-wal").touch()
+        os.utime(queue, (fleet.now - 1, fleet.now - 1))
+    answers["db01"].put_nowait([NodeUse("ann", "process", "runs sleep")])
+    await until(None, lambda: read_usage() == "ann")
+    fleet.now += 121
+    await asyncio.sleep(0.01)
+    assert read_usage() == "ann" and survey.list_awaited() == ["gpu02"]
+    answers["db01"].put_nowait(GridtuiError("no answer"))
+    await until(None, lambda: read_usage() == "")
+    await survey.close()

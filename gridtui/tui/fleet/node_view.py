@@ -355,13 +355,12 @@ class NodeView:
             for pane in self._page.query(FleetLines):
                 pane.name_width = 0
         self.table.set_sort(self.sort, self.search.columns if self.has_words else ())
-        self.pane.placeholder = summary.describe_empty(self.selection, self.context.key("clear"))
-        if self.has_words and self.context.usage.is_pending:
-            self.pane.placeholder = (("asking the nodes who works there…", "dim"),)
         self.pane.show(self.lines)
         if self.context.posture:
             self.table.hide_columns(self.table.hidden_columns - {"posture"})
-        self.on_change()
+        self.on_change()  # may start to ask the nodes
+        awaited = self.context.usage.list_awaited() if self.has_words and not self.lines else ()
+        self.pane.placeholder = summary.describe_empty(self.selection, self.context.key("clear"), awaited)
         self.ordered_at = time.monotonic()
         self.order_seconds = slices.elapsed + time.perf_counter() - started
 

@@ -163,8 +163,11 @@ def describe_group(header: GroupHeader, worst: Status | None, now: float) -> lis
     return chunks
 
 
-def describe_empty(content: str, key: str) -> StyledText:
-    """The placeholder of a pane without nodes. `key` clears the filter `content`."""
+def describe_empty(content: str, key: str, awaited: Sequence[str] = ()) -> StyledText:
+    """The placeholder of a pane without nodes. `key` clears the filter `content`, which `awaited` nodes may yet match."""
+    if awaited:
+        nodes = plural(len(awaited), "node") if awaited[1:] else text.plain(awaited[0])
+        return ((f"asking {nodes} who works there…", "dim"),)
     if not content:
         return (("the inventory has no nodes", "strong"),)
     return ((f'no node matches "{text.plain(content)}"', "strong"), (f"   {key} shows all nodes", "dim"))

@@ -10,6 +10,7 @@ import math
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from ...errors import GridtuiError
@@ -75,49 +76,63 @@ class UsageSurvey:
 
     def __init__(self, feed: StatusFeed) -> None:
         self._feed = feed
-        self._answers: dict[str, tuple[float, Sequence[NodeUse]]] = {}
-        self._asked: dict[str, float] = {}
-        self._task: asyncio.Task[None] | None = None
+        self._answers: dict[str, tuple[float, Sequence[NodeUse] | None]] = {}
+        """When each node was asked, and its answer; None if the question failed."""
+        self._waiting: dict[str, None] = {}
+        self._tasks: dict[str, asyncio.Task[None]] = {}
         self._checked_at = 0.0
 
     def read(self, status: Status) -> Usage:
-        since, uses = self._answers.get(status.node.name, (-math.inf, ()))
-        is_current = self._feed.replay is None and 0 <= self._feed.wall_clock() - since < MAX_AGE
-        return judge_usage(status, uses if is_current else None)
+        name = status.node.name
+        return judge_usage(status, self._answers[name][1] if self._is_current(name) else None)
 
-    @property
-    def is_pending(self) -> bool:
-        return self._task is not None and not self._task.done()
+    def _is_current(self, name: str) -> bool:
+        return self._feed.replay is None and 0 <= self._feed.wall_clock() - self._asked_at(name) < MAX_AGE
+
+    def _asked_at(self, name: str) -> float:
+        return self._answers[name][0] if name in self._answers else -math.inf
+
+    def list_awaited(self) -> list[str]:
+        """Return the nodes that are being asked, and have no earlier answer to show meanwhile."""
+        return [name for name in (*self._tasks, *self._waiting) if not self._is_current(name)]
 
     def update(self, is_asked: bool, is_shown: bool) -> None:
         """Unless the user has asked, a large fleet is left alone, and so is one that the background monitor watches."""
         fleet, now = self._feed.fleet, time.monotonic()
-        if self.is_pending or self._feed.replay is not None or fleet.ping_method is PingMethod.NONE:
+        if self._feed.replay is not None or fleet.ping_method is PingMethod.NONE:
             return
         is_cheap = len(fleet.nodes) <= MAX_UNASKED_NODES and not getattr(fleet, "attached", False)
         if (is_asked or (is_shown and is_cheap)) and now >= self._checked_at + len(fleet.nodes) / 500:
             self._checked_at, now, queued_at = now, self._feed.wall_clock(), _read_queue_time()
 
-            def is_due(status: Status) -> bool:
-                asked_at = self._asked.get(status.node.name, -math.inf)
+            def is_due(name: str) -> bool:
+                status, asked_at = self._feed.status(name), self._asked_at(name)
                 may_have_job = asked_at < queued_at <= now and self.read(status).word == "free"
                 pause = max(ASKED_INTERVAL, len(fleet.nodes) / 10) if is_asked or may_have_job else INTERVAL
-                return bool(status.reach.up and status.sample) and abs(now - asked_at) > pause
+                return abs(now - asked_at) > pause and bool(status.reach.up and status.sample)
 
-            if names := [name for name in fleet.nodes if is_due(self._feed.status(name))]:
-                self._task = asyncio.create_task(self._ask(names))
+            self._waiting |= dict.fromkeys(name for name in fleet.nodes if name not in self._tasks and is_due(name))
+            self._ask_waiting()
 
-    async def _ask(self, names: list[str]) -> None:
-        async def work() -> None:
-            while names:
-                self._asked[name := names.pop()] = self._feed.wall_clock()
-                with suppress(GridtuiError, KeyError):  # the node is down or removed, which the table shows
-                    self._answers[name] = self._feed.wall_clock(), await self._feed.fleet._list_uses(name)
+    def _ask_waiting(self) -> None:
+        """Each node has its own task, so that one that hangs does not delay the next questions to the others."""
+        for name in list(islice(self._waiting, CONCURRENCY - len(self._tasks))):
+            del self._waiting[name]
+            self._tasks[name] = asyncio.create_task(self._ask(name))
 
-        await asyncio.gather(*(work() for _ in range(CONCURRENCY)))
-        self._feed.invalidate()
+    async def _ask(self, name: str) -> None:
+        asked_at, uses = self._feed.wall_clock(), None
+        with suppress(GridtuiError, KeyError):  # the node is down or removed, which the table shows
+            uses = await self._feed.fleet._list_uses(name)
+        if not self._is_current(name) or uses != self._answers[name][1]:
+            self._feed.invalidate()
+        self._answers[name] = asked_at, uses
+        del self._tasks[name]
+        self._ask_waiting()
 
     async def close(self) -> None:
-        if self._task:
-            self._task.cancel()
-            await asyncio.wait([self._task])
+        self._waiting.clear()
+        for task in self._tasks.values():
+            task.cancel()
+        if self._tasks:
+            await asyncio.wait(self._tasks.values())
