@@ -133,6 +133,8 @@ class Recorder:
         self._has_snapshot = False
         self._before: dict[str, Verdict] = {}
         """The verdict at the start of this slot, where it has changed since."""
+        self._first_verdicts: dict[str, Verdict] = {}
+        """During the first slot: the nodes that began unobserved. Their first event continues from a remembered verdict instead."""
         self._controller_changed = False
         """An outage of the source changes the nodes' states without an event for each."""
         self._chunk_pause = CHUNK_PAUSE
@@ -146,6 +148,8 @@ class Recorder:
         self._last_slot = self._slot() - 1
         self._began = self._clock()
         self._start_segment()
+        verdicts = {name: self._source.status(name).verdict for name in self._nodes}
+        self._first_verdicts = {name: verdict for name, verdict in verdicts.items() if not verdict.known}
         self._task = asyncio.create_task(self._report_crash(self._record))
 
     async def close(self) -> None:
@@ -183,7 +187,7 @@ class Recorder:
                 self._batch.facts[event.node] = event.facts
             return
         if isinstance(event, VerdictChanged):
-            self._before.setdefault(event.node, event.before)
+            self._before.setdefault(event.node, self._first_verdicts.get(event.node, event.before))
         if isinstance(event, MessageLogged) and event.node is None and event.text.startswith(CONTROLLER):
             self._controller_changed = True
         if isinstance(event, StatusUpdated):
@@ -240,6 +244,7 @@ class Recorder:
             self._controller_changed = False
             await self._snapshot_states(self._clock(), {})
         self._before.clear()
+        self._first_verdicts.clear()
         encoded, objects = {}, {}
         async for name in self._iter_names():
             encoded[name] = codec.encode(self._source.read_values(name))

@@ -305,3 +305,19 @@ async def test_a_suspend_is_not_watched_time(tmp_path):
     with Recording.open(tmp_path / "a.db") as recording:
         before, after = recording.list_segments(START, field.now, field.now + 999)
     assert before.until == pytest.approx(asleep, abs=11) and after.since >= asleep + 3600
+
+
+async def test_a_remembered_state_is_not_recorded_as_observed(tmp_path, monkeypatch):
+    field = FakeSource()
+    field.state = State.CRITICAL
+    pending = replace(field.status("web01"), verdict=Verdict("web01", State.UNKNOWN, START))
+    recorder = field.recorder(tmp_path / "a.db")
+    with monkeypatch.context() as patch:
+        patch.setattr(field, "status", lambda name: pending)
+        await recorder.start()
+    recorder.add_event(VerdictChanged(START + 8, "web01", Verdict("web01", State.OK, 1), field.status("web01").verdict))
+    await field.slot(2)
+    await recorder.close()
+    with Recording.open(tmp_path / "a.db") as recording:
+        states = [recording.at(START + time)["web01"].verdict.state for time in (7, 9)]
+    assert states == [State.UNKNOWN, State.CRITICAL]
