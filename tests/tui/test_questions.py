@@ -133,3 +133,14 @@ async def test_a_free_node_is_asked_again_while_another_hangs(cause):
     answers["db01"].put_nowait(GridtuiError("no answer"))
     await until(None, lambda: read_usage() == "")
     await survey.close()
+
+
+@pytest.mark.parametrize(("word", "layout"), [("who", "table"), ("kernel", "table"), ("free", "map")])
+async def test_a_question_for_a_column_leaves_the_map(word, layout):
+    app = make_dashboard()
+    async with app.run_test(size=(80, 24)) as pilot:
+        await wait_for_start(app, pilot)
+        app.fleet_screen.nodes.command_layout("map")
+        await pilot.press("slash", *word, "enter")
+        await until(pilot, lambda: app.focused is app.fleet_screen.nodes.body)
+        assert app.fleet_screen.nodes.layout == layout

@@ -109,6 +109,8 @@ class FilterControls:
         self._apply(query)
         if self._nodes.selection == query:
             self._box.history.remember(query)
+            if self._nodes.has_words and self._nodes.search.names_column:
+                self._nodes.set_layout("table")
             self._close()
 
     def _apply(self, query: str) -> None:

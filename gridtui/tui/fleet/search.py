@@ -43,6 +43,8 @@ class NodeSearch:
         self._status, self._usage = status, usage
         self.columns: Sequence[str] = ()
         """The columns that show why the last search matched."""
+        self.names_column = False
+        """Whether it had a word such as `who`, which only the table can answer."""
 
     def is_selection(self, text: str) -> bool:
         """Whether the text contains a selection operator other than the `=` after a label name."""
@@ -73,6 +75,7 @@ class NodeSearch:
                     columns.update(matches)
             yield
         self.columns = tuple(sorted(columns - {"why"}))
+        self.names_column = bool(titles)
         return found
 
     def _match(self, status: Status, word: str) -> str:
