@@ -63,7 +63,14 @@ class FirstStart:
         self._app.clear_notifications()
         note = f"These hosts are in your ssh_config. gridtui connects only to those that you tick, and saves them in {shown}."
         create = partial(Checklist, "Which machines do you want to see?", note, list(hosts.items()), "watch")
-        if chosen := await self._context.prompter.ask(create):
+        if not (chosen := await self._context.prompter.ask(create)):
+            return
+        if await asyncio.to_thread(path.exists):  # another dashboard has asked too
+            await self._reload((path,))
+            if missing := [names[at] for at in chosen if names[at] not in self._fleet.nodes]:
+                lack = f"another program has created {shown} without {self._fleet.fold(missing)}"
+                self._app.warn(plain(f"{lack}; {self._context.key('add_node')} adds a node"))
+        else:
             text = "all:\n  hosts:\n" + "".join(f'    "{names[at]}":\n' for at in chosen)  # ssh_config has the rest
             patch = InventoryPatch("add hosts", (FilePatch(path, None, text.encode()),), (path,))
             await asyncio.to_thread(patch.write, self._fleet.settings.guard)
