@@ -58,7 +58,7 @@ def write(task: Task, outcomes: Iterable[ExecResult], began: float, sources: Seq
         "sudo": task.sudo,
         "timeout": task.timeout,
         "stdin": bool(task.stdin),
-        "inventory": [str(source) for source in sources],
+        "inventory": [str(source.absolute()) for source in sources],
         "results": [
             {
                 "node": result.node,

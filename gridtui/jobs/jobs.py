@@ -18,6 +18,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, I
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from .._base.compat import install_aliases
@@ -237,7 +238,9 @@ class Jobs:
         from .staging import snapshots
 
         self._queue.controllers.require_current()
-        self._queue.owners.claim("submit", hosts := self._host_list, self.dispatcher_info())
+        self._queue.owners.claim("submit", hosts := self._host_list, holder := self.dispatcher_info())
+        if warning := self._queue.owners.note_inventory(self._sources, holder):
+            self.on_warning(warning)
         async with self._open_replicas() as replicas:
             if self.dispatcher_info():
                 replicas = None  # it copies within a second
@@ -254,7 +257,12 @@ class Jobs:
     def _host_list(self) -> str:
         from ..inventory.host_list import find_host_list
 
-        return find_host_list(inventory.sources) if (inventory := getattr(self._fleet, "inventory", None)) else ""
+        return find_host_list(self._sources)
+
+    @property
+    def _sources(self) -> Sequence[Path]:
+        inventory = getattr(self._fleet, "inventory", None)
+        return inventory.sources if inventory else ()
 
     async def when_unlocked(self, change: Callable[[], R]) -> R:
         """Make one change, such as `lambda: jobs.cancel(ids)`. If the queue is locked, wait up to 10 s without blocking the event loop."""
@@ -351,12 +359,15 @@ class Jobs:
         try:
             with self._queue.lease() as waker:
                 self._queue.owners.claim("dispatch", self._host_list)
+                warning = self._queue.owners.note_inventory(self._sources, None)
                 self._stop = stop
                 self._stopped.clear()
                 async with self._open_engines(self._queue.id) as engines, self._open_replicas() as replicas:
                     self._dispatcher = Dispatcher(self._queue, waker, engines, self._fleet, self._warn, replicas)
                     try:
                         async with self._fleet.monitoring():
+                            if warning:
+                                self._warn(None, warning)
                             yield self._dispatcher
                     finally:
                         self._dispatcher = None

@@ -1,5 +1,6 @@
 """`-i HOST,HOST,`."""
 
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ from gridtui.fleet import Fleet
 from gridtui.inventory.edit import InventoryDraft
 from gridtui.inventory.host_list import find_host_list
 from gridtui.jobs import JobId, Spec
+from gridtui.jobs.queue import Queue
 from gridtui.settings import Settings
 
 
@@ -86,3 +88,25 @@ async def test_a_list_never_shares_the_queue(first, second, tmp_path, monkeypatc
         await other.dispatch()
     one.close()
     other.close()
+
+
+async def test_two_files_share_the_queue_with_a_warning(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name in ("staging", "production"):
+        (tmp_path / name).write_text("a\n")
+    (tmp_path / "link").symlink_to("staging")
+
+    async def submit(source):
+        with closing(Fleet(load(source), Settings()).jobs) as jobs:
+            jobs.on_warning = (warnings := []).append
+            await jobs.submit(Spec("true"), held=True)
+            return "".join(warnings)
+
+    assert await submit("staging") == await submit("link") == ""
+    with Queue.open() as queue:
+        with queue.lease():
+            for _ in range(2):
+                assert f"dispatches for another inventory, {tmp_path}/staging;" in await submit("production")
+        assert f"unfinished jobs for another inventory, {tmp_path}/staging;" in await submit("production")
+        queue.cancel([JobId(number) for number in range(1, 6)])
+    assert await submit("staging") == ""

@@ -1,6 +1,7 @@
 """The first start in a real terminal, with only an ssh_config and three real sshd."""
 
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
@@ -72,3 +73,28 @@ def test_hosts_on_the_command_line_need_no_file(site):
     source = f"{servers['new'].user}@new:{servers['new'].port},"
     assert program.run("-i", source, "--host-keys", "accept-new", "exec", "--", "true").status == 0
     assert f"add -i {source}" in program.run("exec", "--retry-failed").stderr
+
+
+def test_a_retry_names_the_hosts_of_the_first_try(site):
+    program, _, _ = site
+    for name in ("staging", "production"):
+        (program.folder / name).write_text("new\n")
+    program.run("-i", "staging", "exec", "--", "true")
+    assert "`true`, used another inventory" in program.run("-i", "production", "exec", "--retry-failed").stderr
+    assert "another inventory" not in program.run("-i", "./production", "exec", "--retry-failed").stderr
+    program.run("-i", "new,", "job", "submit", "--hold", "--", "true")
+    assert "`gridtui -i new, job dispatch --until-done`" in program.run("-i", "other,", "job", "dispatch").stderr
+    program.run("job", "cancel", "1")
+    for source in ("other,", "staging"):
+        assert "submitted for `-i new,`" in program.run("-i", source, "job", "retry", "1").stderr
+    assert program.run("-i", "new,", "job", "retry", "--json", "1").json["changed"] == ["1"]
+
+
+def test_an_inventory_that_appears_during_the_question_is_loaded(site):
+    program, terminal, _ = site
+    terminal.run(["gridtui"])
+    terminal.until(lambda: "[ ] changed" in terminal.screen(), 30)
+    (folder := Path(program.env["XDG_CONFIG_HOME"], "gridtui")).mkdir(parents=True, exist_ok=True)
+    (folder / "inventory.yaml").write_text("all: {hosts: {changed: }}")
+    terminal.press("Space", "Enter")
+    terminal.until(lambda: "another program has created" in terminal.screen() and "down" in terminal.screen(), 30)

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import math
+import os
 import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
 from ...errors import StateError, UsageError
+from ...model import clean
 from .. import exits, output, passwords
 from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
@@ -92,7 +95,6 @@ def command(
     Exit status: 0 ok, 1 failed on a node, 2 usage error, 3 nothing selected, 4 node unreachable, 130 interrupted.
     """
     from ...exec import FANOUT, LIMIT, ExecPlan, Task, join_command, log, parse_batches, parse_node_count
-    from ...inventory.host_list import find_host_list
 
     mode = _ExecOutputMode(gather, diff, as_json, raw)
     if raw and (as_json or diff):
@@ -123,10 +125,8 @@ def command(
     limit = 0 if mode.streamed else LIMIT
     fleet = context.fleet(ask=passphrases())
     fleet.require_writable()
-    if last and (hosts := find_host_list(last._sources)) != find_host_list(fleet.inventory.sources):
-        raise UsageError(
-            "cannot retry: the last run had other hosts", hint=f"add -i {hosts}" if hosts else "leave out -i"
-        )
+    if last:
+        _compare_inventories(last.command, last._sources, fleet.inventory.sources)
     reject_misplaced(context, fleet, words)
     Task(text)  # validate before reading input or prompting
     if not sudo and (ask_become_pass or become_password_fd is not None):
@@ -138,6 +138,19 @@ def command(
 
 command.allow_interspersed_args = False
 """Options after the first word of COMMAND belong to COMMAND: `gridtui exec -w web uname -a` works as with ssh."""
+
+
+def _compare_inventories(last_command: str, last_sources: Sequence[str], sources: Sequence[Path]) -> None:
+    """Refuse to retry with another list of hosts. Another file may be a corrected copy, and gets a warning."""
+    from ...inventory.host_list import find_host_list
+
+    last_run = f"the last run, `{clean(last_command, 60)}`,"
+    if (hosts := find_host_list(last_sources)) != find_host_list(sources):
+        raise UsageError(
+            f"cannot retry: {last_run} had other hosts", hint=f"add -i {hosts}" if hosts else "leave out -i"
+        )
+    if last_sources and not hosts and set(map(os.path.realpath, last_sources)) != set(map(os.path.realpath, sources)):
+        output.warning(f"{last_run} used another inventory: {clean(', '.join(last_sources))}")
 
 
 async def _exec(

@@ -101,7 +101,15 @@ def cancel_command(context: CliContext, words: Sequence[str], everything: bool, 
 @click.argument("words", nargs=-1, required=True, metavar="ID...")
 def retry_command(context: CliContext, words: Sequence[str], as_json: bool) -> int:
     """Retry failed, lost or cancelled jobs and reset their retry count. Array elements that succeeded do not run again."""
-    return _apply_change(context, words, False, as_json, "queued", lambda queue, ids: queue.retry(ids))
+    from ...inventory import find
+    from ...inventory.host_list import find_host_list
+
+    def retry(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
+        if context.sources:  # otherwise the jobs return to their own hosts, even if the inventory is unreadable
+            queue.owners.require_owner((id.number for id in ids), find_host_list(find(context.sources)))
+        return queue.retry(ids)
+
+    return _apply_change(context, words, False, as_json, "queued", retry)
 
 
 @subcommand("hold")

@@ -1,10 +1,12 @@
 """Which list of `-i HOST,HOST,` the queue works for. '' stands for any other inventory.
 
 A dispatcher sends every job to its own nodes, so a list gets the queue only for itself.
+Inventory files share it with a warning: one may be a copy or a part of the other, and scripts rely on that.
 """
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -26,14 +28,36 @@ class QueueOwners:
         document = self._read()
         if (owner := document["list"]) == hosts:
             return
-        if holder or any(count for state, count in self._count_jobs().items() if state not in ENDED):
-            cause = f"process {holder.pid} dispatches" if holder else "the queue has unfinished jobs"
-            fix = "use that too" if owner else "leave out -i and choose nodes with -w"
-            raise UsageError(
-                f"cannot {action}: {cause} for {f'`-i {owner}`' if owner else 'your inventory'}",
-                hint=f"{fix}, or {'quit that dashboard or dispatcher' if holder else 'wait for them'}",
-            )
+        if cause := self._describe_use(holder):
+            command = "gridtui" + f" -i {shlex.quote(owner)}" * bool(owner) + " job dispatch --until-done"
+            fix = "quit that dashboard or dispatcher" if holder else f"finish them with `{command}`"
+            if action == "submit":
+                fix += ", or use that -i too" if owner else ", or leave out -i and choose nodes with -w"
+            raise UsageError(f"cannot {action}: {cause} for {_name_owner(owner)}", hint=fix)
         files.write_json(self._path, document | {"list": hosts})
+
+    def note_inventory(self, sources: Sequence[Path], holder: DispatcherInfo | None) -> str:
+        """Remember the inventory, unless another process dispatches. Returns a warning if the queue works for another one, else ''."""
+        document, paths = self._read(), sorted(str(source.resolve()) for source in sources)
+        if document["list"] or not paths or paths == (before := document["files"]):
+            return ""
+        if not holder:
+            files.write_json(self._path, document | {"files": paths})
+        if before and (cause := self._describe_use(holder)):
+            return f"{cause} for another inventory, {', '.join(before)}; all jobs use the nodes and logins of the dispatcher's inventory"
+        return ""
+
+    def _describe_use(self, holder: DispatcherInfo | None) -> str:
+        if holder:
+            return f"process {holder.pid} dispatches"
+        has_jobs = any(count for state, count in self._count_jobs().items() if state not in ENDED)
+        return "the queue has unfinished jobs" if has_jobs else ""
+
+    def require_owner(self, numbers: Iterable[int], hosts: str) -> None:
+        """Raises UsageError unless the jobs were submitted with this list."""
+        for owner in sorted(self._find_owners(numbers) - {hosts}):
+            fix = f"use -i {shlex.quote(owner)}" if owner else "leave out -i"
+            raise UsageError(f"cannot retry: the job was submitted for {_name_owner(owner)}", hint=fix)
 
     def claim_for_retry(self, numbers: Iterable[int], holder: DispatcherInfo | None) -> None:
         """Jobs return to the owner that has submitted them. Raises UsageError."""
@@ -53,4 +77,8 @@ class QueueOwners:
         return {next((hosts for first, hosts in firsts if first <= number), "") for number in numbers}
 
     def _read(self) -> dict[str, Any]:
-        return {"list": "", "firsts": []} | (files.read_json(self._path) or {})
+        return {"list": "", "firsts": [], "files": []} | (files.read_json(self._path) or {})
+
+
+def _name_owner(hosts: str) -> str:
+    return f"`-i {hosts}`" if hosts else "your inventory"
