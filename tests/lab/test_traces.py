@@ -1,5 +1,6 @@
 """What stays on a node: nothing after watching, only files after jobs, and nothing after `clean`."""
 
+import re
 import signal
 
 import pytest
@@ -63,7 +64,7 @@ def test_watching_leaves_nothing(lab, before, tmp_path):
     with opened(lab, tmp_path) as dashboard, Program(tmp_path) as program:
         dashboard.all_up()
         dashboard.terminal.type(":nodes")
-        dashboard.terminal.until(lambda: dashboard.terminal.screen().count("● unused ") >= 3, 30)
+        dashboard.terminal.until(lambda: len(re.findall("● (standby|busy) ", dashboard.terminal.screen())) >= 3, 30)
         watch = program.start("-i", lab.inventory, "watch")
         for words in (["check"], ["logs"], ["facts"], ["posture"]):
             assert program.run("-i", lab.inventory, *words).stdout
