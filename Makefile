@@ -29,7 +29,7 @@ PEER_NEEDS := btop fping pdsh parallel-ssh parallel nmap ssh-audit
 BENCH_NEEDS := ssh ssh-keygen sshd rsync tc node_exporter prometheus debootstrap dockerd $(PEER_NEEDS)
 SCRIPTS := .ci/run tests/needs.sh tests/ansibles.sh tests/lab/lab tests/lab/kubernetes.sh tests/lab/kernel.sh gridtui/monitor/posture/scan.sh playbooks/roles/guard/files/guard
 # Run on nodes by whatever their /bin/sh is.
-NODE_SCRIPTS := gridtui/cli/service/key.sh gridtui/ops/logs/node.sh gridtui/monitor/shutdown.sh gridtui/monitor/probes/commands.sh $(wildcard gridtui/ops/files/*.sh) gridtui/playbooks/drift.sh gridtui/playbooks/losses.sh gridtui/push/precheck.sh $(wildcard gridtui/jobs/*.sh) gridtui/ops/network/power.sh gridtui/monitor/attestation/quote.sh $(wildcard playbooks/roles/*/files/*.sh) $(foreach room,runner sandbox functions engines engines/*,$(wildcard gridtui/jobs/$(room)/*.sh))
+NODE_SCRIPTS := gridtui/cli/service/key.sh gridtui/ops/logs/node.sh gridtui/monitor/shutdown.sh gridtui/monitor/probes/commands.sh $(wildcard gridtui/ops/files/*.sh) gridtui/playbooks/drift.sh gridtui/playbooks/losses.sh gridtui/push/precheck.sh $(wildcard gridtui/jobs/*.sh) gridtui/ops/network/power.sh gridtui/monitor/attestation/quote.sh $(filter-out %/htcondor/files/owner.sh %/policy/files/policy.sh,$(wildcard playbooks/roles/*/files/*.sh)) $(foreach name,mpi project ranks shell slurm_ranks srun,gridtui/jobs/runner/$(name).sh) $(foreach room,sandbox functions engines engines/*,$(wildcard gridtui/jobs/$(room)/*.sh))
 
 .PHONY: demo test test-portable test-changed test-all lab-test coverage needs check lint types contracts playbooks scripts bench pictures venv upgrade clean
 .DELETE_ON_ERROR:
@@ -78,10 +78,13 @@ contracts: $(VENV)/.dev
 playbooks: $(VENV)/.dev
 	$(IN_VENV) ansible-lint --offline playbooks
 
-scripts:
+# The runner uses `local`, `-nt` and `-ef`, which dash, bash and busybox have, and passes programs in single quotes.
+scripts: $(VENV)/.dev
 	tests/needs.sh shellcheck
 	shellcheck $(SCRIPTS)
 	shellcheck --shell=sh $(NODE_SCRIPTS)
+	runner=$$($(BIN)/python -c 'from gridtui.jobs.runner.installer import read_parts; print(read_parts())') && \
+		printf '%s\n' "$$runner" | shellcheck --shell=sh --exclude=SC3043,SC3013,SC2016 -
 
 bench: $(VENV)/.dev
 	tests/needs.sh $(BENCH_NEEDS)

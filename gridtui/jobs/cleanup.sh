@@ -13,10 +13,6 @@ refuse() {
     exit 1
 }
 
-is_alive() { # a file that begins with a PID and its start time
-    read -r pid born _ 2>/dev/null <"$1" && [ "$born" ] && [ "$(sed 's/.*) //' "/proc/$pid/stat" 2>/dev/null | cut -d ' ' -f 20)" = "$born" ]
-}
-
 refuse_shared() { # reason, host. Its processes cannot be seen from here
     refuse "$1 $2, which shares this home; fix: wait, and clean $2 too; if it is gone for good: rm -r $jobs/run/$2@*"
 }
@@ -42,7 +38,7 @@ for attempt in "$jobs"/spool/*.*.*.* "$jobs"/kept/*.*.*.* "$shared"/slurm/*.*.*.
     ! find_other_host "$key" || refuse_shared "$job may be running on" "$other_host"
     case $attempt in
         "$spool"/*) # the file of a keeper that is starting is empty
-            if [ ! -e "$attempt/ended" ] && { is_alive "$attempt/keeper" || [ "$(find "$attempt/keeper" -size 0 -mmin -2 2>/dev/null)" ]; }; then
+            if [ ! -e "$attempt/ended" ] && { find_process "$attempt/keeper" || [ "$(find "$attempt/keeper" -size 0 -mmin -2 2>/dev/null)" ]; }; then
                 refuse "$job is running"
             fi
             ;;
@@ -59,7 +55,7 @@ for backlog in "$jobs"/backlog/*@*; do
     other_host=${backlog##*@} feeder_boot=''
     read -r _ _ feeder_boot 2>/dev/null <"$backlog/feeder"
     if [ "$other_host" != "$host" ] && [ -d "$jobs/run/$other_host@$feeder_boot" ]; then refuse_shared 'jobs were handed over to' "$other_host"; fi
-    ! is_alive "$backlog/feeder" || refuse 'jobs were handed over to it; fix: gridtui job wait'
+    ! find_process "$backlog/feeder" || refuse 'jobs were handed over to it; fix: gridtui job wait'
     for entry in "$backlog"/*,*; do
         [ -e "$entry" ] || continue
         check_key "${entry##*,}"
@@ -76,7 +72,7 @@ done
 
 if [ -z "$dry" ]; then
     for run in "$jobs"/run/*@"$boot"; do
-        for file in "$run"/ears/*/main "$run/pulse"; do ! is_alive "$file" || kill "$pid"; done
+        for file in "$run"/ears/*/main "$run/pulse"; do ! find_process "$file" || kill "$process_id"; done
         for file in "$run"/holder-*/holder; do
             # shellcheck disable=SC3013 # supported by dash, bash and busybox
             read -r pid <"$file" && [ "/proc/$pid/cwd" -ef "${file%/*}" ] && kill "$pid"

@@ -26,7 +26,7 @@ def build_wrapper(orders: Sequence[StartRequest], *, under_slurm: bool = False) 
     spec = orders[0].spec
     scripts = build_scripts(replace(orders[0], engine="slurm") if under_slurm else orders[0], variables=False)
     command, script = (quote(text.decode("utf-8", "surrogateescape")) for text in (scripts.command, scripts.script))
-    dated = '"$dated"' if spec.inputs else "''"
+    dated = '"$MARK_START"' if spec.inputs else "''"
     lines = [
         "#!/bin/sh",
         # A command comes first, so that sbatch does not read the job's own #SBATCH lines.

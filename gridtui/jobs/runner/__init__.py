@@ -5,8 +5,8 @@
     sshd ── serve                 forwards requests
               └─ listen           one per controller; own session, nice 1
                    └─ keeper      supervises one attempt; adopted by init
-                        ├─ attend ── the job in its sandbox
-                        └─ bound ── dd, writing `out`
+                        ├─ run_command ── the job in its sandbox
+                        └─ limit_output ── dd, writing `out`
     pulse                         wakes all keepers; exits ten seconds after the last, and ends our systemd units
 
 Files in `~/.local/state/gridtui/jobs`, which older releases share:

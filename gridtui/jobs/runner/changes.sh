@@ -1,4 +1,3 @@
-# shellcheck shell=sh disable=SC2016
 # Find the files that a project's job has created or changed.
 
 list_work() { (cd work && find . ! -type d ! -path '*[[:cntrl:]]*' -exec stat -c '%.Z %i %s %a %.Y %n' {} +) 2>/dev/null; }

@@ -1,4 +1,3 @@
-# shellcheck shell=sh disable=SC2016,SC2034,SC2154,SC3043 # variables are shared with the keeper; the launcher sets checkpoints
 # Save a job's checkpoint as checkpoint.N in the attempt's directory. The file `checkpoint` has the newest N; 0 is what the job started with.
 #
 # Each file is judged by itself. These variables have a line `DEVICE:INODE SIZE DATE TIME ZONE ./NAME` per file, with its ctime:
@@ -6,9 +5,11 @@
 #   complete      those of them that nobody was writing
 #   interrupted   the files that were being written when a signal came; they stay doubtful after they are closed
 #   saved         the originals of the files in the newest copy
+listing='' complete='' interrupted='' saved=''
+checkpoints='' # the patterns, one per line; the launcher sets them
+generation=-1 save_at=0 save_error='' last_problems='' reported_problems=''
 
 begin_checkpoints() {
-    listing='' complete='' interrupted='' saved='' generation=-1 save_at=0 save_error='' last_problems='' reported_problems=''
     [ "$checkpoints" ] || return 0
     listing=$(list_checkpoint) complete=$listing
     save_checkpoint
@@ -16,13 +17,13 @@ begin_checkpoints() {
 }
 
 list_checkpoint() ( # each SQLite database is followed by its journal, without which it is damaged
+    local IFS="$nl" pattern parent
     cd work || exit
-    IFS=$nl
-    for each in $checkpoints; do
+    for pattern in $checkpoints; do
         # A link in the path could lead out of the sandbox.
-        parent=./$each
+        parent=./$pattern
         while parent=${parent%/*} && [ "$parent" != . ] && [ ! -L "$parent" ]; do :; done
-        [ "$parent" != . ] || [ ! -e "./$each" ] || printf '%s\0' "./$each" "./$each-wal" "./$each-journal"
+        [ "$parent" != . ] || [ ! -e "./$pattern" ] || printf '%s\0' "./$pattern" "./$pattern-wal" "./$pattern-journal"
     done | xargs -0 -r sh -c 'exec find "$@" \( -type f -o -type l \) ! -path "$0" -exec stat -c "%d:%i %s %z %n" {} +' "*$nl*" | sort -u -k 6
 ) 2>/dev/null
 
@@ -42,7 +43,7 @@ inspect_checkpoint() { # updates listing and complete
     local open=''
     listing=$(list_checkpoint)
     # proc(5): the link's mode is the file's open mode.
-    [ -z "$listing" ] || [ "$code" ] || open=$(find /proc/[0-9]*/fd -maxdepth 1 -type l -perm -200 -exec stat -L -c %d:%i {} + 2>/dev/null)
+    [ -z "$listing" ] || [ "$exit_status" ] || open=$(find /proc/[0-9]*/fd -maxdepth 1 -type l -perm -200 -exec stat -L -c %d:%i {} + 2>/dev/null)
     complete=$(select_files "$listing" without inode "$open$nl$interrupted")
 }
 
@@ -72,7 +73,7 @@ save_checkpoint() { # copies the complete files, and keeps the previous copy of 
             mv checkpoint.$((generation - 2)) checkpoint.new
         fi
     fi
-    rm_tree checkpoint.new
+    remove_trees checkpoint.new
 } 2>/dev/null
 
 publish_checkpoint() { # the files that checkpoint.new takes from the previous copy
@@ -84,15 +85,15 @@ save_periodically() { # at most a tenth of the time
     local started="$now" before="$generation" needs_freeze=''
     [ "$checkpoints" ] && [ "$pid" ] || return 0
     # A sandboxed job must not swap a directory for a link meanwhile.
-    [ "$level" = plain ] || [ "$frozen" ] || { needs_freeze=1 && freeze; }
+    [ "$level" = plain ] || [ "$state" = frozen ] || { needs_freeze=1 && freeze; }
     inspect_checkpoint
     [ "$now" -lt "$save_at" ] || save_checkpoint
     [ -z "$needs_freeze" ] || thaw
     warn_of_unsaved
     [ "$generation" != "$before" ] || [ "$save_error" ] && [ "$started" -ge "$save_at" ] || return 0
-    uptime
+    read_clock
     save_at=$((now + 1000 + 10 * (now - started)))
-    if [ "$frozen" ]; then (tell frozen) & else (tell running) & fi
+    announce_state # the controller then fetches the checkpoint
 }
 
 warn_of_unsaved() { # names, once, what two inspections in a row could not save
@@ -113,25 +114,18 @@ log_warning() { # text: adds it to the job's log. Only a project has the file `s
     if [ -e sent ]; then printf '\033_gridtui:2\033\134gridtui: %s\n\033_gridtui:1\033\134' "$1"; else printf 'gridtui: %s\n' "$1"; fi 2>/dev/null >>out
 }
 
-save_before_signal() { # leaves the job frozen, so that it starts no write before the signal arrives
-    [ "$checkpoints" ] && [ "$pid" ] || return 0
-    [ "$frozen" ] || freeze
-    frozen=1
+save_before_signal() { # while the job is frozen
     inspect_checkpoint
     save_checkpoint
     interrupted=$(select_files "$listing" without line "$complete")
 }
 
-save_at_end() { # cause
+save_at_end() { # of a job that has not succeeded
     local seen_complete="$complete"
-    [ "$checkpoints" ] && [ "$begun" ] || return 0
-    [ "$1" != exit ] || [ "$code" != 0 ] || return 0
-    # Linux has 64 signals. A program in a script may run out of memory or be killed without the script, also in the grace period.
-    case $1 in exit) [ "$code" -le 128 ] || [ "$code" -gt 192 ] || crashed=1 ;; disk | broken) crashed=1 ;; esac
-    [ -z "$oomed" ] && [ "$code" != 137 ] || crashed=1
+    [ "$checkpoints" ] || return 0
     inspect_checkpoint
     # Nobody saw which files were open at a crash.
-    [ -z "$crashed" ] || complete=$(select_files "$complete" with line "$seen_complete")
+    ! has_crashed || complete=$(select_files "$complete" with line "$seen_complete")
     save_checkpoint
     [ -z "$save_error" ] || log_warning "cannot save the checkpoint: ${save_error##*: }"
     mark_incomplete "$(select_files "$listing" without line "$complete")"

@@ -1,13 +1,12 @@
-# shellcheck shell=sh disable=SC2034 # `dated` is for the keeper and the wrapper of other engines
 # Collect and count the files that a job wrote.
 
 # The ctime of tmp/.gridtui separates inputs from files that the job writes. The job creates it, because a sandbox may chown the inputs
 # just before the start, and waits for the next tick of the file clock: a few milliseconds, or a second with busybox.
-# shellcheck disable=SC2016
-dated='(cd "${0%/*}/tmp" || cd /tmp; n=0; : >.gridtui-; until [ .gridtui -nt .gridtui- ] || [ $? != 1 ] || [ $n = 5025 ]; do n=$((n + 1)); [ $n -lt 5000 ] || sleep 0.05 || sleep 1; : >.gridtui; done) 2>/dev/null; '
+MARK_START='(cd "${0%/*}/tmp" || cd /tmp; n=0; : >.gridtui-; until [ .gridtui -nt .gridtui- ] || [ $? != 1 ] || [ $n = 5025 ]; do n=$((n + 1)); [ $n -lt 5000 ] || sleep 0.05 || sleep 1; : >.gridtui; done) 2>/dev/null; '
 
 count_files() { # prints `files=` and `bytes=` (without unchanged inputs), `disk=` (everything), then the first names
-    for each in find stat awk; do command -v $each >/dev/null || return; done
+    local program mark
+    for program in find stat awk; do command -v $program >/dev/null || return; done
     # What cannot be listed would count as nothing, and be deleted.
     find work -type d ! -perm -500 -exec chmod u+rx {} \; -o -type f ! -perm -400 -exec chmod u+r {} + 2>/dev/null
     # Names can contain newlines, so start each record with a random marker.
@@ -30,6 +29,7 @@ nest_work() { # absolute path of a project: gives work/ the same parents, so tha
 }
 
 unnest_work() { # moves work/ back, and what the job wrote to `..` into work/.gridtui-parent
+    local source target
     [ -L work ] || return 0
     (
         source=$(readlink work) target=work

@@ -25,20 +25,26 @@ PARTS = (
     "files",
     "changes",
     "checkpoints",
+    "output",
     "keeper",
     "pulse",
+    "spool",
+    "start",
     "listen",
     "backlog",
     "serve",
 )
 
 
+def read_parts() -> str:
+    """Return the runner without the sandbox probe, which has its own variables. `make scripts` checks this text."""
+    return "".join(Path(__file__).with_name(f"{part}.sh").read_text("utf-8") for part in PARTS)
+
+
 @cache
 def build_script() -> bytes:
     """Concatenate the sandbox probe and the parts."""
-    here = Path(__file__).parent
-    parts = b"".join((here / f"{part}.sh").read_bytes() for part in PARTS)
-    return b"#!/bin/sh\nprobe() {\n" + sandbox.PROBE + b"\n}\n" + parts
+    return b"#!/bin/sh\nprobe() {\n" + sandbox.PROBE + b"\n}\n" + read_parts().encode()
 
 
 VERSION = hashlib.sha256(build_script()).hexdigest()[:16]

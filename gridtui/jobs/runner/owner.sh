@@ -1,108 +1,100 @@
-# shellcheck shell=sh disable=SC2034,SC2154 # variables are shared with the other parts and the launcher
-# Idle detection: user activity, other load, battery and opt-out files. Tests set $root.
+# Idle detection: user activity, other load, battery and opt-out files. The playbook `htcondor` uses it too.
+system_root='' # for tests
+idle_seconds=0 on_battery=0
+other_load=0 # per core, in thousandths
 
-no() { # jobs or idle-jobs: sets closed if an opt-out file exists
-    closed=''
-    for each in "$root/etc/gridtui/no-$1" "$root${HOME:-}/.config/gridtui/no-$1"; do
-        [ -e "$each" ] || continue
-        said=''
-        IFS= read -r said 2>/dev/null <"$each"
-        closed="its owner allows no $1 ($each${said:+: $said})"
+check_opt_out() { # jobs or idle-jobs
+    local file text=''
+    for file in "$system_root/etc/gridtui/no-$1" "$system_root${HOME:-}/.config/gridtui/no-$1"; do
+        [ -e "$file" ] || continue
+        IFS= read -r text 2>/dev/null <"$file"
+        refuse "its owner allows no $1 ($file${text:+: $text})"
         return
     done
+    return 0
 }
 
-terminals() { # sets newest: the time of the last terminal input by the node's clock, or empty
-    newest=''
-    for each in $(stat -c %X "$root"/dev/pts/[0-9]* "$root"/dev/tty[0-9]* 2>/dev/null); do
-        [ "$each" -le "${newest:-0}" ] || newest=$each
-    done
-}
-
-desktops() { # lowers idle to the idle seconds of any graphical session
-    for each in "$root"/run/systemd/sessions/*; do
-        graphic='' class=''
-        [ -f "$each" ] || continue
+read_desktops() { # lowers idle_seconds to those of any graphical session
+    local session name value is_graphical is_user hint since seconds
+    for session in "$system_root"/run/systemd/sessions/*; do
+        is_graphical='' is_user='' hint=no since=0 seconds=0
+        [ -f "$session" ] || continue
         while IFS='=' read -r name value; do
-            case $name=$value in TYPE=x11 | TYPE=wayland | TYPE=mir) graphic=1 ;; CLASS=user) class=1 ;; esac
-        done 2>/dev/null <"$each"
-        [ "$graphic$class" = 11 ] || continue
-        hint=no since_boot=0
-        for value in $(loginctl show-session "${each##*/}" -p IdleHint -p IdleSinceHintMonotonic 2>/dev/null); do
-            case $value in IdleHint=*) hint=${value#*=} ;; IdleSinceHintMonotonic=*) since_boot=${value#*=} ;; esac
+            case $name=$value in TYPE=x11 | TYPE=wayland | TYPE=mir) is_graphical=1 ;; CLASS=user) is_user=1 ;; esac
+        done 2>/dev/null <"$session"
+        [ "$is_graphical$is_user" = 11 ] || continue
+        for value in $(loginctl show-session "${session##*/}" -p IdleHint -p IdleSinceHintMonotonic 2>/dev/null); do
+            case $value in IdleHint=*) hint=${value#*=} ;; IdleSinceHintMonotonic=*) since=${value#*=} ;; esac
         done
-        case $hint$since_boot in yes*[!0-9]*) value=0 ;; yes?*) value=$((now / 100 - since_boot / 1000000)) ;; *) value=0 ;; esac
-        [ $value -ge "$idle" ] || idle=$((value < 0 ? 0 : value))
+        case $hint$since in yes*[!0-9]*) ;; yes?*) seconds=$((now / 100 - since / 1000000)) ;; esac
+        [ $seconds -ge "$idle_seconds" ] || idle_seconds=$((seconds < 0 ? 0 : seconds))
     done
 }
 
-battery() { # sets powerless if the node runs on battery
-    powerless=0
-    for each in "$root"/sys/class/power_supply/*; do
-        kind='' state='' scope=''
-        IFS= read -r kind 2>/dev/null <"$each/type"
-        IFS= read -r state 2>/dev/null <"$each/status"
-        IFS= read -r scope 2>/dev/null <"$each/scope"
-        case $kind-$state-$scope in *-Device) ;; Battery-Discharging* | UPS-Discharging*) powerless=1 ;; esac
+read_battery() { # sets on_battery
+    local supply type status scope
+    on_battery=0
+    for supply in "$system_root"/sys/class/power_supply/*; do
+        type='' status='' scope=''
+        IFS= read -r type <"$supply/type"
+        IFS= read -r status <"$supply/status"
+        IFS= read -r scope <"$supply/scope"
+        case $type-$status-$scope in *-Device) ;; Battery-Discharging* | UPS-Discharging*) on_battery=1 ;; esac
     done
-}
+} 2>/dev/null
 
-# Results are cached for five seconds. The clock may be set at any time, so after the first check only a change of the newest access time counts.
-# Jobs run with nice 1 or more, which the kernel counts separately.
-owner() { # sets idle (seconds), busy (other load per core, in thousandths) and powerless
-    uptime
-    was='' was_newest='' was_active='' was_other='' was_all='' idle='' busy=0 powerless=0
-    IFS=' ' read -r was was_newest was_active was_other was_all idle busy powerless last 2>/dev/null <"$run/owner"
-    [ "${last-}" = . ] || was=''
-    [ -z "$was" ] || [ $((now - was)) -ge 500 ] || return 0
-    terminals
-    newest=${newest:-0}
-    if [ "$was" ]; then
-        active=$now
-        [ "$newest" != "$was_newest" ] || active=$was_active
+# Results are cached for five seconds. The clock may be set at any time, so after the first check only a change of the terminals' newest
+# access time counts. Jobs run with nice 1 or more, which the kernel counts separately.
+read_activity() { # sets idle_seconds, other_load and on_battery
+    local read_at='' old_access active_at old_other old_all end='' access=0 value user nice system rest other all
+    read_clock
+    IFS=' ' read -r read_at old_access active_at old_other old_all idle_seconds other_load on_battery end 2>/dev/null <"$run/owner"
+    [ "$end" = . ] || read_at=''
+    [ -z "$read_at" ] || [ $((now - read_at)) -ge 500 ] || return 0
+    for value in $(stat -c %X "$system_root"/dev/pts/[0-9]* "$system_root"/dev/tty[0-9]* 2>/dev/null); do
+        [ "$value" -le "$access" ] || access=$value
+    done
+    if [ "$read_at" ]; then
+        [ "$access" = "$old_access" ] || active_at=$now
     else
-        # First check. A future time was written before the clock was set back, so treat it as now.
-        active=0
-        [ "$newest" = 0 ] || active=$((now - ($(date +%s) - newest) * 100))
-        [ $active -le "$now" ] || active=$now
+        # A future time was written before the clock was set back, so treat it as now.
+        active_at=0
+        [ "$access" = 0 ] || active_at=$((now - ($(date +%s) - access) * 100))
+        [ $active_at -le "$now" ] || active_at=$now
     fi
-    idle=$(((now - active) / 100))
-    desktops
-    battery
-    IFS=' ' read -r _ user nice system rest 2>/dev/null <"$root/proc/stat"
+    idle_seconds=$(((now - active_at) / 100))
+    read_desktops
+    read_battery
+    IFS=' ' read -r _ user nice system rest 2>/dev/null <"$system_root/proc/stat"
     # idle iowait irq softirq steal. Attribute system time in proportion to user time.
     # shellcheck disable=SC2086
     set -- $rest
     other=$((user + (user + nice > 0 ? system * user / (user + nice) : system) + ${3:-0} + ${4:-0}))
     all=$((user + nice + system + $1 + $2 + ${3:-0} + ${4:-0} + ${5:-0}))
-    if [ "$was" ] && [ $all -gt "$was_all" ]; then
-        value=$(((other - was_other) * 1000 / (all - was_all)))
-        busy=$(((busy * 3 + (value < 0 ? 0 : value)) / 4))
+    if [ "$read_at" ] && [ $all -gt "$old_all" ]; then
+        value=$(((other - old_other) * 1000 / (all - old_all)))
+        other_load=$(((other_load * 3 + (value < 0 ? 0 : value)) / 4))
     else
-        busy=0
+        other_load=0
     fi
-    printf '%s\n' "$now $newest $active $other $all $idle $busy $powerless ." >"$run/owner"
+    printf '%s\n' "$now $access $active_at $other $all $idle_seconds $other_load $on_battery ." >"$run/owner"
 }
 
-disturbed() { # sets closed if an idle job must not run now
-    no jobs
-    [ "$closed" ] || no idle-jobs
-    [ -z "$closed" ] || return
-    owner
-    if [ "$idle" -lt "$idle_after" ]; then
-        closed='a user is active'
-    elif [ "$busy" -gt "$idle_load" ]; then
-        closed='busy with other work'
-    elif [ "$powerless" = 1 ] && [ "$idle_battery" = 0 ]; then
-        closed='running on battery'
+check_idle() { # required idle seconds, allowed load, 1 if the battery may be used
+    check_opt_out jobs && check_opt_out idle-jobs || return
+    read_activity
+    if [ "$idle_seconds" -lt "$1" ]; then
+        refuse 'a user is active'
+    elif [ "$other_load" -gt "$2" ]; then
+        refuse 'busy with other work'
+    elif [ "$on_battery$3" = 10 ]; then
+        refuse 'running on battery'
     fi
 }
 
-manners() { # splits the idle policy: idle_after in seconds, idle_load in thousandths, other times in centiseconds
-    usual=$IFS
-    IFS=,
-    # shellcheck disable=SC2086
-    set -- $yields
-    IFS=$usual
-    idle_after=$1 idle_load=$2 idle_battery=$3 idle_freeze=$4 idle_evict=$5 idle_until=$6
+print_activity() { # root of the file system, directory of the cache
+    local system_root="${1-}" run="${2:-$run}"
+    check_opt_out jobs && check_opt_out idle-jobs
+    read_activity
+    printf 'closed=%s\nidle=%s\nbusy=%s\nbattery=%s\n' "$refusal" "$idle_seconds" "$other_load" "$on_battery"
 }

@@ -1,6 +1,6 @@
-# shellcheck shell=sh disable=SC2034,SC2016 # variables are shared with the runner and with the playbook `policy`
 # The owner's policy; docs/TRUST.md has its format. An invalid file closes the node.
-
+policy_role='' # owner, guest, banned, other or invalid; empty without a file
+policy_cpus=0 policy_memory=0 policy_wall=0 policy_sandbox=0 policy_guests='' policy_hours='' policy_closed='' # 0 is no limit
 policy_file=${GRIDTUI_POLICY:-/etc/gridtui/policy}
 
 # Prints ROLE|MILLICORES|BYTES|SECONDS|SANDBOX|GUESTS|HOURS|WHY CLOSED. Only what mawk and busybox support.
@@ -87,14 +87,16 @@ END {
     else printf "%s|%.0f|%.0f|%.0f|%d|%s|%s|%s\n", role, limit["cpus"], limit["memory"], limit["wall"], limit["sandbox"], guests, limit["hours"], closed
 }'
 
-read_policy() { # login: sets policy_role (owner, guest, banned, other, invalid; empty without a file), its limits (0 for none) and policy_closed
+read_policy() { # login: sets policy_*
+    local text field
+    # shellcheck disable=SC2034 # the playbook `policy` reads policy_guests
     policy_role='' policy_cpus=0 policy_memory=0 policy_wall=0 policy_sandbox=0 policy_guests='' policy_hours='' policy_closed=''
     [ -e "$policy_file" ] || [ -L "$policy_file" ] || return 0
-    policy_text=$({ LC_ALL=C awk -v login="$1" -v file="$policy_file" -v now="$(date '+%u %H %M')" "$policy_program" <"$policy_file"; } 2>/dev/null) ||
-        policy_text="invalid|0|0|0|0|||cannot read $policy_file"
-    for policy_field in role cpus memory wall sandbox guests hours; do
-        eval "policy_$policy_field=\${policy_text%%|*}"
-        policy_text=${policy_text#*|}
+    text=$({ LC_ALL=C awk -v login="$1" -v file="$policy_file" -v now="$(date '+%u %H %M')" "$policy_program" <"$policy_file"; } 2>/dev/null) ||
+        text="invalid|0|0|0|0|||cannot read $policy_file"
+    for field in role cpus memory wall sandbox guests hours; do
+        eval "policy_$field=\${text%%|*}"
+        text=${text#*|}
     done
-    policy_closed=$policy_text
+    policy_closed=$text
 }

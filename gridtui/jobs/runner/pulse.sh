@@ -1,62 +1,73 @@
-# shellcheck shell=sh disable=SC2034,SC2154 # variables are shared with the other parts and the launcher
-# The pulse: one process that wakes all keepers, for as long as any exist.
+# The pulse: one process that sends `tick` to all keepers, for as long as any exist. Each keeper has a marker in $run/live.
+TICK_SECONDS=5
 
-pulse_on() { # liveness test (`there` in keepers, the stricter `alive` in heartbeats): starts the pulse if needed
-    IFS=' ' read -r beat_id beat_born 2>/dev/null <"$run/pulse" && "$@" "$beat_id" "$beat_born" 2>/dev/null && return
+request_fast_ticks() { printf 1 >"$run/live/$key"; } # one per second
+
+ensure_pulse() { # cheap, but a reused PID deceives it. So each heartbeat checks the start time too
+    local id
+    { IFS=' ' read -r id _ <"$run/pulse" && kill -0 "$id"; } 2>/dev/null || start_pulse
+}
+
+start_pulse() {
     ( (
         exec 8>&- </dev/null >/dev/null 2>&1 3<&-
-        pulse
+        run_pulse
     ) &)
 }
 
-pulse() {
-    trap '' HUP INT PIPE
-    process self || exit
-    mine="$proc_id $proc_born"
-    printf '%s\n' "$mine" >"$run/pulse"
-    none=0 round=0
-    while [ $none -lt 10 ]; do
-        sleep 1
-        IFS= read -r current 2>/dev/null <"$run/pulse" && [ "$current" != "$mine" ] && exit
-        none=$((none + 1)) round=$((round + 1))
-        set --
-        for mark in "$run"/live/*; do
-            name=${mark##*/}
-            [ "$name" != '*' ] || break
-            if [ -e "$spool/$name/ended" ] || ! [ -p "$spool/$name/ctl" ]; then
-                set -- "$@" "$mark"
-            else
-                none=0
-                # Tick every five seconds, or every second on request.
-                if [ -s "$mark" ] || [ $((round % 5)) = 0 ]; then put "$spool/$name/ctl" tick; fi
-            fi
-        done
-        for claim in "$claims/$uid",*; do
-            if [ -s "$claim" ]; then
-                set -- "$@" "$claim"
-            elif [ $((round % 5)) = 0 ]; then
-                # Remove claims of killed keepers.
-                mark=${claim#"$claims/$uid,"*,*,} number=${mark%%,*} mark=${mark#*,}
-                alive "$number" "${mark%%,*}" || set -- "$@" "$claim"
-            fi
-        done
-        [ $# = 0 ] || rm -f "$@"
-        # No race: a new keeper creates its marker and then checks for the pulse; we remove our file and then check for markers.
-        [ $none -lt 10 ] || {
-            rm -f "$run/pulse"
-            for mark in "$run"/live/*; do [ ! -e "$mark" ] || none=0; done
-            [ $none != 0 ] || printf '%s\n' "$mine" >"$run/pulse"
-        }
-    done
-    retire
+has_keepers() {
+    set -- "$run"/live/*
+    [ -e "$1" ] || [ $# != 1 ]
 }
 
-retire() { # ends root's units if no job is left. The scope ends by itself with its last process
+run_pulse() {
+    local identity current idle_rounds=0 round=0
+    trap '' HUP INT PIPE
+    read_process self || exit
+    identity="$process_id $process_start"
+    printf '%s\n' "$identity" >"$run/pulse"
+    while :; do
+        sleep 1
+        IFS= read -r current <"$run/pulse" && [ "$current" != "$identity" ] && exit
+        idle_rounds=$((idle_rounds + 1)) round=$((round + 1))
+        ! send_ticks $((round % TICK_SECONDS)) || idle_rounds=0
+        [ $idle_rounds -ge 10 ] || continue
+        # No race: a new keeper creates its marker and then checks for the pulse; we remove our file and then check for markers.
+        rm -f "$run/pulse"
+        has_keepers || break
+        idle_rounds=0
+        printf '%s\n' "$identity" >"$run/pulse"
+    done
+    stop_idle_units
+}
+
+send_ticks() { # 0 for all keepers. Also removes the markers and claims of ended ones. Fails if there is no keeper
+    local phase="$1" status=1 path attempt fields id
+    set --
+    for path in "$run"/live/*; do
+        attempt=$spool/${path##*/}
+        [ "${path##*/}" != '*' ] || break
+        if [ -e "$attempt/ended" ] || ! [ -p "$attempt/ctl" ]; then
+            set -- "$@" "$path"
+        else
+            status=0
+            if [ -s "$path" ] || [ "$phase" = 0 ]; then write_fifo "$attempt/ctl" tick; fi
+        fi
+    done
+    for path in "$claims/$uid",*; do
+        fields=${path#"$claims/$uid,"*,*,} id=${fields%%,*} fields=${fields#*,}
+        if [ -s "$path" ] || { [ "$phase" = 0 ] && ! is_alive "$id" "${fields%%,*}"; }; then set -- "$@" "$path"; fi
+    done
+    [ $# = 0 ] || rm -f "$@"
+    return $status
+}
+
+stop_idle_units() { # ends root's units if no job is left. The scope ends by itself with its last process
+    local path id
     [ "$uid" = 0 ] && [ -d /run/systemd/system ] || return 0
-    for mark in "$run"/live/*; do [ ! -e "$mark" ] || [ -e "$spool/${mark##*/}/ended" ] || [ ! -d "$spool/${mark##*/}" ] || return 0; done
-    for mark in "$run"/holder-*/holder; do
-        # shellcheck disable=SC3013 # supported by dash, bash and busybox
-        IFS= read -r number <"$mark" && [ "/proc/$number/cwd" -ef "${mark%/*}" ] && kill "$number"
+    for path in "$run"/live/*; do [ ! -e "$path" ] || [ -e "$spool/${path##*/}/ended" ] || [ ! -d "$spool/${path##*/}" ] || return 0; done
+    for path in "$run"/holder-*/holder; do
+        IFS= read -r id <"$path" && [ "/proc/$id/cwd" -ef "${path%/*}" ] && kill "$id"
     done
     # We may be inside the slice. Ignoring dependencies spares a job that starts between the test and the stop.
     [ -e /etc/systemd/system/grid.slice ] || ! systemctl is-active grid.slice || systemd-run --quiet --collect --no-block /bin/sh -c \

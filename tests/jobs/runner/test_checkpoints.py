@@ -83,7 +83,7 @@ async def test_a_stop_makes_only_the_open_files_doubtful(attempt, runner, tmp_pa
     [
         ("kill -s SEGV $$", "", "exit"),
         ("exit 1", "oom() { :; }", "memory"),
-        ("exit 0", "goes_down() { :; }", "evicted"),
+        ("exit 0", "was_ended_by_shutdown() { :; }", "evicted"),
         ("kill -s KILL $PPID", "", "broken"),
         ("echo x; exit 1", "ln -s /dev/full out", "disk"),
     ],

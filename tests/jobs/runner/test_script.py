@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import time
 from pathlib import Path
@@ -62,3 +63,32 @@ def test_no_terminal_waits_for_a_job_that_ended_before_it_began(home: Path, ther
         (folder / "ended").touch()
     done = subprocess.run(["sh", "-c", installer.build_enter_command(KEY)], capture_output=True, text=True, timeout=10)
     assert (done.returncode, done.stderr) == (75, "the job ended before its shell began\n")
+
+
+def list_assigned(code):
+    names = re.findall(r"(?<![\w$-])(?<!-v )([a-z_]+)=", code) + re.findall(r"\bfor (\w+)", code)
+    return {*names, *" ".join(re.findall(r"\bread -r ([a-z_ ]+)", code)).split()} - {"_", "bs", "count"}
+
+
+def test_each_variable_is_local_or_belongs_to_one_part():
+    owned = set()
+    for part in installer.PARTS:
+        text = Path(installer.__file__).with_name(f"{part}.sh").read_text()
+        code = re.sub(r"""(?<!\S)#.*|'[^']*'|"(?:\\.|[^"\\])*\"""", "", text)
+        top, *functions = re.split(r"(?m)^(?=\w+\(\) )", code)
+        assert not owned & list_assigned(top), part
+        owned |= list_assigned(top)
+        for body in functions:
+            local = re.findall(r"\w+", " ".join(re.findall(r"\blocal (.*)", body)))
+            assert not list_assigned(body) - list_assigned(top) - set(local), body
+            assert "state" not in list_assigned(body) or body.startswith("handle_event"), body
+
+
+def test_the_manual_has_each_transition():
+    code = installer.read_parts().partition("case $state:$1 in")[2].partition("esac")[0]
+    manual = (Path(__file__).parents[3] / "docs/DEVELOPMENT.md").read_text()
+    rows = [line.split("|")[1:4] for line in manual.splitlines() if line.count("|") == 5]
+    for line in code.strip().splitlines():
+        for state, event in re.findall(r"(\w+):(\w+)", line):
+            (row,) = (row for row in rows if f"`{state}`" in row[0] and f"`{event}`" in row[1])
+            assert re.findall(r"`(\w+)`", row[2]) == re.findall(r"state=(\w+)", line)
