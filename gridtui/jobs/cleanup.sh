@@ -55,9 +55,9 @@ for backlog in "$jobs"/backlog/*@*; do
     other_host=${backlog##*@} feeder_boot=''
     read -r _ _ feeder_boot 2>/dev/null <"$backlog/feeder"
     if [ "$other_host" != "$host" ] && [ -d "$jobs/run/$other_host@$feeder_boot" ]; then refuse_shared 'jobs were handed over to' "$other_host"; fi
-    ! find_process "$backlog/feeder" || refuse 'jobs were handed over to it; fix: gridtui job wait'
     for entry in "$backlog"/*,*; do
         [ -e "$entry" ] || continue
+        ! find_process "$backlog/feeder" || refuse 'jobs were handed over to it; fix: gridtui job wait'
         check_key "${entry##*,}"
         [ "$force" ] || refuse "job $number waits in the stopped backlog of $other_host; --force deletes it"
     done
@@ -72,7 +72,7 @@ done
 
 if [ -z "$dry" ]; then
     for run in "$jobs"/run/*@"$boot"; do
-        for file in "$run"/ears/*/main "$run/pulse"; do ! find_process "$file" || kill "$process_id"; done
+        for file in "$run"/ears/*/main "$run/pulse" "$jobs"/backlog/*@"$host"/feeder; do ! find_process "$file" || kill "$process_id"; done
         for file in "$run"/holder-*/holder; do
             # shellcheck disable=SC3013 # supported by dash, bash and busybox
             read -r pid <"$file" && [ "/proc/$pid/cwd" -ef "${file%/*}" ] && kill "$pid"
@@ -83,7 +83,7 @@ fi
 # The controller uses the same directories if it shares this home, so name each entry.
 status=0
 for path in "$jobs"/runner-* "$jobs"/.runner-* "$jobs"/probe.* "$jobs/spool" "$jobs/kept" "$jobs/cache" "$jobs/run" "$jobs/yielding" \
-    "$jobs/backlog" "$jobs/replicas" "$jobs/controllers" \
+    "$jobs/backlog" "$jobs/replicas" "$jobs/controllers" /etc/systemd/system/gridtui-backlog-* "$HOME"/.config/systemd/user/gridtui-backlog-* \
     "$shared/witness" "$shared/slurm" "$shared"/htcondor/*/ /var/tmp/gridtui-python-* "${GRIDTUI_CLAIMS:-/dev/shm/gridtui}/$(id -u)",* "/tmp/gridtui/$(id -u)",* \
     "/tmp/gridtui-oom-$(id -u)"; do
     # shellcheck disable=SC3067 # supported by dash, bash and busybox
@@ -97,6 +97,7 @@ for path in "$jobs"/runner-* "$jobs"/.runner-* "$jobs"/probe.* "$jobs/spool" "$j
     fi
 done
 [ -z "$dry" ] || exit 0
+rm -f /etc/systemd/system/*.wants/gridtui-backlog-* "$HOME"/.config/systemd/user/*.wants/gridtui-backlog-* 2>/dev/null
 for path in "$jobs" "$shared/htcondor" "$own" "$shared"; do
     rmdir "$path" && case $path in "$shared") rmdir "${shared%/*}" "${shared%/*/*}" ;; esac
 done 2>/dev/null

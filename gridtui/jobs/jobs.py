@@ -51,11 +51,11 @@ if TYPE_CHECKING:
     from .dispatch.context import MonitoredFleet
     from .dispatch.dispatcher import Dispatcher
     from .dispatch.engine_set import EngineSet
-    from .dispatch.handover import Handover
     from .dispatch.survey import NodeSurvey
     from .engines import Engine
     from .files.leftovers import LeftoverFiles, LeftoverResult
     from .replicas import Adoption, Replicas
+    from .visits import Handover, NodeVisit
 
     class JobsFleet(MonitoredFleet, Protocol):
         """The part of `Fleet` that `Jobs` uses."""
@@ -233,6 +233,9 @@ class Jobs:
 
     async def submit_all(self, submissions: Sequence[Submission]) -> Sequence[int]:
         """Submit all or nothing, and return the numbers. `Submission.follows` may name earlier entries. Raises as `submit`."""
+        return await self._submit_all(submissions, detach=False)
+
+    async def _submit_all(self, submissions: Sequence[Submission], *, detach: bool) -> Sequence[int]:
         self._fleet.require_writable()
         valid = await validate_submissions(submissions, self._fleet, self._open_engines, self.on_warning)
         from .staging import snapshots
@@ -247,7 +250,7 @@ class Jobs:
             if replicas:
                 await replicas.copy()  # notices an adoption
             async with snapshots.attach_snapshots(valid) as ready:
-                numbers = await self.when_unlocked(lambda: self._queue.submit_all(ready))
+                numbers = await self.when_unlocked(lambda: self._queue.submit_all(ready, detach=detach))
             self._queue.owners.note_submissions(numbers, hosts)
             if replicas:
                 await replicas.copy()
@@ -386,10 +389,17 @@ class Jobs:
         async with contextlib.aclosing(Replicas(self._fleet, self._queue, self._warn)) as replicas:
             yield replicas
 
+    def _prepare_visit(self) -> NodeVisit:
+        from .visits import NodeVisit
+
+        return NodeVisit(self._fleet, self._queue, self._open_dispatcher, self._open_replicas)
+
     async def hand_over(self) -> Handover:
         """For `gridtui job handover`; not a stable interface. Raises like `dispatch`."""
-        async with self._open_dispatcher(Stop()) as dispatcher:
-            return await dispatcher.hand_over()
+        self._fleet.require_writable()
+        numbers = [submission.number for submission in self._queue.active_submissions()]
+        await self.when_unlocked(lambda: self._queue.request_handover(numbers))
+        return await self._prepare_visit().hand_over(numbers, starts=False)
 
     async def adopt(self, queue: str = "", *, force: bool = False) -> Adoption:
         """For `gridtui job adopt`; not a stable interface. Raises GridtuiError."""
@@ -477,6 +487,9 @@ class Jobs:
             for name in ours:
                 await self.when_unlocked(partial(self._queue.undrain, name, clear_quarantine=False))
             await forward(False)
+            if not stop.count and (recalled := list(filter(self._queue.count_waiting, self._queue.handovers.read()))):
+                for number, reason in (await self._prepare_visit().hand_over(recalled, starts=False)).remaining.items():
+                    on_progress(f"job {number} waits on this machine: {reason}")
 
     def _count_placed(self, names: Sequence[str]) -> int:
         return sum(

@@ -469,6 +469,8 @@ class AttemptReport:
     """The id that the engine's own commands use, such as Slurm's `41_7`."""
     age: float | None = field(default=None, compare=False)
     """Seconds since the start of an attempt that ended earlier, if known."""
+    _is_continued: bool = field(default=False, compare=False, repr=False)
+    """The node has put the job's next attempt into its backlog."""
 
 
 @dataclass(frozen=True, slots=True)

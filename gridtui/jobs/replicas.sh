@@ -6,9 +6,12 @@ umask 077
 home=${XDG_STATE_HOME:-$HOME/.local/state}/gridtui/jobs
 
 list_attempts() { # queue
-    local path
+    local path key number
     for path in "$home/backlog/$1"@*/*,* "$home/spool/$1".* "$home/kept/$1".*; do
-        [ ! -e "$path" ] || [ -e "$path/forgotten" ] || echo "attempt ${path##*[/,]}"
+        key=${path##*[/,]} number=${key##*.}
+        # No controller knows the attempts that the node has added by itself.
+        case $number in 0* | *[!0-9]*) ;; *) [ ! -e "$home/spool/${key%.*}.$((number - 1))/continued" ] || continue ;; esac
+        [ ! -e "$path" ] || [ -e "$path/forgotten" ] || echo "attempt $key"
     done
 }
 

@@ -216,4 +216,10 @@ def _change_mutes(
         output.note(f"{fleet.fold(changed)}: {f'no longer {label}' if end else describe_mute(mutes[0])}")
     if skipped:
         output.note(f"{fleet.fold(skipped)}: {f'not {label}' if end else 'no alert to acknowledge'}")
+    if kind is MuteKind.MAINTENANCE and mutes:
+        from ...jobs.jobs import queue_exists
+        from ..jobs.visits import deliver_change
+
+        if queue_exists():
+            return deliver_change(context, resumed=None) if end else deliver_change(context, closed=names)
     return exits.OK if mutes else exits.FAILED

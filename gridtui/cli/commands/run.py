@@ -11,7 +11,6 @@ import signal
 import stat
 import sys
 import termios
-import time
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
@@ -20,13 +19,13 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...errors import EngineError, SshError, UsageError
-from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, Spec
+from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, Spec, with_absolute_paths
 from ...jobs.spec import arrays, headers, parsers, script
 from ...jobs.spec.submission import Submission
 from ...model import clean, size
 from .. import exits, output
 from ..base import CliContext, run, subcommand
-from ..jobs import submit, wait
+from ..jobs import submit, visits, wait
 from ..jobs.live import LivePrinter, follow_job
 
 if TYPE_CHECKING:
@@ -39,7 +38,7 @@ _COMMAND = submit.COMMAND_MARKER
 
 @subcommand("run", kind=submit.SubmitCommand)
 @click.option("--port", "ports", metavar="[LOCAL:]PORT", multiple=True, help="Forward a port while the job runs.")
-@click.option("-d", "--detach", is_flag=True, help="Print the job's number and do not wait.")
+@click.option("-d", "--detach", is_flag=True, help="Hand the job over to the nodes, and print its number.")
 @click.option("--attach", metavar="ID", help="Follow a job that was submitted earlier.")
 @click.option("--raw", is_flag=True, help="Do not sanitise output for a pipe.")
 @submit.add_job_options
@@ -89,14 +88,14 @@ def command(
 
     async def submit_and_follow() -> int:
         fleet.jobs.on_warning = output.warning
-        (number,) = await fleet.jobs.submit_all(await submit.install_requirements(fleet, submissions))
+        await visits.collect_project(fleet, with_absolute_paths(submission.spec).project)
+        (number,) = await fleet.jobs._submit_all(await submit.install_requirements(fleet, submissions), detach=detach)
         if not detach:
             return await _follow(fleet, [JobId(number)], ports, raw)
         output.data(str(number))
-        if fleet.jobs.dispatcher_info() is None:
-            unattended = _list_unattended(fleet)
-            await _start(fleet, number)
-            _print_deliveries(fleet, unattended)
+        output.flush()
+        submit.warn_of_unattended_ranks(fleet, submissions)
+        await visits.detach(fleet, [number])
         await fleet.close()
         return exits.OK
 
@@ -159,36 +158,6 @@ def _describe_folder(spec: Spec) -> None:
         )
 
 
-def _list_unattended(fleet: Fleet) -> list[Job]:
-    """Return the jobs whose files this command may deliver on its way, because no other process dispatches."""
-    return [] if fleet.jobs.dispatcher_info() else list(fleet.jobs.list(states=set(JobState) - ENDED, limit=1000))
-
-
-def _print_deliveries(fleet: Fleet, unattended: Sequence[Job]) -> None:
-    """Say which files these jobs have renamed or set aside. A later `job wait` no longer mentions them."""
-    attempts = fleet.jobs.leftovers([job.id for job in unattended])
-    wait.print_leftovers([fleet.jobs.show(attempt.key.id).job for attempt in attempts], attempts)
-
-
-async def _start(fleet: Fleet, number: int) -> None:
-    """Dispatch until the jobs that can start now have started."""
-    from ..._base.fanout import Stop
-
-    stop, deadline = Stop(), time.monotonic() + 5
-    waiting = asyncio.create_task(fleet.jobs.wait([JobId(number)], stop=stop))
-    while not waiting.done():
-        (progress,) = fleet.jobs.progress(numbers=[number])
-        signs = progress.started, not progress.counts.get(JobState.STARTING), time.monotonic() > deadline
-        if sum(map(bool, signs)) >= 2:  # neither a first transfer is cut off, nor a long array awaited
-            stop.ask()
-        await asyncio.wait([waiting], timeout=0.1)
-    if any(job.state not in ENDED for job in waiting.result()):
-        output.note(
-            f"queued jobs start and files come back while a dispatcher runs: gridtui run --attach {number},"
-            " gridtui job wait or the dashboard"
-        )
-
-
 async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw: bool) -> int:
     """Print the output of each job in turn, and return the first failure's status."""
     jobs, board, signals = fleet.jobs, wait.JobWaitBoard(), list[int]()
@@ -198,7 +167,7 @@ async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw:
     elements = [jobs.show(id).job for id in ids if id.index is not None] or jobs.list(numbers=[id.number for id in ids])
     spec = jobs.show(elements[0].id if elements else ids[0]).spec
     announced: set[str] = set()
-    others = [job for job in _list_unattended(fleet) if job.id not in ids and JobId(job.id.number) not in ids]
+    others = [job for job in visits.list_unattended(fleet) if job.id not in ids and JobId(job.id.number) not in ids]
 
     def note(text: str) -> None:
         with contextlib.suppress(BrokenPipeError):  # Ctrl-C also ends a `tee` behind this command
@@ -267,7 +236,7 @@ async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw:
         if sys.stderr.isatty():
             streams[1].end_line()
         board.clear()
-        _print_deliveries(fleet, others)
+        visits.print_deliveries(fleet, others)
         await fleet.close()
     if streams[0].has_replaced and not sys.stdout.isatty():
         output.warning("control characters in the output were replaced; --raw keeps them")

@@ -1,4 +1,4 @@
-"""`gridtui job cancel|retry|hold|release|priority`. Requests for running jobs are stored, and the dispatcher applies them."""
+"""`gridtui job cancel|retry|hold|release|priority`. A change is stored first, and then brought to the nodes."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from ...jobs.model import JobId
 from ...jobs.spec.arrays import parse_ids as read_ids
 from ...jobs.summaries import notable_engine
 from ...model import clean
-from .. import exits, output
+from .. import output
 from ..base import CliContext, as_json, subcommand
-from . import formats, open_queue
+from . import formats, open_queue, visits
 
 if TYPE_CHECKING:
     from ...jobs.queue import Queue
@@ -52,7 +52,7 @@ def _apply_change(
         if everything:
             ids = tuple(sorted(JobId(submission.number) for submission in queue.active_submissions()))
         changed = change(queue, ids) if ids else []
-        waiting = len(queue.cancel_requests()) if changed else 0
+        is_handed_over = not queue.handovers.read().keys().isdisjoint(id.number for id in changed)
         no_dispatcher = queue.dispatcher_info() is None
         placed = queue.placed() if formats.list_busy_engines(queue) else ()
         active = {attempt.attempt.key.id: notable_engine(attempt.attempt.engine) for attempt in placed}
@@ -62,15 +62,17 @@ def _apply_change(
         output.document({"schema": 1, "changed": [str(id) for id in sorted(changed)]})
     else:
         output.note(f"{label}: {_format_ids(changed)}" if changed else "no jobs changed")
-    if waiting and no_dispatcher:
-        output.note("no dispatcher is running to terminate the jobs; run `gridtui job dispatch` or the dashboard")
+    if is_handed_over and label.startswith("priority"):
+        output.note("for jobs that are handed over, it applies only while `gridtui job wait` or the dashboard is open")
     elif engines and label.startswith("priority"):
         output.note(f"jobs that {engines} already has keep their place in its queue")
     elif engines and no_dispatcher:
         output.note(f"no dispatcher is running to tell {engines}; run `gridtui job dispatch` or the dashboard")
     elif engines and label != "cancelled":
         output.note(f"the dispatcher is asking {engines}; `gridtui job list` shows the answer")
-    return exits.OK
+    if label in ("cancelled", "held"):
+        return visits.deliver_change(context, stopped=ids)
+    return visits.deliver_change(context, resumed=() if label.startswith("priority") else {id.number for id in ids})
 
 
 def _format_ids(ids: Sequence[JobId]) -> str:

@@ -24,7 +24,7 @@ from ...jobs.summaries import (
 from ...model import clean, duration, size
 from .. import exits, output
 from ..base import CliContext, as_json, run, subcommand
-from . import formats, open_queue
+from . import formats, open_queue, visits
 from .fetch import describe_remaining_files, format_fetch_hint
 
 if TYPE_CHECKING:
@@ -42,6 +42,7 @@ _MAX_ROWS = 20
 def show_command(context: CliContext, word: str, as_yaml: bool, as_json: bool) -> int:
     """Show the details of a job: its command, requirements, attempts and outputs."""
     id = JobId.parse(word)
+    is_current = not as_yaml and visits.refresh_states(context, [id])
     with open_queue(context) as queue:
         spec, after = queue.spec(id.number), queue.dependencies(id.number)
         (submission,) = queue.progress(numbers=[id.number])
@@ -52,7 +53,7 @@ def show_command(context: CliContext, word: str, as_yaml: bool, as_json: bool) -
         jobs = queue.jobs(numbers=[id.number]) if whole else [queue.job(id)]
         attempts = [] if whole else queue.attempts(jobs[0].id)
         kept = [each for each in find_leftovers(queue, [id]) if each.kept]
-        if any(job.state not in ENDED for job in jobs):
+        if not is_current and any(job.state not in ENDED for job in jobs):
             formats.note_if_outdated(queue)
     if as_json:
         output.document(

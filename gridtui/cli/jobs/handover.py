@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ...errors import LockedError
 from ...jobs.model import JobState
 from ...jobs.summaries import format_counts
 from ...model import clean, duration
 from .. import exits, output
 from ..base import CliContext, as_json, run, subcommand
+from .visits import open_visit
 
 if TYPE_CHECKING:
     from ...fleet import Fleet
@@ -25,7 +25,7 @@ _MAX_LINES = 10
 def handover_command(context: CliContext, as_json: bool) -> int:
     """Give the waiting jobs and their inputs to the nodes, which start them by themselves. This machine may then be switched off.
 
-    The next dispatcher fetches the results, and takes back the jobs that have not started.
+    They stay handed over, and the jobs of an unreachable node never run elsewhere. `gridtui job wait` fetches the results.
 
     Exits with 0 if no job remains that needs a dispatcher to start, and with 1 otherwise.
     """
@@ -35,20 +35,10 @@ def handover_command(context: CliContext, as_json: bool) -> int:
 
 
 async def hand_over(fleet: Fleet, as_json: bool = False) -> int:
-    def on_warning(text: str) -> None:
-        output.progress("")
-        output.warning(text)
-
-    fleet.jobs.on_warning = on_warning
-    output.progress("handing the jobs over")
     try:
-        result = await fleet.jobs.hand_over()
-    except LockedError:
-        holder = fleet.jobs.dispatcher_info()
-        process = f"process {holder.pid}" if holder else "another process"
-        raise LockedError(f"cannot hand over: {process} is dispatching", hint="stop it first") from None
+        async with open_visit(fleet, "handing the jobs over"):
+            result = await fleet.jobs.hand_over()
     finally:
-        output.progress("")
         await fleet.close()
     if as_json:
         remaining = [{"number": number, "why": why} for number, why in result.remaining.items()]

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, TextIO
 
 from ...jobs.model import ENDED, Attempt, Job, JobId, JobState
+from ...jobs.queue.transitions import HANDED_OVER, SENDING
 from ...model import clean
 from .. import output
 from ..progress import ProgressBoard
@@ -93,9 +94,12 @@ async def report_retries(jobs: Jobs, ids: Sequence[JobId], note: Callable[[str],
     numbers, reported = sorted({id.number for id in ids})[:100], set[tuple[str, str]]()
     while len(reported) < _MAX_NOTES:
         for job in jobs.list(numbers=numbers, states=[JobState.QUEUED], limit=_MAX_NOTES):
-            if job.attempt and job.why and (job.node, job.why) not in reported:
+            if not job.attempt or job.why in ("", SENDING, HANDED_OVER) or (job.node, job.why) in reported:
+                continue
+            # In a backlog or a scheduler, the job already has its next attempt.
+            if ended := [attempt for attempt in jobs.show(job.id).attempts if attempt.ended is not None]:
                 reported.add((job.node, job.why))
-                note(_describe_retry(job.id, job.attempt, job.node or job.engine, job.why))
+                note(_describe_retry(job.id, ended[-1].key.attempt, job.node or job.engine, job.why))
         await asyncio.sleep(0.4)  # the shortest delay of a retry is a second
 
 

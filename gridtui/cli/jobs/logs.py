@@ -15,7 +15,7 @@ from ...jobs.model import JobId
 from ...jobs.spec.arrays import parse_ids as read_ids
 from .. import exits, output
 from ..base import CliContext, run, subcommand
-from . import open_queue
+from . import open_queue, visits
 from .live import LivePrinter
 
 if TYPE_CHECKING:
@@ -36,6 +36,7 @@ def logs_command(context: CliContext, follow: bool, attempt: int | None, raw: bo
 
     if raw and sys.stdout.isatty():
         raise UsageError("cannot use --raw on a terminal: output could control it", hint="redirect to a file or pipe")
+    visits.refresh_states(context, read_ids(words))
     ids = _expand_arrays(context, read_ids(words), follow=follow)
     if len(ids) > 1 and follow:
         raise UsageError("--follow needs a single job", hint=f"specify one, such as {ids[0]}")

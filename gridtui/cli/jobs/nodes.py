@@ -20,6 +20,7 @@ from ...model import Node, clean, duration, name_gpu, size
 from .. import exits, output
 from ..base import CliContext, Duration, as_json, run, subcommand
 from . import formats, open_queue
+from .visits import deliver_change
 
 if TYPE_CHECKING:
     from ...fleet import Fleet
@@ -71,7 +72,7 @@ def _set_drained(context: CliContext, selection: Sequence[str], as_json: bool, *
             output.note(clean(f"{'closed' if drained else 'open'} in {engine} for all users: {fleet.fold(nodes)}"))
     for line in describe_refusals(refusals, drained, fleet.fold):
         output.warning(clean(line))
-    return exits.OK
+    return deliver_change(context, closed=names) if drained else deliver_change(context, resumed=None)
 
 
 async def _apply_drain(
@@ -129,7 +130,11 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
     now = time.time()
     with open_queue(context) as queue:
         restrictions = queue.node_restrictions()
-        placed = [placed for placed in queue.placed() if placed.attempt.ended is None and placed.attempt.node]
+        placed = [
+            placed
+            for placed in queue.placed()
+            if placed.attempt.ended is None and placed.attempt.node and not placed.is_in_backlog
+        ]
         specs = {
             number: queue.spec(number) for number in {placed_attempt.attempt.key.id.number for placed_attempt in placed}
         }

@@ -16,7 +16,7 @@ from ...jobs.spec.arrays import parse_ids as read_ids
 from ...jobs.summaries import format_counts, format_engine, format_place, overall_state
 from .. import exits, output
 from ..base import CliContext, as_json, subcommand
-from . import formats, open_queue
+from . import formats, open_queue, visits
 
 RECENT = 20
 """Ended submissions that are listed by default."""
@@ -47,8 +47,10 @@ def list_command(
     """List jobs, one line per submission. ID is 12, 12.7 for an array element, or a range such as 12.1-10 or 12-15."""
     wanted = _parse_states(states)
     ids = read_ids(words)
+    is_current = visits.refresh_states(context, ids)
     with open_queue(context) as queue:
-        formats.note_if_outdated(queue)
+        if not is_current:
+            formats.note_if_outdated(queue)
         default_reason = "" if queue.dispatcher_info() else "no dispatcher"
         submissions = _select_submissions(queue, [id.number for id in ids], everything or bool(wanted), name)
         if as_json or elements or node or label or any(id.index is not None for id in ids):

@@ -21,6 +21,7 @@ from ...jobs.spec.fields import FIELDS, IDLE, FieldShape, JobField
 from ...jobs.spec.submission import Submission, build_idle, build_submission, decode_items, find_mistakes
 from .. import exits, output
 from ..base import CliContext, Subcommand, as_json, run, subcommand
+from . import visits
 
 if TYPE_CHECKING:
     from ...fleet import Fleet
@@ -204,6 +205,8 @@ def submit_command(
 ) -> int:
     """Submit a job and print its number.
 
+    On a terminal, the job is handed over to the nodes unless a dispatcher is running. In a script, it waits for a dispatcher.
+
     COMMAND is shell text, as in `gridtui exec`: its words are joined with spaces. In an array, $GRIDTUI_INDEX is the index and
     $GRIDTUI_ITEM the line of --each.
 
@@ -224,7 +227,7 @@ def submit_command(
             submissions = [build_from_options(args, values)]
         _warn_if_normalised(submissions)
         packages = any(submission.requirements for submission in submissions)
-        fleet = context.fleet(ask=passphrase_prompt() if wait or packages else None)
+        fleet = context.fleet(ask=passphrase_prompt() if wait or packages or visits.is_interactive() else None)
         fleet.require_writable()
         if args[1:] and args[0] != COMMAND_MARKER and not values["where"]:
             reject_misplaced(context, fleet, [word for word in args if word != COMMAND_MARKER], is_script=True)
@@ -344,6 +347,13 @@ def _read_each(each: str) -> tuple[str, ...]:
     return decode_items(_read_stdin(_MAX_STDIN_BYTES), "standard input")
 
 
+def warn_of_unattended_ranks(fleet: Fleet, submissions: Sequence[Submission]) -> None:
+    if any(submission.spec.nodes > 1 and fleet.jobs.engine_for(submission.spec) == "ssh" for submission in submissions):
+        output.warning(
+            "if one rank fails, the others keep their CPUs and GPUs until `gridtui job wait` or the dashboard runs; --wall limits that"
+        )
+
+
 async def _submit(
     fleet: Fleet, submissions: Sequence[Submission], numbers: list[int], wait: bool, as_json: bool
 ) -> int:
@@ -355,9 +365,10 @@ async def _submit(
     jobs, router = fleet.jobs, EngineRouter(fleet)
     jobs.on_warning = output.warning
     no_dispatcher = jobs.dispatcher_info() is None
+    detach = no_dispatcher and not wait and visits.is_interactive()
     submissions = await install_requirements(fleet, submissions)
     async with _defer_interrupt():
-        found = await jobs.submit_all(submissions)
+        found = await jobs._submit_all(submissions, detach=detach)
         if as_json and not wait:
             rows = [
                 {"number": number, "name": submission.spec.name, "jobs": submission.count}
@@ -370,8 +381,11 @@ async def _submit(
         numbers += found
     await asyncio.sleep(0)  # deliver a postponed Ctrl-C
     if not wait:
+        if detach:
+            warn_of_unattended_ranks(fleet, submissions)
+            await visits.detach(fleet, found)
         await fleet.close()
-        if no_dispatcher:
+        if no_dispatcher and not detach:
             engines = " or ".join(sorted({router.engine_for(submission.spec) for submission in submissions} - {"ssh"}))
             unsent = engines and f"not sent to {engines} yet: "
             output.note(

@@ -25,6 +25,7 @@ from ..engines.protocol import NodeSource
 from ..model import AttemptKey, AttemptReport, JobState, Phase, StartRequest, UnfetchedFiles
 from ..placement import Allocation, LoadTrace
 from ..queue import PlacedAttempt, Queue
+from ..queue.handovers import HandedSubmission
 from ..queue.verification import VerificationResult
 
 FINAL_PHASES = (Phase.ENDED, Phase.LOST)
@@ -93,7 +94,17 @@ class TrackedAttempt:
     keeps_files: bool = False
     """This rank has files that were not fetched."""
     handed_over: bool = False
-    """The attempt was in its node's backlog, and the node has not reported it since."""
+    """The attempt is in its node's backlog. Until `started` confirms that, it may be running."""
+    is_continued: bool = False
+    """It has ended, and the node may be running the next one."""
+    is_reported: bool = False
+    """This dispatcher has heard of it from its node."""
+
+    @property
+    def holds_resources(self) -> bool:
+        if self.handed_over:
+            return not self.started and self.send_task is None
+        return not self.ended or self.is_continued
 
     @property
     def in_flight(self) -> bool:
@@ -106,6 +117,8 @@ class TrackedNode:
     """The attempts and polling state of one node."""
 
     attempts: dict[AttemptKey, TrackedAttempt] = field(default_factory=dict)
+    arriving: dict[AttemptKey, Allocation] = field(default_factory=dict)
+    """Attempts of backlogs that are about to start here."""
     last_contact: float = 0.0
     unresponsive_for: float = 0.0
     """Seconds without contact during which other nodes responded. Other time does not count: the controller may be offline."""
@@ -129,6 +142,8 @@ class AttemptTracker:
         self._attempts: dict[AttemptKey, TrackedAttempt] = {}
         self._nodes: dict[str, TrackedNode] = {}
         self._usage: dict[str, float] = {}
+        self.backlogs: dict[int, dict[str, dict[AttemptKey, TrackedAttempt]]] = {}
+        """The attempts that are handed over, by submission and node."""
         self.responded: set[str] = set()
         """Nodes that responded since the poller's last check."""
 
@@ -181,6 +196,8 @@ class AttemptTracker:
         if not record.attempts:  # the timeout starts with the first attempt
             record.last_contact, record.unresponsive_for = max(record.last_contact, now), 0.0
         record.attempts[order.key] = attempt
+        if attempt.handed_over:
+            self.backlogs.setdefault(order.key.id.number, {}).setdefault(attempt.node, {})[order.key] = attempt
         self._update_usage(attempt, order.spec.needs.cpus, attempt.placed)
 
     def restore(self, queue: Queue, attempts: Iterable[PlacedAttempt], now: float) -> None:
@@ -215,6 +232,8 @@ class AttemptTracker:
     def remove(self, key: AttemptKey) -> TrackedAttempt | None:
         if attempt := self._attempts.get(key):
             self.mark_ended(attempt)
+            self._leave_backlog(attempt)
+            self.node(attempt.node).version += attempt.is_continued
             for rank in attempt.ranks or [attempt]:
                 del self._attempts[rank.order.key]
                 self.node(rank.node).attempts.pop(rank.order.key, None)
@@ -225,11 +244,11 @@ class AttemptTracker:
         return [
             Allocation(attempt.order.spec.needs, attempt.order.gpus, attempt.placed, queue=attempt.order.key.queue)
             for attempt in self.node(node).attempts.values()
-            if not attempt.ended
-        ]
+            if attempt.holds_resources
+        ] + list(self.node(node).arriving.values())
 
     def _update_usage(self, attempt: TrackedAttempt, cpus: float, when: float) -> None:
-        held = self._usage.get(attempt.user, 0.0) + cpus
+        held = self._usage.get(attempt.user, 0.0) + (0.0 if attempt.handed_over else cpus)
         if held > 1e-9:
             self._usage[attempt.user] = held
         else:
@@ -244,8 +263,18 @@ class AttemptTracker:
 
     def confirm_handover(self, attempt: TrackedAttempt, elapsed: float) -> None:
         """Record that a node has started an attempt of its backlog."""
-        attempt.handed_over = False
-        self._update_usage(attempt, 0.0, time.time() - elapsed)
+        self._leave_backlog(attempt)
+        self._update_usage(attempt, attempt.order.spec.needs.cpus, time.time() - elapsed)
+
+    def _leave_backlog(self, attempt: TrackedAttempt) -> None:
+        if attempt.handed_over:
+            attempt.handed_over, key = False, attempt.order.key
+            nodes = self.backlogs[key.id.number]
+            del nodes[attempt.node][key]
+            if not nodes[attempt.node]:
+                del nodes[attempt.node]
+            if not nodes:
+                del self.backlogs[key.id.number]
 
     def record_contact(self, node: str, now: float) -> None:
         record = self.node(node, now)
@@ -306,6 +335,13 @@ class DispatchContext:
     inbox: DispatchInbox
     spawn: Callable[[Coroutine[Any, Any, object]], asyncio.Task[None]]
     copy_queue: Callable[[], Awaitable[None]] | None = None
+    handed_over: Mapping[int, HandedSubmission] = field(default_factory=dict)
+    finishing: set[asyncio.Task[None]] = field(default_factory=set)
+    """Tasks that a stopping dispatcher waits for, briefly."""
+
+    def await_at_stop(self, task: asyncio.Task[None]) -> None:
+        self.finishing.add(task)
+        task.add_done_callback(self.finishing.discard)
 
     async def replicate(self) -> None:
         """Wait until the copies of the queue, if any, have its changes so far."""

@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -21,7 +21,7 @@ from ..._base.store.database import is_damaged
 from ...errors import EngineError, GridtuiError, SshError, StateError, UsageError
 from ..engines.guarded import WarningCallback
 from ..files.logs import JobLogStore
-from ..model import AttemptKey, JobState, Phase, ReadyJobs
+from ..model import AttemptKey, Phase, ReadyJobs
 from ..queue import Queue, WakeSocket
 from ..queue.queue import DAY
 from ..staging import snapshots
@@ -40,13 +40,12 @@ from .engine_set import EngineSet
 from .notify import NotifyStep
 from .place import WaitReasons
 from .routing import EngineRouter
+from .start import StartStep
 
 if TYPE_CHECKING:
     from ..replicas import Replicas
-    from .handover import Handover
 
-SETTLE_TIMEOUT = 60.0
-"""Seconds that a handover waits for nodes."""
+VISIT_TICK = 0.1
 TICK = 1.0
 """Seconds between checks of unresponsive nodes and of jobs that found no node."""
 PRUNE_BATCH = 500
@@ -87,6 +86,8 @@ class Dispatcher:
         self._restored = self._drains_forwarded = False
         self._queue_failed_at: float | None = None
         self._queue_warned = False
+        self._is_paused: Callable[[str], bool] | None = None
+        """During a visit: whether an engine must not start jobs."""
 
     @property
     def reserved_nodes(self) -> Mapping[int, str]:
@@ -140,7 +141,7 @@ class Dispatcher:
                     for engine_loop in self._engine_loops.values():
                         engine_loop.power_step.report_awake()
                     if removals := [
-                        task for engine_loop in self._engine_loops.values() for task in engine_loop.removals
+                        task for engine_loop in self._engine_loops.values() for task in engine_loop.finishing
                     ]:
                         await asyncio.wait(removals, timeout=REMOVAL_TIMEOUT)
                 finally:
@@ -156,29 +157,39 @@ class Dispatcher:
                 error = error.exceptions[0]
             raise error from None
 
-    async def hand_over(self) -> Handover:
-        """Take stock of the nodes, then give them the waiting jobs. Call it instead of `run`."""
-        deadline = time.monotonic() + SETTLE_TIMEOUT
+    async def visit(self, timeout: float, starts: Callable[[str], bool], awaited: Collection[int] | None) -> set[str]:
+        """Dispatch until the queue and the nodes agree, and return the nodes that did not answer. Call it instead of `run`.
 
-        def is_settled() -> bool:
-            (engine_loop := self._get_engine_loop("ssh")).is_paused = True
-            is_late = time.monotonic() > deadline
-            unsent = self._route(self._queue.ready_jobs(time.time()))[0].keys() - {
-                "ssh"
-            }  # schedulers have their own queues
-            is_sending = any(
-                placed.state is JobState.STARTING and placed.attempt.engine != "ssh" for placed in self._queue.placed()
-            )
-            return engine_loop.is_settled(is_late) and (is_late or not (unsent or is_sending))
+        The engines that `starts` accepts first start what fits now. With `awaited`, the `timeout` cuts off neither transfers to nodes nor
+        those of the results of these submissions.
+        """
+        deadline, is_starting, rounds = time.monotonic() + timeout, True, 0
+        self._is_paused = lambda name: not (is_starting and starts(name))
 
-        await self.run(until=is_settled)
-        routed, reasons = self._route(self._queue.ready_jobs(time.time()))
-        result = await self._engine_loops["ssh"].hand_over(routed["ssh"])
-        for job in self._queue.active_submissions():
-            if self._queue.count_waiting(job.number):
-                why = reasons.get(job.number) or (job.why if job.waits else "it is not ready to start")
-                result.remaining.setdefault(job.number, why)
-        return result
+        async def hurry() -> None:
+            while True:
+                await asyncio.sleep(VISIT_TICK)
+                self._has_work.set()
+
+        def is_done() -> bool:
+            nonlocal is_starting, rounds
+            loops, is_late = self._engine_loops.values(), time.monotonic() > deadline
+            if (rounds := rounds + 1) == 1:
+                self._background.spawn(hurry())
+                return False
+            if is_late and awaited is None:
+                return True
+            if is_starting:
+                is_starting = not all(
+                    loop.is_paused or loop.has_placed_all or (is_late and not loop.is_filling) for loop in loops
+                )
+                return False
+            if awaited and any(loop.is_fetching(awaited) for loop in loops):
+                return False
+            return all(not loop.is_sending if is_late else loop.is_settled for loop in loops)
+
+        await self.run(until=is_done)
+        return {node for loop in self._engine_loops.values() for node in loop.list_silent_nodes()}
 
     def _restore(self) -> None:
         """Take over the stored attempts. Raises UsageError if the only engine in use cannot be loaded."""
@@ -219,7 +230,12 @@ class Dispatcher:
                 self._replicas.copy if self._replicas else None,
             )
             self._engine_loops[name] = EngineLoop(context, self._logs)
-        return self._engine_loops[name]
+        engine_loop = self._engine_loops[name]
+        if self._is_paused:
+            engine_loop.is_paused = self._is_paused(name)
+            if isinstance(engine_loop.start_step, StartStep):
+                engine_loop.start_step.is_leaving = True
+        return engine_loop
 
     def _route(self, ready: Iterable[ReadyJobs]) -> tuple[dict[str, list[ReadyJobs]], dict[int, str]]:
         """Return submissions by engine, and why the others have none since the inventory changed."""

@@ -5,22 +5,23 @@ The steps share a `DispatchContext` and leave their results in its inbox. They n
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import islice
 
+from ..engines.ssh import SshEngine
 from ..files.logs import JobLogStore
 from ..model import AttemptKey, AttemptReport, Cause, Needs, Phase, ReadyJobs
-from ..placement import PENDING_REASONS
+from ..placement.offers import NOT_CONTACTED
 from . import salvage
+from .backlog import BacklogStep
 from .cluster.poll import ClusterPollStep
 from .cluster.requests import ClusterRequestStep
 from .cluster.start import ClusterStartStep
 from .context import FINAL_PHASES, DispatchContext, TrackedAttempt, loop_time
 from .fetch import FetchStep
-from .handover import Handover, hand_over
+from .handover import HandoverStep
 from .place import PlaceStep
 from .poll import PollStep
 from .power import PowerStep
@@ -55,15 +56,23 @@ class EngineLoop:
             self._fetch_step = FetchStep(context, logs, self._poll_step.refresh)
             self._requests = ClusterRequestStep(context, self._poll_step)
         self._rank_step, self.power_step = RankStep(context, logs), PowerStep(context, self.place_step)
+        self._backlog_step: BacklogStep | None = None
+        self._handover_step: HandoverStep | None = None
+        if isinstance(ssh := self.engine.unguarded, SshEngine) and isinstance(self.start_step, StartStep):
+            self._backlog_step = BacklogStep(context, ssh)
+            self._handover_step = HandoverStep(context, ssh, self.place_step, self.power_step, self.start_step.sender)
+            self.start_step.start_stored = self._backlog_step.start
+            context.handed_over = self._queue.handovers.read()
+        self._handed_ready: set[int] = set()
+        self._lots: Sequence[ReadyJobs] = ()
         self.is_paused = False
-        """Contact the nodes for waiting jobs, but place none."""
+        """Fill the backlogs, but start no job and wake no node."""
         self._demands: set[tuple[str, Needs]] = set()
         """The selections and needs of the waiting jobs."""
         self._demands_expire = 0.0
         self.requests_pending = True
         """The queue may have new cancel, hold or release requests."""
-        self.removals: set[asyncio.Task[None]] = set()
-        """Removals of attempts that a stopping dispatcher waits for."""
+        self.finishing = context.finishing
         self._named_orphans: set[tuple[str, int]] = set()
         self.adopt(())
         context.spawn(self._watch_engine())
@@ -84,18 +93,61 @@ class EngineLoop:
             return True
         return self._poll_step.checked and not self._inbox.reports
 
-    def is_settled(self, is_impatient: bool) -> bool:
-        """Whether the needed nodes are checked and have confirmed their attempts. `is_impatient` waits only for transfers."""
-        if any(attempt.in_flight for attempt in self._tracker) or not isinstance(self._poll_step, PollStep):
-            return False
-        if is_impatient or not self._demands_expire:
-            return is_impatient
-        offers = self.place_step.offers(self._poll_step.needed, {}, time.time())
-        attempts = (attempt for attempt in self._tracker if self.engine.capabilities(attempt.node))
-        return all(offer.closed not in PENDING_REASONS for offer in offers) and all(other.started for other in attempts)
+    @property
+    def is_filling(self) -> bool:
+        return self._handover_step is not None and self._handover_step.is_busy
 
-    async def hand_over(self, ready: Sequence[ReadyJobs]) -> Handover:
-        return await hand_over(self._context, self.place_step, ready)
+    @property
+    def is_sending(self) -> bool:
+        return self.is_filling or bool(self._inbox.reports) or any(attempt.in_flight for attempt in self._tracker)
+
+    @property
+    def has_placed_all(self) -> bool:
+        """Whether the jobs that can start now have been sent, and the handed-over rest is in backlogs."""
+        if not isinstance(self.start_step, StartStep) or not isinstance(self._poll_step, PollStep):
+            return not self._lots or bool(self.engine.last_error(""))
+        if self.is_filling:
+            return False
+        offers = self.place_step.offers(self._poll_step.needed if self._lots else (), {}, time.time())
+        return (
+            self.start_step.has_considered_all
+            and not self.start_step.has_plan
+            and all(offer.closed != NOT_CONTACTED for offer in offers)
+        )
+
+    def is_fetching(self, numbers: Collection[int]) -> bool:
+        """Whether results of these submissions are arriving, or a node is being asked for them."""
+        attempts = (attempt for attempt in self._tracker if attempt.order.key.id.number in numbers)
+        return any(
+            (attempt.ended or not attempt.is_reported) and self.engine.capabilities(attempt.node)
+            for attempt in attempts
+        )
+
+    def list_silent_nodes(self) -> set[str]:
+        """Return the nodes that have not reported their attempts to this dispatcher."""
+        return {attempt.node for attempt in self._tracker if not attempt.is_reported and not self.engine.self_placing}
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the nodes that can answer have done so, their results are here, and they have obeyed all requests."""
+        if self.is_sending or not self.is_current or (self._backlog_step and self._backlog_step.is_recalling):
+            return False
+        for name in self.list_silent_nodes() & self._fleet.nodes.keys():
+            if self._fleet.status(name).reach.failed is None and not self.engine.last_error(name):
+                return False
+        return not any(
+            (
+                attempt.ended
+                or attempt.cancel_sent_at is not None
+                or (
+                    attempt.hold_sent_at is not None
+                    and attempt.frozen != attempt.hold_requested
+                    and loop_time() - attempt.hold_sent_at < 2
+                )
+            )
+            and attempt.is_reported
+            for attempt in self._tracker
+        )
 
     async def _watch_engine(self) -> None:
         async for report in self.engine.changes():
@@ -145,6 +197,7 @@ class EngineLoop:
         states = self._queue.publish(
             done, time.time(), remaining, {outputs.key for outputs in batch if outputs.final}, verifications
         )
+        self._follow(outputs.key for outputs in batch)
         del self._inbox.outputs[:BATCH_SIZE]
         for key in verifications.keys() & states.keys():
             self._fetch_step.verify_step.conclude(key, verifications[key])
@@ -153,12 +206,28 @@ class EngineLoop:
         if self._inbox.outputs:
             self._inbox.has_work.set()
 
+    def _follow(self, keys: Iterable[AttemptKey]) -> None:
+        if self._backlog_step:
+            self._backlog_step.follow(
+                attempt for key in keys if (attempt := self._tracker.get(key)) and attempt.is_continued
+            )
+
     def send_requests(self) -> None:
         if self.requests_pending:
             self._requests.send(loop_time())
+            if self._backlog_step:
+                self._backlog_step.recall_stopped()
             self.requests_pending = False
 
     def plan(self, ready: Sequence[ReadyJobs]) -> None:
+        if self._backlog_step:
+            self._context.handed_over = handed = self._queue.handovers.read()
+            self._handed_ready = handed.keys() & (submission.number for submission in ready) if handed else set()
+        if self.is_paused:
+            ready = [submission for submission in ready if submission.number in self._handed_ready]
+        elif self._backlog_step:
+            ready = self._lots if self.start_step.has_plan else self._backlog_step.add_stored(ready)
+        self._lots, self.power_step.is_paused = ready, self.is_paused
         self._fleet.sample_for(submission.spec.where for submission in ready)
         self._fleet.sample_for([""] if self._tracker else [])
         if isinstance(self._poll_step, PollStep):
@@ -172,6 +241,10 @@ class EngineLoop:
 
     def place(self) -> None:
         self.start_step.place(BATCH_SIZE)
+        if self._handover_step and isinstance(self._poll_step, PollStep) and not self.start_step.has_plan:
+            ready = self._queue.ready_jobs(time.time()) if self._handed_ready else ()
+            ready = [submission for submission in ready if submission.number in self._handed_ready]
+            self._handover_step.fill(ready, self._poll_step.wanted)
 
     # ---- reports ----
 
@@ -179,7 +252,7 @@ class EngineLoop:
         """Apply reports of current attempts, and remove stale attempts from their nodes."""
         accepted: dict[AttemptKey, AttemptReport] = {}
         resend: dict[str, list[TrackedAttempt]] = defaultdict(list)
-        lost, recalled = list[AttemptKey](), list[AttemptKey]()
+        lost, recalled, strays = list[AttemptKey](), list[AttemptKey](), list[AttemptReport]()
         reported_by: dict[AttemptKey, str] = {}
         for report in reports:
             if report.key.queue != self._queue.id:
@@ -192,6 +265,14 @@ class EngineLoop:
                 self._tracker.record_contact(attempt.node, loop_time())
             if attempt and not self.engine.self_placing and report.node not in ("", attempt.node):
                 continue  # wrong node: homes may be shared, and nodes are untrusted
+            if attempt:
+                attempt.is_reported = True
+            if self._backlog_step and report.phase is Phase.WAITING and report.elapsed is None:  # in a backlog
+                if not attempt:
+                    strays.append(report)
+                elif attempt.handed_over and not attempt.started:
+                    accepted[report.key] = report
+                continue
             if not attempt and report.phase is not Phase.UNKNOWN and self._queue.controllers.is_orphan(report.key):
                 self._name_orphan(report)
                 continue
@@ -200,8 +281,8 @@ class EngineLoop:
                     accepted[combined.key] = combined
                     if attempt.order.spec.checkpoints and not (attempt.ended or report.key.rank):
                         self._fetch_step.save_checkpoint(attempt)
-            elif attempt and attempt.handed_over and report.phase is Phase.UNKNOWN:
-                recalled.append(report.key)
+            elif attempt and report.phase is Phase.UNKNOWN and self._may_take_back(attempt):
+                recalled += [report.key] * (not attempt.in_flight)
             elif attempt and self._fetch_step.postpone_loss(attempt, report):
                 continue
             elif report.phase is not Phase.UNKNOWN:
@@ -209,6 +290,7 @@ class EngineLoop:
                 if attempt:
                     if attempt.handed_over:
                         self._tracker.confirm_handover(attempt, report.elapsed or 0.0)
+                    attempt.is_continued |= report._is_continued
                     self._tracker.move(attempt, report.node, loop_time())
                     attempt.started, attempt.engine_queued = True, report.phase in (Phase.WAITING, Phase.HELD)
                     attempt.frozen = report.phase in (Phase.FROZEN, Phase.HELD)
@@ -236,6 +318,15 @@ class EngineLoop:
             self.start_step.send(attempts)
         if accepted:
             self._apply_reports(accepted, reported_by, now)
+        if self._backlog_step:
+            self._backlog_step.drop(strays)
+
+    def _may_take_back(self, attempt: TrackedAttempt) -> bool:
+        """A start that an earlier dispatcher did not send is planned again: the job may have been held since, or the node drained."""
+        is_unsent = self._backlog_step is not None and not attempt.started and attempt.send_task is None
+        return attempt.handed_over or (
+            is_unsent and (self.is_paused or attempt.order.key.id.number in self._context.handed_over)
+        )
 
     def _name_orphan(self, report: AttemptReport) -> None:
         if (report.node, number := report.key.id.number) not in self._named_orphans:
@@ -255,15 +346,21 @@ class EngineLoop:
                 self._tracker.mark_ended(attempt)
                 self._fetch_step.start(attempt, reports[key])
         fetched, unwanted = set(actions.fetch), set(actions.remove)
+        self._follow(key for key, report in reports.items() if report._is_continued and key not in fetched)
+        if self._backlog_step:
+            self._backlog_step.drop(report for report in reports.values() if report._is_continued)
         for key, report in reports.items():
             if report.phase in FINAL_PHASES and key not in fetched:
                 self._untrack(key)
+            elif (attempt := self._tracker.get(key)) and attempt.handed_over:
+                attempt.started = self.requests_pending = True
+                self._tracker.node(attempt.node).version += 1
             node = reported_by.get(key, "")
             if (key in unwanted or report.phase is Phase.LOST) and salvage.is_worth_keeping(
                 self._context, node, report
             ):
                 unwanted.discard(key)
-                self._await_at_stop(self._context.spawn(salvage.keep_files(self._context, node, report)))
+                self._context.await_at_stop(self._context.spawn(salvage.keep_files(self._context, node, report)))
         self._remove_from_nodes(unwanted, reported_by)
         self._remove_from_nodes(actions.keep, reported_by, keep_files=True)
 
@@ -314,8 +411,4 @@ class EngineLoop:
 
         task = self._context.spawn(remove())
         if self.engine.self_placing or self._context.copy_queue or keys[0].rank:
-            self._await_at_stop(task)
-
-    def _await_at_stop(self, task: asyncio.Task[None]) -> None:
-        self.removals.add(task)
-        task.add_done_callback(self.removals.discard)
+            self._context.await_at_stop(task)

@@ -1,74 +1,147 @@
-"""Give the waiting jobs to the nodes, which start them without a dispatcher (`runner/backlog.sh`).
-
-Such a job has an attempt, and stays `queued`. The next dispatcher deletes the attempt if the node has not started it.
-"""
+"""Keep the ready jobs of handed-over submissions in the backlogs of nodes. Such a job has an attempt, and stays `queued`."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from collections import defaultdict
-from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
-from functools import partial
+from collections.abc import Collection, Sequence
+from dataclasses import replace
 
-from ...errors import GridtuiError, UsageError
+from ...errors import GridtuiError, StateError
 from ..engines.ssh import SshEngine
-from ..model import ReadyJobs, StartRequest
-from ..placement.backlog import plan_backlog
-from .context import DispatchContext
+from ..model import Phase, ReadyJobs, StartRequest
+from ..placement import PENDING_REASONS, NodeOffer, explain_wait
+from ..placement.backlog import NO_NODE, plan_backlog
+from ..runner.client import PROBING
+from .context import DispatchContext, loop_time
 from .place import PlaceStep
+from .power import PowerStep
 from .start import StartSender
 
+INTERVAL = 2.0
+"""Seconds between tries for jobs that no node has taken."""
+LOGIN_TIMEOUT, PROBE_TIMEOUT = 10.0, 60.0
+"""Seconds that jobs wait for further nodes, so that the first to answer does not get all."""
+RETRY_DELAY = 60.0
+"""Seconds before a node that could not store a submission's jobs is tried again."""
+BATCH_SIZE = 50
 
-@dataclass(slots=True)
-class Handover:
-    nodes: dict[str, int] = field(default_factory=dict)
-    """Jobs in the backlog of each node."""
-    remaining: dict[int, str] = field(default_factory=dict)
-    """By submission, why jobs still wait for a dispatcher."""
 
+class HandoverStep:
+    def __init__(
+        self,
+        context: DispatchContext,
+        engine: SshEngine,
+        place_step: PlaceStep,
+        power_step: PowerStep,
+        sender: StartSender,
+    ) -> None:
+        self._context, self._engine, self._queue, self._tracker = context, engine, context.queue, context.tracker
+        self._place_step, self._power_step, self._sender = place_step, power_step, sender
+        self._first_seen: dict[int, float] = {}
+        self._tried_at = -INTERVAL
+        self._errors: dict[tuple[int, str], tuple[float, str]] = {}
+        self._locks: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._is_waiting = False
 
-async def hand_over(context: DispatchContext, place_step: PlaceStep, ready: Sequence[ReadyJobs]) -> Handover:
-    """Call it with the lease, after the dispatcher has stopped. Raises StateError."""
-    queue, engine, sender, result = context.queue, context.engine.unguarded, StartSender(context), Handover()
-    if not isinstance(engine, SshEngine):
-        raise UsageError("only the built-in engine ssh can hand over jobs")
-    usable = []
-    for submission in ready:
+    @property
+    def is_busy(self) -> bool:
+        return self._is_waiting or bool(self._tasks)
+
+    def fill(self, ready: Sequence[ReadyJobs], nodes: Collection[str]) -> None:
+        """Send jobs that are handed over to these nodes, and store why others remain. Raises StateError."""
+        handed, clock, now = self._context.handed_over, loop_time(), time.time()
+        self._first_seen = {jobs.number: self._first_seen.get(jobs.number, clock) for jobs in ready}
+        self._errors = {pair: error for pair, error in self._errors.items() if clock < error[0]}
+        is_new = self._is_waiting or any(not handed[jobs.number].unsent for jobs in ready)
+        self._is_waiting = False
+        if not ready or not (is_new or clock - self._tried_at >= INTERVAL):
+            return
+        self._tried_at = clock
+        offers = self._place_step.offers(sorted(nodes), self._queue.node_restrictions(), now)
+        due = [jobs for jobs in ready if not self._awaits_nodes(jobs, offers)]
+        self._is_waiting = len(due) < len(ready)
+        failing = {number for number, _ in self._errors}
+        for group in (
+            [jobs for jobs in due if jobs.number not in failing],
+            *([jobs] for jobs in due if jobs.number in failing),
+        ):
+            if group:
+                self._fill(group, offers)
+
+    def _awaits_nodes(self, jobs: ReadyJobs, offers: Sequence[NodeOffer]) -> bool:
+        waited, reasons = loop_time() - self._first_seen[jobs.number], {offer.closed for offer in offers}
+        if waited > LOGIN_TIMEOUT and "" in reasons:
+            reasons.discard(PENDING_REASONS[0])
+        is_pending = any(reason in PENDING_REASONS or reason.endswith(PROBING) for reason in reasons)
+        return (is_pending and waited < PROBE_TIMEOUT) or self._power_step.may_add_nodes(jobs)
+
+    def _fill(self, ready: Sequence[ReadyJobs], offers: Sequence[NodeOffer]) -> None:
+        obstacles = {
+            node: f"cannot send them to {node}: {text}"
+            for (number, node), (_, text) in self._errors.items()
+            if number == ready[0].number
+        }
+        handed, match, now = self._context.handed_over, self._place_step.match(), time.time()
+        for offer in offers:
+            if (capabilities := self._engine.capabilities(offer.node)) and capabilities.fleeting:
+                obstacles[offer.node] = f"on {offer.node}, {capabilities.fleeting}"
+        usable = [offer for offer in offers if offer.node not in obstacles and self._engine.capabilities(offer.node)]
+        stored = (attempt.order for attempt in self._tracker if attempt.handed_over)
+        placements, reasons = plan_backlog(ready, usable, match, now, stored)
+        by_node: dict[tuple[str, int], list[StartRequest]] = defaultdict(list)
+        for request in self._queue.hand_over(placements, now) if placements else ():
+            by_node[request.node, request.key.id.number].append(request)
+        for requests in by_node.values():
+            for start in range(0, len(requests), BATCH_SIZE):
+                self._spawn_store(requests[start : start + BATCH_SIZE])
+        if stuck := [jobs for jobs in ready if reasons.get(jobs.number) == NO_NODE][:20]:
+            offers = self._place_step.offers(self._context.fleet.nodes, self._queue.node_restrictions(), now)
+        for jobs in stuck:
+            texts = [text for node, text in obstacles.items() if node in match(jobs.spec.where)]
+            reasons[jobs.number] = texts[0] if texts else explain_wait(jobs, offers, match, now) or NO_NODE
+        current = {jobs.number: reasons.get(jobs.number, "") for jobs in ready}
+        self._queue.handovers.set_reasons(
+            {number: text for number, text in current.items() if text != handed[number].unsent}
+        )
+
+    def _spawn_store(self, requests: Sequence[StartRequest]) -> None:
+        task, keys = self._context.spawn(self._store(requests)), tuple(request.key for request in requests)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        self._context.await_at_stop(task)
+        user = self._context.handed_over[keys[0].id.number].user
+        for request in requests:
+            self._context.inbox.reports.pop((request.key, request.node), None)  # of an attempt that was taken back
+            attempt = self._tracker.add(request, user, loop_time(), time.time(), handed_over=True)
+            attempt.send_task, attempt.batch = task, keys
+
+    async def _store(self, requests: Sequence[StartRequest]) -> None:
+        """The requests belong to one submission and node."""
+        number, node, unsent = requests[0].key.id.number, requests[0].node, [request.key for request in requests]
         try:
-            usable.append(replace(submission, spec=await sender.ensure_snapshot(submission.number, submission.spec)))
-        except GridtuiError as error:
-            result.remaining[submission.number] = str(error)
-    offers = []
-    for offer in place_step.offers(context.fleet.nodes, queue.node_restrictions(), time.time()):
-        capabilities = engine.capabilities(offer.node)
-        if capabilities and capabilities.fleeting:
-            context.on_warning(offer.node, f"cannot take a backlog: {capabilities.fleeting}")
-        elif capabilities:
-            offers.append(offer)
-    placements, reasons = plan_backlog(usable, offers, place_step.match(), time.time())
-    result.remaining |= reasons
-    by_node: dict[str, list[StartRequest]] = defaultdict(list)
-    for order in await context.retry_locked(partial(queue.hand_over, placements, time.time())):
-        by_node[order.node].append(order)
-    unsent = dict(by_node)
-
-    async def send(node: str, orders: Sequence[StartRequest]) -> None:
-        try:
-            await engine.store_backlog(orders)
-            del unsent[node]  # without a reply, the node may have begun
-            if await engine.start_backlog(node, len(orders)):
-                result.nodes[node] = len(orders)
-                return
-            unsent[node], reason = by_node[node], f"{node} cannot store its backlog"
-        except GridtuiError as error:
-            reason = f"cannot hand over to {node}: {error}"
-        result.remaining |= dict.fromkeys((order.key.id.number for order in orders), reason)
-
-    try:
-        await context.replicate()
-        await asyncio.gather(*(send(node, orders) for node, orders in by_node.items()))
-    finally:
-        queue.take_back([order.key for orders in unsent.values() for order in orders], time.time())
-    return result
+            async with self._locks[node]:
+                if (number, node) in self._errors:
+                    return
+                spec = await self._sender.ensure_snapshot(number, requests[0].spec)
+                requests = [replace(request, spec=spec) for request in requests]
+                scripts = [await self._engine.prepare(request) for request in requests]
+                await self._context.replicate()
+                unsent = []  # without a reply, the node may have them
+                replies = await asyncio.gather(
+                    *(self._engine.store(request, *own) for request, own in zip(requests, scripts, strict=True))
+                )
+            self._context.inbox.add_reports(reports := [report for reply in replies for report in reply])
+            if error := next((report.why for report in reports if report.phase is Phase.UNKNOWN), ""):
+                self._errors[number, node] = loop_time() + RETRY_DELAY, error
+        except GridtuiError as failure:
+            self._errors[number, node] = loop_time() + RETRY_DELAY, str(failure)
+        finally:
+            self._is_waiting = True  # until the next round has seen what came back
+            with contextlib.suppress(StateError), self._queue.nonblocking():  # else the next poll does it
+                self._queue.take_back(unsent, time.time())
+                for key in unsent:
+                    self._tracker.remove(key)

@@ -57,7 +57,7 @@ class PollStep:
         self._offline_for = 0.0
         """Seconds for which no node has responded."""
         self._outage_reported = False
-        self._wanted: Collection[str] = ()
+        self.wanted: Collection[str] = ()
         """Nodes where a waiting job may go."""
         self._used = context.queue.engines.used_nodes(self._engine.name)
         """Nodes that may have attempts which were lost, or whose removal failed."""
@@ -65,11 +65,11 @@ class PollStep:
     @property
     def needed(self) -> set[str]:
         """The nodes that have attempts, or where a waiting job may go."""
-        return {*self._wanted, *(name for name, record in self._tracker.nodes() if record.attempts)}
+        return {*self.wanted, *(name for name, record in self._tracker.nodes() if record.attempts)}
 
     def want(self, nodes: Collection[str]) -> None:
         """Connect to the nodes where a waiting job may go."""
-        new, self._wanted = self.up.intersection(nodes).difference(self._wanted), nodes
+        new, self.wanted = self.up.intersection(nodes).difference(self.wanted), nodes
         for name in new:
             if self._engine.capabilities(name) is None:
                 self._start_poll(name)
@@ -92,7 +92,7 @@ class PollStep:
             self.up.discard(name)
         elif name not in self.up:
             self.up.add(name)
-            if self._tracker.node(name, loop_time()).attempts or name in self._wanted:
+            if self._tracker.node(name, loop_time()).attempts or name in self.wanted:
                 self._start_poll(name)
 
     def check(self, elapsed: float) -> dict[str, list[AttemptKey]]:
@@ -117,15 +117,15 @@ class PollStep:
                 record.unresponsive_for += elapsed
             remaining = []
             for key, attempt in record.attempts.items():
-                # A backlog is meant to run unobserved. A cancelled job will not run elsewhere, so waiting gains nothing.
-                if (record.unresponsive_for > self._lost_after and not attempt.handed_over) or (
+                # A cancelled job will not run elsewhere, so waiting gains nothing.
+                if (record.unresponsive_for > self._lost_after and self._may_repeat(key)) or (
                     attempt.cancel_sent_at is not None and since_contact > self._lost_after
                 ):
                     lost.setdefault(node, []).append(key)
                 else:
                     remaining.append(attempt)
             unconfirmed = any(not attempt.started and not attempt.in_flight for attempt in remaining)
-            is_needed = bool(record.attempts) or node in self._wanted or needs_witnesses
+            is_needed = bool(record.attempts) or node in self.wanted or needs_witnesses
             is_connected = self._engine.capabilities(node) is not None
             # Back off: a node that cannot run jobs fails every poll.
             is_due = node in self.up and now - (record.polled_at or -math.inf) >= min(
@@ -143,13 +143,17 @@ class PollStep:
                 pass
             elif node in self._used:
                 # A dashboard that uses the background monitor opens no connections by itself.
-                if is_due and (is_connected or self._tracker or self._wanted or not self._fleet.attached):
+                if is_due and (is_connected or self._tracker or self.wanted or not self._fleet.attached):
                     record.polling, record.polled_at = True, now
                     self._context.spawn(self._sweep(node))
             elif is_connected:
                 record.idle_since = now
                 self._context.spawn(self._engine.disconnect(node))
         return lost
+
+    def _may_repeat(self, key: AttemptKey) -> bool:
+        submission = self._context.handed_over.get(key.id.number)
+        return submission is None or submission.mode != "explicit"
 
     def _take_responsive(self) -> set[str]:
         """Return the nodes that responded since the last check."""
@@ -203,7 +207,7 @@ class PollStep:
         if not has_attempts and not record.attempts:
             self._used.discard(node)
             record.polled_at = None  # a job that comes now need not wait
-            if node in self._wanted and self._engine.capabilities(node) is None:
+            if node in self.wanted and self._engine.capabilities(node) is None:
                 self._start_poll(node)
 
     async def _poll(self, node: str) -> list[AttemptReport]:

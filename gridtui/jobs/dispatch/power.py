@@ -1,4 +1,7 @@
-"""Wake the nodes with `gridtui_power: auto` that waiting jobs need, and put them back to sleep when they are unused."""
+"""Wake the nodes with `gridtui_power: auto` that waiting jobs need, and put them back to sleep when they are unused.
+
+A node that `gridtui sleep` has suspended is woken too if it has a backlog or may have a result.
+"""
 
 from __future__ import annotations
 
@@ -38,6 +41,8 @@ class PowerStep:
         self._fleet = cast(_SwitchedFleet, context.fleet)
         self.ready: Sequence[ReadyJobs] = ()
         self._waited: set[int] = set()
+        self._considered: set[int] = set()
+        self.is_paused = False
         self._waking: set[str] = set()
         self._woken: set[str] = set()
         self._not_before: dict[str, float] = {}
@@ -50,6 +55,9 @@ class PowerStep:
     async def run(self) -> None:
         while True:
             await asyncio.sleep(INTERVAL)
+            if self.is_paused:
+                continue
+            self._wake_holders()
             if nodes := [
                 node for node in self._fleet.nodes.values() if node.auto_power and accepts_engine(node, "ssh")
             ]:
@@ -63,9 +71,40 @@ class PowerStep:
         for name in sorted(self._woken):
             self._context.on_warning(name, f"stays awake until a dispatcher has seen it unused for {after}")
 
+    def may_add_nodes(self, submission: ReadyJobs) -> bool:
+        """Whether a node for these jobs is being woken, or that is not decided yet."""
+        names = set(self._waking)
+        if not self.is_paused and submission.number not in self._considered:
+            names.update(
+                name
+                for name, node in self._fleet.nodes.items()
+                if node.auto_power and accepts_engine(node, "ssh") and self._is_off(node)
+            )
+        return bool(names) and not names.isdisjoint(find_candidates(self._fleet, submission.spec.where))
+
+    def _may_wake(self, name: str) -> bool:
+        """Whether a node is being woken, or will be for the attempts that it has."""
+        node, attempts = self._fleet.nodes.get(name), self._context.tracker.node(name).attempts.values()
+        return name in self._waking or bool(
+            node
+            and attempts
+            and self._is_off(node)
+            and (node.auto_power or self._fleet.status(name).verdict.asleep)
+            and any(attempt.handed_over or attempt.ended or not attempt.is_reported for attempt in attempts)
+        )
+
+    def _wake_holders(self) -> None:
+        for name, record in self._context.tracker.nodes():
+            if self._may_wake(name):
+                record.unresponsive_for = 0.0
+                if name not in self._waking:
+                    self._waking.add(name)
+                    self._context.spawn(self._wake(self._fleet.nodes[name]))
+
     def _wake_needed(self, nodes: Sequence[Node]) -> None:
         now, restrictions = time.time(), self._context.queue.node_restrictions()
         waited, self._waited = self._waited, {submission.number for submission in self.ready}
+        self._considered = waited
         if not (waiting := [submission for submission in self.ready if submission.number in waited]):
             return
         offers = {offer.node: offer for offer in self._place_step.offers(self._fleet.nodes, restrictions, now)}
@@ -113,7 +152,7 @@ class PowerStep:
                 if not result.ok:
                     self._context.on_warning(node.name, result.text)
                     return
-                if result.changed:
+                if result.changed and node.auto_power:
                     await asyncio.to_thread(self._machines.update, [(node, {"woken": await switch.read_period(node)})])
                     self._woken.add(node.name)
                 self._used.pop(node.name, None)

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import time
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from ...errors import EngineError, GridtuiError, InputError, OutputError, SshError
@@ -42,10 +42,16 @@ class StartStep:
         """By submission number."""
         self._inputs: dict[int, Mapping[str, int] | None] = {}
         """Input sizes by submission and digest; None while they are being read."""
-        self._orders = StartSender(context)
+        self.sender = StartSender(context)
         self._reserved_at = 0.0
         self._first_seen: dict[int, float] = {}
         self._reported_limits: set[JobLimits] = set()
+        self.start_stored: Callable[[Placement], Placement | None] = lambda placement: placement
+        """Starts a job from a backlog, or returns the placement of one that waits here."""
+        self.has_considered_all = False
+        """Whether the last plan has left out no submission for lack of information."""
+        self.is_leaving = False
+        """Avoid nodes whose jobs end with the connection."""
 
     @property
     def has_plan(self) -> bool:
@@ -70,11 +76,15 @@ class StartStep:
             return
         now = time.time()
         known = self._with_known_nodes(self._with_known_inputs(ready), now)
+        self.has_considered_all = len(known) == len(ready)
         if known:
+            nodes = self._reachable
+            if self.is_leaving:
+                nodes = [
+                    name for name in nodes if (offered := self._engine.capabilities(name)) and not offered.fleeting
+                ]
             inputs = {number: found for number, found in self._inputs.items() if found}
-            self._planned = list(
-                self._place_step.plan(known, self._reachable, self._queue.node_restrictions(), inputs, now)
-            )
+            self._planned = list(self._place_step.plan(known, nodes, self._queue.node_restrictions(), inputs, now))
         if self._planned:
             self._users = {submission.number: submission.user for submission in ready}
         if (clock := loop_time()) - self._reserved_at >= RESERVE_INTERVAL:
@@ -95,8 +105,9 @@ class StartStep:
         by_node: dict[str, list[TrackedAttempt]] = defaultdict(list)
         placements = {
             placement.id: placement
-            for placement in planned[:limit]
-            if closed.isdisjoint(rank.node for rank in (placement, *placement.peers))
+            for chosen in planned[:limit]
+            if closed.isdisjoint(rank.node for rank in (chosen, *chosen.peers))
+            and (placement := self.start_stored(chosen))
         }
         for order in self._queue.place(list(placements.values()), now, self._engine.name):
             attempt = self._tracker.add(order, self._users[order.key.id.number], loop_time(), now)
@@ -149,7 +160,7 @@ class StartStep:
     async def _read_inputs(self, submission: ReadyJobs) -> None:
         found: Mapping[str, int] = {}
         with contextlib.suppress(GridtuiError):  # reported when a job starts
-            found = await self._engine.inputs(await self._orders.ensure_snapshot(submission.number, submission.spec))
+            found = await self._engine.inputs(await self.sender.ensure_snapshot(submission.number, submission.spec))
         if submission.number in self._inputs:
             self._inputs[submission.number] = found
             self._context.inbox.has_work.set()
@@ -159,11 +170,11 @@ class StartStep:
         without_inputs = []
         for attempt in attempts:
             if attempt.order.spec.inputs or attempt.order.spec.checkpoints or attempt.ranks:
-                self._orders.send([attempt])
+                self.sender.send([attempt])
             else:
                 without_inputs.append(attempt)
         if without_inputs:
-            self._orders.send(without_inputs)
+            self.sender.send(without_inputs)
 
 
 class StartSender:
@@ -281,7 +292,11 @@ class RequestStep:
             ignored = attempt.frozen != hold and (
                 attempt.hold_sent_at is None or now - attempt.hold_sent_at >= RESEND_AFTER
             )
-            if attempt.started and not attempt.ended and (attempt.hold_requested != hold or ignored):
+            if (
+                attempt.started
+                and not (attempt.ended or attempt.handed_over)
+                and (attempt.hold_requested != hold or ignored)
+            ):
                 attempt.hold_requested, attempt.hold_sent_at = hold, now
                 to_freeze[attempt.node, hold].append(attempt.order.key)
         for (node, frozen), keys in to_freeze.items():

@@ -43,7 +43,11 @@ class NodeSurvey:
 
     async def explain(self, id: JobId) -> Sequence[placement.NodeExplanation]:
         job, spec = self._queue.job(id), self._queue.spec(id.number)
-        active = {placed.attempt.key.id for placed in self._queue.placed() if placed.attempt.key.id.number == id.number}
+        active = {
+            placed.attempt.key.id
+            for placed in self._queue.placed()
+            if placed.attempt.key.id.number == id.number and not placed.is_in_backlog
+        }
         submission = ReadyJobs(
             id.number, job.user, job.priority, spec, job.submitted, (job.id.index,), len(active - {job.id})
         )
@@ -102,7 +106,9 @@ class NodeSurvey:
         tracker = AttemptTracker()
         tracker.restore(self._queue, [placed for placed in self._queue.placed() if placed.attempt.ended is None], 0.0)
         for attempt in tracker:
-            if attempt.order.key.id == exclude:
+            if attempt.handed_over:
+                tracker.remove(attempt.order.key)
+            elif attempt.order.key.id == exclude:
                 tracker.mark_ended(attempt)  # its load is still attributed to this queue
         return PlaceStep(engine, self._fleet, tracker, self._fleet.settings.jobs.licences)
 

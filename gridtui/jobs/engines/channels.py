@@ -145,7 +145,7 @@ class RunnerChannel:
 _LOGINS_FILE = "job-logins.json"
 _MAX_LOGINS = 3
 """Logins per node, the current one included."""
-_LIST_SPOOL = portable(f'ls "{HOME}/spool" 2>/dev/null')
+_LIST_SPOOL = portable(f'ls "{HOME}/spool" "{HOME}"/backlog/* 2>/dev/null | tr , " "')
 _LIST_ATTEMPTS = portable(f'ls "{HOME}/spool" "{HOME}/kept" "{HOME}"/backlog/* 2>/dev/null | tr , " "')
 
 

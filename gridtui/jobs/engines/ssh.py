@@ -38,6 +38,7 @@ from ..model import (
 )
 from ..placement.offers import configured_slots
 from ..runner import RunnerClient
+from ..runner.wire import BacklogEntry
 from ..staging import Stage
 from ..staging.model import Manifest
 from .channels import JobLogins, RunnerChannel, connect, sees_directory
@@ -82,6 +83,8 @@ class SshEngine:
         """Progress messages of input transfers."""
         self.controller = ""
         """For `build_serve_command`."""
+        self.find_entry: Callable[[StartRequest], BacklogEntry | None] = lambda request: None
+        """For attempts that are handed over."""
         self.machines = MachineStore()
         self._failed_transfers: dict[AttemptKey, int] = defaultdict(int)
 
@@ -111,9 +114,19 @@ class SshEngine:
 
     async def prepare(self, order: StartRequest) -> tuple[str, str]:
         """Send an attempt's files, and return the scripts for `launch`. Raises SshError or StagingError."""
+        self.assign_login(order)
+        return await self.send_files(order)
+
+    def assign_login(self, request: StartRequest) -> None:
+        self._last_logins[request.key] = node = self.find_login(request.node)
+        self._logins.started[request.key] = node.user
+
+    async def has_current_login(self, name: str, key: AttemptKey) -> bool:
+        return login_key(await self._find_login(self._node(name), key)) == login_key(self.find_login(name))
+
+    async def send_files(self, order: StartRequest) -> tuple[str, str]:
+        """Like `prepare`, for an attempt that may still wait on another node."""
         node = self.find_login(order.node)
-        self._logins.started[order.key] = node.user
-        self._last_logins[order.key] = node
         text, launcher = await self._stage_or_explain(node, order), sandbox.build_launcher(order, order.level)
         if order.spec.checkpoints and not order.key.rank:
             launcher += f"checkpoints={quote(format_globs(order.spec.checkpoints))}\n"
@@ -122,21 +135,48 @@ class SshEngine:
     async def launch(self, order: StartRequest, launcher: str, inputs: str) -> AttemptReport:
         node = self._last_logins.get(order.key) or self.find_login(order.node)
         async with self._channel(node).runner() as runner:
-            return await runner.start(order, launcher, inputs, configured_slots(node))
+            return await runner.start(order, launcher, inputs, configured_slots(node), self.find_entry(order))
 
-    async def store_backlog(self, orders: Sequence[StartRequest]) -> None:
-        """Send attempts and their files to one node, without starting them. Raises SshError or StagingError."""
-        node, scripts = self.find_login(orders[0].node), [await self.prepare(order) for order in orders]
-        async with self.open_runner(node.name) as runner:
-            for batch in range(0, len(orders), 50):
-                positions = range(batch, min(batch + 50, len(orders)))
-                await asyncio.gather(
-                    *(runner.store(at, orders[at], *scripts[at], configured_slots(node)) for at in positions)
-                )
+    async def store(self, request: StartRequest, launcher: str, inputs: str) -> list[AttemptReport]:
+        """Like `launch`, but the attempt waits in the node's backlog."""
+        node, entry = self.find_login(request.node), self.find_entry(request) or BacklogEntry()
+        async with self._channel(node).runner() as runner:
+            return await runner.store(
+                request, launcher, inputs, configured_slots(node), entry._replace(is_stored=False)
+            )
 
-    async def start_backlog(self, node: str, count: int) -> bool:
-        async with self.open_runner(node) as runner:
-            return await runner.feed(count)
+    async def recall(self, node: str, keys: Sequence[AttemptKey]) -> list[AttemptReport]:
+        """See `RunnerClient.recall`. A node that does not answer yields no reports."""
+        reports: list[AttemptReport] = []
+
+        async def ask(runner: RunnerClient, own: Sequence[AttemptKey]) -> None:
+            reports.extend(await runner.recall(own))
+
+        await self._by_login(node, keys, ask)
+        return reports
+
+    async def stop_jobs(self, node: str, requests: Mapping[AttemptKey, str], grace: float) -> bool:
+        """Send `cancel`, `hold` or `recall` for each attempt. Returns whether the node has confirmed that none of them waits."""
+        confirmed: set[AttemptKey] = set()
+
+        async def ask(runner: RunnerClient, own: Sequence[AttemptKey]) -> None:
+            await runner.terminate([key for key in own if requests[key] == "cancel"], grace)
+            await runner.freeze([key for key in own if requests[key] == "hold"], True)
+            await runner.recall([key for key in own if requests[key] == "recall"])
+            # A rank that waits for the others has an elapsed time.
+            confirmed.update(
+                report.key
+                for report in await runner.poll(own)
+                if report.phase is not Phase.WAITING or report.elapsed is not None
+            )
+
+        await self._by_login(node, list(requests), ask)
+        return confirmed == requests.keys()
+
+    def forgets_at_boot(self, node: str) -> bool:
+        """Whether it is known that the node's backlog waits for a dispatcher after a reboot."""
+        channel = self._current_channel(node)
+        return bool(channel and channel.greeting and not channel.greeting._is_lasting)
 
     def find_login(self, name: str) -> Node:
         """Return a node with its job login. Raises SshError."""
@@ -186,10 +226,12 @@ class SshEngine:
                 files, dating = await asyncio.to_thread(store.prepare_restore)
             except OSError as error:
                 raise InputError(f"cannot read the checkpoint: {error}") from None
+            restore = ""
             if files:
                 manifest = await send(files)
                 await asyncio.to_thread(store.record_restored, manifest.entries)
-                text += f"({manifest.text}\n) || exit\n{dating}"
+                restore = f"({manifest.text}\n) || exit\n{dating}"
+            text += f"restore_checkpoint || {{\n{restore}:\n}}\n"
         text += "list_work >sent\n" * bool(order.key.rank)  # only rank 0 returns the checkpoint
         if spec.project and order.level is SandboxLevel.PLAIN:  # a sandbox does not let a job write to `..`
             text += f"nest_work {quote(spec.project)} || exit\n"

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from heapq import heapify, heappop, heapreplace
 
-from ..model import JobId, Placement, ReadyJobs, Spec
+from ..model import JobId, Placement, ReadyJobs, Spec, StartRequest
 from ..sandbox import choose_level
 from .index import NodeMatcher
 from .offers import NodeOffer
@@ -15,21 +15,32 @@ from .rules import after_reserving, array_allowance, choose_gpus, find_obstacles
 
 MAX_BACKLOG = 1000
 """Jobs per node."""
+NO_NODE = "no reachable node can run them alone"
 _OUTSIDE_HOURS = "its owner allows no jobs at this time"
 
 
 def plan_backlog(
-    ready: Sequence[ReadyJobs], offers: Sequence[NodeOffer], match: NodeMatcher, now: float
+    ready: Sequence[ReadyJobs],
+    offers: Sequence[NodeOffer],
+    match: NodeMatcher,
+    now: float,
+    waiting: Iterable[StartRequest] = (),
 ) -> tuple[list[Placement], dict[int, str]]:
-    """Return placements in the order of their start, and by submission why jobs remain."""
+    """Return placements in the order of their start, and by submission why jobs remain. `waiting` is in the backlogs already."""
     placements, reasons, counts = list[Placement](), dict[int, str](), Counter[str]()
     work = {offer.node: offer.cpus_placed / offer.cpus if offer.cpus else 0.0 for offer in offers}
     known: dict[object, dict[str, list[tuple[int, ...]]]] = {}
     by_name = {offer.node: offer for offer in offers}
+    for request in waiting:
+        if offer := by_name.get(request.node):
+            counts[request.node] += 1
+            work[request.node] += max(
+                request.spec.needs.cpus / (offer.cpus or 1), len(request.gpus) / (len(offer.gpus) or 1)
+            )
     for submission in sorted(ready, key=lambda other: (-other.priority, other.submitted, other.number)):
         spec, number = submission.spec, submission.number
-        if reason := _find_need_for_dispatcher(spec):
-            reasons[number] = f"{reason} needs a dispatcher"
+        if reason := find_central_option(spec):
+            reasons[number] = f"the nodes cannot apply {reason} by themselves"
             continue
         if (kind := (spec.needs, spec.sandbox, spec.where, spec.idle is None)) not in known:
             names = match(spec.where)
@@ -38,12 +49,10 @@ def plan_backlog(
         heap = [(work[name] + 1 / len(own), name) for name, own in lanes.items() if counts[name] < MAX_BACKLOG]
         heapify(heap)
         if 0 <= (allowed := array_allowance(submission)) < len(submission.ready):
-            reasons[number] = "--at-once needs a dispatcher"
+            reasons[number] = "the nodes cannot apply --at-once by themselves"
         for index in submission.ready[:allowed] if allowed >= 0 else submission.ready:
             if not heap:
-                reasons[number] = (
-                    f"a node takes {MAX_BACKLOG:,} jobs" if lanes else "no reachable node can run them alone"
-                )
+                reasons[number] = f"a node takes {MAX_BACKLOG:,} jobs" if lanes else NO_NODE
                 break
             work[heap[0][1]], name = heap[0]
             level, limits = choose_level(spec.sandbox, by_name[name].levels), by_name[name].limits
@@ -60,7 +69,8 @@ def plan_backlog(
     return placements, reasons
 
 
-def _find_need_for_dispatcher(spec: Spec) -> str:
+def find_central_option(spec: Spec) -> str:
+    """Return an option that needs a dispatcher, or ""."""
     uses = (("--nodes", spec.nodes > 1), ("--mpi", spec.mpi), ("--verify", spec.verify), ("--licence", spec.licences))
     return next((option for option, is_used in uses if is_used), "")
 

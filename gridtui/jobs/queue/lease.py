@@ -50,6 +50,7 @@ def hold_lease(directory: Path) -> Iterator[None]:
             "projects": True,
             "cards": True,
             "ranks": True,
+            "backlogs": True,
         }
         files.write_json(directory / f"{NAME}.json", document)
         try:
@@ -99,7 +100,7 @@ def read_last_heartbeat(directory: Path) -> float | None:
 
 
 def require_support(directory: Path, feature: str, action: str) -> None:
-    """Raise UsageError if the lease holder is of a version that lacks `engines`, `projects`, `cards` or `ranks`."""
+    """Raise UsageError if the lease holder is of a version that lacks a feature that `hold_lease` lists."""
     holder = read_holder(directory)
     if holder and (document := files.read_json(directory / f"{NAME}.json")) and feature not in document:
         raise UsageError(

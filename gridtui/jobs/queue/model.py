@@ -90,6 +90,10 @@ class PlacedAttempt:
     cancelled: bool = False
     held: bool = False
 
+    @property
+    def is_in_backlog(self) -> bool:
+        return self.state is JobState.QUEUED and self.attempt.engine == "ssh"
+
 
 @dataclass(frozen=True, slots=True)
 class ReportActions:

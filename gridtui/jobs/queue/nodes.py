@@ -27,6 +27,8 @@ NODE_FAULTS = frozenset({None, Cause.EXIT, Cause.DISK})
 EX_DATAERR = 65
 """The exit status for invalid input (sysexits.h), which is not the node's fault."""
 
+_COUNT_CHANGE = "UPDATE queue SET changes = changes + 1 WHERE changes > 0"
+"""So that replicas get a new copy, unless the queue has never had a job."""
 COLUMNS = "name, drained, drained_why, why, quarantined, failures, broken, quarantines"
 WRONG_RESULTS = "SELECT node, wrong, last_wrong, unchecked FROM reliability WHERE wrong > 0 ORDER BY node"
 
@@ -81,11 +83,13 @@ def drain(step: QueueTransaction, node: str, why: str) -> None:
         (node, clean(why, 200)),
     )
     step.cursor.execute("REPLACE INTO drain_request VALUES (?, 1, ?)", (node, clean(why, 200)))
+    step.cursor.execute(_COUNT_CHANGE)
 
 
 def undrain(tx: QueueTransaction, node: str) -> None:
     tx.cursor.execute("DELETE FROM node WHERE name = ?", (node,))
     tx.cursor.execute("REPLACE INTO drain_request VALUES (?, 0, '')", (node,))
+    tx.cursor.execute(_COUNT_CHANGE)
 
 
 def parse_restrictions(rows: Iterable[tuple[Any, ...]]) -> dict[str, NodeRestriction]:

@@ -313,7 +313,7 @@ def select_by_node(cursor: sqlite3.Cursor) -> dict[tuple[str, str], list[JobId]]
     found: dict[tuple[str, str], list[JobId]] = {}
     for engine, node, peers, number, element in cursor.execute(
         f"SELECT a.engine, a.node, a.peers, number, element FROM {_ACTIVE_JOBS} CROSS JOIN attempt a USING (number, element, attempt)"
-        f" WHERE {_IS_ACTIVE} AND a.node <> '' AND a.ended IS NULL ORDER BY number, element"
+        f" WHERE {_IS_ACTIVE} AND a.node <> '' AND a.ended IS NULL AND (a.self_placed OR j.state <> 'engine_queued') ORDER BY number, element"
     ):
         for name in (node, *name_peers(peers)):
             found.setdefault((engine or "ssh", name), []).append(job_id(number, element))

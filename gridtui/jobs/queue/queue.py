@@ -32,7 +32,7 @@ from ..model import (
     SubmissionStage,
     UnfetchedFiles,
 )
-from . import control, lease, nodes, queries, schema, submissions, transitions, verification
+from . import control, handovers, lease, nodes, queries, schema, submissions, transitions, verification
 from .controllers import ControllerRecords
 from .engines import EngineRecords
 from .lease import DispatcherInfo, WakeSocket
@@ -73,6 +73,7 @@ class Queue:
         self._ready: ReadyCache | None = None
         self.engines = EngineRecords(database)
         self.controllers = ControllerRecords(database)
+        self.handovers = handovers.HandoverRecords(database)
         self.id: str = database.value("SELECT id FROM queue")
         """Eight hexadecimal digits that prefix all attempt keys."""
 
@@ -124,8 +125,10 @@ class Queue:
         self.wake()
         return number
 
-    def submit_all(self, batch: Sequence[Submission], *, user: str = "", now: float | None = None) -> list[int]:
-        """Submit all or nothing, and return the numbers. `follows` may name earlier entries."""
+    def submit_all(
+        self, batch: Sequence[Submission], *, user: str = "", now: float | None = None, detach: bool = False
+    ) -> list[int]:
+        """Submit all or nothing, and return the numbers. `follows` may name earlier entries. `detach` hands them over."""
         if any(other.spec.engine not in ("", "ssh") for other in batch):
             lease.require_support(self._directory, "engines", "choose an engine")
         if any(other.spec.project or other.spec.checkpoints for other in batch):
@@ -151,8 +154,19 @@ class Queue:
                 )
                 numbers[submission.key] = number
                 found.append(number)
+            handovers.set_mode(tx, found if detach else (), "detached")
         self.wake()
         return found
+
+    def request_handover(self, numbers: Sequence[int]) -> None:
+        """Hand submissions over explicitly."""
+        self.require_backlogs()
+        with self._transaction() as tx:
+            handovers.set_mode(tx, numbers, "explicit")
+        self.wake()
+
+    def require_backlogs(self) -> None:
+        lease.require_support(self._directory, "backlogs", "hand over")
 
     def pin_snapshot(self, number: int, snapshot: str) -> Spec:
         """Set a submission's input snapshot unless it has one, and return the resulting specification."""
@@ -276,8 +290,12 @@ class Queue:
             transitions.move_to_backlog(tx, orders)
             return orders
 
+    def reassign(self, key: AttemptKey, placement: Placement, *, is_recalled: bool) -> bool:
+        with self._transaction() as tx:
+            return transitions.reassign(tx, key, placement, is_recalled)
+
     def take_back(self, keys: Sequence[AttemptKey], now: float) -> None:
-        """Undo `hand_over` for attempts that their nodes have not started and no longer have."""
+        """Undo `place` or `hand_over` for attempts that their nodes have not started and no longer have."""
         if keys:
             with self._transaction(now) as tx:
                 transitions.take_back(tx, keys)

@@ -17,8 +17,10 @@ from .model import ReportActions
 from .schema import decode_spec
 from .transaction import ACTIVE, PendingState, QueueTransaction, StoredState, element_of
 from .transitions import (
+    HANDED_OVER,
     REASONS,
     REJECTED,
+    SENDING,
     JobRow,
     close_attempt,
     finish_job,
@@ -93,7 +95,8 @@ def _should_reinstate(report: AttemptReport, row: JobRow) -> bool:
     if report.phase is Phase.ENDED:
         done = row.state in ACTIVE and row.ended is not None and is_success(row.exit, row.cause)
         return is_success(report.exit, report.cause) and not done
-    return report.phase in _ALIVE and row.state in (JobState.QUEUED, JobState.HELD, JobState.LOST)
+    is_in_backlog = row.state is PendingState.QUEUED and not row.self_placed
+    return report.phase in _ALIVE and (is_in_backlog or row.state in (JobState.QUEUED, JobState.HELD, JobState.LOST))
 
 
 def _reinstate(
@@ -101,7 +104,8 @@ def _reinstate(
 ) -> None:
     """Make a lost attempt the current one."""
     if row.state in ACTIVE:
-        close_attempt(tx, row, None, f"attempt {key.attempt} already succeeded", bad=False)
+        outcome = "is back" if row.state is PendingState.QUEUED and not row.self_placed else "already succeeded"
+        close_attempt(tx, row, None, f"attempt {key.attempt} {outcome}", bad=False)
         actions.remove.append(tx.key(row.number, row.element, row.attempt))
     elif row.state is JobState.QUEUED:
         tx.dequeued[row.number].append(row.element)
@@ -131,6 +135,8 @@ def _has_files(tx: QueueTransaction, key: AttemptKey) -> bool:
 
 def _apply_report(tx: QueueTransaction, row: JobRow, report: AttemptReport, actions: ReportActions) -> None:
     before, row = row, _record_location(tx, row, report)
+    if report._is_continued:
+        row = row._replace(continued=_accept_successor(tx, row))
     if report.phase is Phase.ENDED:
         if row.peers:
             tx.cursor.execute(
@@ -149,6 +155,17 @@ def _apply_report(tx: QueueTransaction, row: JobRow, report: AttemptReport, acti
             record_loss(tx, row, report.why or "the node has no record of the attempt")
     else:
         _record_alive(tx, row, report, row.node != before.node)
+
+
+def _accept_successor(tx: QueueTransaction, row: JobRow) -> bool:
+    """Not if a later attempt has run elsewhere while this one counted as lost."""
+    tx.cursor.execute(
+        "UPDATE attempt SET continued = 1 WHERE number = ?1 AND element = ?2 AND attempt = ?3"
+        " AND (SELECT handover FROM submission WHERE number = ?1) <> ''"
+        " AND NOT EXISTS (SELECT 1 FROM attempt WHERE number = ?1 AND element = ?2 AND attempt > ?3 AND started IS NOT NULL)",
+        (row.number, row.element, row.attempt),
+    )
+    return bool(tx.cursor.rowcount)
 
 
 def _record_location(tx: QueueTransaction, row: JobRow, report: AttemptReport) -> JobRow:
@@ -174,6 +191,9 @@ def _record_alive(tx: QueueTransaction, row: JobRow, report: AttemptReport, move
     state = _ALIVE[report.phase]
     pending = isinstance(state, PendingState)
     reason = clean(report.why, 300) if row.self_placed else ""
+    if state is row.state is PendingState.QUEUED and not row.self_placed:
+        sql = "UPDATE job SET why = ? WHERE number = ? AND element = ? AND why IN (?, '')"
+        tx.cursor.execute(sql, (HANDED_OVER, row.number, row.element, SENDING))
     if (pending and not row.self_placed) or (state is row.state and reason == row.why and not moved):
         return
     started = None if pending else _record_start(tx, row, report)

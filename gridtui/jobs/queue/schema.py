@@ -230,7 +230,19 @@ ALTER TABLE queue ADD COLUMN controller TEXT NOT NULL DEFAULT '';
 ALTER TABLE queue ADD COLUMN adopter TEXT NOT NULL DEFAULT '';
 """
 
-MIGRATIONS = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH)
+EIGHTH = """
+-- a HandoverMode, and why ready jobs are not in a backlog although it is set
+ALTER TABLE submission ADD COLUMN handover TEXT NOT NULL DEFAULT '';
+ALTER TABLE submission ADD COLUMN unsent TEXT NOT NULL DEFAULT '';
+CREATE INDEX submission_handover ON submission (number) WHERE handover <> '' AND stage <> 'ended';
+UPDATE submission SET handover = 'explicit' WHERE engine_queued > 0 AND number IN (
+  SELECT number FROM job JOIN attempt USING (number, element, attempt) WHERE state = 'engine_queued' AND NOT self_placed
+);
+-- its node has put the next attempt into its backlog
+ALTER TABLE attempt ADD COLUMN continued INTEGER NOT NULL DEFAULT 0;
+"""
+
+MIGRATIONS = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH)
 
 
 _MAPPINGS = ("labels", "env", "licences", "engine_options")

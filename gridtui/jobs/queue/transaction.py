@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class PendingState(StrEnum):
-    """The state of a job whose attempt waits in a self-placing engine's own queue."""
+    """The state of a job whose attempt waits in a self-placing engine's own queue, or in a node's backlog."""
 
     QUEUED = "engine_queued"
     HELD = "engine_held"

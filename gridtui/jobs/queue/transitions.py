@@ -36,6 +36,9 @@ QUICK_REJECTION = 60.0
 _SIGNALS = 64
 """Of Linux. A status above 128 + 64 is the program's own."""
 
+SENDING, HANDED_OVER = "being sent to the node", "handed over to the node"
+"""The reasons of a job in a backlog, before and after the node has confirmed it."""
+
 REJECTED = frozenset({Cause.REFUSED, Cause.BROKEN, Cause.EVICTED})
 _STORED_STATES: dict[str, StoredState] = {state: state for state in STATES}
 REASONS = {
@@ -83,12 +86,13 @@ class JobRow(NamedTuple):
     self_placed: bool
     earlier_nodes: str
     peers: str
+    continued: bool
 
 
 def load_row(tx: QueueTransaction, id: JobId) -> JobRow | None:
     found = tx.cursor.execute(
         "SELECT j.number, j.element, j.state, j.attempt, replace(j.wish, 'interrupt', 'cancel'), j.failures, j.losses, s.retries,"
-        " a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.engine, a.engine_id, a.self_placed, a.earlier_nodes, a.peers"
+        " a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.engine, a.engine_id, a.self_placed, a.earlier_nodes, a.peers, a.continued"
         " FROM job j JOIN submission s USING (number) JOIN attempt a USING (number, element, attempt)"
         " WHERE j.number = ? AND j.element = ?",
         (id.number, element_of(id)),
@@ -133,7 +137,7 @@ def place(
                 tx.now,
                 engine,
                 not placement.node,
-                json.dumps([placement.limits.enforced, placement.limits.why]) if placement.limits else "",
+                _encode_limits(placement),
                 encode_peers(placement.peers),
             ),
         )
@@ -160,20 +164,62 @@ def place(
     return orders
 
 
+def _encode_limits(placement: Placement) -> str:
+    return json.dumps([placement.limits.enforced, placement.limits.why]) if placement.limits else ""
+
+
 def move_to_backlog(tx: QueueTransaction, orders: Sequence[StartRequest]) -> None:
     """Mark new attempts as waiting on their nodes."""
     for order in orders:
         tx.cursor.execute(
             "UPDATE job SET state = ?, why = ? WHERE number = ? AND element = ?",
-            (PendingState.QUEUED, "handed over to the node", order.key.id.number, element_of(order.key.id)),
+            (PendingState.QUEUED, SENDING, order.key.id.number, element_of(order.key.id)),
         )
         tx.count_change(order.key.id.number, JobState.STARTING, PendingState.QUEUED)
 
 
+def reassign(tx: QueueTransaction, key: AttemptKey, placement: Placement, is_recalled: bool) -> bool:
+    """Give an attempt of a backlog the place where it will start. Returns False if it must not start."""
+    row = load_row(tx, key.id)
+    if row is None or row.attempt != key.attempt or row.state is not PendingState.QUEUED or row.request:
+        return False
+    job, gpus = (row.number, row.element), " ".join(map(str, placement.gpus))
+    tx.cursor.execute(
+        "UPDATE attempt SET node = ?, level = ?, gpus = ?, limits = ? WHERE number = ? AND element = ? AND attempt = ?",
+        (placement.node, placement.level, gpus, _encode_limits(placement), *job, row.attempt),
+    )
+    if is_recalled:
+        tx.cursor.execute(
+            "UPDATE job SET state = ?, node = ?, why = '' WHERE number = ? AND element = ?",
+            (JobState.STARTING, placement.node, *job),
+        )
+        tx.count_change(row.number, row.state, JobState.STARTING)
+    return True
+
+
+def _follow_node(tx: QueueTransaction, row: JobRow, reason: str) -> JobState:
+    """Record the next attempt, which the node has added to its backlog. A request stays, because that attempt may be running."""
+    tx.cursor.execute(
+        "REPLACE INTO attempt (number, element, attempt, node, cpus, level, gpus, placed, engine, limits, unaudited)"
+        " SELECT number, element, attempt + 1, node, cpus, level, gpus, coalesce(?, started, placed), engine, limits, 2"
+        " FROM attempt WHERE number = ? AND element = ? AND attempt = ?",
+        (row.ended, row.number, row.element, row.attempt),
+    )
+    not_before = (row.ended or tx.now) + (retry_delay(row.failures) if row.exit else 1.0)
+    tx.cursor.execute(
+        "UPDATE job SET state = ?, attempt = attempt + 1, exit = NULL, why = ?, started = NULL, not_before = ?, failures = ?, losses = ?"
+        " WHERE number = ? AND element = ?",
+        (PendingState.QUEUED, reason, not_before, row.failures, row.losses, row.number, row.element),
+    )
+    tx.count_change(row.number, row.state, PendingState.QUEUED)
+    return JobState.QUEUED
+
+
 def take_back(tx: QueueTransaction, keys: Sequence[AttemptKey]) -> None:
-    """Delete attempts that have never left a backlog."""
+    """Delete attempts that have never started."""
     for key in keys:
-        if (row := load_row(tx, key.id)) is None or row.attempt != key.attempt or row.state is not PendingState.QUEUED:
+        row = load_row(tx, key.id)
+        if row is None or row.attempt != key.attempt or row.state not in (PendingState.QUEUED, JobState.STARTING):
             continue
         if row.request == "cancel":
             finish_job(tx, row._replace(node=""), JobState.CANCELLED, "cancelled")
@@ -198,6 +244,8 @@ def record_rejection(tx: QueueTransaction, row: JobRow, cause: Cause, reason: st
     """Handle a refusal, eviction or sandbox failure. If the node was merely `occupied`, the job does not avoid it."""
     close_attempt(tx, row, cause, reason, bad=cause is not Cause.EVICTED and not occupied)
     losses = row.losses + (cause is Cause.BROKEN)
+    if row.continued:
+        return _follow_node(tx, row, reason)
     if row.request == "cancel":
         return finish_job(tx, row, JobState.CANCELLED, "cancelled")
     if cause is Cause.INVALID:
@@ -222,7 +270,9 @@ def record_loss(tx: QueueTransaction, row: JobRow, reason: str, *, may_return: b
     reason = clean(reason, 500)
     close_attempt(tx, row, None, reason, bad=False, lost=may_return and not row.peers)
     losses = row.losses + 1
-    if row.request == "cancel":
+    if row.continued:
+        _follow_node(tx, row._replace(losses=losses), reason)
+    elif row.request == "cancel":
         finish_job(tx, row, JobState.CANCELLED, "cancelled")
     elif losses >= MAX_LOSSES:
         finish_job(tx, row, JobState.LOST, f"given up after {losses} attempts: {reason}")
@@ -236,7 +286,7 @@ def mark_lost(tx: QueueTransaction, keys: Sequence[AttemptKey], reason: str) -> 
     for key in keys:
         row = load_row(tx, key.id) if key.queue == tx.queue else None
         if row and row.attempt == key.attempt and row.state in ACTIVE:
-            record_loss(tx, row, reason)
+            record_loss(tx, row._replace(continued=False), reason)
             lost.append(key.id)
     return lost
 
@@ -313,12 +363,14 @@ def _finish_or_retry(tx: QueueTransaction, row: JobRow, succeeded: bool, failed:
     if not failed:
         nodes.record_success(tx, row.node)
         return finish_job(tx, row, JobState.SUCCEEDED, "")
-    if row.cause is Cause.CANCELLED or row.request == "cancel":
+    if row.cause is Cause.CANCELLED or (row.request == "cancel" and not row.continued):
         return finish_job(tx, row, JobState.CANCELLED, reason)
     # A scheduler checks its own nodes, and an exclusion would outlast the quarantine for all jobs that wait there.
     if not succeeded and row.exit != nodes.EX_DATAERR and not (row.self_placed or row.peers):
         nodes.record_failure(tx, row.node, row.number, row.cause, reason)
     failures = row.failures + 1
+    if row.continued:
+        return _follow_node(tx, row._replace(failures=failures), reason)
     if failures > row.retries:
         return finish_job(tx, row, JobState.FAILED, reason)
     return _requeue(tx, row, retry_delay(failures), reason, failures=failures)

@@ -7,6 +7,7 @@
                    └─ keeper      supervises one attempt; adopted by init
                         ├─ run_command ── the job in its sandbox
                         └─ limit_output ── dd, writing `out`
+    feeder                        starts keepers for a backlog while no dispatcher is connected
     pulse                         wakes all keepers; exits ten seconds after the last, and ends our systemd units
 
 Files in `~/.local/state/gridtui/jobs`, which older releases share:
@@ -19,7 +20,7 @@ Files in `~/.local/state/gridtui/jobs`, which older releases share:
     replicas/ controllers/ copies of queues, and who has adopted them (../replicas.sh)
     run/<host>@<boot id>/  levels-<version> (sandbox probe), ears/ (channels), live/, pulse, owner
 
-An attempt starts exactly once, because `listen` creates its file `keeper` with O_EXCL. A keeper is identified by PID, start time and boot
+An attempt starts exactly once, because its file `keeper` is created with O_EXCL. A keeper is identified by PID, start time and boot
 id. If it dies without a report, the job is killed, or prevented from starting, before the attempt is reported as lost. Space for `report`
 is allocated at the start and `ended` is created after it, so reports are complete even on a full disk.
 """

@@ -29,7 +29,7 @@ from ..summaries import summarise_command
 from . import wire
 from .command import build_scripts
 from .installer import SHELL, build_install_command, build_script, build_serve_command
-from .wire import Greeting, ReplyLine
+from .wire import BacklogEntry, Greeting, ReplyLine
 
 GREETING_TIMEOUT = 60.0
 """Seconds. The first greeting after a boot probes each sandbox."""
@@ -160,6 +160,7 @@ class RunnerClient:
             session_bound=clean(first.get("fleeting", known.session_bound), 300),
             reserved=_parse_reservations(reply),
             policy=policy and replace(policy, sandbox="sandbox" in first),
+            _is_lasting=known._is_lasting or "lasting" in first,
         )
 
     @property
@@ -173,15 +174,21 @@ class RunnerClient:
     # ---- requests ----
 
     async def start(
-        self, order: StartRequest, launcher: str, inputs: str = "", slots: float | None = None
+        self,
+        order: StartRequest,
+        launcher: str,
+        inputs: str = "",
+        slots: float | None = None,
+        entry: BacklogEntry | None = None,
     ) -> AttemptReport:
         """Start an attempt. Idempotent. Raises SshError.
 
         `launcher` and `inputs` are the sandbox and staging scripts. `slots` overrides the node's number of CPUs. Returns RUNNING (the end
         arrives through `reports`), the current state if it was started before, or ENDED with `Cause.REFUSED`. A rank waits for `release`.
+        With an `entry` that is stored, the attempt stays WAITING instead of being refused.
         """
         self._running.add(order.key)  # its end may arrive before the reply
-        args, before = self._encode_start(order, launcher, inputs, slots)
+        args, before = self._encode_start(order, launcher, inputs, slots, entry)
         for report in self._parse_reports(await self._ask(f"start {args}{' gated' * order.spec.has_ranks}", before)):
             if report.key == order.key:
                 return await self._attach_output(report)
@@ -191,21 +198,24 @@ class RunnerClient:
         """Let a rank begin, after the shell text `variables`. Does nothing if it has begun. Raises SshError."""
         await self._ask(f"go {key} {self._upload_script(variables.encode())}")
 
-    async def store(self, position: int, order: StartRequest, launcher: str, inputs: str, slots: float | None) -> None:
-        """Add an attempt to the backlog. The other arguments are those of `start`. Raises SshError."""
-        args, before = self._encode_start(order, launcher, inputs, slots)
-        kind = hashlib.sha256(repr((order.spec.needs, order.spec.idle, order.level, order.gpus)).encode()).hexdigest()[
-            :8
+    async def store(
+        self, request: StartRequest, launcher: str, inputs: str, slots: float | None, entry: BacklogEntry
+    ) -> list[AttemptReport]:
+        """Add an attempt to the backlog, and return its state. The arguments are those of `start`. Raises SshError."""
+        args, before = self._encode_start(request, launcher, inputs, slots, entry)
+        return [
+            report
+            for report in self._parse_reports(await self._ask(f"store {args}", before))
+            if report.key == request.key
         ]
-        await self._ask(
-            f"store {position:06},{kind},{order.key} {wire.encode_hours(order, time.localtime())} {args}", before
-        )
 
-    async def feed(self, count: int) -> bool:
-        """Let the node start its backlog, if that has `count` attempts. The queue's next channel recalls it. Raises SshError."""
-        return await self._ask(f"feed {count}") == [b"feeding"]
+    async def recall(self, keys: Sequence[AttemptKey]) -> list[AttemptReport]:
+        """Take jobs out of the backlog, and return their states. Running ones go on, but are not repeated. Raises SshError."""
+        return (await asyncio.gather(self._ask_in_batches("recall", keys), self.poll(keys)))[1]
 
-    def _encode_start(self, order: StartRequest, launcher: str, inputs: str, slots: float | None) -> tuple[str, bytes]:
+    def _encode_start(
+        self, order: StartRequest, launcher: str, inputs: str, slots: float | None, entry: BacklogEntry | None
+    ) -> tuple[str, bytes]:
         """Send the scripts, and return the request's arguments and the lines that precede it."""
         scripts = build_scripts(order)
         names = [
@@ -218,6 +228,7 @@ class RunnerClient:
             )
         ]
         about = f"d {clean(mask_secrets(summarise_command(order.spec)), 300)}\n" if self.greeting.policy else ""
+        about += f"e {wire.encode_entry(order, entry, time.localtime())}\n" if entry else ""
         return (
             f"{order.key} {' '.join(names)} {wire.encode_limits(order, time.localtime())}",
             b"x " + scripts.extra + f"\nn {wire.encode_needs(order, slots)}\n{about}".encode(),
@@ -226,8 +237,9 @@ class RunnerClient:
     async def poll(self, keys: Sequence[AttemptKey] | None = None) -> list[AttemptReport]:
         """Return the state of these attempts, or of all. Raises SshError."""
         if keys is None:
-            listed = self._parse_reports(await self._ask("list"))
-            keys = [report.key for report in listed]
+            listed = {report.key: report for report in self._parse_reports(await self._ask("list"))}
+            waiting = {key: report for key, report in listed.items() if report.phase is Phase.WAITING}
+            return [*waiting.values(), *await self.poll([key for key in listed if key not in waiting])]
         answers = await asyncio.gather(*(self._ask(f"poll {args}") for args in wire.batch_keys(keys)))
         reports = [report for reply in answers for report in self._parse_reports(reply)]
         asked = set(keys)

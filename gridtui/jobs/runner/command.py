@@ -71,7 +71,9 @@ def build_scripts(order: StartRequest, *, variables: bool = True) -> JobScripts:
     exports = prologue + exports
     per_element = f"export {quote(*build_variables(order))}" if variables else ""
     if "\n" in per_element or len(_encode(per_element)) > MAX_EXTRA_BYTES:
-        exports, per_element = f"{per_element}\n{exports}", ""
+        attempt = f"GRIDTUI_ATTEMPT={order.key.attempt}"  # a backlog replaces it for further attempts
+        others = (pair for pair in build_variables(order) if pair != attempt)
+        exports, per_element = f"export {quote(*others)}\n{exports}", f"export {attempt}"
     return JobScripts(_encode(f"{exports}{command}\n"), _encode(script), _encode(per_element))
 
 

@@ -32,6 +32,7 @@ PARTS = (
     "start",
     "listen",
     "backlog",
+    "feeder",
     "serve",
 )
 

@@ -334,9 +334,20 @@ finish_attempt() { # writes the report. Allocates no data blocks, so it works on
     case $files in *"$nl"*) names=${files#*"$nl"}$nl ;; esac
     line="exit=${exit_status:--} cause=$cause level=$level took=$((now - started_at)) cpu=${cpu_time:--} memory=${peak_memory:--}"
     line="$line wrote=${output_bytes:--} ${files%%"$nl"*} why=${reason%%"$nl"*}"
+    ! find_entry "$key" started/ || ! continue_unfinished || line="continued=1 $line"
     printf '%.480s\n%s.\n' "$line" "$names" 1<>"$job/report"
     printf '' >"$job/ended"
     send_report "ended $line"
+}
+
+continue_unfinished() { # fails if the job is done, or if the controller has to decide
+    case $cause:$exit_status in
+        exit:0) return 1 ;;
+        exit:* | wall:* | memory:* | disk:*) continue_job "$key" failed ;;
+        refused:75) continue_job "$key" displaced ;; # another user was faster
+        evicted:*) ! { is_shutting_down && has_dispatcher "$queue"; } && continue_job "$key" displaced ;; # it need not wait for the boot
+        *) return 1 ;;
+    esac
 }
 
 collect_strays() { # keeps what a job without a project has written to `..`. Unlike nest_work, this usually starts no process

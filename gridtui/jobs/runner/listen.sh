@@ -1,6 +1,6 @@
 # The listener: reads the controller's requests (see wire.py) and the keepers' reports from one FIFO, on descriptor 3.
-nonce='' request_number=0
-next_resources='0 0 -' next_description='' next_variables='' # lines that precede a start
+nonce='' request_number=0 runner_shell=''
+next_resources='0 0 -' next_description='' next_variables='' next_entry='' # lines that precede a start
 pruned_at=0 prune_interval=0
 
 send_line() { printf '@%s %s\n' "$nonce" "$1"; }
@@ -19,12 +19,13 @@ is_channel_active() { # directory: whether its controller made a request in the 
 
 has_dispatcher() { # queue
     local directory
-    for directory in "$run/ears/$1".*; do ! is_channel_active "$directory" || return 0; done
+    for directory in "$run/ears/$1".*; do ! is_channel_active "$directory" || ! find_process "$directory/main" || return 0; done
     return 1
 }
 
-listen() { # channel, why jobs end with the login, the login's PATH
+listen() { # channel, why jobs end with the login, the login's PATH, shell
     local name="$1" logout_problem="$2" path="$3" line beat_at=0
+    runner_shell=$4
     read_process self && printf '%s %s\n' "$process_id" "$process_start" >"$run/ears/$name/main"
     while IFS= read -r line <&3; do
         case $line in
@@ -32,6 +33,7 @@ listen() { # channel, why jobs end with the login, the login's PATH
             'x '*) next_variables=${line#x }; continue ;;
             'n '*) next_resources=${line#n }; continue ;;
             'd '*) next_description=${line#d }; continue ;;
+            'e '*) next_entry=${line#e }; continue ;;
             bye) break ;;
         esac
         set -f
@@ -41,7 +43,8 @@ listen() { # channel, why jobs end with the login, the login's PATH
         request_number=${1-}
         if [ "${2-}" = hello ]; then
             nonce=$3
-            prepare_starts "$name" "${4:--}" "$path"
+            prepare_starts "$name" "${4:--}" "$(print_environment "$path")"
+            reopen_backlog
             send_greeting "$logout_problem"
         elif [ $# -ge 2 ]; then
             handle_request "$@"
@@ -65,14 +68,13 @@ handle_request() { # number, verb, arguments
         reserve) reserve_ahead "$@"; report_claims ;;
         text) receive_text "$@" ;;
         drop) for word; do unset "text_$word"; done ;;
-        start) handle_start "$*" ;;
+        start) handle_start "$@"; next_description='' next_entry='' ;;
         go) eval "printf %s \"\$text_$2\"" 2>/dev/null >"$spool/$1/go" && send_event go "$1" ;;
-        store) store_entry "$@" ;;
-        feed) ! start_feeder "$1" || reply feeding ;;
+        store) handle_store "$@"; next_description='' next_entry='' ;;
         poll) report_attempts "$@" ;;
         list) list_attempts ;;
-        end) word=$1; shift; send_event "end $word cancelled" "$@" ;;
-        freeze | thaw | interrupt) send_event "$verb" "$@" ;;
+        end) word=$1; shift; control_jobs "end $word cancelled" "$@" ;;
+        freeze | thaw | interrupt | recall) control_jobs "$verb" "$@" ;;
         forget) forget_attempts "$@" ;;
         keep) prune_interval=6000; keep_files "$@" ;;
         checkpoint) ! IFS= read -r word 2>/dev/null <"$spool/$1/checkpoint" || reply "$word" ;;
@@ -86,6 +88,7 @@ send_greeting() { # why jobs end with the login
     reply "boot $boot"
     reply "home $home"
     [ -z "$1" ] || reply "fleeting $1"
+    ! can_have_unit || reply lasting
     while IFS= read -r line; do reply "level $line"; done <"$levels"
     report_node
 }
@@ -125,32 +128,60 @@ receive_text() { # name, number of lines: reads a script into the variable text_
     eval "text_$1=\$text"
 }
 
+# shellcheck disable=SC2086
+handle_store() { # the arguments of `start`
+    if [ -e "$spool/$1/keeper" ]; then
+        report_attempts "$1"
+    elif write_entry $next_entry "$@"; then
+        reply "$1 waiting"
+    else
+        reply "$1 unknown cannot write to $home$(explain_write_error)"
+    fi
+}
+
 handle_start() { # its arguments
-    parse_request "$1" "$next_resources" "$next_description" "$next_variables"
-    next_description=''
+    parse_request "$*" "$next_resources" "$next_description" "$next_variables"
     if [ -e "$spool/$key/keeper" ]; then
         report_attempts "$key"
-    elif check_request && create_directory; then
-        start_keeper
+        return
+    fi
+    if [ "$next_entry" ]; then set -- take_entry "$@"; else set --; fi
+    if check_request && create_directory && { start_keeper "$@" || refuse "cannot write to $home"; }; then
         reply "$key running took=0 level=$level"
+    elif [ "${next_entry##* }" = stored ]; then
+        report_attempts "$key" # it goes on waiting, or was withdrawn
     else
         reply "$key ended exit=- cause=refused level=$level took=0 cpu=- memory=- wrote=0 why=$refusal"
     fi
 }
 
+# shellcheck disable=SC2086
+take_entry() { # the arguments of `start`. The new entry replaces a waiting one, which may name other GPUs
+    write_entry started/${next_entry% stored} "$@" || return
+    [ "${next_entry##* }" != stored ] || { find_entry "$key" && rm "$entry"; }
+}
+
 report_attempts() { # keys
     local key
     for key; do
-        inspect_attempt "$key"
+        describe_attempt "$key"
         reply "$key $attempt_status"
     done
 }
 
 list_attempts() { # except those whose keepers only another node can see
-    local key
-    for key in "$spool"/*; do
-        key=${key##*/}
-        case $key in *.*.*.*) find_other_host "$key" || reply "$key unknown" ;; esac
+    local path key number
+    select_backlog "$queue"
+    for path in "$backlog"/*,* "$spool"/*.*.*.*; do
+        key=${path##*[/,]} number=${key##*.}
+        [ -e "$path" ] || continue
+        # The controller asks for a further attempt once it has recorded the previous one.
+        case $number in 0* | *[!0-9]*) ;; *) [ ! -e "$spool/${key%.*}.$((number - 1))/continued" ] || continue ;; esac
+        if [ "$path" != "$spool/$key" ] && [ ! -e "$spool/$key/keeper" ]; then
+            reply "$key waiting"
+        else
+            find_other_host "$key" || reply "$key unknown"
+        fi
     done
 }
 

@@ -88,15 +88,15 @@ admit_controller() { # queue: exits if another controller has adopted it (see jo
 }
 
 serve() { # queue, shell: forwards requests into the listener's FIFO, because a shell cannot wait on two inputs
-    local queue="$1" program directory manager=--user logout_problem='' line forwarder
+    local queue="$1" shell program directory manager=--user logout_problem='' line forwarder
     shift
+    shell=$*
     create_directories
     for program in setsid mkfifo dd head tail; do
         command -v $program >/dev/null || exit_unfit "$program is not installed"
     done
     admit_controller "$queue"
     remove_stale_channels "$queue"
-    recall_backlog "$queue"
     is_probe_current || await_probe "$@"
     read_process self
     read_clock
@@ -119,7 +119,7 @@ serve() { # queue, shell: forwards requests into the listener's FIFO, because a 
     ) &
     forwarder=$!
     exec 5>&- 6<&-
-    (restore_login && exec "$@" "$0" listen "${directory##*/}" "$logout_problem" "$login_path") </dev/null 2>/dev/null &
+    (restore_login && exec "$@" "$0" listen "${directory##*/}" "$logout_problem" "$login_path" "$shell") </dev/null 2>/dev/null &
     exec 3<&-
     wait $!
     kill "$forwarder" 2>/dev/null
@@ -127,6 +127,8 @@ serve() { # queue, shell: forwards requests into the listener's FIFO, because a 
 
 case ${1-} in
     serve | listen) "$@" ;;
+    feed) run_feeder "$2" ;;
+    resume) resume_backlog "$2" ;;
     probe) store_probe ;;
     owner) print_activity "${2-}" "${3-}" ;;
 esac

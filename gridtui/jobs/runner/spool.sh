@@ -29,6 +29,20 @@ inspect_attempt() { # key: sets attempt_status. Kills the job if its keeper has 
     fi
 } 2>/dev/null
 
+describe_attempt() { # key: like inspect_attempt, but knows the backlog
+    # An entry leaves the backlog only after the file `keeper` exists.
+    if [ ! -e "$spool/$1/keeper" ] && find_entry "$1"; then
+        attempt_status=waiting
+        return
+    fi
+    inspect_attempt "$1"
+    case $attempt_status in lost*)
+        [ -e "$spool/$1/ended" ] || continue_job "$1" lost
+        [ ! -e "$spool/$1/continued" ] || attempt_status="lost continued=1${attempt_status#lost}"
+        ;;
+    esac
+}
+
 has_keeper() { # key: whether it is alive, or still starting
     local id='' start keeper_boot
     [ ! -e "$spool/$1/ended" ] && [ ! -e "$spool/$1/buried" ] && [ -e "$spool/$1/keeper" ] || return
@@ -59,6 +73,7 @@ send_event() { # text, keys: to those keepers that still run
 
 forget_attempts() { # keys
     local key path has_kept=''
+    drop_entries '' "$@"
     for key; do
         shift
         [ ! -d "$kept/$key" ] || has_kept=1
@@ -86,6 +101,7 @@ list_lost_files() ( # key: writes the report that a dead keeper could not. Fails
 
 keep_files() { # keys: removes ended and lost attempts except for their files. The rename out of the spool is atomic
     local key attempt path
+    drop_entries '' "$@"
     for key; do
         shift
         if [ -e "$spool/$key/ended" ] || list_lost_files "$key"; then set -- "$@" "$spool/$key"; fi

@@ -11,18 +11,20 @@ idle_after='' idle_load='' idle_battery=''         # see check_idle; empty unles
 idle_freeze='' idle_evict='' idle_until=''
 pool_number=0 pool_size=0
 
-prepare_starts() { # channel, person, the login's PATH
-    local name value
-    channel=$1 queue=${1%%.*} person=$2 uid=$(id -u) login=$(id -un)
+prepare_starts() { # channel, person, the output of print_environment
+    channel=$1 queue=${1%%.*} person=$2 login_environment=$3 uid=$(id -u) login=$(id -un)
     # Count as placement does. Other methods omit CPUs outside this process's affinity.
     node_cpus=$(grep -c '^processor' /proc/cpuinfo) || node_cpus=$(getconf _NPROCESSORS_ONLN)
     IFS=' ' read -r _ node_memory _ </proc/meminfo
     node_cpus=$((${node_cpus:-0} * 1000)) node_memory=$((node_memory * 1024))
-    # A job gets the environment of an SSH command, which systemd does not pass on.
-    login_environment="umask $login_umask; "
+}
+
+print_environment() { # the login's PATH: prints shell text that sets what an SSH command has, and systemd does not pass on
+    local name value
+    printf 'umask %s; ' "$login_umask"
     for name in PATH LC_ALL LANG LANGUAGE LC_CTYPE LC_COLLATE LC_NUMERIC LC_TIME LC_MESSAGES LC_MONETARY TZ; do
-        case $name in PATH) value=$3 ;; LC_ALL) value=$login_locale ;; *) eval "value=\${$name-}" ;; esac
-        case $value in '' | *"'"* | *"$nl"*) ;; *) login_environment="${login_environment}export $name='$value'; " ;; esac
+        case $name in PATH) value=$1 ;; LC_ALL) value=$login_locale ;; *) eval "value=\${$name-}" ;; esac
+        case $value in '' | *"'"* | *"$nl"*) ;; *) printf %s "export $name='$value'; " ;; esac
     done
 }
 
@@ -91,11 +93,15 @@ create_directory() { # or refuses
 }
 
 # The exclusive creation guarantees a single keeper. Its FIFO is open before the reply, so requests that arrive early are not lost.
-start_keeper() {
+start_keeper() { # a command that takes the attempt's entry in the backlog, if it has one. Fails if that does
     create_exclusively "$spool/$key/keeper" || return 0
-    # Use exec: with redirections on the function, the shell would keep a copy of the channel open.
-    ( (
-        exec </dev/null >/dev/null 2>&1 3<&-
-        supervise_attempt
-    ) &) 8<>"$spool/$key/ctl"
+    (
+        "$@" || { remove_trees "$spool/$key"; exit 1; }
+        # Use exec: with redirections on the function, the shell would keep a copy of the channel open.
+        (
+            exec </dev/null >/dev/null 2>&1 3<&-
+            [ $# = 0 ] || sync "$spool/$key/keeper" # or it could start again after a power cut
+            supervise_attempt
+        ) &
+    ) 8<>"$spool/$key/ctl"
 }

@@ -1,7 +1,7 @@
 """Encode and decode the runner's line protocol.
 
-    controller  NUMBER VERB WORDS...\\n          a request; before a start, `x TEXT\\n` has the element's variables, `n WORDS...\\n` its resources
-                                                and `d TEXT\\n` a description for the owner's log
+    controller  NUMBER VERB WORDS...\\n          a request; before a start, `x TEXT\\n` has the element's variables, `n WORDS...\\n` its resources,
+                                                `d TEXT\\n` a description for the owner's log, and `e NAME HOURS [stored]\\n` its entry in the backlog
                 =TEXT\\n or -TEXT\\n             after `text`: a whole line, or a piece of one
     node        @NONCE NUMBER WORDS...\\n        any number of replies to a request
                 @NONCE NUMBER .\\n               its end
@@ -14,11 +14,13 @@ so they never interleave with lines that keepers write to the same pipe.
 
 from __future__ import annotations
 
+import hashlib
 import math
 import re
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from ...errors import ShellError
 from ...model import clean
@@ -64,6 +66,18 @@ class Greeting:
     reserved: tuple[Reservation, ...] = ()
     """Reservations of all queues."""
     policy: OwnerPolicy | None = None
+    _is_lasting: bool = False
+    """Whether a backlog resumes after a reboot."""
+
+
+class BacklogEntry(NamedTuple):
+    """What a node needs, besides the request, to start and repeat an attempt by itself."""
+
+    priority: int = 0
+    retries: int = 0
+    """Those that are left."""
+    is_stored: bool = False
+    """The attempt waits on this node already. If it has been withdrawn, it must not start."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +132,8 @@ def parse_report(rest: bytes, node: str) -> AttemptReport | None:
         return None
     text = fields[2] if len(fields) > 2 else ""
     if phase in (Phase.LOST, Phase.UNKNOWN):
-        return AttemptReport(key, phase, node, why=clean(text, 300))
+        reason = text.removeprefix("continued=1 ")
+        return AttemptReport(key, phase, node, why=clean(reason, 300), _is_continued=reason != text)
     head, _, reason = text.partition("why=")
     values = dict(word.split("=", 1) for word in head.split(" ") if "=" in word)
     took = _parse_number(values.get("took"))
@@ -141,6 +156,7 @@ def parse_report(rest: bytes, node: str) -> AttemptReport | None:
         files=_parse_number(values.get("files")),
         no_output=values.get("wrote") == "0",
         age=None if (age := _parse_number(values.get("age"))) is None else age / 100,
+        _is_continued="continued" in values,
     )
 
 
@@ -215,6 +231,14 @@ def parse_policy(text: str) -> OwnerPolicy | None:
     """Parse `MILLICORES BYTES SECONDS HOURS`; None if invalid."""
     match = re.fullmatch(r"([0-9]{1,18}) ([0-9]{1,18}) ([0-9]{1,18}) (.+)", text, re.ASCII)
     return OwnerPolicy(int(match[1]) / 1000, int(match[2]), int(match[3]), clean(match[4], 100)) if match else None
+
+
+def encode_entry(request: StartRequest, entry: BacklogEntry, now: time.struct_time) -> str:
+    """Encode the name of an entry (see backlog.sh), which sorts in the order of starts, and its hours."""
+    spec, key = request.spec, request.key
+    position = f"{1000 - entry.priority:04}{key.id.number:09}{key.id.index or 0:09}"
+    kind = hashlib.sha256(repr((spec.needs, spec.idle, request.level, request.gpus)).encode()).hexdigest()[:8]
+    return f"{position},{kind},{entry.retries},{key} {encode_hours(request, now)}{' stored' * entry.is_stored}"
 
 
 def encode_hours(order: StartRequest, now: time.struct_time) -> str:

@@ -21,6 +21,8 @@ find . -type f -mtime +2 -exec rm -f {} +
 [ "$3" != full ] || rm -rf .gridtui-partial
 # Evict the least recently used objects (place.sh touches them), but none used in the last ten minutes.
 cd ../../objects || exit 73
+# Nobody could send them again for the jobs of a backlog.
+for entry in ../../backlog/*/*,* ../../backlog/*/started/*,*; do [ ! -e "$entry" ] || [ "$3" = full ] || exit 0; done
 ls -ltn | awk -v most="$2" '$5 ~ /^[0-9]+$/ { all += $5; if (all > most) print $NF }' | while read -r name; do
   [ -n "$(find "./$name" -mmin +10 2>/dev/null)" ] && rm -f "./$name" && echo "gone $name"
 done

@@ -1,7 +1,10 @@
 """What the runner does for ranks, for a handover, and after an adoption."""
 
 import asyncio
+import os
+import signal
 import time
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -9,15 +12,31 @@ import pytest
 from gridtui.errors import ShellError
 from gridtui.jobs.model import Hours, Idle, Needs, Phase
 from gridtui.jobs.runner import RunnerClient
+from gridtui.jobs.runner.wire import BacklogEntry
 
 from .conftest import ended, here
 from .orders import LAUNCHER, QUEUE, order
 
+pytestmark = pytest.mark.slow
 
-async def feed(runner, orders, slots=1):
-    for position, one in enumerate(orders):
-        await runner.store(position, one, LAUNCHER, "", slots)
-    assert await runner.feed(len(orders))
+
+async def feed(runner, requests, retries=0, launcher=LAUNCHER, inputs=""):
+    for request in requests:
+        (report,) = await runner.store(request, launcher, inputs, 1, BacklogEntry(retries=retries))
+        assert report.phase is Phase.WAITING
+    await runner.close()
+
+
+@pytest.fixture
+async def visitor(home, connection, shell):
+    """A channel that does not pause the backlog."""
+    runner = await RunnerClient.open(connection, "here", shell=shell)
+    yield runner
+    await runner.close()
+
+
+def read_words(path):
+    return path.read_text().split() if path.exists() else []
 
 
 async def wait_for(condition):
@@ -26,7 +45,9 @@ async def wait_for(condition):
             await asyncio.sleep(0.05)
 
 
-async def test_a_backlog_runs_in_order_within_the_slots_and_is_recalled(runner, connection, shell, tmp_path):
+async def test_a_backlog_runs_in_order_within_the_slots_and_pauses_for_a_dispatcher(
+    home, runner, connection, shell, tmp_path
+):
     log, stop = tmp_path / "log", tmp_path / "stop"
     block = f"until [ -e {stop} ]; do sleep 0.1; done"
     orders = [
@@ -34,19 +55,22 @@ async def test_a_backlog_runs_in_order_within_the_slots_and_is_recalled(runner, 
         for n in range(5)
     ]
     await feed(runner, orders)
-    await runner.close()
     await wait_for(lambda: log.exists() and "2" in log.read_text())
     later = await RunnerClient.open(connection, "here", queue=QUEUE, shell=shell)
     try:
         reports = await later.poll([one.key for one in orders])
-        assert [report.phase for report in reports] == [Phase.ENDED] * 2 + [Phase.RUNNING] + [Phase.UNKNOWN] * 2
+        assert [report.phase for report in reports] == [Phase.ENDED] * 2 + [Phase.RUNNING] + [Phase.WAITING] * 2
         assert reports[0].age > reports[0].elapsed + 0.15
         stop.touch()
         await ended(later, orders[2].key)
         await asyncio.sleep(0.6)
         assert log.read_text().split() == list("001122")
+        assert [report.phase for report in await later.recall([orders[3].key])] == [Phase.UNKNOWN]
+        assert (await later.start(orders[3], LAUNCHER, entry=BacklogEntry(is_stored=True))).phase is Phase.UNKNOWN
     finally:
         await later.close()
+    await wait_for(lambda: not any((home / "backlog").iterdir()))
+    assert log.read_text().split() == list("00112244")
 
 
 async def test_a_backlog_waits_for_idle_hours_and_for_the_owner(runner, tmp_path):
@@ -67,9 +91,54 @@ async def test_a_backlog_waits_for_idle_hours_and_for_the_owner(runner, tmp_path
     assert not (tmp_path / "tonight").exists()
 
 
-async def test_an_incomplete_backlog_does_not_start(runner):
-    await runner.store(0, order(), LAUNCHER, "", None)
-    assert not await runner.feed(2)
+@pytest.mark.parametrize("item", ["short", "two\nlines"])
+async def test_a_node_uses_the_retries_of_a_job(home, runner, visitor, tmp_path, item):
+    request = order(f"echo $GRIDTUI_ATTEMPT >>{tmp_path}/log; exit 3", index=1, item=item)
+    await feed(runner, [request], retries=2)
+    await wait_for(lambda: not any((home / "backlog").iterdir()))
+    assert read_words(tmp_path / "log") == ["1", "2", "3"]
+    reports = await visitor.poll([replace(request.key, attempt=number) for number in (1, 2, 3)])
+    assert [(report.exit, report._is_continued) for report in reports] == [(3, True), (3, True), (3, False)]
+    assert [report.key for report in await visitor.poll()] == [request.key]
+
+
+@pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGKILL])
+async def test_an_evicted_or_lost_job_resumes_from_its_checkpoint(home, runner, visitor, tmp_path, how):
+    request = order(f"cat saved >{tmp_path}/log && exit; echo half >saved; sleep 60")
+    await feed(runner, [request], launcher=f"{LAUNCHER}checkpoints=saved\n", inputs="restore_checkpoint || :")
+    attempt = home / "spool" / str(request.key)
+    await wait_for((attempt / "checkpoint").exists)
+    (opt_out := Path.home() / ".config/gridtui/no-jobs").parent.mkdir(parents=True, exist_ok=True)
+    opt_out.touch()
+    os.kill(int(read_words(attempt / "keeper")[0]), how)
+    await wait_for((attempt / "continued").exists)
+    await visitor.remove([request.key])
+    opt_out.unlink()
+    await wait_for(lambda: read_words(tmp_path / "log") == ["half"])
+
+
+@pytest.mark.parametrize("verb", ["cancel", "hold"])
+async def test_an_order_reaches_the_attempt_that_the_controller_does_not_know(home, runner, visitor, tmp_path, verb):
+    request = order(f"echo x >>{tmp_path}/log; [ $GRIDTUI_ATTEMPT = 1 ] || sleep 60; exit 3")
+    await feed(runner, [request], retries=5)
+    await wait_for(lambda: len(read_words(tmp_path / "log")) == 2)
+    if verb == "cancel":
+        await visitor.terminate([request.key], 0)
+    else:
+        await visitor.freeze([request.key], True)
+        second = home / "spool" / str(replace(request.key, attempt=2))
+        await wait_for(lambda: read_words(second / "state") == ["frozen"])
+        os.kill(int(read_words(second / "keeper")[0]), signal.SIGKILL)
+    await wait_for(lambda: not any((home / "backlog").iterdir()))
+    assert len(read_words(tmp_path / "log")) == 2
+
+
+async def test_an_entry_whose_script_is_damaged_does_not_start(home, runner, visitor):
+    await runner.store(request := order(), LAUNCHER, "", 1, BacklogEntry())
+    next(home.glob("backlog/*/text_*")).write_text("")
+    await runner.close()
+    await wait_for(lambda: not any((home / "backlog").iterdir()))
+    assert (await visitor.poll([request.key]))[0].phase is Phase.UNKNOWN
 
 
 async def test_an_earlier_controller_is_refused(home, connection, shell):

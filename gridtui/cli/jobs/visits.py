@@ -1,0 +1,211 @@
+"""What commands do on the nodes besides their own work, and what they say about it. See `jobs/visits.py`."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections import Counter
+from collections.abc import AsyncIterator, Collection, Sequence
+from typing import TYPE_CHECKING
+
+from ...errors import GridtuiError
+from ...jobs.model import ENDED, Job, JobId, JobState
+from ...model import clean
+from .. import exits, output
+from ..base import CliContext, run
+from . import open_queue
+
+if TYPE_CHECKING:
+    from ...fleet import Fleet
+    from ...jobs.visits import Handover, NodeVisit
+
+
+def is_interactive() -> bool:
+    """Not in `$(...)`, a pipe or cron."""
+    return sys.stdout.isatty()
+
+
+def list_unattended(fleet: Fleet) -> list[Job]:
+    """Return the jobs whose files this command may deliver on its way, because no other process dispatches."""
+    return [] if fleet.jobs.dispatcher_info() else list(fleet.jobs.list(states=set(JobState) - ENDED, limit=1000))
+
+
+def print_deliveries(fleet: Fleet, unattended: Sequence[Job]) -> None:
+    """Say which files these jobs have renamed or set aside. A later `job wait` no longer mentions them."""
+    from .wait import print_leftovers
+
+    attempts = fleet.jobs.leftovers([job.id for job in unattended])
+    print_leftovers([fleet.jobs.show(attempt.key.id).job for attempt in attempts], attempts)
+
+
+@contextlib.asynccontextmanager
+async def open_visit(fleet: Fleet, activity: str) -> AsyncIterator[NodeVisit]:
+    unattended, warnings = list_unattended(fleet), set[str]()
+
+    def on_warning(text: str) -> None:
+        if text not in warnings:
+            warnings.add(text)
+            output.progress("")
+            output.warning(text)
+
+    fleet.jobs.on_warning = on_warning
+    output.progress(activity)
+    try:
+        async with fleet.hold_connections():
+            yield fleet.jobs._prepare_visit()
+    finally:
+        output.progress("")
+    print_deliveries(fleet, unattended)
+
+
+def _open_fleet(context: CliContext) -> Fleet:
+    from ..prompts import passphrase_prompt
+
+    return context.fleet(warn=False, ask=passphrase_prompt())
+
+
+def refresh_states(context: CliContext, ids: Sequence[JobId]) -> bool:
+    """On a terminal, ask the nodes about these jobs (default: all) unless a dispatcher does. Returns whether it has asked."""
+    if not is_interactive():
+        return False
+    with open_queue(context) as queue:
+        active = {placed.attempt.key.id.number for placed in queue.placed()}
+        if (
+            queue.dispatcher_info()
+            or queue.controllers.describe_adoption()
+            or not active & ({id.number for id in ids} or active)
+        ):
+            return False
+
+    async def ask(fleet: Fleet) -> None:
+        try:
+            async with open_visit(fleet, "asking the nodes") as visit:
+                silent = await visit.collect()
+            if silent:
+                output.warning(
+                    clean(f"no answer from {fleet.fold(silent)}: the jobs there show their last known state")
+                )
+            if count := sum(placed.attempt.ended is not None for placed in fleet.jobs._queue.placed()):
+                output.note(
+                    f"{_count_jobs(count)} shown as running ended already; gridtui job wait fetches the results"
+                )
+        finally:
+            await fleet.close()
+
+    try:
+        run(ask(_open_fleet(context)))
+    except GridtuiError as error:
+        output.warning(f"cannot ask the nodes: {output.format_error(error)}")
+        return False
+    return True
+
+
+async def collect_project(fleet: Fleet, project: str) -> None:
+    """Fetch the finished jobs of a project, so that the next snapshot has their files."""
+    queue = fleet.jobs._queue
+    attempts = [placed.attempt for placed in queue.placed()]
+    if numbers := {
+        number for number in {attempt.key.id.number for attempt in attempts} if queue.spec(number).project == project
+    }:
+        async with open_visit(fleet, "collecting finished jobs") as visit:
+            silent = await visit.collect(numbers)
+        if silent := silent & {attempt.node for attempt in attempts if attempt.key.id.number in numbers}:
+            output.warning(clean(f"no answer from {fleet.fold(silent)}: this run lacks the results of the jobs there"))
+
+
+async def detach(fleet: Fleet, numbers: Sequence[int], *, starts: bool = True) -> None:
+    """Hand submissions over, and say what runs without this machine."""
+    result, obstacle = None, "the handover was interrupted"
+    try:
+        async with open_visit(fleet, "handing the jobs over") as visit:
+            result = await visit.hand_over(numbers, starts=starts)
+    except GridtuiError as error:
+        obstacle = output.format_error(error)
+    finally:
+        output.note(
+            _describe_handover(fleet, numbers, result or fleet.jobs._prepare_visit().describe(numbers, obstacle))
+        )
+
+
+def _describe_handover(fleet: Fleet, numbers: Sequence[int], result: Handover) -> str:
+    from ...jobs.summaries import format_counts
+
+    counts = Counter[JobState]()
+    for submission in fleet.jobs.progress(numbers=numbers):
+        counts.update(
+            {state: count for state, count in submission.counts.items() if state in ENDED or state is JobState.HELD}
+        )
+    parts = [format_counts(counts)]
+    command = f"gridtui job wait {numbers[0]}" if len(numbers) == 1 else "gridtui job wait"
+    if count := result.independent.total():
+        parts.append(f"{_count_jobs(count)} will run on {fleet.fold(result.independent)} without this machine")
+        if result.volatile:
+            parts[-1] += (
+                f", unless {'a node' if len(result.volatile) == len(result.independent) > 1 else fleet.fold(result.volatile)} reboots"
+            )
+    if result.dependent:
+        reasons = ", ".join(list(dict.fromkeys(result.remaining.values()))[:3])
+        parts.append(
+            f"{_count_jobs(result.dependent)} will run only while `{command}` or the dashboard is open: {reasons}"
+        )
+    elif count:
+        parts.append(f"`{command}` fetches the results")
+    return clean("; ".join(filter(None, parts)) or "no job is waiting", 2000)
+
+
+def _count_jobs(count: int) -> str:
+    return f"{count:,} job{'s' * (count != 1)}"
+
+
+def deliver_change(
+    context: CliContext,
+    *,
+    stopped: Collection[JobId] = (),
+    closed: Collection[str] = (),
+    resumed: Collection[int] | None = (),
+) -> int:
+    """Bring a change of the queue to the nodes and the replicas, and return the exit status.
+
+    `stopped` are cancelled or held jobs, `closed` nodes that accept no more jobs, and `resumed` submissions that may go on (None for all).
+    """
+    with open_queue(context) as queue:
+        handed, is_attended, ids = queue.handovers.read(), queue.dispatcher_info() is not None, set(stopped)
+        attempts = [
+            placed.attempt
+            for placed in queue.placed()
+            if placed.attempt.engine == "ssh" and (placed.attempt.key.id.number in handed or not is_attended)
+        ]
+        must_stop = any(not ids.isdisjoint((attempt.key.id, JobId(attempt.key.id.number))) for attempt in attempts)
+        must_thaw = any(attempt.key.id.number in (resumed or ()) for attempt in attempts)
+        displaced = handed.keys() & {attempt.key.id.number for attempt in attempts if attempt.node in closed}
+        numbers = displaced.union(filter(queue.count_waiting, handed if resumed is None else handed.keys() & resumed))
+    if not (must_stop or must_thaw or numbers or context.settings().jobs.replicas):
+        return exits.OK  # works without a readable inventory
+
+    async def deliver(fleet: Fleet) -> int:
+        try:
+            async with open_visit(fleet, "telling the nodes") as visit:
+                await visit.copy_queue()
+                errors = await visit.stop(ids, closed) if must_stop or displaced else {}
+                silent = await visit.collect() if must_thaw else set()
+            errors |= {
+                attempt.node: "no answer"
+                for attempt in attempts
+                if attempt.node in silent and attempt.key.id.number in (resumed or ())
+            }
+            if numbers:
+                await detach(fleet, sorted(numbers), starts=not closed)
+        finally:
+            await fleet.close()
+        effect = "frozen jobs there stay frozen" if must_thaw else "its jobs may still start and run"
+        for node, error in sorted(errors.items()):
+            output.warning(
+                clean(f"cannot reach {node}: {error}; {effect}; fix: repeat this command when it is back", 1000)
+            )
+        return exits.UNREACHABLE if errors else exits.OK
+
+    try:
+        return run(deliver(_open_fleet(context)))
+    except GridtuiError as error:
+        output.warning(f"the change is stored, but has not reached the nodes: {output.format_error(error)}")
+        return exits.UNREACHABLE

@@ -1,0 +1,71 @@
+"""Which submissions are handed over to the nodes, and how far that has come. `dispatch/backlog.py` does the work."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Literal, NamedTuple
+
+from ..._base.store.database import Database
+from ...model import clean
+from ..model import JobId
+from .transaction import QueueTransaction, element_of
+from .transitions import SENDING
+
+HandoverMode = Literal["", "detached", "explicit"]
+"""The jobs of a silent node run again elsewhere, except after an explicit `job handover`."""
+
+
+class HandedSubmission(NamedTuple):
+    mode: HandoverMode
+    unsent: str
+    """Why its ready jobs are in no backlog; empty until a dispatcher has tried."""
+    user: str
+    priority: int
+    submitted: float
+    active: int
+    """Jobs that nodes have, running or not."""
+
+
+def set_mode(tx: QueueTransaction, numbers: Iterable[int], mode: HandoverMode) -> None:
+    for number in numbers:
+        tx.cursor.execute("UPDATE submission SET handover = ? WHERE number = ?", (mode, number))
+        tx.touch(number)
+
+
+class HandoverRecords:
+    """`Queue.handovers`. Methods raise StateError."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+
+    def read(self) -> dict[int, HandedSubmission]:
+        """Return those that have not ended, by number."""
+        rows = self._database.rows(
+            "SELECT number, handover, unsent, user, priority, submitted, starting + running + frozen + engine_queued"
+            " FROM submission INDEXED BY submission_handover WHERE handover <> '' AND stage <> 'ended'"
+        )
+        return {number: HandedSubmission(*row) for number, *row in rows}
+
+    def set_reasons(self, reasons: Mapping[int, str]) -> None:
+        if reasons:
+            with self._database.write() as cursor:
+                rows = [(clean(reason, 300), number) for number, reason in reasons.items()]
+                cursor.executemany("UPDATE submission SET unsent = ? WHERE number = ?", rows)
+
+    def read_failures(self, id: JobId) -> tuple[int, float, frozenset[str]]:
+        """Return how many retries a job has used, when it may start, and the nodes where it has failed."""
+        job = id.number, element_of(id)
+        ((count, not_before),) = self._database.rows(
+            "SELECT failures, not_before FROM job WHERE number = ? AND element = ?", job
+        )
+        nodes = self._database.rows("SELECT node FROM attempt WHERE number = ? AND element = ? AND bad = 1", job)
+        return count, not_before, frozenset(node for (node,) in nodes)
+
+    def count_unconfirmed(self, number: int) -> dict[str, int]:
+        """Count, by node, the jobs that were sent and have no answer yet."""
+        rows = self._database.rows(
+            "SELECT node, count(*) FROM job WHERE number = ? AND state IN ('starting', 'engine_queued')"
+            " AND (state = 'starting' OR why = ?) GROUP BY node",
+            (number, SENDING),
+        )
+        return {row[0]: row[1] for row in rows}

@@ -1,0 +1,194 @@
+"""Reach the nodes briefly, for commands that do not stay to dispatch: hand jobs over, stop them, or collect their results.
+
+If another process dispatches, these functions wait for it to do the work, and take its place if it ends.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from .._base.fanout import Stop
+from ..errors import LockedError, UsageError
+from .dispatch.routing import EngineRouter
+from .engines.ssh import SshEngine
+from .model import AttemptKey, JobId, JobState
+from .queue.transitions import SENDING
+
+if TYPE_CHECKING:
+    from .dispatch.context import MonitoredFleet
+    from .dispatch.dispatcher import Dispatcher
+    from .queue import Queue
+    from .replicas import Replicas
+
+GLANCE_TIMEOUT, VISIT_TIMEOUT = 5.0, 15.0
+"""Seconds that a query, and a change, wait for nodes. Transfers of a handover have no limit."""
+_POLL_INTERVAL = 0.1
+
+
+@dataclass(slots=True)
+class Handover:
+    nodes: dict[str, int] = field(default_factory=dict)
+    """Jobs in the backlog of each node."""
+    remaining: dict[int, str] = field(default_factory=dict)
+    """By submission, why jobs still need this machine."""
+    independent: Counter[str] = field(default_factory=Counter)
+    """Jobs that go on without this machine, running or not, by node or scheduler."""
+    dependent: int = 0
+    volatile: list[str] = field(default_factory=list)
+    """Nodes that are known not to resume after a reboot."""
+
+
+class NodeVisit:
+    """Methods raise like `Jobs.dispatch`."""
+
+    def __init__(
+        self,
+        fleet: MonitoredFleet,
+        queue: Queue,
+        open_dispatcher: Callable[[Stop], contextlib.AbstractAsyncContextManager[Dispatcher]],
+        open_replicas: Callable[[], contextlib.AbstractAsyncContextManager[Replicas | None]],
+    ) -> None:
+        self._fleet, self._queue = fleet, queue
+        self._open_dispatcher, self._open_replicas = open_dispatcher, open_replicas
+        self._volatile: set[str] = set()
+
+    async def _visit(
+        self,
+        timeout: float,
+        is_done: Callable[[], bool],
+        starts: Callable[[str], bool] = lambda _: False,
+        awaited: Collection[int] | None = None,
+    ) -> set[str]:
+        """See `Dispatcher.visit`. `is_done` judges the work of another dispatcher."""
+        deadline = time.monotonic() + timeout
+        while True:
+            with contextlib.suppress(LockedError):
+                async with self._open_dispatcher(Stop()) as dispatcher:
+                    silent = await dispatcher.visit(timeout, starts, awaited)
+                    if (engine := dispatcher.engines.loaded.get("ssh")) and isinstance(engine.unguarded, SshEngine):
+                        self._volatile = set(filter(engine.unguarded.forgets_at_boot, self._fleet.nodes))
+                    return silent
+            holder = self._queue.dispatcher_info()
+            is_stalled = holder is None or time.time() - holder.beat > timeout
+            extension = 0.0 if is_stalled or awaited is None else self._fleet.settings.jobs.lost_after
+            if is_done() or time.monotonic() > deadline + extension:
+                return set()
+            await asyncio.sleep(_POLL_INTERVAL)
+
+    async def collect(self, numbers: Collection[int] = ()) -> set[str]:
+        """Update the states of all jobs, and return the nodes that did not answer. Waits for the finished results of `numbers`."""
+
+        def is_done() -> bool:
+            return not any(
+                placed.attempt.ended and placed.attempt.key.id.number in numbers for placed in self._queue.placed()
+            )
+
+        return await self._visit(GLANCE_TIMEOUT, is_done, awaited=numbers or None)
+
+    async def hand_over(self, numbers: Sequence[int], *, starts: bool) -> Handover:
+        """Get the jobs of these handed-over submissions to the nodes. With `starts`, also start what fits now, and wake nodes."""
+        queue, deadline = self._queue, time.monotonic() + VISIT_TIMEOUT
+        try:
+            queue.require_backlogs()
+        except UsageError as error:
+            return self.describe(numbers, str(error))
+        queue.handovers.set_reasons(dict.fromkeys(numbers, ""))
+        queue.wake()
+        own = {number for number in numbers if self._uses_backlogs(number)}
+
+        def is_done() -> bool:
+            awaited = own if time.monotonic() > deadline else set(numbers)
+            handed, ready = queue.handovers.read(), {jobs.number for jobs in queue.ready_jobs(time.time())}
+            return all(handed[number].unsent for number in awaited & ready & handed.keys()) and not any(
+                map(queue.handovers.count_unconfirmed, awaited)
+            )
+
+        await self._visit(VISIT_TIMEOUT, is_done, lambda engine: starts or engine != "ssh", awaited=())
+        return self.describe(numbers)
+
+    def _uses_backlogs(self, number: int) -> bool:
+        with contextlib.suppress(UsageError):
+            return EngineRouter(self._fleet).engine_for(self._queue.spec(number)) == "ssh"
+        return False
+
+    def describe(self, numbers: Sequence[int], obstacle: str = "") -> Handover:
+        """Say where the jobs of these submissions are, by the queue. `obstacle` is why nothing was tried."""
+        queue, result, wanted = self._queue, Handover(), set(numbers)
+        handed, holder, stored = queue.handovers.read(), queue.dispatcher_info(), Counter[str]()
+
+        def record_dependent(number: int, count: int, reason: str) -> None:
+            result.dependent += count
+            result.remaining.setdefault(number, reason)
+
+        for placed in queue.placed():
+            attempt, number = placed.attempt, placed.attempt.key.id.number
+            if number not in wanted or placed.cancelled or placed.held:
+                continue
+            place = attempt.node if attempt.engine == "ssh" else attempt.engine
+            if placed.state is JobState.STARTING or (placed.is_in_backlog and queue.job(attempt.key.id).why == SENDING):
+                record_dependent(number, 1, obstacle or f"{place} has not confirmed them")
+            elif holder and place in holder.fleeting:
+                record_dependent(number, 1, f"on {place}, {holder.fleeting[place]}")
+            elif attempt.engine == "ssh" or placed.state is not JobState.HELD:
+                result.independent[place] += 1
+                stored[place] += placed.is_in_backlog
+        for submission in queue.active_submissions():
+            if (number := submission.number) in wanted and (count := queue.count_waiting(number)):
+                reason = (
+                    submission.why if submission.waits else obstacle or (number in handed and handed[number].unsent)
+                )
+                record_dependent(number, count, reason or submission.why or "not sent yet")
+        result.nodes, result.volatile = dict(+stored), sorted(self._volatile & result.independent.keys())
+        return result
+
+    async def stop(self, ids: Collection[JobId], nodes: Collection[str]) -> dict[str, str]:
+        """Deliver the requests to cancel or hold `ids`, and empty the backlogs of `nodes`. Returns errors by node."""
+        queue, handed = self._queue, self._queue.handovers.read()
+        requests: dict[str, dict[AttemptKey, str]] = defaultdict(dict)
+        for placed in queue.placed():
+            key, request = placed.attempt.key, "cancel" if placed.cancelled else "hold" if placed.held else ""
+            if placed.attempt.engine != "ssh":
+                continue
+            if request and (key.id in ids or JobId(key.id.number) in ids):
+                for rank, node in enumerate((placed.attempt.node, *placed.attempt.peers)):
+                    requests[node][key.of_rank(rank)] = request
+            elif placed.attempt.node in nodes and key.id.number in handed:
+                requests[placed.attempt.node][key] = "recall"
+        # Without the queue's name, these channels neither pause a backlog nor replace those of a dispatcher.
+        engine, errors = SshEngine(self._fleet), {}
+
+        async def send(node: str) -> None:
+            if not await engine.stop_jobs(node, requests[node], self._fleet.settings.jobs.grace):
+                errors[node] = engine.last_error(node).removeprefix(f"{node}: ") or (
+                    "no confirmation" if node in self._fleet.nodes else "not in the inventory"
+                )
+
+        try:
+            await asyncio.gather(*map(send, requests))
+        finally:
+            await engine.close()
+        reached = {(node, key) for node in requests.keys() - errors for key in requests[node]}
+
+        def is_done() -> bool:
+            """A dispatcher may have been sending one of the jobs meanwhile."""
+            unstarted = (
+                placed.attempt for placed in queue.placed() if placed.state in (JobState.QUEUED, JobState.STARTING)
+            )
+            return reached.isdisjoint((attempt.node, attempt.key) for attempt in unstarted)
+
+        if reached:
+            await self._visit(GLANCE_TIMEOUT, is_done)
+        return errors
+
+    async def copy_queue(self) -> None:
+        """Update the replicas, and warn about those that are unreachable."""
+        self._queue.controllers.require_current()
+        async with self._open_replicas() as replicas:
+            if replicas:
+                await replicas.copy()
