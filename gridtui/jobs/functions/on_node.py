@@ -5,6 +5,7 @@ results go on the last line of the log, which saves a file transfer.
 """
 
 import base64
+import gc
 import io
 import linecache
 import marshal
@@ -15,8 +16,10 @@ import sys
 import time
 import traceback
 from enum import Enum
-from importlib.util import spec_from_loader
-from types import CodeType
+from functools import lru_cache
+from importlib.util import find_spec, spec_from_loader
+from multiprocessing.reduction import ForkingPickler
+from types import CodeType, FunctionType
 from typing import Any, BinaryIO, Dict, List, Tuple  # noqa: UP035 # for Python 3.8
 
 PAYLOAD_DIR = ".gridtui"
@@ -36,6 +39,8 @@ if sys.version_info < (3, 8):  # noqa: UP036 # the node's Python, not ours
 VERSION = "{}.{}".format(*sys.version_info)
 MODULE_NAME = "gridtui.jobs.functions.on_node"
 """The name of this module on the controller."""
+WORKER_MODULE = "gridtui_worker_main"
+"""A copy of this file, which `multiprocessing` runs in the processes that it spawns."""
 modules: Dict[str, Tuple[str, bool]] = {}  # noqa: UP006
 """The caller's modules: (file, is a package) by name."""
 sources: Dict[str, str] = {"": ""}  # noqa: UP006
@@ -128,6 +133,26 @@ def is_importable(kind: Any) -> bool:
     return found is kind
 
 
+def reduce_sent(_: Any, value: Any) -> Any:
+    """Let `multiprocessing` pass the caller's functions and classes by name, although no module has them."""
+    if (
+        isinstance(value, (type, FunctionType))
+        and "<" not in value.__qualname__
+        and value.__module__ in ("__main__", *modules)
+        and not is_importable(value)
+    ):
+        return find_sent, (value.__module__, value.__qualname__, id(value))
+    return NotImplemented
+
+
+@lru_cache(maxsize=1000)
+def find_sent(module: str, name: str, address: int) -> Any:
+    """A copy would not see the globals that a pool's initialiser has set. After a fork, the address tells namesakes apart."""
+    values = (value for value in gc.get_objects() if issubclass(type(value), (type, FunctionType)))
+    matches = [value for value in values if value.__qualname__ == name and value.__module__ == module]
+    return max(matches, key=lambda value: (id(value) == address, not is_importable(value)))
+
+
 def restore_array(dtype: str, shape: Any, is_array: bool, data: Any) -> Any:
     """Placeholder that pickles refer to by name; implemented in `results.py`."""
 
@@ -179,23 +204,30 @@ def write_failure(stream: BinaryIO, error: BaseException, all_calls: bool = Fals
     write_record(stream, ("all" if all_calls else "failed", whole.getvalue(), short[:5000], where + text[-50000:]))
 
 
+def load_calls(directory: str) -> Any:
+    """Yield the caller's version of Python, then the function and this job's arguments."""
+    with open(f"{directory}/function", "rb") as file:
+        version, own, texts = PayloadUnpickler(file).load()
+        yield version
+        modules.update(own)
+        sources.update(texts)
+        sys.meta_path.insert(0, SentModuleFinder())
+        ForkingPickler.reducer_override = reduce_sent  # type: ignore[method-assign]
+        for name, text in sources.items():  # for tracebacks
+            linecache.cache[name] = len(text), None, text.splitlines(True), name
+        yield PayloadUnpickler(file).load()
+    with open(f"{directory}/arguments", "rb") as file:
+        file.seek(8 * (int(os.environ.get("GRIDTUI_INDEX", "1")) - 1))
+        file.seek(*struct.unpack("<Q", file.read(8)))
+        yield PayloadUnpickler(file).load()
+
+
 def run(stream: BinaryIO) -> int:
     """Run this job's calls and return the exit status."""
-    index = int(os.environ.get("GRIDTUI_INDEX", "1"))
-    version = VERSION
+    version, payload = VERSION, load_calls(PAYLOAD_DIR)
     try:
-        with open(f"{PAYLOAD_DIR}/function", "rb") as file:
-            version, own, texts = PayloadUnpickler(file).load()
-            modules.update(own)
-            sources.update(texts)
-            sys.meta_path.insert(0, SentModuleFinder())
-            for name, text in sources.items():  # for tracebacks
-                linecache.cache[name] = len(text), None, text.splitlines(True), name
-            function = PayloadUnpickler(file).load()
-        with open(f"{PAYLOAD_DIR}/arguments", "rb") as file:
-            file.seek(8 * (index - 1))
-            file.seek(*struct.unpack("<Q", file.read(8)))
-            calls = PayloadUnpickler(file).load()
+        version = next(payload)
+        function, calls = payload
     except Exception as error:
         if version != VERSION and not isinstance(error, ImportError):
             sys.exit(
@@ -225,6 +257,7 @@ def run(stream: BinaryIO) -> int:
 
 def main() -> int:
     sys.path[:1] = [os.path.abspath(sys.path[0]), os.getcwd()]  # the function may change directory
+    sys.modules["__main__"].__spec__ = find_spec(WORKER_MODULE)
     os.mkdir(RESULTS)
     path = os.path.abspath(f"{RESULTS}/{os.environ['GRIDTUI_JOB']}.{os.environ['GRIDTUI_ATTEMPT']}")
     log = os.dup(1)  # the function may redirect its output
@@ -243,3 +276,5 @@ def main() -> int:
 
 if __name__ == "__main__":
     sys.exit(main())
+elif __name__ == "__mp_main__":
+    loaded = list(load_calls(os.path.dirname(os.path.dirname(__file__))))  # for `find_sent`

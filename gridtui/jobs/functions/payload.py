@@ -29,7 +29,7 @@ import cloudpickle
 
 from ...errors import UsageError
 from ...model import clean
-from .on_node import PAYLOAD_DIR, VERSION, find_code, is_importable, restore_code
+from .on_node import PAYLOAD_DIR, VERSION, WORKER_MODULE, find_code, is_importable, restore_code
 
 COMMAND = (
     f'for python in {{}} python{VERSION} python3; do command -v "$python" >/dev/null && exec "$python" {PAYLOAD_DIR}/run; done\n'
@@ -208,6 +208,7 @@ def build_program() -> bytes:
     sources = {"__main__": Path(__file__).with_name("on_node.py")}
     sources |= {f"cloudpickle/{path.stem}": path for path in sorted(package.glob("*.py"))}
     content = io.BytesIO()
+    sources[WORKER_MODULE] = sources["__main__"]
     with zipfile.ZipFile(content, "w", zipfile.ZIP_DEFLATED) as archive:
         for name, path in sources.items():
             source = path.read_bytes()
