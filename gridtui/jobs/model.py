@@ -471,6 +471,8 @@ class AttemptReport:
     """Seconds since the start of an attempt that ended earlier, if known."""
     _is_continued: bool = field(default=False, compare=False, repr=False)
     """The node has put the job's next attempt into its backlog."""
+    _throttled: int = field(default=0, compare=False, repr=False)
+    """Seconds for which the CPU limit has held processes back, summed over the cores."""
 
 
 @dataclass(frozen=True, slots=True)

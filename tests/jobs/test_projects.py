@@ -161,7 +161,6 @@ def test_a_job_is_named_after_its_program(command, name):
         ("python3: can't open file '/var/spool/k/work/train.py': [Errno 2] No such file or directory", "--input"),
         ("curl: (6) Could not resolve host: example.net", "--network"),
         ("OSError: [Errno 30] Read-only file system: '/data/x'", "--mount DIR:rw"),
-        ("/home/a/.local/state/gridtui/jobs/spool/k/cmd: 1: pyton: not found", ""),
         ("ZeroDivisionError", ""),
     ],
 )  # fmt: skip
@@ -172,6 +171,25 @@ def test_a_failure_that_the_sandbox_explains_names_the_option(line, option):
     assert "--network" not in explain_failure(
         Spec("x", sandbox=Sandbox(network=True)), SandboxLevel.BWRAP, line.encode()
     )
+
+
+@pytest.mark.parametrize(
+    ("line", "level", "project", "fix"),
+    [
+        ("1: uv: not found", SandboxLevel.BWRAP, "", "--mount DIR and its full path, or gridtui run"),
+        ("line 1: uv: command not found", SandboxLevel.PLAIN, "", "its full path, or gridtui run"),
+        ("line 1: uv: command not found", SandboxLevel.PLAIN, "/p", ""),
+        (
+            "1: source: not found\nsh: 2: python: not found",
+            SandboxLevel.PLAIN,
+            "",
+            "write `. ./FILE`, or begin a script with #!/bin/bash",
+        ),
+    ],
+)
+def test_a_missing_command_gets_a_hint(line, level, project, fix):
+    hint = explain_failure(Spec("x", project=project), level, f"/home/a/spool/k/cmd: {line}".encode())
+    assert hint.partition("fix: ")[2] == fix
 
 
 def test_a_double_star_becomes_globs_of_the_shell():

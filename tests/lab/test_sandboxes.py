@@ -298,8 +298,7 @@ def test_memory_and_task_limits(places: dict[str, Place], who: str, level: Sandb
     if place.offered.enforced or level is SandboxLevel.SYSTEMD:
         assert ate.oom and ate.began and ate.exit == 137, ate
     else:
-        # With ulimit, the allocation fails instead.
-        assert (ate.exit, ate.oom, "not enough" in ate.out) == (9, False, True), ate
+        assert not ate.oom, "the keeper measures instead: see tests/jobs/runner/test_memory.py"
 
     driver = "until_file out\nsignal KILL\n"
     bombed = place.run(level, "bomb", needs=Needs(cpus=1), driver=driver)
@@ -308,6 +307,15 @@ def test_memory_and_task_limits(places: dict[str, Place], who: str, level: Sandb
     assert 100 < children < 768 + login, bombed
     assert bombed.exit == 137
     assert place.sh("pgrep -fc 'attacks.py [b]omb' || true").strip() == "0"
+
+
+@pytest.mark.parametrize(
+    ("level", "network"), [(SandboxLevel.BWRAP, False), (SandboxLevel.SYSTEMD, False), (SandboxLevel.SYSTEMD, True)]
+)
+def test_the_user_of_a_sandbox_has_a_name(places, level, network):
+    done = places["root"].run(level, "whoami && id -gn && id -u", box=Sandbox(network=network))
+    user, group, uid = done.out.split()
+    assert user == group == f"gridtui-{uid}"
 
 
 def test_network_mounts_and_gpus(places: dict[str, Place]) -> None:

@@ -134,11 +134,14 @@ def print_summary(jobs: Sequence[Job], seconds: float) -> None:
 def print_leftovers(jobs: Sequence[Job], leftovers: Sequence[Attempt]) -> None:
     """Report output problems of successful jobs, and files that were not fetched."""
     succeeded = {(job.id, job.attempt) for job in jobs if job.state is JobState.SUCCEEDED}
-    notes = [other for other in leftovers if other.why and (other.key.id, other.key.attempt) in succeeded]
-    for attempt in notes[:_MAX_FAILURES]:
-        output.note(f"{attempt.key.id}: {clean(attempt.why)}")
-    if len(notes) > _MAX_FAILURES:
-        output.note(f"and {len(notes) - _MAX_FAILURES:,} more jobs: gridtui job show ID")
+    notes: dict[str, list[JobId]] = {}
+    for attempt in leftovers:
+        if attempt.why and (attempt.key.id, attempt.key.attempt) in succeeded:
+            notes.setdefault(attempt.why, []).append(attempt.key.id)
+    for text, ids in list(notes.items())[:_MAX_FAILURES]:
+        output.note(f"{format_job_ids(ids)}: {clean(text)}")
+    if more := sum(map(len, list(notes.values())[_MAX_FAILURES:])):
+        output.note(f"and {more:,} more jobs: gridtui job show ID")
     if line := format_fetch_hint((other.key.id, other.kept) for other in leftovers):
         output.note(line)
 

@@ -34,7 +34,7 @@ from ..model import (
 )
 from ..queue import Queue
 from ..queue.transitions import is_success
-from ..sandbox.hints import explain_failure
+from ..sandbox.hints import explain_failure, explain_throttling
 from ..staging.model import INCOMPLETE_SUFFIX
 from ..staging.outputs import ConflictCheck, is_shared_path
 from ..staging.patterns import MAX_PATTERNS, find_unmatched
@@ -329,7 +329,8 @@ class FetchStep:
 
 
 def _explain(spec: Spec, report: AttemptReport, tail: bytes) -> str:
-    return explain_failure(spec, report.level, tail) if report.exit and report.cause is Cause.EXIT else ""
+    hint = explain_failure(spec, report.level, tail) if report.exit and report.cause is Cause.EXIT else ""
+    return hint or explain_throttling(spec, report)
 
 
 def _describe_kept(attempt: TrackedAttempt) -> str:

@@ -123,7 +123,10 @@ class StartStep:
     def _warn_if_unlimited(self, node: str, limits: JobLimits | None) -> None:
         if limits and "memory" not in limits.enforced and limits not in self._reported_limits:
             self._reported_limits.add(limits)
-            self._context.on_warning(node, f"memory is limited per process, not per job: {limits.why or 'no cgroup'}")
+            self._context.on_warning(
+                node,
+                f"memory is only measured, so a job can exceed its limit for some seconds: {limits.why or 'no cgroup'}",
+            )
 
     def _with_known_nodes(self, ready: Sequence[ReadyJobs], now: float) -> Sequence[ReadyJobs]:
         """A job on several nodes waits briefly until all are checked. The first to answer need not be close to each other."""

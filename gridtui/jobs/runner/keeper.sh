@@ -4,12 +4,12 @@ CHECK_INTERVAL=450 DRAIN_TIMEOUT=500 KILL_TIMEOUT=6000
 state='' # only handle_event changes it
 # shellcheck disable=SC2034 # the launcher reads these
 job='' work='' unit='' pid=''
-keeper_id='' keeper_start='' limiter_id='' started_at=0 checked_at=0
+keeper_id='' keeper_start='' limiter_id='' started_at=0 checked_at=0 measure_at=0
 deadline=0                                      # of the grace period, or of the wait for the output
 last_signal='' next_signal=TERM signal_grace=0  # while the job is being stopped
 is_held='' owner_returned_at='' yielded_at=''   # why it is frozen
 is_forgotten='' got_sigterm=''
-cause='' reason='' exit_status='' cpu_time='' peak_memory='' output_bytes='' has_begun='' is_oom='' is_disk_full='' # for the report
+cause='' reason='' exit_status='' cpu_time='' throttled_time='' peak_memory='' output_bytes='' has_begun='' is_oom='' is_disk_full='' # for the report
 
 # The table of transitions; docs/DEVELOPMENT.md explains it. The first matching line counts.
 handle_event() { # name, arguments
@@ -50,6 +50,7 @@ record_event() { # name, arguments: for events that mean the same in all states
         interrupt) next_signal=INT ;;  # precedes `end`; a keeper of an earlier release skips it
         [0-9]*m*) cpu_time="$1,$2" ;;  # output of `times`; the last line is for the children
         cpu) cpu_time=$2 ;;
+        throttled) throttled_time=$2 ;;
         memory) peak_memory=$2 ;;
         oom) is_oom=1 ;;
         began) has_begun=1 ;;
@@ -70,6 +71,7 @@ supervise_attempt() { # the one that parse_request has described
     [ "$wall" = - ] || [ "$wall" -gt 1000 ] || request_fast_ticks
     ensure_pulse
     eval "$launcher"
+    [ "${box_watched:-0}" = 0 ] || request_fast_ticks
     begin_checkpoints
     read_clock
     checked_at=$now
@@ -163,12 +165,13 @@ run_command() { # starts the job, waits for it, and posts the result
 
 # --- running
 
-enforce_rules() { # the time limit at each tick, and the rest every five seconds
+enforce_rules() { # the limits at each tick, and the rest every five seconds
     read_clock
     if [ "$wall" != - ]; then
         [ $((now - started_at)) -lt "$wall" ] || { handle_event end "$grace wall time limit exceeded"; return; }
         [ $((started_at + wall - now)) -gt 1000 ] || request_fast_ticks
     fi
+    ! exceeds_memory || { handle_event end '0 memory memory limit exceeded'; return; }
     [ "$now" -ge $((checked_at + CHECK_INTERVAL)) ] || return 0
     checked_at=$now
     # run_command and limit_output may both have been killed. If they exited normally, their events precede this one.
@@ -176,6 +179,16 @@ enforce_rules() { # the time limit at each tick, and the rest every five seconds
     [ -e "$own_claim" ] || create_claim "$own_claim" # logind may have removed it with the login's session (RemoveIPC)
     save_periodically
     { check_admission && yield_to_owner; } || handle_event end "$grace evicted $refusal"
+}
+
+exceeds_memory() { # where no cgroup limits it. Slow measurements are repeated less often, up to ten seconds apart
+    local bytes since="$now"
+    [ "${box_watched:-0}" != 0 ] && [ "$state" = running ] && [ "$now" -ge "$measure_at" ] || return
+    # Measure twice: a child that is about to start a program shares all pages of its parent, and both report them.
+    bytes=$(box_measure) && [ "$bytes" -gt "$box_watched" ] && pause && bytes=$(box_measure)
+    read_clock
+    measure_at=$((now + (now - since < 50 ? 20 * (now - since) : 1000)))
+    [ "$bytes" -gt "$box_watched" ] && peak_memory=$bytes
 }
 
 yield_to_owner() { # throttles an idle job, freezes it, then refuses it; resumes it if the owner leaves
@@ -333,7 +346,7 @@ finish_attempt() { # writes the report. Allocates no data blocks, so it works on
     done
     case $files in *"$nl"*) names=${files#*"$nl"}$nl ;; esac
     line="exit=${exit_status:--} cause=$cause level=$level took=$((now - started_at)) cpu=${cpu_time:--} memory=${peak_memory:--}"
-    line="$line wrote=${output_bytes:--} ${files%%"$nl"*} why=${reason%%"$nl"*}"
+    line="$line${throttled_time:+ throttled=$throttled_time} wrote=${output_bytes:--} ${files%%"$nl"*} why=${reason%%"$nl"*}"
     ! find_entry "$key" started/ || ! continue_unfinished || line="continued=1 $line"
     printf '%.480s\n%s.\n' "$line" "$names" 1<>"$job/report"
     printf '' >"$job/ended"

@@ -43,6 +43,8 @@ launch() {
     done
     if [ "$box_root" = 1 ]; then
         box_own
+        box_name_users
+        for box_word in passwd group; do [ -L /etc/$box_word ] || set -- "$@" --ro-bind-try "$box_names_in/$box_word" /etc/$box_word; done
         box_groups=$(box_shared)
         # shellcheck disable=SC2086
         if [ -n "$box_groups" ]; then box_groups="--groups $(echo $box_groups | tr ' ' ,)"; else box_groups=--clear-groups; fi

@@ -4,6 +4,9 @@
 box_find engine "$levels"
 box_options=${box_rest#"${box_rest%% *}"} box_engine=${box_rest%% *}
 box_nested=1
+# Add 96 MiB, because podman itself uses about 60 MB.
+[ -z "$box_options" ] || [ "$box_memory" = 0 ] || box_memory=$((box_memory + 100663296))
+if [ -z "$box_options" ]; then box_watched=0; elif [ "$box_watched" != 0 ]; then box_watched=$box_memory; fi
 launch() {
     box_reset
     box_session=${XDG_RUNTIME_DIR-/run/user/$uid} box_home=$HOME
@@ -36,8 +39,6 @@ launch() {
         [ "$box_disk" = 0 ] || set -- "$@" --ulimit "fsize=$((box_disk * 1024)):$((box_disk * 1024))"
     fi
     if [ -n "$box_options" ]; then
-        # Add 96 MiB, because podman itself uses about 60 MB.
-        [ "$box_memory" = 0 ] || box_memory=$((box_memory + 100663296))
         box_enter
     else
         [ "$box_memory" = 0 ] || set -- "$@" --memory "$box_memory" --memory-swap "$box_memory"
@@ -103,6 +104,7 @@ usage() (
     box_reset
     box_counts >"$job/box.counts"
     awk -F '[ms ]+' 'NR == 3 && NF > 3 { gsub(",", "."); printf "cpu %.3f\n", $1 * 60 + $2 + $3 * 60 + $4 }' "$job/began"
+    grep ^throttled "$job/box.counts"
     if box_find held "$job/box"; then case $box_rest in *memory*) box_find memory "$job/box.counts" && echo "memory $box_rest" ;; esac fi
     :
 ) 2>/dev/null

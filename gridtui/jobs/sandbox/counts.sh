@@ -5,7 +5,7 @@ box_find() {
     box_rest=''
     return 1
 } 2>/dev/null
-# Print the cgroup counters: `cpu SECONDS`, `memory BYTES` (peak), and `oom` after an OOM kill.
+# Print the cgroup counters: `cpu SECONDS`, `memory BYTES` (peak), `throttled SECONDS`, and `oom` after an OOM kill.
 box_counts() {
     box_cpu=''
     if box_find usage_usec "$box_v2/cpu.stat"; then box_cpu=$box_rest; fi
@@ -14,6 +14,11 @@ box_counts() {
     done
     [ -z "$box_cpu" ] || printf 'cpu %d.%06d\n' $((box_cpu / 1000000)) $((box_cpu % 1000000))
     for box_path in $box_v2 $box_v1; do
+        # A shell reads slowly, so skip short jobs.
+        if [ "${box_cpu:-0}" -ge 2000000 ]; then
+            if box_find throttled_usec "$box_path/cpu.stat"; then echo "throttled $((box_rest / 1000000))"; fi
+            if box_find throttled_time "$box_path/cpu.stat"; then echo "throttled $((box_rest / 1000000000))"; fi
+        fi
         for box_word in memory.peak memory.max_usage_in_bytes; do
             [ ! -r "$box_path/$box_word" ] || { read -r box_rest <"$box_path/$box_word" && echo "memory $box_rest"; }
         done

@@ -7,7 +7,7 @@ The keeper sets `job`, `work`, `unit`, `uid`, `levels` (the file with the probe'
     signal NAME         signal the job's processes, but not those of the sandbox
     freeze, thaw
     weight low|normal   fail if `low` cannot help other users; without a cgroup, only root can return to normal
-    usage               print `cpu SECONDS` and `memory BYTES` if known; call it in the shell that waited for `launch`
+    usage               print `cpu SECONDS`, `throttled SECONDS` and `memory BYTES` if known; call it in the shell that waited for `launch`
     oom                 succeed after an OOM kill; call it after `usage`
     sweep               remove all processes, cgroups, units and containers; idempotent, and callable from any process
 

@@ -6,6 +6,8 @@ box_unit() {
     for box_word in 242:RestrictSUIDSGID=yes 242:ProtectHostname=yes 244:ProtectKernelLogs=yes 245:ProtectClock=yes; do
         [ "$box_version" -lt "${box_word%%:*}" ] || set -- -p "${box_word#*:}" "$@"
     done
+    box_name_users
+    for box_word in passwd group; do set -- -p "BindReadOnlyPaths=-$box_names_in/$box_word:/etc/$box_word" "$@"; done
     systemd-run --quiet --collect --slice=grid.slice --service-type=exec \
         -p ProtectSystem=strict -p NoNewPrivileges=yes -p PrivateDevices=yes \
         -p SystemCallFilter=@system-service -p SystemCallErrorNumber=EPERM -p SystemCallArchitectures=native \

@@ -60,7 +60,7 @@ box_join() {
     printf 'v2 %s\nv1 %s\n' "$box_v2" "$box_v1" >"$job/box"
 }
 usage() {
-    while read -r box_word box_rest; do case $box_word in cpu | memory) echo "$box_word $box_rest" ;; esac done <"$job/box.end"
+    while read -r box_word box_rest; do case $box_word in cpu | memory | throttled) echo "$box_word $box_rest" ;; esac done <"$job/box.end"
 } 2>/dev/null
 oom() { box_find oom "$job/box.end"; }
 # Stopping the unit kills its whole cgroup. A job started before the last probe may belong to a holder instead.

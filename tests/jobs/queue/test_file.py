@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import sqlite3
 from pathlib import Path
 
 import pytest
 
 from gridtui.errors import StateError
-from gridtui.jobs.model import (
-    JobId,
-)
+from gridtui.jobs.model import JobId, Placement, SandboxLevel
 from gridtui.jobs.queue import Queue
 from tests._base.store.disks import disk
 from tests.jobs.queue.steps import TRUE, finish, ready, start, states
@@ -50,3 +49,18 @@ def test_a_locked_file_times_out(queue: Queue, tmp_path: Path, monkeypatch: pyte
         holder.execute("ROLLBACK")
     holder.close()
     assert queue.cancel([JobId(1)]) == [JobId(1)]
+
+
+def test_a_backlog_of_format_7_counts_as_an_explicit_handover(tmp_path):
+    with Queue.open(tmp_path) as queue:
+        queue.hand_over([Placement(JobId(queue.submit(TRUE)), "a", SandboxLevel.PLAIN)], 2e9)
+        queue.submit(TRUE)
+        jobs = queue.jobs()
+    with contextlib.closing(sqlite3.connect(tmp_path / "queue.db")) as file:
+        file.executescript(
+            "DROP INDEX submission_handover; ALTER TABLE submission DROP handover; ALTER TABLE submission DROP unsent;"
+            " ALTER TABLE attempt DROP continued; PRAGMA user_version = 7"
+        )
+    with Queue.open(tmp_path) as queue:
+        assert {number: handed.mode for number, handed in queue.handovers.read().items()} == {1: "explicit"}
+        assert queue.jobs() == jobs

@@ -369,7 +369,7 @@ def test_ulimit_applies_without_a_cgroup(tmp_path: Path) -> None:
         tmp_path, text, "ulimit -d; ulimit -c; ulimit -f; ulimit -p", shell="dash" if shutil.which("dash") else "sh"
     )
     data, core, size, tasks = result.out.split()
-    assert (data, core, size) == ("262144", "0", "2048")
+    assert (data, core, size) == ("unlimited", "0", "2048")
     assert 768 < int(tasks) < 768 + 20_000
     assert os.path.isdir(tmp_path / "spool" / "job" / "tmp")
 
