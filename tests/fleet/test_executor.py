@@ -151,3 +151,26 @@ def test_the_example_of_the_reference(inventory: Path) -> None:
         [sys.executable, "-c", f"import random\n{program}"], capture_output=True, text=True, env=environment
     )
     assert float(done.stdout) == pytest.approx(3.14, abs=0.01), done
+
+
+POOL = """
+import dataclasses, multiprocessing, sys, gridtui
+@dataclasses.dataclass
+class Number:
+    value: int
+def initialise(value):
+    global offset
+    offset = value
+def shift(number):
+    return Number(number.value + offset)
+def work(method):
+    with multiprocessing.get_context(method).Pool(2, initialise, [10]) as pool:
+        return pool.map_async(shift, [Number(1), Number(2)]).get(60)
+with gridtui.Executor(sys.argv[1]) as executor:
+    assert list(executor.map(work, ["fork", "spawn", "forkserver"])) == [[Number(11), Number(12)]] * 3
+"""
+
+
+@pytest.mark.slow
+def test_a_function_can_use_a_pool_of_processes(inventory):
+    subprocess.run([sys.executable, "-c", POOL, inventory], check=True)

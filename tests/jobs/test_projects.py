@@ -13,8 +13,9 @@ from gridtui.errors import InputError
 from gridtui.jobs.files import projects
 from gridtui.jobs.files.checkpoints import format_globs
 from gridtui.jobs.files.streams import StreamSplitter
-from gridtui.jobs.model import Sandbox, SandboxLevel, Spec
-from gridtui.jobs.sandbox.hints import explain_failure
+from gridtui.jobs.model import Needs, Sandbox, SandboxLevel, Spec
+from gridtui.jobs.runner.wire import parse_report
+from gridtui.jobs.sandbox.hints import explain_failure, explain_throttling
 from gridtui.jobs.spec.parsers import suggest_command_name
 from gridtui.jobs.staging.ignore import walk_project
 from tests.programs import need
@@ -194,3 +195,9 @@ def test_a_missing_command_gets_a_hint(line, level, project, fix):
 
 def test_a_double_star_becomes_globs_of_the_shell():
     assert format_globs(["a/**/*.pt"]).split()[:3] == ["a/*.pt", "a/*/*.pt", "a/*/*/*.pt"]
+
+
+@pytest.mark.parametrize(("cpus", "seconds", "is_named"), [(1, 55, True), (1, 1, False), (2, 55, False)])
+def test_throttling_by_the_default_is_named(cpus, seconds, is_named):
+    report = parse_report(b"0123abcd.1.-.1 ended exit=0 cause=exit took=6000 throttled=%d why=" % seconds, "a")
+    assert ("--cpus" in explain_throttling(Spec("x", needs=Needs(cpus=cpus)), report)) == is_named

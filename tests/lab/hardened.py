@@ -72,7 +72,7 @@ def _run(lab: Lab, node: str, folder: Path) -> None:
     }
     jobs["container"]["image"] = "lab"
     jobs["strongest"] = {"run": "id -un"}
-    jobs["greedy"] = {"run": "python3 -c 'x = bytearray(1 << 29)'", "memory": "64M"}
+    jobs["greedy"] = {"run": "python3 -c 'import time; x = bytearray(1 << 28); time.sleep(30)'", "memory": "64M"}
     jobs["elsewhere"] = {"run": "true", "sandbox": "systemd"}
     jobs = {name: {**job, "where": node} for name, job in jobs.items()}
     (folder / "numbers").write_text("6 7\n")
@@ -97,7 +97,7 @@ def _run(lab: Lab, node: str, folder: Path) -> None:
     }, logs
     assert {level: logs[level].stdout.split() for level in WORKS} == WORKS, logs
     assert logs["strongest"].stdout == "grid\n"
-    assert "MemoryError" in logs["greedy"].stdout or shown["greedy"]["attempts"][-1]["cause"] == "memory", shown
+    assert shown["greedy"]["attempts"][-1]["cause"] == "memory", shown
     assert {level: (folder / "results" / level / "out" / "product").read_text() for level in WORKS} == dict.fromkeys(
         WORKS, "42\n"
     )

@@ -313,7 +313,7 @@ def test_memory_and_task_limits(places: dict[str, Place], who: str, level: Sandb
     ("level", "network"), [(SandboxLevel.BWRAP, False), (SandboxLevel.SYSTEMD, False), (SandboxLevel.SYSTEMD, True)]
 )
 def test_the_user_of_a_sandbox_has_a_name(places, level, network):
-    done = places["root"].run(level, "whoami && id -gn && id -u", box=Sandbox(network=network))
+    done = places["root"].run(level, "", command="whoami && id -gn && id -u", box=Sandbox(network=network))
     user, group, uid = done.out.split()
     assert user == group == f"gridtui-{uid}"
 

@@ -99,7 +99,7 @@ def test_one_command_in_the_morning_brings_all_results(lab, laptop, tmp_path):
     assert laptop.list_starts() == starts and len(set(starts)) == len(starts)
     repeated = [job for job in done.json["jobs"] if job["attempt"] > 1]
     assert {job["node"] for job in repeated} == {"node1", "node2"}
-    assert {(laptop.project / f"saved{job['index']}").read_text() for job in repeated} == {"1\n2\n"}
+    assert {(laptop.project / f"saved{job['id'][2:]}").read_text() for job in repeated} == {"1\n2\n"}
     assert "handed over" not in done.stderr
 
 
@@ -236,7 +236,7 @@ class Walk:
             job["id"]
             for job in jobs
             if f"{job['id']}.{job['attempt']}" not in known.get(job["node"], ())
-            and self.stopped.keys().isdisjoint((str(job["number"]), job["node"]))
+            and self.stopped.keys().isdisjoint((job["id"].partition(".")[0], job["node"]))
         }
 
     def check(self):
@@ -292,6 +292,6 @@ def test_a_random_walk(laptop):
     laptop.call("job", "wait", status=(0, 1))
     walk.check()
     for job in laptop.list_jobs():
-        if str(job["number"]) not in walk.cancelled:
+        if job["id"].partition(".")[0] not in walk.cancelled:
             assert job["state"] == "succeeded" and (laptop.project / f"result{job['id']}").exists(), job
     narrate(f"{len(laptop.list_starts())} attempts")

@@ -55,7 +55,7 @@ async def wait(fleet: Fleet, ids: Sequence[JobId], *, as_json: bool = False, is_
     """Wait for jobs, show progress and the summary, and return the exit status. `is_live` also shows the first job's output."""
     board, stop = JobWaitBoard(), Stop()
     resume = " ".join(["gridtui job wait", *map(str, ids[:5])]) if len(ids) <= 5 else "gridtui job wait"
-    message = f"running and handed-over jobs continue, and the others wait; resume with `{resume}`"
+    message = f"running jobs continue, and queued ones start only if handed over; resume with `{resume}`"
     interrupts = InterruptHandler(stop, message, board.clear)
     started = time.monotonic()
 

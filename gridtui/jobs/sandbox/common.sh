@@ -37,18 +37,6 @@ box_own() {
     box_readable
     chown -R -h "$box_uid:$box_uid" "$work" "$job/tmp" || box_fail "cannot change the owner of $work"
 }
-# Write copies of /etc/passwd and /etc/group that name all these UIDs, to $box_names_in. Many programs fail for a user without a name.
-box_names_in=${levels%/*}
-box_name_users() {
-    read -r box_pid box_rest </proc/self/stat
-    for box_word in passwd:%d::/tmp:/bin/sh group:; do
-        box_path=$box_names_in/${box_word%%:*}
-        # shellcheck disable=SC3013 # supported by dash, bash and busybox
-        [ ! -s "$box_path" ] || [ "/etc/${box_word%%:*}" -nt "$box_path" ] || continue
-        awk -v rest="${box_word#*:}" '1; END { for (id = 61184; id < 65520; id++) printf "gridtui-%d:x:%d:" rest "\n", id, id, id }' \
-            "/etc/${box_word%%:*}" >"$box_path.$box_pid" && chmod 644 "$box_path.$box_pid" && mv -f "$box_path.$box_pid" "$box_path"
-    done
-}
 
 # box_check PATH: refuse a mount above the job's directory that its user could not enter, such as /root.
 box_check() {

@@ -6,7 +6,7 @@ box_options=${box_rest#"${box_rest%% *}"} box_engine=${box_rest%% *}
 box_nested=1
 # Add 96 MiB, because podman itself uses about 60 MB.
 [ -z "$box_options" ] || [ "$box_memory" = 0 ] || box_memory=$((box_memory + 100663296))
-if [ -z "$box_options" ]; then box_watched=0; elif [ "$box_watched" != 0 ]; then box_watched=$box_memory; fi
+if [ -z "$box_options" ]; then box_watched=0; elif [ "${box_watched:-0}" != 0 ]; then box_watched=$box_memory; fi
 launch() {
     box_reset
     box_session=${XDG_RUNTIME_DIR-/run/user/$uid} box_home=$HOME

@@ -86,6 +86,6 @@ def test_a_backlog_spreads_over_the_cards_and_says_what_remains():
     assert Counter(placement.gpus for placement in placements) == {(0,): 500, (1,): 500}
     assert reasons == {
         1: "a node takes 1,000 jobs",
-        2: "--nodes needs a dispatcher",
+        2: "the nodes cannot apply --nodes by themselves",
         3: "no reachable node can run them alone",
     }
