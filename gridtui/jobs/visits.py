@@ -18,7 +18,6 @@ from ..errors import LockedError, UsageError
 from .dispatch.routing import EngineRouter
 from .engines.ssh import SshEngine
 from .model import AttemptKey, JobId, JobState
-from .queue.transitions import SENDING
 
 if TYPE_CHECKING:
     from .dispatch.context import MonitoredFleet
@@ -106,7 +105,7 @@ class NodeVisit:
             awaited = own if time.monotonic() > deadline else set(numbers)
             handed, ready = queue.handovers.read(), {jobs.number for jobs in queue.ready_jobs(time.time())}
             return all(handed[number].unsent for number in awaited & ready & handed.keys()) and not any(
-                map(queue.handovers.count_unconfirmed, awaited)
+                map(queue.handovers.list_unconfirmed, awaited)
             )
 
         await self._visit(VISIT_TIMEOUT, is_done, lambda engine: starts or engine != "ssh", awaited=())
@@ -121,6 +120,7 @@ class NodeVisit:
         """Say where the jobs of these submissions are, by the queue. `obstacle` is why nothing was tried."""
         queue, result, wanted = self._queue, Handover(), set(numbers)
         handed, holder, stored = queue.handovers.read(), queue.dispatcher_info(), Counter[str]()
+        unconfirmed = {id for number in numbers for id in queue.handovers.list_unconfirmed(number)}
 
         def record_dependent(number: int, count: int, reason: str) -> None:
             result.dependent += count
@@ -131,11 +131,11 @@ class NodeVisit:
             if number not in wanted or placed.cancelled or placed.held:
                 continue
             place = attempt.node if attempt.engine == "ssh" else attempt.engine
-            if placed.state is JobState.STARTING or (placed.is_in_backlog and queue.job(attempt.key.id).why == SENDING):
+            if attempt.key.id in unconfirmed:
                 record_dependent(number, 1, obstacle or f"{place} has not confirmed them")
             elif holder and place in holder.fleeting:
                 record_dependent(number, 1, f"on {place}, {holder.fleeting[place]}")
-            elif attempt.engine == "ssh" or placed.state is not JobState.HELD:
+            elif placed.state is not JobState.HELD:
                 result.independent[place] += 1
                 stored[place] += placed.is_in_backlog
         for submission in queue.active_submissions():
@@ -143,19 +143,19 @@ class NodeVisit:
                 reason = (
                     submission.why if submission.waits else obstacle or (number in handed and handed[number].unsent)
                 )
-                record_dependent(number, count, reason or submission.why or "not sent yet")
+                record_dependent(number, count, reason or "not ready to start yet")
         result.nodes, result.volatile = dict(+stored), sorted(self._volatile & result.independent.keys())
         return result
 
-    async def stop(self, ids: Collection[JobId], nodes: Collection[str]) -> dict[str, str]:
-        """Deliver the requests to cancel or hold `ids`, and empty the backlogs of `nodes`. Returns errors by node."""
+    async def deliver(self, ids: Collection[JobId], nodes: Collection[str]) -> dict[str, str]:
+        """Deliver the requests to cancel, hold or release `ids`, and empty the backlogs of `nodes`. Returns errors by node."""
         queue, handed = self._queue, self._queue.handovers.read()
         requests: dict[str, dict[AttemptKey, str]] = defaultdict(dict)
         for placed in queue.placed():
-            key, request = placed.attempt.key, "cancel" if placed.cancelled else "hold" if placed.held else ""
+            key, request = placed.attempt.key, "cancel" if placed.cancelled else "hold" if placed.held else "release"
             if placed.attempt.engine != "ssh":
                 continue
-            if request and (key.id in ids or JobId(key.id.number) in ids):
+            if key.id in ids or JobId(key.id.number) in ids:
                 for rank, node in enumerate((placed.attempt.node, *placed.attempt.peers)):
                     requests[node][key.of_rank(rank)] = request
             elif placed.attempt.node in nodes and key.id.number in handed:
@@ -164,7 +164,7 @@ class NodeVisit:
         engine, errors = SshEngine(self._fleet), {}
 
         async def send(node: str) -> None:
-            if not await engine.stop_jobs(node, requests[node], self._fleet.settings.jobs.grace):
+            if not await engine.control_jobs(node, requests[node], self._fleet.settings.jobs.grace):
                 errors[node] = engine.last_error(node).removeprefix(f"{node}: ") or (
                     "no confirmation" if node in self._fleet.nodes else "not in the inventory"
                 )
@@ -173,7 +173,12 @@ class NodeVisit:
             await asyncio.gather(*map(send, requests))
         finally:
             await engine.close()
-        reached = {(node, key) for node in requests.keys() - errors for key in requests[node]}
+        reached = {
+            (node, key)
+            for node in requests.keys() - errors
+            for key, request in requests[node].items()
+            if request != "release"
+        }
 
         def is_done() -> bool:
             """A dispatcher may have been sending one of the jobs meanwhile."""
@@ -182,7 +187,7 @@ class NodeVisit:
             )
             return reached.isdisjoint((attempt.node, attempt.key) for attempt in unstarted)
 
-        if reached:
+        if requests.keys() - errors:
             await self._visit(GLANCE_TIMEOUT, is_done)
         return errors
 

@@ -70,9 +70,11 @@ def _apply_change(
         output.note(f"no dispatcher is running to tell {engines}; run `gridtui job dispatch` or the dashboard")
     elif engines and label != "cancelled":
         output.note(f"the dispatcher is asking {engines}; `gridtui job list` shows the answer")
-    if label in ("cancelled", "held"):
-        return visits.deliver_change(context, stopped=ids)
-    return visits.deliver_change(context, resumed=() if label.startswith("priority") else {id.number for id in ids})
+    return visits.deliver_change(
+        context,
+        changed=ids if label in ("cancelled", "held", "released") else (),
+        resumed={id.number for id in ids} if label in ("queued", "released") else (),
+    )
 
 
 def _format_ids(ids: Sequence[JobId]) -> str:

@@ -6,6 +6,7 @@ import contextlib
 import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Collection, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from ...errors import GridtuiError
@@ -59,9 +60,12 @@ async def open_visit(fleet: Fleet, activity: str) -> AsyncIterator[NodeVisit]:
 
 
 def _open_fleet(context: CliContext) -> Fleet:
+    """Use the queue's own inventory. In another one, the same names may be other machines."""
     from ..prompts import passphrase_prompt
 
-    return context.fleet(warn=False, ask=passphrase_prompt())
+    with open_queue(context) as queue:
+        sources = queue.owners.find_sources() or context.sources
+    return replace(context, sources=sources).fleet(warn=False, ask=passphrase_prompt())
 
 
 def refresh_states(context: CliContext, ids: Sequence[JobId]) -> bool:
@@ -160,44 +164,37 @@ def _count_jobs(count: int) -> str:
 def deliver_change(
     context: CliContext,
     *,
-    stopped: Collection[JobId] = (),
+    changed: Collection[JobId] = (),
     closed: Collection[str] = (),
     resumed: Collection[int] | None = (),
 ) -> int:
     """Bring a change of the queue to the nodes and the replicas, and return the exit status.
 
-    `stopped` are cancelled or held jobs, `closed` nodes that accept no more jobs, and `resumed` submissions that may go on (None for all).
+    `changed` are cancelled, held or released jobs, `closed` nodes that accept no more jobs, and `resumed` submissions that may go on (None for all).
     """
     with open_queue(context) as queue:
-        handed, is_attended, ids = queue.handovers.read(), queue.dispatcher_info() is not None, set(stopped)
+        handed, is_attended, ids = queue.handovers.read(), queue.dispatcher_info() is not None, set(changed)
         attempts = [
             placed.attempt
             for placed in queue.placed()
             if placed.attempt.engine == "ssh" and (placed.attempt.key.id.number in handed or not is_attended)
         ]
-        must_stop = any(not ids.isdisjoint((attempt.key.id, JobId(attempt.key.id.number))) for attempt in attempts)
-        must_thaw = any(attempt.key.id.number in (resumed or ()) for attempt in attempts)
+        is_on_nodes = any(not ids.isdisjoint((attempt.key.id, JobId(attempt.key.id.number))) for attempt in attempts)
         displaced = handed.keys() & {attempt.key.id.number for attempt in attempts if attempt.node in closed}
         numbers = displaced.union(filter(queue.count_waiting, handed if resumed is None else handed.keys() & resumed))
-    if not (must_stop or must_thaw or numbers or context.settings().jobs.replicas):
+    if not (is_on_nodes or numbers or context.settings().jobs.replicas):
         return exits.OK  # works without a readable inventory
 
     async def deliver(fleet: Fleet) -> int:
         try:
             async with open_visit(fleet, "telling the nodes") as visit:
                 await visit.copy_queue()
-                errors = await visit.stop(ids, closed) if must_stop or displaced else {}
-                silent = await visit.collect() if must_thaw else set()
-            errors |= {
-                attempt.node: "no answer"
-                for attempt in attempts
-                if attempt.node in silent and attempt.key.id.number in (resumed or ())
-            }
+                errors = await visit.deliver(ids, closed) if is_on_nodes or displaced else {}
             if numbers:
                 await detach(fleet, sorted(numbers), starts=not closed)
         finally:
             await fleet.close()
-        effect = "frozen jobs there stay frozen" if must_thaw else "its jobs may still start and run"
+        effect = "frozen jobs there stay frozen" if resumed else "its jobs may still start and run"
         for node, error in sorted(errors.items()):
             output.warning(
                 clean(f"cannot reach {node}: {error}; {effect}; fix: repeat this command when it is back", 1000)

@@ -97,6 +97,8 @@ class BacklogStep:
                     avoid[key.id.index], choices.failed[key.id.index] = nodes, attempt
                 else:
                     choices.stored.setdefault(node, deque()).append(attempt)
+        if refusing := frozenset(node for number, node in self._refusals if number == here.number):
+            avoid |= {index: avoid.get(index, refusing) | refusing for index in indices}
         ready = sorted(chain(indices, here.ready[:1000]), key=lambda index: index or 0)
         return replace(here, ready=ready, running=running, avoid=avoid)
 

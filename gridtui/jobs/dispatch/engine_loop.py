@@ -125,29 +125,20 @@ class EngineLoop:
 
     def list_silent_nodes(self) -> set[str]:
         """Return the nodes that have not reported their attempts to this dispatcher."""
-        return {attempt.node for attempt in self._tracker if not attempt.is_reported and not self.engine.self_placing}
+        attempts = () if self.engine.self_placing else self._tracker
+        return {attempt.node for attempt in attempts if not (attempt.is_reported or attempt.send_task)}
 
     @property
     def is_settled(self) -> bool:
         """Whether the nodes that can answer have done so, their results are here, and they have obeyed all requests."""
         if self.is_sending or not self.is_current or (self._backlog_step and self._backlog_step.is_recalling):
             return False
+        if self._context.handed_over and self._queue.handovers.has_delayed(time.time(), 3.0):
+            return False
         for name in self.list_silent_nodes() & self._fleet.nodes.keys():
             if self._fleet.status(name).reach.failed is None and not self.engine.last_error(name):
                 return False
-        return not any(
-            (
-                attempt.ended
-                or attempt.cancel_sent_at is not None
-                or (
-                    attempt.hold_sent_at is not None
-                    and attempt.frozen != attempt.hold_requested
-                    and loop_time() - attempt.hold_sent_at < 2
-                )
-            )
-            and attempt.is_reported
-            for attempt in self._tracker
-        )
+        return not any(attempt.is_reported and (attempt.ended or attempt.cancel_sent_at) for attempt in self._tracker)
 
     async def _watch_engine(self) -> None:
         async for report in self.engine.changes():

@@ -155,19 +155,20 @@ class SshEngine:
         await self._by_login(node, keys, ask)
         return reports
 
-    async def stop_jobs(self, node: str, requests: Mapping[AttemptKey, str], grace: float) -> bool:
-        """Send `cancel`, `hold` or `recall` for each attempt. Returns whether the node has confirmed that none of them waits."""
+    async def control_jobs(self, node: str, requests: Mapping[AttemptKey, str], grace: float) -> bool:
+        """Send `cancel`, `hold`, `release` or `recall` for each attempt. Returns whether the node has confirmed all."""
         confirmed: set[AttemptKey] = set()
 
         async def ask(runner: RunnerClient, own: Sequence[AttemptKey]) -> None:
             await runner.terminate([key for key in own if requests[key] == "cancel"], grace)
             await runner.freeze([key for key in own if requests[key] == "hold"], True)
+            await runner.freeze([key for key in own if requests[key] == "release"], False)
             await runner.recall([key for key in own if requests[key] == "recall"])
             # A rank that waits for the others has an elapsed time.
             confirmed.update(
                 report.key
                 for report in await runner.poll(own)
-                if report.phase is not Phase.WAITING or report.elapsed is not None
+                if report.phase is not Phase.WAITING or report.elapsed is not None or requests[report.key] == "release"
             )
 
         await self._by_login(node, list(requests), ask)

@@ -8,7 +8,7 @@ from typing import Literal, NamedTuple
 from ..._base.store.database import Database
 from ...model import clean
 from ..model import JobId
-from .transaction import QueueTransaction, element_of
+from .transaction import QueueTransaction, element_of, job_id
 from .transitions import SENDING
 
 HandoverMode = Literal["", "detached", "explicit"]
@@ -61,11 +61,17 @@ class HandoverRecords:
         nodes = self._database.rows("SELECT node FROM attempt WHERE number = ? AND element = ? AND bad = 1", job)
         return count, not_before, frozenset(node for (node,) in nodes)
 
-    def count_unconfirmed(self, number: int) -> dict[str, int]:
-        """Count, by node, the jobs that were sent and have no answer yet."""
-        rows = self._database.rows(
-            "SELECT node, count(*) FROM job WHERE number = ? AND state IN ('starting', 'engine_queued')"
-            " AND (state = 'starting' OR why = ?) GROUP BY node",
-            (number, SENDING),
+    def has_delayed(self, now: float, seconds: float) -> bool:
+        """Whether a job that is on no node becomes ready within this time."""
+        return bool(
+            self._database.value(
+                "SELECT 1 FROM submission INDEXED BY submission_handover CROSS JOIN job USING (number)"
+                " WHERE handover <> '' AND stage <> 'ended' AND state = 'queued' AND not_before BETWEEN ? AND ? LIMIT 1",
+                (now - 0.5, now + seconds),
+            )
         )
-        return {row[0]: row[1] for row in rows}
+
+    def list_unconfirmed(self, number: int) -> set[JobId]:
+        """Return the jobs that were sent to nodes and have no answer yet."""
+        sql = "SELECT element FROM job WHERE number = ? AND state IN ('starting', 'engine_queued') AND (state = 'starting' OR why = ?)"
+        return {job_id(number, element) for (element,) in self._database.rows(sql, (number, SENDING))}

@@ -39,13 +39,27 @@ class QueueOwners:
     def note_inventory(self, sources: Sequence[Path], holder: DispatcherInfo | None) -> str:
         """Remember the inventory, unless another process dispatches. Returns a warning if the queue works for another one, else ''."""
         document, paths = self._read(), sorted(str(source.resolve()) for source in sources)
-        if document["list"] or not paths or paths == (before := document["files"]):
+        if document["list"] or not paths:
             return ""
-        if not holder:
-            files.write_json(self._path, document | {"files": paths})
-        if before and (cause := self._describe_use(holder)):
+        current = document | {
+            "files": paths,
+            "sources": [str(source.absolute()) for source in sources],
+        }  # later ones override
+        if not holder and current != document:
+            files.write_json(self._path, current)
+        if (before := document["files"]) and before != paths and (cause := self._describe_use(holder)):
             return f"{cause} for another inventory, {', '.join(before)}; all jobs use the nodes and logins of the dispatcher's inventory"
         return ""
+
+    def find_sources(self) -> tuple[Path, ...]:
+        """Return the inventory that the queue works for; nothing if it is unknown or gone."""
+        from ...inventory.host_list import store_host_list
+
+        document = self._read()
+        paths = (
+            (store_host_list(document["list"]),) if document["list"] else tuple(map(Path, document.get("sources", ())))
+        )
+        return paths if all(path.exists() for path in paths) else ()
 
     def _describe_use(self, holder: DispatcherInfo | None) -> str:
         if holder:

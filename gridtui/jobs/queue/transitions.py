@@ -245,7 +245,7 @@ def record_rejection(tx: QueueTransaction, row: JobRow, cause: Cause, reason: st
     close_attempt(tx, row, cause, reason, bad=cause is not Cause.EVICTED and not occupied)
     losses = row.losses + (cause is Cause.BROKEN)
     if row.continued:
-        return _follow_node(tx, row, reason)
+        return _follow_node(tx, row._replace(losses=losses), reason)
     if row.request == "cancel":
         return finish_job(tx, row, JobState.CANCELLED, "cancelled")
     if cause is Cause.INVALID:

@@ -51,7 +51,7 @@ run_feeder() { # queue
             [ $((now - attended_at)) -lt 500 ] || [ ! -e "$backlog/attended" ] || rm -f "$backlog/attended"
             start_waiting
         fi
-        if [ $quiet_rounds -lt 20 ]; then pause; else sleep 1; fi
+        if [ $quiet_rounds -lt 20 ] && [ "$attended_at" != "$now" ]; then pause; else sleep 1; fi
     done
     rm -rf "$run/pool.$channel".*
 }

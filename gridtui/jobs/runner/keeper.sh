@@ -357,6 +357,7 @@ continue_unfinished() { # fails if the job is done, or if the controller has to 
     case $cause:$exit_status in
         exit:0) return 1 ;;
         exit:* | wall:* | memory:* | disk:*) continue_job "$key" failed ;;
+        broken:*) [ "${key##*.}" -lt 3 ] && continue_job "$key" lost ;;
         refused:75) continue_job "$key" displaced ;; # another user was faster
         evicted:*) ! { is_shutting_down && has_dispatcher "$queue"; } && continue_job "$key" displaced ;; # it need not wait for the boot
         *) return 1 ;;

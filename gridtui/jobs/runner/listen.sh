@@ -146,7 +146,7 @@ handle_start() { # its arguments
         return
     fi
     if [ "$next_entry" ]; then set -- take_entry "$@"; else set --; fi
-    if check_request && create_directory && { start_keeper "$@" || refuse "cannot write to $home"; }; then
+    if check_request && { [ "${next_entry##* }" != stored ] || check_room living; } && create_directory && { start_keeper "$@" || refuse "cannot write to $home"; }; then
         reply "$key running took=0 level=$level"
     elif [ "${next_entry##* }" = stored ]; then
         report_attempts "$key" # it goes on waiting, or was withdrawn

@@ -164,7 +164,8 @@ box_settle() {
     if [ -e "$box_unified/cgroup.procs" ]; then
         [ -e "$box_unified$box_base/cgroup.procs" ] || return 1
         mkdir "$box_unified$box_base/keepers"
-        for box_pid in $box_pids; do echo "$box_pid" >"$box_unified$box_base/keepers/cgroup.procs" || return 1; done
+        # The listener may have ended meanwhile.
+        for box_pid in $box_pids; do echo "$box_pid" >"$box_unified$box_base/keepers/cgroup.procs" || [ ! -d "/proc/$box_pid" ] || return 1; done
     elif [ ! -e "$box_mount/systemd$box_base/cgroup.procs" ]; then
         return 1
     fi
