@@ -109,7 +109,11 @@ class NodeVisit:
             )
 
         await self._visit(VISIT_TIMEOUT, is_done, lambda engine: starts or engine != "ssh", awaited=())
-        return self.describe(numbers)
+        holder = queue.dispatcher_info()
+        is_stalled = holder is not None and time.time() - holder.beat > VISIT_TIMEOUT
+        return self.describe(
+            numbers, f"the dispatcher, process {holder.pid}, is stopped or hangs" if holder and is_stalled else ""
+        )
 
     def _uses_backlogs(self, number: int) -> bool:
         with contextlib.suppress(UsageError):
@@ -120,6 +124,7 @@ class NodeVisit:
         """Say where the jobs of these submissions are, by the queue. `obstacle` is why nothing was tried."""
         queue, result, wanted = self._queue, Handover(), set(numbers)
         handed, holder, stored = queue.handovers.read(), queue.dispatcher_info(), Counter[str]()
+        drained = {name for name, restriction in queue.node_restrictions().items() if restriction.drained}
         unconfirmed = {id for number in numbers for id in queue.handovers.list_unconfirmed(number)}
 
         def record_dependent(number: int, count: int, reason: str) -> None:
@@ -131,7 +136,7 @@ class NodeVisit:
             if number not in wanted or placed.cancelled or placed.held:
                 continue
             place = attempt.node if attempt.engine == "ssh" else attempt.engine
-            if attempt.key.id in unconfirmed:
+            if attempt.key.id in unconfirmed or (obstacle and placed.is_in_backlog and place in drained):
                 record_dependent(number, 1, obstacle or f"{place} has not confirmed them")
             elif holder and place in holder.fleeting:
                 record_dependent(number, 1, f"on {place}, {holder.fleeting[place]}")
@@ -160,6 +165,10 @@ class NodeVisit:
                     requests[node][key.of_rank(rank)] = request
             elif placed.attempt.node in nodes and key.id.number in handed:
                 requests[placed.attempt.node][key] = "recall"
+        current = {(placed.attempt.node, placed.attempt.key.id) for placed in queue.placed()}
+        for key, node in queue.handovers.list_abandoned({id.number for id in ids} or handed).items():
+            if (node, key.id) not in current and (node in nodes or key.id in ids or JobId(key.id.number) in ids):
+                requests[node][key] = "cancel" if queue.job(key.id).state is JobState.CANCELLED else "recall"
         # Without the queue's name, these channels neither pause a backlog nor replace those of a dispatcher.
         engine, errors = SshEngine(self._fleet), {}
 

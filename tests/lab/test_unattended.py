@@ -100,7 +100,7 @@ def test_one_command_in_the_morning_brings_all_results(lab, laptop, tmp_path):
     repeated = [job for job in done.json["jobs"] if job["attempt"] > 1]
     assert {job["node"] for job in repeated} == {"node1", "node2"}
     assert {(laptop.project / f"saved{job['id'][2:]}").read_text() for job in repeated} == {"1\n2\n"}
-    assert "handed over" not in done.stderr
+    assert "handed over" not in done.stderr and not (laptop.project / ".gridtui/replaced").exists()
 
 
 @pytest.mark.timeout(200)
@@ -126,6 +126,40 @@ def test_a_dispatcher_moves_the_backlog_of_a_lost_node(lab, laptop):
     lab.start("node2")
     until(lambda: not laptop.ask(f"ls {JOBS}/backlog"), timeout=90)
     assert len(laptop.list_starts(["node2"])) == 2 and len(list(laptop.project.glob("result*"))) == 18
+
+
+@pytest.mark.timeout(200)
+def test_a_cancel_names_a_lost_node_and_reaches_it_later(lab, laptop):
+    laptop.settings("[jobs]\nlost_after = 5")
+    laptop.detach(18, "sleep 300")
+    lab.pause("node3")
+    waiting = laptop.start("job", "wait")
+    until(lambda: all(job["node"] != "node3" for job in laptop.list_jobs()), timeout=90)
+    waiting.close()
+    assert "cannot reach node3" in laptop.call("job", "cancel", "1", status=[4]).stderr
+    lab.unpause("node3")
+    laptop.call("job", "cancel", "1")
+    until(lambda: not laptop.ask(f"ls {JOBS}/backlog; pgrep -xf 'sleep 300'"), timeout=30)
+    assert len(laptop.list_starts()) == 6
+
+
+@pytest.mark.timeout(200)
+@pytest.mark.parametrize("linger", ["enable-linger", "disable-linger"])
+def test_a_job_saves_its_checkpoint_at_a_shutdown(lab, laptop, linger):
+    laptop.ask(f"loginctl {linger} lab")
+    (laptop.project / "work.py").write_text(
+        "import os, signal, time\n"
+        "def save(*_): time.sleep(1); os.mkdir('saved'); open('saved/step', 'w').close(); os._exit(1)\n"
+        "signal.signal(signal.SIGTERM, save)\n"
+        "if not os.path.exists('saved/step'): open('/tmp/ready', 'w'); time.sleep(600)\n"
+    )
+    laptop.detach(1, "python3 work.py", "--checkpoint", "saved", "-w", "node1")
+    until(lambda: laptop.ask("ls /tmp/ready"), timeout=30)
+    laptop.ask("systemctl poweroff", ["node1"])
+    until(lambda: lab.states()["node1"] == "exited", timeout=60)  # systemd would wait 90 s for a process
+    lab.start("node1")
+    laptop.call("job", "wait")
+    assert laptop.list_starts() == ["1.1.1", "1.1.2"]
 
 
 class Walk:
@@ -194,7 +228,8 @@ class Walk:
         until(lambda: not self.laptop.ask(LIST_CHANNELS), timeout=30)
         # A job that was just moving to another node waits for the next dispatcher.
         if moving := self.find_missing() - self.moving:
-            narrate(f"killed during a move of {moving}")
+            narrate(f"killed during a move: {[job for job in self.laptop.list_jobs() if job['id'] in moving]}")
+        assert len(moving) <= 4, "more than the free slots of two nodes"
         self.moving |= moving
 
     def reboot(self):

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from ...errors import UsageError
-from ...jobs.model import JobId
+from ...jobs.model import JobId, JobState
 from ...jobs.spec.arrays import parse_ids as read_ids
 from ...jobs.summaries import notable_engine
 from ...model import clean
@@ -54,7 +54,8 @@ def _apply_change(
         changed = change(queue, ids) if ids else []
         is_handed_over = not queue.handovers.read().keys().isdisjoint(id.number for id in changed)
         no_dispatcher = queue.dispatcher_info() is None
-        placed = queue.placed() if formats.list_busy_engines(queue) else ()
+        placed = queue.placed()
+        on_nodes = {attempt.attempt.key.id for attempt in placed}
         active = {attempt.attempt.key.id: notable_engine(attempt.attempt.engine) for attempt in placed}
         active |= {JobId(id.number): engine for id, engine in active.items() if engine}
         engines = clean(" and ".join(sorted({active.get(id, "") for id in changed} - {""})))
@@ -70,11 +71,17 @@ def _apply_change(
         output.note(f"no dispatcher is running to tell {engines}; run `gridtui job dispatch` or the dashboard")
     elif engines and label != "cancelled":
         output.note(f"the dispatcher is asking {engines}; `gridtui job list` shows the answer")
-    return visits.deliver_change(
+    status = visits.deliver_change(
         context,
         changed=ids if label in ("cancelled", "held", "released") else (),
         resumed={id.number for id in ids} if label in ("queued", "released") else (),
     )
+    if label in ("cancelled", "held") and (sent := set(changed) & on_nodes):
+        with open_queue(context) as queue:
+            late = [id for id in sent if queue.job(id).state in (JobState.SUCCEEDED, JobState.FAILED)]
+        if late:
+            output.note(f"of these, {_format_ids(late)} had already finished; the results are kept")
+    return status
 
 
 def _format_ids(ids: Sequence[JobId]) -> str:

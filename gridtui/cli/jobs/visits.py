@@ -150,7 +150,7 @@ def _describe_handover(fleet: Fleet, numbers: Sequence[int], result: Handover) -
     if result.dependent:
         reasons = ", ".join(list(dict.fromkeys(result.remaining.values()))[:3])
         parts.append(
-            f"{_count_jobs(result.dependent)} will run only while `{command}` or the dashboard is open: {reasons}"
+            f"{_count_jobs(result.dependent)} {'is' if result.dependent == 1 else 'are'} not handed over ({reasons}), and can start only while `{command}` or the dashboard is open"
         )
     elif count:
         parts.append(f"`{command}` fetches the results")
@@ -182,6 +182,8 @@ def deliver_change(
         is_on_nodes = any(not ids.isdisjoint((attempt.key.id, JobId(attempt.key.id.number))) for attempt in attempts)
         displaced = handed.keys() & {attempt.key.id.number for attempt in attempts if attempt.node in closed}
         numbers = displaced.union(filter(queue.count_waiting, handed if resumed is None else handed.keys() & resumed))
+        abandoned = queue.handovers.list_abandoned({id.number for id in ids} or handed)
+        is_on_nodes |= bool(ids and abandoned) or any(node in closed for node in abandoned.values())
     if not (is_on_nodes or numbers or context.settings().jobs.replicas):
         return exits.OK  # works without a readable inventory
 
@@ -197,7 +199,10 @@ def deliver_change(
         effect = "frozen jobs there stay frozen" if resumed else "its jobs may still start and run"
         for node, error in sorted(errors.items()):
             output.warning(
-                clean(f"cannot reach {node}: {error}; {effect}; fix: repeat this command when it is back", 1000)
+                clean(
+                    f"cannot reach {node}: {error}; {effect}; fix: repeat this command{' with the job numbers' * ('--all' in context.arguments)} when it is back",
+                    1000,
+                )
             )
         return exits.UNREACHABLE if errors else exits.OK
 

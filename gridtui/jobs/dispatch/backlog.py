@@ -170,7 +170,10 @@ class BacklogStep:
     async def _move(
         self, attempt: TrackedAttempt, placement: Placement, request: StartRequest, scripts: tuple[str, str] | None
     ) -> None:
-        """No node has the job between the recall and the start. So the files are sent before."""
+        """No node has the job between the recall and the start. So all slow steps come before."""
+        if self._context.copy_queue:
+            await self._context.retry_locked(lambda: self._queue.announce_move(request.key, request.node))
+            await self._context.replicate()
         if self._find_closed([request.node]) or not attempt.handed_over:
             return
         attempt.started = False
@@ -184,7 +187,6 @@ class BacklogStep:
         moved.send_task, moved.batch = attempt.send_task, attempt.batch
         self._engine.assign_login(request)
         if scripts:
-            await self._context.replicate()
             self._context.inbox.add_reports([await self._engine.launch(request, *scripts)])
 
     async def _reassign(self, key: AttemptKey, placement: Placement, *, is_recalled: bool) -> bool:

@@ -14,6 +14,7 @@ from ..engines.ssh import SshEngine
 from ..files.logs import JobLogStore
 from ..model import AttemptKey, AttemptReport, Cause, Needs, Phase, ReadyJobs
 from ..placement.offers import NOT_CONTACTED
+from ..queue.handovers import NO_CONTACT
 from . import salvage
 from .backlog import BacklogStep
 from .cluster.poll import ClusterPollStep
@@ -152,7 +153,7 @@ class EngineLoop:
         self.requests_pending = True
         for node, keys in self._poll_step.check(elapsed).items():
             if not self.engine.self_placing:
-                reason, attempts = f"no contact with {node} for too long", list(map(self._tracker.get, keys))
+                reason, attempts = NO_CONTACT.format(node), list(map(self._tracker.get, keys))
                 for attempt in attempts:
                     if attempt and attempt.ranks:
                         self._rank_step.lose(attempt, "no contact for too long")
@@ -298,9 +299,11 @@ class EngineLoop:
                     )
                 else:
                     resend[attempt.node].append(attempt)
-        self._queue.take_back(recalled, now)
+        has_moved = self._queue.take_back(recalled, now)
         for key in recalled:
             self._untrack(key)
+        if has_moved:
+            self.adopt(())
         if lost:
             self._mark_lost(
                 lost, f"{self.engine.name if self.engine.self_placing else 'the node'} has no record of the attempt"

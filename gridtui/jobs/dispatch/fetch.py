@@ -15,6 +15,7 @@ from pathlib import Path
 
 from ...errors import ConnectError, EngineError, GridtuiError, OutputError, SshError, StateError, UsageError
 from ...model import clean
+from ..engines.ssh import SshEngine
 from ..files import results
 from ..files.checkpoints import CheckpointStore
 from ..files.logs import JobLogStore
@@ -262,6 +263,8 @@ class FetchStep:
                 notes.append((await asyncio.to_thread(move)).note)
             if any(name.startswith(f"{PARENT}/") for name in fetched):
                 notes.append(f"the files written to ../ are in {into / PARENT}/")
+        if spec.checkpoints and report._is_continued and isinstance(self._engine.unguarded, SshEngine):
+            await self._engine.unguarded.record_resumed(key)
         for rank in emptied:
             rank.keeps_files = False
         return fetched, counted, "; ".join(filter(None, notes))

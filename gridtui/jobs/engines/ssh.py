@@ -252,6 +252,13 @@ class SshEngine:
                 self._shared[node.name] = order.key.id.number, found
             return self._shared[node.name][1]
 
+    async def record_resumed(self, key: AttemptKey) -> None:
+        """Note that the node has given the next attempt this one's checkpoint, so that it may overwrite these files."""
+        store = _open_checkpoints(key)
+        with contextlib.suppress(OSError, GridtuiError):  # they are then set aside
+            if files := (await asyncio.to_thread(store.prepare_restore))[0]:
+                await asyncio.to_thread(store.record_restored, (await self._current_stage().manifest(files)).entries)
+
     async def fetch_checkpoint(self, node: str, key: AttemptKey) -> None:
         """Store the attempt's newest checkpoint for the next attempt. Raises like `fetch`."""
         login, store = await self._find_login(self._node(node), key), _open_checkpoints(key)

@@ -7,12 +7,13 @@ from typing import Literal, NamedTuple
 
 from ..._base.store.database import Database
 from ...model import clean
-from ..model import JobId
+from ..model import AttemptKey, JobId
 from .transaction import QueueTransaction, element_of, job_id
 from .transitions import SENDING
 
 HandoverMode = Literal["", "detached", "explicit"]
 """The jobs of a silent node run again elsewhere, except after an explicit `job handover`."""
+NO_CONTACT = "no contact with {} for too long"
 
 
 class HandedSubmission(NamedTuple):
@@ -60,6 +61,18 @@ class HandoverRecords:
         )
         nodes = self._database.rows("SELECT node FROM attempt WHERE number = ? AND element = ? AND bad = 1", job)
         return count, not_before, frozenset(node for (node,) in nodes)
+
+    def list_abandoned(self, numbers: Iterable[int]) -> dict[AttemptKey, str]:
+        """Return the attempts that were given up with their silent nodes, which may still start them."""
+        sql = (
+            "SELECT id, element, attempt, node FROM queue, submission JOIN attempt USING (number)"
+            " WHERE number = ? AND handover <> '' AND attempt.lost AND why = replace(?, '{}', node)"
+        )
+        return {
+            AttemptKey(queue, job_id(number, element), attempt): node
+            for number in numbers
+            for queue, element, attempt, node in self._database.rows(sql, (number, NO_CONTACT))
+        }
 
     def has_delayed(self, now: float, seconds: float) -> bool:
         """Whether a job that is on no node becomes ready within this time."""

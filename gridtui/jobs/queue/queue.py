@@ -294,11 +294,18 @@ class Queue:
         with self._transaction() as tx:
             return transitions.reassign(tx, key, placement, is_recalled)
 
-    def take_back(self, keys: Sequence[AttemptKey], now: float) -> None:
-        """Undo `place` or `hand_over` for attempts that their nodes have not started and no longer have."""
-        if keys:
-            with self._transaction(now) as tx:
-                transitions.take_back(tx, keys)
+    def announce_move(self, key: AttemptKey, node: str) -> None:
+        with self._transaction() as tx:
+            sql = "UPDATE attempt SET destination = ? WHERE number = ? AND element = ? AND attempt = ?"
+            tx.cursor.execute(sql, (node, key.id.number, element_of(key.id), key.attempt))
+            tx.touch(key.id.number)
+
+    def take_back(self, keys: Sequence[AttemptKey], now: float) -> bool:
+        """Undo `place` or `hand_over` for attempts that their nodes do not have; see `transitions.take_back`."""
+        if not keys:
+            return False
+        with self._transaction(now) as tx:
+            return transitions.take_back(tx, keys)
 
     def orders(self, keys: Sequence[AttemptKey]) -> list[StartRequest]:
         """Rebuild the orders of placed attempts, to send them again."""

@@ -240,6 +240,8 @@ UPDATE submission SET handover = 'explicit' WHERE engine_queued > 0 AND number I
 );
 -- its node has put the next attempt into its backlog
 ALTER TABLE attempt ADD COLUMN continued INTEGER NOT NULL DEFAULT 0;
+-- for copies of the queue: the node to which it is about to move from its backlog
+ALTER TABLE attempt ADD COLUMN destination TEXT NOT NULL DEFAULT '';
 """
 
 MIGRATIONS = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH)

@@ -21,7 +21,7 @@ from ..model import (
     UnfetchedFiles,
 )
 from . import nodes
-from .schema import decode_peers, encode_peers, to_utf8
+from .schema import attempt_column, decode_peers, encode_peers, to_utf8
 from .transaction import ACTIVE, STATES, PendingState, QueueTransaction, StoredState, element_of
 from .verification import VerificationResult, record_verification
 
@@ -215,11 +215,28 @@ def _follow_node(tx: QueueTransaction, row: JobRow, reason: str) -> JobState:
     return JobState.QUEUED
 
 
-def take_back(tx: QueueTransaction, keys: Sequence[AttemptKey]) -> None:
-    """Delete attempts that have never started."""
+def _follow_move(tx: QueueTransaction, row: JobRow) -> bool:
+    """In an adopted copy, an attempt that has left its backlog may be running at its destination."""
+    job = row.number, row.element
+    is_moved = tx.cursor.execute(
+        "UPDATE attempt SET node = destination WHERE number = ? AND element = ? AND attempt = ?"
+        " AND destination NOT IN ('', node) AND (SELECT epoch FROM queue) > 0",
+        (*job, row.attempt),
+    ).rowcount
+    if is_moved:
+        tx.cursor.execute(f"UPDATE job SET node = {attempt_column('node')} WHERE number = ? AND element = ?", job)
+    return bool(is_moved)
+
+
+def take_back(tx: QueueTransaction, keys: Sequence[AttemptKey]) -> bool:
+    """Delete attempts that have never started. Returns whether some have to be looked for on another node instead."""
+    has_moved = False
     for key in keys:
         row = load_row(tx, key.id)
         if row is None or row.attempt != key.attempt or row.state not in (PendingState.QUEUED, JobState.STARTING):
+            continue
+        if _follow_move(tx, row):
+            has_moved = True
             continue
         if row.request == "cancel":
             finish_job(tx, row._replace(node=""), JobState.CANCELLED, "cancelled")
@@ -229,6 +246,7 @@ def take_back(tx: QueueTransaction, keys: Sequence[AttemptKey]) -> None:
         tx.cursor.execute("DELETE FROM attempt WHERE number = ? AND element = ? AND attempt = ?", (*job, row.attempt))
         tx.cursor.execute("UPDATE job SET attempt = attempt - 1 WHERE number = ? AND element = ?", job)
         tx.reload.add(row.number)
+    return has_moved
 
 
 def decode_item(item: bytes | None) -> str:

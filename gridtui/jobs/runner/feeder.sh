@@ -47,7 +47,7 @@ run_feeder() { # queue
         if has_dispatcher "$queue"; then
             attended_at=$now quiet_rounds=0
             [ -e "$backlog/attended" ] || printf '' >"$backlog/attended"
-        elif [ $quiet_rounds -lt 20 ] || [ $((quiet_rounds % 3)) = 0 ] && ! is_shutting_down; then
+        elif [ $quiet_rounds -lt 20 ] || [ $((quiet_rounds % 3)) = 0 ]; then
             [ $((now - attended_at)) -lt 500 ] || [ ! -e "$backlog/attended" ] || rm -f "$backlog/attended"
             start_waiting
         fi
@@ -84,7 +84,7 @@ start_waiting() {
         elif [ -e "$spool/$key/keeper" ]; then
             inspect_attempt "$key"
             has_keeper "$key" || mv "$path" "$backlog/started" # its start was interrupted
-        elif check_request && check_backlog_room && create_directory; then
+        elif check_request && check_backlog_room && ! is_shutting_down && create_directory; then
             start_keeper mv "$path" "$backlog/started" && await_reservation
         else
             blocked_kinds="$blocked_kinds $kind "

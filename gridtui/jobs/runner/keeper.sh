@@ -142,7 +142,8 @@ start_processes() {
 run_command() { # starts the job, waits for it, and posts the result
     local status
     (
-        trap - PIPE TERM INT HUP
+        trap - PIPE TERM INT
+        [ "$checkpoints" ] || trap - HUP # at a shutdown, logind sends it right after SIGTERM, while the job is saving
         exec 8>&-
         printf 500 >/proc/self/oom_score_adj
         restore_login
@@ -171,7 +172,7 @@ enforce_rules() { # the limits at each tick, and the rest every five seconds
         [ $((now - started_at)) -lt "$wall" ] || { handle_event end "$grace wall time limit exceeded"; return; }
         [ $((started_at + wall - now)) -gt 1000 ] || request_fast_ticks
     fi
-    ! exceeds_memory || { handle_event end '0 memory memory limit exceeded'; return; }
+    ! exceeds_memory || { handle_event end "0 memory memory limit exceeded: $((peak_memory >> 20)) MB in use"; return; }
     [ "$now" -ge $((checked_at + CHECK_INTERVAL)) ] || return 0
     checked_at=$now
     # run_command and limit_output may both have been killed. If they exited normally, their events precede this one.
@@ -284,13 +285,12 @@ close_output() {
 # Jobs may get SIGTERM seconds before the keeper, and their exit status then means nothing.
 was_ended_by_shutdown() {
     if [ -z "$got_sigterm$is_oom" ] && [ ! -e /run/nologin ] && [ "${exit_status:-255}" -ge 128 ]; then sleep 1; fi
-    [ "$got_sigterm" ] || is_shutting_down
-}
-
-is_shutting_down() { # systemd creates /run/nologin first, which is cheap to check
-    [ -e /run/nologin ] || return
+    [ -z "$got_sigterm" ] || return 0
+    [ -e /run/nologin ] || return # systemd creates it early, and it is cheap to check
     case $(systemctl is-system-running 2>/dev/null) in stopping | offline | '') [ -d /run/systemd/system ] ;; *) return 1 ;; esac
 }
+
+is_shutting_down() { [ -d /run/systemd/system ] && [ "$(systemctl is-system-running 2>/dev/null)" = stopping ]; }
 
 determine_cause() {
     [ "$output_bytes" ] || [ ! -e out ] || output_bytes=$(($(wc -c <out)))

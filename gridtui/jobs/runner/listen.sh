@@ -57,6 +57,8 @@ listen() { # channel, why jobs end with the login, the login's PATH, shell
         case $request_number in *[!0-9]* | '' | 0) ;; *) reply . ;; esac
     done
     rm -rf "$run/pool.$name".* "$run/ears/$name" ${advance_claim:+"$advance_claim"}
+    select_backlog "$queue"
+    [ "$line" != bye ] || [ ! -e "$backlog/attended" ] || rm -f "$backlog/attended"
     stop_idle_units
 }
 

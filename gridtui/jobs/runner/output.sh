@@ -1,5 +1,6 @@
 # Store a job's output up to its limit. `limit_output` is a process of its own, and sends events to the keeper on descriptor 8.
 copied_bytes=0 is_output_closed=''                 # results of copy_output
+was_copier_terminated=''
 copier_id='' copier_starts=0 sleeping_copier_id='' # the keeper's view of dd
 
 copy_output() { # maximum bytes, file: appends standard input. Fails on a write error
@@ -9,7 +10,7 @@ copy_output() { # maximum bytes, file: appends standard input. Fails on a write 
         block=65536 count=$((($1 - copied_bytes) / 65536))
         [ $count -gt 0 ] || block=$(($1 - copied_bytes)) count=1
         [ $count -lt 256 ] || count=256
-        summary=$(read_process self && post_event "copier $process_id" && exec dd bs=$block count=$count 2>&1 >>"$2")
+        summary=$([ "$was_copier_terminated" ] || trap - TERM; read_process self && post_event "copier $process_id" && exec dd bs=$block count=$count 2>&1 >>"$2")
         status=$?
         # "12+3 records in", "12+3 records out", "4567 bytes ..."; each read is a record, whole or not
         records=${summary%%' records in'*} records=${records##*"$nl"}
@@ -21,6 +22,12 @@ copy_output() { # maximum bytes, file: appends standard input. Fails on a write 
         case $bytes in '' | *[!0-9]*) bytes=0 ;; esac
         copied_bytes=$((copied_bytes + bytes))
         [ ! -e "$job/over" ] || { is_output_closed=1 && break; }
+        if [ $status = 143 ]; then
+            # This process may have stayed in the login's session. systemd waits for that to end before it signals the job's own scope.
+            was_copier_terminated=1
+            ! is_shutting_down || post_event 'end 5 evicted terminated by a shutdown or logout'
+            continue
+        fi
         [ $status != 137 ] || continue # dd was killed, which is not a disk error
         [ $status = 0 ] || return 1
         case $records in

@@ -59,7 +59,7 @@ def test_a_backlog_of_format_7_counts_as_an_explicit_handover(tmp_path):
     with contextlib.closing(sqlite3.connect(tmp_path / "queue.db")) as file:
         file.executescript(
             "DROP INDEX submission_handover; ALTER TABLE submission DROP handover; ALTER TABLE submission DROP unsent;"
-            " ALTER TABLE attempt DROP continued; PRAGMA user_version = 7"
+            " ALTER TABLE attempt DROP continued; ALTER TABLE attempt DROP destination; PRAGMA user_version = 7"
         )
     with Queue.open(tmp_path) as queue:
         assert {number: handed.mode for number, handed in queue.handovers.read().items()} == {1: "explicit"}

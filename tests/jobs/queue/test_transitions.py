@@ -311,3 +311,11 @@ def test_reports_are_sanitised(queue: Queue) -> None:
     queue.publish([(order.key, "", True, "")], NOW)
     why = queue.job(JobId(number)).why
     assert why.startswith("·[2J") and len(why) == 500
+
+
+def test_an_adopted_copy_looks_for_a_moving_job_on_both_nodes(queue):
+    (request,) = queue.hand_over([Placement(id := JobId(queue.submit(TRUE)), "a", SandboxLevel.PLAIN)], 2e9)
+    queue.announce_move(request.key, "b")
+    queue.controllers.take_over(1, "ada@desk", {}, {}, 1)
+    assert queue.take_back([request.key], 2e9) and queue.job(id).node == "b"
+    assert not queue.take_back([request.key], 2e9) and queue.attempts(id) == []
