@@ -32,7 +32,7 @@ BASE_TASKS, TASKS_PER_CPU = 512, 256
 
 
 def build_launcher(order: StartRequest, level: SandboxLevel) -> str:
-    """Return the launcher. It is smaller than 26 kB unless there are many mounts."""
+    """Return the launcher. It is smaller than 27 kB unless there are many mounts."""
     variables, body = _build_parts(order, level)
     return variables + _read_common() + body
 
@@ -78,7 +78,7 @@ def _build_parts(order: StartRequest, level: SandboxLevel) -> tuple[str, str]:
         if mounts:  # SELinux must not relabel the node's own directories
             mounts += 'set -- "$@" --security-opt label=disable\n'
         body = _fill_slots(body, {"mounts": mounts})
-    if order.spec.needs.memory and level is not SandboxLevel.SYSTEMD:
+    if order.spec.needs.memory:
         body = read_fragment("memory.sh") + body
     if level in (SandboxLevel.BWRAP, SandboxLevel.SYSTEMD):
         body = read_fragment("users.sh") + body
