@@ -11,6 +11,7 @@ ROOT = Path(__file__).parents[1]
 SMOKE = (
     "tests/lab/test_smoke.py",
     "tests/lab/test_kernel_smoke.py",
+    "tests/lab/test_unattended_walk.py",
     "tests/compat/test_state.py",
     "tests/compat/test_surface.py",
     "tests/tui/test_random_walk.py",

@@ -60,7 +60,9 @@ def node(lab, tmp_path):
             )
 
 
-def test_jobs_avoid_the_cards_of_colleagues_and_share_on_request(node):
+@pytest.mark.parametrize("submit", [("job", "submit"), ("run", "--detach", "--project", "empty")])
+def test_jobs_avoid_the_cards_of_colleagues_and_share_on_request(node, submit, tmp_path):
+    (tmp_path / "empty").mkdir()
     gridtui, theirs = (
         node.program,
         [{"processes": {node.start("ada"): 500}}, {"processes": {node.start("bo"): 11000}, "load": 90}],
@@ -68,9 +70,7 @@ def test_jobs_avoid_the_cards_of_colleagues_and_share_on_request(node):
     node.show([*theirs, {}])
     assert [card["gpu"] for card in node.read("gpus", "--free")["gpus"]] == ["2"]
     command = "echo $$ $CUDA_VISIBLE_DEVICES $GRIDTUI_GPU_SHARE; exec sleep 600"
-    assert (
-        gridtui.run("job", "submit", "--gpus", "0.5", "--array", "1-3", "--sandbox", "plain", "--", command).status == 0
-    )
+    assert gridtui.run(*submit, "--gpus", "0.5", "--array", "1-3", "--sandbox", "plain", "--", command).status == 0
     dispatcher = gridtui.start("job", "dispatch")
     until(lambda: gridtui.run("job", "logs", "1.2").stdout, timeout=60)
     pid, visible, share = gridtui.run("job", "logs", "1.2").stdout.split()

@@ -120,7 +120,7 @@ class EngineLoop:
         """Whether results of these submissions are arriving, or a node is being asked for them."""
         attempts = (attempt for attempt in self._tracker if attempt.order.key.id.number in numbers)
         return any(
-            (attempt.ended or not attempt.is_reported) and self.engine.capabilities(attempt.node)
+            (attempt.ended or self._tracker.node(attempt.node).polling) and self.engine.capabilities(attempt.node)
             for attempt in attempts
         )
 

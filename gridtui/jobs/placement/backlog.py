@@ -80,8 +80,9 @@ def _list_lanes(spec: Spec, offer: NodeOffer, now: float) -> list[tuple[int, ...
     if spec.idle and offer.owner.word:
         return []
     memory = min(filter(None, (offer.memory, offer.policy.memory if offer.policy else 0)), default=None)
+    gpus = tuple(replace(gpu, free=gpu.memory) if gpu.taken else gpu for gpu in offer.gpus)
     offer = replace(
-        without_own_jobs(offer),
+        without_own_jobs(replace(offer, gpus=gpus)),
         load=0.0,
         reserved=(),
         memory_free=memory,

@@ -80,7 +80,7 @@ def test_backlogs_follow_capacity_and_ignore_what_will_pass():
 
 
 def test_a_backlog_spreads_over_the_cards_and_says_what_remains():
-    offers = [node("a", gpus=(OfferedGpu(0), OfferedGpu(1)))]
+    offers = [node("a", gpus=(OfferedGpu(0), OfferedGpu(1, 24 << 30, 1 << 30, taken=True)))]
     ready = [submission(1, 1200, needs=Needs(gpus=1)), on_nodes(2, 2), submission(3, needs=Needs(cpus=64))]
     placements, reasons = plan_backlog(ready, offers, lambda _: "a", NOW)
     assert Counter(placement.gpus for placement in placements) == {(0,): 500, (1,): 500}

@@ -160,3 +160,20 @@ async def test_an_attempt_of_another_node_in_a_shared_home_is_left_alone(runner,
         path.write_text(f"1 x 0 {boot} plain\n")
     assert await runner.poll() == []
     assert not (home / "spool" / key / "buried").exists()
+
+
+async def test_the_files_of_a_released_runner_are_understood(home, connection, shell):
+    finished, waiting = order().key, order().key
+    files = {
+        f"spool/{finished}/keeper": "7 8 9 earlier-boot plain\n",
+        f"spool/{finished}/report": "exit=3 cause=exit level=plain took=5 cpu=- memory=- wrote=0 files=0 why=\n.\n",
+        f"spool/{finished}/ended": "",
+        f"backlog/{QUEUE}@{here(home).name.split('@')[0]}/000001,kind,{waiting}": "",
+    }
+    for name, text in files.items():
+        (home / name).parent.mkdir(parents=True, exist_ok=True)
+        (home / name).write_text(text)
+    runner = await RunnerClient.open(connection, "here", queue=QUEUE, shell=shell)
+    reports = await runner.poll([finished, waiting])
+    await runner.close()
+    assert [(report.phase, report.exit) for report in reports] == [(Phase.ENDED, 3), (Phase.UNKNOWN, None)]
