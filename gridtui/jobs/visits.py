@@ -141,7 +141,7 @@ class NodeVisit:
             elif holder and place in holder.fleeting:
                 record_dependent(number, 1, f"on {place}, {holder.fleeting[place]}")
             elif placed.state is not JobState.HELD:
-                result.independent[place] += 1
+                result.independent.update({**dict.fromkeys(attempt.peers, 0), place: 1})
                 stored[place] += placed.is_in_backlog
         for submission in queue.active_submissions():
             if (number := submission.number) in wanted and (count := queue.count_waiting(number)):

@@ -3,6 +3,7 @@
 import json
 import os
 import signal
+from pathlib import Path
 
 import pytest
 import yaml
@@ -165,3 +166,13 @@ def test_commands_on_a_terminal_reach_the_nodes_and_run_collects_first(laptop, t
     laptop.detach(1, "sleep 3")
     until(lambda: not laptop.ask(f"ls {JOBS}/backlog"), timeout=60)
     assert laptop.call("run", "--", "cat", "result2.1").stdout == "x\n"
+
+
+@pytest.mark.timeout(200)
+def test_a_detached_run_wakes_its_node_and_its_log_can_be_followed(laptop):
+    inventory = json.loads((path := Path(laptop.env["GRIDTUI_INVENTORY"])).read_text())
+    inventory["lab"]["vars"]["gridtui_power"] = "auto"
+    path.write_text(json.dumps(inventory))
+    laptop.call("sleep", "--force", "node3")
+    assert "will run on node3" in laptop.detach(5, "sleep 3; echo hello", "-w", "node3").stderr
+    assert laptop.call("job", "logs", "-f", "1.5").stdout == "hello\n"

@@ -49,6 +49,8 @@ async def hand_over(fleet: Fleet, as_json: bool = False) -> int:
         output.warning(clean(f"job {number} still waits here: {why}"))
     if len(result.remaining) > _MAX_LINES:
         output.warning(f"and {len(result.remaining) - _MAX_LINES:,} more")
+    if result.volatile:
+        output.note(clean(f"a reboot pauses the jobs on {fleet.fold(result.volatile)}"))
     if total := sum(result.nodes.values()):
         output.note(f"handed over {total:,} job{'s' * (total != 1)}; `gridtui job wait` fetches the results later")
     elif not result.remaining:

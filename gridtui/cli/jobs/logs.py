@@ -43,7 +43,7 @@ def logs_command(context: CliContext, follow: bool, attempt: int | None, raw: bo
     if not ids:
         output.note("no output yet: the job has not started")
         return exits.OK
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = visits.open_fleet(context) if follow and not context.sources else context.fleet(ask=passphrase_prompt())
     return run(_print_interruptibly(fleet, ids, attempt, follow, raw))
 
 
@@ -60,14 +60,24 @@ def _expand_arrays(context: CliContext, ids: Sequence[JobId], *, follow: bool) -
 
 async def _print_interruptibly(fleet: Fleet, ids: Sequence[JobId], attempt: int | None, follow: bool, raw: bool) -> int:
     task = asyncio.create_task(_print_logs(fleet, ids, attempt, follow, raw))
+    # Only a dispatcher learns that a node has started or ended the job.
+    must_dispatch = (
+        follow and ids[0].number in fleet.jobs._queue.handovers.read() and not fleet.settings.guard.read_only
+    )
+    tasks: list[asyncio.Task[object]] = [task, *([asyncio.create_task(fleet.jobs.wait(ids))] if must_dispatch else [])]
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, task.cancel)
     try:
+        for done in (await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED))[0]:
+            done.result()
         await task
     except asyncio.CancelledError:
         return exits.INTERRUPTED
     finally:
+        for other in tasks:
+            other.cancel()
+        await asyncio.wait(tasks)
         await fleet.close()
     return exits.OK
 

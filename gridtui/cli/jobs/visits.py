@@ -59,7 +59,7 @@ async def open_visit(fleet: Fleet, activity: str) -> AsyncIterator[NodeVisit]:
     print_deliveries(fleet, unattended)
 
 
-def _open_fleet(context: CliContext) -> Fleet:
+def open_fleet(context: CliContext) -> Fleet:
     """Use the queue's own inventory. In another one, the same names may be other machines."""
     from ..prompts import passphrase_prompt
 
@@ -97,7 +97,7 @@ def refresh_states(context: CliContext, ids: Sequence[JobId]) -> bool:
             await fleet.close()
 
     try:
-        run(ask(_open_fleet(context)))
+        run(ask(open_fleet(context)))
     except GridtuiError as error:
         output.warning(f"cannot ask the nodes: {output.format_error(error)}")
         return False
@@ -117,12 +117,14 @@ async def collect_project(fleet: Fleet, project: str) -> None:
             output.warning(clean(f"no answer from {fleet.fold(silent)}: this run lacks the results of the jobs there"))
 
 
-async def detach(fleet: Fleet, numbers: Sequence[int], *, starts: bool = True) -> None:
+async def detach(fleet: Fleet, numbers: Sequence[int], *, starts: bool = True, unreached: Collection[str] = ()) -> None:
     """Hand submissions over, and say what runs without this machine."""
     result, obstacle = None, "the handover was interrupted"
     try:
         async with open_visit(fleet, "handing the jobs over") as visit:
             result = await visit.hand_over(numbers, starts=starts)
+        for node in unreached:  # the caller warns about them
+            del result.independent[node]
     except GridtuiError as error:
         obstacle = output.format_error(error)
     finally:
@@ -145,7 +147,7 @@ def _describe_handover(fleet: Fleet, numbers: Sequence[int], result: Handover) -
         parts.append(f"{_count_jobs(count)} will run on {fleet.fold(result.independent)} without this machine")
         if result.volatile:
             parts[-1] += (
-                f", unless {'a node' if len(result.volatile) == len(result.independent) > 1 else fleet.fold(result.volatile)} reboots"
+                f", unless {'a node' if len(result.volatile) == len(result.independent) > 1 else 'one of ' * (len(result.volatile) > 1) + fleet.fold(result.volatile)} reboots"
             )
     if result.dependent:
         reasons = ", ".join(list(dict.fromkeys(result.remaining.values()))[:3])
@@ -154,7 +156,7 @@ def _describe_handover(fleet: Fleet, numbers: Sequence[int], result: Handover) -
         )
     elif count:
         parts.append(f"`{command}` fetches the results")
-    return clean("; ".join(filter(None, parts)) or "no job is waiting", 2000)
+    return clean("; ".join(filter(None, parts)) or "no job was handed over", 2000)
 
 
 def _count_jobs(count: int) -> str:
@@ -193,7 +195,7 @@ def deliver_change(
                 await visit.copy_queue()
                 errors = await visit.deliver(ids, closed) if is_on_nodes or displaced else {}
             if numbers:
-                await detach(fleet, sorted(numbers), starts=not closed)
+                await detach(fleet, sorted(numbers), starts=not closed, unreached=errors)
         finally:
             await fleet.close()
         effect = "frozen jobs there stay frozen" if resumed else "its jobs may still start and run"
@@ -207,7 +209,7 @@ def deliver_change(
         return exits.UNREACHABLE if errors else exits.OK
 
     try:
-        return run(deliver(_open_fleet(context)))
+        return run(deliver(open_fleet(context)))
     except GridtuiError as error:
         output.warning(f"the change is stored, but has not reached the nodes: {output.format_error(error)}")
         return exits.UNREACHABLE

@@ -41,7 +41,8 @@ class PowerStep:
         self._fleet = cast(_SwitchedFleet, context.fleet)
         self.ready: Sequence[ReadyJobs] = ()
         self._waited: set[int] = set()
-        self._considered: set[int] = set()
+        self._considered: set[int | str] = set()
+        """The submissions and the sleeping nodes that the last decision knew."""
         self.is_paused = False
         self._waking: set[str] = set()
         self._woken: set[str] = set()
@@ -73,13 +74,15 @@ class PowerStep:
 
     def may_add_nodes(self, submission: ReadyJobs) -> bool:
         """Whether a node for these jobs is being woken, or that is not decided yet."""
-        names = set(self._waking)
-        if not self.is_paused and submission.number not in self._considered:
-            names.update(
-                name
-                for name, node in self._fleet.nodes.items()
-                if node.auto_power and accepts_engine(node, "ssh") and self._is_off(node)
-            )
+        names = self._waking | {
+            name
+            for name, node in self._fleet.nodes.items()
+            if node.auto_power
+            and not self.is_paused
+            and not {name, submission.number} <= self._considered
+            and accepts_engine(node, "ssh")
+            and self._is_off(node)
+        }
         return bool(names) and not names.isdisjoint(find_candidates(self._fleet, submission.spec.where))
 
     def _may_wake(self, name: str) -> bool:
@@ -104,7 +107,7 @@ class PowerStep:
     def _wake_needed(self, nodes: Sequence[Node]) -> None:
         now, restrictions = time.time(), self._context.queue.node_restrictions()
         waited, self._waited = self._waited, {submission.number for submission in self.ready}
-        self._considered = waited
+        self._considered = {*waited, *(node.name for node in nodes if self._is_off(node))}
         if not (waiting := [submission for submission in self.ready if submission.number in waited]):
             return
         offers = {offer.node: offer for offer in self._place_step.offers(self._fleet.nodes, restrictions, now)}
