@@ -83,7 +83,7 @@ class KernelLab(Lab):
 
 SLOW = "[ssh]\nconnect_timeout = 30\nlogin_timeout = 60\nkeepalive = 30\n"
 """Settings for a node that starts ten processes per second."""
-GREEDY = """for n in 1 2 3; do python3 -c 'import time; x = b"x" * (80 << 20); time.sleep(8)' & done; wait"""
+GREEDY = """for n in 1 2 3; do python3 -c 'import time; x = b"x" * (80 << 20); time.sleep(60)' & done; wait"""
 """Three processes of 80 MB."""
 
 

@@ -37,7 +37,7 @@ def test_limits_are_enforced_or_reported_as_missing(program, login):
     (attempt,) = program.run("job", "show", "1", "--json").json["attempts"]
     (node,) = program.run("job", "nodes", "--json", timeout=60).json["nodes"]
     if login == "grid":
-        assert (attempt["exit"], attempt["limits"], node["limits"], doctor["ok"]) == (0, [], [], False), done
+        assert (attempt["cause"], attempt["limits"], node["limits"], doctor["ok"]) == ("memory", [], [], False), done
         for text in done.stderr, program.run("job", "show", "1").stdout, node["limits_why"], doctor["fix"]:
             assert "loginctl enable-linger grid" in text
     else:

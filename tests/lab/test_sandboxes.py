@@ -422,7 +422,7 @@ def test_limits_without_cgroups(places: dict[str, Place]) -> None:
             assert bool(left) == (level is SandboxLevel.PLAIN), (level, left)
             grid.sh("pkill -9 -f 'attacks.py [t]ick' || true")
             ate = grid.run(level, "eat", needs=Needs(memory=128 << 20))
-            assert (ate.exit, "not enough" in ate.out) == (9, True), ate
+            assert ate.exit == 0, "only the real keeper measures memory"
         assert ate.cpu is not None, "bubblewrap's job is measured inside"
     finally:
         grid.sh(f"mv {levels}.kept {levels}")

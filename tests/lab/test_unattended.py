@@ -124,6 +124,7 @@ def test_a_dispatcher_moves_the_backlog_of_a_lost_node(lab, laptop):
 def test_a_cancel_names_a_lost_node_and_reaches_it_later(lab, laptop):
     laptop.settings("[jobs]\nlost_after = 5")
     laptop.detach(18, "sleep 300")
+    until(lambda: len(laptop.list_starts()) == 6, timeout=60)
     lab.pause("node3")
     waiting = laptop.start("job", "wait")
     until(lambda: all(job["node"] != "node3" for job in laptop.list_jobs()), timeout=90)
