@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import IntEnum, StrEnum
 from types import MappingProxyType
@@ -341,6 +341,10 @@ class JobId:
 
     def __str__(self) -> str:
         return str(self.number) if self.index is None else f"{self.number}.{self.index}"
+
+    def _is_in(self, ids: Container[JobId]) -> bool:
+        """Whether `ids` has this job or its whole submission."""
+        return self in ids or JobId(self.number) in ids
 
     @classmethod
     def parse(cls, text: str) -> JobId:

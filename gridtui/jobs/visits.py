@@ -160,14 +160,14 @@ class NodeVisit:
             key, request = placed.attempt.key, "cancel" if placed.cancelled else "hold" if placed.held else "release"
             if placed.attempt.engine != "ssh":
                 continue
-            if key.id in ids or JobId(key.id.number) in ids:
+            if key.id._is_in(ids):
                 for rank, node in enumerate((placed.attempt.node, *placed.attempt.peers)):
                     requests[node][key.of_rank(rank)] = request
             elif placed.attempt.node in nodes and key.id.number in handed:
                 requests[placed.attempt.node][key] = "recall"
         current = {(placed.attempt.node, placed.attempt.key.id) for placed in queue.placed()}
         for key, node in queue.handovers.list_abandoned({id.number for id in ids} or handed).items():
-            if (node, key.id) not in current and (node in nodes or key.id in ids or JobId(key.id.number) in ids):
+            if (node, key.id) not in current and (node in nodes or key.id._is_in(ids)):
                 requests[node][key] = "cancel" if queue.job(key.id).state is JobState.CANCELLED else "recall"
         # Without the queue's name, these channels neither pause a backlog nor replace those of a dispatcher.
         engine, errors = SshEngine(self._fleet), {}

@@ -167,7 +167,7 @@ async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw:
     elements = [jobs.show(id).job for id in ids if id.index is not None] or jobs.list(numbers=[id.number for id in ids])
     spec = jobs.show(elements[0].id if elements else ids[0]).spec
     announced: set[str] = set()
-    others = [job for job in visits.list_unattended(fleet) if job.id not in ids and JobId(job.id.number) not in ids]
+    others = [job for job in visits.list_unattended(fleet) if not job.id._is_in(ids)]
 
     def note(text: str) -> None:
         with contextlib.suppress(BrokenPipeError):  # Ctrl-C also ends a `tee` behind this command

@@ -118,7 +118,7 @@ def retry_command(context: CliContext, words: Sequence[str], as_json: bool) -> i
     def retry(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
         if context.sources:  # otherwise the jobs return to their own hosts, even if the inventory is unreadable
             queue.owners.require_owner((id.number for id in ids), find_host_list(find(context.sources)))
-        if pending := [key.id for key in queue.cancel_requests() if key.id in ids or JobId(key.id.number) in ids]:
+        if pending := [key.id for key in queue.cancel_requests() if key.id._is_in(ids)]:
             output.warning(
                 f"still being cancelled: {_format_ids(pending)}; fix: gridtui job wait {pending[0].number}, then retry"
             )

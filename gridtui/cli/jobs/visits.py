@@ -181,7 +181,7 @@ def deliver_change(
             for placed in queue.placed()
             if placed.attempt.engine == "ssh" and (placed.attempt.key.id.number in handed or not is_attended)
         ]
-        is_on_nodes = any(not ids.isdisjoint((attempt.key.id, JobId(attempt.key.id.number))) for attempt in attempts)
+        is_on_nodes = any(attempt.key.id._is_in(ids) for attempt in attempts)
         displaced = handed.keys() & {attempt.key.id.number for attempt in attempts if attempt.node in closed}
         numbers = displaced.union(filter(queue.count_waiting, handed if resumed is None else handed.keys() & resumed))
         abandoned = queue.handovers.list_abandoned({id.number for id in ids} or handed)

@@ -92,7 +92,7 @@ class LeftoverFiles:
         stranded = (
             self._ask_for_stranded(key, node)
             for key, node in self._queue.engines.list_stranded().items()
-            if (key.id in ids or JobId(key.id.number) in ids) and self._queue.job(key.id).state in ENDED
+            if key.id._is_in(ids) and self._queue.job(key.id).state in ENDED
         )
         errors = list(filter(None, await asyncio.gather(*stranded)))
         return errors + await asyncio.gather(
