@@ -88,6 +88,10 @@ for path in "$jobs"/runner-* "$jobs"/.runner-* "$jobs"/probe.* "$jobs/spool" "$j
     "/tmp/gridtui-oom-$(id -u)"; do
     # shellcheck disable=SC3067 # supported by dash, bash and busybox
     if [ -L "${path%/}" ] || [ ! -O "$path" ]; then continue; fi
+    case $path in */gridtui-backlog-*.service)
+        grep -qF " $jobs/runner-" "$path" || continue # of another XDG_STATE_HOME
+        [ "$dry" ] || rm -f "${path%/*}"/*.wants/"${path##*/}"
+    esac
     if [ "$dry" ]; then
         echo "would remove $path"
     elif rm -rf "$path" 2>/dev/null || { chmod -R u+rwx "$path" && rm -rf "$path"; }; then
@@ -97,7 +101,6 @@ for path in "$jobs"/runner-* "$jobs"/.runner-* "$jobs"/probe.* "$jobs/spool" "$j
     fi
 done
 [ -z "$dry" ] || exit 0
-rm -f /etc/systemd/system/*.wants/gridtui-backlog-* "$HOME"/.config/systemd/user/*.wants/gridtui-backlog-* 2>/dev/null
 for path in "$jobs" "$shared/htcondor" "$own" "$shared"; do
     rmdir "$path" && case $path in "$shared") rmdir "${shared%/*}" "${shared%/*/*}" ;; esac
 done 2>/dev/null

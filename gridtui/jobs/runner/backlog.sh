@@ -3,6 +3,7 @@
 #   started/                     the entries of running attempts; with the prefix `held-`, they are not continued
 #   text_NAME                    their scripts
 #   checkpoint_KEY, due_KEY      what a further attempt resumes from, and when it may start
+#   losses_JOB                   one line for each lost attempt
 #   feeder, login, attended      see feeder.sh
 # Starting, continuing and withdrawing each rename or remove the entry, so that only one of them can succeed.
 MAX_LOSSES=20
@@ -88,7 +89,7 @@ continue_job() { # key; failed, lost or displaced: lets the job's next attempt w
     find_entry "$1" started/ || return
     next=${1%.*}.$((number + 1)) name=${entry##*/} name=${name%,*} retries=${name##*,}
     case $2 in
-        lost) [ "$number" -lt $MAX_LOSSES ] || return ;;
+        lost) echo >>"$backlog/losses_${1%.*}" && [ "$(wc -l <"$backlog/losses_${1%.*}")" -lt $MAX_LOSSES ] || return ;;
         failed)
             [ "$retries" -gt 0 ] || return
             retries=$((retries - 1))

@@ -33,14 +33,14 @@ resume_backlog() { # queue: the unit runs this at boot
 }
 
 run_feeder() { # queue
-    local user='' environment='' rounds=0 quiet_rounds=0 attended_at=0
+    local user='' environment='' rounds=0 quiet_rounds=0 attended_at=0 has_unit=''
     select_backlog "$1"
     { IFS= read -r user && IFS= read -r environment; } <"$backlog/login"
     read_process self
     prepare_starts "$1.$process_id.$process_start" "${user:--}" "$environment"
-    install_unit
     until close_backlog || { has_feeder && [ "$process_id" != $$ ]; }; do
         [ $((rounds % 1000)) != 0 ] || touch -c "$0" # another version removes scripts that are a week old
+        [ "$has_unit" ] || ! install_unit || has_unit=1 # the login may begin to linger at any time
         rounds=$((rounds + 1)) quiet_rounds=$((quiet_rounds + 1))
         review_started || quiet_rounds=0
         read_clock
@@ -123,8 +123,12 @@ check_backlog_room() { # whether the attempt fits now. These tests are otherwise
 # --- the unit that resumes a backlog at boot
 
 can_have_unit() {
+    local directory="$HOME/.config/systemd/user/default.target.wants"
     case $home$host in /tmp/* | *[!A-Za-z0-9/._@+-]*) return 1 ;; esac
-    [ -d /run/systemd/system ] && { [ "$uid" = 0 ] || [ -e "/var/lib/systemd/linger/$login" ]; }
+    [ -d /run/systemd/system ] || return
+    if [ "$uid" = 0 ]; then directory=/etc/systemd/system; else [ -e "/var/lib/systemd/linger/$login" ] || return; fi
+    while [ ! -e "$directory" ] && [ "$directory" != "$HOME" ]; do directory=${directory%/*}; done
+    [ -d "$directory" ] && [ -w "$directory" ]
 }
 
 print_unit_link() { # the unit itself is one directory above

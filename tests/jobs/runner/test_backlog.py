@@ -105,6 +105,7 @@ async def test_a_node_uses_the_retries_of_a_job(home, runner, visitor, tmp_path,
 @pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGKILL])
 async def test_an_evicted_or_lost_job_resumes_from_its_checkpoint(home, runner, visitor, tmp_path, how):
     request = order(f"cat saved >{tmp_path}/log && exit; echo half >saved; sleep 60")
+    request = replace(request, key=replace(request.key, attempt=25))  # earlier evictions are not losses
     await feed(runner, [request], launcher=f"{LAUNCHER}checkpoints=saved\n", inputs="restore_checkpoint || :")
     attempt = home / "spool" / str(request.key)
     await wait_for((attempt / "checkpoint").exists)
