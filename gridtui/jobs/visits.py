@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from .dispatch.context import MonitoredFleet
     from .dispatch.dispatcher import Dispatcher
     from .queue import Queue
+    from .queue.lease import DispatcherInfo
     from .replicas import Replicas
 
 GLANCE_TIMEOUT, VISIT_TIMEOUT = 5.0, 15.0
@@ -55,7 +56,8 @@ class NodeVisit:
     ) -> None:
         self._fleet, self._queue = fleet, queue
         self._open_dispatcher, self._open_replicas = open_dispatcher, open_replicas
-        self._volatile: set[str] = set()
+        self._holder: DispatcherInfo | None = None
+        """The dispatcher of the last visit: this process or another."""
 
     async def _visit(
         self,
@@ -70,10 +72,9 @@ class NodeVisit:
             with contextlib.suppress(LockedError):
                 async with self._open_dispatcher(Stop()) as dispatcher:
                     silent = await dispatcher.visit(timeout, starts, awaited)
-                    if (engine := dispatcher.engines.loaded.get("ssh")) and isinstance(engine.unguarded, SshEngine):
-                        self._volatile = set(filter(engine.unguarded.forgets_at_boot, self._fleet.nodes))
+                    self._holder = self._queue.dispatcher_info()
                     return silent
-            holder = self._queue.dispatcher_info()
+            holder = self._holder = self._queue.dispatcher_info()
             is_stalled = holder is None or time.time() - holder.beat > timeout
             extension = 0.0 if is_stalled or awaited is None else self._fleet.settings.jobs.lost_after
             if is_done() or time.monotonic() > deadline + extension:
@@ -110,10 +111,7 @@ class NodeVisit:
 
         await self._visit(VISIT_TIMEOUT, is_done, lambda engine: starts or engine != "ssh", awaited=())
         holder = queue.dispatcher_info()
-        is_stalled = holder is not None and time.time() - holder.beat > VISIT_TIMEOUT
-        return self.describe(
-            numbers, f"the dispatcher, process {holder.pid}, is stopped or hangs" if holder and is_stalled else ""
-        )
+        return self.describe(numbers, holder._describe_stall() if holder else "")
 
     def _uses_backlogs(self, number: int) -> bool:
         with contextlib.suppress(UsageError):
@@ -123,7 +121,7 @@ class NodeVisit:
     def describe(self, numbers: Sequence[int], obstacle: str = "") -> Handover:
         """Say where the jobs of these submissions are, by the queue. `obstacle` is why nothing was tried."""
         queue, result, wanted = self._queue, Handover(), set(numbers)
-        handed, holder, stored = queue.handovers.read(), queue.dispatcher_info(), Counter[str]()
+        handed, holder, stored = queue.handovers.read(), queue.dispatcher_info() or self._holder, Counter[str]()
         drained = {name for name, restriction in queue.node_restrictions().items() if restriction.drained}
         unconfirmed = {id for number in numbers for id in queue.handovers.list_unconfirmed(number)}
 
@@ -149,7 +147,8 @@ class NodeVisit:
                     submission.why if submission.waits else obstacle or (number in handed and handed[number].unsent)
                 )
                 record_dependent(number, count, reason or "not ready to start yet")
-        result.nodes, result.volatile = dict(+stored), sorted(self._volatile & result.independent.keys())
+        result.nodes = dict(+stored)
+        result.volatile = sorted(holder._volatile.intersection(result.independent)) if holder else []
         return result
 
     async def deliver(self, ids: Collection[JobId], nodes: Collection[str]) -> dict[str, str]:

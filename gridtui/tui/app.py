@@ -317,7 +317,7 @@ class Dashboard(BaseApp):
                 waiting = self.context.fleet.jobs.count_waiting() if holder and holder.pid == os.getpid() else 0
         if waiting:
             question = f"{waiting:,} waiting job{'s' * (waiting > 1)} would not start without the dashboard."
-            lines = [(question, "text"), ("The nodes can start them by themselves. Either answer quits.", "dim")]
+            lines = [(question, "text"), ("The nodes can start most jobs by themselves. Either answer quits.", "dim")]
             confirm(self, "Hand the jobs over to the nodes?", lines, hand_over, lambda: self.exit(0))
         else:
             self.exit(0)

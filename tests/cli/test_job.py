@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import getpass
 import io
+import os
 import signal
 import sys
 import threading
@@ -16,6 +17,7 @@ import pytest
 
 from gridtui.cli import output
 from gridtui.cli.main import main
+from gridtui.jobs.model import JobId, Placement, SandboxLevel
 from gridtui.jobs.queue import Queue, submissions
 from gridtui.jobs.queue.transaction import QueueTransaction
 from gridtui.jobs.staging import snapshots
@@ -422,6 +424,18 @@ def test_drain_and_undrain(inside: Inside) -> None:
     assert "new disk" in inside.run("job", "nodes").stdout
     assert inside.run("-i", inventory, "job", "undrain", "n2").status == 0
     assert [row["node"] for row in inside.run("job", "nodes", "--json").json["nodes"] if row["drained"]] == ["n1"]
+
+
+def test_list_shows_a_stopped_dispatcher_and_the_cancel_that_waits_for_it(inside):
+    submitted(inside, "--array", "1-3", "--", "true")
+    with Queue.open() as queue, queue.lease():
+        queue.place([Placement(JobId(1, 1), "n1", SandboxLevel.PLAIN)], time.time(), "ssh")
+        queue.cancel([JobId(1, 1)])
+        assert not inside.run("job", "list").stderr
+        os.utime(next(inside.state.rglob("dispatcher.json")), (0, time.time() - 20))
+        done = inside.run("job", "list")
+        assert "is stopped or hangs" in done.stderr and "1 being cancelled" in done.stdout
+        assert inside.run("job", "list", "--elements").stdout.count("being cancelled") == 1
 
 
 @pytest.mark.slow

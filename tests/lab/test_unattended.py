@@ -177,3 +177,30 @@ def test_a_detached_run_wakes_its_node_and_its_log_can_be_followed(laptop):
     laptop.call("sleep", "--force", "node3")
     assert "will run on node3" in laptop.detach(5, "sleep 3; echo hello", "-w", "node3").stderr
     assert laptop.call("job", "logs", "-f", "1.5").stdout == "hello\n"
+
+
+@pytest.mark.timeout(200)
+def test_failures_that_another_command_fetches_are_not_hidden(laptop):
+    laptop.detach(1, "until [ -e /tmp/fail ]; do sleep 0.2; done; rm /tmp/fail; exit 3", "-w", "node1")
+    laptop.ask("install -o lab /dev/null /tmp/fail", ["node1"])
+    until(lambda: not laptop.ask(f"ls {JOBS}/backlog"), timeout=60)
+    said = laptop.detach(1, "true", "--after", "1").stderr
+    assert "meanwhile failed: 1.1 on node1: exit status 3" in said and "1 cancelled (depends on 1" in said
+    assert "ended earlier: job 1: 1 failed" in laptop.call("job", "wait").stderr
+
+
+@pytest.mark.timeout(300)
+def test_commands_say_what_another_dispatcher_knows(lab, laptop):
+    laptop.settings("[jobs]\nlost_after = 5")
+    laptop.ask("loginctl disable-linger lab", ["node2"])
+    laptop.ask(f"mkdir -p {UNITS}; chown lab {UNITS}/.. {UNITS}/../..", ["node3"])  # the login cannot write a unit
+    laptop.detach(14, "sleep 300", "--at-once", "9")
+    assert "5 not handed over: the nodes cannot apply --at-once" in laptop.call("job", "list").stdout
+    laptop.start("job", "dispatch")
+    until(lambda: len(laptop.ask(LIST_CHANNELS)) == 3, timeout=60)
+    assert "unless one of node[2-3] reboots" in laptop.detach(9, "true").stderr
+    laptop.ask("loginctl enable-linger lab", ["node2"])
+    until(lambda: laptop.ask(f"ls {UNITS}/*.service", ["node2"]), timeout=30)
+    laptop.call("job", "handover", status=[1])
+    lab.stop("node1")
+    until(lambda: "no answer from node1" in laptop.call("job", "list").stderr, timeout=60)

@@ -63,6 +63,8 @@ def _apply_change(
         output.document({"schema": 1, "changed": [str(id) for id in sorted(changed)]})
     else:
         output.note(f"{label}: {_format_ids(changed)}" if changed else "no jobs changed")
+    if changed and label.startswith("priority") and any(id.index is not None for id in ids):
+        output.note("an array has one priority, so this applies to all its elements")
     if is_handed_over and label.startswith("priority"):
         output.note("for jobs that are handed over, it applies only while `gridtui job wait` or the dashboard is open")
     elif engines and label.startswith("priority"):

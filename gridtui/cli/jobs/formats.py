@@ -7,8 +7,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ...jobs.model import ENDED, PLACED, Attempt, Job, JobLimits, JobState, Spec, SubmissionStage
+from ...jobs.queue.handovers import WAITS_FOR_NODE
 from ...jobs.summaries import notable_engine, overall_state
-from ...model import duration, size
+from ...model import clean, duration, size
 from .. import output
 
 if TYPE_CHECKING:
@@ -45,7 +46,12 @@ def note_if_outdated(queue: Queue) -> None:
     """Jobs start and end by themselves, but only a dispatcher records that."""
     if adoption := queue.controllers.describe_adoption():
         output.warning(f"{adoption}, so these states are outdated")
-    elif queue.dispatcher_info() is None and queue.engines.active():
+    elif holder := queue.dispatcher_info():
+        if stall := holder._describe_stall():
+            output.warning(f"{stall}, so these states are outdated; fix: resume or end it")
+        elif holder._silent:
+            output.warning(clean(f"no answer from {', '.join(sorted(holder._silent))}; {WAITS_FOR_NODE}", 1000))
+    elif queue.engines.active():
         last = queue.read_last_heartbeat()
         age = "may be outdated" if last is None else f"are {duration(max(0.0, time.time() - last))} old"
         output.note(f"no dispatcher is running, so these states {age}; run gridtui job wait")

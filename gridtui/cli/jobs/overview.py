@@ -51,7 +51,7 @@ def list_command(
     with open_queue(context) as queue:
         if not is_current:
             formats.note_if_outdated(queue)
-        default_reason = "" if queue.dispatcher_info() else "no dispatcher"
+        reasons = _Reasons(queue)
         submissions = _select_submissions(queue, [id.number for id in ids], everything or bool(wanted), name)
         if as_json or elements or node or label or any(id.index is not None for id in ids):
             jobs = _select_jobs(queue, submissions, wanted, node or "")
@@ -64,7 +64,7 @@ def list_command(
             if as_json:
                 _print_json(queue, jobs, submissions)
             else:
-                _print_table([_job_row(job, default_reason) for job in jobs])
+                _print_table([_job_row(job, reasons) for job in jobs])
             return exits.OK
         if wanted:
             submissions = [
@@ -76,9 +76,9 @@ def list_command(
         }
         _print_table(
             [
-                _job_row(single[submission.number], default_reason)
+                _job_row(single[submission.number], reasons)
                 if submission.number in single
-                else _array_row(queue, submission, default_reason)
+                else _array_row(queue, submission, reasons)
                 for submission in submissions
             ]
         )
@@ -142,9 +142,35 @@ def _has_label(job: Job, label: str | None) -> bool:
     return key in job.labels and (not equals or job.labels[key] == value)
 
 
-def _job_row(job: Job, default_reason: str) -> tuple[str, ...]:
-    ended = job.state in ENDED
-    reason = formats.format_reason(job) or (default_reason if job.state is JobState.QUEUED else "")
+class _Reasons:
+    """Fills the column WHY."""
+
+    def __init__(self, queue: Queue) -> None:
+        self._has_dispatcher, self._handed = queue.dispatcher_info() is not None, queue.handovers.read()
+        self._cancelled = {key.id for key in queue.cancel_requests()}
+
+    def describe(self, job: Job) -> str:
+        if job.id in self._cancelled:
+            return "; ".join(filter(None, ("being cancelled", job.why)))
+        if (reason := formats.format_reason(job)) or job.state is not JobState.QUEUED or self._has_dispatcher:
+            return reason
+        handed = self._handed.get(job.id.number)
+        return f"not handed over: {handed.unsent}" if handed and handed.unsent else "no dispatcher"
+
+    def describe_array(self, queue: Queue, submission: SubmissionProgress) -> str:
+        if count := sum(id.number == submission.number for id in self._cancelled):
+            return "; ".join(filter(None, (f"{count:,} being cancelled", submission.why)))
+        queued, handed = submission.counts.get(JobState.QUEUED, 0), self._handed.get(submission.number)
+        if handed and not self._has_dispatcher and 0 < (count := queue.count_waiting(submission.number)) < queued:
+            return f"{count:,} not handed over: {handed.unsent or 'not ready to start yet'}"
+        if submission.why or not queued:
+            return submission.why
+        # Ready jobs share the submission's reason; a job that waits for a retry has its own.
+        return "".join(map(self.describe, queue.jobs(numbers=[submission.number], states=[JobState.QUEUED], limit=1)))
+
+
+def _job_row(job: Job, reasons: _Reasons) -> tuple[str, ...]:
+    ended, reason = job.state in ENDED, reasons.describe(job)
     return (
         str(job.id),
         job.name,
@@ -158,15 +184,11 @@ def _job_row(job: Job, default_reason: str) -> tuple[str, ...]:
     )
 
 
-def _array_row(queue: Queue, submission: SubmissionProgress, default_reason: str) -> tuple[str, ...]:
+def _array_row(queue: Queue, submission: SubmissionProgress, reasons: _Reasons) -> tuple[str, ...]:
     done, jobs = formats.count_ended(submission.counts), submission.jobs
     state = overall_state(submission.counts)
     rest = {name: count for name, count in submission.counts.items() if name is not JobState.SUCCEEDED or done < jobs}
-    reason = submission.why
-    if not reason and submission.counts.get(JobState.QUEUED):
-        # Ready jobs share the submission's reason; a job that waits for a retry has its own.
-        first = queue.jobs(numbers=[submission.number], states=[JobState.QUEUED], limit=1)
-        reason = (first[0].why if first else "") or default_reason
+    reason = reasons.describe_array(queue, submission)
     text = "; ".join(part for part in (format_counts(rest) if len(submission.counts) > 1 else "", reason) if part)
     return (
         str(submission.number),

@@ -32,9 +32,12 @@ def list_unattended(fleet: Fleet) -> list[Job]:
 
 
 def print_deliveries(fleet: Fleet, unattended: Sequence[Job]) -> None:
-    """Say which files these jobs have renamed or set aside. A later `job wait` no longer mentions them."""
-    from .wait import print_leftovers
+    """Say which of these jobs have failed, and which files they have set aside. A later `job wait` no longer mentions them."""
+    from .wait import print_failures, print_leftovers
 
+    if ids := {job.id for job in unattended}:
+        failed = fleet.jobs.list(numbers=sorted({id.number for id in ids}), states=(JobState.FAILED, JobState.LOST))
+        print_failures([job for job in failed if job.id in ids], "meanwhile ")
     attempts = fleet.jobs.leftovers([job.id for job in unattended])
     print_leftovers([fleet.jobs.show(attempt.key.id).job for attempt in attempts], attempts)
 
@@ -142,13 +145,16 @@ def _describe_handover(fleet: Fleet, numbers: Sequence[int], result: Handover) -
             {state: count for state, count in submission.counts.items() if state in ENDED or state is JobState.HELD}
         )
     parts = [format_counts(counts)]
+    cancelled = fleet.jobs.list(numbers=numbers, states=[JobState.CANCELLED], limit=1)
+    if cancelled and counts.keys() == {JobState.CANCELLED} and cancelled[0].why != "cancelled":
+        parts[0] += f" ({cancelled[0].why})"
     command = f"gridtui job wait {numbers[0]}" if len(numbers) == 1 else "gridtui job wait"
     if count := result.independent.total():
         parts.append(f"{_count_jobs(count)} will run on {fleet.fold(result.independent)} without this machine")
-        if result.volatile:
-            parts[-1] += (
-                f", unless {'a node' if len(result.volatile) == len(result.independent) > 1 else 'one of ' * (len(result.volatile) > 1) + fleet.fold(result.volatile)} reboots"
-            )
+        if len(result.volatile) == len(result.independent) > 1:
+            parts[-1] += ", unless a node reboots"
+        elif result.volatile:
+            parts[-1] += f", unless {'one of ' * (len(result.volatile) > 1)}{fleet.fold(result.volatile)} reboots"
     if result.dependent:
         reasons = ", ".join(list(dict.fromkeys(result.remaining.values()))[:3])
         parts.append(

@@ -33,6 +33,8 @@ _BLOCKED_DELAY = 5.0
 """Seconds before reporting, without a terminal, why no job starts. Early reasons disappear once the nodes are probed."""
 _MAX_FAILURES = 10
 """Distinct failures listed in the summary."""
+_MAX_LATEST = 3
+"""Ended submissions that are named if there is nothing to wait for."""
 
 
 @subcommand("wait", short_help="Wait for jobs to finish.")
@@ -89,6 +91,7 @@ async def wait(fleet: Fleet, ids: Sequence[JobId], *, as_json: bool = False, is_
         if is_live and not stop.count:
             await reporting
         leftovers = fleet.jobs.leftovers([job.id for job in jobs])
+        latest = () if jobs else fleet.jobs.progress(group=SubmissionStage.ENDED, limit=_MAX_LATEST)
     except asyncio.CancelledError:
         if not stop.count:
             raise
@@ -105,6 +108,8 @@ async def wait(fleet: Fleet, ids: Sequence[JobId], *, as_json: bool = False, is_
         document = {"schema": 1, "jobs": [formats.job_document(job) for job in jobs], "kept": unfetched}
         output.document(document, ascii_only=True)
     print_summary(jobs, time.monotonic() - started)
+    for submission in reversed(latest):  # another command may have fetched what the user waits for
+        output.note(f"ended earlier: job {submission.number}: {format_counts(submission.counts)}")
     print_leftovers(jobs, leftovers)
     if stop.count and any(job.state not in ENDED for job in jobs):
         return interrupts.status
@@ -116,6 +121,10 @@ def print_summary(jobs: Sequence[Job], seconds: float) -> None:
     counts = Counter(job.state for job in jobs)
     total = f"{len(jobs):,} job{'' if len(jobs) == 1 else 's'}"
     output.note(f"{total} in {duration(seconds)}: {format_counts(counts) or 'nothing to wait for'}")
+    print_failures(jobs)
+
+
+def print_failures(jobs: Sequence[Job], prefix: str = "") -> None:
     groups: dict[tuple[JobState, str], list[Job]] = {}
     for job in jobs:
         if job.state in ENDED and job.state is not JobState.SUCCEEDED:
@@ -123,7 +132,7 @@ def print_summary(jobs: Sequence[Job], seconds: float) -> None:
     by_size = sorted(groups.items(), key=lambda item: len(item[1]))
     for (state, reason), same in by_size[-_MAX_FAILURES:]:
         text = clean(
-            f"{state}: {format_job_ids(job.id for job in same)}{_format_nodes(same)}{f': {reason}' if reason else ''}"
+            f"{prefix}{state}: {format_job_ids(job.id for job in same)}{_format_nodes(same)}{f': {reason}' if reason not in ('', state) else ''}"
         )
         output.note(output.styled(text, "yellow" if state is JobState.CANCELLED else "red", sys.stderr))
     if any(state is JobState.FAILED for state, _ in groups):

@@ -339,6 +339,11 @@ class DispatchContext:
     finishing: set[asyncio.Task[None]] = field(default_factory=set)
     """Tasks that a stopping dispatcher waits for, briefly."""
 
+    def may_repeat(self, key: AttemptKey) -> bool:
+        """Whether the job may run elsewhere if its node stays silent."""
+        submission = self.handed_over.get(key.id.number)
+        return submission is None or submission.mode != "explicit"
+
     def await_at_stop(self, task: asyncio.Task[None]) -> None:
         self.finishing.add(task)
         task.add_done_callback(self.finishing.discard)

@@ -237,6 +237,7 @@ class EngineLoop:
             ready = self._queue.ready_jobs(time.time()) if self._handed_ready else ()
             ready = [submission for submission in ready if submission.number in self._handed_ready]
             self._handover_step.fill(ready, self._poll_step.wanted)
+            self._handover_step.report_problems()
 
     # ---- reports ----
 

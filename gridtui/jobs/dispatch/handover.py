@@ -14,6 +14,7 @@ from ..engines.ssh import SshEngine
 from ..model import Phase, ReadyJobs, StartRequest
 from ..placement import PENDING_REASONS, NodeOffer, explain_wait
 from ..placement.backlog import NO_NODE, plan_backlog
+from ..queue.handovers import WAITS_FOR_NODE
 from ..runner.client import PROBING
 from .context import DispatchContext, loop_time
 from .place import PlaceStep
@@ -46,10 +47,27 @@ class HandoverStep:
         self._locks: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_waiting = False
+        self._volatile, self._silent = set[str](), set[str]()
 
     @property
     def is_busy(self) -> bool:
         return self._is_waiting or bool(self._tasks)
+
+    def report_problems(self) -> None:
+        """Tell other processes which backlogs would not survive a reboot, and which are out of reach. Raises StateError."""
+        handed, deadline = self._context.handed_over, loop_time() - self._context.settings.lost_after
+        records = {name: record for name, record in self._tracker.nodes() if record.attempts} if handed else {}
+        volatile = {name for name in self._volatile.union(records) if self._engine.forgets_at_boot(name)}
+        silent = {
+            name
+            for name, record in records.items()
+            if record.last_contact < deadline and not all(map(self._context.may_repeat, record.attempts))
+        }
+        if (volatile, silent) != (self._volatile, self._silent):
+            self._queue.set_backlog_problems(volatile, silent)
+            for name in sorted(silent - self._silent):
+                self._context.on_warning(name, f"no answer; {WAITS_FOR_NODE}")
+            self._volatile, self._silent = volatile, silent
 
     def fill(self, ready: Sequence[ReadyJobs], nodes: Collection[str]) -> None:
         """Send jobs that are handed over to these nodes, and store why others remain. Raises StateError."""

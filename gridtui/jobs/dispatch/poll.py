@@ -118,7 +118,7 @@ class PollStep:
             remaining = []
             for key, attempt in record.attempts.items():
                 # A cancelled job will not run elsewhere, so waiting gains nothing.
-                if (record.unresponsive_for > self._lost_after and self._may_repeat(key)) or (
+                if (record.unresponsive_for > self._lost_after and self._context.may_repeat(key)) or (
                     attempt.cancel_sent_at is not None and since_contact > self._lost_after
                 ):
                     lost.setdefault(node, []).append(key)
@@ -150,10 +150,6 @@ class PollStep:
                 record.idle_since = now
                 self._context.spawn(self._engine.disconnect(node))
         return lost
-
-    def _may_repeat(self, key: AttemptKey) -> bool:
-        submission = self._context.handed_over.get(key.id.number)
-        return submission is None or submission.mode != "explicit"
 
     def _take_responsive(self) -> set[str]:
         """Return the nodes that responded since the last check."""

@@ -143,7 +143,7 @@ class _WaitCause(NamedTuple):
 
 _CLOSED_HINTS = {
     "down": "",
-    "asleep": "`gridtui wake` or `gridtui_power: auto` wakes nodes",
+    "asleep": "`gridtui wake` wakes nodes, and with `gridtui_power: auto` also `job wait` does",
     "drained": "`gridtui job undrain` ends the drain",
     "in quarantine": "`gridtui job undrain` ends the quarantine",
     "in maintenance": "`gridtui maintenance --end` ends the maintenance",

@@ -14,6 +14,7 @@ from .transitions import SENDING
 HandoverMode = Literal["", "detached", "explicit"]
 """The jobs of a silent node run again elsewhere, except after an explicit `job handover`."""
 NO_CONTACT = "no contact with {} for too long"
+WAITS_FOR_NODE = "after `job handover`, the jobs there run nowhere else unless you cancel and retry them"
 
 
 class HandedSubmission(NamedTuple):

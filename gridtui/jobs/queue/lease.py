@@ -22,6 +22,7 @@ from ...errors import StateError, UsageError
 NAME = "dispatcher"
 _HEARTBEAT_TIMEOUT = 60.0
 """Seconds without a heartbeat after which a dispatcher on another machine counts as gone."""
+_STALL_TIMEOUT = 15.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +36,14 @@ class DispatcherInfo:
     """The time of the last heartbeat."""
     fleeting: Mapping[str, str] = field(default_factory=dict)
     """Why jobs end with the dispatcher's connection, by node."""
+    _volatile: frozenset[str] = frozenset()
+    """Nodes whose backlogs wait for a dispatcher after a reboot."""
+    _silent: frozenset[str] = frozenset()
+    """Nodes that keep their handed-over jobs although they do not answer."""
+
+    def _describe_stall(self) -> str:
+        is_stalled = time.time() - self.beat > _STALL_TIMEOUT
+        return f"the dispatcher, process {self.pid}, is stopped or hangs" if is_stalled else ""
 
 
 @contextlib.contextmanager
@@ -61,10 +70,10 @@ def hold_lease(directory: Path) -> Iterator[None]:
                 os.utime(directory / f"{NAME}.lock")
 
 
-def store_session_bound(directory: Path, reasons: Mapping[str, str]) -> None:
-    """Store `DispatcherInfo.fleeting`. Raises StateError."""
+def update_holder(directory: Path, **values: object) -> None:
+    """Store what `DispatcherInfo` says about nodes. Raises StateError."""
     path = directory / f"{NAME}.json"
-    files.write_json(path, {**(files.read_json(path) or {}), "fleeting": dict(reasons)})
+    files.write_json(path, {**(files.read_json(path) or {}), **values})
 
 
 def update_heartbeat(directory: Path) -> None:
@@ -80,8 +89,9 @@ def read_holder(directory: Path) -> DispatcherInfo | None:
         document = files.read_json(path)
         heartbeat = path.stat().st_mtime
         reasons = {str(name): str(reason) for name, reason in document.get("fleeting", {}).items()}
+        volatile, silent = (frozenset(map(str, document.get(name, ()))) for name in ("volatile", "silent"))
         dispatcher = DispatcherInfo(
-            int(document["pid"]), str(document["host"]), float(document["since"]), heartbeat, reasons
+            int(document["pid"]), str(document["host"]), float(document["since"]), heartbeat, reasons, volatile, silent
         )
     except (StateError, FileNotFoundError, AttributeError, KeyError, TypeError, ValueError):
         return None

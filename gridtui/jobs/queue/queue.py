@@ -268,7 +268,11 @@ class Queue:
 
     def set_session_bound(self, reasons: Mapping[str, str]) -> None:
         """Publish why jobs end with the dispatcher's connection, by node."""
-        lease.store_session_bound(self._directory, reasons)
+        lease.update_holder(self._directory, fleeting=dict(reasons))
+
+    def set_backlog_problems(self, volatile: Collection[str], silent: Collection[str]) -> None:
+        """Store these fields of `DispatcherInfo`. Raises StateError."""
+        lease.update_holder(self._directory, volatile=sorted(volatile), silent=sorted(silent))
 
     def ready_jobs(self, now: float) -> list[ReadyJobs]:
         """Return the queued jobs without pending dependencies or retry delays, unordered. Cached after the first call."""

@@ -29,7 +29,7 @@ def parse_hours(text: str) -> Hours:
 
 
 def parse_cpus(text: str) -> float:
-    match = re.fullmatch(r"[0-9]{1,5}(?:\.[0-9]{1,3})?", text.strip(), re.ASCII)
+    match = re.fullmatch(r"[0-9]{1,5}|[0-9]{0,5}\.[0-9]{1,3}", text.strip(), re.ASCII)
     if not match or not float(match[0]):
         raise UsageError(f"invalid number of CPUs {quote_input(text)}", hint="try `4`, or `0.5` for half of one")
     return float(match[0])
