@@ -59,7 +59,7 @@ class Controller(Program):
 @pytest.fixture
 def laptop(lab, tmp_path):
     with Controller(lab, tmp_path) as laptop:
-        laptop.ask(f"rm -rf /home/lab/ran {JOBS} {UNITS}; loginctl enable-linger lab")
+        laptop.ask(f"rm -rf /home/lab/ran /tmp/slow /tmp/good {JOBS} {UNITS}; loginctl enable-linger lab")
         yield laptop
     lab.heal()
     laptop.ask(
@@ -204,3 +204,20 @@ def test_commands_say_what_another_dispatcher_knows(lab, laptop):
     laptop.call("job", "handover", status=[1])
     lab.stop("node1")
     until(lambda: "no answer from node1" in laptop.call("job", "list").stderr, timeout=60)
+
+
+@pytest.mark.timeout(200)
+def test_a_dispatcher_applies_live_conditions_to_a_backlog_and_says_why_it_waits(laptop):
+    inventory = json.loads((path := Path(laptop.env["GRIDTUI_INVENTORY"])).read_text())
+    inventory["lab"]["vars"]["gridtui_checks"] = {"good": {"command": "test -e /tmp/good", "interval": "5s"}}
+    path.write_text(json.dumps(inventory))
+    laptop.ask("touch /tmp/good /tmp/slow", ["node1"])
+    laptop.start("job", "dispatch")
+    laptop.detach(6, "while [ -e /tmp/slow ]; do sleep 0.2; done", "-w", "check.good=0")
+    until(lambda: len(laptop.list_starts()) == 2 and all(job["node"] for job in laptop.list_jobs()), timeout=60)
+    laptop.ask("rm /tmp/good")
+    until(lambda: "no node matches" in laptop.call("job", "list").stdout, timeout=60)
+    laptop.ask("rm /tmp/slow")
+    laptop.ask("touch /tmp/good", ["node3"])
+    laptop.call("job", "wait")
+    assert [len(laptop.list_starts([node])) for node in NODES] == [2, 0, 4]

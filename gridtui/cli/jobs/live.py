@@ -94,7 +94,11 @@ async def report_retries(jobs: Jobs, ids: Sequence[JobId], note: Callable[[str],
     numbers, reported = sorted({id.number for id in ids})[:100], set[tuple[str, str]]()
     while len(reported) < _MAX_NOTES:
         for job in jobs.list(numbers=numbers, states=[JobState.QUEUED], limit=_MAX_NOTES):
-            if not job.attempt or job.why in ("", SENDING, HANDED_OVER) or (job.node, job.why) in reported:
+            if (
+                not job.attempt
+                or job.why.partition("; ")[0] in ("", SENDING, HANDED_OVER)
+                or (job.node, job.why) in reported
+            ):
                 continue
             # In a backlog or a scheduler, the job already has its next attempt.
             if ended := [attempt for attempt in jobs.show(job.id).attempts if attempt.ended is not None]:

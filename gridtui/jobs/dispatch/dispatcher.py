@@ -358,7 +358,8 @@ class Dispatcher:
                 with self._queue.nonblocking():
                     for engine_loop in self._engine_loops.values():
                         engine_loop.tick(TICK, stalled)
-                    self._reasons.update(self._loop.time())
+                    stored = (jobs for loop in self._engine_loops.values() for jobs in loop.list_stored())
+                    self._reasons.update(self._loop.time(), stored)
             except StateError as error:
                 await self._handle_queue_error(error)
             self._has_work.set()

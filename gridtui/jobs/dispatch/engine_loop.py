@@ -124,6 +124,10 @@ class EngineLoop:
             for attempt in attempts
         )
 
+    def list_stored(self) -> list[ReadyJobs]:
+        """Return the submissions of the last plan that have jobs in backlogs."""
+        return [jobs for jobs in self._lots if jobs.number in self._tracker.backlogs]
+
     def list_silent_nodes(self) -> set[str]:
         """Return the nodes that have not reported their attempts to this dispatcher."""
         attempts = () if self.engine.self_placing else self._tracker

@@ -232,12 +232,12 @@ class WaitReasons:
         self._stored: dict[int, tuple[float, str]] = {}
         self._next_update = 0.0
 
-    def update(self, clock: float) -> None:
-        """Refresh some reasons. `clock` is monotonic. Raises StateError."""
+    def update(self, clock: float, stored: Iterable[ReadyJobs] = ()) -> None:
+        """Refresh some reasons. `clock` is monotonic, and `stored` has the jobs that wait in backlogs. Raises StateError."""
         if clock < self._next_update:
             return
         now = time.time()
-        ready = self._queue.ready_jobs(now)
+        ready = [*self._queue.ready_jobs(now), *stored]
         self._next_update = clock + len(ready) / SUBMISSIONS_PER_SECOND
         by_number = {submission.number: submission for submission in ready}
         for number in self._ready_since.keys() - by_number.keys():

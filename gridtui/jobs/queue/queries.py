@@ -161,6 +161,8 @@ def _build_job(row: tuple[Any, ...], submissions: _SubmissionFields) -> Job:
         if not_before and not is_due(not_before, time.time()):
             wait_reason = time.strftime("retry at %H:%M:%S", time.localtime(not_before))
         reason = f"{reason}; {wait_reason}" if reason and wait_reason not in ("", reason) else reason or wait_reason
+    elif state == PendingState.QUEUED and engine == "ssh" and wait_reason:
+        reason = f"{reason}; {wait_reason}".removeprefix("; ")
     elif state in ACTIVE:
         reason = submissions.outages.get(engine, reason)
     return Job(
@@ -359,9 +361,9 @@ def select_progress(cursor: sqlite3.Cursor, query: SubmissionQuery) -> list[Subm
 
 
 def _build_progress(cursor: sqlite3.Cursor, row: tuple[Any, ...], outages: Mapping[str, str]) -> SubmissionProgress:
-    number, name, user, priority, submitted, stage, array, cpus, waits, started, ended, reason, *values = row
+    number, name, user, priority, submitted, stage, array, cpus, waits, started, ended, wait_reason, *values = row
     counts = dict(zip(STATES, values, strict=True))
-    reason = "" if not counts[JobState.QUEUED] else _describe_dependencies(cursor, number) if waits else reason
+    reason = "" if not counts[JobState.QUEUED] else _describe_dependencies(cursor, number) if waits else wait_reason
     # The first job that an engine has represents the others.
     telling = (PendingState.HELD, PendingState.QUEUED, *(sorted(PLACED) if outages else ()))
     if state := next((candidate for candidate in telling if counts[candidate]), None):
@@ -369,6 +371,8 @@ def _build_progress(cursor: sqlite3.Cursor, row: tuple[Any, ...], outages: Mappi
             f"SELECT {attempt_column('engine')}, why FROM job INDEXED BY job_state WHERE number = ? AND state = ? LIMIT 1",
             (number, state),
         ).fetchone()
+        if engine == "ssh":  # the dispatcher knows why a backlog waits
+            why = wait_reason or why
         reason = outages.get(engine) or (reason if state in PLACED else why)
     return SubmissionProgress(
         number=number,

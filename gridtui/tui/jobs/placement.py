@@ -75,7 +75,7 @@ def describe_wait(shown: JobDetails, dispatched: bool, release_key: str) -> str:
         return "Held until it is released" + (f": press {release_key}." if release_key else ".")
     if job.state is not JobState.QUEUED:
         return f"Placed on {job.node}; the table shows where it would fit now."
-    if shown.attempts and shown.attempts[-1].ended is None:
+    if not dispatched and shown.attempts and shown.attempts[-1].ended is None:
         return f"Handed over to {job.node}, which starts it when there is room."
     if not dispatched:
         return "Waiting for a dispatcher: start one with `gridtui job dispatch`."

@@ -225,7 +225,7 @@ def test_number_errors_are_sanitised(text: str) -> None:
 
 
 def test_cpus() -> None:
-    assert [parsers.parse_cpus(text) for text in ("1", "0.5", "64")] == [1.0, 0.5, 64.0]
+    assert [parsers.parse_cpus(text) for text in ("1", "0.5", ".5", "64")] == [1.0, 0.5, 0.5, 64.0]
     for text in ("0", "0.0", "-1", "1/2", "nan", "1e2", "100000"):
         with pytest.raises(UsageError):
             parsers.parse_cpus(text)
