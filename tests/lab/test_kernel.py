@@ -84,6 +84,23 @@ def test_an_idle_job_gives_way_to_the_owner(program, login, sh):
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.parametrize("login", ["lab", pytest.param("root", marks=pytest.mark.repeat)], indirect=True)
+def test_a_backlog_goes_on_after_a_reboot(kernel_lab, program, login, sh, tmp_path):
+    jobs, project = f"~{login}/.local/state/gridtui/jobs", tmp_path / "project"
+    project.mkdir()
+    boot = kernel_lab.read_boot_id("node1").strip()
+    work = f"echo x >>saved$GRIDTUI_INDEX; ! grep -q {boot} /proc/sys/kernel/random/boot_id || sleep 1719"
+    done = program.run("run", "-d", "--array", "1-3", "--checkpoint", "saved*", "--", work, cwd=project, timeout=300)
+    assert "3 jobs will run on node1 without this machine;" in done.stderr, done
+    until(lambda: sh(f"pgrep -cfx 'sleep 1719'; ls {jobs}/backlog/*/attended; :") == "2", timeout=120)
+    kernel_lab.restart("node1")
+    units = "/etc/systemd/system/gridtui-backlog-* ~lab/.config/systemd/user/gridtui-backlog-*"
+    until(lambda: not sh(f"ls -d {jobs}/backlog/* {units}; :"), timeout=240)
+    assert program.run("job", "wait", timeout=120).status == 0
+    assert [(project / f"saved{index}").read_text().count("x") for index in (1, 2, 3)] == [2, 2, 1]
+
+
+@pytest.mark.timeout(600)
 def test_the_stricter_limit_wins_also_after_a_reboot(kernel_lab, sh, tmp_path):
     """The policy is stricter about the CPU, and the playbook `sandbox` about memory."""
 

@@ -221,3 +221,15 @@ def test_a_dispatcher_applies_live_conditions_to_a_backlog_and_says_why_it_waits
     laptop.ask("touch /tmp/good", ["node3"])
     laptop.call("job", "wait")
     assert [len(laptop.list_starts([node])) for node in NODES] == [2, 0, 4]
+
+
+@pytest.mark.timeout(200)
+def test_clean_removes_only_the_units_of_its_state_directory(laptop):
+    laptop.detach(1, "true", "--idle-after", "100d", "--idle-hours", "03:07-03:08", "-w", "node1")
+    (unit,) = until(lambda: laptop.ask(f"ls {UNITS}/*.service"), timeout=30)
+    other = f"{UNITS}/gridtui-backlog-other.service"
+    laptop.ask(f"sed s,.local/state,other, {unit} >{other}; chown lab {other}", ["node1"])
+    laptop.ask(f"kill $(cut -d' ' -f1 {JOBS}/backlog/*/feeder)", ["node1"])
+    laptop.env["XDG_STATE_HOME"] += "-new"
+    laptop.call("clean", "--force")
+    assert laptop.ask(f"find {UNITS} ! -type d") == [other]
