@@ -10,6 +10,7 @@ import click
 
 from ...errors import UsageError
 from ...jobs.model import JobId, JobState
+from ...jobs.spec.arrays import format_ids
 from ...jobs.spec.arrays import parse_ids as read_ids
 from ...jobs.summaries import notable_engine
 from ...model import clean
@@ -88,15 +89,7 @@ def _apply_change(
 
 def _format_ids(ids: Sequence[JobId]) -> str:
     """Format ids as `41 jobs (12 13.1-40)`."""
-    from ...jobs.spec.arrays import format_indices
-
-    parts: dict[int, list[int]] = {}
-    for id in sorted(ids):
-        parts.setdefault(id.number, []).extend([] if id.index is None else [id.index])
-    texts = [f"{number}.{format_indices(indices)}" if indices else str(number) for number, indices in parts.items()]
-    text = " ".join(texts)
-    text = text if len(text) <= _MAX_IDS_LENGTH else f"{text[:_MAX_IDS_LENGTH]}…"
-    return f"{len(ids)} job{'' if len(ids) == 1 else 's'} ({text})"
+    return f"{len(ids)} job{'' if len(ids) == 1 else 's'} ({format_ids(ids, _MAX_IDS_LENGTH)})"
 
 
 @subcommand("cancel")

@@ -10,7 +10,7 @@ import click
 
 from ...errors import SshError
 from ...jobs.model import Attempt, JobId, UnfetchedFiles
-from ...jobs.spec.arrays import format_indices
+from ...jobs.spec.arrays import format_ids
 from ...jobs.spec.arrays import parse_ids as read_ids
 from ...model import clean
 from .. import exits, output
@@ -67,7 +67,7 @@ def discard_command(context: CliContext, as_json: bool, words: Sequence[str]) ->
     fleet = _open_fleet(context)
     results = run(_run_and_close(fleet, fleet.jobs.discard(read_ids(words))))
     if done := [result.key.id for result in results if not result.error]:
-        output.note(f"discarded: files of {format_job_ids(done)}")
+        output.note(f"discarded: files of {format_ids(done)}")
     return _report(results, words, as_json)
 
 
@@ -101,7 +101,7 @@ def _report(results: Sequence[LeftoverResult], words: Sequence[str], as_json: bo
         if result.error:
             errors.setdefault(output.format_error(result.error), []).append(result.key.id)
     for text, ids in errors.items():
-        output.note(output.styled(f"{format_job_ids(ids)}: {text}", "red", sys.stderr))
+        output.note(output.styled(f"{format_ids(ids)}: {text}", "red", sys.stderr))
     if line := format_fetch_hint((leftover_result.key.id, leftover_result.remaining) for leftover_result in results):
         output.note(line)
     if any(isinstance(leftover_result.error, SshError) for leftover_result in results):
@@ -146,12 +146,3 @@ def format_fetch_hint(kept: Iterable[tuple[JobId, UnfetchedFiles | None]]) -> st
     words = dict.fromkeys(str(id) if len(ids) <= _MAX_LISTED_JOBS else str(id.number) for id in sorted(ids))
     where = "1 file remains on its node" if files == 1 else f"{files:,} files remain on their nodes"
     return f"{where}: gridtui job fetch {' '.join(words)}"
-
-
-def format_job_ids(ids: Iterable[JobId]) -> str:
-    """Format ids as `12.1-4,9 13`, truncated if long."""
-    parts: dict[int, list[int]] = {}
-    for id in sorted(set(ids)):
-        parts.setdefault(id.number, []).extend([] if id.index is None else [id.index])
-    text = " ".join(f"{number}.{format_indices(found)}" if found else str(number) for number, found in parts.items())
-    return text if len(text) <= 100 else f"{text[:100]}…"

@@ -14,6 +14,7 @@ import click
 from ..._base.fanout import Stop
 from ...errors import EngineError, SshError
 from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SubmissionStage
+from ...jobs.spec.arrays import format_ids
 from ...jobs.spec.arrays import parse_ids as read_ids
 from ...jobs.summaries import format_counts, overall_state
 from ...model import clean, duration
@@ -22,7 +23,7 @@ from ..base import CliContext, as_json, run, subcommand
 from ..interrupts import InterruptHandler
 from ..progress import ProgressBoard, ProgressRow, format_bar
 from . import formats
-from .fetch import describe_remaining_files, format_fetch_hint, format_job_ids
+from .fetch import describe_remaining_files, format_fetch_hint
 from .live import LivePrinter, follow_job, report_retries
 
 if TYPE_CHECKING:
@@ -132,7 +133,7 @@ def print_failures(jobs: Sequence[Job], prefix: str = "") -> None:
     by_size = sorted(groups.items(), key=lambda item: len(item[1]))
     for (state, reason), same in by_size[-_MAX_FAILURES:]:
         text = clean(
-            f"{prefix}{state}: {format_job_ids(job.id for job in same)}{_format_nodes(same)}{f': {reason}' if reason not in ('', state) else ''}"
+            f"{prefix}{state}: {format_ids(job.id for job in same)}{_format_nodes(same)}{f': {reason}' if reason not in ('', state) else ''}"
         )
         output.note(output.styled(text, "yellow" if state is JobState.CANCELLED else "red", sys.stderr))
     if any(state is JobState.FAILED for state, _ in groups):
@@ -148,7 +149,7 @@ def print_leftovers(jobs: Sequence[Job], leftovers: Sequence[Attempt]) -> None:
         if attempt.why and (attempt.key.id, attempt.key.attempt) in succeeded:
             notes.setdefault(attempt.why, []).append(attempt.key.id)
     for text, ids in list(notes.items())[:_MAX_FAILURES]:
-        output.note(f"{format_job_ids(ids)}: {clean(text)}")
+        output.note(f"{format_ids(ids)}: {clean(text)}")
     if more := sum(map(len, list(notes.values())[_MAX_FAILURES:])):
         output.note(f"and {more:,} more jobs: gridtui job show ID")
     if line := format_fetch_hint((other.key.id, other.kept) for other in leftovers):

@@ -95,6 +95,16 @@ def parse_ids(texts: Iterable[str]) -> tuple[JobId, ...]:
     return tuple(found)
 
 
+def format_ids(ids: Iterable[JobId], width: int = 100) -> str:
+    """Format ids as `12.1-4 12.9 13`, which `parse_ids` reads back. In `12.1-4,9`, the 9 would be another submission."""
+    words: list[str] = []
+    for number, own in itertools.groupby(sorted(set(ids)), lambda id: id.number):
+        ranges = format_indices([id.index for id in own if id.index is not None])
+        words += (f"{number}.{part}".rstrip(".") for part in ranges.split(","))
+    text = " ".join(words)
+    return text if len(text) <= width else f"{text[:width].rpartition(' ')[0]} …"
+
+
 def _parse_id_range(part: str, text: str) -> Sequence[JobId]:
     match = _ID.fullmatch(part)
     if not match:

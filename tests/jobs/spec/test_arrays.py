@@ -63,6 +63,12 @@ def test_a_range_is_written_short(first: int, count: int, step: int) -> None:
     assert arrays.parse_indices(arrays.format_indices(found)) == tuple(found)
 
 
+@given(st.sets(st.builds(JobId, st.integers(1, 3), st.integers(0, 30)) | st.builds(JobId, st.integers(4, 9))))
+def test_printed_ids_can_be_pasted(ids):
+    assert set(arrays.parse_ids(arrays.format_ids(ids, 1000).split())) == ids
+    assert set(arrays.parse_ids(arrays.format_ids(ids, 20).removesuffix("…").split())) <= ids
+
+
 def test_ids() -> None:
     assert arrays.parse_ids(["12", "13.4", "12"]) == (JobId(12), JobId(13, 4))
     assert arrays.parse_ids(["12.1-5:2,14"]) == (JobId(12, 1), JobId(12, 3), JobId(12, 5), JobId(14))
