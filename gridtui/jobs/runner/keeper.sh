@@ -8,6 +8,7 @@ keeper_id='' keeper_start='' limiter_id='' started_at=0 checked_at=0 measure_at=
 deadline=0                                      # of the grace period, or of the wait for the output
 last_signal='' next_signal=TERM signal_grace=0  # while the job is being stopped
 is_held='' owner_returned_at='' yielded_at=''   # why it is frozen
+time_limit='' owner_limit=0 frozen_at=0         # see extend_time_limit
 is_forgotten='' got_sigterm=''
 cause='' reason='' exit_status='' cpu_time='' throttled_time='' peak_memory='' output_bytes='' has_begun='' is_oom='' is_disk_full='' # for the report
 
@@ -22,8 +23,8 @@ handle_event() { # name, arguments
 
         starting:begin) start_processes ;;
         starting:pid) state=running pid=$2; apply_hold ;;
-        running:suspend) state=frozen; freeze; announce_state ;;
-        frozen:resume) state=running; thaw; announce_state ;;
+        running:suspend) state=frozen; freeze; read_clock; frozen_at=$now; announce_state ;;
+        frozen:resume) state=running; thaw; extend_time_limit; announce_state ;;
         starting:tick | running:tick | frozen:tick) enforce_rules ;;
         starting:end | running:end | frozen:end) stop_job "$2"; state=stopping ;;
         running:exit | frozen:exit) state=draining; record_exit "$2" ;;
@@ -97,7 +98,7 @@ prepare_attempt() { # writes its files, reserves its resources and places its in
     local error
     read_process self || exit
     read_clock
-    keeper_id=$process_id keeper_start=$process_start started_at=$now
+    keeper_id=$process_id keeper_start=$process_start started_at=$now time_limit=$wall owner_limit=$((policy_wall * 100))
     enter_attempt "$key"
     if ! write_job_files && ! { (prune_kept "$output_limit") && write_job_files; }; then
         send_report "ended exit=- cause=refused level=$level took=0 cpu=- memory=- wrote=- why=no space left for the job directory"
@@ -169,8 +170,9 @@ run_command() { # starts the job, waits for it, and posts the result
 enforce_rules() { # the limits at each tick, and the rest every five seconds
     read_clock
     if [ "$wall" != - ]; then
-        [ $((now - started_at)) -lt "$wall" ] || { handle_event end "$grace wall time limit exceeded"; return; }
-        [ $((started_at + wall - now)) -gt 1000 ] || request_fast_ticks
+        [ "$state" != frozen ] || extend_time_limit
+        [ $((now - started_at)) -lt "$time_limit" ] || { handle_event end "$grace wall time limit exceeded"; return; }
+        [ $((started_at + time_limit - now)) -gt 1000 ] || request_fast_ticks
     fi
     ! exceeds_memory || { handle_event end "0 memory memory limit exceeded: $((peak_memory >> 20)) MB in use"; return; }
     [ "$now" -ge $((checked_at + CHECK_INTERVAL)) ] || return 0
@@ -180,6 +182,13 @@ enforce_rules() { # the limits at each tick, and the rest every five seconds
     [ -e "$own_claim" ] || create_claim "$own_claim" # logind may have removed it with the login's session (RemoveIPC)
     save_periodically
     { check_admission && yield_to_owner; } || handle_event end "$grace evicted $refusal"
+}
+
+extend_time_limit() { # by the time frozen. That counts only for the owner's limit, because the job keeps its memory
+    [ "$wall" != - ] || return 0
+    read_clock
+    time_limit=$((time_limit + now - frozen_at)) frozen_at=$now
+    [ "$owner_limit" = 0 ] || [ "$time_limit" -le "$owner_limit" ] || time_limit=$owner_limit
 }
 
 exceeds_memory() { # where no cgroup limits it. Slow measurements are repeated less often, up to ten seconds apart

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shlex
 import time
@@ -117,6 +118,20 @@ async def test_wall_time(runner: RunnerClient) -> None:
     report = await run(runner, order("trap 'echo ending; exit 9' TERM; sleep 60 & wait", needs=Needs(wall=0.5)))
     assert (report.cause, report.exit, report.tail) == (Cause.WALL, 9, b"ending\n")
     assert report.elapsed is not None and report.elapsed >= 0.5
+
+
+@pytest.mark.slow
+async def test_the_time_frozen_does_not_count(runner, tmp_path):
+    """As with `scontrol suspend`."""
+    request = order(f"echo x >{tmp_path}/began; sleep 60", needs=Needs(wall=3))
+    await runner.start(request, LAUNCHER)
+    await happens(tmp_path / "began")
+    await runner.freeze([request.key], True)
+    await asyncio.sleep(4.5)
+    assert (await runner.poll([request.key]))[0].phase is Phase.FROZEN
+    await runner.freeze([request.key], False)
+    report = await ended(runner, request.key)
+    assert report.cause is Cause.WALL and report.elapsed > 6.5
 
 
 @pytest.mark.slow
