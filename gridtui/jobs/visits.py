@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Sequence
@@ -15,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from .._base.fanout import Stop
 from ..errors import LockedError, UsageError
-from .dispatch.routing import EngineRouter
+from .dispatch.routing import EngineRouter, find_candidates
 from .engines.ssh import SshEngine
 from .model import AttemptKey, JobId, JobState
 
@@ -198,6 +199,28 @@ class NodeVisit:
         if requests.keys() - errors:
             await self._visit(GLANCE_TIMEOUT, is_done)
         return errors
+
+    async def recall_share(self, opened: Collection[str]) -> set[int]:
+        """Take back the ends of the backlogs for nodes that accept jobs again. Returns the submissions to hand over anew."""
+        await self.collect()
+        backlogs: dict[int, dict[str, list[AttemptKey]]] = defaultdict(lambda: defaultdict(list))
+        for placed in self._queue.placed():
+            if placed.is_in_backlog and (key := placed.attempt.key).attempt == 1:
+                backlogs[key.id.number][placed.attempt.node].append(key)
+        shares: dict[str, list[AttemptKey]] = defaultdict(list)
+        for number, holders in backlogs.items():
+            spec = self._queue.spec(number)
+            takers = set(opened).intersection(find_candidates(self._fleet, spec.where)) - holders.keys()
+            # A GPU that a colleague uses by now would not take its jobs again.
+            for node, keys in holders.items() if takers and not spec.needs.gpus else ():
+                kept = math.ceil(len(keys) * len(holders) / (len(holders) + len(takers)))
+                shares[node] += sorted(keys, key=lambda key: key.id)[kept:]
+        engine = SshEngine(self._fleet)
+        try:
+            await asyncio.gather(*(engine.recall(node, keys) for node, keys in shares.items() if keys))
+        finally:
+            await engine.close()
+        return {key.id.number for keys in shares.values() for key in keys}
 
     async def copy_queue(self) -> None:
         """Update the replicas, and warn about those that are unreachable."""

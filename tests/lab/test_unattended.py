@@ -186,7 +186,7 @@ def test_failures_that_another_command_fetches_are_not_hidden(laptop):
     until(lambda: not laptop.ask(f"ls {JOBS}/backlog"), timeout=60)
     said = laptop.detach(1, "true", "--after", "1").stderr
     assert "meanwhile failed: 1.1 on node1: exit status 3" in said and "1 cancelled (depends on 1" in said
-    assert "ended earlier: job 1: 1 failed" in laptop.call("job", "wait").stderr
+    assert "ended earlier: 1 failed, 1 cancelled; see gridtui job list 1\n" in laptop.call("job", "wait").stderr
 
 
 @pytest.mark.timeout(300)
@@ -233,3 +233,14 @@ def test_clean_removes_only_the_units_of_its_state_directory(laptop):
     laptop.env["XDG_STATE_HOME"] += "-new"
     laptop.call("clean", "--force")
     assert laptop.ask(f"find {UNITS} ! -type d") == [other]
+
+
+@pytest.mark.timeout(200)
+def test_a_node_that_returns_gets_its_share(laptop):
+    laptop.ask("touch /tmp/slow")
+    laptop.call("job", "drain", "node2")
+    laptop.detach(30, "while [ -e /tmp/slow ]; do sleep 0.2; done")
+    assert "30 jobs will run on node[1-3]" in laptop.call("job", "undrain", "node2").stderr
+    laptop.ask("rm /tmp/slow")
+    until(lambda: not laptop.ask(f"ls {JOBS}/backlog"), timeout=60)
+    assert len(set(laptop.list_starts())) == len(laptop.list_starts()) == 30 and len(laptop.list_starts(["node2"])) >= 8

@@ -221,5 +221,5 @@ def _change_mutes(
         from ..jobs.visits import deliver_change
 
         if queue_exists():
-            return deliver_change(context, resumed=None) if end else deliver_change(context, closed=names)
+            return deliver_change(context, opened=names) if end else deliver_change(context, closed=names)
     return exits.OK if mutes else exits.FAILED

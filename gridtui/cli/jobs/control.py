@@ -117,7 +117,10 @@ def retry_command(context: CliContext, words: Sequence[str], as_json: bool) -> i
             output.warning(
                 f"still being cancelled: {_format_ids(pending)}; fix: gridtui job wait {pending[0].number}, then retry"
             )
-        return queue.retry(ids)
+        retried = queue.retry(ids)
+        if any(queue.spec(number).snapshot for number in {id.number for id in retried}):
+            output.note("a retry uses the same files as before; to send your edits, submit the job again")
+        return retried
 
     return _apply_change(context, words, False, as_json, "queued", retry)
 

@@ -72,7 +72,7 @@ def _set_drained(context: CliContext, selection: Sequence[str], as_json: bool, *
             output.note(clean(f"{'closed' if drained else 'open'} in {engine} for all users: {fleet.fold(nodes)}"))
     for line in describe_refusals(refusals, drained, fleet.fold):
         output.warning(clean(line))
-    return deliver_change(context, closed=names) if drained else deliver_change(context, resumed=None)
+    return deliver_change(context, closed=names) if drained else deliver_change(context, opened=names)
 
 
 async def _apply_drain(

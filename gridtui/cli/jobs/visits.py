@@ -77,6 +77,7 @@ def refresh_states(context: CliContext, ids: Sequence[JobId]) -> bool:
         return False
     with open_queue(context) as queue:
         active = {placed.attempt.key.id.number for placed in queue.placed()}
+        active.update(number for number, submission in queue.handovers.read().items() if submission.unsent)
         if (
             queue.dispatcher_info()
             or queue.controllers.describe_adoption()
@@ -174,11 +175,13 @@ def deliver_change(
     *,
     changed: Collection[JobId] = (),
     closed: Collection[str] = (),
-    resumed: Collection[int] | None = (),
+    opened: Collection[str] = (),
+    resumed: Collection[int] = (),
 ) -> int:
     """Bring a change of the queue to the nodes and the replicas, and return the exit status.
 
-    `changed` are cancelled, held or released jobs, `closed` nodes that accept no more jobs, and `resumed` submissions that may go on (None for all).
+    `changed` are cancelled, held or released jobs, and `resumed` submissions that may go on. `closed` nodes accept no more jobs, and
+    `opened` ones do again.
     """
     with open_queue(context) as queue:
         handed, is_attended, ids = queue.handovers.read(), queue.dispatcher_info() is not None, set(changed)
@@ -189,10 +192,11 @@ def deliver_change(
         ]
         is_on_nodes = any(attempt.key.id._is_in(ids) for attempt in attempts)
         displaced = handed.keys() & {attempt.key.id.number for attempt in attempts if attempt.node in closed}
-        numbers = displaced.union(filter(queue.count_waiting, handed if resumed is None else handed.keys() & resumed))
+        numbers = displaced.union(filter(queue.count_waiting, handed if opened else handed.keys() & resumed))
         abandoned = queue.handovers.list_abandoned({id.number for id in ids} or handed)
         is_on_nodes |= bool(ids and abandoned) or any(node in closed for node in abandoned.values())
-    if not (is_on_nodes or numbers or context.settings().jobs.replicas):
+    may_share = bool(opened and handed and not is_attended)
+    if not (is_on_nodes or numbers or may_share or context.settings().jobs.replicas):
         return exits.OK  # works without a readable inventory
 
     async def deliver(fleet: Fleet) -> int:
@@ -200,6 +204,14 @@ def deliver_change(
             async with open_visit(fleet, "telling the nodes") as visit:
                 await visit.copy_queue()
                 errors = await visit.deliver(ids, closed) if is_on_nodes or displaced else {}
+                numbers.update(await visit.recall_share(opened) if may_share else ())
+            if ids and is_on_nodes and not errors:
+                output.note("the nodes have confirmed it")
+            elif (
+                busy := {placed.attempt.node for placed in fleet.jobs._queue.placed()}.intersection(closed)
+                - errors.keys()
+            ):
+                output.note(clean(f"the jobs that already run on {fleet.fold(busy)} go on"))
             if numbers:
                 await detach(fleet, sorted(numbers), starts=not closed, unreached=errors)
         finally:

@@ -6,7 +6,7 @@ import asyncio
 import sys
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING
 
 import click
@@ -34,8 +34,7 @@ _BLOCKED_DELAY = 5.0
 """Seconds before reporting, without a terminal, why no job starts. Early reasons disappear once the nodes are probed."""
 _MAX_FAILURES = 10
 """Distinct failures listed in the summary."""
-_MAX_LATEST = 3
-"""Ended submissions that are named if there is nothing to wait for."""
+_MAX_RECENT = 1000
 
 
 @subcommand("wait", short_help="Wait for jobs to finish.")
@@ -92,7 +91,7 @@ async def wait(fleet: Fleet, ids: Sequence[JobId], *, as_json: bool = False, is_
         if is_live and not stop.count:
             await reporting
         leftovers = fleet.jobs.leftovers([job.id for job in jobs])
-        latest = () if jobs else fleet.jobs.progress(group=SubmissionStage.ENDED, limit=_MAX_LATEST)
+        recent = () if ids else fleet.jobs.progress(group=SubmissionStage.ENDED, limit=_MAX_RECENT)
     except asyncio.CancelledError:
         if not stop.count:
             raise
@@ -109,8 +108,7 @@ async def wait(fleet: Fleet, ids: Sequence[JobId], *, as_json: bool = False, is_
         document = {"schema": 1, "jobs": [formats.job_document(job) for job in jobs], "kept": unfetched}
         output.document(document, ascii_only=True)
     print_summary(jobs, time.monotonic() - started)
-    for submission in reversed(latest):  # another command may have fetched what the user waits for
-        output.note(f"ended earlier: job {submission.number}: {format_counts(submission.counts)}")
+    _print_earlier(recent, {job.id.number for job in jobs})
     print_leftovers(jobs, leftovers)
     if stop.count and any(job.state not in ENDED for job in jobs):
         return interrupts.status
@@ -123,6 +121,18 @@ def print_summary(jobs: Sequence[Job], seconds: float) -> None:
     total = f"{len(jobs):,} job{'' if len(jobs) == 1 else 's'}"
     output.note(f"{total} in {duration(seconds)}: {format_counts(counts) or 'nothing to wait for'}")
     print_failures(jobs)
+
+
+def _print_earlier(recent: Sequence[SubmissionProgress], awaited: Collection[int]) -> None:
+    """Another command may have fetched what the user waits for. So sum up the day before the latest end."""
+    counts, failed = Counter[JobState](), []
+    for submission in recent:
+        if submission.number not in awaited and (recent[0].ended or 0) - (submission.ended or 0) < 86400:
+            counts.update(submission.counts)
+            if submission.counts.get(JobState.FAILED) or submission.counts.get(JobState.LOST):
+                failed.append(JobId(submission.number))
+    if failed or (counts and not awaited):
+        output.note(f"ended earlier: {format_counts(counts)}; see gridtui job list {format_ids(failed)}".strip())
 
 
 def print_failures(jobs: Sequence[Job], prefix: str = "") -> None:

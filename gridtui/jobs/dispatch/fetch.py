@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import shutil
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
@@ -236,6 +237,7 @@ class FetchStep:
             if not has_succeeded:
                 await self._engine.fetch_checkpoint(attempt.node, key)
         target = results.incoming_directory(into, key) if (spec.project or spec.into) and not spec.verify else into
+        is_gone = bool(spec.project) and not spec.into and not await asyncio.to_thread(os.path.isdir, spec.project)
         fetched = await self._engine.fetch(attempt.node, key, _extend_outputs(spec), target, log, spec.output_limit)
         counted = (
             await asyncio.to_thread(results.count_outputs, fetched, spec, target, report.files or 0) if fetched else 0
@@ -245,6 +247,8 @@ class FetchStep:
             fetched, is_all = await self._add_rank(rank, target, fetched, guard)
             emptied += [rank] * is_all
         notes = [_describe_incomplete(fetched)]
+        if is_gone and fetched:
+            notes.append(f"the folder was moved or deleted, so the results are in a new {spec.project}")
         if guard.invented:
             notes.append(f"ranks wrote different files of one name: see {format_names(sorted(guard.invented))}")
         if spec.project and not spec.into:

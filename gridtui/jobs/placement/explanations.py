@@ -144,9 +144,9 @@ class _WaitCause(NamedTuple):
 _CLOSED_HINTS = {
     "down": "",
     "asleep": "`gridtui wake` wakes nodes, and with `gridtui_power: auto` also `job wait` does",
-    "drained": "`gridtui job undrain` ends the drain",
-    "in quarantine": "`gridtui job undrain` ends the quarantine",
-    "in maintenance": "`gridtui maintenance --end` ends the maintenance",
+    "drained": "`gridtui job undrain NODE` ends the drain",
+    "in quarantine": "`gridtui job undrain NODE` ends the quarantine",
+    "in maintenance": "`gridtui maintenance --end NODE` ends the maintenance",
 }
 """The hint for each state in which a node accepts no jobs."""
 _MAX_DETAIL = 120

@@ -175,7 +175,7 @@ def test_hours_are_local_and_may_pass_midnight(berlin: None, begin: str, end: st
 
 
 SLOTS = "; gridtui_slots in the inventory sets the CPUs for jobs"
-UNDRAIN = "; `gridtui job undrain` ends the drain"
+UNDRAIN = "; `gridtui job undrain NODE` ends the drain"
 
 
 @pytest.mark.parametrize(
