@@ -94,6 +94,19 @@ def test_a_stopped_program_ends_too(terminal: Terminal, number: signal.Signals) 
     assert terminal.is_restored()
 
 
+@pytest.mark.parametrize("how", ["fg", "kill -CONT %1; sleep 1; fg", None])
+def test_a_program_that_was_continued_without_ctrl_z_can_quit(terminal: Terminal, how: str | None) -> None:
+    terminal.run()
+    terminal.wait_for("12 nodes", "● 11 up")
+    os.kill(terminal.pid, signal.SIGSTOP if how else signal.SIGCONT)
+    if how:
+        terminal.wait_for("ready$")
+        terminal.keys(f"{how}\n")
+    terminal.wait_until(lambda: terminal.keys("q") or not is_running(terminal.pid))  # a restart discards keys
+    terminal.keys("C-u")
+    assert terminal.is_restored()
+
+
 def test_a_terminal_that_goes_away() -> None:
     """Output is dropped, and shutdown does not block."""
     master, slave = pty.openpty()

@@ -213,6 +213,11 @@ class TerminalDriver(LinuxDriver):
     def _is_reading(self) -> bool:
         return self._key_thread is not None and self._key_thread.is_alive()
 
+    def _is_in_background(self) -> bool:
+        with contextlib.suppress(OSError):
+            return os.tcgetpgrp(self.fileno) != os.getpgrp()
+        return False
+
     def start_application_mode(self) -> None:
         super().start_application_mode()  # type: ignore[no-untyped-call]
         if self._is_reading():  # not in the background
@@ -225,12 +230,15 @@ class TerminalDriver(LinuxDriver):
 
     def resume_application_mode(self) -> None:
         """Reclaim the terminal, unless exiting: a background process (`kill %1`) would be stopped again before it could exit."""
-        if self._guard is not None:
-            with contextlib.suppress(OSError):
-                if os.tcgetpgrp(self.fileno) != os.getpgrp():
-                    time.sleep(0.05)  # the terminating signal may arrive just after its SIGCONT
-            if self._guard.exit_requested:
+        if self._is_in_background():
+            time.sleep(0.05)  # the terminating signal may arrive just after its SIGCONT
+        if self._guard is not None and self._guard.exit_requested:
+            return
+        if self._is_reading():  # after SIGSTOP. Textual would start its threads twice, and never end the first ones
+            if self._is_in_background():
+                os.kill(os.getpid(), signal.SIGSTOP)
                 return
+            self.suspend_application_mode()
         self._suspended = False
         super().resume_application_mode()
         if self._title:
