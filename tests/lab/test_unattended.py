@@ -244,3 +244,12 @@ def test_a_node_that_returns_gets_its_share(laptop):
     laptop.ask("rm /tmp/slow")
     until(lambda: not laptop.ask(f"ls {JOBS}/backlog"), timeout=60)
     assert len(set(laptop.list_starts())) == len(laptop.list_starts()) == 30 and len(laptop.list_starts(["node2"])) >= 8
+
+
+@pytest.mark.timeout(200)
+def test_the_limit_for_ranks_is_stated_and_a_cancel_reaches_all(laptop):
+    assert "if one rank fails" in laptop.call("run", "--detach", "--nodes", "2", "--", "sleep 300").stderr
+    until(lambda: len(laptop.ask("pgrep -xf 'sleep 300'")) == 2, timeout=30)
+    assert "if one rank fails" in laptop.call("job", "handover").stderr
+    laptop.call("job", "cancel", "1")
+    until(lambda: not laptop.ask("pgrep -xf 'sleep 300'"), timeout=30)

@@ -94,7 +94,6 @@ def command(
             return await _follow(fleet, [JobId(number)], ports, raw)
         output.data(str(number))
         output.flush()
-        submit.warn_of_unattended_ranks(fleet, submissions)
         await visits.detach(fleet, [number])
         await fleet.close()
         return exits.OK

@@ -12,7 +12,7 @@ from ...jobs.summaries import format_counts
 from ...model import clean, duration
 from .. import exits, output
 from ..base import CliContext, as_json, run, subcommand
-from .visits import open_visit
+from .visits import open_visit, warn_of_ranks
 
 if TYPE_CHECKING:
     from ...fleet import Fleet
@@ -38,6 +38,7 @@ async def hand_over(fleet: Fleet, as_json: bool = False) -> int:
     try:
         async with open_visit(fleet, "handing the jobs over"):
             result = await fleet.jobs.hand_over()
+        warn_of_ranks(fleet, {placed.attempt.key.id.number for placed in fleet.jobs._queue.placed()})
     finally:
         await fleet.close()
     if as_json:

@@ -347,13 +347,6 @@ def _read_each(each: str) -> tuple[str, ...]:
     return decode_items(_read_stdin(_MAX_STDIN_BYTES), "standard input")
 
 
-def warn_of_unattended_ranks(fleet: Fleet, submissions: Sequence[Submission]) -> None:
-    if any(submission.spec.nodes > 1 and fleet.jobs.engine_for(submission.spec) == "ssh" for submission in submissions):
-        output.warning(
-            "if one rank fails, the others keep their CPUs and GPUs until `gridtui job wait` or the dashboard runs; --wall limits that"
-        )
-
-
 async def _submit(
     fleet: Fleet, submissions: Sequence[Submission], numbers: list[int], wait: bool, as_json: bool
 ) -> int:
@@ -382,7 +375,6 @@ async def _submit(
     await asyncio.sleep(0)  # deliver a postponed Ctrl-C
     if not wait:
         if detach:
-            warn_of_unattended_ranks(fleet, submissions)
             await visits.detach(fleet, found)
         await fleet.close()
         if no_dispatcher and not detach:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import sys
 from collections import Counter
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -121,10 +121,18 @@ async def collect_project(fleet: Fleet, project: str) -> None:
             output.warning(clean(f"no answer from {fleet.fold(silent)}: this run lacks the results of the jobs there"))
 
 
+def warn_of_ranks(fleet: Fleet, numbers: Iterable[int]) -> None:
+    if any(spec.nodes > 1 and fleet.jobs.engine_for(spec) == "ssh" for spec in map(fleet.jobs._queue.spec, numbers)):
+        output.warning(
+            "if one rank fails, the others keep their CPUs and GPUs until `gridtui job wait` or the dashboard runs; --wall limits that"
+        )
+
+
 async def detach(fleet: Fleet, numbers: Sequence[int], *, starts: bool = True, unreached: Collection[str] = ()) -> None:
     """Hand submissions over, and say what runs without this machine."""
     result, obstacle = None, "the handover was interrupted"
     try:
+        warn_of_ranks(fleet, numbers)
         async with open_visit(fleet, "handing the jobs over") as visit:
             result = await visit.hand_over(numbers, starts=starts)
         for node in unreached:  # the caller warns about them
