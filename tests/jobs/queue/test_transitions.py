@@ -319,3 +319,14 @@ def test_an_adopted_copy_looks_for_a_moving_job_on_both_nodes(queue):
     queue.controllers.take_over(1, "ada@desk", {}, {}, 1)
     assert queue.take_back([request.key], 2e9) and queue.job(id).node == "b"
     assert not queue.take_back([request.key], 2e9) and queue.attempts(id) == []
+
+
+def test_an_attempt_that_was_lost_at_night_ends_when_its_node_starts_the_next(queue):
+    id = JobId(queue.submit(TRUE))
+    queue.request_handover([id.number])
+    (request,) = queue.hand_over([Placement(id, "a", SandboxLevel.PLAIN)], NOW)
+    queue.apply_reports([AttemptReport(request.key, Phase.LOST, "a", _is_continued=True)], NOW + 40000, "ssh")
+    queue.apply_reports(
+        [AttemptReport(queue.attempts(id)[1].key, Phase.RUNNING, "a", elapsed=39900.0)], NOW + 40000, "ssh"
+    )
+    assert [(attempt.placed, attempt.ended) for attempt in queue.attempts(id)] == [(NOW, NOW + 100), (NOW + 100, None)]
