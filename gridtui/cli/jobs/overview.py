@@ -187,9 +187,10 @@ def _job_row(job: Job, reasons: _Reasons) -> tuple[str, ...]:
 def _array_row(queue: Queue, submission: SubmissionProgress, reasons: _Reasons) -> tuple[str, ...]:
     done, jobs = formats.count_ended(submission.counts), submission.jobs
     state = overall_state(submission.counts)
-    rest = {name: count for name, count in submission.counts.items() if name is not JobState.SUCCEEDED or done < jobs}
     reason = reasons.describe_array(queue, submission)
-    text = "; ".join(part for part in (format_counts(rest) if len(submission.counts) > 1 else "", reason) if part)
+    text = "; ".join(
+        part for part in (format_counts(submission.counts) if len(submission.counts) > 1 else "", reason) if part
+    )
     return (
         str(submission.number),
         submission.name,

@@ -128,14 +128,14 @@ def warn_of_ranks(fleet: Fleet, numbers: Iterable[int]) -> None:
         )
 
 
-async def detach(fleet: Fleet, numbers: Sequence[int], *, starts: bool = True, unreached: Collection[str] = ()) -> None:
-    """Hand submissions over, and say what runs without this machine."""
+async def detach(fleet: Fleet, numbers: Sequence[int], *, starts: bool = True, omitted: Collection[str] = ()) -> None:
+    """Hand submissions over, and say what runs without this machine. The caller has spoken of the `omitted` nodes."""
     result, obstacle = None, "the handover was interrupted"
     try:
         warn_of_ranks(fleet, numbers)
         async with open_visit(fleet, "handing the jobs over") as visit:
             result = await visit.hand_over(numbers, starts=starts)
-        for node in unreached:  # the caller warns about them
+        for node in omitted:
             del result.independent[node]
     except GridtuiError as error:
         obstacle = output.format_error(error)
@@ -160,10 +160,11 @@ def _describe_handover(fleet: Fleet, numbers: Sequence[int], result: Handover) -
     command = f"gridtui job wait {numbers[0]}" if len(numbers) == 1 else "gridtui job wait"
     if count := result.independent.total():
         parts.append(f"{_count_jobs(count)} will run on {fleet.fold(result.independent)} without this machine")
-        if len(result.volatile) == len(result.independent) > 1:
+        volatile = result.independent.keys() & result.volatile
+        if len(volatile) == len(result.independent) > 1:
             parts[-1] += ", unless a node reboots"
-        elif result.volatile:
-            parts[-1] += f", unless {'one of ' * (len(result.volatile) > 1)}{fleet.fold(result.volatile)} reboots"
+        elif volatile:
+            parts[-1] += f", unless {'one of ' * (len(volatile) > 1)}{fleet.fold(volatile)} reboots"
     if result.dependent:
         reasons = ", ".join(list(dict.fromkeys(result.remaining.values()))[:3])
         parts.append(
@@ -221,7 +222,7 @@ def deliver_change(
             ):
                 output.note(clean(f"the jobs that already run on {fleet.fold(busy)} go on"))
             if numbers:
-                await detach(fleet, sorted(numbers), starts=not closed, unreached=errors)
+                await detach(fleet, sorted(numbers), starts=not closed, omitted={*errors, *closed})
         finally:
             await fleet.close()
         effect = "frozen jobs there stay frozen" if resumed else "its jobs may still start and run"

@@ -248,7 +248,7 @@ class FetchStep:
             emptied += [rank] * is_all
         notes = [_describe_incomplete(fetched)]
         if is_gone and fetched:
-            notes.append(f"the folder was moved or deleted, so the results are in a new {spec.project}")
+            notes.append(f"the folder was moved or deleted, so these and all later results are in a new {spec.project}")
         if guard.invented:
             notes.append(f"ranks wrote different files of one name: see {format_names(sorted(guard.invented))}")
         if spec.project and not spec.into:
