@@ -1,13 +1,17 @@
-"""Turn signals into stop requests for a run."""
+"""Turn signals into requests to stop or pause a run."""
 
 from __future__ import annotations
 
 import asyncio
 import signal
 from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
 from .._base.fanout import Stop
 from . import exits, output
+
+if TYPE_CHECKING:
+    from ..jobs.jobs import Jobs
 
 
 class InterruptHandler:
@@ -33,3 +37,22 @@ class InterruptHandler:
         self._clear()
         if self._stop.count == 1:
             output.note(f"stopping: {self._message}; press Ctrl-C again to exit immediately")
+
+
+def pause_dispatcher_on_suspend(jobs: Jobs) -> None:
+    """Handle Ctrl-Z. A suspended dispatcher would keep the queue's lease, so that no other command could start a job."""
+    if signal.getsignal(signal.SIGTSTP) is signal.SIG_IGN:
+        return
+    loop = asyncio.get_running_loop()
+
+    async def suspend() -> None:
+        async with jobs._pause_dispatcher():
+            loop.remove_signal_handler(signal.SIGTSTP)
+            signal.raise_signal(signal.SIGTSTP)
+            loop.add_signal_handler(signal.SIGTSTP, on_suspend)
+
+    def on_suspend() -> None:
+        if not jobs._resumed:  # the shell of a script is suspended at once, so `fg` may come first
+            loop.add_signal_handler(signal.SIGCONT, loop.create_task(suspend()).cancel)
+
+    loop.add_signal_handler(signal.SIGTSTP, on_suspend)

@@ -110,6 +110,8 @@ class Jobs:
         self._stop: Stop | None = None
         self._stopped = asyncio.Event()
         self._stopped.set()
+        self._resumed: asyncio.Event | None = None
+        """Exists while this process is being suspended."""
 
     @property
     def _queue(self) -> Queue:
@@ -126,8 +128,24 @@ class Jobs:
         """Stop this object's dispatcher, if it is running. Jobs keep running."""
         if self._stop is not None:
             self._stop.ask()
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._stopped.wait(), STOP_TIMEOUT)
+            await self._await_stop()
+
+    async def _await_stop(self) -> None:
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._stopped.wait(), STOP_TIMEOUT)
+
+    @asynccontextmanager
+    async def _pause_dispatcher(self) -> AsyncIterator[None]:
+        """Leave the jobs to the nodes and to other processes, for Ctrl-Z. Afterwards, `dispatch` may raise LockedError."""
+        resumed = self._resumed = self._resumed or asyncio.Event()
+        try:
+            if self._stop is not None:
+                self._queue.wake()
+                await self._await_stop()
+            yield
+        finally:
+            self._resumed = None
+            resumed.set()
 
     def close(self) -> None:
         """Close the queue."""
@@ -350,8 +368,22 @@ class Jobs:
         await self._dispatch(stop, self._is_idle if until_done else None)
 
     async def _dispatch(self, stop: Stop | None, until: Callable[[], bool] | None) -> None:
-        async with self._open_dispatcher(stop := stop or Stop()) as dispatcher:
-            await dispatcher.run(stop, until)
+        stop, pause = stop or Stop(), self._resumed
+
+        def should_end() -> bool:
+            nonlocal pause
+            return (pause := self._resumed) is not None or (until is not None and until())
+
+        async with contextlib.AsyncExitStack() as stack:
+            while True:
+                if pause:
+                    await pause.wait()
+                pause = None
+                async with self._open_dispatcher(stop) as dispatcher:
+                    await dispatcher.run(stop, should_end)
+                    if pause is None:
+                        return
+                    await stack.enter_async_context(self._fleet.hold_connections())  # some jobs end with theirs
 
     @asynccontextmanager
     async def _open_dispatcher(self, stop: Stop) -> AsyncIterator[Dispatcher]:
@@ -505,11 +537,15 @@ class Jobs:
         Dispatches unless another process does. Jobs keep running if this call is cancelled or `stop` is requested.
         """
         stop = stop or Stop()
-        waiter = AwaitedJobs(self._queue, ids, on_progress)
+        waiter, stalled_polls = AwaitedJobs(self._queue, ids, on_progress), 0
         while not waiter.done() and not stop.count:
             try:
                 await self._dispatch(stop, waiter.done)
             except LockedError:
+                stall = holder._describe_stall() if (holder := self.dispatcher_info()) else ""
+                stalled_polls = stalled_polls + 1 if stall else 0
+                if stalled_polls == round(3 / POLL_INTERVAL):  # not at once: this machine may just have woken
+                    self.on_warning(f"{stall}; fix: resume or end it")
                 await asyncio.sleep(POLL_INTERVAL)
         return waiter.jobs()
 

@@ -267,8 +267,11 @@ class Dashboard(BaseApp):
         self.command_theme(themes.CYCLE[(at + 1) % len(themes.CYCLE)])
         self.notify(f"theme {self.theme}", timeout=2)
 
-    def action_suspend(self) -> None:
-        self.action_suspend_process()
+    async def action_suspend(self) -> None:
+        async with (
+            contextlib.nullcontext() if self.context.dispatch_disabled else self.context.fleet.jobs._pause_dispatcher()
+        ):
+            self.action_suspend_process()
 
     @property
     def is_busy(self) -> bool:

@@ -241,6 +241,7 @@ def test_a_node_that_returns_gets_its_share(laptop):
     laptop.call("job", "drain", "node2")
     laptop.detach(30, "while [ -e /tmp/slow ]; do sleep 0.2; done")
     assert "30 jobs will run on node[1-3]" in laptop.call("job", "undrain", "node2").stderr
+    assert "will run on node[1-2] without" in laptop.call("job", "drain", "node3").stderr
     laptop.ask("rm /tmp/slow")
     until(lambda: not laptop.ask(f"ls {JOBS}/backlog"), timeout=60)
     assert len(set(laptop.list_starts())) == len(laptop.list_starts()) == 30 and len(laptop.list_starts(["node2"])) >= 8
@@ -253,3 +254,33 @@ def test_the_limit_for_ranks_is_stated_and_a_cancel_reaches_all(laptop):
     assert "if one rank fails" in laptop.call("job", "handover").stderr
     laptop.call("job", "cancel", "1")
     until(lambda: not laptop.ask("pgrep -xf 'sleep 300'"), timeout=30)
+
+
+@pytest.mark.timeout(200)
+@pytest.mark.parametrize("words", ["", "job wait", "job dispatch", "job logs -f 1.1", "run --attach 1.1"])
+def test_ctrl_z_leaves_the_jobs_to_other_commands(laptop, tmp_path, words):
+    laptop.ask("touch /tmp/slow")
+    laptop.detach(1, "echo first; while [ -e /tmp/slow ]; do sleep 0.2; done; echo last")
+    with Terminal(tmp_path, env=laptop.env) as terminal:
+        terminal.type(f"gridtui {words}")
+        terminal.until(lambda: (laptop.state / "gridtui/dispatcher.json").exists() and laptop.ask(LIST_CHANNELS), 60)
+        terminal.press("C-z")
+        terminal.until(terminal.at_prompt, 30)
+        assert laptop.call("run", "--", "echo", "free").stdout == "free\n"
+        terminal.type("fg")
+        laptop.ask("rm /tmp/slow")
+        terminal.until((laptop.project / "result1.1").exists, 60)
+        if words.endswith("1.1"):
+            terminal.until(lambda: "last" in terminal.screen() and terminal.at_prompt(), 30)
+            assert terminal.screen().count("first") == 1
+
+
+@pytest.mark.timeout(200)
+def test_a_wait_names_a_stopped_dispatcher(laptop):
+    laptop.detach(1, "sleep 300")
+    dispatcher = laptop.start("job", "dispatch")
+    until(lambda: (laptop.state / "gridtui/dispatcher.json").exists() and laptop.ask(LIST_CHANNELS), timeout=60)
+    dispatcher.send(signal.SIGSTOP)
+    waiting = laptop.start("job", "wait")
+    until(lambda: b"is stopped or hangs; fix: resume or end it" in waiting.so_far(), timeout=60)
+    dispatcher.send(signal.SIGKILL)

@@ -25,6 +25,7 @@ from ...jobs.spec.submission import Submission
 from ...model import clean, size
 from .. import exits, output
 from ..base import CliContext, run, subcommand
+from ..interrupts import pause_dispatcher_on_suspend
 from ..jobs import submit, visits, wait
 from ..jobs.live import LivePrinter, follow_job
 
@@ -208,6 +209,7 @@ async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw:
             tasks.append(asyncio.create_task(jobs.when_unlocked(lambda: jobs.cancel(ids))))
 
     jobs.on_warning = note
+    pause_dispatcher_on_suspend(jobs)
     waiting = asyncio.create_task(jobs.wait(ids, board.on_progress))
     printing = asyncio.create_task(print_output())
     tasks: list[asyncio.Task[Any]] = [waiting, printing, asyncio.create_task(board.tick())]

@@ -13,7 +13,7 @@ from ...jobs.summaries import format_counts
 from ...model import clean
 from .. import exits, output
 from ..base import CliContext, run, subcommand
-from ..interrupts import InterruptHandler
+from ..interrupts import InterruptHandler, pause_dispatcher_on_suspend
 from . import formats
 
 if TYPE_CHECKING:
@@ -58,6 +58,7 @@ async def _dispatch(fleet: Fleet, until_done: bool, standby: bool) -> int:
     stop = Stop()
     signals = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     interrupts = InterruptHandler(stop, "running jobs continue", lambda: output.progress(""), signals)
+    pause_dispatcher_on_suspend(fleet.jobs)
     task = asyncio.create_task(_run_dispatcher(fleet, stop, until_done, standby))
 
     def cancel_on_repeat() -> None:

@@ -15,6 +15,7 @@ from ...jobs.model import JobId
 from ...jobs.spec.arrays import parse_ids as read_ids
 from .. import exits, output
 from ..base import CliContext, run, subcommand
+from ..interrupts import pause_dispatcher_on_suspend
 from . import open_queue, visits
 from .live import LivePrinter
 
@@ -65,6 +66,7 @@ async def _print_interruptibly(fleet: Fleet, ids: Sequence[JobId], attempt: int 
         follow and ids[0].number in fleet.jobs._queue.handovers.read() and not fleet.settings.guard.read_only
     )
     tasks: list[asyncio.Task[object]] = [task, *([asyncio.create_task(fleet.jobs.wait(ids))] if must_dispatch else [])]
+    pause_dispatcher_on_suspend(fleet.jobs)
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, task.cancel)

@@ -20,7 +20,7 @@ from ...jobs.summaries import format_counts, overall_state
 from ...model import clean, duration
 from .. import exits, output
 from ..base import CliContext, as_json, run, subcommand
-from ..interrupts import InterruptHandler
+from ..interrupts import InterruptHandler, pause_dispatcher_on_suspend
 from ..progress import ProgressBoard, ProgressRow, format_bar
 from . import formats
 from .fetch import describe_remaining_files, format_fetch_hint
@@ -59,6 +59,7 @@ async def wait(fleet: Fleet, ids: Sequence[JobId], *, as_json: bool = False, is_
     resume = " ".join(["gridtui job wait", *map(str, ids[:5])]) if len(ids) <= 5 else "gridtui job wait"
     message = f"running jobs continue, and queued ones start only if handed over; resume with `{resume}`"
     interrupts = InterruptHandler(stop, message, board.clear)
+    pause_dispatcher_on_suspend(fleet.jobs)
     started = time.monotonic()
 
     printer = LivePrinter(sys.stderr)

@@ -230,9 +230,8 @@ async def read_log(
             offset, delay, since, finished, current = 0, MIN_INTERVAL, None, current, None
             continue
         if job.state in (JobState.RUNNING, JobState.FROZEN):
-            engine = engines.get(attempt.engine)
-            try:
-                while data := await engine.read(attempt.node, attempt.key, offset, CHUNK_SIZE):
+            try:  # a borrowed engine may be closed between two reads
+                while data := await engines.get(attempt.engine).read(attempt.node, attempt.key, offset, CHUNK_SIZE):
                     offset += len(data)
                     delay = MIN_INTERVAL
                     yield data
