@@ -228,11 +228,11 @@ def _record_start(tx: QueueTransaction, row: JobRow, report: AttemptReport) -> f
         return row.started
     started = max(row.placed, min(tx.now, tx.now - (report.age or report.elapsed or 0.0)))
     tx.record_start(row.number, started)
-    if row.attempt > 1 and tx.cursor.execute(  # its node has replaced a lost attempt, long before the queue heard of that
-        "UPDATE attempt SET ended = ?4 WHERE number = ?1 AND element = ?2 AND attempt < ?3 AND continued AND ended > ?4",
-        values := (row.number, row.element, row.attempt, started),
-    ).rowcount:
-        tx.cursor.execute("UPDATE attempt SET placed = ?4 WHERE number = ?1 AND element = ?2 AND attempt = ?3", values)
+    if row.attempt > 1:  # a node may have replaced a lost attempt long before the queue heard of that
+        job, values = "number = ?1 AND element = ?2", (row.number, row.element, row.attempt, started)
+        sql = f"UPDATE attempt SET ended = ?4 WHERE {job} AND attempt < ?3 AND continued AND ended > ?4"
+        if tx.cursor.execute(sql, values).rowcount:
+            tx.cursor.execute(f"UPDATE attempt SET placed = ?4 WHERE {job} AND attempt = ?3", values)
     return started
 
 
