@@ -52,7 +52,7 @@ def pause_dispatcher_on_suspend(jobs: Jobs) -> None:
             loop.add_signal_handler(signal.SIGTSTP, on_suspend)
 
     def on_suspend() -> None:
-        if not jobs._resumed:  # the shell of a script is suspended at once, so `fg` may come first
+        if jobs._resumed.is_set():  # the shell of a script is suspended at once, so `fg` may come first
             loop.add_signal_handler(signal.SIGCONT, loop.create_task(suspend()).cancel)
 
     loop.add_signal_handler(signal.SIGTSTP, on_suspend)

@@ -110,8 +110,9 @@ class Jobs:
         self._stop: Stop | None = None
         self._stopped = asyncio.Event()
         self._stopped.set()
-        self._resumed: asyncio.Event | None = None
-        """Exists while this process is being suspended."""
+        self._resumed = asyncio.Event()
+        """Each pause replaces it, and sets it at its end."""
+        self._resumed.set()
 
     @property
     def _queue(self) -> Queue:
@@ -137,14 +138,13 @@ class Jobs:
     @asynccontextmanager
     async def _pause_dispatcher(self) -> AsyncIterator[None]:
         """Leave the jobs to the nodes and to other processes, for Ctrl-Z. Afterwards, `dispatch` may raise LockedError."""
-        resumed = self._resumed = self._resumed or asyncio.Event()
+        resumed = self._resumed = asyncio.Event()
         try:
             if self._stop is not None:
                 self._queue.wake()
                 await self._await_stop()
             yield
         finally:
-            self._resumed = None
             resumed.set()
 
     def close(self) -> None:
@@ -368,20 +368,17 @@ class Jobs:
         await self._dispatch(stop, self._is_idle if until_done else None)
 
     async def _dispatch(self, stop: Stop | None, until: Callable[[], bool] | None) -> None:
-        stop, pause = stop or Stop(), self._resumed
+        stop = stop or Stop()
 
         def should_end() -> bool:
-            nonlocal pause
-            return (pause := self._resumed) is not None or (until is not None and until())
+            return self._resumed is not resumed or (until is not None and until())
 
         async with contextlib.AsyncExitStack() as stack:
             while True:
-                if pause:
-                    await pause.wait()
-                pause = None
+                await (resumed := self._resumed).wait()
                 async with self._open_dispatcher(stop) as dispatcher:
                     await dispatcher.run(stop, should_end)
-                    if pause is None:
+                    if self._resumed is resumed:
                         return
                     await stack.enter_async_context(self._fleet.hold_connections())  # some jobs end with theirs
 
