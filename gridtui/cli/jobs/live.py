@@ -5,7 +5,10 @@ from __future__ import annotations
 import asyncio
 import codecs
 import contextlib
+import os
 import re
+import select
+import stat
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, TextIO
 
@@ -31,10 +34,31 @@ class LivePrinter:
     def __init__(self, stream: TextIO, is_raw: bool = False) -> None:
         self._stream, self._is_raw, self._pending = stream, is_raw, ""
         self._decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
-        self.is_mid_line = self.has_replaced = False
+        self.is_mid_line = self.has_replaced = self._is_pipe = False
+        with contextlib.suppress(OSError):
+            self._is_pipe = stat.S_ISFIFO(os.fstat(stream.fileno()).st_mode)
 
     def write(self, chunk: bytes) -> None:
         """An empty chunk ends the stream."""
+        output.raw(self._convert(chunk), self._stream)
+
+    async def feed(self, chunk: bytes) -> None:
+        """Like `write`, but a slow reader such as a pager does not block the event loop, which may be dispatching."""
+        if not self._is_pipe:
+            self.write(chunk)
+            return
+        content, loop, has_room = self._convert(chunk), asyncio.get_running_loop(), asyncio.Event()
+        for start in range(0, len(content), select.PIPE_BUF):
+            if not select.select([], [self._stream], [], 0)[1]:
+                has_room.clear()
+                loop.add_writer(self._stream, has_room.set)
+                try:
+                    await has_room.wait()
+                finally:
+                    loop.remove_writer(self._stream)
+            output.raw(content[start : start + select.PIPE_BUF], self._stream)
+
+    def _convert(self, chunk: bytes) -> bytes:
         self.is_mid_line = not chunk.endswith(b"\n") if chunk else self.is_mid_line
         if not self._is_raw:
             text = self._pending + self._decoder.decode(chunk, final=not chunk)
@@ -43,7 +67,7 @@ class LivePrinter:
             safe = _LINE.sub(lambda line: clean(line[0], len(line[0])), text)
             self.has_replaced |= safe != text
             chunk = safe.encode(self._stream.encoding, "replace")
-        output.raw(chunk, self._stream)
+        return chunk
 
     def end_line(self) -> None:
         if self.is_mid_line:
@@ -76,7 +100,7 @@ async def follow_job(
                     await on_start(job, attempt)
                 async with contextlib.aclosing(jobs.read_streams(id, number, True, note)) as chunks:
                     async for is_stderr, chunk in chunks:
-                        streams[is_stderr].write(chunk)
+                        await streams[is_stderr].feed(chunk)
             for stream in streams:
                 stream.write(b"")
         details = jobs.show(id)

@@ -66,6 +66,13 @@ async def _print_interruptibly(fleet: Fleet, ids: Sequence[JobId], attempt: int 
         follow and ids[0].number in fleet.jobs._queue.handovers.read() and not fleet.settings.guard.read_only
     )
     tasks: list[asyncio.Task[object]] = [task, *([asyncio.create_task(fleet.jobs.wait(ids))] if must_dispatch else [])]
+    if (
+        follow
+        and not must_dispatch
+        and not fleet.jobs.dispatcher_info()
+        and fleet.jobs._queue.count_waiting(ids[0].number)
+    ):
+        output.note(f"no dispatcher is running, so waiting jobs do not start; run gridtui job wait {ids[0]}")
     pause_dispatcher_on_suspend(fleet.jobs)
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
@@ -102,7 +109,7 @@ async def _print_logs(fleet: Fleet, ids: Sequence[JobId], attempt: int | None, f
                     output.data(output.styled(title, "bold"))
                     title = ""
                 if raw or follow:
-                    printer.write(chunk)
+                    await printer.feed(chunk)
                 elif found := lines.feed(chunk):
                     output.data(sanitise_lines(found) + "\n")
                     output.flush()
