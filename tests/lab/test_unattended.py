@@ -284,3 +284,40 @@ def test_a_wait_names_a_stopped_dispatcher(laptop):
     waiting = laptop.start("job", "wait")
     until(lambda: b"is stopped or hangs; fix: resume or end it" in waiting.so_far(), timeout=60)
     dispatcher.send(signal.SIGKILL)
+
+
+@pytest.mark.timeout(200)
+@pytest.mark.parametrize(("key", "done"), [("c", "jobs cancelled"), ("h", "jobs held")])
+def test_the_dashboard_names_a_node_that_an_order_has_not_reached(lab, laptop, tmp_path, key, done):
+    laptop.detach(12, "sleep 300")
+    with Terminal(tmp_path, env=laptop.env) as terminal:
+        terminal.run(["gridtui"])
+        terminal.until(lambda: len(laptop.ask(LIST_CHANNELS)) == 3, 60)
+        lab.pause("node3")
+        for pressed, shown in (("J", "6 running"), (key, "this job?"), ("y", done), ("q", "exit=4")):
+            terminal.press(pressed)
+            terminal.until(lambda: shown in terminal.screen(), 90)  # noqa: B023
+        assert "cannot reach node3" in terminal.screen() and "node2" not in terminal.screen()
+        lab.unpause("node3")
+        terminal.type("gridtui job list")
+        terminal.until(lambda: not laptop.ask(f"ls {JOBS}/backlog/*/*,*"), 60)
+
+
+@pytest.mark.timeout(200)
+def test_a_pager_does_not_pause_the_other_jobs(laptop, tmp_path):
+    laptop.ask("touch /tmp/slow")
+    laptop.detach(6, "while [ -e /tmp/slow ]; do sleep 0.2; done", "-w", "node1")
+    with Terminal(tmp_path, env=laptop.env) as terminal:
+        terminal.type("gridtui run -- 'seq 300000; sleep 300' | (read line; echo got $line; read line </dev/tty)")
+        terminal.until(lambda: "got 1" in terminal.screen(), 60)
+        laptop.ask("rm /tmp/slow")
+        terminal.until(lambda: len(list(laptop.project.glob("result*"))) == 6, 60)  # only a dispatcher fetches them
+        terminal.press("Enter")
+        terminal.until(terminal.at_prompt, 60)
+        assert "cancelling job 2; press Ctrl-C to leave" in terminal.screen()
+
+
+def test_following_a_job_that_nothing_starts_says_so(laptop):
+    laptop.call("job", "submit", "--", "true")
+    following = laptop.start("job", "logs", "-f", "1")
+    until(lambda: b"waiting jobs do not start; run gridtui job wait 1" in following.so_far(), timeout=30)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 from typing import TYPE_CHECKING
 
 from ... import inventory
 from ..._base.terminals import require_terminal
-from .. import output
+from ...errors import StateError
+from .. import exits, output
 from ..base import run
 
 if TYPE_CHECKING:
@@ -31,6 +33,12 @@ def dashboard(context: CliContext) -> int:
     status = run(show(fleet, banner, notice, context))
     if not fleet.inventory.sources and not fleet.prometheus:  # unless the first start has saved one
         output.note(inventory.notice(context.sources))
+    if status <= exits.FAILED and not fleet.settings.guard.read_only:  # not after a signal
+        from ...jobs.jobs import queue_exists
+        from ..jobs.visits import deliver_pending
+
+        with contextlib.suppress(StateError):  # the dashboard has shown it
+            status = (queue_exists() and deliver_pending(context, fleet)) or status
     return status
 
 

@@ -167,7 +167,7 @@ async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw:
     elements = [jobs.show(id).job for id in ids if id.index is not None] or jobs.list(numbers=[id.number for id in ids])
     spec = jobs.show(elements[0].id if elements else ids[0]).spec
     announced: set[str] = set()
-    others = [job for job in visits.list_unattended(fleet) if not job.id._is_in(ids)]
+    others = visits.UnattendedJobs(jobs, ids)
 
     def note(text: str) -> None:
         with contextlib.suppress(BrokenPipeError):  # Ctrl-C also ends a `tee` behind this command
@@ -205,7 +205,9 @@ async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw:
             note(f"interrupting job {ids[0]}; press Ctrl-C again to terminate it")
             tasks.append(asyncio.create_task(jobs.when_unlocked(lambda: jobs._interrupt(ids))))
         else:
-            note(f"cancelling job {ids[0]}; press Ctrl-C again to leave without waiting")
+            note(
+                f"cancelling job {ids[0]}; press Ctrl-C{' again' * (number == signal.SIGINT)} to leave without waiting"
+            )
             tasks.append(asyncio.create_task(jobs.when_unlocked(lambda: jobs.cancel(ids))))
 
     jobs.on_warning = note
@@ -220,7 +222,7 @@ async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw:
         try:
             ended, _ = await asyncio.gather(waiting, printing)
         except BrokenPipeError:  # a local command would end too
-            if not signals:
+            if not signals and not waiting.done():
                 on_signal(signal.SIGPIPE)
             await waiting
             raise
@@ -237,7 +239,7 @@ async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw:
         if sys.stderr.isatty():
             streams[1].end_line()
         board.clear()
-        visits.print_deliveries(fleet, others)
+        others.print_deliveries()
         await fleet.close()
     if streams[0].has_replaced and not sys.stdout.isatty():
         output.warning("control characters in the output were replaced; --raw keeps them")

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from ...errors import GridtuiError
-from ...jobs.model import ENDED, Job, JobId, JobState
+from ...jobs.model import ENDED, JobId, JobState
 from ...model import clean
 from .. import exits, output
 from ..base import CliContext, run
@@ -18,6 +18,7 @@ from . import open_queue
 
 if TYPE_CHECKING:
     from ...fleet import Fleet
+    from ...jobs.jobs import Jobs
     from ...jobs.visits import Handover, NodeVisit
 
 
@@ -26,25 +27,28 @@ def is_interactive() -> bool:
     return sys.stdout.isatty()
 
 
-def list_unattended(fleet: Fleet) -> list[Job]:
-    """Return the jobs whose files this command may deliver on its way, because no other process dispatches."""
-    return [] if fleet.jobs.dispatcher_info() else list(fleet.jobs.list(states=set(JobState) - ENDED, limit=1000))
+class UnattendedJobs:
+    """The jobs, other than `own`, whose files this command may deliver on its way, because no other process dispatches."""
 
+    def __init__(self, jobs: Jobs, own: Collection[JobId] = ()) -> None:
+        active = () if jobs.dispatcher_info() else jobs.list(states=set(JobState) - ENDED, limit=1000)
+        self._jobs, self._ids = jobs, {job.id for job in active if not job.id._is_in(own)}
+        self._earlier = {attempt.key for attempt in jobs.leftovers(list(self._ids))}
 
-def print_deliveries(fleet: Fleet, unattended: Sequence[Job]) -> None:
-    """Say which of these jobs have failed, and which files they have set aside. A later `job wait` no longer mentions them."""
-    from .wait import print_failures, print_leftovers
+    def print_deliveries(self) -> None:
+        """Say which have failed, and which files they have set aside. A later `job wait` no longer mentions them."""
+        from .wait import print_failures, print_leftovers
 
-    if ids := {job.id for job in unattended}:
-        failed = fleet.jobs.list(numbers=sorted({id.number for id in ids}), states=(JobState.FAILED, JobState.LOST))
-        print_failures([job for job in failed if job.id in ids], "meanwhile ")
-    attempts = fleet.jobs.leftovers([job.id for job in unattended])
-    print_leftovers([fleet.jobs.show(attempt.key.id).job for attempt in attempts], attempts)
+        if numbers := sorted({id.number for id in self._ids}):
+            failed = self._jobs.list(numbers=numbers, states=(JobState.FAILED, JobState.LOST))
+            print_failures([job for job in failed if job.id in self._ids], "meanwhile ")
+        attempts = [attempt for attempt in self._jobs.leftovers(list(self._ids)) if attempt.key not in self._earlier]
+        print_leftovers([self._jobs.show(attempt.key.id).job for attempt in attempts], attempts)
 
 
 @contextlib.asynccontextmanager
 async def open_visit(fleet: Fleet, activity: str) -> AsyncIterator[NodeVisit]:
-    unattended, warnings = list_unattended(fleet), set[str]()
+    unattended, warnings = UnattendedJobs(fleet.jobs), set[str]()
 
     def on_warning(text: str) -> None:
         if text not in warnings:
@@ -59,7 +63,7 @@ async def open_visit(fleet: Fleet, activity: str) -> AsyncIterator[NodeVisit]:
             yield fleet.jobs._prepare_visit()
     finally:
         output.progress("")
-    print_deliveries(fleet, unattended)
+    unattended.print_deliveries()
 
 
 def open_fleet(context: CliContext) -> Fleet:
@@ -179,6 +183,23 @@ def _count_jobs(count: int) -> str:
     return f"{count:,} job{'s' * (count != 1)}"
 
 
+def deliver_pending(context: CliContext, fleet: Fleet) -> int:
+    """Repeat the orders to stop that a closed dashboard has not got to the nodes, and return the exit status."""
+    with open_queue(context) as queue:
+        handed = queue.handovers.read()
+        if not (jobs := [placed for placed in queue.placed() if placed.attempt.key.id.number in handed]):
+            return exits.OK
+        from ...jobs.dispatch.backlog import find_closed
+
+        closed = find_closed(fleet._job_view, queue, {placed.attempt.node for placed in jobs if placed.is_in_backlog})
+    stopping = [placed for placed in jobs if placed.cancelled or (placed.held and placed.state is not JobState.FROZEN)]
+    if not (stopping or closed):
+        return exits.OK
+    output.note("telling the nodes which jobs must stop")
+    ids = [placed.attempt.key.id for placed in stopping]
+    return deliver_change(context, changed=ids, closed=closed, remedy="run gridtui job list")
+
+
 def deliver_change(
     context: CliContext,
     *,
@@ -186,11 +207,12 @@ def deliver_change(
     closed: Collection[str] = (),
     opened: Collection[str] = (),
     resumed: Collection[int] = (),
+    remedy: str = "",
 ) -> int:
     """Bring a change of the queue to the nodes and the replicas, and return the exit status.
 
     `changed` are cancelled, held or released jobs, and `resumed` submissions that may go on. `closed` nodes accept no more jobs, and
-    `opened` ones do again.
+    `opened` ones do again. `remedy` reaches a silent node later; by default, that is this command.
     """
     with open_queue(context) as queue:
         handed, is_attended, ids = queue.handovers.read(), queue.dispatcher_info() is not None, set(changed)
@@ -226,13 +248,9 @@ def deliver_change(
         finally:
             await fleet.close()
         effect = "frozen jobs there stay frozen" if resumed else "its jobs may still start and run"
+        fix = remedy or "repeat this command" + " with the job numbers" * ("--all" in context.arguments)
         for node, error in sorted(errors.items()):
-            output.warning(
-                clean(
-                    f"cannot reach {node}: {error}; {effect}; fix: repeat this command{' with the job numbers' * ('--all' in context.arguments)} when it is back",
-                    1000,
-                )
-            )
+            output.warning(clean(f"cannot reach {node}: {error}; {effect}; fix: {fix} when it is back", 1000))
         return exits.UNREACHABLE if errors else exits.OK
 
     try:

@@ -18,15 +18,27 @@ from ..engines.ssh import SshEngine
 from ..model import AttemptKey, AttemptReport, JobId, Phase, Placement, ReadyJobs, StartRequest
 from ..placement import Allocation
 from ..placement.backlog import find_central_option
+from ..queue import Queue
 from ..queue.transitions import is_due
 from ..runner.wire import BacklogEntry
-from .context import DispatchContext, TrackedAttempt, loop_time
+from .context import DispatchContext, MonitoredFleet, TrackedAttempt, loop_time
 from .poll import poll_attempts
 
 JOBS_PER_ROUND = 32
 """Of one submission and node."""
 RETRY_DELAY = 5.0
 """Seconds before a node that has not started a job is asked to start another of that submission."""
+
+
+def find_closed(fleet: MonitoredFleet, queue: Queue, names: Iterable[str]) -> set[str]:
+    """Return those of the nodes that must have no backlog."""
+    restrictions, now = queue.node_restrictions(), time.time()
+    return {
+        name
+        for name in names
+        if (name in restrictions and restrictions[name].closed(now))
+        or (name in fleet.nodes and (fleet.nodes[name].maintenance or fleet.status(name).verdict.maintenance))
+    }
 
 
 @dataclass(slots=True)
@@ -174,7 +186,7 @@ class BacklogStep:
         if self._context.copy_queue:
             await self._context.retry_locked(lambda: self._queue.announce_move(request.key, request.node))
             await self._context.replicate()
-        if self._find_closed([request.node]) or not attempt.handed_over:
+        if find_closed(self._context.fleet, self._queue, [request.node]) or not attempt.handed_over:
             return
         attempt.started = False
         reports = await self._engine.recall(attempt.node, [request.key])
@@ -194,21 +206,14 @@ class BacklogStep:
 
     # ---- recalling ----
 
-    def _find_closed(self, names: Iterable[str]) -> set[str]:
-        fleet, restrictions, now = self._context.fleet, self._queue.node_restrictions(), time.time()
-        return {
-            name
-            for name in names
-            if (name in restrictions and restrictions[name].closed(now))
-            or (name in fleet.nodes and (fleet.nodes[name].maintenance or fleet.status(name).verdict.maintenance))
-        }
-
     def recall_stopped(self) -> None:
         """Recall the jobs that are cancelled or held, and those of nodes that accept no more. Raises StateError."""
         self._stopped = set()
         if not self._context.handed_over:
             return
-        closed = self._find_closed(node for node, record in self._tracker.nodes() if record.attempts)
+        closed = find_closed(
+            self._context.fleet, self._queue, (node for node, record in self._tracker.nodes() if record.attempts)
+        )
         requested = {*self._queue.cancel_requests(), *self._queue.hold_requests()}
         self._recalled = {key for key in self._recalled if key in self._tracker}
         for node, record in self._tracker.nodes() if closed or requested else ():
