@@ -211,6 +211,8 @@ async def read_log(
     since: float | None = None
     while True:
         job = queue.job(id)
+        if number is None and (current or 0) > job.attempt:  # it was taken back from a backlog
+            current = None
         attempt = _find_attempt(queue, id, current or job.attempt)
         if attempt is None or attempt.key.attempt == finished:
             if not follow or job.state in ENDED:
