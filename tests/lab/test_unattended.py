@@ -287,20 +287,24 @@ def test_a_wait_names_a_stopped_dispatcher(laptop):
 
 
 @pytest.mark.timeout(200)
-@pytest.mark.parametrize(("key", "done"), [("c", "jobs cancelled"), ("h", "jobs held")])
+@pytest.mark.parametrize(("key", "done"), [("c", "jobs cancelled"), ("h", "jobs held"), ("r", "jobs released")])
 def test_the_dashboard_names_a_node_that_an_order_has_not_reached(lab, laptop, tmp_path, key, done):
-    laptop.detach(12, "sleep 300")
+    laptop.detach(6 if key == "r" else 12, "sleep 300")
+    until(lambda: len(laptop.ask("pgrep -xf 'sleep 300'")) == 6, timeout=60)
+    if key == "r":
+        laptop.call("job", "hold", "1")
     with Terminal(tmp_path, env=laptop.env) as terminal:
         terminal.run(["gridtui"])
         terminal.until(lambda: len(laptop.ask(LIST_CHANNELS)) == 3, 60)
         lab.pause("node3")
-        for pressed, shown in (("J", "6 running"), (key, "this job?"), ("y", done), ("q", "exit=4")):
+        for pressed, shown in (("J", "1[]"), (key, "this job?"), ("y", done), ("q", "exit=4")):
             terminal.press(pressed)
             terminal.until(lambda: shown in terminal.screen(), 90)  # noqa: B023
         assert "cannot reach node3" in terminal.screen() and "node2" not in terminal.screen()
         lab.unpause("node3")
         terminal.type("gridtui job list")
         terminal.until(lambda: not laptop.ask(f"ls {JOBS}/backlog/*/*,*"), 60)
+        terminal.until(lambda: len(laptop.ask(f"grep -l frozen {JOBS}/spool/*/state")) == 6 * (key == "h"), 60)
 
 
 @pytest.mark.timeout(200)
@@ -321,3 +325,17 @@ def test_following_a_job_that_nothing_starts_says_so(laptop):
     laptop.call("job", "submit", "--", "true")
     following = laptop.start("job", "logs", "-f", "1")
     until(lambda: b"waiting jobs do not start; run gridtui job wait 1" in following.so_far(), timeout=30)
+
+
+@pytest.mark.timeout(200)
+def test_a_log_can_be_followed_across_a_hold(laptop):
+    laptop.ask("touch /tmp/slow")
+    laptop.detach(3, "while [ -e /tmp/slow ]; do sleep 0.2; done; echo hello", "-w", "node1")
+    (waiting,) = (job["id"] for job in laptop.list_jobs() if job["state"] == "queued")
+    following = laptop.start("job", "logs", "-f", waiting)
+    until(lambda: (laptop.state / "gridtui/dispatcher.json").exists() and laptop.ask(LIST_CHANNELS), timeout=60)
+    laptop.call("job", "hold", waiting)
+    laptop.ask("rm /tmp/slow")
+    until(lambda: len(list(laptop.project.glob("result*"))) == 2, timeout=60)
+    laptop.call("job", "release", waiting)
+    assert following.wait(60).stdout == "hello\n"

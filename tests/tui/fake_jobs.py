@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import contextlib
 import os
 import shutil
 import tempfile
@@ -203,6 +204,9 @@ class FakeJobs:
         if follow and self.queue.job(id).state in (JobState.STARTING, JobState.RUNNING):
             await self.more.wait()
             yield b"the last line\n"
+
+    def _pause_dispatcher(self):
+        return contextlib.nullcontext()
 
     async def dispatch(self, stop: Stop | None = None) -> None:
         assert stop

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
+import time
 from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 from dataclasses import replace
@@ -184,20 +185,24 @@ def _count_jobs(count: int) -> str:
 
 
 def deliver_pending(context: CliContext, fleet: Fleet) -> int:
-    """Repeat the orders to stop that a closed dashboard has not got to the nodes, and return the exit status."""
+    """Deliver the orders that a closed dashboard has not got to the nodes, and return the exit status."""
     with open_queue(context) as queue:
-        handed = queue.handovers.read()
-        if not (jobs := [placed for placed in queue.placed() if placed.attempt.key.id.number in handed]):
+        if not (handed := queue.handovers.read()) and not queue.engines.active():
             return exits.OK
         from ...jobs.dispatch.backlog import find_closed
 
+        jobs = [placed for placed in queue.placed() if placed.attempt.engine == "ssh"]
         closed = find_closed(fleet._job_view, queue, {placed.attempt.node for placed in jobs if placed.is_in_backlog})
-    stopping = [placed for placed in jobs if placed.cancelled or (placed.held and placed.state is not JobState.FROZEN)]
-    if not (stopping or closed):
+        ready = {submission.number for submission in queue.ready_jobs(time.time())}
+    ids = [
+        placed.attempt.key.id for placed in jobs if placed.cancelled or placed.held != (placed.state is JobState.FROZEN)
+    ]
+    resumed = {number for number in ready & handed.keys() if not handed[number].unsent}
+    if not (ids or closed or resumed):
         return exits.OK
-    output.note("telling the nodes which jobs must stop")
-    ids = [placed.attempt.key.id for placed in stopping]
-    return deliver_change(context, changed=ids, closed=closed, remedy="run gridtui job list")
+    output.note("sending the last changes of jobs to the nodes")
+    advice = "its jobs go on as before; fix: run gridtui job list"
+    return deliver_change(context, changed=ids, closed=closed, resumed=resumed, advice=advice)
 
 
 def deliver_change(
@@ -207,12 +212,12 @@ def deliver_change(
     closed: Collection[str] = (),
     opened: Collection[str] = (),
     resumed: Collection[int] = (),
-    remedy: str = "",
+    advice: str = "",
 ) -> int:
     """Bring a change of the queue to the nodes and the replicas, and return the exit status.
 
     `changed` are cancelled, held or released jobs, and `resumed` submissions that may go on. `closed` nodes accept no more jobs, and
-    `opened` ones do again. `remedy` reaches a silent node later; by default, that is this command.
+    `opened` ones do again. `advice` replaces that to repeat the command for an unreachable node.
     """
     with open_queue(context) as queue:
         handed, is_attended, ids = queue.handovers.read(), queue.dispatcher_info() is not None, set(changed)
@@ -248,9 +253,9 @@ def deliver_change(
         finally:
             await fleet.close()
         effect = "frozen jobs there stay frozen" if resumed else "its jobs may still start and run"
-        fix = remedy or "repeat this command" + " with the job numbers" * ("--all" in context.arguments)
+        text = advice or f"{effect}; fix: repeat this command{' with the job numbers' * ('--all' in context.arguments)}"
         for node, error in sorted(errors.items()):
-            output.warning(clean(f"cannot reach {node}: {error}; {effect}; fix: {fix} when it is back", 1000))
+            output.warning(clean(f"cannot reach {node}: {error}; {text} when it is back", 1000))
         return exits.UNREACHABLE if errors else exits.OK
 
     try:
