@@ -7,6 +7,7 @@ job='' work='' unit='' pid=''
 keeper_id='' keeper_start='' limiter_id='' started_at=0 checked_at=0 measure_at=0
 deadline=0                                      # of the grace period, or of the wait for the output
 last_signal='' next_signal=TERM signal_grace=0  # while the job is being stopped
+signalled_at=0
 is_held='' owner_returned_at='' yielded_at=''   # why it is frozen
 time_limit='' owner_limit=0 frozen_at=0         # see extend_time_limit
 is_forgotten='' got_sigterm=''
@@ -258,13 +259,22 @@ send_signal() { # name, seconds of grace
         [ "$state" != frozen ] || thaw
     fi
     read_clock
-    last_signal=$1 signal_grace=$2 deadline=$((now + $2 * 100))
+    last_signal=$1 signal_grace=$2 signalled_at=$now deadline=$((now + $2 * 100))
 }
 
 escalate_signal() { # after the grace period, SIGTERM follows SIGINT, and SIGKILL follows SIGTERM. Fails if even that has no effect
     read_clock
     [ "$now" -ge "$deadline" ] || return 0
-    case $last_signal in INT) send_signal TERM "$signal_grace" ;; TERM) send_signal KILL 0 ;; *) signal KILL ;; esac
+    case $last_signal in
+        INT) send_signal TERM "$signal_grace" ;;
+        TERM) send_signal KILL 0 ;;
+        *)
+            [ "$now" -ge $((signalled_at + 50)) ] || return 0 # on a slow node, many ticks may wait before the event `exit`
+            signal KILL
+            read_clock
+            signalled_at=$now
+            ;;
+    esac
     [ "$now" -lt $((deadline + KILL_TIMEOUT)) ] || { reason="$reason; cannot terminate the job" && return 1; }
 }
 
