@@ -217,7 +217,7 @@ def deliver_change(
     """Bring a change of the queue to the nodes and the replicas, and return the exit status.
 
     `changed` are cancelled, held or released jobs, and `resumed` submissions that may go on. `closed` nodes accept no more jobs, and
-    `opened` ones do again. `advice` replaces that to repeat the command for an unreachable node.
+    `opened` ones do again. `advice` is printed for an unreachable node; by default, it says to repeat the command.
     """
     with open_queue(context) as queue:
         handed, is_attended, ids = queue.handovers.read(), queue.dispatcher_info() is not None, set(changed)
