@@ -36,8 +36,8 @@ _EXAMPLES = {
 
 _JOB_GROUPS = {
     "Nodes and resources": "where nodes mpi cpus memory gpus gpu-id gpu-memory disk wall licence pack",
-    "Files": "input late-inputs output into project checkpoint log output-limit",
-    "Environment": "env requirements sandbox network image mount",
+    "Files": "input late-inputs output into project data fresh delete sync checkpoint log output-limit",
+    "Environment": "env secret secret-file user tty stdin requirements sandbox network image mount",
     "Many jobs": "array each grid at-once after hold priority retries",
     "Idle machines": "idle idle-after idle-load idle-hours idle-battery idle-freeze idle-evict idle-grace",
     "Verification": "verify verify-with verify-sample",

@@ -83,7 +83,7 @@ fi
 # The controller uses the same directories if it shares this home, so name each entry.
 status=0
 for path in "$jobs"/runner-* "$jobs"/.runner-* "$jobs"/probe.* "$jobs/spool" "$jobs/kept" "$jobs/cache" "$jobs/run" "$jobs/yielding" \
-    "$jobs/backlog" "$jobs/replicas" "$jobs/controllers" /etc/systemd/system/gridtui-backlog-* "$HOME"/.config/systemd/user/gridtui-backlog-* \
+    "$own/workspaces" "$jobs/backlog" "$jobs/replicas" "$jobs/controllers" /etc/systemd/system/gridtui-backlog-* "$HOME"/.config/systemd/user/gridtui-backlog-* \
     "$shared/witness" "$shared/slurm" "$shared"/htcondor/*/ /var/tmp/gridtui-python-* "${GRIDTUI_CLAIMS:-/dev/shm/gridtui}/$(id -u)",* "/tmp/gridtui/$(id -u)",* \
     "/tmp/gridtui-oom-$(id -u)"; do
     # shellcheck disable=SC3067 # supported by dash, bash and busybox
@@ -92,10 +92,12 @@ for path in "$jobs"/runner-* "$jobs"/.runner-* "$jobs"/probe.* "$jobs/spool" "$j
         grep -qF " $jobs/runner-" "$path" || continue # of another XDG_STATE_HOME
         [ "$dry" ] || rm -f "${path%/*}"/*.wants/"${path##*/}"
     esac
+    space=''
+    [ "$path" != "$own/workspaces" ] || space=" ($(du -sh "$path" 2>/dev/null | cut -f 1))"
     if [ "$dry" ]; then
-        echo "would remove $path"
+        echo "would remove $path$space"
     elif rm -rf "$path" 2>/dev/null || { chmod -R u+rwx "$path" && rm -rf "$path"; }; then
-        echo "removed $path"
+        echo "removed $path$space"
     else
         status=1
     fi

@@ -43,6 +43,7 @@ from .model import (
 from .queue import DispatcherInfo, JobDependency, NodeRestriction, Queue, SubmissionProgress
 from .queue.queue import NAME
 from .queue.waiting import AwaitedJobs, ProgressCallback
+from .secrets import SecretStore, read_secrets
 from .spec.submission import Submission
 
 if TYPE_CHECKING:
@@ -108,6 +109,7 @@ class Jobs:
         """Receives one-line warnings from the dispatcher and about engines, for callers that do not read the fleet's events."""
         self._dispatcher: Dispatcher | None = None
         self._stop: Stop | None = None
+        self._secrets = SecretStore()
         self._stopped = asyncio.Event()
         self._stopped.set()
         self._resumed = asyncio.Event()
@@ -256,6 +258,7 @@ class Jobs:
     async def _submit_all(self, submissions: Sequence[Submission], *, detach: bool) -> Sequence[int]:
         self._fleet.require_writable()
         valid = await validate_submissions(submissions, self._fleet, self._open_engines, self.on_warning)
+        secrets = [read_secrets(other.spec) if self._secrets.lacks(0, other.spec) else None for other in valid]
         from .staging import snapshots
 
         self._queue.controllers.require_current()
@@ -269,10 +272,26 @@ class Jobs:
                 await replicas.copy()  # notices an adoption
             async with snapshots.attach_snapshots(valid) as ready:
                 numbers = await self.when_unlocked(lambda: self._queue.submit_all(ready, detach=detach))
+            known = {number: values for number, values in zip(numbers, secrets, strict=True) if values is not None}
+            self._secrets.values |= known
+            self._share_secrets(known)
             self._queue.owners.note_submissions(numbers, hosts)
             if replicas:
                 await replicas.copy()
         return numbers
+
+    def _share_secrets(self, numbers: Iterable[int]) -> None:
+        for number in numbers:
+            self._queue.tell_dispatcher(self._secrets.encode(number))
+
+    def _recover_secrets(self, ids: Sequence[JobId]) -> Sequence[int]:
+        """Read the secrets of these jobs again, as far as this process has them. Return the submissions that have some."""
+        numbers = [id.number for id in ids] or [submission.number for submission in self._queue.active_submissions()]
+        for number in self._queue.list_with_secrets(numbers):
+            if number not in self._secrets.values:
+                with contextlib.suppress(UsageError):  # the job then says what it lacks
+                    self._secrets.values[number] = read_secrets(self._queue.spec(number))
+        return [number for number in numbers if number in self._secrets.values]
 
     @property
     def _host_list(self) -> str:
@@ -390,6 +409,7 @@ class Jobs:
         self._queue.controllers.require_current()
         try:
             with self._queue.lease() as waker:
+                waker.on_message = self._secrets.receive
                 self._queue.owners.claim("dispatch", self._host_list)
                 warning = self._queue.owners.note_inventory(self._sources, None)
                 self._stop = stop
@@ -535,10 +555,14 @@ class Jobs:
         """
         stop = stop or Stop()
         waiter, stalled_polls = AwaitedJobs(self._queue, ids, on_progress), 0
+        with_secrets, told = self._recover_secrets(ids), 0.0
         while not waiter.done() and not stop.count:
             try:
                 await self._dispatch(stop, waiter.done)
             except LockedError:
+                if time.monotonic() - told > 1:  # the dispatcher may change
+                    told = time.monotonic()
+                    self._share_secrets(with_secrets)
                 stall = holder._describe_stall() if (holder := self.dispatcher_info()) else ""
                 stalled_polls = stalled_polls + 1 if stall else 0
                 if stalled_polls == round(3 / POLL_INTERVAL):  # not at once: this machine may just have woken
@@ -629,7 +653,7 @@ class Jobs:
     async def fetch(
         self, ids: Sequence[JobId], *, outputs: Sequence[str] = (), into: str = ""
     ) -> Sequence[LeftoverResult]:
-        """Fetch the files that ended jobs left on their nodes: all, or those that match `outputs`.
+        """Fetch the files that ended jobs left on their nodes, and what running ones have written: all, or those that match `outputs`.
 
         The destination is `into`, else the job's own directory, else `job-{number}/{index}`. A file whose name is taken is renamed. Returns
         one result per attempt with files; an unreachable node is an error in that result. Fully fetched attempts are removed from their
@@ -670,6 +694,8 @@ class Jobs:
 
         def create(name: str) -> Engine:
             engine = create_engine(name, fleet, queue)
+            if isinstance(getattr(engine, "secrets", None), SecretStore):
+                engine.secrets = self._secrets  # type: ignore[attr-defined]
             if queue and hasattr(engine, "controller") and (adoption := self._queue.controllers.read())[0]:
                 engine.controller = "{} {}".format(*adoption)
             return engine

@@ -26,6 +26,8 @@ FUNCTION_OUTPUTS = (".gridtui-results/",)
 """The outputs of a job that calls a function (`functions/on_node.py`)."""
 PROJECT_INPUT, PROJECT_OUTPUTS = ".", ("*", ".*")
 """The input name of a project's folder, and the patterns for all of its files."""
+STDIN_INPUT = ".gridtui-stdin"
+"""The input that becomes a project's standard input."""
 PROJECT_OUTPUT_LIMIT = 1 << 30
 MAX_NODES = 1000
 VARIABLE_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}", re.ASCII)
@@ -303,6 +305,27 @@ class Spec:
     """Run the command on this many nodes at once. Each is a *rank*, and gets `needs`."""
     mpi: bool = False
     """Run the command under Open MPI's `mpirun`."""
+    data: tuple[str, ...] = ()
+    """Local files or directories that a project's jobs share on each node, read-only."""
+    fresh: bool = False
+    """Empty the project's workspaces first, and forget its products."""
+    delete: bool = False
+    """Set aside the project's sources that the job deletes."""
+    secrets: tuple[str, ...] = ()
+    """Names of local variables that the job gets, but that are never stored."""
+    secret_files: tuple[str, ...] = ()
+    """Local files with more of them, as lines `NAME=VALUE`."""
+    user: str = ""
+    """The login on the node; empty for its job login."""
+    _root: str = ""
+    """The real path of the directory that a workspace mirrors: the project or a parent. Empty for a job without a workspace."""
+    _folder: str = ""
+    """Where the command starts, relative to `_root`."""
+    _commit: str = ""
+    _is_dirty: bool = False
+    """Whether tracked files differed from the commit at submission."""
+    _has_terminal: bool = False
+    """The job only holds resources and files. The terminal of `run --tty` enters it, and runs the command."""
 
     @property
     def has_ranks(self) -> bool:
@@ -315,6 +338,10 @@ class Spec:
             raise UsageError("a job needs a command")
         if "\0" in self.command or any("\0" in text for pair in self.env.items() for text in pair):
             raise UsageError("a job's command and environment cannot contain a NUL character")
+        if self.user and not re.fullmatch(r"\w[\w.@$-]{0,63}", self.user, re.ASCII):
+            raise UsageError(f"invalid login {clean(self.user, 60)!r}")
+        if not all(map(VARIABLE_NAME.fullmatch, self.secrets)):
+            raise UsageError("invalid secret: give only the name of a variable")
         for name in self.env:
             if not VARIABLE_NAME.fullmatch(name):
                 raise UsageError(f"invalid environment variable name {name!r}")
@@ -475,6 +502,8 @@ class AttemptReport:
     """Seconds since the start of an attempt that ended earlier, if known."""
     _is_continued: bool = field(default=False, compare=False, repr=False)
     """The node has put the job's next attempt into its backlog."""
+    _has_changes: bool = field(default=False, compare=False, repr=False)
+    """The attempt has a list of what it has changed in its workspace."""
     _throttled: int = field(default=0, compare=False, repr=False)
     """Seconds for which the CPU limit has held processes back, summed over the cores."""
 
@@ -647,6 +676,11 @@ def with_absolute_paths(spec: Spec) -> Spec:
     into = _absolute_path(spec.into, "output directory") if spec.into else ""
     log = _absolute_path(spec.log, "log file") if spec.log else ""
     project = _absolute_path(spec.project, "project") if spec.project else ""
+    if spec.data or spec.secret_files:
+        data = tuple(_absolute_path(path, "data").rstrip("/") for path in spec.data)
+        spec = replace(
+            spec, data=data, secret_files=tuple(_absolute_path(path, "secrets") for path in spec.secret_files)
+        )
     same = (inputs, into, log, project) == (spec.inputs, spec.into, spec.log, spec.project)
     return spec if same else replace(spec, inputs=inputs, into=into, log=log, project=project)
 

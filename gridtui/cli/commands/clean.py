@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 @click.option("--yes", is_flag=True, help="Skip the confirmation for large selections.")
 @as_json
 def command(context: CliContext, where: str, exclude: str, dry_run: bool, force: bool, yes: bool, as_json: bool) -> int:
-    """Remove what jobs and the audit log have left on nodes: the runner, cached inputs, Python environments and witnessed hashes.
+    """Remove what jobs and the audit log have left on nodes: the runner, workspaces, cached inputs, Python environments and witnessed hashes.
 
     A node with an active job, or with files that nobody has fetched, stays as it is. So do the nodes that share its home.
     To take back playbooks, use `playbook run --undo`.

@@ -4,36 +4,33 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import fcntl
 import os
-import shutil
 import signal
 import stat
 import sys
-import termios
-from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from ...errors import EngineError, SshError, UsageError
-from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, Spec, with_absolute_paths
+from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SandboxLevel, Spec, with_absolute_paths
 from ...jobs.spec import arrays, headers, parsers, script
 from ...jobs.spec.submission import Submission
-from ...model import clean, size
+from ...model import clean
 from .. import exits, output
 from ..base import CliContext, run, subcommand
 from ..interrupts import pause_dispatcher_on_suspend
-from ..jobs import submit, visits, wait
+from ..jobs import projects, shell, submit, visits, wait
 from ..jobs.live import LivePrinter, follow_job
 
 if TYPE_CHECKING:
     from ...fleet import Fleet
 
-_LARGE_BYTES, _LARGE_FILES = 100 << 20, 10_000
-"""Above either, the folder's size is stated."""
+_SYNC_INTERVAL = 5.0
+"""Seconds between the fetches of --sync."""
 _COMMAND = submit.COMMAND_MARKER
 
 
@@ -42,6 +39,11 @@ _COMMAND = submit.COMMAND_MARKER
 @click.option("-d", "--detach", is_flag=True, help="Hand the job over to the nodes, and print its number.")
 @click.option("--attach", metavar="ID", help="Follow a job that was submitted earlier.")
 @click.option("--raw", is_flag=True, help="Do not sanitise output for a pipe.")
+@click.option(
+    "--sync", metavar="GLOB", multiple=True, help="Fetch matching files every few seconds while the job runs."
+)
+@click.option("-t", "--tty", is_flag=True, help="Give the command this terminal.")
+@click.option("--stdin", is_flag=True, help="Send standard input to the job.")
 @submit.add_job_options
 @click.argument("args", nargs=-1, type=click.UNPROCESSED, metavar="-- COMMAND... | SCRIPT [ARGUMENTS...]")
 def command(
@@ -50,13 +52,16 @@ def command(
     detach: bool,
     attach: str | None,
     raw: bool,
+    sync: Sequence[str],
+    tty: bool,
+    stdin: bool,
     args: Sequence[str],
     **values: Any,
 ) -> int:
     """Run a command in the current folder on the best free node, as if it ran here.
 
-    The folder goes along, without what git ignores or .gridtuiignore names. The command gets the environment of your login shell on the node.
-    New and changed files come back. A single word is shell text: `gridtui run -- 'make && ./test'`.
+    The git repository, or else the folder, goes to a workspace on the node, without what git ignores or .gridtuiignore names. The command gets
+    the environment of your login shell there. New and changed files come back, and the next run finds them. A single word is shell text: `gridtui run -- 'make && ./test'`.
 
     Ctrl-C interrupts the job, and a second one terminates it. If the connection is lost or the terminal is closed, it continues: see --attach.
 
@@ -65,34 +70,51 @@ def command(
     from ..prompts import passphrase_prompt
     from ..targets import reject_misplaced
 
-    if attach is not None and (args or detach):
-        raise UsageError("cannot combine --attach with a command or --detach")
+    if attach is not None and (args or detach or tty or stdin):
+        raise UsageError("cannot combine --attach with a command, --detach, --tty or --stdin")
     if raw and sys.stdout.isatty():
         raise UsageError("cannot use --raw on a terminal: output could control it", hint="redirect to a file or pipe")
     submission = _build_submission(args, values) if attach is None else None
+    is_single = not detach and not (submission and submission.count > 1)
     if ports:
         from ...ops.forwards import parse_forward
 
         for port in ports:
             parse_forward(port)
-        if detach or (submission and submission.count > 1):
+        if not is_single:
             raise UsageError("--port needs a single job that is followed", hint="gridtui run --attach ID --port N")
+    sync = [parsers.parse_pattern(text) for text in sync]
+    if sync and detach:
+        raise UsageError("--sync needs a job that is followed", hint="gridtui run --attach ID --sync GLOB")
+    if tty and (stdin or not is_single or values["sandbox"] or values["image"] or values["retries"]):
+        raise UsageError("cannot combine --tty with --detach, --stdin, an array, a sandbox or retries")
+    if tty and not (sys.stdin.isatty() and sys.stdout.isatty()):
+        raise UsageError("--tty needs a terminal", hint="for a pipe, use --stdin")
     fleet = context.fleet(ask=passphrase_prompt())
     fleet.require_writable()
     if submission is None:
-        return run(_follow(fleet, arrays.parse_ids([attach or ""]), ports, raw))
+        return run(_follow(fleet, arrays.parse_ids([attach or ""]), ports, sync, raw))
     if _COMMAND not in args and not values["where"]:
         reject_misplaced(context, fleet, args, is_script=os.path.isfile(args[0]))
-    submissions = submit.resolve_sbatch_options(fleet, [submission])
+    spec = submission.spec
+    if stdin:
+        spec = replace(spec, inputs=(*spec.inputs, projects.store_stdin(fleet.settings.jobs.keep)))
+    elif tty:
+        spec = replace(spec, _has_terminal=True, sandbox=replace(spec.sandbox, most=SandboxLevel.PLAIN))
+    else:
+        projects.warn_of_stdin()
+    submissions = submit.resolve_sbatch_options(fleet, [replace(submission, spec=spec)])
     context.warn_of_network_state()
-    _describe_folder(submission.spec)
+    projects.describe_folder(spec)
 
     async def submit_and_follow() -> int:
         fleet.jobs.on_warning = output.warning
-        await visits.collect_project(fleet, with_absolute_paths(submission.spec).project)
+        await visits.collect_project(fleet, spec._root or with_absolute_paths(spec).project)
         (number,) = await fleet.jobs._submit_all(await submit.install_requirements(fleet, submissions), detach=detach)
+        if ignored := projects.describe_ignored(fleet.jobs._queue.spec(number)):
+            output.note(ignored)
         if not detach:
-            return await _follow(fleet, [JobId(number)], ports, raw)
+            return await _follow(fleet, [JobId(number)], ports, sync, raw, is_own=True)
         output.data(str(number))
         output.flush()
         await visits.detach(fleet, [number])
@@ -110,6 +132,12 @@ command.allow_interspersed_args = False
 
 
 def _build_submission(args: Sequence[str], values: dict[str, Any]) -> Submission:
+    root = "" if values["project"] else projects.find_root(str(Path.cwd()))
+    submission = _read_arguments(args, values)
+    return replace(submission, spec=replace(submission.spec, _root=root))
+
+
+def _read_arguments(args: Sequence[str], values: dict[str, Any]) -> Submission:
     words = [word for word in args if word != _COMMAND]
     if not words:
         raise UsageError("a job needs a command or a script", hint="gridtui run -- python train.py")
@@ -126,40 +154,10 @@ def _build_submission(args: Sequence[str], values: dict[str, Any]) -> Submission
     return submit.build_from_options([_COMMAND, *(parsers.quote_argument(word, names) for word in words)], values)
 
 
-def _describe_folder(spec: Spec) -> None:
-    """Say what goes along, if that may surprise."""
-    from ..._base.store.filesystem import network_type
-    from ...jobs.files.projects import is_sent
-    from ...jobs.staging.ignore import find_repository, walk_project
-    from ...jobs.staging.scanner import MAX_ENTRIES
-
-    with contextlib.suppress(OSError, ValueError):
-        given = os.fstat(0)
-        # Read nothing: the input may belong to a loop around this command.
-        is_pipe = stat.S_ISFIFO(given.st_mode) and any(fcntl.ioctl(0, termios.FIONREAD, bytes(4)))
-        if is_pipe or (stat.S_ISREG(given.st_mode) and given.st_size):
-            output.warning("the job gets no standard input; read a file: gridtui run -- 'COMMAND <FILE'")
-    if not is_sent(spec.project):
-        output.note(clean(f"not sending {spec.project}: change to a project's folder, or use --input"))
-        return
-    if not shutil.which("git") and find_repository(Path(spec.project)):
-        output.warning("git is not installed, so its tracked files and its global ignore file are not considered")
-    sizes, count = Counter[str](), 0
-    with contextlib.suppress(OSError):  # the submission reports it
-        for name, entry in () if network_type(Path(spec.project)) else walk_project(os.path.realpath(spec.project)):
-            if (count := count + 1) > MAX_ENTRIES:
-                raise UsageError(f"the folder has more than {MAX_ENTRIES:,} files", hint="list some in .gridtuiignore")
-            sizes[name.partition("/")[0]] += entry.stat().st_size if entry.is_file() else 0
-    if sizes.total() > _LARGE_BYTES or count > _LARGE_FILES:
-        ((name, largest),) = sizes.most_common(1)
-        output.note(
-            f"sending up to {size(sizes.total())} in {count:,} files, of which {size(largest)} in {clean(name, 60)};"
-            " .gridtuiignore excludes files"
-        )
-
-
-async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw: bool) -> int:
-    """Print the output of each job in turn, and return the first failure's status."""
+async def _follow(
+    fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], sync: Sequence[str], raw: bool, *, is_own: bool = False
+) -> int:
+    """Print the output of each job in turn, and return the first failure's status. `is_own` is False for --attach."""
     jobs, board, signals = fleet.jobs, wait.JobWaitBoard(), list[int]()
     streams = [
         LivePrinter(stream, (raw and not stream.isatty()) or _is_file(stream)) for stream in (sys.stdout, sys.stderr)
@@ -177,10 +175,10 @@ async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw:
     async def on_start(job: Job, attempt: Attempt) -> None:
         if attempt.level and spec.sandbox.weakest and not spec.sandbox.least and attempt.node not in announced:
             note(clean(f"{attempt.node} requires a sandbox: with {attempt.level.word}, the job cannot see its home"))
-        if sys.stderr.isatty() and job.id.index is None:
-            note(
-                output.styled(clean(f"job {job.id} on {', '.join((attempt.node, *attempt.peers))}"), "dim", sys.stderr)
-            )
+        user, own = _find_logins(fleet, attempt, spec)
+        if job.id.index is None and (sys.stderr.isatty() or own):
+            text = f"job {job.id} on {', '.join((attempt.node, *attempt.peers))}{user and f' as {user}'}"
+            note(output.styled(clean(text + (own and f"; for your own home, add --user {own}")), "dim", sys.stderr))
         announced.add(attempt.node)
         if ports and job.state not in ENDED:
             await fleet.forwards.close()
@@ -190,6 +188,20 @@ async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw:
                     note(clean(f"forwarding http://{forward.address}/ to {attempt.node}:{forward.port}"))
                 except UsageError as error:
                     note(output.format_error(error))
+        if spec._has_terminal and is_own and job.state not in ENDED:
+            await shell.enter_job(fleet, job.id, spec.command, waiting)
+            handle_signals()
+
+    async def fetch_repeatedly() -> None:
+        reported = {""}
+        while sync:
+            await asyncio.sleep(_SYNC_INTERVAL)
+            async with jobs._open_leftovers() as files:
+                for result in await files.fetch_running(ids, sync, ""):
+                    text = f"cannot sync: {output.format_error(result.error)}" if result.error else result._note
+                    if text not in reported:
+                        reported.add(text)
+                        note(clean(text))
 
     async def print_output() -> None:
         for job in elements:
@@ -210,14 +222,18 @@ async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw:
             )
             tasks.append(asyncio.create_task(jobs.when_unlocked(lambda: jobs.cancel(ids))))
 
+    def handle_signals() -> None:
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            if signal.getsignal(number) is not signal.SIG_IGN:
+                asyncio.get_running_loop().add_signal_handler(number, on_signal, number)
+
     jobs.on_warning = note
     pause_dispatcher_on_suspend(jobs)
     waiting = asyncio.create_task(jobs.wait(ids, board.on_progress))
     printing = asyncio.create_task(print_output())
     tasks: list[asyncio.Task[Any]] = [waiting, printing, asyncio.create_task(board.tick())]
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(number) is not signal.SIG_IGN:
-            asyncio.get_running_loop().add_signal_handler(number, on_signal, number)
+    tasks.append(asyncio.create_task(fetch_repeatedly()))
+    handle_signals()
     try:
         try:
             ended, _ = await asyncio.gather(waiting, printing)
@@ -226,7 +242,7 @@ async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw:
                 on_signal(signal.SIGPIPE)
             await waiting
             raise
-        leftovers = jobs.leftovers(ids)
+        leftovers, spec = jobs.leftovers(ids), jobs._queue.spec(ids[0].number)
     except asyncio.CancelledError:
         return 128 + (signals[-1] if signals else signal.SIGTERM)
     except (SshError, EngineError) as error:
@@ -249,9 +265,19 @@ async def _follow(fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], raw:
     elif failed and failed[0].why not in (f"exit status {failed[0].exit}", "cancelled" if signals else ""):
         note(clean(f"job {failed[0].id} {failed[0].state}: {failed[0].why.removeprefix('cancelled; ')}"))
     wait.print_leftovers(ended, leftovers)
+    if failed and not signals and (ignored := projects.describe_ignored(spec, is_repeated=True)):
+        output.note(ignored)
     if signals and failed:
         return 128 + signals[0]
     return (failed[0].exit or exits.FAILED) if failed else exits.OK
+
+
+def _find_logins(fleet: Fleet, attempt: Attempt, spec: Spec) -> tuple[str, str]:
+    """Return the login that runs a job, and the user's own if that is another. Either may be unknown."""
+    if attempt.engine != "ssh" or (node := fleet.nodes.get(attempt.node)) is None:
+        return "", ""
+    user, own = spec.user or node.for_jobs().public("user") or "", node.public("user") or "LOGIN"
+    return user, own if not spec.user and node.job_user not in (None, node.user) else ""
 
 
 def _is_file(stream: Any) -> bool:

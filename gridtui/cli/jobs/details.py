@@ -62,6 +62,9 @@ def show_command(context: CliContext, word: str, as_yaml: bool, as_json: bool) -
                 "submission": formats.submission_document(submission),
                 "job": None if whole else formats.job_document(jobs[0]),
                 "spec": _to_json(spec),
+                "repository": {"root": spec._root or spec.project, "commit": spec._commit, "dirty": spec._is_dirty}
+                if spec._commit
+                else None,
                 "inputs": _list_inputs(spec),
                 "after": [{"id": str(each.after.id), "how": each.after.how, "met": each.met} for each in after],
                 "attempts": [formats.attempt_document(each) for each in attempts],
@@ -85,7 +88,7 @@ def show_command(context: CliContext, word: str, as_yaml: bool, as_json: bool) -
 def _to_json(value: Any) -> Any:
     """Convert a specification to JSON values. Sandbox levels become their names."""
     if is_dataclass(value):
-        return {item.name: _to_json(getattr(value, item.name)) for item in fields(value)}
+        return {item.name: _to_json(getattr(value, item.name)) for item in fields(value) if item.name[0] != "_"}
     if isinstance(value, Mapping):
         return {key: _to_json(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
@@ -187,7 +190,11 @@ def _spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
         # Values may be secrets, so only --yaml and --json print them.
         ("env", clean(", ".join(spec.env))),
         ("arguments", clean(spec.arguments)),
+        ("secrets", clean(", ".join((*spec.secrets, *spec.secret_files)))),
+        ("login", spec.user),
         ("project", clean(spec.project)),
+        ("commit", spec._commit and f"{spec._commit}, {'with' if spec._is_dirty else 'no'} uncommitted changes"),
+        ("data", clean(", ".join(spec.data))),
         ("checkpoints", clean(", ".join(spec.checkpoints))),
         ("inputs", clean(", ".join(each.name for each in spec.inputs))),
         ("snapshot", spec.snapshot[:12]),

@@ -24,7 +24,7 @@ _MAX_LISTED_JOBS = 3
 """Above this number of jobs, a suggested command names whole submissions."""
 
 
-@subcommand("fetch", short_help="Fetch the files that jobs left on nodes.")
+@subcommand("fetch", short_help="Fetch what running jobs have written, or ended ones have left.")
 @click.option("--output", "outputs", multiple=True, metavar="GLOB", help="Fetch only matching files.  [default: all]")
 @click.option(
     "--into",
@@ -38,6 +38,8 @@ def fetch_command(context: CliContext, outputs: Sequence[str], into: str, as_jso
     """Fetch files that ended jobs left on their nodes: files that matched no --output, or that could not be fetched.
 
     Local files are never replaced: on a conflict the new file is renamed. Once all files of a job are fetched, the node removes the job.
+
+    For a running job, this fetches what it has written so far, for a project into its folder. Growing files are continued in place.
 
     Exit status: 0 on success, 1 if a file was not fetched, 3 if there is nothing to fetch, 4 if a node is unreachable.
     """
@@ -98,6 +100,8 @@ def _report(results: Sequence[LeftoverResult], words: Sequence[str], as_json: bo
     for result in results:
         if result.fetched and result.fetched.note:
             output.note(f"{result.key.id}: {result.fetched.note}")
+        if result._note:
+            output.note(clean(f"{result.key.id}: {result._note}"))
         if result.error:
             errors.setdefault(output.format_error(result.error), []).append(result.key.id)
     for text, ids in errors.items():

@@ -126,7 +126,7 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
     """
     from ...inventory.names import fold
 
-    offers, listed = _fetch_nodes(context, engine)
+    offers, listed, workspaces = _fetch_nodes(context, engine)
     now = time.time()
     with open_queue(context) as queue:
         restrictions = queue.node_restrictions()
@@ -168,6 +168,7 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
                 "degraded": (offer.degraded if offer else "") or None,
                 **formats.limit_fields(offer.limits if offer else None),
                 **_node_fields(node),
+                "workspace_bytes": workspaces.get(name),
                 "cards": _list_cards(jobs, offer),
                 "held": _usage_by_user(jobs, offer),
             }
@@ -199,26 +200,32 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
     return exits.OK
 
 
-def _fetch_nodes(context: CliContext, engine: str) -> tuple[dict[str, NodeOffer], Sequence[EngineNode]]:
-    """Return the current offers and the nodes of schedulers; neither if the inventory is unreadable."""
+def _fetch_nodes(context: CliContext, engine: str) -> tuple[dict[str, NodeOffer], Sequence[EngineNode], dict[str, int]]:
+    """Return the current offers, the nodes of schedulers, and the bytes of workspaces; none if the inventory is unreadable."""
     import asyncio
 
+    from ...jobs.workspaces.sender import measure_workspaces
     from ..prompts import passphrase_prompt
 
     try:
         fleet = context.fleet(ask=passphrase_prompt())
     except InventoryError as problem:
         output.warning(output.format_error(problem))  # the queue's data is still shown
-        return {}, ()
+        return {}, (), {}
 
     async def ask() -> tuple[Sequence[NodeOffer], Sequence[EngineNode]]:
         if not engine:
             return await asyncio.gather(jobs.offers(), _list_engine_nodes(fleet))
         return (await jobs.offers(), ()) if engine == "ssh" else ((), await jobs.engine_nodes(engine))
 
+    async def ask_and_measure() -> tuple[dict[str, NodeOffer], Sequence[EngineNode], dict[str, int]]:
+        async with fleet.hold_connections() as pool:
+            offers, listed = await ask()
+            logins = [fleet.nodes[offer.node].for_jobs() for offer in offers if offer.levels]
+            return {offer.node: offer for offer in offers}, listed, await measure_workspaces(pool, logins)
+
     with contextlib.closing(fleet.jobs) as jobs:
-        offers, listed = run(ask())
-    return {offer.node: offer for offer in offers}, listed
+        return run(ask_and_measure())
 
 
 def _node_fields(node: EngineNode) -> dict[str, Any]:
@@ -280,12 +287,15 @@ def _print_table(rows: Sequence[dict[str, Any]], now: float, *, with_resources: 
             ]
     for row, line in zip(rows, lines, strict=True):
         line += [
+            size(row["workspace_bytes"]) if row["workspace_bytes"] else "",
             "" if row["limits"] is None else ",".join(row["limits"]) or "none",
             row["engine"] or "",
             _format_state(row, now),
             clean(row["why"] or (row["closed"] or row["degraded"] or "").removeprefix("down: ")),
         ]
-    formats.print_table([*head, "LIMITS", "ENGINE", "STATE", "WHY"], lines, range(1, 6) if with_resources else (1, 2))
+    formats.print_table(
+        [*head, "WORKSPACES", "LIMITS", "ENGINE", "STATE", "WHY"], lines, range(1, 6) if with_resources else (1, 2)
+    )
 
 
 def _format_state(row: dict[str, Any], now: float) -> str:

@@ -1,4 +1,4 @@
-"""`gridtui job shell`: an interactive shell with reserved resources.
+"""`gridtui job shell`: an interactive shell with reserved resources, or in a running job.
 
 A placeholder job holds the reservation. The system's ssh provides the terminal, and its remote end joins that job.
 """
@@ -8,6 +8,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
+import secrets
 import signal
 import sys
 import termios
@@ -19,10 +21,10 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...errors import SshError, UsageError
-from ...jobs.model import ENDED, AttemptKey, JobId, JobState, SandboxLevel
+from ...jobs.model import ENDED, AttemptKey, JobId, JobState, SandboxLevel, StartRequest
 from ...jobs.spec.fields import FIELDS
 from ...jobs.spec.submission import Submission, build_submission
-from ...model import clean
+from ...model import Node, clean
 from .. import exits, output
 from ..base import CliContext, run, subcommand
 from . import formats
@@ -53,14 +55,16 @@ class JobShellCommand(SubmitCommand):
         return click.Command.parse_args(self, ctx, self.translate_options(ctx, args))
 
 
-@subcommand("shell", short_help="Open a shell on a node with reserved CPUs, memory and GPUs.", kind=JobShellCommand)
+@subcommand("shell", short_help="Open a shell with reserved resources, or in a running job.", kind=JobShellCommand)
 @add_field_options({key: FIELDS[key] for key in _OPTIONS})
-@click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[-- COMMAND...]")
+@click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[ID] [-- COMMAND...]")
 def shell_command(context: CliContext, words: Sequence[str], **values: Any) -> int:
     """Open a shell on a node, or run COMMAND there in this terminal. Waits until a node has the requested resources.
 
     This is your login shell, in your home directory. CPUs, memory and GPUs stay reserved until it exits, and all its processes are
     terminated then.
+
+    With ID, enter that running job instead: its folder, variables and GPUs. The job goes on when the shell exits.
 
     Exit status: that of the shell, or 130 if interrupted while waiting.
     """
@@ -71,6 +75,11 @@ def shell_command(context: CliContext, words: Sequence[str], **values: Any) -> i
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise UsageError("a shell needs a terminal", hint="use gridtui job submit --wait -- COMMAND")
     fleet = context.fleet(ask=passphrase_prompt())
+    if words and re.fullmatch(r"[0-9]+(\.[0-9]+)?", words[0]):
+        if any(values.values()):
+            raise UsageError("cannot combine options with a job's ID: the shell shares that job's resources")
+        command = " ".join(words[2:] if words[1:2] == ("--",) else words[1:])
+        return run(_visit_job(fleet, JobId.parse(words[0]), command))
     reject_misplaced(context, fleet, words)
     values |= {"name": values["name"] or "shell", "sandbox": (SandboxLevel.PLAIN, SandboxLevel.PLAIN)}
     (submission,) = resolve_sbatch_options(fleet, [build_submission(SHELL_JOB, values, Path.cwd())])
@@ -109,7 +118,7 @@ async def _run_session(fleet: Fleet, submission: Submission, command: str) -> in
         drawing.cancel()
         board.clear()
         if began.done():
-            status = await _enter_job(fleet, id, command, waiting)
+            status = await enter_job(fleet, id, command, waiting)
             await asyncio.wait({waiting}, timeout=_EXIT_TIMEOUT)
         else:
             await waiting
@@ -129,38 +138,84 @@ async def _run_session(fleet: Fleet, submission: Submission, command: str) -> in
     return status
 
 
-async def _enter_job(fleet: Fleet, id: JobId, command: str, waiting: asyncio.Task[Any]) -> int:
-    """Run a shell in the running job and return its exit status. Terminate it if the job ends."""
-    from ...jobs.runner import installer
+async def _visit_job(fleet: Fleet, id: JobId, command: str) -> int:
+    try:
+        fleet.require_writable()
+        job = fleet.jobs.show(id).job
+        if job.state is not JobState.RUNNING or job.engine != "ssh":
+            reason = f"it is {job.state}" if job.state is not JobState.RUNNING else f"its engine is {job.engine}"
+            raise UsageError(f"cannot enter job {id}: {reason}", hint="gridtui run --tty -- bash")
+        return await enter_job(fleet, id, command, None)
+    finally:
+        await fleet.close()
 
-    job, messages = fleet.jobs.show(id).job, list[str]()
-    key = AttemptKey(fleet.jobs.queue_id, id, job.attempt)
-    argv = await asyncio.to_thread(fleet.shell, job.node, installer.build_enter_command(key, command), job_login=True)
-    output.note(clean(f"job {id} on {job.node}: resources are reserved until the shell exits"))
-    fleet.jobs.on_warning, fleet.note = messages.append, None  # postpone messages while the shell uses the screen
+
+async def enter_job(fleet: Fleet, id: JobId, command: str, waiting: asyncio.Task[Any] | None) -> int:
+    """Run a command or a shell in a running job, and return its exit status.
+
+    With `waiting`, the job exists for this session, and each ends with the other.
+    """
+    from ...jobs.runner import installer
+    from ...ssh import system
+
+    jobs, messages = fleet.jobs, list[str]()
+    (request,) = jobs._queue.orders([AttemptKey(jobs.queue_id, id, jobs.show(id).job.attempt)])
     async with fleet.hold_connections() as pool:
-        with contextlib.suppress(SshError):
-            await pool.connect(fleet.nodes[job.node].for_jobs())  # ask for a passphrase before the shell starts
-        heartbeats = asyncio.create_task(
-            _send_heartbeats(fleet, pool, job.node, installer.build_heartbeat_command(key))
-        )
+        login, remote = await _prepare_session(fleet, pool, request, command, waiting is not None)
+        argv = await asyncio.to_thread(system.session_argv, login, fleet.settings.ssh, remote)
+        await asyncio.to_thread(fleet.audit.add_shell, login.name, "inside a job")
+        before = jobs.on_warning, fleet.note
+        jobs.on_warning, fleet.note = messages.append, None  # postpone messages while the shell uses the screen
         shell = asyncio.create_task(_run_in_foreground(argv))
+        beat = installer.build_heartbeat_command(request.key)
+        heartbeats = asyncio.create_task(_send_heartbeats(pool, login, beat)) if waiting else shell
         try:
-            await asyncio.wait({shell, waiting}, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait({shell, waiting or shell}, return_when=asyncio.FIRST_COMPLETED)
             await asyncio.wait({shell}, timeout=_EXIT_TIMEOUT)
         finally:
             heartbeats.cancel()
             shell.cancel()
             await asyncio.wait({shell})
+            jobs.on_warning, fleet.note = before
     for text in messages:
         output.note(clean(text))
     return exits.FAILED if shell.cancelled() else shell.result()
 
 
-async def _send_heartbeats(fleet: Fleet, pool: Pool, node: str, command: str) -> None:
+async def _prepare_session(
+    fleet: Fleet, pool: Pool, request: StartRequest, command: str, is_owner: bool
+) -> tuple[Node, str]:
+    """Return the job's login, and the command that enters it. Connects, so that a passphrase is asked for before the shell starts."""
+    from ...jobs.engines.channels import JobLogins
+    from ...jobs.runner import installer
+    from ...jobs.runner.command import build_scripts
+
+    async def get_pool() -> Pool:
+        return pool
+
+    key, node = request.key, request.node
+    if node not in fleet.nodes:
+        raise UsageError(f"cannot enter job {key.id}: {clean(node)} is not in the inventory")
+    login = await JobLogins(get_pool).find(fleet.nodes[node], key)
+    connection = await pool.connect(login)
+    if is_owner and not request.spec._has_terminal:
+        output.note(clean(f"job {key.id} on {node}: resources are reserved until the shell exits"))
+        return login, installer.build_enter_command(key, command)
+    scripts = build_scripts(request, session=command or 'exec "${SHELL:-/bin/sh}"', has_secrets=is_owner)
+    store, enter = installer.build_session_commands(key, secrets.token_hex(4), is_owner)
+    content = scripts.extra + b"\n" + scripts.command
+    if (await connection.run(store, input=content)).exit_status and not is_owner:
+        raise UsageError(f"cannot enter job {key.id}: it has ended")
+    if not is_owner:
+        sandbox = f", outside its sandbox {request.level.word}" * bool(request.level)
+        output.note(clean(f"in job {key.id} on {node}{sandbox}; it goes on when the shell exits"))
+    return login, enter
+
+
+async def _send_heartbeats(pool: Pool, login: Node, command: str) -> None:
     while True:
         with contextlib.suppress(SshError):
-            await (await pool.connect(fleet.nodes[node].for_jobs())).run(command, timeout=_HEARTBEAT_INTERVAL)
+            await (await pool.connect(login)).run(command, timeout=_HEARTBEAT_INTERVAL)
         await asyncio.sleep(_HEARTBEAT_INTERVAL)
 
 

@@ -118,7 +118,9 @@ async def collect_project(fleet: Fleet, project: str) -> None:
     queue = fleet.jobs._queue
     attempts = [placed.attempt for placed in queue.placed()]
     if numbers := {
-        number for number in {attempt.key.id.number for attempt in attempts} if queue.spec(number).project == project
+        number
+        for number in {attempt.key.id.number for attempt in attempts}
+        if project in (queue.spec(number).project, queue.spec(number)._root)
     }:
         async with open_visit(fleet, "collecting finished jobs") as visit:
             silent = await visit.collect(numbers)

@@ -251,6 +251,9 @@ types:
     quorum, runs: integer
     compare, directory: string
     sample: number
+  repository:
+    root, commit: string
+    dirty: boolean; Whether tracked files differed from the commit at submission.
   input_file:
     name, sha256: string
     size: bytes
@@ -273,7 +276,9 @@ types:
           writable: boolean
     inputs:
       - path, name: string
-    outputs, grid, checkpoints: string[]
+    outputs, grid, checkpoints, data, secrets, secret_files: string[]
+    fresh, delete: boolean
+    user: string; The login that the job has asked for.
     nodes: integer
     mpi: boolean
     retries, priority, at_once: integer
@@ -489,6 +494,7 @@ commands:
         why, degraded, engine, engine_state: string?
         closed: string?; Why the node accepts no jobs.
         session_bound: string?; Why jobs end when the dispatcher disconnects.
+        workspace_bytes: integer?; Of the job login's workspaces and data sets.
         fleeting: string?; Older name of session_bound.
         limits: string[]?; Those of cpu, memory and tasks that the node enforces for a whole job.
         limits_why: string?; Why the others are missing, and the fix.
@@ -508,6 +514,7 @@ commands:
     submission: submission
     job: job?; Null for a whole array.
     spec: spec
+    repository: repository?; Null unless the project is in a git repository with a commit.
     inputs: input_file[]?; Null if the inputs have no snapshot.
     after:
       - id: job_id

@@ -10,18 +10,21 @@ import asyncio
 import contextlib
 import os
 import shutil
+import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
+from typing import Any
 
-from ...errors import ConnectError, EngineError, GridtuiError, OutputError, SshError, StateError, UsageError
+from ...errors import ConnectError, EngineError, GridtuiError, InputError, OutputError, SshError, StateError, UsageError
 from ...model import clean
 from ..engines.ssh import SshEngine
 from ..files import results
 from ..files.checkpoints import CheckpointStore
 from ..files.logs import JobLogStore
-from ..files.projects import PARENT, ProjectMerge
+from ..files.projects import ProjectMerge
 from ..files.replacement import ReplacementGuard, format_names
+from ..files.running import lock_delivery
 from ..model import (
     FUNCTION_OUTPUTS,
     PROJECT_OUTPUTS,
@@ -37,9 +40,12 @@ from ..model import (
 from ..queue import Queue
 from ..queue.transitions import is_success
 from ..sandbox.hints import explain_failure, explain_throttling
-from ..staging.model import INCOMPLETE_SUFFIX
+from ..staging import snapshots
+from ..staging.model import INCOMPLETE_SUFFIX, PARENT
 from ..staging.outputs import ConflictCheck, is_shared_path
 from ..staging.patterns import MAX_PATTERNS, find_unmatched
+from ..workspaces.changes import Changes
+from ..workspaces.hints import suggest_command
 from .context import AttemptOutputs, DispatchContext, TrackedAttempt
 from .verify import VerifyStep
 
@@ -115,7 +121,7 @@ class FetchStep:
         # A short function result is part of the log.
         has_outputs = order.spec.outputs and (order.spec.outputs != FUNCTION_OUTPUTS or report.files is None)
         if order.spec.project and report.files == 0:
-            has_outputs = False
+            has_outputs = report._has_changes or self._logs.early(key).exists()
         has_log = len(report.tail) == report.output if report.output else report.no_output
         if (
             has_log
@@ -158,12 +164,14 @@ class FetchStep:
             try:
                 into = self._logs.unverified(key) if spec.verify else self._logs.outputs(key, spec)
                 log = self._logs.prepare(key)
-                guard = guard or ReplacementGuard(into, key.id, CheckpointStore(self._logs.checkpoints(key)))
+                early = self._logs.early(key)
+                guard = guard or ReplacementGuard(into, key.id, CheckpointStore(self._logs.checkpoints(key)), early)
                 async with self._slots:
                     if not self._engine.self_placing and self._engine.capabilities(attempt.node) is None:
                         raise ConnectError(f"{attempt.node} is unreachable")  # do not hold a slot meanwhile
                     if fetched is None:
-                        fetched, counted, note = await self._fetch(attempt, report, into, log, guard)
+                        async with lock_delivery(self._logs, key) if early.exists() else contextlib.nullcontext():
+                            fetched, counted, note = await self._fetch(attempt, report, into, log, guard)
                     missing = (
                         []
                         if reason
@@ -238,7 +246,7 @@ class FetchStep:
                 await self._engine.fetch_checkpoint(attempt.node, key)
         target = results.incoming_directory(into, key) if (spec.project or spec.into) and not spec.verify else into
         is_gone = bool(spec.project) and not spec.into and not await asyncio.to_thread(os.path.isdir, spec.project)
-        fetched = await self._engine.fetch(attempt.node, key, _extend_outputs(spec), target, log, spec.output_limit)
+        fetched, changes = await self._fetch_files(attempt, report, target, log, guard)
         counted = (
             await asyncio.to_thread(results.count_outputs, fetched, spec, target, report.files or 0) if fetched else 0
         )
@@ -254,10 +262,11 @@ class FetchStep:
         if spec.project and not spec.into:
             checkpoint = None if has_succeeded else CheckpointStore(self._logs.checkpoints(key)).find_newest()
             merge = ProjectMerge(into, key, self._logs.delivered(key), guard)
-            if fetched or checkpoint:
+            if fetched or checkpoint or changes:
                 async with self._merge_lock:
-                    await asyncio.to_thread(merge.run, fetched, checkpoint)
+                    await asyncio.to_thread(merge.run, fetched, checkpoint, spec, changes)
             notes += merge.notes
+            fetched, counted = [*fetched, *merge.links], counted + len(merge.links)
             if merge.withheld:
                 fetched, emptied = [name for name in fetched if name not in merge.withheld], []
                 counted -= sum(not name.endswith("/") for name in merge.withheld)
@@ -272,6 +281,33 @@ class FetchStep:
         for rank in emptied:
             rank.keeps_files = False
         return fetched, counted, "; ".join(filter(None, notes))
+
+    async def _fetch_files(
+        self, attempt: TrackedAttempt, report: AttemptReport, target: Path, log: Path, guard: ReplacementGuard
+    ) -> tuple[Sequence[str], Changes | None]:
+        key, spec, engine = attempt.order.key, attempt.order.spec, self._engine.unguarded
+        patterns = _extend_outputs(spec)
+        notes = await asyncio.to_thread(_read_notes, spec)
+        if not (report._has_changes and isinstance(engine, SshEngine)):
+            is_unchanged = bool(spec._root) and report.files == 0
+            await asyncio.to_thread(_forget_optional, guard, notes)
+            fetched = await self._engine.fetch(
+                attempt.node, key, () if is_unchanged else patterns, target, log, spec.output_limit
+            )
+            return fetched, Changes() if is_unchanged else None
+        (listing, fetched), _, _ = await asyncio.gather(
+            engine.fetch_changes(attempt.node, key, patterns, target),
+            self._engine.fetch(attempt.node, key, (), target, log, spec.output_limit),
+            asyncio.to_thread(getattr, guard, "sent"),
+        )
+        changes = await asyncio.to_thread(Changes.parse, listing, spec, report.level)
+        scanned = notes.get("time", time.time_ns())
+        await asyncio.to_thread(changes.apply_status, target, Path(spec.project), guard.sent, scanned)
+        for name in changes.absent:
+            guard.sent.pop(name, None)
+        if attempt.ranks:
+            await asyncio.to_thread(_forget_optional, guard, notes)
+        return fetched, changes
 
     async def _add_rank(
         self, rank: TrackedAttempt, into: Path, known: Sequence[str], guard: ReplacementGuard
@@ -335,8 +371,22 @@ class FetchStep:
             self._inbox.add_outputs(outputs)
 
 
+def _read_notes(spec: Spec) -> Mapping[str, Any]:
+    with contextlib.suppress(InputError):
+        return snapshots.read_notes(spec.snapshot) if spec._root and spec.snapshot else {}
+    return {}
+
+
+def _forget_optional(guard: ReplacementGuard, notes: Mapping[str, Any]) -> None:
+    """It is unknown whether the job has got the large products, so it must not overwrite them."""
+    if prefixes := tuple(f"{name}/" for name in notes.get("optional", ())):
+        for name in [name for name, entry in guard.sent.items() if f"{entry.name}/".startswith(prefixes)]:
+            del guard.sent[name]
+
+
 def _explain(spec: Spec, report: AttemptReport, tail: bytes) -> str:
-    hint = explain_failure(spec, report.level, tail) if report.exit and report.cause is Cause.EXIT else ""
+    has_failed = report.exit and report.cause is Cause.EXIT
+    hint = suggest_command(spec, tail) or explain_failure(spec, report.level, tail) if has_failed else ""
     return hint or explain_throttling(spec, report)
 
 

@@ -15,9 +15,11 @@ from dataclasses import replace
 
 from ...errors import EngineError, GridtuiError, InputError, OutputError, SshError
 from ...model import clean
+from ..engines.ssh import SshEngine
 from ..model import AttemptKey, AttemptReport, Cause, JobLimits, Phase, Placement, ReadyJobs, Spec
 from ..placement import PENDING_REASONS, explain_wait, limit_obstacle
 from ..placement.rules import is_too_small
+from ..secrets import describe_wait
 from ..staging import snapshots
 from .context import DispatchContext, TrackedAttempt, loop_time
 from .place import PlaceStep
@@ -37,6 +39,7 @@ class StartStep:
         """`reachable` is kept up to date by the poller."""
         self._context, self._place_step, self._reachable = context, place_step, reachable
         self._queue, self._engine, self._tracker = context.queue, context.engine, context.tracker
+        self._ssh = engine if isinstance(engine := context.engine.unguarded, SshEngine) else None
         self._planned: list[Placement] = []
         self._users: Mapping[int, str] = {}
         """By submission number."""
@@ -65,16 +68,21 @@ class StartStep:
         for submission in ready:
             reading = self._inputs.get(submission.number, {}) is None
             reason = "inputs are being read" if reading else limit_obstacle(submission, place_step.licences())
+            if self._lacks_secret(submission):
+                reason = describe_wait(submission.number, submission.spec)
             reason = reason or explain_wait(submission, offers, place_step.match(), now)
             if node := place_step.reserved_nodes.get(submission.number):
                 reason = f"resources reserved on {node}; {reason}"
             yield submission.number, reason
 
+    def _lacks_secret(self, submission: ReadyJobs) -> bool:
+        return self._ssh is not None and self._ssh.secrets.lacks(submission.number, submission.spec)
+
     def plan(self, ready: Sequence[ReadyJobs]) -> None:
         """Plan new placements once the previous plan is used up. Raises StateError."""
         if self._planned:
             return
-        now = time.time()
+        now, ready = time.time(), [submission for submission in ready if not self._lacks_secret(submission)]
         known = self._with_known_nodes(self._with_known_inputs(ready), now)
         self.has_considered_all = len(known) == len(ready)
         if known:
@@ -129,11 +137,14 @@ class StartStep:
             )
 
     def _with_known_nodes(self, ready: Sequence[ReadyJobs], now: float) -> Sequence[ReadyJobs]:
-        """A job on several nodes waits briefly until all are checked. The first to answer need not be close to each other."""
+        """A job on several nodes waits briefly until all are checked. The first to answer need not be close to each other.
+
+        Likewise, a project waits for the node with its newest workspace.
+        """
         self._first_seen = {
             submission.number: self._first_seen.get(submission.number, loop_time())
             for submission in ready
-            if submission.spec.nodes > 1
+            if submission.spec.nodes > 1 or submission.spec._root
         }
         new = {number for number, since in self._first_seen.items() if loop_time() - since < CHECK_PATIENCE}
         offers = self._place_step.offers(self._context.fleet.nodes, {}, now) if new else ()
@@ -142,6 +153,8 @@ class StartStep:
 
         def is_waiting(spec: Spec) -> bool:
             names = self._place_step.match()(spec.where)
+            if spec.nodes == 1 and self._ssh:
+                names = [name for name in self._ssh.workspaces.find_preferred(spec) if name in names]
             return any(offer.node in names and not is_too_small(spec.needs, offer) for offer in unchecked)
 
         return [submission for submission in ready if submission.number not in new or not is_waiting(submission.spec)]
@@ -172,7 +185,12 @@ class StartStep:
         """Send orders without inputs as one batch, and the others separately, so that a transfer delays only its own job."""
         without_inputs = []
         for attempt in attempts:
-            if attempt.order.spec.inputs or attempt.order.spec.checkpoints or attempt.ranks:
+            if (
+                attempt.order.spec.inputs
+                or attempt.order.spec.project
+                or attempt.order.spec.checkpoints
+                or attempt.ranks
+            ):
                 self.sender.send([attempt])
             else:
                 without_inputs.append(attempt)
@@ -204,8 +222,8 @@ class StartSender:
             )  # another element may have taken the snapshot
             if not spec.snapshot:
                 try:
-                    async with snapshots.take_snapshots([spec.inputs]) as found:
-                        snapshot = found[spec.inputs]
+                    async with snapshots.take_snapshots([source := snapshots.find_source(spec)]) as found:
+                        snapshot = found[source]
                         spec = await self._context.retry_locked(lambda: self._queue.pin_snapshot(number, snapshot))
                 except GridtuiError as error:
                     self._snapshot_errors[number] = loop_time(), error

@@ -48,7 +48,7 @@ async def validate_submissions(
     samples: dict[str, dict[object, Submission]] = {}
     for submission in submissions:
         engine = router.engine_for(submission.spec)
-        spec = _validate(submission, fleet)
+        spec = _validate(submission, fleet, engine)
         if spec.engine_options and engine == "ssh":
             raise UsageError(
                 f"invalid engine option {clean(min(spec.engine_options), 60)}: the engine ssh has no options",
@@ -61,7 +61,9 @@ async def validate_submissions(
         if spec.has_ranks:
             _check_ranks(spec, engine, fleet)
             spec = replace(spec, sandbox=replace(spec.sandbox, network=True))
-        if spec.engine_options or spec.verify or spec.has_ranks or engine in SCHEDULERS:
+        if spec._root or spec.user or spec.secrets or spec.secret_files:
+            spec = replace(spec, engine=engine)
+        elif spec.engine_options or spec.verify or spec.has_ranks or engine in SCHEDULERS:
             spec = replace(spec, engine=engine)  # a dispatcher with other settings must not bypass the scheduler
         valid.append(replace(submission, spec=spec))
         if engine != "ssh":
@@ -77,6 +79,23 @@ async def validate_submissions(
             except (SshError, EngineError, TimeoutError) as error:
                 on_warning(f"cannot check the job with {engine}, queuing it anyway: {str(error) or 'timed out'}")
     return valid
+
+
+def _check_options(submission: Submission, spec: Spec, engine: str) -> None:
+    for_workspace = {"--data": spec.data, "--fresh": spec.fresh, "--delete": spec.delete}
+    for_one_node = {"--user": spec.user, "--tty": spec._has_terminal}
+    for option, value in (for_workspace | for_one_node | {"--secret": spec.secrets or spec.secret_files}).items():
+        if value and engine != "ssh":
+            raise UsageError(f"cannot use {option} with the engine {engine}", hint="use --engine ssh")
+        if value and option in for_workspace and not spec._root:
+            raise UsageError(f"cannot use {option} without a project", hint="use gridtui run in a project's folder")
+        if value and option in for_one_node and spec.has_ranks:
+            raise UsageError(f"cannot combine {option} with --nodes or --mpi")
+    for path in spec.data:
+        if f"{os.path.realpath(spec.project)}/".startswith(os.path.join(os.path.realpath(path), "")):
+            raise UsageError(f"invalid data {clean(path, 200)}: the job runs in it", hint="name a subfolder")
+        if not (os.path.exists(path) or submission.after or submission.follows):
+            raise UsageError(f"the data {clean(path, 200)} does not exist")
 
 
 def _check_ranks(spec: Spec, engine: str, fleet: MonitoredFleet) -> None:
@@ -139,7 +158,7 @@ def _build_order(submission: Submission, engine: str, fleet: MonitoredFleet) -> 
     )
 
 
-def _validate(submission: Submission, fleet: MonitoredFleet) -> Spec:
+def _validate(submission: Submission, fleet: MonitoredFleet, engine: str) -> Spec:
     """Validate a submission and return its specification with absolute paths."""
     if submission.requirements:
         raise UsageError("the job's Python environment is missing", hint="submit the result of `Fleet.equip`")
@@ -148,7 +167,8 @@ def _validate(submission: Submission, fleet: MonitoredFleet) -> Spec:
     if spec.project:
         from ..files.projects import prepare_project
 
-        spec = prepare_project(spec, bool(submission.array or submission.each))
+        spec = prepare_project(spec, bool(submission.array or submission.each), has_workspace=engine == "ssh")
+    _check_options(submission, spec, engine)
     if (indices := submission.array or range(1, len(submission.each) + 1)) and "#SBATCH" in find_schedulers(
         spec.command
     ):

@@ -179,6 +179,14 @@ class JobLogins:
             with contextlib.suppress(StateError):  # the queue reports an unwritable state directory
                 store.write_json(store.ensure_state_dir() / _LOGINS_FILE, {"schema": 1, "nodes": self._history})
 
+    def remember_other(self, login: Node) -> None:
+        """Store a login that a job has asked for. These have a history of their own."""
+        key = f"{_history_key(login)} --user"
+        if login.user and login.user not in self._history.get(key, ()):
+            self._history[key] = [*self._history.get(key, ()), login.user]
+            with contextlib.suppress(StateError):
+                store.write_json(store.ensure_state_dir() / _LOGINS_FILE, {"schema": 1, "nodes": self._history})
+
     async def find(self, node: Node, key: AttemptKey) -> Node:
         """The node with the login that has the attempt; with the job login if none has it. Raises SshError while that is unknown."""
         current = node.for_jobs()
@@ -187,7 +195,10 @@ class JobLogins:
         if node.local:
             return current
         logins = {current.user: current, node.user: node}
-        for user in self._history.get(_history_key(node), ()):
+        for user in (
+            *self._history.get(_history_key(node), ()),
+            *self._history.get(f"{_history_key(node)} --user", ()),
+        ):
             logins.setdefault(user or None, replace(node, user=user or None))
         if len(logins) > 1:
             async with self._locks[node.name]:

@@ -7,11 +7,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import io
+import os
+import re
 import shutil
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from dataclasses import replace
 from functools import partial
+from operator import countOf
 from pathlib import Path
 from typing import ClassVar
 
@@ -38,9 +43,12 @@ from ..model import (
 )
 from ..placement.offers import configured_slots
 from ..runner import RunnerClient
+from ..runner.installer import build_runner_command
 from ..runner.wire import BacklogEntry
+from ..secrets import SecretStore
 from ..staging import Stage
 from ..staging.model import Manifest
+from ..workspaces.sender import MAX_INLINE_BYTES, MAX_INLINE_FILES, StagedProject, WorkspaceSender
 from .channels import JobLogins, RunnerChannel, connect, sees_directory
 from .protocol import NodeCapabilities, NodeSource, Reservation
 from .ranks import RankStarter
@@ -87,8 +95,17 @@ class SshEngine:
         """For attempts that are handed over."""
         self.machines = MachineStore()
         self._failed_transfers: dict[AttemptKey, int] = defaultdict(int)
+        self.secrets = SecretStore()
+        self.workspaces = WorkspaceSender(queue, self._current_stage, self.connect)
+        self._workspace_users: dict[AttemptKey, tuple[str, str]] = {}
+        """The node and project of each attempt that has or awaits a workspace."""
+        self._holdings: dict[str, tuple[frozenset[str], frozenset[str], frozenset[str]]] = {}
 
     async def inputs(self, spec: Spec) -> Mapping[str, int]:
+        if spec._root:
+            with contextlib.suppress(GridtuiError):
+                return await self.workspaces.weigh(spec)
+            return {}
         if spec.project and spec.late_inputs:
             return {}  # it probably runs in place, and may be huge
         try:
@@ -118,16 +135,31 @@ class SshEngine:
         return await self.send_files(order)
 
     def assign_login(self, request: StartRequest) -> None:
-        self._last_logins[request.key] = node = self.find_login(request.node)
+        self._last_logins[request.key] = node = self._choose_login(request)
         self._logins.started[request.key] = node.user
+        if request.spec.user:
+            self._logins.remember_other(node)
+
+    def _choose_login(self, request: StartRequest) -> Node:
+        node = self._node(request.node)
+        return replace(node, job_user=request.spec.user).for_jobs() if request.spec.user else node.for_jobs()
+
+    async def find_attempt_login(self, node: str, key: AttemptKey) -> Node:
+        """Return the node with the login that has an attempt. Raises SshError."""
+        return await self._find_login(self._node(node), key)
 
     async def has_current_login(self, name: str, key: AttemptKey) -> bool:
         return login_key(await self._find_login(self._node(name), key)) == login_key(self.find_login(name))
 
     async def send_files(self, order: StartRequest) -> tuple[str, str]:
         """Like `prepare`, for an attempt that may still wait on another node."""
-        node = self.find_login(order.node)
-        text, launcher = await self._stage_or_explain(node, order), sandbox.build_launcher(order, order.level)
+        staged = await self._stage_or_explain(self._choose_login(order), order)
+        if staged.mounts and order.level:
+            box = replace(order.spec.sandbox, mounts=(*order.spec.sandbox.mounts, *staged.mounts))
+            order = replace(order, spec=replace(order.spec, sandbox=box))
+        text, launcher = staged.script, sandbox.build_launcher(order, order.level)
+        if order.spec.secrets or order.spec.secret_files:  # a dispatcher may repeat the start of another
+            text = f'[ "${{text_secrets-}}" ] || {{ echo "its secret was lost" >&2; exit 1; }}\n{text}'
         if order.spec.checkpoints and not order.key.rank:
             launcher += f"checkpoints={quote(format_globs(order.spec.checkpoints))}\n"
         return launcher, text
@@ -135,7 +167,8 @@ class SshEngine:
     async def launch(self, order: StartRequest, launcher: str, inputs: str) -> AttemptReport:
         node = self._last_logins.get(order.key) or self.find_login(order.node)
         async with self._channel(node).runner() as runner:
-            return await runner.start(order, launcher, inputs, configured_slots(node), self.find_entry(order))
+            secrets = self.secrets.values.get(order.key.id.number)
+            return await runner.start(order, launcher, inputs, configured_slots(node), self.find_entry(order), secrets)
 
     async def store(self, request: StartRequest, launcher: str, inputs: str) -> list[AttemptReport]:
         """Like `launch`, but the attempt waits in the node's backlog."""
@@ -189,10 +222,13 @@ class SshEngine:
     async def connect(self, node: Node) -> Connection:
         return await connect(await self._open_pool(), node)
 
-    async def _stage_or_explain(self, node: Node, order: StartRequest) -> str:
+    async def _stage_or_explain(self, node: Node, order: StartRequest) -> StagedProject:
         """A failed transfer is repeated, and its error is shown meanwhile. If the node is reachable, that ends after a few tries."""
         try:
-            text = await self._stage_files(node, order)
+            try:
+                staged = await self._stage_files(node, order)
+            finally:
+                self.progress.pop(order.key, None)
         except SshError as error:
             reason = self.progress[order.key] = f"cannot send the input: {clean(str(error), 500)}"
             is_reachable = self.capabilities(node.name) is not None and not self.last_error(node.name)
@@ -202,25 +238,34 @@ class SshEngine:
                 raise StagingError(reason) from error
             raise
         self._failed_transfers.pop(order.key, None)
-        return text
+        return staged
 
-    async def _stage_files(self, node: Node, order: StartRequest) -> str:
+    async def _stage_files(self, node: Node, order: StartRequest) -> StagedProject:
         """Send inputs and checkpoint, and return the script that puts them in place. Staging logs in separately from the channel."""
-        spec, text = order.spec, ""
-        if await self._runs_in_place(node, order):
-            return f"printf %s {quote(spec.project)} >folder"
+        spec, staged, on_progress = order.spec, StagedProject(), partial(self.progress.__setitem__, order.key)
+        is_in_place = await self._runs_in_place(node, order)
+        has_workspace = bool(spec._root) and not is_in_place
+        if spec.project:
+            async with self._channel(node).runner():  # installs it
+                pass
+        if has_workspace:
+            place = self._workspace_users[order.key] = node.name, spec._root
+            is_alone = order.key.id.index is None and self.find_entry(order) is None
+            is_alone = is_alone and countOf(self._workspace_users.values(), place) == 1
+            staged = await self.workspaces.send(node, order, is_alone, on_progress)
+        elif spec.project and not order.level:
+            staged = await self.workspaces.send_tools(node, order, on_progress)
+        text = staged.script
+        if is_in_place:
+            return StagedProject(f"{text}printf %s {quote(spec.project)} >folder")
 
         async def send(inputs: Sequence[Input], snapshot: str = "") -> Manifest:
-            on_progress = partial(self.progress.__setitem__, order.key)
-            try:
-                return await self._current_stage().send_inputs(node, inputs, snapshot, on_progress=on_progress)
-            finally:
-                self.progress.pop(order.key, None)
+            return await self._current_stage().send_inputs(node, inputs, snapshot, on_progress=on_progress)
 
-        if spec.inputs:
-            text = (await send(spec.inputs, spec.snapshot)).text
-        if spec.project or spec.checkpoints or order.key.rank:
-            text = f"({text or ':'}\n) || exit\n" + "list_work >sent\n" * bool(spec.project and not order.key.rank)
+        if not has_workspace:
+            text += (await send(spec.inputs, spec.snapshot)).text if spec.inputs else ""
+            if spec.project or spec.checkpoints or order.key.rank:
+                text = f"({text or ':'}\n) || exit\n" + "list_work >sent\n" * bool(spec.project and not order.key.rank)
         if spec.checkpoints:
             store = _open_checkpoints(order.key)
             try:
@@ -233,10 +278,11 @@ class SshEngine:
                 await asyncio.to_thread(store.record_restored, manifest.entries)
                 restore = f"({manifest.text}\n) || exit\n{dating}"
             text += f"restore_checkpoint || {{\n{restore}:\n}}\n"
-        text += "list_work >sent\n" * bool(order.key.rank)  # only rank 0 returns the checkpoint
-        if spec.project and order.level is SandboxLevel.PLAIN:  # a sandbox does not let a job write to `..`
-            text += f"nest_work {quote(spec.project)} || exit\n"
-        return text and f"{text}:\n"
+        if order.key.rank:  # only rank 0 returns the checkpoint
+            text += "accept_workspace || exit\n" * bool(spec.checkpoints) if has_workspace else "list_work >sent\n"
+        if spec.project and not has_workspace and order.level is SandboxLevel.PLAIN:
+            text += f"nest_work {quote(spec.project)} || exit\n"  # a sandbox does not let a job write to `..`
+        return replace(staged, script=text and f"{text}:\n")
 
     async def _runs_in_place(self, node: Node, order: StartRequest) -> bool:
         """Whether the job needs nothing but its project, and the node can write to that very directory."""
@@ -244,6 +290,7 @@ class SshEngine:
         has_other_files = (
             spec.into or spec.checkpoints or any(job_input.name != PROJECT_INPUT for job_input in spec.inputs)
         )
+        has_other_files = has_other_files or not all(os.path.dirname(path).startswith(spec._root) for path in spec.data)
         if not spec.project or order.level is not SandboxLevel.PLAIN or has_other_files:
             return False
         async with self._shared_locks[node.name]:
@@ -308,7 +355,7 @@ class SshEngine:
             greeting.free,
             greeting.closed,
             greeting.idle_closed,
-            self._stage.get_cached_digests(node) if self._stage else frozenset(),
+            self._list_holdings(node),
             greeting.session_bound,
             tuple(
                 reservation
@@ -320,6 +367,15 @@ class SshEngine:
             channel.offered.job_limits,
         )
 
+    def _list_holdings(self, node: str) -> frozenset[str]:
+        """Return the keys of `inputs` that a node has. Each round asks, and the cache may have 100,000."""
+        digests = self._stage.get_cached_digests(node) if self._stage else frozenset()
+        if not (workspaces := self.workspaces.holdings.get(node)):
+            return digests
+        if self._holdings.get(node, ())[:2] != (digests, workspaces):
+            self._holdings[node] = digests, workspaces, digests | workspaces
+        return self._holdings[node][2]
+
     def last_error(self, node: str) -> str:
         """Return why the last connection to the node's runner failed, if it did."""
         return channel.error if (channel := self._current_channel(node)) else ""
@@ -329,6 +385,10 @@ class SshEngine:
             report = await self._reports.get()
             if report.cause is Cause.REFUSED and self._stage:
                 self._stage.invalidate_cache(report.node)  # a cached input may be missing or damaged
+            if report.cause is Cause.REFUSED:
+                self.workspaces.invalidate()
+            if report.phase is Phase.ENDED:
+                self._workspace_users.pop(report.key, None)
             yield report
 
     async def terminate(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
@@ -371,6 +431,46 @@ class SshEngine:
         if not fetched.ok:
             raise EngineError("; ".join(fetched.troubles[:3]))
         return fetched.names
+
+    async def fetch_changes(
+        self, node: str, key: AttemptKey, patterns: Sequence[str], into: Path
+    ) -> tuple[bytes, Sequence[str]]:
+        """Return the list of what an attempt has changed in its workspace, and fetch the files. Raises like `fetch`."""
+        login = await self._find_login(self._node(node), key)
+        async with self._channel(login).runner() as runner:
+            directory, written = await runner.list_files(key)
+        is_inline = written.files <= MAX_INLINE_FILES and written.bytes <= MAX_INLINE_BYTES and not login.bwlimit
+        command = build_runner_command("results", str(key), "all" * is_inline)
+        size, _, output = (await self.workspaces.run(login, command, "list the results")).partition(b"\n")
+        if not re.fullmatch(rb" *[0-9]{1,9}", size):
+            raise EngineError(f"cannot list the results on {node}: unexpected reply")
+        if is_inline:
+            from .archives import unpack_outputs
+
+            return output[: int(size)], await asyncio.to_thread(
+                unpack_outputs, io.BytesIO(output[int(size) :]), patterns, into
+            )
+        fetched = await self._current_stage().fetch(login, directory, patterns, into)
+        if not fetched.ok:
+            raise EngineError("; ".join(fetched.troubles[:3]))
+        return output, fetched.names
+
+    async def list_written(self, node: str, key: AttemptKey) -> bytes:
+        """Return the output of `list_written` in runner/changes.sh. Raises SshError or StagingError."""
+        login = await self._find_login(self._node(node), key)
+        async with self._channel(login).runner():
+            pass
+        return await self.workspaces.run(login, build_runner_command("written", str(key)), "list the job's files")
+
+    async def fetch_written(
+        self, node: str, key: AttemptKey, folder: str, names: Sequence[str], into: Path, basis: Path | None
+    ) -> Sequence[str]:
+        """Fetch files of a running attempt, which may delete some meanwhile. Raises SshError or StagingError."""
+        login = await self._find_login(self._node(node), key)
+        fetched = await self._current_stage().fetch_names(login, folder, names, into, basis)
+        if not fetched.ok and not fetched.names:
+            raise StagingError(f"{node}: {'; '.join(fetched.troubles[:3])}")
+        return [name for name in fetched.names if not name.endswith("/")]
 
     async def files(self, node: str, key: AttemptKey) -> UnfetchedFiles:
         async with self._channel(await self._find_login(self._node(node), key)).runner() as runner:
@@ -424,6 +524,7 @@ class SshEngine:
             self._logins.started.pop(key, None)
             self._last_logins.pop(key, None)
             self._failed_transfers.pop(key, None)
+            self._workspace_users.pop(key, None)
             self.progress.pop(key, None)
         if name in self._replaced and all(node.name != name for node in self._last_logins.values()):
             current = login_key(self._node(name).for_jobs())

@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import glob
-import os
 import shutil
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -17,11 +16,12 @@ from ..._base.compat import install_aliases
 from ...errors import GridtuiError, SshError, StagingError
 from ...model import clean
 from ..dispatch.engine_set import EngineSet
+from ..engines.ssh import SshEngine
 from ..model import ENDED, Attempt, AttemptKey, JobId, Phase, UnfetchedFiles, with_absolute_paths
 from ..queue import Queue
 from ..staging import check_placeholders, expand_placeholders, parse_patterns
 from .logs import JobLogStore
-from .replacement import ReplacementGuard, is_same_file
+from .replacement import ReplacementGuard
 from .results import (
     MovedFiles,
     count_outputs,
@@ -31,9 +31,9 @@ from .results import (
     move_into_place,
     subtract_fetched,
 )
+from .running import DEFAULT_DIRECTORY, fetch_running, find_taken
 
 _ALL_FILES = ("**/*", "**/.*")
-_DEFAULT_DIRECTORY = "job-{number}/{index}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +49,7 @@ class LeftoverResult:
     """Files that remain on the node."""
     error: GridtuiError | None = None
     """An SshError if the node is unreachable."""
+    _note: str = ""
 
 
 class LeftoverFiles:
@@ -65,7 +66,26 @@ class LeftoverFiles:
     async def fetch(self, ids: Sequence[JobId], outputs: Sequence[str], into: str) -> list[LeftoverResult]:
         parse_patterns(outputs)
         check_placeholders(into)
-        return await self._for_each_attempt(ids, lambda attempt, on_node: self._fetch(attempt, on_node, outputs, into))
+        results = await self.fetch_running(ids, outputs, into)
+        return results + await self._for_each_attempt(
+            ids, lambda attempt, on_node: self._fetch(attempt, on_node, outputs, into)
+        )
+
+    async def fetch_running(self, ids: Sequence[JobId], outputs: Sequence[str], into: str) -> list[LeftoverResult]:
+        async def fetch(attempt: Attempt) -> LeftoverResult:
+            try:
+                if not isinstance(engine := self._engines.get(attempt.engine).unguarded, SshEngine):
+                    raise StagingError(f"cannot fetch from a running job with the engine {attempt.engine}")
+                if self._queue.spec(attempt.key.id.number).verify:
+                    raise StagingError("cannot fetch results before they are verified")
+                async with self._slots:
+                    directory, moved, note = await fetch_running(self._queue, engine, attempt, outputs, into)
+            except GridtuiError as error:
+                return LeftoverResult(attempt.key, attempt.node, error=error)
+            return LeftoverResult(attempt.key, attempt.node, str(directory), moved, _note=note)
+
+        attempts = [placed.attempt for placed in self._queue.placed() if placed.attempt.key.id._is_in(ids)]
+        return await asyncio.gather(*(fetch(attempt) for attempt in attempts if attempt.started and not attempt.ended))
 
     async def discard(self, ids: Sequence[JobId]) -> list[LeftoverResult]:
 
@@ -127,7 +147,7 @@ class LeftoverFiles:
             return LeftoverResult(key, node, error=StagingError(f"{node} no longer has the files of job {key.id}"))
         spec = self._queue.spec(key.id.number)
         directory = expand_placeholders(
-            with_absolute_paths(replace(spec, into=into or spec.into or _DEFAULT_DIRECTORY)).into, key.id, spec.name
+            with_absolute_paths(replace(spec, into=into or spec.into or DEFAULT_DIRECTORY)).into, key.id, spec.name
         )
         # Fetch by name only if all names are known. Non-ASCII names may have been changed by sanitising.
         whole = not outputs and (len(kept.names) < kept.files or not all(map(str.isascii, kept.names)))
@@ -144,19 +164,11 @@ class LeftoverFiles:
                 f"cannot fetch {format_files(kept)} from {node}: only special files or links outside the job's directory"
             )
 
-        def taken(places: Mapping[bytes, bytes]) -> list[bytes]:
-            new, old = os.fsencode(arrived), os.fsencode(directory)
-            return [
-                name
-                for name, place in places.items()
-                if os.path.lexists(os.path.join(old, place))
-                and not is_same_file(os.path.join(new, name), os.path.join(old, place))
-            ]
-
+        guard = ReplacementGuard(directory, key.id, early=self._logs.early(key))
         counted = await asyncio.to_thread(count_outputs, fetched, spec, arrived, on_node.files) if whole else 0
         async with self._rename_lock:
             moved = await asyncio.to_thread(
-                move_into_place, directory, key, fetched, wanted, taken, ReplacementGuard(directory, key.id)
+                move_into_place, directory, key, fetched, wanted, find_taken(directory, key, guard), guard
             )
         remaining = subtract_fetched(on_node if whole else kept, fetched, counted)
         await self._record_remaining(attempt, remaining)

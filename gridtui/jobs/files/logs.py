@@ -19,7 +19,7 @@ from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ..._base.store import ensure_state_dir
+from ..._base.store import ensure_state_dir, write_json
 from ...errors import EngineError, SshError, StateError, UsageError
 from ...model import clean, size
 from ..model import ENDED, PLACED, PROJECT_INPUT, Attempt, AttemptKey, JobId, JobState, Spec
@@ -54,6 +54,15 @@ class JobLogStore:
 
     def delivered(self, key: AttemptKey) -> Path:
         return self.checkpoints(key).with_suffix(".delivered.json")
+
+    def early(self, key: AttemptKey) -> Path:
+        """Return the record of the files that were fetched while the attempt ran. It exists before the first."""
+        return self._path(key, ".early.json")
+
+    def start_early_delivery(self, key: AttemptKey) -> None:
+        self.prepare(key)
+        if not self.early(key).exists():
+            write_json(self.early(key), {"schema": 1})
 
     def read_tail(self, key: AttemptKey) -> bytes:
         """Return the end of a stored log, if there is one."""

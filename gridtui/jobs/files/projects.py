@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import glob
+import json
 import os
 import shutil
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from stat import S_ISDIR
+from typing import Any
 
 from ..._base.store import files, filesystem
 from ...errors import StateError, UsageError
@@ -18,13 +20,14 @@ from ...model import clean
 from ..model import PROJECT_INPUT, PROJECT_OUTPUTS, AttemptKey, Input, Spec
 from ..queue import Queue
 from ..spec import headers
-from ..staging.model import OWN_DIRECTORY, is_set_aside
+from ..staging import parse_patterns
+from ..staging.model import INCOMPLETE_SUFFIX, OWN_DIRECTORY, PARENT, InputDirectory, is_set_aside
+from ..workspaces.changes import Changes, locate_arrival
+from ..workspaces.index import limit_times
+from ..workspaces.record import Origin, ProjectRecord
 from .environments import list_installed
-from .replacement import ReplacementGuard, is_same_file, list_database, list_journals
+from .replacement import ReplacementGuard, format_names, is_same_file, list_database, list_journals
 from .results import has_new_time, incoming_directory, move_into_place
-
-PARENT = ".gridtui-parent"
-"""The directory in which a node returns what a job wrote to `..` (runner/files.sh)."""
 
 
 def is_sent(project: str) -> bool:
@@ -32,7 +35,7 @@ def is_sent(project: str) -> bool:
     return not Path(os.path.realpath(os.path.expanduser("~"))).is_relative_to(os.path.realpath(project))
 
 
-def prepare_project(spec: Spec, is_array: bool) -> Spec:
+def prepare_project(spec: Spec, is_array: bool, *, has_workspace: bool = False) -> Spec:
     """Add the inputs, outputs and sandbox that a project implies. Raises UsageError."""
     if not os.path.isdir(spec.project):
         raise UsageError(f"the project {clean(spec.project, 200)} is not a directory")
@@ -49,6 +52,9 @@ def prepare_project(spec: Spec, is_array: bool) -> Spec:
             if names.isdisjoint(map(str, Path(name).parents))
         )
         inputs.append(Input(spec.project, PROJECT_INPUT))
+    real, root = os.path.realpath(spec.project), ""
+    if has_workspace and is_sent(spec.project) and "\n" not in real:
+        root = spec._root if spec._root and f"{real}/".startswith(f"{spec._root}/") and is_sent(spec._root) else real
     log = spec.log
     if not log and "#SBATCH" in headers.find_schedulers(spec.command) and "{" not in spec.project:
         log = os.path.join(spec.project, "slurm-{number}_{index}.out" if is_array else "slurm-{number}.out")
@@ -57,6 +63,8 @@ def prepare_project(spec: Spec, is_array: bool) -> Spec:
         inputs=tuple(inputs),
         outputs=spec.outputs or PROJECT_OUTPUTS,
         log=log,
+        _root=root,
+        _folder=root and real.removeprefix(root).lstrip("/"),
         sandbox=replace(spec.sandbox, network=True, weakest=True),
         # The nodes probably see it too, so a copy would be wasted.
         late_inputs=spec.late_inputs or bool(filesystem.network_type(Path(spec.project))),
@@ -72,31 +80,143 @@ class ProjectMerge:
         self._submitted = 0.0
         self._delivered: dict[str, int] = {}
         """The ctime of each file. Names are relative to the project, and may begin with `../`."""
+        self._spec, self._changes = Spec("true"), Changes()
+        self._history: dict[str, list[Any]] = {}
+        """What all jobs have delivered, by the name relative to the root (workspaces/record.py)."""
+        self._origins: dict[str, Origin] = {}
+        self.arrived: list[str] = []
         self.notes: list[str] = []
         self.withheld: set[str] = set()
         """The fetched files that must not enter the project. They have to stay on the node."""
+        self.links: list[str] = []
+        """Those that were made from the list of changes, by the node's names."""
 
-    def run(self, fetched: Sequence[str], checkpoint: Path | None) -> None:
+    def run(
+        self, fetched: Sequence[str], checkpoint: Path | None, spec: Spec | None = None, changes: Changes | None = None
+    ) -> None:
         """`checkpoint` adds the files that the node no longer has. Blocks. Raises as `move_into_place`."""
         with Queue.open() as queue:
             self._submitted = queue.job(self._key.id).submitted
         with contextlib.suppress(StateError, TypeError, KeyError):
             self._delivered = dict(files.read_json(self._record)["files"])
         self._guard.earlier.update(self._delivered)
-        arrived = incoming_directory(self._project, self._key)
-        with files.translate_errors(self._project, "take the job's files"):
-            names = [*fetched, *(_add_checkpoint(checkpoint, arrived) if checkpoint else ())]
-            _limit_times([arrived / name for name in names])
-            self._merge(self._project, names, 0)
-        if self._delivered:
-            files.write_json(self._record, {"schema": 1, "files": self._delivered})
+        self._spec, self._changes = spec or self._spec, changes or self._changes
+        arrived, record = incoming_directory(self._project, self._key), ProjectRecord(self._spec._root)
+        self._history = record.read("delivered").get("files", {}) if self._spec._root else {}
+        try:
+            with files.translate_errors(self._project, "take the job's files"):
+                names = [*fetched, *(_add_checkpoint(checkpoint, arrived) if checkpoint else ())]
+                names += self._add_links(arrived, set(names))
+                _limit_times([arrived / name for name in names])
+                if changes:
+                    self._apply_deletions(names, record)
+                self._merge(self._project, names, "")
+        finally:
+            if self._delivered:
+                files.write(self._record, json.dumps({"schema": 1, "files": self._delivered}))
+            if self._spec._root:
+                self._remember(record)
 
-    def _merge(self, into: Path, names: Sequence[str], level: int) -> None:
-        """`into` is `level` directories above the project."""
-        arrived, prefix, guard = incoming_directory(into, self._key), "../" * level, self._guard
-        names = self._merge_parent(into, names, level)
-        withheld, installed = _find_excluded(names, arrived, into)
-        self.withheld.update(f"{PARENT}/" * level + name for name in withheld)
+    def _locate(self, name: str) -> str:
+        """Return the name relative to the root."""
+        return os.path.normpath(os.path.join(self._spec._folder, name))
+
+    def _is_wanted(self, name: str) -> bool:
+        return any(pattern.matches(locate_arrival(name)) for pattern in parse_patterns(self._spec.outputs))
+
+    def _is_product(self, name: str) -> bool:
+        """Whether jobs alone have written a local file."""
+        ctime, origin = self._history.get(self._locate(name), (0, ""))
+        info = os.lstat(self._project / name)
+        return bool(origin == Origin.PRODUCT and (S_ISDIR(info.st_mode) or ctime == info.st_ctime_ns))
+
+    def _add_links(self, arrived: Path, known: Container[str]) -> list[str]:
+        """Create the links that no transfer lets pass: those with the node's path, and those to `..`."""
+        added = []
+        for name, target in self._changes.links.items():
+            path = arrived / (place := locate_arrival(name))
+            if (
+                place not in known
+                and self._is_wanted(name)
+                and os.path.realpath(path) == str(arrived.resolve() / place)
+            ):
+                path.parent.mkdir(parents=True, exist_ok=True)
+                path.symlink_to(target)
+                added.append(place)
+        foreign = list(filter(self._is_wanted, self._changes.foreign_links))
+        if foreign:
+            self.notes.append(f"the link {format_names(foreign)} leads out of the project, so only jobs get it")
+        self.links = [*added, *map(locate_arrival, foreign)]
+        return added
+
+    def _apply_deletions(self, arrivals: Sequence[str], record: ProjectRecord) -> None:
+        """Set aside the products that the job has deleted, and with `delete` its sources. The others stay."""
+        guard, staying, moved, discarded = self._guard, list[str](), list[str](), list[Path]()
+        needed = {str(path) for name in arrivals for path in (Path(name), *Path(name).parents)}
+        early = {name for name in guard.list_early() if name not in self._changes.files and name not in guard.sent}
+        for name in sorted(filter(self._is_wanted, {*self._changes.deleted, *early}), reverse=True):
+            path, sent = self._project / name, guard.sent.get(name)
+            is_protected = (
+                any(part.lower() == ".git" for part in Path(name).parts) and self._locate(name) not in self._history
+            )
+            is_journal = name.endswith(("-wal", "-journal", "-shm")) and list_database(self._project, name)
+            is_foreign = os.path.basename(name).startswith(".gridtui-") or f"{name}{INCOMPLETE_SUFFIX}" in needed
+            if not os.path.lexists(path) or is_protected or is_journal or is_foreign:
+                continue
+            if sent is None and name not in early and not self._spec.late_inputs:
+                continue  # the job has not seen this file
+            is_product, is_seen = self._is_product(name), name in early or guard.has_content(path, sent)
+            if not is_seen or not (is_product or self._spec.delete or locate_arrival(name) in needed):
+                staying += [name] * (path.is_symlink() or not path.is_dir())
+            elif isinstance(sent, InputDirectory):
+                with contextlib.suppress(OSError):
+                    path.rmdir()
+            elif is_product:
+                discarded.append(guard.set_aside(name))
+            else:
+                guard.set_aside(name)
+                moved.append(name)
+        if discarded:
+            record.expire_later(discarded)
+        if moved:
+            self.notes.append(
+                f"the job deleted {format_names(moved[::-1])}: moved to {OWN_DIRECTORY}/replaced/{self._key.id}/"
+            )
+        if staying:
+            reason = "changed here" if self._spec.delete else "--delete applies such deletions"
+            self.notes.append(f"the job deleted {format_names(staying[::-1])}, which you still have ({reason})")
+
+    def _remember(self, record: ProjectRecord) -> None:
+        """Note the products, so that the next run gets them although they are ignored."""
+        gone = {self._locate(name) for name in (*self._changes.deleted, *self._changes.files)}
+        links = {self._locate(name): target for name, target in self._changes.foreign_links.items()}
+        with record.edit("delivered") as delivered:
+            delivered["links"] = {
+                name: to for name, to in delivered.get("links", {}).items() if name not in gone
+            } | links
+            for name, origin in self._origins.items():
+                if (place := self._locate(name)).partition("/")[0] not in ("..", ".git"):
+                    delivered.setdefault("files", {})[place] = [self._delivered.get(name, 0), origin]
+        with record.edit() as state:
+            state["delivered"] = time.time_ns()
+
+    def _find_origin(self, name: str) -> Origin:
+        """Call it before the file arrives."""
+        if not os.path.lexists(self._project / name) or self._is_product(name):
+            return Origin.PRODUCT
+        if self._history.get(self._locate(name), (0, Origin.SOURCE))[1] != Origin.SOURCE:
+            return Origin.EDITED
+        is_replaced = self._guard.sent and name not in self._guard.sent and not (self._project / name).is_dir()
+        return Origin.PRODUCT if is_replaced else Origin.SOURCE
+
+    def _merge(self, into: Path, names: Sequence[str], prefix: str) -> None:
+        """`prefix` leads from the project to `into`: `../`, or a link."""
+        arrived, guard = incoming_directory(into, self._key), self._guard
+        names = self._merge_links(into, self._merge_parent(into, names, prefix), prefix)
+        withheld, installed = _find_excluded(
+            names, arrived, into, lambda name: self._locate(prefix + name) in self._history
+        )
+        self.withheld.update(locate_arrival(prefix + name) for name in withheld)
 
         def is_news(name: str) -> bool:
             sent = guard.sent.get(prefix + name.rstrip("/"))
@@ -120,7 +240,7 @@ class ProjectMerge:
                 return True
             if sent := guard.sent.get(prefix + place):
                 return not guard.has_content(into / place, sent)
-            if guard.sent and not level and not is_set_aside(place):
+            if guard.sent and not prefix and not is_set_aside(place):
                 guard.ignored.add(place)
             return stat.st_ctime >= self._submitted
 
@@ -132,12 +252,21 @@ class ProjectMerge:
             return [name for name, place in places.items() if has_conflict(os.fsdecode(name), os.fsdecode(place))]
 
         names = [name for name in names if name not in withheld and name not in installed and is_news(name)]
-        moved = move_into_place(into, self._key, names, (), find_taken, guard)
+        parents = {str(parent) for name in names for parent in Path(name).parents} - {"."}
+        origins = {name: self._find_origin(prefix + name) for name in {*parents, *(name.rstrip("/") for name in names)}}
+        depth = len(Path(self._locate(prefix)).parts) if self._spec._root and not prefix.strip("./") else 0
+        moved = move_into_place(into, self._key, names, (), find_taken, guard, depth)
         self.notes.append(moved.note and prefix + moved.note)
-        with contextlib.suppress(OSError):
-            self._delivered |= {prefix + name: os.lstat(into / name).st_ctime_ns for name in moved.names}
+        self.arrived += (prefix + name for name in moved.names)
+        for name in {*parents, *(name.rstrip("/") for name in moved.names)}:
+            with contextlib.suppress(OSError):
+                info = os.lstat(into / name)
+                if not S_ISDIR(info.st_mode):
+                    self._delivered[prefix + name] = info.st_ctime_ns
+                if not S_ISDIR(info.st_mode) or origins.get(name) is Origin.PRODUCT:
+                    self._origins[prefix + name] = origins.get(name, Origin.PRODUCT)
 
-    def _merge_parent(self, into: Path, names: Sequence[str], level: int) -> Sequence[str]:
+    def _merge_parent(self, into: Path, names: Sequence[str], prefix: str) -> Sequence[str]:
         """Deliver what the job wrote to `..`, and return the names that are left. No node may write beyond the repository."""
         from ..staging.ignore import find_repository
 
@@ -145,27 +274,49 @@ class ProjectMerge:
         if not (above := [name.partition("/")[2] for name in names if name.startswith(f"{PARENT}/")]):
             return names
         names = [name for name in names if not name.startswith(f"{PARENT}/")]
-        if (top := find_repository(parent)) and is_sent(str(top)):
-            shutil.rmtree(incoming_directory(parent, self._key), ignore_errors=True)
-            shutil.move(source, incoming_directory(parent, self._key))
-            self._merge(parent, list(filter(None, above)), level + 1)
+        if not prefix.strip("./") and (top := find_repository(parent)) and is_sent(str(top)):
+            self._merge_elsewhere(source, parent, above, f"{prefix}../")
             return names
         folder = f"outside-{self._key.id}"
         source.rename(source.with_name(folder))
-        self.notes.append(f"the files written to {'../' * (level + 1)} are in {'../' * level}{folder}/")
+        self.notes.append(f"the files written to {prefix}../ are in {prefix}{folder}/")
         return [*names, *(f"{folder}/{name}" for name in above)]
+
+    def _merge_links(self, into: Path, names: Sequence[str], prefix: str) -> Sequence[str]:
+        """Deliver through the user's links to directories that the job did not get, such as an ignored `out -> ../store`."""
+        for folder in sorted({str(parent) for name in names for parent in Path(f"{name}x").parents} - {"."}):
+            link, source = into / folder, incoming_directory(into, self._key) / folder
+            if (
+                not (link.is_symlink() and link.is_dir() and source.is_dir())
+                or self._locate(prefix + folder) in self._history
+            ):
+                continue
+            is_private = any(part.lower() in (".git", ".ssh") for part in link.resolve().parts)
+            if not is_private and is_sent(str(link)) and not source.is_symlink():
+                inside = [name.removeprefix(f"{folder}/") for name in names if name.startswith(f"{folder}/")]
+                names = [name for name in names if not name.startswith(f"{folder}/")]
+                self._merge_elsewhere(source, link, inside, f"{prefix}{folder}/")
+        return names
+
+    def _merge_elsewhere(self, source: Path, into: Path, names: Sequence[str], prefix: str) -> None:
+        shutil.rmtree(incoming_directory(into, self._key), ignore_errors=True)
+        shutil.move(source, incoming_directory(into, self._key))
+        self._merge(into, list(filter(None, names)), prefix)
 
 
 def _limit_times(paths: Sequence[Path]) -> None:
     """Move times out of the future, in their order. After a node with a fast clock, make would miss the next edit."""
     now = time.time_ns()
-    ahead = {path: mtime for path in paths if (mtime := path.lstat().st_mtime_ns) > now}
-    limited = {mtime: now - 100 * at for at, mtime in enumerate(sorted(set(ahead.values()), reverse=True))}
-    for path, mtime in ahead.items():
-        os.utime(path, ns=(now, limited[mtime]), follow_symlinks=False)
+    times = {path: path.lstat().st_mtime_ns for path in paths}
+    limited = limit_times(times.values(), now)
+    for path, mtime in times.items():
+        if mtime in limited:
+            os.utime(path, ns=(now, limited[mtime]), follow_symlinks=False)
 
 
-def _find_excluded(names: Sequence[str], arrived: Path, into: Path) -> tuple[set[str], set[str]]:
+def _find_excluded(
+    names: Sequence[str], arrived: Path, into: Path, is_delivered: Callable[[str], bool]
+) -> tuple[set[str], set[str]]:
     """Return the names that must not come from a node, and those that are of no use here: byte code and environments."""
     from ..staging.ignore import is_environment
 
@@ -173,6 +324,9 @@ def _find_excluded(names: Sequence[str], arrived: Path, into: Path) -> tuple[set
     paths = {path for lineage in lineages.values() for path in lineage}
     # A disk may ignore case.
     forbidden = {path for path in paths if path.name.lower() == ".git" and os.path.lexists(into / path)}
+    forbidden = {
+        path for path in forbidden if not is_delivered(f"{path}/HEAD")
+    }  # as after `git clone` in an earlier job
     forbidden |= {path for path in paths if path.name.lower() == OWN_DIRECTORY}
     environments = {path for path in paths if is_environment(arrived / path) or is_environment(into / path)}
     useless = {Path(os.path.relpath(path, arrived)) for top in environments for path in list_installed(arrived / top)}

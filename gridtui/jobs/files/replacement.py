@@ -8,14 +8,17 @@ from __future__ import annotations
 
 import contextlib
 import filecmp
+import json
 import os
 import re
 import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
+from typing import Any
 
-from ...errors import InputError
+from ..._base.store import files
+from ...errors import InputError, StateError
 from ...model import clean
 from ..model import JobId
 from ..queue import Queue
@@ -32,7 +35,13 @@ _JOURNAL_SUFFIXES = ("-wal", "-journal", "-shm")
 class ReplacementGuard:
     """Protects the files in one destination of a job. Names are relative to it. Methods block."""
 
-    def __init__(self, into: Path, id: JobId, checkpoints: CheckpointStore | None = None) -> None:
+    def __init__(
+        self, into: Path, id: JobId, checkpoints: CheckpointStore | None = None, early: Path | None = None
+    ) -> None:
+        """`early` is the attempt's record of `JobLogStore.early`."""
+        self._early_path = early
+        self.is_running = False
+        """The job may not have finished writing."""
         self._into, self._id, self._checkpoints = into, id, checkpoints
         self._directory = into / OWN_DIRECTORY / "replaced" / str(id)
         self._digests = DigestCache()
@@ -46,12 +55,42 @@ class ReplacementGuard:
         """Names that gridtui has chosen. The job may have seen such a file, but has not written to it."""
 
     @cached_property
-    def sent(self) -> Mapping[str, InputEntry]:
+    def sent(self) -> dict[str, InputEntry]:
         """The job's inputs, as far as they are known."""
         with Queue.open() as queue, contextlib.suppress(InputError):
-            if snapshot := queue.spec(self._id.number).snapshot:
-                return {entry.name: entry for entry in snapshots.load(snapshot)[0]}
+            return snapshots.load_relative(queue.spec(self._id.number))
         return {}
+
+    @cached_property
+    def _early(self) -> dict[str, dict[str, Any]]:
+        """`ctimes` of the local files and the node's `statuses`, by path."""
+        with contextlib.suppress(StateError):
+            record = files.read_json(self._early_path) if self._early_path else None
+            return {name: dict((record or {}).get(name, {})) for name in ("ctimes", "statuses")}
+        return {"ctimes": {}, "statuses": {}}
+
+    def is_early(self, path: Path) -> bool:
+        """Whether a file is as it was fetched while the attempt ran."""
+        with contextlib.suppress(OSError, KeyError):
+            return bool(self._early["ctimes"][str(path)] == path.lstat().st_ctime_ns)
+        return False
+
+    def has_early(self, name: str, status: str) -> bool:
+        return bool(self._early["statuses"].get(str(self._into / name)) == status) and os.path.lexists(
+            self._into / name
+        )
+
+    def list_early(self) -> list[str]:
+        paths = filter(self.is_early, map(Path, self._early["ctimes"]))
+        return [str(path.relative_to(self._into)) for path in paths if path.is_relative_to(self._into)]
+
+    def record_early(self, names: Iterable[str], statuses: Mapping[str, str]) -> None:
+        assert self._early_path
+        for path in (self._into / name for name in names):
+            with contextlib.suppress(OSError):
+                self._early["ctimes"][str(path)] = path.lstat().st_ctime_ns
+        self._early["statuses"] |= {str(self._into / name): status for name, status in statuses.items()}
+        files.write(self._early_path, json.dumps({"schema": 1, **self._early}))
 
     @cached_property
     def _restored(self) -> Mapping[str, InputEntry]:
@@ -70,24 +109,35 @@ class ReplacementGuard:
                     return path.is_dir()
         return False
 
-    def make_room(self, source: Path, destination: Path) -> None:
-        """Call this just before `source` takes the name `destination`. Raises OSError."""
+    def make_room(self, source: Path, destination: Path) -> bool:
+        """Call this just before `source` takes the name `destination`. Raises OSError.
+
+        Returns True if `destination` was continued in place instead, for programs that follow it.
+        """
         self._delivered.add(destination)
+        is_early = self.is_early(destination)
+        if (is_early or self.is_running) and _append(source, destination):
+            return True
         if not os.path.lexists(destination) or is_same_file(bytes(source), bytes(destination)):
-            return
+            return False
         name = os.path.relpath(destination, self._into)
         journals = [path for path in list_journals(destination) if path not in self._delivered]
         is_seen = any(self.has_content(destination, seen.get(name)) for seen in (self.sent, self._restored))
         # A link to a file outside the project was sent as that file.
         is_seen &= not (destination.is_symlink() and isinstance(self.sent.get(name), InputFile))
-        if is_seen and not journals and name not in self.invented:
-            return
+        if (is_early or (is_seen and not self.is_running)) and not journals and name not in self.invented:
+            return False
         copy = self._choose_place(name)
         shutil.move(destination, copy)
         self._moved.append(name)
         for journal in journals:
             self._moved.append(os.path.relpath(journal, self._into))
             shutil.move(journal, find_free_name(copy.with_name(copy.name + journal.name[len(destination.name) :])))
+        return False
+
+    def set_aside(self, name: str) -> Path:
+        """Move away a file that the job has deleted, and return its new path. Raises OSError."""
+        return Path(shutil.move(self._into / name, self._choose_place(name)))
 
     def _choose_place(self, name: str) -> Path:
         self._directory.mkdir(parents=True, exist_ok=True)
@@ -111,6 +161,21 @@ class ReplacementGuard:
         return (
             f"{text}, because ignored files are not sent; fix: add this line to .gridtuiignore: !{clean(pattern, 200)}"
         )
+
+
+def _append(source: Path, destination: Path) -> bool:
+    """Add the rest of `source` to `destination`, if that is its beginning."""
+    if any(path.is_symlink() or not path.is_file() for path in (source, destination)):
+        return False
+    if not os.access(destination, os.W_OK):
+        return False
+    with source.open("rb") as new, destination.open("r+b") as old:
+        while piece := old.read(1 << 20):
+            if new.read(len(piece)) != piece:
+                return False
+        shutil.copyfileobj(new, old)
+    shutil.copystat(source, destination)
+    return True
 
 
 def list_journals(path: Path) -> list[Path]:

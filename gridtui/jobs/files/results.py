@@ -49,11 +49,13 @@ def count_outputs(fetched: Sequence[str], spec: Spec, directory: Path, total: in
     ]
     sent = files if spec.project else sent
     counted = len(files) - len(sent)
+    if spec._root:
+        return len(files)  # a workspace returns no unchanged inputs
     if counted < total and sent and spec.snapshot:
         from ..staging import snapshots
 
         with contextlib.suppress(InputError):  # without the snapshot, any of them may be an input
-            before = {entry.name: entry for entry in snapshots.load(spec.snapshot)[0]}
+            before = snapshots.load_relative(spec)
             counted += sum(name not in before or _has_changed(directory / name, before[name]) for name in sent)
     return counted
 
@@ -120,6 +122,7 @@ def move_into_place(
     patterns: Sequence[str],
     taken: ConflictCheck,
     guard: ReplacementGuard,
+    depth: int = 0,
 ) -> MovedFiles:
     """Move incoming files to `into`, renaming on conflicts. Blocks. Raises OutputError, StagingError and errors of `taken`."""
     directory = incoming_directory(into, key)
@@ -127,7 +130,7 @@ def move_into_place(
     try:
         new_names = resolve_conflicts(files, parse_patterns(patterns), str(key.id), taken)
         outputs = place_outputs(
-            directory, into, [os.fsencode(name.rstrip("/")) for name in fetched], new_names, guard.make_room
+            directory, into, [os.fsencode(name.rstrip("/")) for name in fetched], new_names, guard.make_room, depth
         )
     except OSError as error:
         raise OutputError(f"{clean(str(into), 300)}: {(error.strerror or str(error)).lower()}") from error

@@ -72,7 +72,8 @@ def plan_backlog(
 def find_central_option(spec: Spec) -> str:
     """Return an option that needs a dispatcher, or ""."""
     uses = (("--nodes", spec.nodes > 1), ("--mpi", spec.mpi), ("--verify", spec.verify), ("--licence", spec.licences))
-    return next((option for option, is_used in uses if is_used), "")
+    others = (("--secret", spec.secrets or spec.secret_files), ("--user", spec.user), ("--tty", spec._has_terminal))
+    return next((option for option, is_used in (*uses, *others) if is_used), "")
 
 
 def _list_lanes(spec: Spec, offer: NodeOffer, now: float) -> list[tuple[int, ...]]:

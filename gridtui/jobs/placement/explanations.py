@@ -311,7 +311,10 @@ def _describe_fit(submission: ReadyJobs, offer: NodeOffer, inputs: InputSizes, k
     if submission.spec.needs.gpus:
         cards = find_candidates(submission.spec.needs, offer.gpus)
         parts.append(f"{sum(not (gpu.taken or gpu.busy) for gpu in cards)} of {len(cards)} GPUs free")
-    if inputs:
+    if inputs and submission.spec._root:
+        held = sum(key in offer.holds for key in inputs)
+        parts.append(f"has {('no', 'an older', 'the newest')[held]} workspace of the project")
+    elif inputs:
         missing, total, rate = count_missing(inputs, offer), sum(inputs.values()), offer.network.rate
         parts += [f"holds {size(total - missing)} of {size(total)} of its inputs"] * knows_caches
         if weigh_transfer(missing, offer):

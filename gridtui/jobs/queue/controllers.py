@@ -107,6 +107,8 @@ class ControllerRecords:
                 spec = replace(
                     spec, inputs=inputs, into=move(spec.into), log=move(spec.log), project=move(spec.project)
                 )
+                paths = {name: tuple(map(move, getattr(spec, name))) for name in ("data", "secret_files")}
+                spec = replace(spec, _root=move(spec._root), data=paths["data"], secret_files=paths["secret_files"])
                 cursor.execute("UPDATE spec SET body = ? WHERE number = ?", (encode_spec(spec), number))
             cursor.connection.create_function("move", 1, lambda path: to_utf8(move(path)))
             cursor.execute("UPDATE attempt SET fetched = move(fetched) WHERE fetched <> ''")

@@ -10,7 +10,7 @@ import contextlib
 import os
 import socket
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
@@ -60,6 +60,7 @@ def hold_lease(directory: Path) -> Iterator[None]:
             "cards": True,
             "ranks": True,
             "backlogs": True,
+            "workspaces": True,
         }
         files.write_json(directory / f"{NAME}.json", document)
         try:
@@ -122,14 +123,19 @@ def require_support(directory: Path, feature: str, action: str) -> None:
 SOCKET_NAME = "dispatcher.wake"
 
 
-def wake_dispatcher(directory: Path) -> None:
-    """Wake the dispatcher. Never blocks or fails."""
+_MAX_MESSAGE = 64 << 10
+
+
+def wake_dispatcher(directory: Path, message: bytes = b"") -> None:
+    """Wake the dispatcher. Never fails, and blocks only for a message, briefly."""
     with (
         contextlib.suppress(OSError),
         socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender,
     ):
-        sender.setblocking(False)
-        platform.call_with_socket_path(str(directory), SOCKET_NAME, lambda path: sender.sendto(b"\0", path))
+        sender.settimeout(0.2 if message else 0)
+        if message:
+            sender.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * _MAX_MESSAGE)  # macOS allows 2 kB
+        platform.call_with_socket_path(str(directory), SOCKET_NAME, lambda path: sender.sendto(message or b"\0", path))
 
 
 class WakeSocket:
@@ -137,9 +143,11 @@ class WakeSocket:
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / SOCKET_NAME
+        self.on_message: Callable[[bytes], None] = lambda message: None
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         try:
             self._socket.setblocking(False)
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 * _MAX_MESSAGE)
             # This process holds the lease, so an existing socket is stale.
             self._path.unlink(missing_ok=True)
             platform.call_with_socket_path(str(directory), SOCKET_NAME, self._socket.bind)
@@ -159,8 +167,10 @@ class WakeSocket:
         """Consume all wake-ups, and return whether there were any."""
         woken = False
         with contextlib.suppress(BlockingIOError):
-            while self._socket.recv(16):
+            while message := self._socket.recv(_MAX_MESSAGE):
                 woken = True
+                if message != b"\0":
+                    self.on_message(message)
         return woken
 
     async def wait(self, timeout: float | None = None) -> bool:

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import contextlib
 import getpass
+import json
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Self, Unpack
@@ -137,6 +138,8 @@ class Queue:
             lease.require_support(self._directory, "cards", "share or choose a GPU")
         if any(other.spec.has_ranks for other in batch):
             lease.require_support(self._directory, "ranks", "run on several nodes")
+        if any(other.spec._root or other.spec.user or other.spec.secrets or other.spec.secret_files for other in batch):
+            lease.require_support(self._directory, "workspaces", "run a project, or pass secrets or a login")
         user = user or _login()
         numbers: dict[str, int] = {}
         found = []
@@ -180,6 +183,12 @@ class Queue:
             tx.touch(number)
             tx.reload.add(number)
         return spec
+
+    def list_with_secrets(self, numbers: Iterable[int]) -> list[int]:
+        """Decoding each specification would be slow."""
+        sql = """SELECT number FROM spec WHERE number IN (SELECT value FROM json_each(?)) AND body GLOB '*"secret*s":[[]"*'"""
+        candidates = (number for (number,) in self._database.rows(sql, (json.dumps(list(numbers)),)))
+        return [number for number in candidates if self.spec(number).secrets or self.spec(number).secret_files]
 
     def snapshots(self) -> dict[str, bool]:
         """Return the snapshots in use, and for each whether a job that has not succeeded needs it.
@@ -236,6 +245,10 @@ class Queue:
             if clear_quarantine:
                 tx.cursor.execute("DELETE FROM reliability WHERE node = ? AND wrong > 0", (node,))
         self.wake()
+
+    def tell_dispatcher(self, message: bytes) -> None:
+        """Like `wake`, with a message for `WakeSocket.on_message`."""
+        lease.wake_dispatcher(self._directory, message)
 
     def wake(self) -> None:
         """Wake the dispatcher. Never blocks or fails."""

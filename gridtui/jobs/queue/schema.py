@@ -284,7 +284,10 @@ def decode_spec(text: str) -> Spec:
     """Decode a specification. Fields from newer versions are ignored, and missing ones get their defaults."""
     document = json.loads(text)
     values = {name: document[name] for name in _PLAIN if name in document}
-    values |= {name: tuple(values.get(name, ())) for name in ("outputs", "grid", "checkpoints")}
+    values |= {
+        name: tuple(values.get(name, ()))
+        for name in ("outputs", "grid", "checkpoints", "data", "secrets", "secret_files")
+    }
     values |= {name: MappingProxyType(document.get(name, {})) for name in _MAPPINGS}
     sandbox = dict(document["sandbox"])
     for name in ("least", "most"):

@@ -155,6 +155,8 @@ control_jobs() { # event, keys: sends it to these attempts and the following one
 reopen_backlog() {
     select_backlog "$queue"
     if [ -d "$backlog/started" ]; then
+        # An earlier version could not run the scripts that this one stores.
+        while has_feeder && ! grep -qF "$0" "/proc/$process_id/cmdline"; do kill "$process_id" && pause; done
         ensure_feeder
     elif [ -d "$backlog" ]; then
         while has_feeder; do kill "$process_id" && pause; done

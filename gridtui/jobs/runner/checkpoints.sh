@@ -18,6 +18,7 @@ begin_checkpoints() {
 
 list_checkpoint() ( # each SQLite database is followed by its journal, without which it is damaged
     local IFS="$nl" pattern parent
+    [ ! -L workspace ] || [ "$(cd -P work && pwd)" = "$(readlink work)" ] || exit
     cd work || exit
     for pattern in $checkpoints; do
         # A link in the path could lead out of the sandbox.
@@ -110,8 +111,8 @@ warn_of_unsaved() { # names, once, what two inspections in a row could not save
     log_warning "$lasting"
 }
 
-log_warning() { # text: adds it to the job's log. Only a project has the file `sent`, and a standard error of its own (see streams.py)
-    if [ -e sent ]; then printf '\033_gridtui:2\033\134gridtui: %s\n\033_gridtui:1\033\134' "$1"; else printf 'gridtui: %s\n' "$1"; fi 2>/dev/null >>out
+log_warning() { # text: adds it to the job's log. Only a project has a standard error of its own (see streams.py)
+    if [ -e sent ] || [ -L workspace ]; then printf '\033_gridtui:2\033\134gridtui: %s\n\033_gridtui:1\033\134' "$1"; else printf 'gridtui: %s\n' "$1"; fi 2>/dev/null >>out
 }
 
 save_before_signal() { # while the job is frozen
@@ -140,9 +141,9 @@ mark_incomplete() { # lines: renames these files, and puts their saved copies in
         for suffix in "" -wal -journal -shm; do [ ! -f "$name$suffix" ] && [ ! -L "$name$suffix" ] || mv "$name$suffix" "$marked$suffix"; done
     done'
     apply_to_files "$copies" "checkpoint.$generation" 'for name; do
-        place=../work/$name
+        place=$0/work/$name
         [ ! -e "$place" ] && [ ! -L "$place" ] || continue
-        cp -lP "$name" "$place" || cp -pP "$name" "$place" || rm -f "$place"
+        { [ ! -L "$0/workspace" ] && cp -lP "$name" "$place"; } || cp -pP "$name" "$place" || rm -f "$place"
         marked=$place.gridtui-incomplete
         [ -L "$place" ] || [ -L "$marked" ] || [ -e "$marked-wal" ] || [ -e "$marked-journal" ] || ! cmp -s "$place" "$marked" || rm "$marked"
     done'

@@ -11,18 +11,19 @@ import binascii
 import contextlib
 import getpass
 import hashlib
+import os
 import re
-import secrets
 import time
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import replace
+from secrets import token_hex
 
 from ..._base.cancellation import time_limit
 from ...errors import Evidence, ShellError, SshError
 from ...model import clean
 from ...ops.audit.masking import mask_secrets
-from ...ssh import Channel, Connection
+from ...ssh import Channel, Connection, quote
 from ..engines.protocol import Reservation
 from ..model import AttemptKey, AttemptReport, Cause, Phase, StartRequest, UnfetchedFiles
 from ..summaries import summarise_command
@@ -77,7 +78,7 @@ class RunnerClient:
         self.greeting = Greeting("", "")
         self._connection = connection
         self._channel: Channel | None = None
-        self._nonce = secrets.token_hex(16)
+        self._nonce = token_hex(16)
         self._lines = wire.ReplySplitter(self._nonce)
         self._requests: dict[int, _RunnerRequest] = {}
         self._number = 0
@@ -180,6 +181,7 @@ class RunnerClient:
         inputs: str = "",
         slots: float | None = None,
         entry: BacklogEntry | None = None,
+        secrets: Mapping[str, str] | None = None,
     ) -> AttemptReport:
         """Start an attempt. Idempotent. Raises SshError.
 
@@ -189,6 +191,9 @@ class RunnerClient:
         """
         self._running.add(order.key)  # its end may arrive before the reply
         args, before = self._encode_start(order, launcher, inputs, slots, entry)
+        if secrets is not None:  # the text lasts for this request
+            exports = "".join(f"export {quote(f'{name}={value}')}\n" for name, value in secrets.items())
+            before = _encode_upload("secrets", os.fsencode(f"{exports}:")) + before
         for report in self._parse_reports(await self._ask(f"start {args}{' gated' * order.spec.has_ranks}", before)):
             if report.key == order.key:
                 return await self._attach_output(report)
@@ -363,8 +368,7 @@ class RunnerClient:
             self._texts.move_to_end(name)
             return name
         assert self._channel is not None
-        lines = wire.encode_text(text)
-        self._channel.write(f"0 text {name} {len(lines)}\n".encode() + b"".join(line + b"\n" for line in lines))
+        self._channel.write(_encode_upload(name, text))
         self._texts[name] = None
         if len(self._texts) > MAX_CACHED_SCRIPTS:
             old, _ = self._texts.popitem(last=False)
@@ -487,6 +491,11 @@ class RunnerClient:
                 request.done.set_exception(error or ShellError(f"{self.node}: the runner's channel is closed"))
                 request.done.exception()
         self._wake.set()
+
+
+def _encode_upload(name: str, text: bytes) -> bytes:
+    lines = wire.encode_text(text)
+    return f"0 text {name} {len(lines)}\n".encode() + b"".join(line + b"\n" for line in lines)
 
 
 def _parse_reservations(reply: list[bytes]) -> tuple[Reservation, ...]:

@@ -9,7 +9,7 @@ from functools import cache, lru_cache
 from pathlib import Path
 
 from ...ssh import quote
-from ..model import SandboxLevel, Spec, StartRequest
+from ..model import STDIN_INPUT, SandboxLevel, Spec, StartRequest
 from ..spec import arrays, headers
 
 MAX_EXTRA_BYTES = 2000
@@ -20,6 +20,12 @@ _count_tasks = lru_cache(maxsize=64)(headers.count_tasks)
 _read_memory_per_cpu = lru_cache(maxsize=64)(headers.read_memory_per_cpu)
 _INSTALL_SRUN = """gt_bin={directory}/tmp; [ -w "$gt_bin" ] || gt_bin=${{TMPDIR:-/tmp}}; gt_bin=$gt_bin/.gridtui-bin
 mkdir -p "$gt_bin" && printf %s {script} >"$gt_bin/srun" && chmod 755 "$gt_bin/srun" && PATH=$gt_bin:$PATH
+"""
+_READ_SECRETS = """[ "${{GRIDTUI_SECRETS+1}}" ] || {{ GRIDTUI_SECRETS=$(cat {directory}/.gridtui-secrets) && rm {directory}/.gridtui-secrets; }} || exit
+export GRIDTUI_SECRETS
+"""
+"""From a FIFO of the keeper, because sandboxes would put variables into command lines and files."""
+_ADD_TOOLS = """[ ! -s {directory}/.gridtui-tools ] || PATH=$PATH:$(cat {directory}/.gridtui-tools)
 """
 
 
@@ -33,42 +39,55 @@ class JobScripts:
     """One line of per-element variables, run before the command."""
 
 
-def build_scripts(order: StartRequest, *, variables: bool = True) -> JobScripts:
+def build_scripts(
+    order: StartRequest, *, variables: bool = True, session: str = "", has_secrets: bool = True
+) -> JobScripts:
     """Build the scripts. Exports come first, so that the job's own text cannot affect how they are parsed.
 
-    Without `variables`, the caller exports those of `build_variables`.
+    Without `variables`, the caller exports those of `build_variables`. `session` is a command for a terminal that enters the attempt.
     """
     spec = order.spec
+    if spec._has_terminal and not session:
+        text = build_scripts(order, session=spec.command).script
+        return JobScripts(_encode(f"gt_status=129\n{_read_script('shell')}"), text, b"")
+    temporary = '"$GRIDTUI_DIR/tmp"' if order.level is SandboxLevel.PLAIN or session else "/tmp"  # noqa: S108
     schedulers = _find_schedulers(spec.command)
     env = {"PYTHONUNBUFFERED": "1", "OMP_NUM_THREADS": str(math.ceil(spec.needs.cpus) or 1)} if spec.project else {}
     if spec.has_ranks:
         env["OMP_NUM_THREADS"] = str(max(1, int(spec.needs.cpus / count_processes(spec))))
     exports = "".join(f"export {quote(f'{name}={value}')}\n" for name, value in {**env, **spec.env}.items())
-    directory = "$GRIDTUI_DIR" if spec.project or spec.has_ranks else "${0%/*}"
+    secrets = ""
+    if (spec.secrets or spec.secret_files) and has_secrets:
+        secrets = _READ_SECRETS.format(directory=temporary.replace("$GRIDTUI_DIR", "${0%/*}"))
+        exports += 'eval "$GRIDTUI_SECRETS"; unset GRIDTUI_SECRETS\n'
+    if spec.project and order.engine in ("", "ssh"):
+        exports += _ADD_TOOLS.format(directory=temporary)
+    if not session and any(job_input.name == STDIN_INPUT for job_input in spec.inputs):
+        exports += f"exec <{STDIN_INPUT} && rm {STDIN_INPUT}\n"
+    directory = "$GRIDTUI_DIR" if spec.project or spec.has_ranks or session else "${0%/*}"
     for mark, folder in (("#SBATCH", "SLURM_SUBMIT_DIR"), ("#PBS", "PBS_O_WORKDIR")):
         if mark in schedulers:  # such scripts usually cd there to find their files
             exports += f'export {folder}="$PWD"\n'
     if "#SBATCH" in schedulers and order.engine != "slurm":
         exports += _INSTALL_SRUN.format(directory=directory, script=quote(_read_script("srun")))
-    if spec.project or spec.checkpoints or spec.has_ranks:
+    if (spec.project or spec.checkpoints or spec.has_ranks) and not session:
         # The shell then waits for its program, and the sandbox for the shell.
         exports += "trap 'exit 143' TERM; trap 'exit 130' INT\n"
     script = ""
-    command = spec.command
+    command = session or spec.command
     if command.startswith("#!"):
         script = command if command.endswith("\n") else f"{command}\n"
         command = f'exec {_parse_shebang(command)} "{directory}/script"{spec.arguments and " "}{spec.arguments}'
     prologue = ""
-    if spec.has_ranks:
+    if spec.has_ranks and not session:
         prologue, command = _wrap_ranks(order, command)
-    if spec.project:
-        has_login = order.level is SandboxLevel.PLAIN and order.engine != "kubernetes"
-        shell = "${SHELL:-/bin/sh}" if has_login else ""
-        exports, command = (
-            f"gt_setup={quote(exports)} gt_command={quote(command)} gt_shell={shell}\n",
-            _read_script("project"),
-        )
-    exports = prologue + exports
+    if spec.project or session:
+        has_login = session or (order.level is SandboxLevel.PLAIN and order.engine != "kubernetes")
+        values = {"setup": exports, "command": command, "terminal": "1" if session else ""}
+        values["folder"] = spec._folder if order.level and not session else ""  # a sandbox starts in the root
+        exports = " ".join(f"gt_{name}={quote(value)}" for name, value in values.items())
+        exports, command = f"{exports} gt_shell={'${SHELL:-/bin/sh}' if has_login else ''}\n", _read_script("project")
+    exports = secrets + prologue + exports
     per_element = f"export {quote(*build_variables(order))}" if variables else ""
     if "\n" in per_element or len(_encode(per_element)) > MAX_EXTRA_BYTES:
         attempt = f"GRIDTUI_ATTEMPT={order.key.attempt}"  # a backlog replaces it for further attempts

@@ -29,13 +29,20 @@ nest_work() { # absolute path of a project: gives work/ the same parents, so tha
 }
 
 unnest_work() { # moves work/ back, and what the job wrote to `..` into work/.gridtui-parent
-    local source target
+    local source target parent blocked=''
     [ -L work ] || return 0
     (
         source=$(readlink work) target=work
+        # A link in a path could lead out of a sandbox.
+        parent=$source
+        while [ "${parent#root/}" != "$parent" ]; do
+            [ -d "$parent" ] && [ ! -L "$parent" ] || blocked=$parent
+            parent=${parent%/*}
+        done
+        [ -z "$blocked" ] || mv "$blocked" "$blocked.moved.$$"
         mkdir -p "$source"
         rm work
-        while chmod u+rwx "$source" "${source%/*}" && mv "$source" "$target" && [ "$source" != root ]; do
+        while [ ! -L "$target" ] && chmod u+rwx "$source" "${source%/*}" && mv "$source" "$target" && [ "$source" != root ]; do
             source=${source%/*} target=$target/.gridtui-parent
             ! rmdir -p "$source" || break
             mkdir -p "$source"

@@ -24,6 +24,8 @@ PARTS = (
     "claims",
     "files",
     "changes",
+    "workspace",
+    "update",
     "checkpoints",
     "output",
     "keeper",
@@ -62,6 +64,11 @@ def build_serve_command(queue: str, shell: str = SHELL, controller: str = "") ->
     return f"exec {SHELL} -c {quote(text)}"
 
 
+def build_runner_command(*arguments: str) -> str:
+    """Return the command for one of the runner's further tasks (serve.sh). The script must be installed."""
+    return portable(f'exec {SHELL} "{HOME}/runner-{VERSION}" "$@"', *arguments)
+
+
 def build_install_command() -> str:
     """Return the command that installs the script atomically from standard input."""
     text = (
@@ -87,6 +94,17 @@ def build_enter_command(key: AttemptKey, command: str = "") -> str:
         f'GRIDTUI_UNIT=gridtui-{key} exec {SHELL} "$job/cmd" "$@"',
         command,
     )
+
+
+def build_session_commands(key: AttemptKey, name: str, is_owner: bool) -> tuple[str, str]:
+    """Return a command that stores its input as a session's script, and one that runs this inside the attempt. See `shell.sh`."""
+    ready = '-p "$job/door"' if is_owner else '-s "$job/began"'
+    store = (
+        f'job="{HOME}/spool/{key}"; until [ {ready} ] || [ ! -d "$job" ] || [ -e "$job/ended" ]; do sleep 0.1 2>/dev/null || sleep 1; done; '
+        f'[ -d "$job" ] && [ ! -e "$job/ended" ] && umask 077 && cat >"$job/enter.{name}"'
+    )
+    enter = f'GRIDTUI_UNIT=gridtui-{key} exec {SHELL} -c "$1" "{HOME}/spool/{key}/cmd" {"owner" if is_owner else "guest"} enter.{name}'
+    return portable(store), portable(enter, SHELL_JOB)
 
 
 def build_heartbeat_command(key: AttemptKey) -> str:

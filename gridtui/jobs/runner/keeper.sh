@@ -109,7 +109,10 @@ prepare_attempt() { # writes its files, reserves its resources and places its in
     trap 'got_sigterm=1 && write_fifo "$job/ctl" "end 5 evicted terminated by a shutdown or logout"' TERM
     if reserve_resources; then
         [ -z "$is_gated" ] || printf held >state
-        if [ -z "$inputs" ] || error=$( (eval "$inputs") 2>&1 >/dev/null); then return; fi
+        if [ -z "$inputs" ] || error=$( (eval "$inputs") 2>&1 >/dev/null); then
+            [ "$level" = plain ] || [ ! -L workspace ] || work=$(cd -P workspace/root/project && pwd)
+            return
+        fi
         record_cause "refused ${error##*"$nl"}"
     else
         exit_status=75
@@ -143,6 +146,9 @@ start_processes() {
 
 run_command() { # starts the job, waits for it, and posts the result
     local status
+    if [ "${text_secrets-}" ] && mkfifo secrets && ln secrets tmp/.gridtui-secrets; then # a job cannot replace the first name
+        { printf %s "$text_secrets" >secrets; } >/dev/null 2>&1 8>&- &
+    fi
     (
         trap - PIPE TERM INT
         [ "$checkpoints" ] || trap - HUP # at a shutdown, logind sends it right after SIGTERM, while the job is saving
@@ -159,6 +165,7 @@ run_command() { # starts the job, waits for it, and posts the result
     trap '' PIPE TERM INT HUP
     wait "$pid"
     status=$?
+    [ ! -p secrets ] || : <>secrets # ends the writer
     times >&8
     usage >&8
     if oom; then post_event oom; fi
@@ -354,9 +361,10 @@ finish_attempt() { # writes the report. Allocates no data blocks, so it works on
         cd / && remove_trees "$job"
         return
     fi
+    [ -z "$has_begun" ] || [ "$cause:$exit_status" = exit:0 ] || save_at_end
+    [ ! -L workspace ] || leave_workspace "$has_begun"
     unnest_work
     collect_strays
-    [ -z "$has_begun" ] || [ "$cause:$exit_status" = exit:0 ] || save_at_end
     remove_unchanged
     for path in work/* work/.[!.]* work/..?*; do
         [ -e "$path" ] || [ -L "$path" ] || continue
@@ -365,6 +373,7 @@ finish_attempt() { # writes the report. Allocates no data blocks, so it works on
     done
     case $files in *"$nl"*) names=${files#*"$nl"}$nl ;; esac
     line="exit=${exit_status:--} cause=$cause level=$level took=$((now - started_at)) cpu=${cpu_time:--} memory=${peak_memory:--}"
+    [ ! -e changes ] || line="$line changes=1"
     line="$line${throttled_time:+ throttled=$throttled_time} wrote=${output_bytes:--} ${files%%"$nl"*} why=${reason%%"$nl"*}"
     ! find_entry "$key" started/ || ! continue_unfinished || line="continued=1 $line"
     printf '%.480s\n%s.\n' "$line" "$names" 1<>"$job/report"
@@ -387,8 +396,8 @@ collect_strays() { # keeps what a job without a project has written to `..`. Unl
     local name
     for name in *; do
         case $name in
-            beat | began | box | box.* | buried | checkpoint | checkpoint.* | cmd | ctl | door | end | end.[01] | folder | forgotten | go) ;;
-            in | keeper | launcher | out | over | pid | refused | report | script | sent | state | times | tmp | work | [0-9]) ;;
+            beat | began | box | box.* | buried | changes | checkpoint | checkpoint.* | cmd | ctl | data | door | end | end.[01] | folder | forgotten | go) ;;
+            enter.* | in | keeper | launcher | linked | out | over | pid | refused | report | script | secrets | sent | state | times | tmp | work | [0-9]) ;;
             *) [ "$level" != plain ] || { mkdir -p work/.gridtui-parent && mv "./$name" work/.gridtui-parent; } ;;
         esac
     done

@@ -45,6 +45,7 @@ listen() { # channel, why jobs end with the login, the login's PATH, shell
             nonce=$3
             prepare_starts "$name" "${4:--}" "$(print_environment "$path")"
             reopen_backlog
+            [ ! -d "$workspaces" ] || (expire_workspaces &)
             send_greeting "$logout_problem"
         elif [ $# -ge 2 ]; then
             handle_request "$@"
@@ -70,7 +71,7 @@ handle_request() { # number, verb, arguments
         reserve) reserve_ahead "$@"; report_claims ;;
         text) receive_text "$@" ;;
         drop) for word; do unset "text_$word"; done ;;
-        start) handle_start "$@"; next_description='' next_entry='' ;;
+        start) handle_start "$@"; next_description='' next_entry=''; unset text_secrets ;;
         go) eval "printf %s \"\$text_$2\"" 2>/dev/null >"$spool/$1/go" && send_event go "$1" ;;
         store) handle_store "$@"; next_description='' next_entry='' ;;
         poll) report_attempts "$@" ;;
@@ -100,6 +101,7 @@ handle_heartbeat() {
     if [ $((now - pruned_at)) -ge $prune_interval ]; then
         pruned_at=$now prune_interval=360000
         (prune_kept &) >/dev/null 2>&1 3<&-
+        [ ! -d "$workspaces" ] || (expire_workspaces &)
     fi
     ! has_keepers || find_process "$run/pulse" || start_pulse
 }

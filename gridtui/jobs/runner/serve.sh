@@ -129,6 +129,11 @@ case ${1-} in
     serve | listen) "$@" ;;
     feed) run_feeder "$2" ;;
     resume) resume_backlog "$2" ;;
+    survey) survey_workspace "$2" "$3" ;;
+    check) check_data "$2" ;;
+    written) list_written "$2" ;;
+    receive) receive_objects ;;
+    results) send_results "$2" "$3" ;;
     probe) store_probe ;;
     owner) print_activity "${2-}" "${3-}" ;;
 esac

@@ -92,6 +92,7 @@ list_lost_files() ( # key: writes the report that a dead keeper could not. Fails
     local keeper_boot files
     cd "$spool/$1" && IFS=' ' read -r _ _ _ keeper_boot _ <keeper || exit
     [ -e buried ] || [ "$keeper_boot" != "$boot" ] || exit
+    [ ! -L workspace ] || leave_workspace 1
     unnest_work
     remove_unchanged
     files=$(count_files)

@@ -157,6 +157,7 @@ def parse_report(rest: bytes, node: str) -> AttemptReport | None:
         no_output=values.get("wrote") == "0",
         age=None if (age := _parse_number(values.get("age"))) is None else age / 100,
         _is_continued="continued" in values,
+        _has_changes="changes" in values,
         _throttled=_parse_number(values.get("throttled")) or 0,
     )
 

@@ -9,6 +9,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
+from ...errors import UsageError
 from ...model import amounts
 from ..model import MAX_NODES
 from . import arrays, parsers
@@ -62,6 +63,16 @@ def _parse_duration(text: str, _: Path) -> float:
 
 def _parse_wall(text: str, _: Path) -> float:
     return amounts.parse_positive_duration(text, most=parsers.MAX_SECONDS)
+
+
+def _parse_path(text: str, folder: Path) -> str:
+    return str(parsers.make_absolute(text, folder))
+
+
+def _parse_secret(text: str, _: Path) -> str:
+    if "=" in text:
+        raise UsageError("invalid secret: others can read a command line", hint="export it, and give only its name")
+    return parsers.check_variable(text, "")[0]
 
 
 def _parse_where(text: str, _: Path) -> str:
@@ -128,6 +139,9 @@ _ALL = (
         "NAME[=VALUE]",
         lambda text, _: parsers.parse_variable(text, os.environ),
     ),
+    JobField("secrets", MANY, "Pass a local variable without storing it anywhere.", "NAME", _parse_secret, "secret"),
+    JobField("secret-files", MANY, "Pass the variables of a .env file likewise.", "FILE", _parse_path, "secret-file"),
+    JobField("user", ONE, "Run as this login of the node.  [default: its job login]", "LOGIN"),
     JobField(
         "inputs", MANY, "Copy a file or directory into the job directory.", "PATH[:NAME]", parsers.parse_input, "input"
     ),
@@ -151,8 +165,17 @@ _ALL = (
         ONE,
         "Run in a copy of this directory and fetch its changes, like `gridtui run`.",
         "DIR",
-        lambda text, folder: str(parsers.make_absolute(text, folder)),
+        _parse_path,
     ),
+    JobField(
+        "data",
+        MANY,
+        "Send a data set once per node, even if it is ignored. The project's jobs share it, read-only.",
+        "DIR",
+        _parse_path,
+    ),
+    JobField("fresh", FLAG, "Start with an empty workspace, without the ignored products of earlier runs."),
+    JobField("delete", FLAG, "Set aside the project's sources that the job deletes."),
     JobField(
         "checkpoints",
         MANY,
@@ -189,7 +212,7 @@ _ALL = (
     JobField(
         "requirements",
         ONE,
-        "Install Python packages from a requirements.txt or a lock file in that format.",
+        "Install the Python packages of a requirements.txt, uv.lock or pyproject.toml.",
         "FILE",
         parsers.read_requirements,
     ),

@@ -222,11 +222,10 @@ def parse_input(text: str, folder: Path) -> Input:
 
 def read_requirements(text: str, folder: Path) -> str:
     path = make_absolute(text, folder)
-    if path.name in ("uv.lock", "pyproject.toml"):
-        raise UsageError(
-            f"{quote_input(text)} is not a requirements file",
-            hint="uv export --frozen --no-emit-project -o requirements.txt",
-        )
+    if path.name in ("uv.lock", "pyproject.toml") and path.is_file():
+        from ..workspaces.uv import export_requirements
+
+        return export_requirements(path)
     try:
         return path.read_text(encoding="utf-8-sig")
     except (OSError, UnicodeDecodeError) as error:

@@ -180,6 +180,12 @@ def build_submission(command: str, values: Mapping[str, Any], folder: Path) -> S
         checkpoints=tuple(known.get("checkpoints", ())),
         nodes=known.get("nodes", 1),
         mpi=known.get("mpi", False),
+        data=tuple(known.get("data", ())),
+        fresh=known.get("fresh", False),
+        delete=known.get("delete", False),
+        secrets=tuple(known.get("secrets", ())),
+        secret_files=tuple(known.get("secret_files", ())),
+        user=known.get("user", ""),
         **({"output_limit": known["output_limit"]} if "output_limit" in known else {}),
     )
     return Submission(

@@ -73,12 +73,18 @@ def _format_fields(spec: Spec, array: Sequence[int], each: Sequence[str], after:
         "priority": spec.priority or "",
         "labels": dict(spec.labels),
         "env": dict(spec.env),
+        "secrets": list(spec.secrets),
+        "secret-files": list(spec.secret_files),
+        "user": spec.user,
         "licences": dict(spec.licences),
         "inputs": [
             f"{job_input.path}:{job_input.name}" for job_input in spec.inputs if job_input.name != PROJECT_INPUT
         ],
         "outputs": [] if spec.project and spec.outputs == PROJECT_OUTPUTS else list(spec.outputs),
         "project": spec.project,
+        "data": list(spec.data),
+        "fresh": spec.fresh or "",
+        "delete": spec.delete or "",
         "checkpoints": list(spec.checkpoints),
         "into": spec.into,
         "late-inputs": spec.late_inputs or "",

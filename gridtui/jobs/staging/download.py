@@ -12,7 +12,7 @@ import os
 import shutil
 import stat
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from ...errors import ConnectionLost, OutputError, StagingError
@@ -53,15 +53,27 @@ async def fetch(
 ) -> FetchedOutputs:
     """Fetch matching files to `into`. Raises SshError, StagingError, OutputError."""
     names, errors = await _list_outputs(link, folder, patterns, limits)
-    if not names:
-        return FetchedOutputs(troubles=errors)
+    fetched = await fetch_names(link, folder, names, into, limits) if names else FetchedOutputs()
+    troubles = (*errors, *fetched.troubles) if fetched.ok else (*fetched.troubles, *errors)
+    return replace(fetched, troubles=troubles[:MAX_ERRORS])
+
+
+async def fetch_names(
+    link: MasterConnection,
+    folder: str,
+    names: Sequence[bytes],
+    into: Path,
+    limits: OutputLimits,
+    basis: Path | None = None,
+) -> FetchedOutputs:
+    """The node gets checksums of the files of these names in `basis`. Raises like `fetch`."""
     incoming = into / (
         _TEMP_PREFIX + hashlib.sha256(f"{link.node.name}\0{folder}".encode("utf-8", "replace")).hexdigest()[:16]
     )
     try:
         await asyncio.to_thread(incoming.mkdir, 0o700, True, True)
         _make_private(incoming)
-        transfer = await _run_rsync(link, folder, names, incoming, limits)
+        transfer = await _run_rsync(link, folder, names, incoming, limits, basis)
         if transfer.status in (TransferStatus.UNREACHABLE, TransferStatus.TIMEOUT):
             # Leave partial files, so that a retry can resume.
             raise ConnectionLost(f"{link.node.name}: {transfer.error}")
@@ -73,9 +85,9 @@ async def fetch(
         raise OutputError(f"{clean(name, 300)}: {(error.strerror or str(error)).lower()}") from None
     await asyncio.to_thread(shutil.rmtree, incoming, ignore_errors=True)
     if transfer.ok:
-        errors += tuple(f"{clean(name, 300)}: missing or too large" for name in placed.missing[:MAX_ERRORS])
+        errors = tuple(f"{clean(name, 300)}: missing or too large" for name in placed.missing[:MAX_ERRORS])
     else:
-        errors = (transfer.error, *errors)
+        errors = (transfer.error,)
     return FetchedOutputs(placed.names, (*errors, *placed.errors)[:MAX_ERRORS], placed.size, transfer.ok and placed.ok)
 
 
@@ -119,7 +131,12 @@ def _filter_names(found: Sequence[bytes], patterns: Sequence[OutputPattern], err
 
 
 async def _run_rsync(
-    link: MasterConnection, folder: str, names: Sequence[bytes], incoming: Path, limits: OutputLimits
+    link: MasterConnection,
+    folder: str,
+    names: Sequence[bytes],
+    incoming: Path,
+    limits: OutputLimits,
+    basis: Path | None,
 ) -> TransferResult:
     listed = incoming / "names"
     # Prefix ./ because a line that starts with # or ; is a comment (rsync(1), --files-from).
@@ -134,6 +151,7 @@ async def _run_rsync(
             "--executability",
             "--omit-dir-times",
             f"--max-size={limits.bytes}",
+            *([f"--copy-dest={basis}"] if basis else ()),
             "--from0",
             f"--files-from={listed}",
         ),

@@ -11,7 +11,7 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -26,6 +26,9 @@ _Patterns = tuple[tuple[str, GitIgnoreSpec], ...]
 """Each directory's patterns, the most important first."""
 _HOOK_VARIABLES = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_LITERAL_PATHSPECS")
 """Set for git's hooks, and wrong in any other folder."""
+_VARIABLES = {"LC_ALL": "C", "GIT_OPTIONAL_LOCKS": "0", "GIT_ALLOW_PROTOCOL": "", "GIT_NO_LAZY_FETCH": "1"}
+_QUERIES = ("check-ignore", "config", "show-ref", "symbolic-ref")
+"""The commands that exit with 1 if they find nothing."""
 
 
 def is_environment(directory: str | Path) -> bool:
@@ -38,10 +41,12 @@ def find_repository(folder: Path) -> Path | None:
     return next((parent for parent in (folder, *folder.parents) if os.path.exists(parent / ".git")), None)
 
 
-def walk_project(root: str) -> Iterator[tuple[str, os.DirEntry[str]]]:
-    """Yield the relative name and entry of each directory, file and link that is not ignored, parents first.
+def walk_project(
+    root: str, on_ignored: Callable[[str], None] = lambda path: None, withheld: Container[str] = ()
+) -> Iterator[tuple[str, os.DirEntry[str]]]:
+    """Yield the relative name and entry of each directory, file and link that is not ignored or `withheld`, parents first.
 
-    Raises OSError, or InputError if git fails.
+    `on_ignored` gets the paths that stay only because of git's rules. Raises OSError, or InputError if git fails.
     """
     rules, tracked = _Rules(), None
     if top := find_repository(Path(root)):
@@ -54,11 +59,13 @@ def walk_project(root: str) -> Iterator[tuple[str, os.DirEntry[str]]]:
         () if _match(rules.git, f"{root}/") else rules.git,
         rules.exceptions,
     )
-    for entry in _walk(root, rules, tracked):
+    for entry in _walk(root, rules, tracked, on_ignored, withheld):
         yield entry.path[len(root) :].lstrip("/"), entry
 
 
-def _walk(root: str, rules: _Rules, tracked: set[str] | None) -> Iterator[os.DirEntry[str]]:
+def _walk(
+    root: str, rules: _Rules, tracked: set[str] | None, on_ignored: Callable[[str], None], withheld: Container[str]
+) -> Iterator[os.DirEntry[str]]:
     """Go down level by level, so that one call of git judges many folders. `tracked` is None outside a repository."""
     folders = [(root, rules, False)]
     while folders:
@@ -67,29 +74,35 @@ def _walk(root: str, rules: _Rules, tracked: set[str] | None) -> Iterator[os.Dir
             rules = inherited.extend(folder, tracked is None)
             with os.scandir(folder) as scan:
                 entries = sorted(scan, key=lambda entry: os.fsencode(entry.name))
-            children += [(entry, rules, is_in_ignored) for entry in entries if not is_set_aside(entry.name)]
+            children += [
+                (entry, rules, is_in_ignored)
+                for entry in entries
+                if not is_set_aside(entry.name) and entry.path not in withheld
+            ]
         folders, ignored = [], set()
         if tracked is not None:
             ignored = _find_ignored(root, [entry.path for entry, _, _ in children if entry.path not in tracked])
         for entry, rules, is_in_ignored in children:
             is_directory = entry.is_dir(follow_symlinks=False)
             path, is_tracked = entry.path + "/" * is_directory, False
-            if (is_ignored := _match(rules.own, path)) is None:
+            if (is_ignored := (verdict := _match(rules.own, path) if rules.own else None)) is None:
                 is_tracked = entry.path in (tracked or ())
-                git_ignores = bool(_match(rules.git, path)) if tracked is None else entry.path in ignored
-                is_ignored = is_in_ignored or git_ignores or _is_local_only(entry)
+                git_ignores = bool(rules.git and _match(rules.git, path)) if tracked is None else entry.path in ignored
+                is_ignored = is_in_ignored or git_ignores or is_local_only(entry)
             if is_ignored and not is_tracked and not (is_directory and entry.path in rules.exceptions):
+                if verdict is None and not is_local_only(entry):
+                    on_ignored(entry.path)
                 continue
             if is_directory or entry.is_symlink() or entry.is_file():
                 yield entry
             is_nested = is_directory and not is_ignored and os.path.exists(f"{path}.git")
             if is_nested and (nested := _list_tracked(entry.path)) is not None:
-                yield from _walk(entry.path, rules, nested)
+                yield from _walk(entry.path, rules, nested, on_ignored, withheld)
             elif is_directory:
                 folders.append((entry.path, rules, is_ignored))
 
 
-def _is_local_only(entry: os.DirEntry[str]) -> bool:
+def is_local_only(entry: os.DirEntry[str]) -> bool:
     if entry.name in (".git", "__pycache__") or entry.name.startswith(".gridtui-"):
         return True
     return entry.is_dir(follow_symlinks=False) and is_environment(entry.path)
@@ -97,7 +110,7 @@ def _is_local_only(entry: os.DirEntry[str]) -> bool:
 
 def _list_tracked(folder: str) -> set[str] | None:
     """Return the paths of tracked files and their parents. None if git is missing, sees no repository, or ignores the whole folder."""
-    if not shutil.which("git") or (names := _run_git(folder, ["ls-files", "-z"])) is None:
+    if not shutil.which("git") or (names := _list_names(folder, ["ls-files", "-z"])) is None:
         return None
     if not names and not os.path.exists(f"{folder}/.git") and _find_ignored(os.path.dirname(folder), [folder]):
         return None
@@ -114,23 +127,29 @@ def _find_ignored(folder: str, paths: Sequence[str]) -> set[str]:
     names = {
         f"./{path[len(folder) :].lstrip('/')}": path for path in paths
     }  # a leading colon would be a pathspec's magic
-    ignored = _run_git(folder, ["check-ignore", "-z", "--stdin", "--no-index"], names) if names else None
+    ignored = _list_names(folder, ["check-ignore", "-z", "--stdin", "--no-index"], names) if names else None
     return {names[name] for name in ignored or ()}
 
 
-def _run_git(folder: str, arguments: Sequence[str], names: Iterable[str] = ()) -> list[str] | None:
-    """Return the names that git prints; None outside a repository."""
+def _list_names(folder: str, arguments: Sequence[str], names: Iterable[str] = ()) -> list[str] | None:
+    output = run_git(folder, arguments, b"".join(os.fsencode(name) + b"\0" for name in names))
+    return None if output is None else os.fsdecode(output).split("\0")[:-1]
+
+
+def run_git(folder: str, arguments: Sequence[str], content: bytes = b"") -> bytes | None:
+    """Return what git prints; None outside a repository. Raises InputError."""
     done = subprocess.run(
-        ["git", "-c", "core.fsmonitor=", *arguments],  # a repository from a node must start no program here
+        # A repository from a node must start no program here.
+        ["git", "-c", "core.fsmonitor=", "-c", f"core.hooksPath={os.devnull}", *arguments],
         cwd=folder,
-        env={name: value for name, value in os.environ.items() if name not in _HOOK_VARIABLES} | {"LC_ALL": "C"},
-        input=b"".join(os.fsencode(name) + b"\0" for name in names),
+        env={name: value for name, value in os.environ.items() if name not in _HOOK_VARIABLES} | _VARIABLES,
+        input=content,
         capture_output=True,
         check=False,
     )
-    if done.returncode == 0 or (done.returncode == 1 and arguments[0] == "check-ignore"):
-        return os.fsdecode(done.stdout).split("\0")[:-1]
-    if b"not a git repository" in done.stderr:
+    if done.returncode == 0 or (done.returncode == 1 and arguments[0] in _QUERIES):
+        return done.stdout
+    if b"not a git repository" in done.stderr or b"only be used inside a git repository" in done.stderr:
         return None
     reason = clean(b" ".join(done.stderr.split()).removeprefix(b"fatal: "), 600)
     raise InputError(f"cannot ask git for the files of {clean(folder, 200)}: {reason}")

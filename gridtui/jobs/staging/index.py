@@ -38,7 +38,7 @@ def read_script(name: str) -> str:
 
 def build_staging_script(index: str, compressed: bool) -> str:
     """Return the script that fills the empty `work/` from the cache. The keeper runs it in the attempt directory."""
-    return f"set -- {quote(index, 'z' if compressed else '')}\n{read_script('place')}"
+    return f"set -- {quote(index, 'z' if compressed else '')}\n{read_script('times')}{read_script('place')}"
 
 
 def build_manifest(entries: Iterable[InputEntry], sources: Mapping[str, str]) -> Manifest:

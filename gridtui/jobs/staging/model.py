@@ -12,12 +12,16 @@ from ...model import NOTHING
 
 CACHE = "gridtui/jobs/cache"
 """The input cache on a node, relative to `${XDG_STATE_HOME:-~/.local/state}`."""
+DATA_CACHE = "gridtui/workspaces/data"
+"""Its counterpart for data sets, which has no limit: they expire with their last use (runner/workspace.sh)."""
 EXIT_MISSING = 66
 """Exit status of `place.sh` for a missing or damaged input, which must be sent again (EX_NOINPUT)."""
 EXIT_UNWRITABLE = 73
 """Exit status of `place.sh` if the job directory is not writable (EX_CANTCREAT)."""
 OWN_DIRECTORY = ".gridtui"
 """Holds the replaced files of a project or an output directory."""
+PARENT = ".gridtui-parent"
+"""The directory in which a node returns what a job wrote to `..` (runner/files.sh)."""
 INCOMPLETE_SUFFIX = ".gridtui-incomplete"
 """Of a checkpoint file that the job may have been writing when it was stopped (runner/checkpoints.sh)."""
 

@@ -121,8 +121,8 @@ class _UploadLane:
 class NodeCache:
     """`enter(large)` opens a session on the node. `limit` is the cache size in bytes."""
 
-    def __init__(self, enter: OpenSession, limit: int) -> None:
-        self._enter, self._limit = enter, limit
+    def __init__(self, enter: OpenSession, limit: int, path: str = CACHE) -> None:
+        self._enter, self._limit, self._path = enter, limit, path
         self._known: frozenset[str] | None = None
         self._directory = ""
         self._small, self._large = _UploadLane("small"), _UploadLane("large")
@@ -228,7 +228,7 @@ class NodeCache:
 
     async def _list_objects(self, link: MasterConnection) -> frozenset[str]:
         reply = await sessions.run_script(
-            link, read_script("ask"), CACHE, limit=_MAX_REPLY_BYTES, timeout=_LIST_TIMEOUT
+            link, read_script("ask"), self._path, limit=_MAX_REPLY_BYTES, timeout=_LIST_TIMEOUT
         )
         directory, _, names = reply.output.partition(b"\n")
         if reply.code or not directory.startswith(b"/"):

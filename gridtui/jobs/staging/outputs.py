@@ -23,8 +23,8 @@ PLACEHOLDERS = ("id", "number", "index", "name")
 MAX_ERRORS = 100
 ConflictCheck = Callable[[Mapping[bytes, bytes]], Collection[bytes]]
 """Given {name: destination}, return the names whose destination belongs to another job."""
-RoomMaker = Callable[[Path, Path], None]
-"""Called with a file and its destination before the move. Needed wherever a user's file may have that name."""
+RoomMaker = Callable[[Path, Path], bool]
+"""Called with a file and its destination before the move, which True makes unnecessary. Needed wherever a user's file may have that name."""
 _PLACEHOLDER = re.compile(r"\{([^{}]*)\}")
 
 
@@ -119,12 +119,13 @@ def place_outputs(
     names: Sequence[bytes],
     renames: Mapping[bytes, bytes] | None = None,
     make_room: RoomMaker | None = None,
+    depth: int = 0,
 ) -> PlacedOutputs:
     """Move `names` into place, applying `renames`. Partial and unrequested files are ignored. Blocks.
 
-    Raises OSError if `into` cannot be created.
+    Links may lead `depth` directories above `into`. Raises OSError if that cannot be created.
     """
-    mover = _OutputMover(os.fsencode(arrived), os.fsencode(into), renames or {}, make_room)
+    mover = _OutputMover(os.fsencode(arrived), os.fsencode(into), renames or {}, make_room, depth)
     into.mkdir(parents=True, exist_ok=True)
     parents = {os.path.dirname(name) for name in names}
     for name in names:
@@ -134,8 +135,9 @@ def place_outputs(
 
 class _OutputMover:
     def __init__(
-        self, arrived: bytes, into: bytes, renames: Mapping[bytes, bytes], make_room: RoomMaker | None
+        self, arrived: bytes, into: bytes, renames: Mapping[bytes, bytes], make_room: RoomMaker | None, depth: int
     ) -> None:
+        self._above = "above/" * depth
         self._arrived, self._into, self._renames, self._make_room = arrived, into, renames, make_room
         self._folders: dict[bytes, bool] = {b"": True}
         self.names: list[str] = []
@@ -182,7 +184,7 @@ class _OutputMover:
         source, destination = os.path.join(self._arrived, name), self._locate(name)
         if stat.S_ISLNK(result.st_mode):
             target = os.readlink(source)
-            if not link_stays_inside(os.fsdecode(name), os.fsdecode(target)):
+            if not link_stays_inside(self._above + os.fsdecode(name), os.fsdecode(target)):
                 self._add_error(name, f"link points outside the job directory, to {clean(target, 200)}")
                 return
             self._retarget_link(name, source, target)
@@ -195,9 +197,8 @@ class _OutputMover:
         if os.path.isdir(destination) and not os.path.islink(destination):
             self._fail(name, "a directory with this name exists")
             return
-        if self._make_room:
-            self._make_room(Path(os.fsdecode(source)), Path(os.fsdecode(destination)))
-        os.replace(source, destination)
+        if not (self._make_room and self._make_room(Path(os.fsdecode(source)), Path(os.fsdecode(destination)))):
+            os.replace(source, destination)
         self.names.append(os.fsdecode(apply_renames(name, self._renames)))
 
     def _locate(self, name: bytes) -> bytes:

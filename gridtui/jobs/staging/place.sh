@@ -46,15 +46,7 @@ cp -RP --reflink=auto in/tree/. work/ 2>in/said || cp -RP in/tree/. work/ 2>in/s
 if [ -e in/twins ]; then
   find work -type f -links +1 -exec sh -c 'for f; do cp "$f" in/one && rm -f "$f" && mv in/one "$f" || exit 1; done' sh {} + || no 73 "cannot copy the inputs"
 fi
-# Programs like make compare times. Python saves a process per file; busybox's touch takes only whole seconds.
-[ ! -e in/times ] || (
-  cd work || exit
-  python3 -I -S -c 'import os
-for line in open(0, "rb").read().split(b"\0")[:-1]:
-    time, name = line.split(b" ", 1)
-    os.utime(name, ns=(int(time.replace(b".", b"")),) * 2)' <../in/times ||
-    xargs -0 sh -c 'for f; do touch -d "@${f%% *}" "${f#* }" || touch -d "@${f%%.*}" "${f#* }" || exit; done' sh <../in/times
-) 2>/dev/null || no 73 "cannot set the times of the inputs"
+[ ! -e in/times ] || (times=$PWD/in/times && cd work && set_times "$times") || no 73 "cannot set the times of the inputs"
 for list in in/modes/*; do
   [ -f "$list" ] || continue
   (cd work && exec xargs -0 chmod "${list##*/}") <"$list" || no 73 "cannot set the modes of the inputs"

@@ -14,7 +14,7 @@ import os
 import stat
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from io import FileIO
 from pathlib import Path
@@ -34,10 +34,14 @@ READ_ATTEMPTS = 3
 
 DigestFunction = Callable[[str], tuple[str, os.stat_result]]
 """Return a file's SHA-256 and status. Raises InputError, OSError."""
+FileDescriber = Callable[[str, str], InputFile]
+"""Return the entry for a path and its name. Raises InputError, OSError."""
 Read = TypeVar("Read")
 
 MIN_STORED_BYTES = 1 << 20
 """Store the digest of files from this size, which take 2 ms to hash."""
+MAX_COPY_BYTES = 64 << 20
+"""For larger files, a snapshot stores only the digest and the path."""
 CHUNK_BYTES = 1 << 20
 """Bytes per read. Hashing can be stopped between reads."""
 _MIN_AGE = 2.0
@@ -60,7 +64,7 @@ def scan_inputs(inputs: Sequence[Input], digest: DigestFunction) -> tuple[tuple[
     seen: dict[str, InputEntry] = {}
     sources: dict[str, str] = {}
     for job_input in inputs:
-        for entry, source in _scan_input(job_input, digest):
+        for entry, source in scan_input(job_input, describe_with(digest)):
             before = seen.get(entry.name)
             if before is not None and job_input.name == PROJECT_INPUT:
                 continue  # it comes last, and the other inputs win
@@ -71,10 +75,7 @@ def scan_inputs(inputs: Sequence[Input], digest: DigestFunction) -> tuple[tuple[
                 if isinstance(entry, InputFile):
                     sources.setdefault(entry.digest, source)
                 if len(seen) > MAX_ENTRIES:
-                    raise InputError(
-                        f"the inputs contain more than {MAX_ENTRIES:,} files and directories",
-                        hint="put them in an archive",
-                    )
+                    raise make_size_error()
     for name in seen:
         parent = os.path.dirname(name)
         if parent and isinstance(seen.get(parent), InputFile | InputSymlink):
@@ -84,24 +85,32 @@ def scan_inputs(inputs: Sequence[Input], digest: DigestFunction) -> tuple[tuple[
     return tuple(seen.values()), sources
 
 
-def _scan_input(job_input: Input, digest: DigestFunction) -> Iterator[tuple[InputEntry, str]]:
+def make_size_error() -> InputError:
+    return InputError(
+        f"the inputs contain more than {MAX_ENTRIES:,} files and directories",
+        hint="put them in an archive, or list some in .gridtuiignore",
+    )
+
+
+def scan_input(job_input: Input, describe: FileDescriber) -> Iterator[tuple[InputEntry, str]]:
+    """Yield each entry with its path, parents first. Raises InputError."""
     parts = job_input.name.split("/")
     for length in range(1, len(parts)):
         yield InputDirectory("/".join(parts[:length]), 0o755), ""
     try:
         result = os.stat(job_input.path)  # follow a link that is given as the input
         if job_input.name == PROJECT_INPUT:
-            yield from _scan_project(os.path.realpath(job_input.path), digest)
+            yield from _scan_project(os.path.realpath(job_input.path), describe)
         elif stat.S_ISDIR(result.st_mode):
-            yield from _scan_directory(os.path.realpath(job_input.path), job_input.name, result, digest)
+            yield from _scan_directory(os.path.realpath(job_input.path), job_input.name, result, describe)
         else:
-            yield _scan_file(job_input.path, job_input.name, digest)
+            yield describe(job_input.path, job_input.name), job_input.path
     except OSError as error:
-        raise _translate_error(error, job_input.path) from None
+        raise translate_error(error, job_input.path) from None
 
 
 def _scan_directory(
-    path: str, name: str, result: os.stat_result, digest: DigestFunction
+    path: str, name: str, result: os.stat_result, describe: FileDescriber
 ) -> Iterator[tuple[InputEntry, str]]:
     # Directories get u+rwx, or the job's user could never remove them from the node.
     stack = [(path, name, result.st_mode)]
@@ -117,65 +126,90 @@ def _scan_directory(
                 continue
             inside = f"{relative}/{child.name}"
             if child.is_symlink():
-                yield _scan_link(child.path, inside, path, digest)
+                yield _scan_link(child.path, inside, path, describe), child.path
             elif child.is_dir(follow_symlinks=False):
                 stack.append((child.path, inside, child.stat(follow_symlinks=False).st_mode))
             else:
-                yield _scan_file(child.path, inside, digest)
+                yield describe(child.path, inside), child.path
 
 
-def _scan_project(root: str, digest: DigestFunction) -> Iterator[tuple[InputEntry, str]]:
-    """A link to an outside directory stays a link: it usually leads to data that the node has at the same path."""
+def _scan_project(root: str, describe: FileDescriber) -> Iterator[tuple[InputEntry, str]]:
     from .ignore import walk_project
 
     for name, entry in walk_project(root):
-        if entry.is_symlink():
-            target = os.readlink(entry.path)
-            if target.startswith(f"{root}/"):
-                target = os.path.relpath(target, os.path.dirname(entry.path))
-            if link_stays_inside(name, target):
-                yield InputSymlink(name, target), entry.path
-                continue
-            if not entry.is_file():
-                yield InputSymlink(name, os.path.join(os.path.dirname(entry.path), target)), entry.path
-                continue
-        if entry.is_dir():
+        if entry.is_symlink() and (link := describe_link(root, name)):
+            yield link, entry.path
+        elif entry.is_dir():
             yield InputDirectory(name, stat.S_IMODE(entry.stat().st_mode) & 0o777 | 0o700), entry.path
         else:
             with contextlib.suppress(FileNotFoundError):  # an editor's temporary file
-                yield _scan_file(entry.path, name, digest)
+                yield describe(entry.path, name), entry.path
 
 
-def _scan_link(path: str, name: str, root: str, digest: DigestFunction) -> tuple[InputEntry, str]:
+def describe_link(root: str, name: str) -> InputSymlink | None:
+    """Return the entry for a project's link, or None if it goes along as the outside file that it leads to. Raises OSError.
+
+    A link to an outside directory stays a link: it usually leads to data that the node has at the same path.
+    """
+    path = os.path.join(root, name)
+    target, folder = os.readlink(path), os.path.dirname(path)
+    if not link_stays_inside(name, target):
+        resolved = os.path.join(folder, target)
+        resolved = os.path.normpath(
+            os.path.join(os.path.realpath(os.path.dirname(resolved)), os.path.basename(resolved))
+        )
+        if not f"{resolved}/".startswith(f"{root}/"):
+            return None if os.path.isfile(path) else InputSymlink(name, os.path.join(folder, target))
+        target = os.path.relpath(resolved, folder)
+    return InputSymlink(name, target)
+
+
+def _scan_link(path: str, name: str, root: str, describe: FileDescriber) -> InputEntry:
     target = os.readlink(path)
     if link_stays_inside(os.path.relpath(path, root), target):
-        return InputSymlink(name, target), path
+        return InputSymlink(name, target)
     if os.path.isfile(path):
-        return _scan_file(path, name, digest)
+        return describe(path, name)
     where = "a directory outside the input" if os.path.isdir(path) else "a missing file"
     raise InputError(
         f"{clean(path, 300)} is a link to {where}", hint="pass the target as a separate input, or remove the link"
     )
 
 
-def _scan_file(path: str, name: str, digest: DigestFunction) -> tuple[InputEntry, str]:
-    found, seen = digest(path)
-    return InputFile(
-        name, stat.S_IMODE(seen.st_mode) & 0o777 | 0o400, found, seen.st_size, max(0, seen.st_mtime_ns)
-    ), path
+def describe_with(digest: DigestFunction) -> FileDescriber:
+    def describe(path: str, name: str) -> InputFile:
+        found, seen = digest(path)
+        return InputFile(
+            name, stat.S_IMODE(seen.st_mode) & 0o777 | 0o400, found, seen.st_size, max(0, seen.st_mtime_ns)
+        )
+
+    return describe
 
 
-def read_stable(path: str, how: Callable[[FileIO], Read]) -> tuple[Read, os.stat_result]:
-    """Apply `how` to a regular file, retrying if the file changes meanwhile. Raises InputError, OSError."""
+def read_start(stream: FileIO, size: int) -> Iterator[bytes]:
+    """Yield the first bytes of a file."""
+    stream.seek(0)
+    while size and (piece := stream.read(min(size, CHUNK_BYTES))):
+        size -= len(piece)
+        yield piece
+
+
+def read_stable(path: str, how: Callable[[Iterator[bytes]], Read]) -> tuple[Read, os.stat_result]:
+    """Apply `how` to the content of a regular file, retrying if that changes meanwhile. Raises InputError, OSError.
+
+    A file that only grows, such as a log, is taken as it was at the start.
+    """
     for _ in range(READ_ATTEMPTS):
         with open_nonblocking(path) as stream:
             before = os.fstat(stream.fileno())
             if not stat.S_ISREG(before.st_mode):
                 raise InputError(f"{clean(path, 300)} is not a file, directory or link")
-            result = how(stream)
+            result = how(read_start(stream, before.st_size))
             after = os.fstat(stream.fileno())
-        if _fingerprint(before) == _fingerprint(after):
-            return result, after
+            if _fingerprint(before) == _fingerprint(after):
+                return result, before
+            if after.st_size > before.st_size and how(read_start(stream, before.st_size)) == result:
+                return result, before
     raise make_unstable_error(path)
 
 
@@ -188,7 +222,7 @@ def make_unstable_error(path: str) -> InputError:
     return InputError(f"{clean(path, 300)} keeps changing while it is read")
 
 
-def _translate_error(error: OSError, path: str) -> InputError:
+def translate_error(error: OSError, path: str) -> InputError:
     name = error.filename if isinstance(error.filename, str) else path
     return InputError(f"input {clean(name, 300)}: {(error.strerror or str(error)).lower()}")
 
@@ -244,10 +278,10 @@ class DigestCache:
         if self._stop.is_set():
             raise InputError("reading the inputs was stopped")
 
-    def hash_stream(self, stream: FileIO) -> str:
-        """Return the SHA-256 of the rest of the stream. Raises like `check`."""
+    def hash_pieces(self, pieces: Iterable[bytes]) -> str:
+        """Return their SHA-256. Raises like `check`."""
         digest = hashlib.sha256()
-        while piece := stream.read(CHUNK_BYTES):
+        for piece in pieces:
             self.check()
             digest.update(piece)
         return digest.hexdigest()
@@ -267,7 +301,7 @@ class DigestCache:
             known = self._known.get(path)
         if known and known[0] == _fingerprint(stat):
             return known[1], stat
-        digest, stat = read_stable(path, self.hash_stream)
+        digest, stat = read_stable(path, self.hash_pieces)
         if time.time() - max(stat.st_mtime, stat.st_ctime) > _MIN_AGE:
             with self._lock:
                 if len(self._known) >= _MAX_CACHED:

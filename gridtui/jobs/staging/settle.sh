@@ -14,6 +14,7 @@ tell() {
   elif [ -r "../../objects/$name" ]; then echo "ok $name"; fi
 }
 told good | xargs -r chmod 400
+told good | xargs -r touch # or a long transfer would evict its own beginning
 told good | xargs -r sh -c 'exec mv -f -- "$@" ../../objects/' sh
 told tell
 # Remove abandoned partial files.

@@ -3,7 +3,8 @@
 Layout of `<state>/jobs/inputs`:
 
     objects/<SHA-256>      file contents, shared by all snapshots
-    snapshots/<SHA-256>    names, modes, digests and times as JSON, named by its own digest
+    snapshots/<SHA-256>    names, modes, digests and times as JSON, named by its own digest. That of a workspace has version 2:
+                           it lists `parts`, which are snapshots that the runs of a project share, and has `notes` (workspaces/scan.py)
     new-*/                 copies in progress
     lock                   shared from taking a snapshot until the queue refers to it; exclusive for `prune`
 """
@@ -18,41 +19,47 @@ import hashlib
 import json
 import os
 import shutil
+import zlib
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import lru_cache
 from io import FileIO
 from itertools import zip_longest
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ..._base import platform
 from ..._base.store import files
 from ...errors import GridtuiError, InputError, StateError
-from ..model import Input
+from ..model import Input, Spec
 from .model import InputDirectory, InputEntry, InputFile, InputSymlink
 from .scanner import (
-    CHUNK_BYTES,
+    MAX_COPY_BYTES,
     MIN_STORED_BYTES,
     READ_ATTEMPTS,
     DigestCache,
     make_unstable_error,
     open_nonblocking,
     read_stable,
+    read_start,
     scan_inputs,
 )
 
 if TYPE_CHECKING:
     from ..spec.submission import Submission
+    from ..workspaces.scan import FileTree, ProjectSource
 
-MAX_COPY_BYTES = 64 << 20
-"""Bytes. For larger files only the digest and the path are stored."""
+    SnapshotSource = tuple[Input, ...] | ProjectSource
+
 DIRECTORIES = ("objects", "snapshots")
 RESUBMIT_HINT = "submit the job again, or use --late-inputs"
 _MAX_FSYNCS = 50
 """For more files, one syncfs is faster than an fsync each, although it also flushes unrelated data."""
 _FICLONE = 0x40049409
 """ioctl_ficlone(2): a copy-on-write copy on btrfs, XFS and bcachefs."""
+_PART_ENTRIES = 256
+"""On average."""
 _LOCK_RETRY = 0.02
 """Seconds between attempts to take the lock."""
 
@@ -63,12 +70,37 @@ async def attach_snapshots(submissions: Sequence[Submission]) -> AsyncIterator[l
 
     Late inputs get no snapshot. If a submission has dependencies or a missing input, the snapshot is taken when its first job can start.
     """
-    wanted = [submission.spec.inputs if _can_snapshot_now(submission) else () for submission in submissions]
-    async with take_snapshots(wanted) as found:
-        yield [
-            replace(submission, spec=replace(submission.spec, snapshot=found[inputs]))
-            for submission, inputs in zip(submissions, wanted, strict=True)
-        ]
+    import asyncio
+
+    wanted = [find_source(submission.spec) if _can_snapshot_now(submission) else () for submission in submissions]
+    commits = asyncio.create_task(asyncio.to_thread(_describe_commits, submissions))
+    try:
+        async with take_snapshots(wanted) as found:
+            yield [
+                replace(submission, spec=replace(submission.spec, snapshot=found[source], **commit))
+                for submission, source, commit in zip(submissions, wanted, await commits, strict=True)
+            ]
+    finally:
+        if not commits.cancel():
+            commits.exception()
+
+
+def _describe_commits(submissions: Sequence[Submission]) -> list[dict[str, Any]]:
+    commits = {"": ("", False)}
+    for project in {submission.spec.project for submission in submissions} - {""}:
+        from ..files.projects import is_sent
+        from ..workspaces.git import describe_commit
+
+        commits[project] = describe_commit(project) if is_sent(project) else commits[""]
+    return [dict(zip(("_commit", "_is_dirty"), commits[other.spec.project], strict=True)) for other in submissions]
+
+
+def find_source(spec: Spec) -> SnapshotSource:
+    if not spec._root:
+        return spec.inputs
+    from ..workspaces.scan import ProjectSource
+
+    return ProjectSource.of(spec)
 
 
 def _can_snapshot_now(submission: Submission) -> bool:
@@ -77,7 +109,7 @@ def _can_snapshot_now(submission: Submission) -> bool:
 
 
 @contextlib.asynccontextmanager
-async def take_snapshots(wanted: Iterable[tuple[Input, ...]]) -> AsyncIterator[Mapping[tuple[Input, ...], str]]:
+async def take_snapshots(wanted: Iterable[SnapshotSource]) -> AsyncIterator[Mapping[SnapshotSource, str]]:
     """Take a snapshot of each set of inputs ("" for an empty set). `prune` is locked out within the context.
 
     Raises InputError, or StateError if they cannot be stored. Cancelling stops the reading.
@@ -104,15 +136,66 @@ async def take_snapshots(wanted: Iterable[tuple[Input, ...]]) -> AsyncIterator[M
         yield found
 
 
-def load(snapshot: str) -> tuple[tuple[InputEntry, ...], dict[str, str]]:
+def load(snapshot: str) -> tuple[Sequence[InputEntry], dict[str, str]]:
     """Return a snapshot in the format of `scan_inputs`. Raises InputError."""
-    root = _root()
+    root, entries, sources, uncopied = _root(), list[InputEntry](), dict[str, str](), dict[str, str]()
+    document = _read(root, snapshot)
+    for part in document.get("parts", ()):
+        own, copies, others = _load_part(root, part)
+        entries += own
+        sources |= copies
+        uncopied |= others
+    if "parts" in document:
+        return entries, uncopied | sources
+    own, copies, others = _parse(root, document)
+    return own, copies | others
+
+
+def read_notes(snapshot: str) -> dict[str, Any]:
+    """Return what a workspace's snapshot has besides files. Raises InputError."""
+    return dict(_read(_root(), snapshot).get("notes", {}))
+
+
+def load_relative(spec: Spec) -> dict[str, InputEntry]:
+    """Return the entries of a job's snapshot by their names relative to the folder in which it starts. Raises InputError."""
+    entries = load(spec.snapshot)[0] if spec.snapshot else ()
+    if not (folder := spec._folder):
+        return {entry.name: entry for entry in entries}
+    locate = lru_cache(maxsize=None)(
+        lambda parent: f"{os.path.relpath(f'/{parent}', f'/{folder}')}/".removeprefix("./")
+    )
+    split = ((entry, *entry.name.rpartition("/")) for entry in entries)
+    return {locate(parent) + name: entry for entry, parent, _, name in split}
+
+
+def split_entries(entries: Iterable[InputEntry]) -> Iterator[list[InputEntry]]:
+    """Split them by name, at places that depend only on single names. A new file then changes only one part."""
+    part = []
+    for entry in sorted(entries, key=lambda entry: entry.name):
+        part.append(entry)
+        if not zlib.crc32(entry.name.encode("utf-8", "surrogateescape")) % _PART_ENTRIES:
+            yield part
+            part = []
+    yield part
+
+
+def _read(root: Path, snapshot: str) -> dict[str, Any]:
     try:
-        document = files.read_json(root / "snapshots" / snapshot)
+        document = files.read_json(root / "snapshots" / snapshot, [lambda document: document])
     except StateError as error:
         raise InputError(error.message, hint=RESUBMIT_HINT) from error
     if document is None:
         raise InputError("the inputs of the job are no longer stored", hint=RESUBMIT_HINT)
+    return dict(document)
+
+
+@lru_cache(maxsize=1024)
+def _load_part(root: Path, part: str) -> tuple[tuple[InputEntry, ...], dict[str, str], dict[str, str]]:
+    return _parse(root, _read(root, part))
+
+
+def _parse(root: Path, document: Mapping[str, Any]) -> tuple[tuple[InputEntry, ...], dict[str, str], dict[str, str]]:
+    """Return the entries, the paths of the copies, and those of the other contents."""
     input_files = [
         InputFile(name, mode, digest, size, mtime)
         for (name, mode, digest, size), mtime in zip_longest(document["files"], document.get("times", ()))
@@ -121,8 +204,9 @@ def load(snapshot: str) -> tuple[tuple[InputEntry, ...], dict[str, str]]:
         (InputDirectory(*entry) for entry in document["folders"]),
         (InputSymlink(*entry) for entry in document["links"]),
     )
-    sources = {file.digest: f"{root}/objects/{file.digest}" for file in input_files}
-    return (*folders, *input_files, *links), sources | document["sources"]
+    objects, others = f"{root}/objects/", document["sources"]
+    copies = {file.digest: objects + file.digest for file in input_files if file.digest not in others}
+    return (*folders, *input_files, *links), copies, others
 
 
 def list_files(snapshot: str) -> list[InputFile] | None:
@@ -137,19 +221,28 @@ def prune(needed: Callable[[], Mapping[str, bool]]) -> None:
 
     `needed` returns the referenced snapshots, and whether a job can still start with each. If none can, only names and digests remain.
     """
+    from ..workspaces.record import list_recent_snapshots
+
     root = _root()
     if not root.exists():
         return
     with contextlib.suppress(OSError, GridtuiError), _lock(root) as try_lock:
         if not try_lock(fcntl.LOCK_EX):
             return
-        referenced = needed()
-        used = set[str]()
-        for name in os.listdir(root / "snapshots"):
-            if name not in referenced:
-                os.unlink(root / "snapshots" / name)
-            elif referenced[name]:
-                used.update(load(name)[1])
+        stored = set(os.listdir(root / "snapshots"))
+        referenced = {**needed(), **dict.fromkeys(list_recent_snapshots(), True)}
+        kept, used = set[str](), set[str]()
+        pending = sorted(referenced.items(), key=lambda pair: pair[1])
+        while pending:
+            name, can_start = pending.pop()
+            if name in stored and name not in kept:
+                kept.add(name)
+                document = _read(root, name)
+                further = (*document.get("parts", ()), *document.get("notes", {}).get("data", {}).values())
+                pending += ((other, can_start) for other in further)
+                used.update(row[2] for row in document.get("files", ()) if can_start)
+        for name in stored - kept:
+            os.unlink(root / "snapshots" / name)
         for name in os.listdir(root / "objects"):
             if name not in used:
                 os.unlink(root / "objects" / name)
@@ -179,14 +272,14 @@ def _lock(root: Path) -> Iterator[Callable[[int], bool]]:
         os.close(handle)
 
 
-def _take(root: Path, wanted: Iterable[tuple[Input, ...]], digests: DigestCache) -> dict[tuple[Input, ...], str]:
+def _take(root: Path, wanted: Iterable[SnapshotSource], digests: DigestCache) -> dict[SnapshotSource, str]:
     """Scan inputs and store new content, all or nothing."""
     try:
         with _explain_write_errors(root):
             folder = TemporaryDirectory(prefix="new-", dir=root, ignore_cleanup_errors=True)
         with folder as new:
             copies = _SnapshotWriter(root, Path(new), digests)
-            found = {inputs: copies.store("snapshots", _serialise(*scan_inputs(inputs, copies))) for inputs in wanted}
+            found = {source: copies.take(source) for source in wanted}
             copies.publish()
             return found
     finally:
@@ -204,16 +297,54 @@ class _SnapshotWriter:
             for name in DIRECTORIES:
                 (new / name).mkdir()
 
+    def take(self, source: SnapshotSource) -> str:
+        from ..workspaces.record import ProjectRecord
+        from ..workspaces.scan import ProjectSource, scan_project
+
+        if not isinstance(source, ProjectSource):
+            entries, sources = scan_inputs(source, self)
+            large = {file.digest for file in entries if isinstance(file, InputFile) and file.size > MAX_COPY_BYTES}
+            return self.store("snapshots", _serialise(entries, {digest: sources[digest] for digest in large}))
+        record = ProjectRecord(source.root)
+        with record.lock("scan", timeout=86400):
+            scan = scan_project(source, self._read, set(os.listdir(self._root / "objects")))
+            trees = (scan.tree, *scan.data.values())
+            scan.notes |= {
+                "data": {
+                    path: self._store_tree(tree, {"count": len(tree.entries)}) for path, tree in scan.data.items()
+                },
+                "bytes": sum(
+                    file.size for tree in trees for file in tree.entries.values() if isinstance(file, InputFile)
+                ),
+            }
+            snapshot = self._store_tree(scan.tree, scan.notes)
+            with record.edit() as state:
+                state |= {"snapshot": snapshot, "scanned": scan.notes["time"]}
+        return snapshot
+
+    def _store_tree(self, tree: FileTree, notes: Mapping[str, Any]) -> str:
+        parts = [
+            self.store("snapshots", _serialise(part, tree.uncopied)) for part in split_entries(tree.entries.values())
+        ]
+        return self.store("snapshots", json.dumps({"schema": 2, "parts": parts, "notes": notes}).encode())
+
+    def _read(self, path: str, is_copied: bool) -> tuple[str, os.stat_result]:
+        if is_copied:
+            return self(path)
+        self._digests.load()
+        return self._digests(path)
+
     def __call__(self, path: str) -> tuple[str, os.stat_result]:
         self._digests.check()
         if os.stat(path).st_size < MIN_STORED_BYTES:
             # Read only once: with 10,000 small files, opening them takes most of the time.
-            content, stat = read_stable(path, FileIO.readall)
+            content, stat = read_stable(path, b"".join)
             return self.store("objects", content), stat
         self._digests.load()
         for _ in range(READ_ATTEMPTS):
             digest, stat = self._digests(path)
-            if stat.st_size > MAX_COPY_BYTES or self._is_stored(f"objects/{digest}") or self._copy(path, digest):
+            is_stored = stat.st_size > MAX_COPY_BYTES or self._is_stored(f"objects/{digest}")
+            if is_stored or self._copy(path, digest, stat.st_size):
                 return digest, stat
         raise make_unstable_error(path)
 
@@ -230,8 +361,8 @@ class _SnapshotWriter:
     def _is_stored(self, name: str) -> bool:
         return name in self._written or os.path.exists(f"{self._root}/{name}")
 
-    def _copy(self, path: str, digest: str) -> bool:
-        """Copy a file. Return False if it no longer has this digest."""
+    def _copy(self, path: str, digest: str, size: int) -> bool:
+        """Copy the start of a file. Return False if it no longer has this digest."""
         name = f"objects/{digest}"
         with (
             open_nonblocking(path) as source,
@@ -239,9 +370,9 @@ class _SnapshotWriter:
             FileIO(f"{self._new}/{name}", "w+") as copy,
         ):
             if not _clone(source.fileno(), copy.fileno()):
-                shutil.copyfileobj(source, copy, CHUNK_BYTES)
-            copy.seek(0)
-            if self._digests.hash_stream(copy) != digest:
+                copy.writelines(read_start(source, size))
+            copy.truncate(size)
+            if self._digests.hash_pieces(read_start(copy, size)) != digest:
                 return False
         self._written.add(name)
         return True
@@ -276,7 +407,7 @@ def _sync(path: str, sync: Callable[[int], int | None] = os.fsync) -> None:
         os.close(handle)
 
 
-def _serialise(entries: Sequence[InputEntry], sources: Mapping[str, str]) -> bytes:
+def _serialise(entries: Sequence[InputEntry], uncopied: Mapping[str, str]) -> bytes:
     """Serialise a snapshot. ASCII escapes preserve names that are not UTF-8."""
     files = [entry for entry in entries if isinstance(entry, InputFile)]
     document = {
@@ -284,10 +415,8 @@ def _serialise(entries: Sequence[InputEntry], sources: Mapping[str, str]) -> byt
         "folders": [(entry.name, entry.mode) for entry in entries if isinstance(entry, InputDirectory)],
         "files": [(file.name, file.mode, file.digest, file.size) for file in files],
         "links": [(entry.name, entry.target) for entry in entries if isinstance(entry, InputSymlink)],
-        # Files too large to copy. Resolve links now, since they may change.
-        "sources": {
-            file.digest: os.path.realpath(sources[file.digest]) for file in files if file.size > MAX_COPY_BYTES
-        },
+        # Resolve links now, since they may change.
+        "sources": {file.digest: os.path.realpath(uncopied[file.digest]) for file in files if file.digest in uncopied},
     }
     if times := [file.mtime for file in files if file.mtime is not None]:
         document["times"] = times

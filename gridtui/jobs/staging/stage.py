@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -27,7 +28,7 @@ from ...ssh.agent import PassphrasePrompt
 from ..model import Input
 from . import download, patterns, scanner, snapshots
 from .index import EMPTY_MANIFEST, build_manifest
-from .model import FetchedOutputs, Manifest
+from .model import DATA_CACHE, FetchedOutputs, Manifest
 from .node_cache import InputChangedError, NodeCache, ProgressCallback
 from .scanner import DigestCache
 from .sessions import StagingSessions
@@ -158,7 +159,7 @@ class Stage:
         large = {
             digest: path
             for digest, path in manifest.sources.items()
-            if manifest.digests[digest] > snapshots.MAX_COPY_BYTES and digest not in cached
+            if manifest.digests[digest] > scanner.MAX_COPY_BYTES and digest not in cached
         }
         gone: Mapping[str, str] = {}
         if large:
@@ -174,10 +175,7 @@ class Stage:
             if manifest.id not in cached:
                 raise StagingError(f"{node.name}: the input cache has changed")  # its content is unknown now
             if digest not in cached:
-                raise InputError(
-                    f"input {clean(path, 300)} was changed after the job was submitted (files over 64 MiB are not copied)",
-                    hint=snapshots.RESUBMIT_HINT,
-                )
+                raise _make_changed_error(path)
 
     def _find_changed(self, files: Mapping[str, str]) -> dict[str, str]:
         """Return the entries of {digest: path} that changed or were deleted."""
@@ -188,6 +186,40 @@ class Stage:
                     continue
             found[digest] = path
         return found
+
+    async def recover(
+        self, sizes: Mapping[str, int], sources: Mapping[str, str], folder: Path, *, is_optional: bool = False
+    ) -> dict[str, str]:
+        """Return a path with each content of a snapshot. The start of a file that has grown since is copied to `folder`.
+
+        Raises InputError for a content that is gone, unless it `is_optional`.
+        """
+
+        def find(digest: str, path: str) -> str:
+            with contextlib.suppress(OSError, InputError):
+                if path.endswith(f"/objects/{digest}"):
+                    return path
+                if os.stat(path).st_size == sizes[digest]:
+                    return path if not is_optional or self._digests(path)[0] == digest else ""
+                with scanner.open_nonblocking(path) as source, open(folder / digest, "w+b", buffering=0) as copy:
+                    copy.writelines(scanner.read_start(source, sizes[digest]))
+                    if self._digests.hash_pieces(scanner.read_start(copy, sizes[digest])) == digest:
+                        return str(folder / digest)
+            if not is_optional:
+                raise _make_changed_error(path)
+            return ""
+
+        return await asyncio.to_thread(
+            lambda: {digest: path for digest in sizes if (path := find(digest, sources[digest]))}
+        )
+
+    async def send_data(self, node: Node, manifest: Manifest, on_progress: ProgressCallback) -> None:
+        """Like `send`, to the cache of data sets."""
+        cache = NodeCache(partial(self._sessions.enter, node), 1 << 60, DATA_CACHE)
+        try:
+            await cache.send(manifest, on_progress)
+        finally:
+            await cache.close()
 
     def get_cached_digests(self, node: str) -> frozenset[str]:
         """Return the digests known to be in a node's cache."""
@@ -210,10 +242,24 @@ class Stage:
         async with self._sessions.enter(node) as link:
             return await download.fetch(link, folder, chosen, into, self._limits)
 
+    async def fetch_names(
+        self, node: Node, folder: str, names: Sequence[str], into: Path, basis: Path | None
+    ) -> FetchedOutputs:
+        """Like `fetch`. Of a file that `basis` has too, only the difference is transferred."""
+        async with self._sessions.enter(node) as link:
+            return await download.fetch_names(link, folder, list(map(os.fsencode, names)), into, self._limits, basis)
+
     def _get_cache(self, node: Node) -> NodeCache:
         new = NodeCache(partial(self._sessions.enter, node), self._cache_bytes)
         cache = self._caches[node.name] = self._by_login.setdefault(login_key(node), new)
         return cache
+
+
+def _make_changed_error(path: str) -> InputError:
+    return InputError(
+        f"input {clean(path, 300)} was changed after the job was submitted (files over 64 MiB are not copied)",
+        hint=snapshots.RESUBMIT_HINT,
+    )
 
 
 def _consume_exception(scan: asyncio.Task[Manifest]) -> None:

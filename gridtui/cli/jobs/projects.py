@@ -1,0 +1,126 @@
+"""What `gridtui run` says about a project's files, and the standard input that it adds to them."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import re
+import secrets
+import shlex
+import shutil
+import stat
+import sys
+import termios
+import time
+from collections import Counter
+from pathlib import Path
+
+from ..._base.store import files
+from ...errors import GridtuiError, UsageError
+from ...jobs.model import STDIN_INPUT, Input, Spec
+from ...model import clean, size
+from .. import output
+
+_LARGE_BYTES, _LARGE_FILES = 100 << 20, 10_000
+"""Above either, the size of a new project is stated."""
+_MAX_STDIN_BYTES = 256 << 20
+_MAX_NAMES = 8
+
+
+def find_root(folder: str) -> str:
+    """Return the repository that contains a folder, unless that is the home."""
+    from ...jobs.files.projects import is_sent
+    from ...jobs.staging.ignore import find_repository
+
+    top = find_repository(Path(folder).resolve())
+    return str(top) if top and is_sent(str(top)) else ""
+
+
+def store_stdin(days: float) -> Input:
+    """Read all of it. The file stays for `days`, for a job that starts late or is retried. Raises GridtuiError."""
+    if sys.stdin.isatty():
+        output.note("reading from the terminal; press Ctrl-D to finish")
+    if len(content := sys.stdin.buffer.read(_MAX_STDIN_BYTES + 1)) > _MAX_STDIN_BYTES:
+        raise UsageError(f"standard input exceeds {_MAX_STDIN_BYTES >> 20} MB", hint="save it, and use --data FILE")
+    directory = files.ensure_state_dir() / "jobs" / "stdin"
+    with files.translate_errors(directory, "be written"), contextlib.suppress(FileNotFoundError):
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        for path in directory.iterdir():
+            if path.stat().st_mtime < time.time() - max(1, days) * 86400:
+                path.unlink()
+    files.write(path := directory / secrets.token_hex(8), content)
+    return Input(str(path), STDIN_INPUT)
+
+
+def warn_of_stdin() -> None:
+    with contextlib.suppress(OSError, ValueError):
+        given = os.fstat(0)
+        # Read nothing: the input may belong to a loop around this command.
+        is_pipe = stat.S_ISFIFO(given.st_mode) and any(fcntl.ioctl(0, termios.FIONREAD, bytes(4)))
+        if is_pipe or (stat.S_ISREG(given.st_mode) and given.st_size):
+            output.warning("the job gets no standard input; fix: --stdin")
+
+
+def describe_folder(spec: Spec) -> None:
+    """Say what goes along, if that may surprise."""
+    from ..._base.store.filesystem import network_type
+    from ...jobs.files.projects import is_sent
+    from ...jobs.staging.ignore import find_repository, walk_project
+    from ...jobs.staging.scanner import MAX_ENTRIES
+    from ...jobs.workspaces.record import ProjectRecord
+
+    if not is_sent(spec.project):
+        output.note(clean(f"not sending {spec.project}: change to a project's folder, or use --input"))
+        return
+    if not shutil.which("git") and find_repository(Path(spec.project)):
+        output.warning("git is not installed, so its tracked files and its global ignore file are not considered")
+    root, sizes, count = spec._root or os.path.realpath(spec.project), Counter[str](), 0
+    if network_type(Path(root)) or ProjectRecord(root).read().get("scanned"):
+        return
+    with contextlib.suppress(OSError):  # the submission reports it
+        for name, entry in walk_project(root, withheld=spec.data):
+            if (count := count + 1) > MAX_ENTRIES:
+                hint = "list some in .gridtuiignore" + ", or send only this folder with --project ." * bool(spec._root)
+                raise UsageError(f"{clean(root, 200)} has more than {MAX_ENTRIES:,} files", hint=hint)
+            sizes[name.partition("/")[0]] += entry.stat().st_size if entry.is_file() else 0
+    if sizes.total() > _LARGE_BYTES or count > _LARGE_FILES:
+        ((name, largest),) = sizes.most_common(1)
+        output.note(
+            f"sending up to {size(sizes.total())} in {count:,} files, of which {size(largest)} in {clean(name, 60)};"
+            " .gridtuiignore excludes files"
+        )
+
+
+def describe_ignored(spec: Spec, *, is_repeated: bool = False) -> str:
+    """Name the ignored files that stay here: each once, or all of them again."""
+    from ...jobs.staging import snapshots
+    from ...jobs.workspaces.record import ProjectRecord
+
+    if not (spec._root and spec.snapshot):
+        return ""
+    with contextlib.suppress(GridtuiError):
+        record, names = ProjectRecord(spec._root), snapshots.read_notes(spec.snapshot)["ignored"]
+        if not is_repeated:
+            named = set(record.read().get("named", ()))
+            if names := [name for name in names if name not in named]:
+                with record.edit() as state:
+                    state["named"] = [*state.get("named", ()), *names][-1000:]
+        return _format_ignored(spec, names) if names else ""
+    return ""
+
+
+def _format_ignored(spec: Spec, names: list[str]) -> str:
+    def locate(name: str) -> str:
+        return os.path.relpath(f"/{name}", f"/{spec._folder}") + "/" * name.endswith("/")
+
+    more = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
+    first = names[0].rstrip("/")
+    line = "!" + re.sub(r"[\\*?[]| $", r"\\\g<0>", first)
+    fix = f"echo {shlex.quote(line)} >>{shlex.quote(locate('.gridtuiignore'))}"
+    if names[0].endswith("/"):
+        fix += f", or --data {shlex.quote(locate(first))}"
+    elif os.path.basename(first).startswith(".env"):
+        fix += f", or --secret-file {shlex.quote(locate(first))}"
+    listed = ", ".join(clean(locate(name), 60) for name in names[:_MAX_NAMES])
+    return clean(f"ignored files stay here: {listed}{more}; to send one: {fix}", 1000)

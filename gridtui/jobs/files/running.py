@@ -1,0 +1,108 @@
+"""Fetch what a running job has written so far. Later fetches, and the last one, continue these files in place."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import re
+import shutil
+from collections.abc import AsyncIterator, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from ..._base.store import files
+from ...errors import LockedError, StagingError
+from ..engines.ssh import SshEngine
+from ..model import PLACED, PROJECT_OUTPUTS, Attempt, AttemptKey, Spec, with_absolute_paths
+from ..queue import Queue
+from ..staging import expand_placeholders, parse_patterns
+from ..staging.outputs import ConflictCheck
+from .logs import JobLogStore
+from .projects import ProjectMerge
+from .replacement import ReplacementGuard, is_same_file
+from .results import MovedFiles, incoming_directory, move_into_place
+
+DEFAULT_DIRECTORY = "job-{number}/{index}"
+_LINE = re.compile(r"([0-9]+ [-0-9.]+) \./(.+)")
+
+
+@contextlib.asynccontextmanager
+async def lock_delivery(logs: JobLogStore, key: AttemptKey) -> AsyncIterator[None]:
+    """Keep other processes from delivering this job's files. Raises StateError."""
+    with contextlib.ExitStack() as stack:
+        while True:
+            with contextlib.suppress(LockedError):
+                stack.enter_context(files.lock(f"delivery-{key.id.index or 0}", logs.prepare(key).parent))
+                break
+            await asyncio.sleep(0.05)
+        yield
+
+
+async def fetch_running(
+    queue: Queue, engine: SshEngine, attempt: Attempt, outputs: Sequence[str], into: str
+) -> tuple[Path, MovedFiles, str]:
+    """Return the local directory, the files that were new or changed, and a note. Raises GridtuiError."""
+    key, spec, logs = attempt.key, queue.spec(attempt.key.id.number), JobLogStore(queue.id)
+    is_merged = bool(spec.project) and not (into or spec.into)
+    into = with_absolute_paths(replace(spec, into=into or spec.into or DEFAULT_DIRECTORY)).into
+    directory = logs.outputs(key, spec) if is_merged else expand_placeholders(into, key.id, spec.name)
+    await asyncio.to_thread(logs.start_early_delivery, key)
+    async with lock_delivery(logs, key):
+        folder, _, listing = os.fsdecode(await engine.list_written(attempt.node, key)).partition("\n")
+        job = queue.job(key.id)
+        if job.state not in PLACED or job.attempt != key.attempt:
+            folder = ""  # its final files may have arrived meanwhile
+        guard = ReplacementGuard(directory, key.id, early=logs.early(key))
+        written = _select(listing if folder else "", outputs, guard)
+        if not written:
+            return directory, MovedFiles((), {}), ""
+        arrived, fetched = incoming_directory(directory, key), list[str]()
+        known = {name for name in written if guard.is_early(directory / name)}
+        try:
+            for names, basis in ((sorted(known), directory), (sorted(written.keys() - known), None)):
+                fetched += await engine.fetch_written(attempt.node, key, folder, names, arrived, basis) if names else ()
+            moved, notes = await asyncio.to_thread(_deliver, spec, key, directory, fetched, guard, is_merged)
+        finally:
+            await asyncio.to_thread(shutil.rmtree, arrived, ignore_errors=True)
+        await asyncio.to_thread(guard.record_early, moved.names, {name: written[name] for name in fetched})
+    return directory, moved, "; ".join(filter(None, (guard.describe(spec.project), *notes)))
+
+
+def _select(listing: str, outputs: Sequence[str], guard: ReplacementGuard) -> dict[str, str]:
+    """Return the size and time of the matching files that differ from the last fetch."""
+    patterns, written = parse_patterns(outputs or PROJECT_OUTPUTS), {}
+    for match in filter(None, map(_LINE.fullmatch, listing.split("\n"))):
+        status, name = match.groups()
+        if not {"", ".", ".."}.isdisjoint(name.split("/")):
+            raise StagingError("cannot list the job's files: unexpected reply")
+        if any(pattern.matches(name) for pattern in patterns) and not guard.has_early(name, status):
+            written[name] = status
+    return written
+
+
+def _deliver(
+    spec: Spec, key: AttemptKey, directory: Path, fetched: Sequence[str], guard: ReplacementGuard, is_merged: bool
+) -> tuple[MovedFiles, Sequence[str]]:
+    guard.is_running = True
+    if is_merged:
+        merge = ProjectMerge(directory, key, JobLogStore(key.queue).delivered(key), guard)
+        merge.run(fetched, None, spec)
+        return MovedFiles(tuple(merge.arrived), {}), merge.notes
+    return move_into_place(directory, key, fetched, (), find_taken(directory, key, guard), guard), ()
+
+
+def find_taken(directory: Path, key: AttemptKey, guard: ReplacementGuard) -> ConflictCheck:
+    """`job fetch` replaces no file but those that it has fetched earlier."""
+    new, old = os.fsencode(incoming_directory(directory, key)), os.fsencode(directory)
+
+    def check(places: Mapping[bytes, bytes]) -> list[bytes]:
+        return [
+            name
+            for name, place in places.items()
+            if os.path.lexists(os.path.join(old, place))
+            and not guard.is_early(directory / os.fsdecode(place))
+            and not is_same_file(os.path.join(new, name), os.path.join(old, place))
+        ]
+
+    return check

@@ -1,0 +1,289 @@
+# Make a workspace equal to a job's index, and take the job's results out of it. Unchanged files are not read.
+# The index has a line `MODE TIME DIGEST ./NAME` for each file, directory and link (../workspaces/index.py).
+# Names with a line break are in neither index nor manifest: place.sh copies them for each job, and they always count as results.
+
+# An environment belongs to the node. These awk functions know it by its pyvenv.cfg or conda-meta, as staging/ignore.py does.
+AWK_FUNCTIONS='
+    function get_name() { return substr($0, index($0, " ./") + 1) }
+    function get_parent(name) { return sub("/[^/]*$", "", name) ? name : "" }
+    function note_environment(name) { if (name ~ "/(pyvenv[.]cfg|conda-meta)$") environments[get_parent(name)] = marker = name }
+    function find_environment(name) {
+        while (marker != "" && (name = get_parent(name)) != "") if (name in environments) return name
+        return ""
+    }
+'
+
+list_workspace() { # writes `listing`, with lines `CTIME INODE SIZE MODE MTIME ./NAME`, and `odd`, with the other names
+    list_files >listing || { chmod -R u+rX root && list_files >listing; }
+} 2>/dev/null
+
+list_files() ( # of an environment's packages, only the records of their files
+    local format='%.Z %i %s %f %.Y %n'
+    : >odd && cd root || exit
+    find . -name "*$nl*" -prune -exec sh -c 'printf "%s\0" "$@" >>../odd' sh {} + -o -name __pycache__ -prune -o \
+        -name site-packages -type d -exec sh -c '[ -e "$1/../../../pyvenv.cfg" ] || [ -e "$1/../../../conda-meta" ] || exit
+            stat -c "$0" "$1" "$1"/*.dist-info/RECORD; :' "$format" {} \; -prune -o ! -path . -exec stat -c "$format" {} +
+)
+
+update_workspace() { # the digests of the index's parts. An interruption leaves files that differ from the manifest, which is harmless
+    local part objects="$home/cache/objects"
+    remove_trees new
+    { mkdir -p root new && : >>manifest && list_workspace; } || fail_update
+    [ ! -s odd ] || (cd root && xargs -0 rm -rf <../odd) || fail_update
+    if ! for part; do echo "$part  $part"; done | (cd "$objects" && sha256sum -c - && cat "$@" >&4) 4>index >/dev/null 2>&1; then
+        (cd "$objects" && rm -f "$@")
+        echo "an input is missing in the node's cache" >&2
+        exit 66
+    fi
+    plan_update >plan || fail_update
+    if [ ! -s plan ]; then
+        :
+    elif python3 -I -S -c 'import hashlib' 2>/dev/null; then
+        python3 -I -S -c "$APPLY_PLAN" "$objects" <plan || exit
+    else
+        apply_plan "$objects" <plan || exit
+    fi
+    cut -d ' ' -f 2- touched | tr '\n' '\0' | (cd root && xargs -0 -r stat -c '%.Z %i %s %f %.Y %n' 2>/dev/null) | awk "$AWK_FUNCTIONS"'
+        FILENAME == "touched" { digests[get_name()] = $1; next }
+        { print digests[get_name()], $0 >>"manifest.new"; delete digests[get_name()] }
+        END { for (name in digests) print "?", name }' touched - >absent || fail_update
+    mv manifest.new manifest || fail_update
+    rm -rf new index listing plan touched
+}
+
+warn_of_absent() { # the project's path in the workspace
+    [ -s workspace/absent ] || return 0
+    log_warning "$(top=.$1/ awk '{ name = substr($0, length(ENVIRON["top"]) + 3); sub("/.*", "/", name) }
+        !seen[name]++ && ++count <= 3 { names = names (count > 1 ? ", " : "") name }
+        END { printf "this workspace lacks %d products of earlier runs, in %s: over 1 GB of ignored ones are not sent", NR, names }
+        ' workspace/absent); fix: run on the node that has made them, or add --data DIR"
+}
+
+fail_update() {
+    echo "cannot update the workspace$(explain_write_error)" >&2
+    exit 73
+}
+
+# A step is `ACTION MODE TIME NUMBER:DIGEST ./NAME`. Contents are fetched first, so a file that was renamed need not be sent.
+plan_update() { # prints the steps. Writes the lines of the manifest that stay, and `DIGEST ./NAME` of the others to `touched`
+    : >manifest.new && : >touched && awk "$AWK_FUNCTIONS"'
+        function add(phase, text) { steps[phase, ++counts[phase]] = text }
+        { name = get_name() }
+        FILENAME == "manifest" { recorded[name] = $0; next }
+        FILENAME == "listing" {
+            listed[name] = $0; modes[name] = $4; times[name] = $5; line = recorded[name]; note_environment(name)
+            if (substr(line, 65) == " " $0) { digests[name] = substr(line, 1, 64); sources[digests[name]] = name }
+            next
+        }
+        {
+            digest = $3; is_optional = sub(/^[?]/, "", digest); mode = modes[name]; time = times[name] ""; is_listed = name in listed
+            line = listed[name]; delete listed[name]
+            if ($1 ~ /^4/) {
+                if (mode == $1 "") { print "-", line >>"manifest.new"; next }
+                if (mode !~ /^4/) add(3, "remove 0 0 - " name)
+                add(mode ~ /^4/ ? 2 : 4, "directory " $1 " 0 - " name)
+            } else if (digests[name] == digest "" && substr(mode, 1, 1) == substr($1, 1, 1)) {
+                whole = substr($2, 1, index($2, ".") - 1)
+                if ($1 ~ /^a/ || mode == $1 "" && (time == $2 || time == whole || time == whole ".000000000")) { print digest, line >>"manifest.new"; next }
+                add(5, "adjust " $1 " " $2 " - " name)
+            } else {
+                add(1, (is_optional ? "try " : "fetch ") $1 " " $2 " " NR ":" digest " " (digest in sources ? sources[digest] : name))
+                if (mode ~ /^4/ || is_listed && is_optional) add(3, "remove 0 0 - " name)
+                add(5, "place 0 0 " NR ":" digest " " name)
+            }
+            print digest, name >>"touched"
+        }
+        END {
+            for (name in environments) for (; name != ""; name = get_parent(name)) shelters[name] = 1
+            for (name in listed) {
+                is_own = name in shelters || recorded[name] !~ /^[0-9a-f]/ && find_environment(name) != ""
+                if (is_own) print "-", listed[name] >>"manifest.new"
+                else if (!(get_parent(name) in listed) || get_parent(name) in shelters || find_environment(name) != "") add(3, "remove 0 0 - " name)
+            }
+            for (phase = 1; phase <= 5; phase++) for (i = 1; i <= counts[phase]; i++) print steps[phase, i]
+        }' manifest listing index
+}
+
+apply_plan() { # the cache's objects. For nodes without Python, at several processes per file
+    local action mode time item name path source status
+    while IFS= read -r name; do
+        action=${name%% *} name=${name#* } mode=${name%% *} name=${name#* } time=${name%% *} name=${name#* }
+        item=${name%% *} path=root/${name#* }
+        case $action in
+            fetch | try)
+                for source in "$1/${item#*:}" "$path" ''; do
+                    [ "$source" ] || break
+                    if [ ! -f "$source" ] || [ -L "$source" ]; then continue; fi
+                    cp --reflink=auto "$source" "new/$item" 2>/dev/null || cp "$source" "new/$item" || fail_update
+                    [ "$(sha256sum <"new/$item")" != "${item#*:}  -" ] || break
+                    rm -f "new/$item" "$1/${item#*:}"
+                done
+                [ "$source" ] || [ "$action" = try ] || { echo "an input is missing in the node's cache" >&2; exit 66; }
+                [ "$source" ] || continue
+                case $mode in
+                    a*) source=$(cat "new/$item" && echo .) && ln -sf -- "${source%.}" "new/$item" ;;
+                    *) adjust_file "new/$item" "$mode" "$time" ;;
+                esac
+                ;;
+            remove) remove_trees "$path" ;;
+            directory) mkdir -p "$path" && adjust_file "$path" "$mode" ;;
+            place) if [ -e "new/$item" ] || [ -L "new/$item" ]; then { [ ! -L "$path" ] || rm "$path"; } && mv -f "new/$item" "$path"; fi ;;
+            adjust) adjust_file "$path" "$mode" "$time" ;;
+        esac
+        status=$?
+        [ $status = 0 ] || fail_update
+    done
+}
+
+adjust_file() { # path, mode, optional time. busybox takes only whole seconds
+    chmod "$((0x$2 >> 6 & 7))$((0x$2 >> 3 & 7))$((0x$2 & 7))" "$1" || return
+    [ -z "${3-}" ] || touch -d "@$3" "$1" 2>/dev/null || touch -d "@${3%.*}" "$1"
+}
+
+APPLY_PLAN='
+import fcntl, hashlib, os, sys
+def fetch(source, target, digest):
+    if os.path.islink(source) or not os.path.isfile(source):
+        return False
+    with open(source, "rb") as old, open(target, "w+b") as new:
+        try:
+            fcntl.ioctl(new, 0x40049409, old.fileno())  # a reflink: ioctl_ficlone(2)
+            reader = new
+        except OSError:
+            reader = old
+        found = hashlib.sha256()
+        for chunk in iter(lambda: reader.read(1 << 20), b""):
+            found.update(chunk)
+            if reader is old:
+                new.write(chunk)
+    if found.hexdigest().encode() != digest:
+        os.unlink(target)
+        if not source.startswith(b"root/"):
+            os.unlink(source)
+    return os.path.exists(target)
+def adjust(path, mode, time):
+    os.chmod(path, mode & 0o777)
+    os.utime(path, ns=(int(time.replace(b".", b"")),) * 2)
+def apply(action, mode, time, item, name):
+    mode, new, path, digest = int(mode, 16), b"new/" + item, b"root/" + name, item[-64:]
+    if action in (b"fetch", b"try"):
+        if not fetch(os.fsencode(sys.argv[1]) + b"/" + digest, new, digest) and not fetch(path, new, digest):
+            return action == b"try" or sys.exit("an input is missing in the node\x27s cache")
+        if mode < 0xA000:
+            return adjust(new, mode, time)
+        target = open(new, "rb").read()
+        os.unlink(new)
+        os.symlink(target, new)
+    elif action == b"remove" and os.path.isdir(path) and not os.path.islink(path):
+        os.chmod(path, 0o700)
+        for child in os.listdir(path):
+            apply(action, b"0", time, item, name + b"/" + child)
+        os.rmdir(path)
+    elif action == b"remove" and os.path.lexists(path):
+        os.unlink(path)
+    elif action == b"directory":
+        os.makedirs(path, exist_ok=True)
+        os.chmod(path, mode & 0o777)
+    elif action == b"place" and os.path.lexists(new):
+        os.rename(new, path)
+    elif action == b"adjust":
+        adjust(path, mode, time)
+try:
+    for line in sys.stdin.buffer:
+        apply(*line[:-1].split(b" ", 4))
+except OSError as error:
+    sys.exit("cannot update the workspace: " + error.strerror)
+'
+
+accept_workspace() ( # what is there now will not count as a result
+    cd -P workspace && list_workspace && awk "$AWK_FUNCTIONS"'
+        FILENAME == "manifest" { digests[substr($0, length($1) + 2)] = $1; next }
+        { print ($0 in digests ? digests[$0] : "-"), $0 }' manifest listing >manifest.new && mv manifest.new manifest
+)
+
+leave_workspace() { # whether the job may have begun: copies its results to where unnest_work expects them, and frees the workspace
+    local folder
+    unlink_data
+    folder=$(readlink work) folder=${folder#"$(cd -P workspace && pwd)"/}
+    if [ -z "$1" ] || [ "${folder#root/}" = "$folder" ]; then
+        [ ! -L work ] || { rm work && mkdir work; }
+    elif (copy_results); then
+        ln -sfn "$folder" work
+    else
+        # Probably the disk is full. Renaming needs no space.
+        remove_trees root changes workspace/manifest tmp/.gridtui
+        [ ! -d workspace/root ] || { mv workspace/root root && remove_environments root; }
+        ln -sfn "$folder" work
+    fi
+    rm -f workspace
+} 2>/dev/null
+
+# The file `changes` has these records, each ended by NUL: `= TIME` of the start, `+ MODE TIME ./NAME`, `- ./NAME`,
+# `? ./NAME` for an optional file that the job did not get, and `@ ./NAME` followed by the target of that link.
+copy_results() {
+    local attempt="$PWD" start name
+    start=$(stat -c %.Z tmp/.gridtui)
+    remove_trees root
+    mkdir root && cd -P workspace && list_workspace && compare_workspace "$start" >changes || return
+    cd root || return
+    if [ -s ../copied ] || [ -s ../odd ]; then
+        tr '\n' '\0' <../copied | xargs -0 -r sh -c 'for name; do [ -r "$name" ] || [ -L "$name" ] || chmod u+r "$name"; done' sh
+        tr '\n' '\0' <../hashed | xargs -0 -r sha256sum >../sums &
+        tr '\n' '\0' <../copied | cat - ../odd | xargs -0 sh -c 'set -- -RpP --parents "$@" "$0"; cp --reflink=auto "$@" || cp -f "$@"' "$attempt/root"
+        set -- $?
+        wait $!
+        [ "$1" = 0 ] || return
+    fi
+    [ ! -s ../created ] || tr '\n' '\0' <../created | (cd "$attempt/root" && chmod -R u+rwX . && xargs -0 mkdir -p) || return
+    [ ! -s ../absent ] && [ ! -s ../changes ] && [ ! -s ../created ] && [ ! -s ../odd ] || {
+        echo "= $start" | cat - ../absent ../changes | tr '\n' '\0'
+        while IFS= read -r name; do printf '@ %s\0%s\0' "$name" "$(readlink "$name")"; done <../links
+    } >"$attempt/changes" || return
+    cd .. && : >>sums && awk "$AWK_FUNCTIONS"'
+        FILENAME == "sums" { digests[get_name()] = $1; next }
+        { print (get_name() in digests ? digests[get_name()] : "-"), $0 }' sums touched >>manifest.new && mv manifest.new manifest
+    rm -f listing changes copied hashed created links touched sums
+    return 0
+}
+
+compare_workspace() { # the time of the start: prints the changes, and sorts the names into lists
+    local list
+    for list in manifest.new copied hashed created links touched; do : >$list || return; done
+    awk -v start="$1" "$AWK_FUNCTIONS"'
+        function copy(name) { if (!(name in is_copied)) print name >>"copied"; is_copied[name] = 1 }
+        { name = get_name() }
+        FILENAME == "manifest" { recorded[name] = $0; next }
+        {
+            line = recorded[name]; split(line, old, " "); note_environment(name)
+            if (line != "" && substr(old[5], 1, 1) != substr($4, 1, 1)) line = ""; else delete recorded[name]
+            if ($4 ~ /^8/) is_file[name] = 1
+            # A sandbox changes the ctime too, but before the job starts (files.sh).
+            is_same = substr(line, length(old[1] old[2]) + 3) == substr($0, length($1) + 2) && (old[2] == $1 "" || $1 + 0 < start + 0)
+            if (line != "" && (is_same || $4 ~ /^4/)) print old[1], $0 >>"manifest.new"
+            else { changed[++count] = $0; was_sent[name] = old[1] ~ /^[0-9a-f]/ }
+        }
+        END {
+            for (name in recorded) if (recorded[name] != "" && name !~ "/(__pycache__|site-packages)(/|$)") print "-", name
+            for (i = 1; i <= count; i++) {
+                $0 = changed[i]; name = get_name(); environment = was_sent[name] ? "" : find_environment(name)
+                print >>"touched"
+                if (name ~ "/[.]git/index$" && was_sent[name]) continue # `git status` rewrites it
+                if (environment != "") {
+                    if ($4 !~ /^8/) continue
+                    if (environments[environment] !~ /conda-meta$/) copy(environments[environment])
+                    else if (substr(name, length(environment) + 2) ~ "^(s?bin|lib[^/]*|include|share|etc|man|ssl|conda-meta|compiler_compat|[^/]*-linux-gnu)/") continue
+                }
+                if ($4 ~ /^4/) { print name >>"created"; continue }
+                if ($4 !~ /^[8a]/) continue
+                print "+", $4, $5, name
+                copy(name)
+                if ($4 ~ /^a/) print name >>"links"; else if (environment == "") print name >>"hashed"
+                if (sub(/-(wal|journal)$/, "", name) && name in is_file) copy(name) # of no use without its SQLite database
+            }
+        }' manifest listing
+}
+
+send_results() { # key, `all` or nothing: prints the size of `changes`, that file, and with `all` a tar file of work/
+    cd "$spool/$1" && wc -c <changes && cat changes || exit
+    [ -z "$2" ] || { cd work && exec tar -cf - .; }
+}

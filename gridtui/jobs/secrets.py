@@ -1,0 +1,91 @@
+"""Values that a job gets as variables, and that exist only in memory: here, in the dispatcher, and in the node's runner.
+
+The queue has their names. A process that knows the values sends them to the dispatcher's socket.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import re
+from collections.abc import Mapping
+from pathlib import Path
+
+from ..errors import UsageError
+from ..model import clean
+from .model import Spec
+from .spec import parsers, script
+
+MAX_BYTES = 60_000
+"""Of all secrets of a job. They travel in one datagram, and in one variable."""
+_ASSIGNMENT = re.compile(
+    r"""[ \t]*(?:\#[^\n]*|(?:export[ \t]+)?([A-Za-z_]\w*)[ \t]*=[ \t]*
+    (?:'([^']*)'[ \t]*(?:\#[^\n]*)?|"((?:\\.|[^"\\])*)"[ \t]*(?:\#[^\n]*)?|(?!['" \t])([^\n]*)))?(?:\n|\Z)""",
+    re.VERBOSE | re.DOTALL | re.ASCII,
+)
+_ESCAPES = {"n": "\n", "r": "\r", "t": "\t", '"': '"', "\\": "\\", "$": "$"}
+
+
+def read_secrets(spec: Spec) -> dict[str, str]:
+    """Return a job's secrets from its files and this process's variables. Raises UsageError, which never contains a value."""
+    values = {name: value for path in spec.secret_files for name, value in read_file(Path(path)).items()}
+    for name in spec.secrets:
+        if name not in os.environ:
+            raise UsageError(f"the secret {name} is not set on this machine", hint=f"read -rs {name} && export {name}")
+        values[name] = os.environ[name]
+    if len(json.dumps(values)) > MAX_BYTES:
+        raise UsageError(f"the secrets are larger than {MAX_BYTES // 1000} kB")
+    return values
+
+
+def read_file(path: Path) -> dict[str, str]:
+    """Parse lines `NAME=VALUE` in the manner of dotenv: with optional `export`, quotes and comments. Nothing is expanded."""
+    try:
+        with path.open("rb") as stream:
+            content = stream.read(10 * MAX_BYTES)
+    except OSError as error:
+        raise UsageError(f"cannot read the secrets {clean(str(path), 200)}: {(error.strerror or '').lower()}") from None
+    is_wide = content.startswith((b"\xff\xfe", b"\xfe\xff"))
+    text = script.normalise_text(content.decode("utf-16", "replace") if is_wide else os.fsdecode(content))
+    text, values, position = text.replace("\r\n", "\n").removeprefix("\ufeff"), dict[str, str](), 0
+    while position < len(text):
+        if not (match := _ASSIGNMENT.match(text, position)):
+            line = text.count("\n", 0, position) + 1
+            raise UsageError(f"invalid secret in {clean(str(path), 200)}, line {line}", hint="write NAME=VALUE")
+        name, literal, escaped, bare = match.groups()
+        if escaped is not None:
+            literal = re.sub(r"\\(.)", lambda escape: _ESCAPES.get(escape[1], escape[0]), escaped)
+        elif bare is not None:
+            literal = re.sub(r"[ \t]+#.*", "", text[match.start(4) - 1 : match.end(4)])[1:].strip()
+        if name:
+            values.update([parsers.check_variable(name, literal)])
+        position = match.end()
+    return values
+
+
+class SecretStore:
+    """The secrets that this process knows, by submission."""
+
+    def __init__(self) -> None:
+        self.values: dict[int, Mapping[str, str]] = {}
+
+    def lacks(self, number: int, spec: Spec) -> bool:
+        return bool(spec.secrets or spec.secret_files) and number not in self.values
+
+    def encode(self, number: int) -> bytes:
+        return json.dumps([number, self.values[number]]).encode()
+
+    def receive(self, message: bytes) -> None:
+        """The first values count, so that all jobs of an array get the same."""
+        with contextlib.suppress(ValueError, TypeError):
+            number, values = json.loads(message)
+            self.values.setdefault(number, dict(values))
+
+
+def describe_wait(number: int, spec: Spec) -> str:
+    names = ", ".join((*spec.secrets, *spec.secret_files))
+    condition = f"set {', '.join(spec.secrets)}, and run " * bool(spec.secrets)
+    return clean(
+        f"its secret {names} was lost, because secrets are not stored; fix: {condition}gridtui job wait {number}"
+    )

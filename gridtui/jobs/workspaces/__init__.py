@@ -1,0 +1,9 @@
+"""Run a project in a lasting directory of the node, which is updated by difference.
+
+record.py    what this machine remembers of a project: its products, digests and nodes
+scan.py      which files go along, as a snapshot
+git.py       the commit, and a small repository for the node
+sender.py    brings to a node what it lacks; index.py describes the files to runner/update.sh
+changes.py   what a job has changed, with times by this machine's clock
+uv.py        uv for nodes that lack it
+"""
