@@ -1,8 +1,9 @@
-"""Everyday work on three lab nodes: `gridtui run` against `gridtui exec`, and `Executor.map` against `ProcessPoolExecutor` and Dask.
+"""Everyday work on three lab nodes: `gridtui run` against rsync and ssh, and `Executor.map` against `ProcessPoolExecutor` and Dask.
 
-    python -m benchmarks.run [--calls 5000] [--files 2000]
+    python -m benchmarks.run [--calls 5000] [--files 2000] [--megabytes 8] [--only run]
 
-- `run`: seconds from the start of gridtui until the command starts, for an unchanged project that the node has seen.
+- `run`: a whole second run after one edit of a git repository, with one result. The peer is `rsync -a` there, `ssh`, and `rsync -a`
+  back, with their defaults and without `.git`. The two alternate. `--files 20000 --megabytes 1000` is the large case.
 - `map`: tiny calls with default arguments, from creating the executor to the last result. Dask has one single-threaded worker per CPU on
   each node, and is timed both with and without starting them. It needs the same minor version of Python here and on the nodes.
 """
@@ -11,6 +12,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import random
 import statistics
 import subprocess
 import sys
@@ -34,6 +36,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--calls", type=int, default=5000)
     parser.add_argument("--files", type=int, default=2000)
+    parser.add_argument("--megabytes", type=int, default=8)
+    parser.add_argument("--only", choices=["run", "map"])
     options = parser.parse_args()
     print(f"run; {measure.machine()}; load {os.getloadavg()[0]:.1f} before")
     lab = Lab(say=narrate)
@@ -44,28 +48,42 @@ def main() -> None:
         try:
             lab.remake(at_least=3)
             inventory = [lab.inventory, folder / "slots.yaml"]
-            compare_run(inventory, folder / "project", options.files)
-            compare_map(lab, inventory, options)
+            if options.only != "map":
+                compare_run(lab, inventory, folder / "project", options)
+            if options.only != "run":
+                compare_map(lab, inventory, options)
         finally:
             lab.down()
 
 
-def compare_run(inventory: list[Path], project: Path, files: int) -> None:
-    for number in range(files):
+def compare_run(lab: Lab, inventory: list[Path], project: Path, options: argparse.Namespace) -> None:
+    for number in range(options.files):
         path = project / f"package{number // 50}" / f"module{number}.py"
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(f"# {number}\n" * 400)
+        path.write_bytes(os.urandom(options.megabytes * 10**6 // options.files))
+    identity = "-c user.name=b -c user.email=b@example.net -c core.compression=0 -c gc.auto=0"
+    subprocess.run(
+        f"git init -q; git {identity} add .; git {identity} commit -qm 1", shell=True, cwd=project, check=True
+    )
+    command, ssh = "cp package0/module0.py result", f"ssh -F {lab.inventory.with_name('ssh_config')}"
+    ours = [sys.executable, "-m", "gridtui", *(f"-i{path}" for path in inventory), "run", "-w", "node1", "--", command]
+    copy = f"rsync -a --exclude .git -e '{ssh}'"
+    peer = ["sh", "-ec", f"{copy} ./ node1:peer/; {ssh} node1 'cd peer && {command}'; {copy} node1:peer/ ./"]
 
-    def time_start(verb: str) -> float:
-        words = [sys.executable, "-m", "gridtui", *(f"-i{path}" for path in inventory), verb, "-w", "node1"]
-        began = time.time()  # the nodes share this machine's clock
-        done = subprocess.run([*words, "--", "date +%s.%N"], cwd=project, capture_output=True, check=True)
-        return float(done.stdout.split()[-1]) - began
+    def time_run(words: list[str]) -> float:
+        (project / "package0/module0.py").write_bytes(edit := os.urandom(random.randrange(4000, 9000)))
+        began = time.monotonic()
+        subprocess.run(words, cwd=project, stdin=subprocess.DEVNULL, capture_output=True, check=True)
+        seconds = time.monotonic() - began
+        assert (project / "result").read_bytes() == edit
+        return seconds
 
-    first = time_start("run")
-    run, peer = (statistics.median(time_start(verb) for _ in range(RUNS)) for verb in ("run", "exec"))
-    print(f"  start with {files:,} files: first run {first:.2f} s, later runs {run:.2f} s, exec {peer:.2f} s")
-    measure.check_target("seconds by which run starts later than exec", run - peer, 2)
+    first = time_run(ours), time_run(peer)
+    os.sync()
+    run, rsync = map(statistics.median, zip(*((time_run(ours), time_run(peer)) for _ in range(RUNS)), strict=True))
+    print(f"  {options.files:,} files, {options.megabytes:,} MB: first run {first[0]:.1f} s, rsync {first[1]:.1f} s")
+    print(f"  after one edit: gridtui {run:.2f} s, rsync and ssh {rsync:.2f} s")
+    measure.check_target("time relative to rsync and ssh", run / rsync, 1.5)
 
 
 def compare_map(lab: Lab, inventory: list[Path], options: argparse.Namespace) -> None:

@@ -61,15 +61,12 @@ def start(program, sshd, project):
 def test_an_ignored_file_is_set_aside_and_git_sees_nothing_of_it(start, project):
     subprocess.run(["git", "init", "-q"], cwd=project, check=True)
     write(project, {".gitignore": "/r.csv", "r.csv": "old\n"})
-    for number, status in ((1, 0), (2, 255)):
-        done = start("--", f"ls -A; echo {number} >>r.csv; exit {status}").wait()
-        assert done.status == status and f".gridtui/replaced/{number}/" in done.stderr and "!r.csv" in done.stderr, done
-        assert ".gridtui" not in done.stdout and "signal" not in done.stderr
-    assert [(project / at / "r.csv").read_text() for at in (".gridtui/replaced/1", ".gridtui/replaced/2", "")] == [
-        "old\n",
-        "1\n",
-        "2\n",
-    ]
+    done = start("--", "ls -A; echo 1 >>r.csv; exit 255").wait()
+    assert done.status == 255 and ".gridtui/replaced/1/" in done.stderr and "signal" not in done.stderr, done
+    assert done.stderr.count("ignored files stay here: r.csv; to send one: echo '!r.csv' >>.gridtuiignore") == 2
+    done = start("--", "ls -A; echo 2 >>r.csv").wait()
+    assert ".gridtui" not in done.stdout and done.stderr == ""
+    assert [(project / at / "r.csv").read_text() for at in (".gridtui/replaced/1", "")] == ["old\n", "1\n2\n"]
     assert b".gridtui" not in subprocess.check_output(["git", "status", "-s"], cwd=project)
 
 

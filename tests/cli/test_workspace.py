@@ -73,7 +73,7 @@ def choose_command(pick, number):
     return pick.choice([
         f"{make_parent} echo {number} >{one}", f"{make_parent} echo {number} >>{one}", f"rm -r {one}", "rm -rf ../out",
         f"{make_parent} mv {other} {one}", f"chmod +x {one}", f"mkdir -p {one}", f"cp -p {one} {other}",
-        f"rm -rf {one}; {make_parent} ln -s $PWD/1.in {one}", f"rm -rf {one}; mkdir -p {one} && echo {number} >{one}/in",
+        f"rm -rf {one}; {make_parent} ln -sr 1.in {one}", f"rm -rf {one}; mkdir -p {one} && echo {number} >{one}/in",
         "make -s -C ..", "make -s -C ..", f"make -s -C ..; exit {number}",
     ])  # fmt: skip
 
@@ -95,7 +95,7 @@ def test_edits_and_commands_give_the_local_results(start, project, tmp_path, see
         command = f"export LC_ALL=C; ({choose_command(pick, number)}) 2>/dev/null; s=$?; {SHOW}; exit $s"
         expected = subprocess.run(["sh", "-c", command], cwd=local / "src", capture_output=True, check=False)
         done = start(
-            "--raw", "--delete", "-w", pick.choice(["n1", "n1", "n2"]), "--", command, cwd=project / "src"
+            "--raw", "--delete", "-w", pick.choice(["n1", "n1", "n2"]), "--", "sh", "-c", command, cwd=project / "src"
         ).wait()
         assert (done.status, done.out) == (expected.returncode, expected.stdout), (command, done)
         assert read_tree(project) == read_tree(local), (command, done)

@@ -1,6 +1,8 @@
 # Make a workspace equal to a job's index, and take the job's results out of it. Unchanged files are not read.
 # The index has a line `MODE TIME DIGEST ./NAME` for each file, directory and link (../workspaces/index.py).
-# Names with a line break are in neither index nor manifest: place.sh copies them for each job, and they always count as results.
+# In all these lists, the byte \037 stands for a line break in a name.
+STATUS_FORMAT='%.Z %i %s %f %.Y %n//' # no name ends with a slash, so join_lines can tell where it ends
+decoded=''
 
 # An environment belongs to the node. These awk functions know it by its pyvenv.cfg or conda-meta, as staging/ignore.py does.
 AWK_FUNCTIONS='
@@ -13,23 +15,27 @@ AWK_FUNCTIONS='
     }
 '
 
-list_workspace() { # writes `listing`, with lines `CTIME INODE SIZE MODE MTIME ./NAME`, and `odd`, with the other names
-    list_files >listing || { chmod -R u+rX root && list_files >listing; }
+join_lines() { awk '{ line = line $0 } sub("//$", "", line) { print line; line = ""; next } { line = line "\037" }'; }
+split_names() { tr '\n\037' '\0\n'; } # for xargs -0
+
+decode_name() { # sets decoded
+    case $1 in *[[:cntrl:]]*) decoded=$(printf %s. "$1" | tr '\037' '\n') decoded=${decoded%.} ;; *) decoded=$1 ;; esac
+}
+
+list_workspace() { # writes `listing`, with lines `CTIME INODE SIZE MODE MTIME ./NAME`
+    { list_files >listing.new || { chmod -R u+rX root && list_files >listing.new; }; } && join_lines <listing.new >listing && rm listing.new
 } 2>/dev/null
 
 list_files() ( # of an environment's packages, only the records of their files
-    local format='%.Z %i %s %f %.Y %n'
-    : >odd && cd root || exit
-    find . -name "*$nl*" -prune -exec sh -c 'printf "%s\0" "$@" >>../odd' sh {} + -o -name __pycache__ -prune -o \
-        -name site-packages -type d -exec sh -c '[ -e "$1/../../../pyvenv.cfg" ] || [ -e "$1/../../../conda-meta" ] || exit
-            stat -c "$0" "$1" "$1"/*.dist-info/RECORD; :' "$format" {} \; -prune -o ! -path . -exec stat -c "$format" {} +
+    cd root && find . -name __pycache__ -prune -o -name site-packages -type d -exec sh -c '
+        [ -e "$1/../../../pyvenv.cfg" ] || [ -e "$1/../../../conda-meta" ] || exit
+        stat -c "$0" "$1" "$1"/*.dist-info/RECORD; :' "$STATUS_FORMAT" {} \; -prune -o ! -path . -exec stat -c "$STATUS_FORMAT" {} +
 )
 
 update_workspace() { # the digests of the index's parts. An interruption leaves files that differ from the manifest, which is harmless
     local part objects="$home/cache/objects"
     remove_trees new
     { mkdir -p root new && : >>manifest && list_workspace; } || fail_update
-    [ ! -s odd ] || (cd root && xargs -0 rm -rf <../odd) || fail_update
     if ! for part; do echo "$part  $part"; done | (cd "$objects" && sha256sum -c - && cat "$@" >&4) 4>index >/dev/null 2>&1; then
         (cd "$objects" && rm -f "$@")
         echo "an input is missing in the node's cache" >&2
@@ -43,7 +49,7 @@ update_workspace() { # the digests of the index's parts. An interruption leaves 
     else
         apply_plan "$objects" <plan || exit
     fi
-    cut -d ' ' -f 2- touched | tr '\n' '\0' | (cd root && xargs -0 -r stat -c '%.Z %i %s %f %.Y %n' 2>/dev/null) | awk "$AWK_FUNCTIONS"'
+    cut -d ' ' -f 2- touched | split_names | (cd root && xargs -0 -r stat -c "$STATUS_FORMAT" 2>/dev/null) | join_lines | awk "$AWK_FUNCTIONS"'
         FILENAME == "touched" { digests[get_name()] = $1; next }
         { print digests[get_name()], $0 >>"manifest.new"; delete digests[get_name()] }
         END { for (name in digests) print "?", name }' touched - >absent || fail_update
@@ -108,7 +114,8 @@ apply_plan() { # the cache's objects. For nodes without Python, at several proce
     local action mode time item name path source status
     while IFS= read -r name; do
         action=${name%% *} name=${name#* } mode=${name%% *} name=${name#* } time=${name%% *} name=${name#* }
-        item=${name%% *} path=root/${name#* }
+        decode_name "${name#* }"
+        item=${name%% *} path=root/$decoded
         case $action in
             fetch | try)
                 for source in "$1/${item#*:}" "$path" ''; do
@@ -190,7 +197,7 @@ def apply(action, mode, time, item, name):
         adjust(path, mode, time)
 try:
     for line in sys.stdin.buffer:
-        apply(*line[:-1].split(b" ", 4))
+        apply(*line[:-1].replace(b"\x1f", b"\n").split(b" ", 4))
 except OSError as error:
     sys.exit("cannot update the workspace: " + error.strerror)
 '
@@ -226,18 +233,18 @@ copy_results() {
     remove_trees root
     mkdir root && cd -P workspace && list_workspace && compare_workspace "$start" >changes || return
     cd root || return
-    if [ -s ../copied ] || [ -s ../odd ]; then
-        tr '\n' '\0' <../copied | xargs -0 -r sh -c 'for name; do [ -r "$name" ] || [ -L "$name" ] || chmod u+r "$name"; done' sh
-        tr '\n' '\0' <../hashed | xargs -0 -r sha256sum >../sums &
-        tr '\n' '\0' <../copied | cat - ../odd | xargs -0 sh -c 'set -- -RpP --parents "$@" "$0"; cp --reflink=auto "$@" || cp -f "$@"' "$attempt/root"
+    if [ -s ../copied ]; then
+        split_names <../copied | xargs -0 -r sh -c 'for name; do [ -r "$name" ] || [ -L "$name" ] || chmod u+r "$name"; done' sh
+        split_names <../hashed | xargs -0 -r sha256sum >../sums &
+        split_names <../copied | xargs -0 sh -c 'set -- -RpP --parents "$@" "$0"; cp --reflink=auto "$@" || cp -f "$@"' "$attempt/root"
         set -- $?
         wait $!
         [ "$1" = 0 ] || return
     fi
-    [ ! -s ../created ] || tr '\n' '\0' <../created | (cd "$attempt/root" && chmod -R u+rwX . && xargs -0 mkdir -p) || return
-    [ ! -s ../absent ] && [ ! -s ../changes ] && [ ! -s ../created ] && [ ! -s ../odd ] || {
-        echo "= $start" | cat - ../absent ../changes | tr '\n' '\0'
-        while IFS= read -r name; do printf '@ %s\0%s\0' "$name" "$(readlink "$name")"; done <../links
+    [ ! -s ../created ] || split_names <../created | (cd "$attempt/root" && chmod -R u+rwX . && xargs -0 mkdir -p) || return
+    [ ! -s ../absent ] && [ ! -s ../changes ] && [ ! -s ../created ] || {
+        echo "= $start" | cat - ../absent ../changes | split_names
+        while IFS= read -r name; do decode_name "$name" && printf '@ %s\0%s\0' "$decoded" "$(readlink "$decoded")"; done <../links
     } >"$attempt/changes" || return
     cd .. && : >>sums && awk "$AWK_FUNCTIONS"'
         FILENAME == "sums" { digests[get_name()] = $1; next }

@@ -39,18 +39,16 @@ has_generation() { # directory, generation
     [ "$found" -ge "$2" ]
 } 2>/dev/null
 
-enter_workspace() { # for the script that places the inputs. Arguments: those of take_workspace and has_generation, the parts of the index
+enter_workspace() { # for the script that places the inputs. Arguments: those of take_workspace and has_generation, the job's folder, the parts of the index
     take_workspace "$1" || { echo "cannot create a workspace in $workspaces$(explain_write_error)" >&2; exit 73; }
     (
         cd -P workspace || exit
         has_generation . "$2" || { remove_trees root manifest && echo "$2" >generation; } || exit
-        shift 2
+        shift 3
         update_workspace "$@"
     ) || exit
-    rmdir work && ln -s workspace/root work
+    rmdir work && ln -s "$(cd -P workspace && pwd)/root$3" work || exit
 }
-
-link_work() { rm work && ln -s "$(cd -P workspace && pwd)/root$1" work; } # the folder in which the job starts
 
 use_data() { # names of data sets
     local name

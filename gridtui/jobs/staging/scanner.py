@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from io import FileIO
 from pathlib import Path
-from typing import TypeVar
+from typing import BinaryIO, TypeVar
 
 from ..._base.store.database import Database
 from ...errors import InputError, StateError
@@ -186,7 +186,7 @@ def describe_with(digest: DigestFunction) -> FileDescriber:
     return describe
 
 
-def read_start(stream: FileIO, size: int) -> Iterator[bytes]:
+def read_start(stream: BinaryIO, size: int) -> Iterator[bytes]:
     """Yield the first bytes of a file."""
     stream.seek(0)
     while size and (piece := stream.read(min(size, CHUNK_BYTES))):

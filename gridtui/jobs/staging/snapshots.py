@@ -23,7 +23,6 @@ import zlib
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
-from io import FileIO
 from itertools import zip_longest
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -367,7 +366,7 @@ class _SnapshotWriter:
         with (
             open_nonblocking(path) as source,
             _explain_write_errors(self._root),
-            FileIO(f"{self._new}/{name}", "w+") as copy,
+            open(f"{self._new}/{name}", "w+b") as copy,
         ):
             if not _clone(source.fileno(), copy.fileno()):
                 copy.writelines(read_start(source, size))

@@ -201,7 +201,7 @@ class Stage:
                     return path
                 if os.stat(path).st_size == sizes[digest]:
                     return path if not is_optional or self._digests(path)[0] == digest else ""
-                with scanner.open_nonblocking(path) as source, open(folder / digest, "w+b", buffering=0) as copy:
+                with scanner.open_nonblocking(path) as source, open(folder / digest, "w+b") as copy:
                     copy.writelines(scanner.read_start(source, sizes[digest]))
                     if self._digests.hash_pieces(scanner.read_start(copy, sizes[digest])) == digest:
                         return str(folder / digest)

@@ -12,6 +12,8 @@ import stat
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from ...errors import InputError
+from ...model import clean
 from ..model import SandboxLevel, Spec
 from ..staging.index import format_time
 from ..staging.model import InputDirectory, InputEntry, InputFile
@@ -32,6 +34,13 @@ class WorkspaceIndex:
         content = os.fsencode(text)
         self.contents[digest := hashlib.sha256(content).hexdigest()] = content
         return digest
+
+    def add_part(self, lines: Iterable[str]) -> None:
+        """Raises InputError for a name with the byte that stands for a line break."""
+        if "\x1f" in (text := "\0".join((*lines, ""))):
+            name = next(line for line in text.split("\0") if "\x1f" in line).rpartition("/")[2]
+            raise InputError(f"cannot send {clean(name, 100)}: its path has the control character 31", hint="rename it")
+        self.parts.append(self.add_content(text.replace("\n", "\x1f").replace("\0", "\n")))
 
 
 def locate_root(spec: Spec, level: SandboxLevel | None) -> str:
@@ -63,17 +72,17 @@ def build_index(
         if isinstance(entry, InputFile):
             time = format_time(times.get(entry.mtime or 0, entry.mtime or 0))
             mark = "?" if prefixes and f"{entry.name}/".startswith(prefixes) else ""
-            return f"{stat.S_IFREG | entry.mode:x} {time} {mark}{entry.digest} .{root}/{entry.name}\n"
+            return f"{stat.S_IFREG | entry.mode:x} {time} {mark}{entry.digest} .{root}/{entry.name}"
         if isinstance(entry, InputDirectory):
-            return f"{stat.S_IFDIR | entry.mode:x} 0 - .{root}/{entry.name}\n"
-        return f"a1ff 0 {index.add_content(entry.target)} .{root}/{entry.name}\n"
+            return f"{stat.S_IFDIR | entry.mode:x} 0 - .{root}/{entry.name}"
+        return f"a1ff 0 {index.add_content(entry.target)} .{root}/{entry.name}"
 
     names = {f"{root}/{entry.name}" for entry in entries} if links else set()
     parents = {parent for path in (f"{root}/", *links) for parent in _list_parents(path)} - names
-    index.parts.append(index.add_content("".join(f"41ed 0 - .{parent}\n" for parent in sorted(parents))))
-    index.parts += (index.add_content("".join(map(format_entry, part))) for part in split_entries(entries))
-    if lines := [f"a1ff 0 {index.add_content(target)} .{path}\n" for path, target in links.items() if target]:
-        index.parts.append(index.add_content("".join(lines)))
+    index.add_part(f"41ed 0 - .{parent}" for parent in sorted(parents))
+    for part in split_entries(entries):
+        index.add_part(map(format_entry, part))
+    index.add_part([f"a1ff 0 {index.add_content(target)} .{path}" for path, target in links.items() if target])
     return index
 
 

@@ -19,7 +19,7 @@ from ...model import clean
 from ..model import PROJECT_INPUT, Input, Spec
 from ..staging import scanner
 from ..staging.ignore import is_local_only, walk_project
-from ..staging.model import InputDirectory, InputEntry, InputFile, InputSymlink
+from ..staging.model import INCOMPLETE_SUFFIX, InputDirectory, InputEntry, InputFile, InputSymlink, is_set_aside
 from . import git
 from .record import Origin, ProjectRecord
 
@@ -200,7 +200,7 @@ class _Scanner:
         groups, sizes, gone = defaultdict[str, list[str]](list), defaultdict[str, int](int), []
         withheld = tuple(f"{path}/" for path in self._withheld)
         for name in sorted(names):
-            if name in self._entries or f"{self._root}/{name}/".startswith(withheld):
+            if name in self._entries or INCOMPLETE_SUFFIX in name or f"{self._root}/{name}/".startswith(withheld):
                 continue
             top = name
             while (parent := top.rpartition("/")[0]) and parent not in self._entries:
@@ -272,6 +272,6 @@ class _Scanner:
     def _list_files(self, name: str) -> Iterator[str]:
         with contextlib.suppress(OSError), os.scandir(f"{self._root}/{name}") as scan:
             for entry in scan:
-                if not is_local_only(entry) and entry.path not in self._withheld:
+                if not (is_local_only(entry) or is_set_aside(entry.name)) and entry.path not in self._withheld:
                     is_directory = entry.is_dir(follow_symlinks=False)
                     yield from self._list_files(f"{name}/{entry.name}") if is_directory else [f"{name}/{entry.name}"]

@@ -177,8 +177,6 @@ class WorkspaceSender:
             )
             hard_links += f"link_data {quote(own, first)}\n" * is_small
             links |= dict.fromkeys((first, *others), f"{directory}/{own}/data") | ({first: ""} if is_small else {})
-        odd = [entry for entry in entries if "\n" in entry.name]
-        entries = [entry for entry in entries if "\n" not in entry.name] if odd else entries
         index = await asyncio.to_thread(build_index, entries, root, survey.clock, notes["optional"], links)
         needed, optional = await asyncio.to_thread(_find_missing, entries, survey, notes["optional"], is_alone)
         contents = {
@@ -186,13 +184,8 @@ class WorkspaceSender:
         }
         await self._send_files(node, needed, optional, sources, contents, on_progress)
         script += f"use_data {quote(*names)}\n" * bool(names)
-        script += f"enter_workspace {quote(name, str(notes['generation']), *index.parts)}\n"
+        script += f"enter_workspace {quote(name, str(notes['generation']), f'{root}/{spec._folder}'.rstrip('/'), *index.parts)}\n"
         script += hard_links + f"warn_of_absent {quote(root)}\n" * bool(notes["optional"])
-        if odd:
-            manifest = await asyncio.to_thread(build_manifest, odd, sources)
-            await self._stage().send(node, manifest, on_progress=on_progress)
-            script += f"link_work {quote(root)} && ({manifest.text}\n) || exit\n"
-        script += f"link_work {quote(os.path.join(root, spec._folder).rstrip('/'))} || exit\n"
         return StagedProject(script, tuple(Mount(f"{directory}/{name}") for name in names))
 
     async def _survey(self, node: Node, name: str, generation: int) -> _Survey:
@@ -309,7 +302,7 @@ def _place_data(spec: Spec, root: str, path: str, entries: Iterable[InputEntry])
     path = os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path))
     is_inside = path.startswith(f"{spec._root}/")
     name = path.removeprefix(f"{spec._root}/") if is_inside else os.path.join(spec._folder, os.path.basename(path))
-    if any(entry.name == name for entry in entries) or "\n" in path:
+    if any(entry.name == name for entry in entries):
         raise InputError(f"cannot place the data {clean(path, 200)}: the name {clean(name, 200)} is in use")
     return [f"{root}/{name}", *[path] * (not is_inside and root == spec._root)]
 

@@ -106,24 +106,24 @@ def test_modes_are_preserved_with_owner_access(tmp_path: Path) -> None:
     (folder / "closed").chmod(0o755)
 
 
-def test_a_file_that_is_written_to_while_it_is_read(tmp_path: Path) -> None:
-    path = tmp_path / "log"
+@pytest.mark.parametrize(("mode", "writes", "expected"), [("a", 99, b"begin"), ("w", 1, b"1" * 9), ("w", 99, None)])
+def test_a_file_that_is_written_to_while_it_is_read(tmp_path, mode, writes, expected):
+    path, done = tmp_path / "log", []
     path.write_text("begin")
-    times: list[int] = []
 
-    def busy(stream: FileIO) -> bytes:
-        made = stream.readall()
-        if len(times) < limit:
-            times.append(1)
-            with path.open("a") as other:
-                other.write("more")
-        return made
+    def busy(pieces):
+        content = b"".join(pieces)
+        if len(done) < writes:
+            done.append(1)
+            with path.open(mode) as other:
+                other.write(str(len(done)) * 9 * len(done))
+        return content
 
-    limit = 1
-    assert scanner.read_stable(str(path), busy)[0] == b"beginmore"
-    limit = 100
-    with pytest.raises(InputError, match="keeps changing while it is read"):
-        scanner.read_stable(str(path), busy)
+    if expected:
+        assert scanner.read_stable(str(path), busy)[0] == expected
+    else:
+        with pytest.raises(InputError, match="keeps changing while it is read"):
+            scanner.read_stable(str(path), busy)
 
 
 def test_unchanged_files_are_not_read_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -180,7 +180,7 @@ async def test_a_full_disk(tmp_path: Path, root: Path, monkeypatch: pytest.Monke
 
     (tmp_path / "small").write_text("small")
     (tmp_path / "more").write_bytes(bytes(scanner.MIN_STORED_BYTES))
-    monkeypatch.setattr(snapshots.shutil, "copyfileobj", full)
+    monkeypatch.setattr(snapshots, "read_start", full)
     with pytest.raises(StateError) as caught:
         await take(tmp_path / "small", tmp_path / "more")
     assert str(caught.value) == (
@@ -223,6 +223,7 @@ async def test_a_snapshot_that_is_gone(tmp_path: Path, root: Path) -> None:
 async def test_to_a_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A large file is not copied, so after a change only the node's cache can provide it."""
     monkeypatch.setattr(snapshots, "MAX_COPY_BYTES", 4)
+    monkeypatch.setattr(scanner, "MAX_COPY_BYTES", 4)
     small, large, link = tmp_path / "a", tmp_path / "large", tmp_path / "link"
     small.write_text("a")
     large.write_text("large")
