@@ -65,9 +65,9 @@ def compare_run(lab: Lab, inventory: list[Path], project: Path, options: argpars
     subprocess.run(
         f"git init -q; git {identity} add .; git {identity} commit -qm 1", shell=True, cwd=project, check=True
     )
-    command, ssh = "cp package0/module0.py result", f"ssh -F {lab.inventory.with_name('ssh_config')}"
+    command, ssh = "cp package0/module0.py result", f"ssh -F {lab.inventory.with_name('ssh_config')} -l lab"
     ours = [sys.executable, "-m", "gridtui", *(f"-i{path}" for path in inventory), "run", "-w", "node1", "--", command]
-    copy = f"rsync -a --exclude .git -e '{ssh}'"
+    copy = f"rsync -a --no-o --no-g --exclude .git -e '{ssh}'"  # as for a user who is not root
     peer = ["sh", "-ec", f"{copy} ./ node1:peer/; {ssh} node1 'cd peer && {command}'; {copy} node1:peer/ ./"]
 
     def time_run(words: list[str]) -> float:

@@ -199,7 +199,7 @@ class EngineLoop:
             self._fetch_step.verify_step.conclude(key, verifications[key])
         self._remove_from_nodes(outputs.key for outputs in batch if outputs.key not in remaining)
         self._remove_from_nodes(remaining, keep_files=True)
-        if self._inbox.outputs:
+        if batch:  # more may be left, or the dispatcher's caller may be done
             self._inbox.has_work.set()
 
     def _follow(self, keys: Iterable[AttemptKey]) -> None:

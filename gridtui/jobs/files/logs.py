@@ -144,6 +144,7 @@ class JobLogStore:
 CHUNK_SIZE = 64 << 10
 MIN_INTERVAL, MAX_INTERVAL = 0.1, 1.0
 """Seconds between reads: right after new output, and after a quiet period."""
+_STATE_INTERVAL = 0.05
 FOLLOW_TIMEOUT = 60.0
 """Seconds without a response after which following fails."""
 
@@ -263,7 +264,9 @@ async def read_log(
                     on_unreachable(f"{error}; retrying{'' if attempt.peers else f' for {FOLLOW_TIMEOUT:g} s'}")
         if not follow:
             return
-        await asyncio.sleep(delay)
+        due = clock() + delay
+        while clock() < due and queue.job(id).state is job.state:  # asking the queue is cheap
+            await asyncio.sleep(_STATE_INTERVAL)
         delay = min(MAX_INTERVAL, delay * 1.5)
 
 

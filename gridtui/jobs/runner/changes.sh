@@ -34,7 +34,7 @@ list_written() { # key of a running attempt: prints its folder, and `SIZE TIME .
     cd -P work && pwd || exit
     find . \( -name "*$nl*" -o -name __pycache__ -o -name site-packages -o -name .git \) -prune -o \( -type f -o -name conda-meta \) \
         -exec stat -c '%.Z %s %.Y %n' {} + 2>/dev/null | awk -v start="$start" "$AWK_FUNCTIONS"'
-        { note_environment(get_name()) }
+        { note_environment() }
         $1 + 0 >= start + 0 { lines[++count] = substr($0, length($1) + 2) }
         END { for (i = 1; i <= count; i++) { $0 = lines[i]; if (find_environment(get_name()) == "") print } }'
 }

@@ -8,7 +8,7 @@ decoded=''
 AWK_FUNCTIONS='
     function get_name() { return substr($0, index($0, " ./") + 1) }
     function get_parent(name) { return sub("/[^/]*$", "", name) ? name : "" }
-    function note_environment(name) { if (name ~ "/(pyvenv[.]cfg|conda-meta)$") environments[get_parent(name)] = marker = name }
+    function note_environment() { if (/\/(pyvenv[.]cfg|conda-meta)$/) { marker = get_name(); environments[get_parent(marker)] = marker } }
     function find_environment(name) {
         while (marker != "" && (name = get_parent(name)) != "") if (name in environments) return name
         return ""
@@ -74,36 +74,40 @@ fail_update() {
 plan_update() { # prints the steps. Writes the lines of the manifest that stay, and `DIGEST ./NAME` of the others to `touched`
     : >manifest.new && : >touched && awk "$AWK_FUNCTIONS"'
         function add(phase, text) { steps[phase, ++counts[phase]] = text }
-        { name = get_name() }
-        FILENAME == "manifest" { recorded[name] = $0; next }
-        FILENAME == "listing" {
-            listed[name] = $0; modes[name] = $4; times[name] = $5; line = recorded[name]; note_environment(name)
-            if (substr(line, 65) == " " $0) { digests[name] = substr(line, 1, 64); sources[digests[name]] = name }
-            next
-        }
-        {
-            digest = $3; is_optional = sub(/^[?]/, "", digest); mode = modes[name]; time = times[name] ""; is_listed = name in listed
-            line = listed[name]; delete listed[name]
+        function plan_entry(number,    name, digest, is_optional, old, whole) {
+            name = get_name(); digest = $3; is_optional = sub(/^[?]/, "", digest); split(listed[name], old, " ")
+            whole = substr($2, 1, index($2, ".") - 1)
             if ($1 ~ /^4/) {
-                if (mode == $1 "") { print "-", line >>"manifest.new"; next }
-                if (mode !~ /^4/) add(3, "remove 0 0 - " name)
-                add(mode ~ /^4/ ? 2 : 4, "directory " $1 " 0 - " name)
-            } else if (digests[name] == digest "" && substr(mode, 1, 1) == substr($1, 1, 1)) {
-                whole = substr($2, 1, index($2, ".") - 1)
-                if ($1 ~ /^a/ || mode == $1 "" && (time == $2 || time == whole || time == whole ".000000000")) { print digest, line >>"manifest.new"; next }
+                if (old[5] !~ /^4/) add(3, "remove 0 0 - " name)
+                add(old[5] ~ /^4/ ? 2 : 4, "directory " $1 " 0 - " name)
+            } else if (old[1] != digest "" || substr(old[5], 1, 1) != substr($1, 1, 1)) {
+                add(1, (is_optional ? "try " : "fetch ") $1 " " $2 " " number ":" digest " " (digest in sources ? sources[digest] : name))
+                if (old[5] ~ /^4/ || is_optional) add(3, "remove 0 0 - " name)
+                add(5, "place 0 0 " number ":" digest " " name)
+            } else if (old[5] != $1 "" || old[6] != $2 "" && old[6] != whole "" && old[6] != whole ".000000000") {
                 add(5, "adjust " $1 " " $2 " - " name)
-            } else {
-                add(1, (is_optional ? "try " : "fetch ") $1 " " $2 " " NR ":" digest " " (digest in sources ? sources[digest] : name))
-                if (mode ~ /^4/ || is_listed && is_optional) add(3, "remove 0 0 - " name)
-                add(5, "place 0 0 " NR ":" digest " " name)
             }
+            delete listed[name]
             print digest, name >>"touched"
         }
+        # Most files are unchanged. Two lookups show that: of their status in the manifest, and of their line of the index.
+        FILENAME == "manifest" { at = index($0, " "); recorded[substr($0, at + 1)] = substr($0, 1, at - 1); next }
+        FILENAME == "listing" {
+            note_environment(); digest = $4 ~ /^4/ || !($0 in recorded) ? "-" : recorded[$0]
+            if (digest != "-") delete recorded[$0]
+            present[$4 " " ($4 ~ /^8/ ? $5 : 0) " " digest " " get_name()] = digest " " $0
+            next
+        }
+        $0 in present { print present[$0] >>"manifest.new"; kept[++kept_count] = $0; delete present[$0]; next }
+        { wanted[++count] = $0; if ($3 != "-") is_needed[substr($3, length($3) - 63)] = 1 }
         END {
+            for (i = 1; i <= kept_count; i++) if (substr(kept[i], index(kept[i], " ./") - 64, 64) in is_needed) { $0 = kept[i]; sources[$3] = get_name() }
+            for (line in recorded) if (recorded[line] != "-") { $0 = line; was_sent[get_name()] = 1 }
+            for (line in present) { $0 = present[line]; listed[get_name()] = $0; if ($1 != "-") was_sent[sources[$1] = get_name()] = 1 }
+            for (i = 1; i <= count; i++) { $0 = wanted[i]; plan_entry(i) }
             for (name in environments) for (; name != ""; name = get_parent(name)) shelters[name] = 1
             for (name in listed) {
-                is_own = name in shelters || recorded[name] !~ /^[0-9a-f]/ && find_environment(name) != ""
-                if (is_own) print "-", listed[name] >>"manifest.new"
+                if (name in shelters || !(name in was_sent) && find_environment(name) != "") print listed[name] >>"manifest.new"
                 else if (!(get_parent(name) in listed) || get_parent(name) in shelters || find_environment(name) != "") add(3, "remove 0 0 - " name)
             }
             for (phase = 1; phase <= 5; phase++) for (i = 1; i <= counts[phase]; i++) print steps[phase, i]
@@ -258,19 +262,21 @@ compare_workspace() { # the time of the start: prints the changes, and sorts the
     for list in manifest.new copied hashed created links touched; do : >$list || return; done
     awk -v start="$1" "$AWK_FUNCTIONS"'
         function copy(name) { if (!(name in is_copied)) print name >>"copied"; is_copied[name] = 1 }
-        { name = get_name() }
-        FILENAME == "manifest" { recorded[name] = $0; next }
-        {
-            line = recorded[name]; split(line, old, " "); note_environment(name)
-            if (line != "" && substr(old[5], 1, 1) != substr($4, 1, 1)) line = ""; else delete recorded[name]
-            if ($4 ~ /^8/) is_file[name] = 1
-            # A sandbox changes the ctime too, but before the job starts (files.sh).
-            is_same = substr(line, length(old[1] old[2]) + 3) == substr($0, length($1) + 2) && (old[2] == $1 "" || $1 + 0 < start + 0)
-            if (line != "" && (is_same || $4 ~ /^4/)) print old[1], $0 >>"manifest.new"
-            else { changed[++count] = $0; was_sent[name] = old[1] ~ /^[0-9a-f]/ }
-        }
+        FILENAME == "manifest" { at = index($0, " "); digests[substr($0, at + 1)] = substr($0, 1, at - 1); next }
+        { note_environment() }
+        $0 in digests { print digests[$0], $0 >>"manifest.new"; delete digests[$0]; next }
+        { others[++other_count] = $0 }
         END {
-            for (name in recorded) if (recorded[name] != "" && name !~ "/(__pycache__|site-packages)(/|$)") print "-", name
+            for (line in digests) { $0 = digests[line] " " line; recorded[get_name()] = $0 }
+            for (i = 1; i <= other_count; i++) {
+                $0 = others[i]; name = get_name(); line = name in recorded ? recorded[name] : ""; split(line, old, " ")
+                if (substr(old[5], 1, 1) == substr($4, 1, 1)) delete recorded[name]; else line = ""
+                # A sandbox changes the ctime too, but before the job starts (files.sh).
+                is_same = substr(line, length(old[1] old[2]) + 3) == substr($0, length($1) + 2) && $1 + 0 < start + 0
+                if (line != "" && (is_same || $4 ~ /^4/)) print old[1], $0 >>"manifest.new"
+                else { changed[++count] = $0; was_sent[name] = old[1] ~ /^[0-9a-f]/ }
+            }
+            for (name in recorded) if (name !~ "/(__pycache__|site-packages)(/|$)") print "-", name
             for (i = 1; i <= count; i++) {
                 $0 = changed[i]; name = get_name(); environment = was_sent[name] ? "" : find_environment(name)
                 print >>"touched"
@@ -285,8 +291,10 @@ compare_workspace() { # the time of the start: prints the changes, and sorts the
                 print "+", $4, $5, name
                 copy(name)
                 if ($4 ~ /^a/) print name >>"links"; else if (environment == "") print name >>"hashed"
-                if (sub(/-(wal|journal)$/, "", name) && name in is_file) copy(name) # of no use without its SQLite database
+                if (sub(/-(wal|journal)$/, "", name) && !(name in is_copied)) databases[name] = 1
             }
+            # A journal is of no use without its SQLite database.
+            for (name in databases) { while ((getline <"listing") > 0) if ($4 ~ /^8/ && get_name() in databases) copy(get_name()); break }
         }' manifest listing
 }
 

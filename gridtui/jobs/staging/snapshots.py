@@ -19,6 +19,7 @@ import hashlib
 import json
 import os
 import shutil
+import time
 import zlib
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -59,6 +60,8 @@ _FICLONE = 0x40049409
 """ioctl_ficlone(2): a copy-on-write copy on btrfs, XFS and bcachefs."""
 _PART_ENTRIES = 256
 """On average."""
+_PRUNE_INTERVAL = 600
+"""Seconds, if there are workspaces: each `gridtui run` starts a dispatcher, and would read the lists of all their files."""
 _LOCK_RETRY = 0.02
 """Seconds between attempts to take the lock."""
 
@@ -228,8 +231,11 @@ def prune(needed: Callable[[], Mapping[str, bool]]) -> None:
     with contextlib.suppress(OSError, GridtuiError), _lock(root) as try_lock:
         if not try_lock(fcntl.LOCK_EX):
             return
-        stored = set(os.listdir(root / "snapshots"))
-        referenced = {**needed(), **dict.fromkeys(list_recent_snapshots(), True)}
+        recent = dict.fromkeys(list_recent_snapshots(), True)
+        if recent and 0 < time.time() - (root / "lock").stat().st_mtime < _PRUNE_INTERVAL:
+            return
+        os.utime(root / "lock")
+        stored, referenced = set(os.listdir(root / "snapshots")), {**needed(), **recent}
         kept, used = set[str](), set[str]()
         pending = sorted(referenced.items(), key=lambda pair: pair[1])
         while pending:
