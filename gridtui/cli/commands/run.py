@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import importlib
 import os
 import signal
 import stat
@@ -15,11 +16,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...errors import EngineError, GridtuiError, SshError, UsageError
+from ...errors import EngineError, SshError, UsageError
 from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SandboxLevel, Spec, with_absolute_paths
 from ...jobs.spec import arrays, headers, parsers, script
 from ...jobs.spec.submission import Submission
-from ...model import Node, clean
+from ...model import clean
 from .. import exits, output
 from ..base import CliContext, run, subcommand
 from ..interrupts import pause_dispatcher_on_suspend
@@ -28,7 +29,6 @@ from ..jobs.live import LivePrinter, follow_job
 
 if TYPE_CHECKING:
     from ...fleet import Fleet
-    from ...ssh import Pool
 
 _SYNC_INTERVAL = 5.0
 """Seconds between the fetches of --sync."""
@@ -115,10 +115,11 @@ def command(
         submitting = asyncio.ensure_future(fleet.jobs._submit_all(equipped, detach=detach))
         async with contextlib.AsyncExitStack() as stack:
             stack.callback(submitting.cancel)
-            await asyncio.sleep(0)  # the project is read in a thread meanwhile
-            if node := _find_last_node(fleet, spec):
-                pool = await stack.enter_async_context(fleet.hold_connections())
-                stack.callback(asyncio.create_task(_log_in(pool, node)).cancel)
+            await asyncio.sleep(0)
+            # Placement needs a sample of the nodes. Take it while threads read the project and load the dispatcher.
+            if not (submitting.done() or detach or fleet.jobs.dispatcher_info()) and fleet.jobs.engine_for(spec) == "ssh":
+                await stack.enter_async_context(fleet.jobs._fleet.monitoring())
+                await asyncio.to_thread(importlib.import_module, "gridtui.jobs.dispatch.dispatcher")
             (number,) = await submitting
             return await follow_or_detach(number)
 
@@ -141,23 +142,6 @@ def command(
 
 
 command.allow_interspersed_args = False
-
-
-def _find_last_node(fleet: Fleet, spec: Spec) -> Node | None:
-    """Return the node that will probably get the job."""
-    from ...jobs.dispatch.routing import find_candidates
-    from ...jobs.workspaces.record import ProjectRecord
-
-    with contextlib.suppress(GridtuiError):  # the submission reports it
-        for name in ProjectRecord(spec._root or os.path.realpath(spec.project)).list_nodes():
-            if name in find_candidates(fleet, spec.where) and not fleet.jobs.dispatcher_info():
-                return fleet.nodes[name].for_jobs()
-    return None
-
-
-async def _log_in(pool: Pool, node: Node) -> None:
-    with contextlib.suppress(SshError):
-        await pool.connect(node)
 
 
 def _build_submission(args: Sequence[str], values: dict[str, Any]) -> Submission:

@@ -265,7 +265,7 @@ async def read_log(
         if not follow:
             return
         due = clock() + delay
-        while clock() < due and queue.job(id).state is job.state:  # asking the queue is cheap
+        while clock() < due and queue.job(id).state is job.state:  # noqa: ASYNC110 - another process may end it
             await asyncio.sleep(_STATE_INTERVAL)
         delay = min(MAX_INTERVAL, delay * 1.5)
 

@@ -13,6 +13,7 @@ import shutil
 import subprocess
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
@@ -73,7 +74,7 @@ def _walk(
         for folder, inherited, is_in_ignored in folders:
             rules = inherited.extend(folder, tracked is None)
             with os.scandir(folder) as scan:
-                entries = sorted(scan, key=lambda entry: os.fsencode(entry.name))
+                entries = sorted(scan, key=attrgetter("name"))
             children += [
                 (entry, rules, is_in_ignored)
                 for entry in entries
@@ -83,6 +84,9 @@ def _walk(
         if tracked is not None:
             ignored = _find_ignored(root, [entry.path for entry, _, _ in children if entry.path not in tracked])
         for entry, rules, is_in_ignored in children:
+            if tracked and not rules.own and entry.path in tracked and entry.is_file():
+                yield entry  # as most are
+                continue
             is_directory = entry.is_dir(follow_symlinks=False)
             path, is_tracked = entry.path + "/" * is_directory, False
             if (is_ignored := (verdict := _match(rules.own, path) if rules.own else None)) is None:
@@ -114,13 +118,12 @@ def _list_tracked(folder: str) -> set[str] | None:
         return None
     if not names and not os.path.exists(f"{folder}/.git") and _find_ignored(os.path.dirname(folder), [folder]):
         return None
-    paths = {folder}
-    for name in names:
-        path = os.path.normpath(f"{folder}/{name}")
-        while path not in paths:
+    paths = {f"{folder}/{name}".rstrip("/") for name in names}  # a sparse index has directories
+    for path in {path.rpartition("/")[0] for path in paths}:
+        while len(path) > len(folder) and path not in paths:
             paths.add(path)
-            path = os.path.dirname(path)
-    return paths
+            path = path.rpartition("/")[0]
+    return paths | {folder}
 
 
 def _find_ignored(folder: str, paths: Sequence[str]) -> set[str]:

@@ -93,11 +93,14 @@ def locate_arrival(name: str) -> str:
 
 
 def _list_edits(folder: Path, sent: Mapping[str, InputEntry], scanned: int) -> Iterable[int]:
-    for name, entry in sent.items():
-        if isinstance(entry, InputFile) and not name.lstrip("./").startswith("git/"):
+    """Yield when sources were changed here since the snapshot. The folder may be gone."""
+    with contextlib.suppress(FileNotFoundError), contextlib.ExitStack() as stack:
+        stack.callback(os.close, handle := os.open(folder, os.O_RDONLY))
+        for name, entry in sent.items():
             try:
-                info = os.stat(f"{folder}/{name}")
+                info = os.stat(name, dir_fd=handle)
             except OSError:
                 continue
-            if info.st_ctime_ns > scanned and (info.st_mtime_ns != entry.mtime or info.st_size != entry.size):
-                yield min(info.st_mtime_ns, info.st_ctime_ns) if info.st_mtime_ns > scanned else info.st_ctime_ns
+            if info.st_ctime_ns > scanned and isinstance(entry, InputFile) and not entry.name.startswith(".git/"):
+                if info.st_mtime_ns != entry.mtime or info.st_size != entry.size:
+                    yield min(info.st_mtime_ns, info.st_ctime_ns) if info.st_mtime_ns > scanned else info.st_ctime_ns

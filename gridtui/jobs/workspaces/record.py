@@ -3,7 +3,7 @@
 state.json       `generation` (of `--fresh`), `nodes` (when each last got a job), `named` (ignored files that the user was told of),
                  `snapshot` and `scanned` (the last scan), `delivered` (when files last arrived), `discarded` (products that may expire)
 delivered.json   `files`: the ctime and origin of each file that a job has delivered. `links`: those that only nodes have
-digests.json     a cache of the last scan
+digests-1        a cache of the last scan
 git/             see git.py
 """
 
@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import json
+import marshal
 import os
 import shutil
 import time
@@ -21,7 +22,6 @@ from pathlib import Path
 from typing import Any
 
 from ..._base.store import files
-from ...errors import NewerFormatError, StateError
 
 EXPIRY = 14 * 86400
 """Seconds after which a node removes an unused workspace (runner/workspace.sh)."""
@@ -48,18 +48,16 @@ class ProjectRecord:
         self.directory = _get_directory() / hashlib.sha256(os.fsencode(root)).hexdigest()[:24]
 
     def read(self, name: str = "state") -> dict[str, Any]:
-        try:
-            return dict(files.read_json(self.directory / f"{name}.json") or {})
-        except NewerFormatError:
-            raise
-        except StateError:
-            if name != "digests":
-                raise
-            return {}
+        return dict(files.read_json(self.directory / f"{name}.json") or {})
 
-    def write(self, name: str, document: dict[str, Any]) -> None:
-        # ASCII escapes preserve names that are not UTF-8.
-        files.write(self.directory / f"{name}.json", json.dumps({"schema": 1, **document}, separators=(",", ":")))
+    def read_digests(self) -> dict[str, Any]:
+        with contextlib.suppress(OSError, EOFError, ValueError, TypeError):
+            return dict(marshal.loads((self.directory / "digests-1").read_bytes()))  # noqa: S302 - our own cache
+        return {}
+
+    def write_digests(self, digests: dict[str, Any]) -> None:
+        """JSON would take five times as long."""
+        files.write(self.directory / "digests-1", marshal.dumps(digests))
 
     @contextlib.contextmanager
     def lock(self, name: str, timeout: float = 60) -> Iterator[None]:
@@ -73,7 +71,8 @@ class ProjectRecord:
         with self.lock(name):
             document = self.read(name)
             yield document
-            self.write(name, document)
+            # ASCII escapes preserve names that are not UTF-8.
+            files.write(self.directory / f"{name}.json", json.dumps({"schema": 1, **document}, separators=(",", ":")))
 
     def list_nodes(self) -> list[str]:
         """Return the nodes that probably have a workspace, the one with the newest first."""

@@ -96,7 +96,7 @@ class _CachingReader:
     def __init__(self, record: ProjectRecord, read: FileReader, stored: Collection[str], newest: int) -> None:
         """Nothing that a job has built from earlier contents is newer than `newest`."""
         self._record, self._read, self._stored, self._newest = record, read, stored, newest
-        self._known: dict[str, list[Any]] = record.read("digests").get("files", {})
+        self._known: dict[str, list[Any]] = record.read_digests()
         self._seen: dict[str, list[Any]] = {}
         self._is_changed = False
         self.delivered: Mapping[str, int] = {}
@@ -124,7 +124,7 @@ class _CachingReader:
         if self._is_changed:
             others = {path: self._known[path] for path in self._known.keys() - self._seen.keys()}
             files = {path: row for path, row in others.items() if os.path.exists(path)} | self._seen
-            self._record.write("digests", {"files": files})
+            self._record.write_digests(files)
 
 
 class _Scanner:
