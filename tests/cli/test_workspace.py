@@ -1,22 +1,28 @@
-"""Runs in a workspace give what local runs give. The nodes are two servers on this machine, with homes of their own."""
+"""Runs in a workspace give what local runs give. The nodes are servers on this machine, with homes and clocks of their own."""
 
 import os
 import random
 import re
 import shutil
 import subprocess
+import sys
+import time
+from contextlib import ExitStack
 from functools import partial
+from pathlib import Path
 
 import pytest
 
 from tests import leftovers
+from tests.cli.terminal import Terminal
 from tests.jobs.test_projects import write
 from tests.ssh.openssh import Sshd
+from tests.waiting import until
 
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.invariant,
-    pytest.mark.needs("sshd", "rsync", "git", "make"),
+    pytest.mark.needs("sshd", "rsync", "git", "make", "gcc", "busybox"),
     pytest.mark.timeout(240),
 ]
 MAKEFILE = """
@@ -37,8 +43,27 @@ def git(folder, *words):
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory):
     folder = tmp_path_factory.mktemp("nodes")
-    with Sshd(folder / "n1") as first, Sshd(folder / "n2") as second:
-        yield first, second
+    subprocess.run(
+        ["gcc", "-shared", "-fPIC", "-o", folder / "skew.so", Path(__file__).with_name("skew.c")], check=True
+    )
+    (folder / "bin").mkdir()
+    subprocess.run(["busybox", "--install", "-s", folder / "bin"], check=True)
+    for name in ("rsync", "make", "git"):
+        (folder / "bin" / name).symlink_to(shutil.which(name))
+    skew = f"LD_PRELOAD={folder}/skew.so SKEW="
+    write(folder / "bin", {"python3": "#!/bin/sh\nexit 127"})
+    (folder / "bin/python3").chmod(0o755)
+    variables = {"n1": "", "ahead": f"{skew}3600", "behind": f"{skew}-3600", "busybox": f"PATH={folder}/bin"}
+    with ExitStack() as stack:
+        yield {
+            name: stack.enter_context(
+                Sshd(
+                    folder / name,
+                    options=[f"SetEnv HOME={folder}/{name}/home GRIDTUI_CLAIMS={folder}/{name}/claims {more}"],
+                )
+            )
+            for name, more in variables.items()
+        }
     leftovers.end(folder)
 
 
@@ -52,9 +77,14 @@ def project(tmp_path):
 @pytest.fixture
 def start(program, servers, project):
     """With an input, the job gets a workspace although the node sees the project."""
-    lines = (f"{server.inventory_line(f'n{at}').strip()} gridtui_slots=4\n" for at, server in enumerate(servers, 1))
+    lines = (f"{server.inventory_line(name).strip()} gridtui_slots=4\n" for name, server in servers.items())
     program.env["GRIDTUI_INVENTORY"] = str(program.inventory("".join(lines), "hosts.ini"))
     return partial(program.start, "run", "--input", "input", cwd=project)
+
+
+@pytest.fixture
+def run(start):
+    return lambda *words, **options: start("-w", "n1", *words, **options).wait()
 
 
 def read_tree(top):
@@ -83,6 +113,7 @@ def test_edits_and_commands_give_the_local_results(start, project, tmp_path, see
     pick, local = random.Random(seed), tmp_path / "local"
     write(project, {"src/input": "", "line\nbreak": "0"})
     shutil.copytree(project, local)
+    nodes = [["n1", "behind"], ["ahead", "behind"], ["n1", "busybox"]][seed % 3]
     for number in range(1, 11):
         for _ in range(pick.randrange(3)):
             name = pick.choice([name for name in NAMES if not re.match("out|src", name)])
@@ -95,8 +126,194 @@ def test_edits_and_commands_give_the_local_results(start, project, tmp_path, see
         command = f"export LC_ALL=C; ({choose_command(pick, number)}) 2>/dev/null; s=$?; {SHOW}; exit $s"
         expected = subprocess.run(["sh", "-c", command], cwd=local / "src", capture_output=True, check=False)
         done = start(
-            "--raw", "--delete", "-w", pick.choice(["n1", "n1", "n2"]), "--", "sh", "-c", command, cwd=project / "src"
+            "--raw", "--delete", "-w", pick.choice(nodes), "--", "sh", "-c", command, cwd=project / "src"
         ).wait()
         assert (done.status, done.out) == (expected.returncode, expected.stdout), (command, done)
         assert read_tree(project) == read_tree(local), (command, done)
         assert "job fetch" not in done.stderr and "queued again" not in done.stderr
+
+
+@pytest.mark.parametrize("node", ["ahead", "behind"])
+def test_make_sees_each_new_content_and_nothing_else(start, project, tmp_path, node):
+    def make(command=""):
+        return start("-w", node, "--", f"make -s 2>&1; {command}")
+
+    write(project, {"src/2.in": "2", "old": "3"})
+    assert make().wait().stdout == "out/1.o\nout/2.o\nlink\n" and make().wait().stdout == ""
+    (project / "old").rename(project / "src/2.in")
+    running = make(f"until [ -e {tmp_path}/go ]; do sleep 0.1; done; touch out/1.o out/all")
+    until(lambda: b"link" in running.so_far(), timeout=60)
+    write(tmp_path, {"top/src/1.in": "edited meanwhile", "go": ""})
+    assert running.wait().stdout == "out/2.o\nlink\n" and make().wait().stdout == "out/1.o\nlink\n"
+    assert subprocess.check_output(["make", "-s"], cwd=project, stderr=subprocess.STDOUT) == b""
+
+
+def test_the_next_run_finds_the_same_files_and_reads_none(program, start, run, project):
+    command = "pwd; python3 -m venv --without-pip v; ls -i v/bin/activate; stat -c '%i %z' Makefile out/1.o"
+    assert run("--", "make; python3 -m venv --without-pip v; ln -s $PWD/out latest; ln -s /etc/passwd far").status == 0
+    first = run("--", command.replace("python3 -m", ": "))
+    assert start("--", command.replace("python3 -m", ": ")).wait().stdout == first.stdout and first.status == 0
+    assert os.readlink(project / "latest") == "out" and not os.path.lexists(project / "far")
+    assert run("--", "readlink far").stdout == "/etc/passwd\n"
+    assert [row["node"] for row in program.run("job", "nodes", "--json").json["nodes"] if row["workspace_bytes"]] == [
+        "n1"
+    ]
+    assert re.search(r"would remove \S+/workspaces \(\d", program.run("clean", "-n", "--force", "n1").stdout)
+    done = run("--fresh", "--", "ls")
+    assert done.stdout.split() == ["Makefile", "input", "latest", "src"] and "stay here: out/" in done.stderr
+
+
+def test_a_running_job_keeps_its_workspace(start, run, project, tmp_path):
+    first = start("-w", "n1", "--", f"pwd; until [ -e {tmp_path}/go ]; do sleep 0.1; done; cat src/1.in")
+    until(first.so_far, timeout=60)
+    write(project, {"src/1.in": "new"})
+    second = run("--", "pwd; cat src/1.in").stdout
+    (tmp_path / "go").touch()
+    assert re.fullmatch(r".*/1/root/.*\n1", first.wait().stdout) and re.fullmatch(r".*/2/root/.*\nnew", second)
+
+
+def test_a_deletion_loses_nothing(run, project):
+    assert run("--", "make; echo 1 >out/edited").status == 0
+    write(project, {"out/edited": "mine"})
+    done = run("--", "rm -r out src")
+    assert "deleted out/edited, src/1.in, which you still have" in done.stderr and os.listdir(project / "out") == [
+        "edited"
+    ]
+    assert run("--delete", "--", "rm -r out src").status == 0 and not (project / "src").exists()
+    kept = {str(path.relative_to(project / ".gridtui/replaced")) for path in project.glob(".gridtui/*/*/*/*")}
+    assert kept == {"2/out/1.o", "2/out/all", "3/out/edited", "3/src/1.in"}
+
+
+def test_a_damaged_workspace_or_cache_is_repaired(run, servers):
+    folder = Path(run("--", "make >&2; pwd").stdout.strip())
+    shutil.rmtree(folder / "src")
+    write(folder, {"src": "", "out/1.o": "2", "stray": ""})
+    for path in servers["n1"].home.glob(".local/state/gridtui/jobs/cache/objects/*"):
+        if path.read_bytes() == b"1":
+            path.unlink()
+            path.write_text("2")
+    assert run("--", "cat src/1.in out/1.o; [ ! -e stray ]").stdout == "11"
+
+
+def test_only_unused_workspaces_expire(program, run, servers, project, tmp_path):
+    folder = Path(run("--data", "src", "--", "pwd").stdout.partition("/root/")[0])
+    for path in (folder, *folder.iterdir(), folder.parents[1] / "expired", *folder.parents[1].glob("data/sets/*.used")):
+        os.utime(path, (0, time.time() - 15 * 86400))
+    write(tmp_path, {"other/input": ""})
+    assert run("--", "true", cwd=tmp_path / "other").status == 0
+    until(lambda: not folder.parent.exists() and not list(folder.parents[1].glob("data/sets/*")), timeout=20)
+    assert len(list(folder.parents[1].glob(f"{folder.parent.name[:9]}*/1"))) == 1
+
+
+def test_data_is_shared_and_follows_changes(run, project):
+    write(project, {"data/a/x": "1", "data/y": "2", "../far/z": "3"})
+    options = "--data", "data", "--data", "../far", "--"
+    command = "find data -type f | sort; cat data/y far/z ../far/z; stat -c ' %a %i' data/a/x"
+    first = run(*options, command)
+    assert first.stdout.startswith("data/a/x\ndata/y\n233 444 ") and first.stderr == ""
+    write(project, {"data/y": "4"})
+    assert run(*options, command).stdout == first.stdout.replace("233", "433")
+    assert run(*options, "chmod u+w data/y; echo damage >data/y").status == 0
+    assert "433" in run(*options, command).stdout and (project / "data/y").read_text() == "4"
+
+
+def test_results_arrive_through_an_ignored_link(run, project, tmp_path):
+    (tmp_path / "store").mkdir()
+    (project / "out.log").symlink_to("../store")
+    assert "job fetch" not in run("--", "mkdir out.log; echo 1 >out.log/r").stderr
+    assert run("--", "echo 2 >>out.log/r").status == 0 and (tmp_path / "store/r").read_text() == "1\n2\n"
+
+
+@pytest.mark.parametrize("size", [2 << 20, 70 << 20])
+def test_a_growing_log_goes_along_as_it_was(run, project, size):
+    write(project, {"growing": bytes(size)})
+    with subprocess.Popen(["sh", "-c", "while :; do echo 1; sleep 0.001; done >>growing"], cwd=project) as writer:
+        done = run("--", "wc -c <growing")
+        writer.kill()
+    assert size <= int(done.stdout) < (project / "growing").stat().st_size
+
+
+def test_git_gives_the_local_answers(program, run, project):
+    def compare():
+        command = "git rev-parse HEAD --abbrev-ref HEAD; git describe --dirty --long; git status -suno; git diff HEAD; git log --oneline"
+        assert run("--", command).stdout == subprocess.check_output(command, shell=True, cwd=project, text=True)
+
+    write(project, {".gridtuiignore": "private", "private": "unsent", ".git/hooks/pre-push": "hook"})
+    for words in ("add .", "commit -qm 1", "tag -am 1 v1.0", "remote add origin https://ann:token@example.net/r"):
+        git(project, *words.split())
+    compare()
+    git(project, "commit", "-qm", "2", "--allow-empty")
+    write(project, {"src/1.in": "changed", "new": "staged"})
+    git(project, "add", "new")
+    compare()
+    repository = program.run("job", "show", "--json", "2").json["repository"]
+    assert (repository["commit"], repository["dirty"]) == (git(project, "rev-parse", "HEAD").strip(), True)
+    done = run("--", "grep -rl -e token -e hook .git; git cat-file --batch-all-objects --batch | grep -ac unsent")
+    assert done.stdout == "0\n" and "job fetch" not in done.stderr
+
+
+def test_secrets_reach_only_the_job(program, start, run, project, servers, tmp_path):
+    value = f"s{os.urandom(8).hex()}"
+    write(project, {"keys": f"export FILED=\"{value} 'a'\\nb\" # note\r\n"})
+    program.env["TOKEN"] = value
+    options = "--secret", "TOKEN", "--secret-file", "keys"
+    command = f'printf %s "$TOKEN$FILED" | rev; ls keys; until [ -e {tmp_path}/go ]; do sleep 0.1; done'
+    running = start("-w", "n1", *options, "--", command)
+    until(lambda: b"keys" in running.so_far(), timeout=60)
+    places = tmp_path, servers["n1"].folder, *Path("/tmp").glob("gridtui-job.*")
+    found = subprocess.run(["grep", "-rlD", "skip", "-f", "-", *places], input=value, capture_output=True, text=True)
+    assert found.stdout.split() == [str(project / "keys")] and value not in subprocess.getoutput("ps -eww -o args")
+    assert run(*options, "--", '[ "$TOKEN" ]').status == 0, "through another dispatcher"
+    (tmp_path / "go").touch()
+    assert running.wait().stdout == f"{value}{value} 'a'"[::-1] + "\nb"
+    assert program.run("job", "submit", "--secret", "TOKEN", "--", '[ "$TOKEN" ]').status == 0
+    del program.env["TOKEN"]
+    waiting = program.start("job", "wait")
+    until(lambda: b"secret TOKEN was lost" in waiting.so_far(), timeout=60)
+    program.env["TOKEN"] = value
+    assert program.run("job", "wait", "3").status == 0 == waiting.wait().status
+
+
+def test_standard_input_arrives(run, project, tmp_path):
+    write(tmp_path, {"content": bytes(range(256))})
+    with open(tmp_path / "content", "rb") as stream:
+        done = run("--stdin", "--", "ls -A; cat >copy", stdin=stream)
+    assert (project / "copy").read_bytes() == bytes(range(256)) and "stdin" not in done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("options", [["--sync", "out/*"], []])
+def test_growing_results_are_continued_in_place(program, start, project, tmp_path, options):
+    steps = (f"echo {at} >>out/events; echo {at}; until [ -e {tmp_path}/{at} ]; do sleep 0.1; done; " for at in (1, 2))
+    running = start(*options, "--", f"mkdir out; : >out/tmp; {''.join(steps)} rm out/tmp; echo 3 >>out/events")
+    with ExitStack() as stack:
+        for at in (1, 2):
+            until(lambda at=at: b"%d\n" % at in running.so_far(), timeout=60)
+            assert options or program.run("job", "fetch", "1").status == 0
+            until((project / "out/events").exists, timeout=60)
+            stream = stack.enter_context(open(project / "out/events")) if at == 1 else stream  # noqa: F821
+            until(lambda at=at, stream=stream: stream.read() == f"{at}\n", timeout=60)
+            (tmp_path / str(at)).touch()
+        assert running.wait().stderr == "" and stream.read() == "3\n" and os.listdir(project / "out") == ["events"]
+
+
+def test_a_terminal_enters_a_job(program, start, project, tmp_path):
+    write(project, {"halt.py": "x = 41\nbreakpoint()\nopen('made', 'w')\nexit(3)"})
+    program.env["TOKEN"] = "one"
+    with Terminal(tmp_path, env=program.env) as terminal:
+
+        def answer(line, expected):
+            terminal.type(line)
+            terminal.until(lambda: expected in terminal.screen(), 60)
+
+        gridtui = f"cd {project}; {sys.executable} -m gridtui"
+        answer(f"{gridtui} run -w n1 --input input --tty --secret TOKEN -- python3 halt.py; echo status $?", "(Pdb)")
+        answer("import os; x + 1, os.environ['TOKEN']", "(42, 'one')")
+        answer("continue", "status 3")
+        assert (project / "made").exists()
+        running = start("--env", "SIDE=inner", "--", "echo ready; until [ -e go ]; do sleep 0.1; done")
+        until(running.so_far, timeout=60)
+        answer(f"{gridtui} job shell 2; echo left $?", "in job 2")
+        answer("echo $SIDE $GRIDTUI_JOB $CUDA_VISIBLE_DEVICES; exit 4", "left 4")
+        assert "inner 2 -1" in terminal.screen()
+        terminal.type(f"{gridtui} job shell 2 -- touch go")
+        assert running.wait().status == 0 and (project / "go").exists()
