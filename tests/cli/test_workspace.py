@@ -317,3 +317,13 @@ def test_a_terminal_enters_a_job(program, start, project, tmp_path):
         assert "inner 2 -1" in terminal.screen()
         terminal.type(f"{gridtui} job shell 2 -- touch go")
         assert running.wait().status == 0 and (project / "go").exists()
+
+
+def test_an_editable_install_of_another_checkout_is_named(run, project, servers):
+    record = "venv/lib/python3.9/site-packages/{}-1.0.dist-info/direct_url.json"
+    origin = '{"dir_info": {"editable": true}, "url": "file:///old"}'
+    write(
+        servers["n1"].home, {record.format("my_tool"): origin, record.format("other"): origin, "venv/bin/activate": ""}
+    )
+    write(project, {"pyproject.toml": '[project]\nname = "My-Tool"\n'})
+    assert re.fullmatch(r"gridtui: \S+/venv imports my_tool from /old, .*\n", run("--", ". ~/venv/bin/activate").stderr)

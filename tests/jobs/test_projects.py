@@ -5,11 +5,15 @@ import itertools
 import os
 import random
 import subprocess
+import threading
+from functools import partial
+from http.server import HTTPServer, SimpleHTTPRequestHandler
 
 import pytest
 
 from gridtui.cli.jobs.live import LivePrinter
-from gridtui.errors import InputError
+from gridtui.errors import InputError, StagingError, UsageError
+from gridtui.jobs import secrets
 from gridtui.jobs.files import projects
 from gridtui.jobs.files.checkpoints import format_globs
 from gridtui.jobs.files.streams import StreamSplitter
@@ -18,6 +22,8 @@ from gridtui.jobs.runner.wire import parse_report
 from gridtui.jobs.sandbox.hints import explain_failure, explain_throttling
 from gridtui.jobs.spec.parsers import suggest_command_name
 from gridtui.jobs.staging.ignore import walk_project
+from gridtui.jobs.workspaces import uv
+from gridtui.jobs.workspaces.hints import suggest_command
 from tests.programs import need
 
 
@@ -201,3 +207,70 @@ def test_a_double_star_becomes_globs_of_the_shell():
 def test_throttling_by_the_default_is_named(cpus, seconds, is_named):
     report = parse_report(b"0123abcd.1.-.1 ended exit=0 cause=exit took=6000 throttled=%d why=" % seconds, "a")
     assert ("--cpus" in explain_throttling(Spec("x", needs=Needs(cpus=cpus)), report)) == is_named
+
+
+@pytest.mark.parametrize(
+    ("content", "values"),
+    [
+        (
+            b"A=1\n\n# note\nexport B = two words # note\nC=\nD=a#b\nE= # note",
+            {"A": "1", "B": "two words", "C": "", "D": "a#b", "E": ""},
+        ),
+        (b'\xef\xbb\xbfA=\'$x \\n # y\'\r\nB="1\\n\\"2\n3"\r\n', {"A": "$x \\n # y", "B": '1\n"2\n3'}),
+        ("A=ü\r\n".encode("utf-16"), {"A": "ü"}),
+        (b"A=1\nhunter2\n", "line 2"),
+        (b"A='hunter2\n", "line 1"),
+    ],
+)
+def test_secret_files_are_read_as_people_save_them(tmp_path, content, values):
+    write(tmp_path, {"env": content})
+    if isinstance(values, dict):
+        assert secrets.read_file(tmp_path / "env") == values
+    else:
+        with pytest.raises(UsageError, match=values) as caught:
+            secrets.read_file(tmp_path / "env")
+        assert "hunter2" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("name", "command", "line", "fix"),
+    [
+        ("uv.lock", "python a.py", "ModuleNotFoundError: No module named 'x'", "-- uv run python a.py"),
+        ("uv.lock", "cd t && pytest", "bash: line 1: pytest: command not found", "-- uv run sh -c 'cd t && pytest'"),
+        ("uv.lock", "gcc a.c", "bash: gcc: command not found", ""),
+        ("uv.lock", "uv run a.py", "ModuleNotFoundError: No module named 'x'", ""),
+        (
+            "poetry.lock",
+            "pytest",
+            "zsh:1: command not found: pytest",
+            "-- 'uvx poetry install && uvx poetry run pytest'",
+        ),
+        (
+            "requirements.txt",
+            "python a.py",
+            "sh: 1: python: not found",
+            "--requirements requirements.txt -- python a.py",
+        ),
+        ("package-lock.json", "node a.js", "Error: Cannot find module 'x'", "-- 'npm ci && node a.js'"),
+        ("package-lock.json", "node a.js", "Error: Cannot find module './x'", ""),
+        ("other", "python a.py", "ModuleNotFoundError: No module named 'x'", ""),
+    ],
+)
+def test_a_lock_file_gives_the_command_that_works(tmp_path, name, command, line, fix):
+    write(tmp_path, {name: 'name = "pytest"'})
+    assert suggest_command(Spec(command, project=str(tmp_path)), line.encode()).partition("gridtui run ")[2] == fix
+
+
+def test_uv_with_a_wrong_hash_is_not_stored(tmp_path, monkeypatch):
+    wheel = f"uv-{uv.VERSION}-py3-none-musllinux_1_1_x86_64.whl"
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    write(tmp_path, {"uv/index.html": f'<a href="{wheel}#sha256=0">', f"uv/{wheel}": "forged"})
+    with HTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=tmp_path)) as server:
+        monkeypatch.setenv("UV_DEFAULT_INDEX", f"http://127.0.0.1:{server.server_port}")
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        try:
+            with pytest.raises(StagingError, match="wrong hash"):
+                uv.prepare_directory("x86_64")
+        finally:
+            server.shutdown()
+    assert not (tmp_path / "gridtui/jobs/uv").exists()

@@ -8,6 +8,8 @@ import sys
 import pytest
 import yaml
 
+from gridtui.jobs.spec.parsers import read_requirements
+
 from ..cli.test_workspace import git
 from ..jobs.test_projects import write
 from ..program import Program
@@ -188,3 +190,14 @@ def test_run_says_who_runs_the_job_and_can_choose(lab, program, tmp_path):
     for user in ("lab", "root"):
         assert program.run("run", "-d", "--user", user, "--", "sleep 2; id -un >x", cwd=tmp_path / "p").status == 0
         assert program.run("job", "wait").status == 0 and (tmp_path / "p/x").read_text() == f"{user}\n"
+
+
+def test_requirements_come_from_pyproject_or_its_lock_file(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    write(tmp_path, {"pyproject.toml": '[project]\nname = "p"\nversion = "1"\ndependencies = ["six>=1"]'})
+    assert read_requirements("pyproject.toml", tmp_path) == "six>=1\n"
+    package = '[[package]]\nname = "{}"\nversion = "{}"\nsource = {{ {} }}\n'.format
+    lock = package("p", 1, 'virtual = "."') + 'dependencies = [{ name = "six" }]\n'
+    lock += package("six", "1.16.0", 'registry = "https://pypi.org/simple"')
+    write(tmp_path, {"uv.lock": f'version = 1\nrequires-python = ">=3.9"\n{lock}'})
+    assert {read_requirements(name, tmp_path) for name in ("pyproject.toml", "uv.lock")} == {"six==1.16.0\n"}

@@ -117,7 +117,10 @@ def command(
             stack.callback(submitting.cancel)
             await asyncio.sleep(0)
             # Placement needs a sample of the nodes. Take it while threads read the project and load the dispatcher.
-            if not (submitting.done() or detach or fleet.jobs.dispatcher_info()) and fleet.jobs.engine_for(spec) == "ssh":
+            if (
+                not (submitting.done() or detach or fleet.jobs.dispatcher_info())
+                and fleet.jobs.engine_for(spec) == "ssh"
+            ):
                 await stack.enter_async_context(fleet.jobs._fleet.monitoring())
                 await asyncio.to_thread(importlib.import_module, "gridtui.jobs.dispatch.dispatcher")
             (number,) = await submitting

@@ -13,7 +13,8 @@
 Files in `~/.local/state/gridtui/jobs`, which older releases share:
 
     runner-<version>       the script; installing one removes those older than a week
-    spool/<key>/           an attempt: work/, tmp/, out, cmd, keeper, pid, report, ended. While a project runs, work is a link into root/
+    spool/<key>/           an attempt: work/, tmp/, out, cmd, keeper, pid, report, ended. While a project runs, work is a link into its
+                           workspace (workspace.sh), or else into root/
     kept/<key>/            an ended attempt with remaining files: work/, report
     cache/                 inputs by digest
     backlog/               attempts that the node starts by itself (backlog.sh)

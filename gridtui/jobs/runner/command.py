@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 import re
 from dataclasses import dataclass
 from functools import cache, lru_cache
@@ -62,6 +63,12 @@ def build_scripts(
         exports += 'eval "$GRIDTUI_SECRETS"; unset GRIDTUI_SECRETS\n'
     if spec.project and order.engine in ("", "ssh"):
         exports += _ADD_TOOLS.format(directory=temporary)
+    if spec._root and not order.level:
+        root = os.path.relpath("/", f"/{spec._folder}")
+        check = quote("/bin/sh", "-c", _read_script("editable"), "sh", root, spec.command[:10_000])
+        exports += (
+            f"[ ! -e {root}/pyproject.toml ] && [ ! -e {root}/setup.py ] && [ ! -e pyproject.toml ] || {check} >&2\n"
+        )
     if not session and any(job_input.name == STDIN_INPUT for job_input in spec.inputs):
         exports += f"exec <{STDIN_INPUT} && rm {STDIN_INPUT}\n"
     directory = "$GRIDTUI_DIR" if spec.project or spec.has_ranks or session else "${0%/*}"
