@@ -31,6 +31,7 @@ build-backend = "setuptools.build_meta"
 [tool.setuptools_scm]
 [tool.uv]
 no-index = true
+environments = ["sys_platform == 'linux'"]
 find-links = ["../wheels"]
 cache-keys = [{{ git = true }}]
 """
@@ -55,7 +56,7 @@ PROJECTS = {
             "test_demo.py": "import demo, importlib.metadata as m\ndef test(): print(demo.N, m.version('demo').partition('+')[0])\n",
         },
         "src/demo/__init__.py",
-        "uv run pytest -sq 2>err.egg-info | head -n 1; grep -c Installed err.egg-info",
+        "uv run pytest -sq 2>err.egg-info | head -n 1; grep -c Installed err.egg-info; :",
     ),
     "npm": (
         {
@@ -134,7 +135,8 @@ def test_three_rounds_give_the_local_results(lab, program, wheels, tmp_path, nam
         expected = lab.ssh("node3", f"cd {name}; {edit}; bash -lc {shlex.quote(command)}; :", user="lab", timeout=200)
         done = program.run("run", "-w", node, *data, "--", command, cwd=project)
         assert done.stdout.strip() == expected.strip() != "" and "job fetch" not in done.stderr, (number, done)
-        assert not (project / ".gridtui/replaced").exists() or name in ("cmake", "snakemake"), done
+        assert name == "optuna" or f"10{1 if number == 2 else number}" in expected
+        assert "moved the previous" not in done.stderr and done.status == 0, done
 
 
 def test_a_failed_import_names_the_command_that_works(lab, program, wheels, tmp_path):

@@ -30,6 +30,12 @@ launch() {
         box_path=$(readlink -f /etc/resolv.conf)
         case $box_path in /run/*) set -- "$@" --ro-bind-try "$box_path" "$box_path" ;; esac
     fi
+    # Hide the workspaces. Parents that bubblewrap creates by itself could not be traversed.
+    box_path=${job%/*/*/*}/workspaces
+    if [ -d "$box_path" ]; then
+        set -- "$@" --tmpfs "$box_path" --dir "$box_path/data/sets"
+        [ "$work" = "$job/work" ] || set -- "$@" --dir "$work"
+    fi
     : mounts
     ! box_mounted "$box_home" || HOME=$box_home
     # After the mounts, which may contain the directory of all jobs.

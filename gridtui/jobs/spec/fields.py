@@ -69,6 +69,13 @@ def _parse_path(text: str, folder: Path) -> str:
     return str(parsers.make_absolute(text, folder))
 
 
+def _parse_data(text: str, folder: Path) -> str:
+    """If it is a link, the job looks for it under that name."""
+    path = Path(text)
+    is_plain = path.name not in ("", "..") and len(path.parts) > 1
+    return str(parsers.make_absolute(str(path.parent), folder) / path.name) if is_plain else _parse_path(text, folder)
+
+
 def _parse_secret(text: str, _: Path) -> str:
     if "=" in text:
         raise UsageError("invalid secret: others can read a command line", hint="export it, and give only its name")
@@ -172,7 +179,7 @@ _ALL = (
         MANY,
         "Send a data set once per node, even if it is ignored. The project's jobs share it, read-only.",
         "DIR",
-        _parse_path,
+        _parse_data,
     ),
     JobField("fresh", FLAG, "Start with an empty workspace, without the ignored products of earlier runs."),
     JobField("delete", FLAG, "Set aside the project's sources that the job deletes."),
