@@ -98,6 +98,8 @@ def command(
     if _COMMAND not in args and not values["where"]:
         reject_misplaced(context, fleet, args, is_script=os.path.isfile(args[0]))
     spec = submission.spec
+    if sync and (engine := fleet.jobs.engine_for(spec)) != "ssh":
+        raise UsageError(f"cannot use --sync with the engine {engine}", hint="use --engine ssh")
     if stdin:
         spec = replace(spec, inputs=(*spec.inputs, projects.store_stdin(fleet.settings.jobs.keep)))
     elif tty:

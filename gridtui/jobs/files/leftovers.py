@@ -10,7 +10,7 @@ import glob
 import shutil
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, cast
 
 from ..._base.compat import install_aliases
 from ...errors import GridtuiError, SshError, StagingError
@@ -72,12 +72,11 @@ class LeftoverFiles:
         )
 
     async def fetch_running(self, ids: Sequence[JobId], outputs: Sequence[str], into: str) -> list[LeftoverResult]:
+        """Skips the jobs of schedulers, and results that have to be verified first."""
+
         async def fetch(attempt: Attempt) -> LeftoverResult:
+            engine = cast("SshEngine", self._engines.get("ssh").unguarded)
             try:
-                if not isinstance(engine := self._engines.get(attempt.engine).unguarded, SshEngine):
-                    raise StagingError(f"cannot fetch from a running job with the engine {attempt.engine}")
-                if self._queue.spec(attempt.key.id.number).verify:
-                    raise StagingError("cannot fetch results before they are verified")
                 async with self._slots:
                     directory, moved, note = await fetch_running(self._queue, engine, attempt, outputs, into)
             except GridtuiError as error:
@@ -85,6 +84,9 @@ class LeftoverFiles:
             return LeftoverResult(attempt.key, attempt.node, str(directory), moved, _note=note)
 
         attempts = [placed.attempt for placed in self._queue.placed() if placed.attempt.key.id._is_in(ids)]
+        attempts = [
+            item for item in attempts if item.engine == "ssh" and not self._queue.spec(item.key.id.number).verify
+        ]
         return await asyncio.gather(*(fetch(attempt) for attempt in attempts if attempt.started and not attempt.ended))
 
     async def discard(self, ids: Sequence[JobId]) -> list[LeftoverResult]:

@@ -14,7 +14,7 @@ from pathlib import Path
 from ..._base.store import files
 from ...errors import LockedError, StagingError
 from ..engines.ssh import SshEngine
-from ..model import PLACED, PROJECT_OUTPUTS, Attempt, AttemptKey, Spec, with_absolute_paths
+from ..model import PROJECT_OUTPUTS, Attempt, AttemptKey, Spec, with_absolute_paths
 from ..queue import Queue
 from ..staging import expand_placeholders, parse_patterns
 from ..staging.outputs import ConflictCheck
@@ -50,9 +50,8 @@ async def fetch_running(
     await asyncio.to_thread(logs.start_early_delivery, key)
     async with lock_delivery(logs, key):
         folder, _, listing = os.fsdecode(await engine.list_written(attempt.node, key)).partition("\n")
-        job = queue.job(key.id)
-        if job.state not in PLACED or job.attempt != key.attempt:
-            folder = ""  # its final files may have arrived meanwhile
+        if any(other.key == key and other.ended for other in queue.attempts(key.id)):
+            folder = ""  # the dispatcher has not waited for the lock, or has been first
         guard = ReplacementGuard(directory, key.id, early=logs.early(key))
         written = _select(listing if folder else "", outputs, guard)
         if not written:

@@ -32,7 +32,7 @@ list_written() { # key of a running attempt: prints its folder, and `SIZE TIME .
     cd "$spool/$1" && [ ! -e folder ] || exit 0
     start=$(stat -c %.Z tmp/.gridtui 2>/dev/null)
     cd -P work && pwd || exit
-    find . \( -name "*$nl*" -o -name __pycache__ -o -name site-packages -o -name .git \) -prune -o \( -type f -o -name conda-meta \) \
+    find . \( -name "*$nl*" -o -name __pycache__ -o -name site-packages -o -name .git -o -name .gridtui-uv \) -prune -o \( -type f -o -name conda-meta \) \
         -exec stat -c '%.Z %s %.Y %n' {} + 2>/dev/null | awk -v start="$start" "$AWK_FUNCTIONS"'
         { note_environment() }
         $1 + 0 >= start + 0 { lines[++count] = substr($0, length($1) + 2) }

@@ -27,7 +27,7 @@ list_workspace() { # writes `listing`, with lines `CTIME INODE SIZE MODE MTIME .
 } 2>/dev/null
 
 list_files() ( # of an environment's packages, only the records of their files
-    cd root && find . -name __pycache__ -prune -o -name site-packages -type d -exec sh -c '
+    cd root && find . \( -name __pycache__ -o -name .gridtui-uv \) -prune -o -name site-packages -type d -exec sh -c '
         [ -e "$1/../../../pyvenv.cfg" ] || [ -e "$1/../../../conda-meta" ] || exit
         stat -c "$0" "$1" "$1"/*.dist-info/RECORD; :' "$STATUS_FORMAT" {} \; -prune -o ! -path . -exec stat -c "$STATUS_FORMAT" {} +
 )
@@ -54,7 +54,16 @@ update_workspace() { # the digests of the index's parts. An interruption leaves 
         { print digests[get_name()], $0 >>"manifest.new"; delete digests[get_name()] }
         END { for (name in digests) print "?", name }' touched - >absent || fail_update
     mv manifest.new manifest || fail_update
-    rm -rf new index listing plan touched
+}
+
+warn_of_cmake() { # paths of CMakeCache.txt in the workspace. CMake would build the sources at the path that it has stored
+    local path
+    for path; do
+        grep -qs '^CMAKE_HOME_DIRECTORY:.*/gridtui/workspaces/' "workspace/root$path" || continue
+        ! grep -qF "CMAKE_HOME_DIRECTORY:INTERNAL=$(cd -P workspace && pwd)/" "workspace/root$path" || continue
+        path=${path%/*}
+        log_warning "${path##*/}/ was configured in another workspace, so CMake would build the sources there; fix: wait for the project's other jobs, or cmake --fresh"
+    done
 }
 
 warn_of_absent() { # the project's path in the workspace

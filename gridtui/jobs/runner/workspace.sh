@@ -45,6 +45,7 @@ enter_workspace() { # for the script that places the inputs. Arguments: those of
         cd -P workspace || exit
         has_generation . "$2" || { remove_trees root manifest && echo "$2" >generation; } || exit
         shift 3
+        trap 'rm -rf new index listing listing.new plan touched' EXIT # they may have filled the disk
         update_workspace "$@"
     ) || exit
     rmdir work && ln -s "$(cd -P workspace && pwd)/root$3" work || exit

@@ -93,7 +93,9 @@ def _describe_commits(submissions: Sequence[Submission]) -> list[dict[str, Any]]
         from ..files.projects import is_sent
         from ..workspaces.git import describe_commit
 
-        commits[project] = describe_commit(project) if is_sent(project) else commits[""]
+        commits[project] = commits[""]
+        with contextlib.suppress(InputError):  # a scan reports it, and a job that runs in place needs no git
+            commits[project] = describe_commit(project) if is_sent(project) else commits[""]
     return [dict(zip(("_commit", "_is_dirty"), commits[other.spec.project], strict=True)) for other in submissions]
 
 

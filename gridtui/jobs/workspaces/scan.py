@@ -148,7 +148,8 @@ class _Scanner:
         products = [name for name, row in delivered.get("files", {}).items() if row[1] != Origin.SOURCE]
         optional = self._add_products(products)
         for name, target in delivered.get("links", {}).items():
-            if not os.path.lexists(f"{self._root}/{name}") and os.path.dirname(name) in ("", *self._entries):
+            is_free = not os.path.lexists(path := f"{self._root}/{name}") and os.path.isdir(os.path.dirname(path))
+            if is_free and self._add_parents(name):
                 self._entries[name] = InputSymlink(name, target)
         self._add_inputs()
         if ".git" not in self._entries and (directory := git.prepare(self._root, self._entries, self._record)):
