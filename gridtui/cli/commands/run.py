@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 _SYNC_INTERVAL = 5.0
 """Seconds between the fetches of --sync."""
+_LOGIN_TIME = 0.12
+"""Seconds that a login usually needs the event loop for."""
 _COMMAND = submit.COMMAND_MARKER
 
 
@@ -118,13 +120,14 @@ def command(
         async with contextlib.AsyncExitStack() as stack:
             stack.callback(submitting.cancel)
             await asyncio.sleep(0)
-            # Placement needs a sample of the nodes. Take it while threads read the project and load the dispatcher.
+            # Placement needs a sample of the nodes. They take it while a thread reads the project, and the dispatcher loads.
             if (
                 not (submitting.done() or detach or fleet.jobs.dispatcher_info())
                 and fleet.jobs.engine_for(spec) == "ssh"
             ):
                 await stack.enter_async_context(fleet.jobs._fleet.monitoring())
-                await asyncio.to_thread(importlib.import_module, "gridtui.jobs.dispatch.dispatcher")
+                await asyncio.sleep(_LOGIN_TIME)
+                importlib.import_module("gridtui.jobs.dispatch.dispatcher")  # two threads would break circular imports
             (number,) = await submitting
             return await follow_or_detach(number)
 
