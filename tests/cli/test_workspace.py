@@ -173,12 +173,13 @@ def test_a_running_job_keeps_its_workspace(start, run, project, tmp_path):
 
 
 def test_a_deletion_loses_nothing(run, project):
-    assert run("--", "make; echo 1 >out/edited").status == 0
+    assert run("--", "make; echo 1 | tee out/edited added").status == 0
+    git(project, "add", "added")
     write(project, {"out/edited": "mine"})
-    done = run("--", "rm -r out src")
-    assert "deleted out/edited, src/1.in, which you still have" in done.stderr and os.listdir(project / "out") == [
-        "edited"
-    ]
+    done = run("--", "rm -r added out src")
+    assert "deleted added, out/edited, src/1.in, which you still have" in done.stderr and os.listdir(
+        project / "out"
+    ) == ["edited"]
     assert run("--delete", "--", "rm -r out src").status == 0 and not (project / "src").exists()
     kept = {str(path.relative_to(project / ".gridtui/replaced")) for path in project.glob(".gridtui/*/*/*/*")}
     assert kept == {"2/out/1.o", "2/out/all", "3/out/edited", "3/src/1.in"}
@@ -327,3 +328,14 @@ def test_an_editable_install_of_another_checkout_is_named(run, project, servers)
     )
     write(project, {"pyproject.toml": '[project]\nname = "My-Tool"\n'})
     assert re.fullmatch(r"gridtui: \S+/venv imports my_tool from /old, .*\n", run("--", ". ~/venv/bin/activate").stderr)
+
+
+def test_results_for_another_state_of_the_project_are_named(program, run, project, tmp_path):
+    git(project, "add", ".")
+    git(project, "commit", "-qm", "1")
+    assert run("-d", "--", f"until [ -e {tmp_path}/go ]; do sleep 0.1; done; echo 2 >src/1.in").status == 0
+    git(project, "rm", "-q", "src/1.in")
+    git(project, "commit", "-qm", "2")
+    (tmp_path / "go").touch()
+    notes = program.run("job", "wait").stderr
+    assert "src/1.in came back, although deleted" in notes and "at another commit" in notes

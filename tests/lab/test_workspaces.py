@@ -2,6 +2,7 @@
 
 import json
 import shlex
+import signal
 import subprocess
 import sys
 
@@ -13,6 +14,7 @@ from gridtui.jobs.spec.parsers import read_requirements
 from ..cli.test_workspace import git
 from ..jobs.test_projects import write
 from ..program import Program
+from ..waiting import until
 from . import image
 
 TOOLS = ("bubblewrap", "cmake", "gcc", "git", "libc6-dev", "make", "npm", "snakemake")
@@ -137,6 +139,36 @@ def test_three_rounds_give_the_local_results(lab, program, wheels, tmp_path, nam
         assert done.stdout.strip() == expected.strip() != "" and "job fetch" not in done.stderr, (number, done)
         assert name == "optuna" or f"10{1 if number == 2 else number}" in expected
         assert "moved the previous" not in done.stderr and done.status == 0, done
+
+
+def test_cmake_never_builds_the_sources_of_another_workspace(program, tmp_path):
+    def run(command):
+        return program.run("run", "-w", "node1", "--", command, cwd=project)
+
+    project, build = tmp_path / "p", "cmake -B build >/dev/null && make -sC build >/dev/null && build/main"
+    write(
+        project, PROJECTS["cmake"][0] | {"part.c": '#include "v.h"\nint part(void) { return V; }', "v.h": "#define V 1"}
+    )
+    assert run(build).stdout == "1\n"
+    other = program.start("run", "-w", "node1", "--", "echo ready; sleep 600", cwd=project)
+    until(other.so_far, timeout=60)
+    write(project, {"v.h": "#define V 2"})
+    done = run("build/main; make -sC build")
+    assert (done.status, done.stdout) == (2, "1\n") and "run cmake again" in done.stderr
+    assert (project / "build/CMakeCache.txt").exists() and run("cmake -B build").status == 0
+    assert run(build).stdout == "2\n"
+    other.send(signal.SIGINT)
+    other.wait()
+    write(project, {"v.h": "#define V 3"})
+    assert run(build).stdout == "3\n"
+
+
+def test_requirements_need_neither_uv_nor_venv(lab, program, tmp_path):
+    write(tmp_path / "p", {"requirements.txt": "# none\n"})
+    lab.run("node2", ["sh", "-c", "rm -rf /usr/lib/python3.11/ensurepip"])
+    command = "python -c 'import sys; print(sys.prefix)'"
+    done = program.run("run", "-w", "node2", "--requirements", "requirements.txt", "--", command, cwd=tmp_path / "p")
+    assert done.stdout.startswith("/var/tmp/gridtui-python-"), done
 
 
 def test_a_failed_import_names_the_command_that_works(lab, program, wheels, tmp_path):

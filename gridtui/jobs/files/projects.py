@@ -10,19 +10,22 @@ import shutil
 import time
 from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import replace
+from functools import cached_property
 from pathlib import Path
 from stat import S_ISDIR
 from typing import Any
 
 from ..._base.store import files, filesystem
-from ...errors import StateError, UsageError
+from ...errors import InputError, StateError, UsageError
 from ...model import clean
 from ..model import PROJECT_INPUT, PROJECT_OUTPUTS, AttemptKey, Input, Spec
 from ..queue import Queue
 from ..spec import headers
 from ..staging import parse_patterns
+from ..staging.ignore import find_repository, is_environment, list_tracked
 from ..staging.model import INCOMPLETE_SUFFIX, OWN_DIRECTORY, PARENT, InputDirectory, is_set_aside
 from ..workspaces.changes import Changes, locate_arrival
+from ..workspaces.git import describe_commit
 from ..workspaces.index import limit_times
 from ..workspaces.record import Origin, ProjectRecord
 from .environments import list_installed
@@ -109,6 +112,7 @@ class ProjectMerge:
                 names += self._add_links(arrived, set(names))
                 _limit_times([arrived / name for name in names])
                 if changes:
+                    self._describe_surprises(arrived, set(names))
                     self._apply_deletions(names, record)
                 self._merge(self._project, names, "")
         finally:
@@ -129,6 +133,27 @@ class ProjectMerge:
         ctime, origin = self._history.get(self._locate(name), (0, ""))
         info = os.lstat(self._project / name)
         return bool(origin == Origin.PRODUCT and (S_ISDIR(info.st_mode) or ctime == info.st_ctime_ns))
+
+    @cached_property
+    def _tracked(self) -> Container[str]:
+        return list_tracked(self._spec._root) or () if self._spec._root else ()
+
+    def _describe_surprises(self, arrived: Path, names: Container[str]) -> None:
+        """Name the arriving files that the user has deleted meanwhile, or has of another commit."""
+        sent = [name for name in self._changes.files if name in self._guard.sent and locate_arrival(name) in names]
+        sent = [
+            name for name in sent if not self._guard.has_content(arrived / locate_arrival(name), self._guard.sent[name])
+        ]
+        if gone := [name for name in sent if not os.path.lexists(self._project / name) and name not in self._delivered]:
+            self.notes.append(f"{format_names(gone)} came back, although deleted here meanwhile")
+        sources = [
+            name for name in sent if self._history.get(self._locate(name), (0, Origin.SOURCE))[1] == Origin.SOURCE
+        ]
+        with contextlib.suppress(InputError):
+            if sources and (commit := self._spec._commit) and describe_commit(str(self._project))[0] != commit:
+                self.notes.append(
+                    f"the job ran at another commit, {commit[:7]}, and has changed {format_names(sources)}"
+                )
 
     def _add_links(self, arrived: Path, known: Container[str]) -> list[str]:
         """Create the links that no transfer lets pass: those with the node's path, and those to `..`."""
@@ -165,7 +190,8 @@ class ProjectMerge:
                 continue
             if sent is None and name not in early and not self._spec.late_inputs:
                 continue  # the job has not seen this file
-            is_product, is_seen = self._is_product(name), name in early or guard.has_content(path, sent)
+            is_product = self._is_product(name) and f"{self._spec._root}/{self._locate(name)}" not in self._tracked
+            is_seen = name in early or guard.has_content(path, sent)
             if not is_seen or not (is_product or self._spec.delete or locate_arrival(name) in needed):
                 staying += [name] * (path.is_symlink() or not path.is_dir())
             elif isinstance(sent, InputDirectory):
@@ -268,8 +294,6 @@ class ProjectMerge:
 
     def _merge_parent(self, into: Path, names: Sequence[str], prefix: str) -> Sequence[str]:
         """Deliver what the job wrote to `..`, and return the names that are left. No node may write beyond the repository."""
-        from ..staging.ignore import find_repository
-
         source, parent = incoming_directory(into, self._key) / PARENT, into.resolve().parent
         if not (above := [name.partition("/")[2] for name in names if name.startswith(f"{PARENT}/")]):
             return names
@@ -318,8 +342,6 @@ def _find_excluded(
     names: Sequence[str], arrived: Path, into: Path, is_delivered: Callable[[str], bool]
 ) -> tuple[set[str], set[str]]:
     """Return the names that must not come from a node, and those that are of no use here: byte code and environments."""
-    from ..staging.ignore import is_environment
-
     lineages = {name: (Path(name), *Path(name).parents) for name in names}
     paths = {path for lineage in lineages.values() for path in lineage}
     # A disk may ignore case.

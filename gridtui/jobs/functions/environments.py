@@ -6,13 +6,14 @@ read-only.
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from ...errors import UsageError
+from ...errors import GridtuiError, UsageError
 from ...exec import ExecResult, Task
 from ...inventory import fold
 from ...model import clean
@@ -23,8 +24,12 @@ from .on_node import VERSION
 
 INSTALL_TIMEOUT = 1800.0
 """Seconds."""
-_OTHER_OWNER = 73
-"""Exit status of the script."""
+_NEEDS_UV, _OTHER_OWNER = 69, 73
+"""Exit statuses of the script."""
+_STORE_UV = (
+    'd=/var/tmp/gridtui-python-uv-$(id -u); mkdir -m 700 "$d" 2>/dev/null; [ -O "$d" ] && [ ! -L "$d" ] && cd "$d" && '
+    'cat >"uv.$$" && [ "$(wc -c <"uv.$$")" -eq "$1" ] && chmod 700 "uv.$$" && mv "uv.$$" uv'
+)
 _log = logging.getLogger("gridtui")
 
 
@@ -68,7 +73,10 @@ async def create_environment(run: RunOnNodes, text: str, where: str, queue: str)
     for suffix in ("", "-2", "-3", "-4"):  # jobs of a previous job login may still use its directory
         mount = Mount(f"/var/tmp/gridtui-python-{name}{suffix}")  # noqa: S108 # the script checks the owner
         command = f"exec {portable(script, mount.path, f'python{VERSION}')}"
-        outcomes = await run(Task(command, stdin=text.encode(), timeout=INSTALL_TIMEOUT), where)
+        task = Task(command, stdin=text.encode(), timeout=INSTALL_TIMEOUT)
+        outcomes = dict(await run(task, where))
+        if supplied := await _supply_uv(run, outcomes):
+            outcomes |= await run(task, fold(supplied))
         if all(outcome.exit != _OTHER_OWNER for outcome in outcomes.values()):
             break
     failures: dict[str, list[str]] = {}
@@ -84,6 +92,27 @@ async def create_environment(run: RunOnNodes, text: str, where: str, queue: str)
     for line in messages:
         _log.warning("skipping nodes without the Python environment: %s", line)
     return Environment(mount, fold(ready))
+
+
+async def _supply_uv(run: RunOnNodes, outcomes: Mapping[str, ExecResult]) -> list[str]:
+    """Send uv to the nodes that can create no environment, and return those that have got it."""
+    from ..workspaces import uv
+
+    by_machine, supplied = dict[str, list[str]](), list[str]()
+    for node, outcome in outcomes.items():
+        if outcome.exit == _NEEDS_UV:
+            by_machine.setdefault(clean(outcome.stdout.strip(), 30), []).append(node)
+    for machine, nodes in by_machine.items():
+        try:
+            program = await asyncio.to_thread(uv.read_program, machine)
+        except GridtuiError as error:
+            _log.warning("%s", error)
+            continue
+        stored = await run(
+            Task(f"exec {portable(_STORE_UV, str(len(program)))}", stdin=program, timeout=INSTALL_TIMEOUT), fold(nodes)
+        )
+        supplied += (node for node, outcome in stored.items() if outcome.ok)
+    return supplied
 
 
 def read_requirements(requirements: str | Path | Sequence[str]) -> str:

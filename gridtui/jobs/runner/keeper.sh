@@ -397,7 +397,7 @@ collect_strays() { # keeps what a job without a project has written to `..`. Unl
     for name in *; do
         case $name in
             beat | began | box | box.* | buried | changes | checkpoint | checkpoint.* | cmd | ctl | data | door | end | end.[01] | folder | forgotten | go) ;;
-            enter.* | in | keeper | launcher | linked | out | over | pid | refused | report | script | secrets | sent | state | times | tmp | work | [0-9]) ;;
+            enter.* | in | keeper | launcher | linked | out | over | pid | refused | report | script | secrets | sent | state | times | tmp | unconfigured | work | [0-9]) ;;
             *) [ "$level" != plain ] || { mkdir -p work/.gridtui-parent && mv "./$name" work/.gridtui-parent; } ;;
         esac
     done

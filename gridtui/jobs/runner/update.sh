@@ -56,14 +56,26 @@ update_workspace() { # the digests of the index's parts. An interruption leaves 
     mv manifest.new manifest || fail_update
 }
 
-warn_of_cmake() { # paths of CMakeCache.txt in the workspace. CMake would build the sources at the path that it has stored
+# CMake stores absolute paths. In another workspace, it would build the sources of the first and report success.
+unconfigure_cmake() { # the build folders in the workspace
     local path
     for path; do
-        grep -qs '^CMAKE_HOME_DIRECTORY:.*/gridtui/workspaces/' "workspace/root$path" || continue
-        ! grep -qF "CMAKE_HOME_DIRECTORY:INTERNAL=$(cd -P workspace && pwd)/" "workspace/root$path" || continue
-        path=${path%/*}
-        log_warning "${path##*/}/ was configured in another workspace, so CMake would build the sources there; fix: wait for the project's other jobs, or cmake --fresh"
+        grep -qs '^CMAKE_HOME_DIRECTORY:.*/gridtui/workspaces/' "workspace/root$path/CMakeCache.txt" || continue
+        ! grep -qF "CMAKE_HOME_DIRECTORY:INTERNAL=$(cd -P workspace && pwd)/" "workspace/root$path/CMakeCache.txt" || continue
+        find "workspace/root$path" -depth -name CMakeFiles -type d -exec sh -c 'cd "${1%/*}" &&
+            rm -rf CMakeFiles CMakeCache.txt Makefile build.ninja CTestTestfile.cmake' sh {} \; 2>/dev/null
+        printf '%s\n' "$path" >>unconfigured
+        log_warning "${path##*/}/ was configured in another workspace, so it has only its results here; to build, run cmake again"
     done
+}
+
+keep_cmake_files() { # the attempt's directory. What unconfigure_cmake has removed counts as deleted only if the job has configured again
+    local path
+    [ -e "$1/unconfigured" ] || return 0
+    while IFS= read -r path; do
+        if [ ! -d "root$path" ] || [ -e "root$path/CMakeCache.txt" ]; then continue; fi
+        { grep -vF -e "- .$path/" changes || [ $? = 1 ]; } >changes.new && mv changes.new changes || return
+    done <"$1/unconfigured"
 }
 
 warn_of_absent() { # the project's path in the workspace
@@ -244,7 +256,7 @@ copy_results() {
     local attempt="$PWD" start name
     start=$(stat -c %.Z tmp/.gridtui)
     remove_trees root
-    mkdir root && cd -P workspace && list_workspace && compare_workspace "$start" >changes || return
+    mkdir root && cd -P workspace && list_workspace && compare_workspace "$start" >changes && keep_cmake_files "$attempt" || return
     cd root || return
     if [ -s ../copied ]; then
         split_names <../copied | xargs -0 -r sh -c 'for name; do [ -r "$name" ] || [ -L "$name" ] || chmod u+r "$name"; done' sh

@@ -51,7 +51,7 @@ def walk_project(
     """
     rules, tracked = _Rules(), None
     if top := find_repository(Path(root)):
-        tracked = _list_tracked(root)
+        tracked = list_tracked(root)
         for parent in reversed(Path(root).parents):
             rules = rules.extend(str(parent), tracked is None) if parent.is_relative_to(top) else rules
     # The rules of the parents do not count if they ignore the whole project.
@@ -100,7 +100,7 @@ def _walk(
             if is_directory or entry.is_symlink() or entry.is_file():
                 yield entry
             is_nested = is_directory and not is_ignored and os.path.exists(f"{path}.git")
-            if is_nested and (nested := _list_tracked(entry.path)) is not None:
+            if is_nested and (nested := list_tracked(entry.path)) is not None:
                 yield from _walk(entry.path, rules, nested, on_ignored, withheld)
             elif is_directory:
                 folders.append((entry.path, rules, is_ignored))
@@ -112,7 +112,7 @@ def is_local_only(entry: os.DirEntry[str]) -> bool:
     return entry.is_dir(follow_symlinks=False) and is_environment(entry.path)
 
 
-def _list_tracked(folder: str) -> set[str] | None:
+def list_tracked(folder: str) -> set[str] | None:
     """Return the paths of tracked files and their parents. None if git is missing, sees no repository, or ignores the whole folder."""
     if not shutil.which("git") or (names := _list_names(folder, ["ls-files", "-z"])) is None:
         return None

@@ -101,6 +101,7 @@ def _list_edits(folder: Path, sent: Mapping[str, InputEntry], scanned: int) -> I
                 info = os.stat(name, dir_fd=handle)
             except OSError:
                 continue
-            if info.st_ctime_ns > scanned and isinstance(entry, InputFile) and not entry.name.startswith(".git/"):
-                if info.st_mtime_ns != entry.mtime or info.st_size != entry.size:
-                    yield min(info.st_mtime_ns, info.st_ctime_ns) if info.st_mtime_ns > scanned else info.st_ctime_ns
+            if info.st_ctime_ns <= scanned or not isinstance(entry, InputFile) or entry.name.startswith(".git/"):
+                continue
+            if info.st_mtime_ns != entry.mtime or info.st_size != entry.size:
+                yield min(info.st_mtime_ns, info.st_ctime_ns) if info.st_mtime_ns > scanned else info.st_ctime_ns

@@ -28,14 +28,14 @@ def suggest_command(spec: Spec, tail: bytes) -> str:
         if (lock := _read(spec, name)) and runner not in command and (is_python or _mentions(lock, missing)):
             wrapped = f"{runner} {command if is_simple else f'sh -c {shlex.quote(command)}'}"
             fixed = shlex.quote(f"{_INSTALL[name]} && {wrapped}") if name in _INSTALL else wrapped
-            return f"the node lacks the packages of {name}; fix: gridtui run -- {fixed}"
+            return f"it ran without the packages of {name}; fix: gridtui run -- {fixed}"
     if is_python and os.path.exists(f"{spec.project}/requirements.txt"):
         fixed = command if is_simple else shlex.quote(command)
-        return f"the node lacks the packages of requirements.txt; fix: gridtui run --requirements requirements.txt -- {fixed}"
+        return f"it ran without the packages of requirements.txt; fix: gridtui run --requirements requirements.txt -- {fixed}"
     lock = _read(spec, "package-lock.json")
     if lock and "npm ci" not in command and (_NO_PACKAGE.search(tail) or _mentions(lock, missing)):
         wrapped = command if not missing or command.startswith("npm ") else f"npx -c {shlex.quote(command)}"
-        return f"the node lacks the packages of package-lock.json; fix: gridtui run -- {shlex.quote(f'npm ci && {wrapped}')}"
+        return f"it ran without the packages of package-lock.json; fix: gridtui run -- {shlex.quote(f'npm ci && {wrapped}')}"
     return ""
 
 

@@ -185,8 +185,10 @@ class WorkspaceSender:
         await self._send_files(node, needed, optional, sources, contents, on_progress)
         script += f"use_data {quote(*names)}\n" * bool(names)
         script += f"enter_workspace {quote(name, str(notes['generation']), f'{root}/{spec._folder}'.rstrip('/'), *index.parts)}\n"
-        if caches := [f"{root}/{entry.name}" for entry in entries if entry.name.endswith("CMakeCache.txt")]:
-            script += f"warn_of_cmake {quote(*caches[:20])}\n"
+        if caches := [
+            os.path.dirname(f"{root}/{entry.name}") for entry in entries if entry.name.endswith("CMakeCache.txt")
+        ]:
+            script += f"unconfigure_cmake {quote(*caches[:20])}\n"
         script += hard_links + f"warn_of_absent {quote(root)}\n" * bool(notes["optional"])
         return StagedProject(script, tuple(Mount(f"{directory}/{name}") for name in names))
 

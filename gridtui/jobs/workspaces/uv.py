@@ -76,6 +76,10 @@ def prepare_directory(machine: str) -> Path:
     return directory
 
 
+def read_program(machine: str) -> bytes:
+    return (prepare_directory(machine) / "program" / "uv").read_bytes()
+
+
 def scan_directory(directory: Path) -> tuple[Sequence[InputEntry], dict[str, str]]:
     found = list(scanner.scan_input(Input(str(directory), "data"), scanner.describe_with(scanner.DigestCache())))
     return [entry for entry, _ in found], {entry.digest: path for entry, path in found if isinstance(entry, InputFile)}
