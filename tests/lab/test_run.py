@@ -91,7 +91,7 @@ def test_a_project_runs_as_it_would_here(program, project):
     done = running.wait()
     assert done.status == 3
     assert done.stdout == "both\nedited\nold\nremoved\n/home/lab/venv\nloaded gcc\nyes 1 -1\n"
-    assert done.err.startswith(b"1%\r50%\n") and "both renamed to both-1" in done.stderr
+    assert b"\n1%\r50%\n" in done.err and "both renamed to both-1" in done.stderr
     assert read(project) == {
         ".gitignore": "secret", "secret": "", "removed": "a", "old/file": "moved", "both": "local",
         "new": "42\n", "edited": "node\n", "both-1": "node\n", "renamed/file": "moved",

@@ -112,7 +112,7 @@ def test_a_dispatcher_moves_the_backlog_of_a_lost_node(lab, laptop):
     laptop.ask("touch /tmp/slow", ["node2"])
     laptop.detach(18, "sleep 2; while [ -e /tmp/slow ]; do sleep 0.2; done")
     laptop.start("job", "dispatch")
-    until(lambda: laptop.ask(LIST_CHANNELS, ["node2"]), timeout=30)
+    until(lambda: laptop.ask(LIST_CHANNELS, ["node2"]) and len(laptop.list_starts(["node2"])) == 2, timeout=30)
     lab.stop("node2")
     laptop.call("job", "wait")
     lab.start("node2")

@@ -15,15 +15,16 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
 from pathlib import Path
-from typing import Any
-
-from pathspec import GitIgnoreSpec
+from typing import TYPE_CHECKING, Any
 
 from ...errors import InputError
 from ...model import clean
 from .model import is_set_aside
 
-_Patterns = tuple[tuple[str, GitIgnoreSpec], ...]
+if TYPE_CHECKING:
+    from pathspec import GitIgnoreSpec
+
+_Patterns = tuple[tuple[str, "GitIgnoreSpec"], ...]
 """Each directory's patterns, the most important first."""
 _HOOK_VARIABLES = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_LITERAL_PATHSPECS")
 """Set for git's hooks, and wrong in any other folder."""
@@ -190,7 +191,11 @@ def _read_lines(folder: str, *names: str) -> list[str]:
     return lines
 
 
-def _parse(folder: str, lines: Iterable[str]) -> _Patterns:
+def _parse(folder: str, lines: Sequence[str]) -> _Patterns:
+    if not lines:
+        return ()
+    from pathspec import GitIgnoreSpec  # takes 50 ms, and most repositories leave it to git
+
     patterns: list[Any] = []
     for line in lines:
         with contextlib.suppress(ValueError, re.error):  # as in git, an invalid pattern matches nothing
