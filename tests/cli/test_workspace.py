@@ -215,6 +215,7 @@ def test_data_is_shared_and_follows_changes(run, project):
     write(project, {"data/y": "4"})
     assert run(*options, command).stdout == first.stdout.replace("233", "433")
     assert run(*options, "chmod u+w data/y; echo damage >data/y").status == 0
+    write(project, {"data/a/new": ""})
     assert "433" in run(*options, command).stdout and (project / "data/y").read_text() == "4"
 
 
@@ -339,3 +340,22 @@ def test_results_for_another_state_of_the_project_are_named(program, run, projec
     (tmp_path / "go").touch()
     notes = program.run("job", "wait").stderr
     assert "src/1.in came back, although deleted" in notes and "at another commit" in notes
+
+
+def test_a_project_that_an_earlier_release_has_queued_finishes(program, start, project):
+    """Its specification has no root, and its snapshot has version 1."""
+    code = """if True:
+        import asyncio, os
+        from gridtui.jobs.files.projects import prepare_project
+        from gridtui.jobs.model import Input, Spec
+        from gridtui.jobs.queue import Queue
+        from gridtui.jobs.spec.submission import Submission
+        from gridtui.jobs.staging.snapshots import attach_snapshots
+        async def submit():
+            spec = Spec("make", where="n1", project=os.getcwd(), inputs=(Input(os.path.abspath("input"), "input"),))
+            async with attach_snapshots([Submission(prepare_project(spec, False))]) as ready:
+                Queue.open().submit_all(ready)
+        asyncio.run(submit())"""
+    subprocess.run([sys.executable, "-c", code], cwd=project, env=program.env, check=True)
+    write(project, {"src/1.in": "later"})
+    assert program.run("job", "wait").status == 0 and (project / "out/all").read_text() == "1"

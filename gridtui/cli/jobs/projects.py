@@ -30,8 +30,7 @@ _MAX_NAMES = 8
 
 def find_root(folder: str) -> str:
     """Return the repository that contains a folder, unless that is the home."""
-    from ...jobs.files.projects import is_sent
-    from ...jobs.staging.ignore import find_repository
+    from ...jobs.staging.ignore import find_repository, is_sent
 
     top = find_repository(Path(folder).resolve())
     return str(top) if top and is_sent(str(top)) else ""
@@ -65,8 +64,7 @@ def warn_of_stdin() -> None:
 def describe_folder(spec: Spec) -> None:
     """Say what goes along, if that may surprise."""
     from ..._base.store.filesystem import network_type
-    from ...jobs.files.projects import is_sent
-    from ...jobs.staging.ignore import find_repository, walk_project
+    from ...jobs.staging.ignore import find_repository, is_sent, walk_project
     from ...jobs.staging.scanner import MAX_ENTRIES
     from ...jobs.workspaces.record import ProjectRecord
 

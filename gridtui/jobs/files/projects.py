@@ -22,7 +22,7 @@ from ..model import PROJECT_INPUT, PROJECT_OUTPUTS, AttemptKey, Input, Spec
 from ..queue import Queue
 from ..spec import headers
 from ..staging import parse_patterns
-from ..staging.ignore import find_repository, is_environment, list_tracked
+from ..staging.ignore import find_repository, is_environment, is_sent, list_tracked
 from ..staging.model import INCOMPLETE_SUFFIX, OWN_DIRECTORY, PARENT, InputDirectory, is_set_aside
 from ..workspaces.changes import Changes, locate_arrival
 from ..workspaces.git import describe_commit
@@ -31,11 +31,6 @@ from ..workspaces.record import Origin, ProjectRecord
 from .environments import list_installed
 from .replacement import ReplacementGuard, format_names, is_same_file, list_database, list_journals
 from .results import has_new_time, incoming_directory, move_into_place
-
-
-def is_sent(project: str) -> bool:
-    """The home directory and its parents are not sent, and get no files back: they have keys and profiles."""
-    return not Path(os.path.realpath(os.path.expanduser("~"))).is_relative_to(os.path.realpath(project))
 
 
 def prepare_project(spec: Spec, is_array: bool, *, has_workspace: bool = False) -> Spec:
@@ -179,7 +174,9 @@ class ProjectMerge:
         guard, staying, moved, discarded = self._guard, list[str](), list[str](), list[Path]()
         needed = {str(path) for name in arrivals for path in (Path(name), *Path(name).parents)}
         early = {name for name in guard.list_early() if name not in self._changes.files and name not in guard.sent}
-        for name in sorted(filter(self._is_wanted, {*self._changes.deleted, *early}), reverse=True):
+        # A journal goes only after its database, and a folder after its contents.
+        names = filter(self._is_wanted, {*self._changes.deleted, *early})
+        for name in sorted(names, key=lambda name: (-self._locate(name).count("/"), name)):
             path, sent = self._project / name, guard.sent.get(name)
             is_protected = (
                 any(part.lower() == ".git" for part in Path(name).parts) and self._locate(name) not in self._history
@@ -206,11 +203,11 @@ class ProjectMerge:
             record.expire_later(discarded)
         if moved:
             self.notes.append(
-                f"the job deleted {format_names(moved[::-1])}: moved to {OWN_DIRECTORY}/replaced/{self._key.id}/"
+                f"the job deleted {format_names(sorted(moved))}: moved to {OWN_DIRECTORY}/replaced/{self._key.id}/"
             )
         if staying:
             reason = "changed here" if self._spec.delete else "--delete applies such deletions"
-            self.notes.append(f"the job deleted {format_names(staying[::-1])}, which you still have ({reason})")
+            self.notes.append(f"the job deleted {format_names(sorted(staying))}, which you still have ({reason})")
 
     def _remember(self, record: ProjectRecord) -> None:
         """Note the products, so that the next run gets them although they are ignored."""

@@ -69,13 +69,16 @@ unlink_data() { # keeps what the job has added, as root can
         find "$@" -depth \( -type f -links +1 -o -type l \) -delete; find "$@" -depth -type d -exec rmdir {} +' sh <linked
 }
 
-check_data() { # name: removes a data set that was changed, as root can do, and says so
-    cd "$workspaces/data/sets" && printf '' >"$1.used" || exit
-    [ "$(find "$1/data" -newer "$1/complete" | head -n 1)" ] || return 0
-    echo changed
-    find "$1/data" -type f -newer "$1/complete" -exec sh -c 'for file; do find ../objects -samefile "$file" -delete; done' sh {} +
-    find "$1" -type d -exec chmod u+w {} +
-    rm -rf "$1" "$1.used"
+check_data() { # the name of a set that is about to be used, or nothing for all: removes those that were changed, as root can do
+    local name
+    cd "$workspaces/data/sets" && { [ -z "$1" ] || printf '' >"$1.used"; } || exit
+    for name in ${1:-*}; do
+        [ "$(find "$name/data" -newer "$name/complete" 2>/dev/null | head -n 1)" ] || continue
+        echo changed
+        find "$name/data" -type f -newer "$name/complete" -exec sh -c 'for file; do find ../objects -samefile "$file" -delete; done' sh {} +
+        find "$name" -type d -exec chmod u+w {} +
+        rm -rf "$name" "$name.used"
+    done
 }
 
 add_tools() { printf %s "$1" >tmp/.gridtui-tools; } # a directory for the end of the job's PATH (project.sh)

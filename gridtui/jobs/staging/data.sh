@@ -7,5 +7,6 @@ cd "$new/tree" || exit
 [ ! -e ../times ] || set_times "$new/times" || exit
 for list in ../modes/*; do [ ! -f "$list" ] || xargs -0 chmod "${list##*/}" <"$list" || exit; done
 find . -mindepth 1 -type d -exec chmod 555 {} + && cd ../.. || exit
+for stamp in */complete; do [ ! -e "$stamp" ] || touch "$stamp"; done # other sets share files whose times were just set
 # Another controller of this login may have been faster.
 [ -d "$1" ] || { : >"$new/tree/complete" && mv "$new/tree" "$1"; } && : >"$1.used"

@@ -38,6 +38,11 @@ def is_environment(directory: str | Path) -> bool:
     return any(os.path.exists(os.path.join(directory, name)) for name in ("pyvenv.cfg", "conda-meta"))
 
 
+def is_sent(project: str) -> bool:
+    """The home directory and its parents are not sent, and get no files back: they have keys and profiles."""
+    return not Path(os.path.realpath(os.path.expanduser("~"))).is_relative_to(os.path.realpath(project))
+
+
 def find_repository(folder: Path) -> Path | None:
     """Return the top of the git repository that contains a folder."""
     return next((parent for parent in (folder, *folder.parents) if os.path.exists(parent / ".git")), None)

@@ -90,8 +90,8 @@ async def attach_snapshots(submissions: Sequence[Submission]) -> AsyncIterator[l
 def _describe_commits(submissions: Sequence[Submission]) -> list[dict[str, Any]]:
     commits = {"": ("", False)}
     for project in {submission.spec.project for submission in submissions} - {""}:
-        from ..files.projects import is_sent
         from ..workspaces.git import describe_commit
+        from .ignore import is_sent
 
         commits[project] = commits[""]
         with contextlib.suppress(InputError):  # a scan reports it, and a job that runs in place needs no git
@@ -311,7 +311,10 @@ class _SnapshotWriter:
         if not isinstance(source, ProjectSource):
             entries, sources = scan_inputs(source, self)
             large = {file.digest for file in entries if isinstance(file, InputFile) and file.size > MAX_COPY_BYTES}
-            return self.store("snapshots", _serialise(entries, {digest: sources[digest] for digest in large}))
+            # Resolve links now, since they may change.
+            return self.store(
+                "snapshots", _serialise(entries, {digest: os.path.realpath(sources[digest]) for digest in large})
+            )
         record = ProjectRecord(source.root)
         with record.lock("scan", timeout=86400):
             scan = scan_project(source, self._read, set(os.listdir(self._root / "objects")))
@@ -422,8 +425,7 @@ def _serialise(entries: Sequence[InputEntry], uncopied: Mapping[str, str]) -> by
         "folders": [(entry.name, entry.mode) for entry in entries if isinstance(entry, InputDirectory)],
         "files": [(file.name, file.mode, file.digest, file.size) for file in files],
         "links": [(entry.name, entry.target) for entry in entries if isinstance(entry, InputSymlink)],
-        # Resolve links now, since they may change.
-        "sources": {file.digest: os.path.realpath(uncopied[file.digest]) for file in files if file.digest in uncopied},
+        "sources": {file.digest: uncopied[file.digest] for file in files if file.digest in uncopied},
     }
     if times := [file.mtime for file in files if file.mtime is not None]:
         document["times"] = times

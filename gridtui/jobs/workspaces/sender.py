@@ -253,6 +253,7 @@ class WorkspaceSender:
         on_progress: ProgressCallback,
     ) -> None:
         manifest = await asyncio.to_thread(_build_data_manifest, entries, sources, survey.clock)
+        await self.run(node, build_runner_command("check", ""), "check the data")  # it may reuse their files
         await self._stage().send_data(node, manifest, on_progress)
         text = f"cd {quote(survey.values['directory'][0])}/data || exit\nset -- {quote(name, manifest.id)}\n"
         await self.run(
