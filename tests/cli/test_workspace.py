@@ -4,10 +4,11 @@ import os
 import random
 import re
 import shutil
+import sqlite3
 import subprocess
 import sys
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 
@@ -235,12 +236,17 @@ def test_a_growing_log_goes_along_as_it_was(run, project, size):
     assert size <= int(done.stdout) < (project / "growing").stat().st_size
 
 
-def test_git_gives_the_local_answers(program, run, project):
+def test_git_gives_the_local_answers(program, run, project, tmp_path):
     def compare():
         command = "git rev-parse HEAD --abbrev-ref HEAD; git describe --dirty --long; git status -suno; git diff HEAD; git log --oneline"
+        command += "; git -C lib describe --always --dirty; git submodule status | cut -c 1-45"
         assert run("--", command).stdout == subprocess.check_output(command, shell=True, cwd=project, text=True)
 
     write(project, {".gridtuiignore": "private", "private": "unsent", ".git/hooks/pre-push": "hook"})
+    write(tmp_path, {"lib/x": ""})
+    for words in ("init -q", "add .", "commit -qm 1"):
+        git(tmp_path / "lib", *words.split())
+    git(project, "-c", "protocol.file.allow=always", "submodule", "-q", "add", tmp_path / "lib")
     for words in ("add .", "commit -qm 1", "tag -am 1 v1.0", "remote add origin https://ann:token@example.net/r"):
         git(project, *words.split())
     compare()
@@ -309,6 +315,7 @@ def test_a_terminal_enters_a_job(program, start, project, tmp_path):
 
         gridtui = f"cd {project}; {sys.executable} -m gridtui"
         answer(f"{gridtui} run -w n1 --input input --tty --secret TOKEN -- python3 halt.py; echo status $?", "(Pdb)")
+        terminal.press("C-z")
         answer("import os; x + 1, os.environ['TOKEN']", "(42, 'one')")
         answer("continue", "status 3")
         assert (project / "made").exists()
@@ -359,3 +366,25 @@ def test_a_project_that_an_earlier_release_has_queued_finishes(program, start, p
     subprocess.run([sys.executable, "-c", code], cwd=project, env=program.env, check=True)
     write(project, {"src/1.in": "later"})
     assert program.run("job", "wait").status == 0 and (project / "out/all").read_text() == "1"
+
+
+def test_reading_the_database_of_a_running_job_does_not_displace_its_result(program, start, project, tmp_path):
+    code = f"""import os, sqlite3, time
+c = sqlite3.connect("m.db", isolation_level=None)
+c.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t (x); INSERT INTO t VALUES (1)")
+print("ready")
+while not os.path.exists("{tmp_path}/go"): time.sleep(0.1)
+c.execute("INSERT INTO t VALUES (2)"); c.close()"""
+
+    def count(path):
+        with closing(sqlite3.connect(path)) as database:
+            return len(database.execute("SELECT * FROM t").fetchall())
+
+    running = start("-w", "n1", "--", sys.executable, "-c", code)
+    until(running.so_far, timeout=60)
+    assert "m.db is in .gridtui/running/1/" in program.run("job", "fetch", "1").stderr
+    assert count(project / ".gridtui/running/1/m.db") == 1
+    (tmp_path / "go").touch()
+    assert (
+        running.wait().stderr == "" and count(project / "m.db") == 2 and not (project / ".gridtui/running/1").exists()
+    )

@@ -205,7 +205,9 @@ async def _prepare_session(
     scripts = build_scripts(request, session=command or 'exec "${SHELL:-/bin/sh}"', has_secrets=is_owner)
     store, enter = installer.build_session_commands(key, secrets.token_hex(4), is_owner)
     content = scripts.extra + b"\n" + scripts.command
-    if (await connection.run(store, input=content)).exit_status and not is_owner:
+    if (await connection.run(store, input=content)).exit_status:
+        if is_owner:
+            return login, "exit 1"  # the job's state says why
         raise UsageError(f"cannot enter job {key.id}: it has ended")
     if not is_owner:
         sandbox = f", outside its sandbox {request.level.word}" * bool(request.level)

@@ -97,7 +97,7 @@ class ProjectMerge:
             self._submitted = queue.job(self._key.id).submitted
         with contextlib.suppress(StateError, TypeError, KeyError):
             self._delivered = dict(files.read_json(self._record)["files"])
-        self._guard.earlier.update(self._delivered)
+        self._guard.earlier.update(self._delivered if self._key.attempt > 1 else ())
         self._spec, self._changes = spec or self._spec, changes or self._changes
         arrived, record = incoming_directory(self._project, self._key), ProjectRecord(self._spec._root)
         self._history = record.read("delivered").get("files", {}) if self._spec._root else {}

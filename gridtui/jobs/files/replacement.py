@@ -76,8 +76,10 @@ class ReplacementGuard:
         return False
 
     def has_early(self, name: str, status: str) -> bool:
-        return bool(self._early["statuses"].get(str(self._into / name)) == status) and os.path.lexists(
-            self._into / name
+        """Whether this version was fetched. A file that the user has deleted since is fetched again."""
+        path = str(self._into / name)
+        return self._early["statuses"].get(path) == status and (
+            path not in self._early["ctimes"] or os.path.lexists(path)
         )
 
     def list_early(self) -> list[str]:
@@ -140,9 +142,7 @@ class ReplacementGuard:
         return Path(shutil.move(self._into / name, self._choose_place(name)))
 
     def _choose_place(self, name: str) -> Path:
-        self._directory.mkdir(parents=True, exist_ok=True)
-        with contextlib.suppress(FileExistsError), (self._into / OWN_DIRECTORY / ".gitignore").open("x") as stream:
-            stream.write("*\n")
+        create_own_directory(self._into)
         path = self._directory.joinpath(*("parent" if part == ".." else part for part in Path(name).parts))
         path.parent.mkdir(parents=True, exist_ok=True)
         return find_free_name(path)
@@ -162,6 +162,12 @@ class ReplacementGuard:
         return (
             f"{text}, because ignored files are not sent; fix: add this line to .gridtuiignore: !{clean(pattern, 200)}"
         )
+
+
+def create_own_directory(into: Path) -> None:
+    (into / OWN_DIRECTORY).mkdir(parents=True, exist_ok=True)
+    with contextlib.suppress(FileExistsError), (into / OWN_DIRECTORY / ".gitignore").open("x") as stream:
+        stream.write("*\n")
 
 
 def _append(source: Path, destination: Path) -> bool:

@@ -17,13 +17,15 @@ from ..engines.ssh import SshEngine
 from ..model import PROJECT_OUTPUTS, Attempt, AttemptKey, Spec, with_absolute_paths
 from ..queue import Queue
 from ..staging import expand_placeholders, parse_patterns
+from ..staging.model import OWN_DIRECTORY
 from ..staging.outputs import ConflictCheck
 from .logs import JobLogStore
 from .projects import ProjectMerge
-from .replacement import ReplacementGuard, is_same_file
+from .replacement import ReplacementGuard, create_own_directory, format_names, is_same_file, list_database
 from .results import MovedFiles, incoming_directory, move_into_place
 
 DEFAULT_DIRECTORY = "job-{number}/{index}"
+_JOURNAL = re.compile(r"-(wal|journal|shm)$")
 _LINE = re.compile(r"([0-9]+ [-0-9.]+) \./(.+)")
 
 
@@ -53,7 +55,7 @@ async def fetch_running(
         if any(other.key == key and other.ended for other in queue.attempts(key.id)):
             folder = ""  # the dispatcher has not waited for the lock, or has been first
         guard = ReplacementGuard(directory, key.id, early=logs.early(key))
-        written = _select(listing if folder else "", outputs, guard)
+        written = _select(listing if folder else "", outputs or spec.outputs, guard)
         if not written:
             return directory, MovedFiles((), {}), ""
         arrived, fetched = incoming_directory(directory, key), list[str]()
@@ -61,23 +63,57 @@ async def fetch_running(
         try:
             for names, basis in ((sorted(known), directory), (sorted(written.keys() - known), None)):
                 fetched += await engine.fetch_written(attempt.node, key, folder, names, arrived, basis) if names else ()
-            moved, notes = await asyncio.to_thread(_deliver, spec, key, directory, fetched, guard, is_merged)
+            parts, note = await asyncio.to_thread(_divert_databases, directory, key, fetched)
+            others = [name for name in fetched if name not in parts]
+            moved, notes = await asyncio.to_thread(_deliver, spec, key, directory, others, guard, is_merged)
         finally:
             await asyncio.to_thread(shutil.rmtree, arrived, ignore_errors=True)
         await asyncio.to_thread(guard.record_early, moved.names, {name: written[name] for name in fetched})
-    return directory, moved, "; ".join(filter(None, (guard.describe(spec.project), *notes)))
+    return directory, moved, "; ".join(filter(None, (guard.describe(spec.project), *notes, note)))
 
 
 def _select(listing: str, outputs: Sequence[str], guard: ReplacementGuard) -> dict[str, str]:
     """Return the size and time of the matching files that differ from the last fetch."""
-    patterns, written = parse_patterns(outputs or PROJECT_OUTPUTS), {}
-    for match in filter(None, map(_LINE.fullmatch, listing.split("\n"))):
-        status, name = match.groups()
-        if not {"", ".", ".."}.isdisjoint(name.split("/")):
-            raise StagingError("cannot list the job's files: unexpected reply")
-        if any(pattern.matches(name) for pattern in patterns) and not guard.has_early(name, status):
-            written[name] = status
+    patterns = parse_patterns(outputs or PROJECT_OUTPUTS)
+    statuses = {match[2]: match[1] for match in map(_LINE.fullmatch, listing.split("\n")) if match}
+    if not all({"", ".", ".."}.isdisjoint(name.split("/")) for name in statuses):
+        raise StagingError("cannot list the job's files: unexpected reply")
+    written: dict[str, str] = {}
+    for name, status in statuses.items():
+        base = _JOURNAL.sub("", name)
+        if any(pattern.matches(base) or pattern.matches(name) for pattern in patterns) and not guard.has_early(
+            name, status
+        ):
+            # The parts of a database are of use only together.
+            written |= {
+                part: statuses.get(part, "")
+                for part in (base, f"{base}-wal", f"{base}-journal", name)
+                if part in statuses or part == base
+            }
     return written
+
+
+def locate_databases(directory: Path, key: AttemptKey) -> Path:
+    return directory / OWN_DIRECTORY / "running" / str(key.id)
+
+
+def _divert_databases(directory: Path, key: AttemptKey, fetched: Sequence[str]) -> tuple[set[str], str]:
+    """Keep SQLite databases away from their real names, where a mere reader would change them. Return their parts and a note."""
+    arrived, copies, parts = incoming_directory(directory, key), locate_databases(directory, key), set[str]()
+    databases = [
+        name for name in fetched if list_database(arrived, name)[:1] == [name] and not (arrived / name).is_symlink()
+    ]
+    with files.translate_errors(copies, "be written"):
+        for name in databases:
+            create_own_directory(directory)
+            (copies / name).parent.mkdir(parents=True, exist_ok=True)
+            for part in (name + suffix for suffix in ("-shm", "-wal", "-journal", "")):
+                (copies / part).unlink(missing_ok=True)
+                if part in fetched and not part.endswith("-shm") and not (arrived / part).is_symlink():
+                    os.replace(arrived / part, copies / part)
+                parts.add(part)
+    where = f"{OWN_DIRECTORY}/running/{key.id}/"
+    return parts, f"until the job ends, the database {format_names(databases)} is in {where}" * bool(databases)
 
 
 def _deliver(

@@ -14,7 +14,7 @@ from itertools import accumulate
 from pathlib import Path
 
 from ..staging.ignore import find_repository, run_git
-from .record import ProjectRecord
+from .record import ProjectRecord, hash_path
 
 _MAX_COMMITS = 20_000
 _MAX_CONTENT_BYTES = 16 << 20
@@ -33,21 +33,25 @@ def describe_commit(folder: str) -> tuple[str, bool]:
     return ("", False) if commit in ("", "(initial)") else (commit, any(line[0] != "#" for line in lines))
 
 
-def prepare(root: str, sent: Container[str], record: ProjectRecord) -> Path | None:
-    """Return the directory that the job gets as `.git`. It is rebuilt only if git's answers have changed."""
-    if not shutil.which("git") or not os.path.exists(f"{root}/.git"):
-        return None
-    if (listing := run_git(root, ["ls-files", "-zst"])) is None:
+def prepare(root: str, prefix: str, sent: Container[str], record: ProjectRecord) -> Path | None:
+    """Return the directory that the job gets as `.git`. It is rebuilt only if git's answers have changed.
+
+    `prefix` is the path of a submodule, with which its names in `sent` begin.
+    """
+    if not shutil.which("git") or (listing := run_git(root, ["ls-files", "-zst"])) is None:
         return None
     index = [record.split("\t", 1) for record in os.fsdecode(listing).split("\0")[:-1]]
     # Without this mark, git would take them for deleted.
     skipped = {
-        name for about, name in index if name not in sent and (about[0] == "S" or os.path.lexists(f"{root}/{name}"))
+        name
+        for about, name in index
+        if prefix + name not in sent and (about[0] == "S" or os.path.lexists(f"{root}/{name}"))
     }
     references = _list(root, "show-ref", "--head", "--tags")
     branch = "".join(_list(root, "symbolic-ref", "-q", "HEAD"))
     key = hashlib.sha256(listing + os.fsencode(repr((sorted(skipped), references, branch)))).hexdigest()
-    directory, stamp = record.directory / "git" / "repository", record.directory / "git" / key
+    directory = record.directory / "git" / hash_path(prefix) / "repository"
+    stamp = directory.with_name(key)
     if not stamp.exists():
         shutil.rmtree(directory.parent, ignore_errors=True)
         commit = next((line.split()[0] for line in references if line.endswith(" HEAD")), "")
@@ -72,7 +76,10 @@ def _create_repository(root: str, directory: Path, commit: str, branch: str) -> 
         settings.append(f"abbrev = {len(_list(root, 'rev-parse', '--short', commit)[0])}")
     is_sha256 = _list(root, "config", "extensions.objectFormat") == ["sha256"]
     settings += ["repositoryFormatVersion = 1", "[extensions]", "objectFormat = sha256"] * is_sha256
-    _write_lines(directory / "config", ["[core]", "repositoryFormatVersion = 0", *settings, "[gc]", "auto = 0"])
+    _write_lines(
+        directory / "config",
+        ["[core]", "repositoryFormatVersion = 0", *settings, "[gc]", "auto = 0", "[submodule]", "active = ."],
+    )
     _write_lines(directory / "HEAD", [f"ref: {branch}" if branch else commit])
     if branch and commit:
         (directory / branch).parent.mkdir(parents=True, exist_ok=True)

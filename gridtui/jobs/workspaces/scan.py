@@ -152,12 +152,20 @@ class _Scanner:
             if is_free and self._add_parents(name):
                 self._entries[name] = InputSymlink(name, target)
         self._add_inputs()
-        if ".git" not in self._entries and (directory := git.prepare(self._root, self._entries, self._record)):
-            self._add_tree(self._tree, Input(str(directory), ".git"), source.is_copied)
+        for prefix in ("", *(f"{name}/" for name, entry in self._entries.items() if isinstance(entry, InputDirectory))):
+            top = f"{self._root}/{prefix}"
+            if f"{prefix}.git" not in self._entries and (
+                os.path.isfile(f"{top}.git") or os.path.exists(f"{top}.git/HEAD")
+            ):
+                self._add_repository(top.rstrip("/"), prefix)
         if len(self._entries) > scanner.MAX_ENTRIES:
             raise scanner.make_size_error()
         data = {path: self._add_tree(FileTree(), Input(path, "data"), False) for path in source.data}
         return ProjectScan(self._tree, data, {"optional": optional, "ignored": self._list_ignored()})
+
+    def _add_repository(self, top: str, prefix: str) -> None:
+        if directory := git.prepare(top, prefix, self._entries, self._record):
+            self._add_tree(self._tree, Input(str(directory), f"{prefix}.git"), self._source.is_copied)
 
     def _is_ignored(self, name: str) -> bool:
         return any(f"{name}/".startswith(f"{other}/") for other in self._ignored)
