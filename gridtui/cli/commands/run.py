@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import importlib
 import os
 import signal
 import stat
@@ -32,8 +31,6 @@ if TYPE_CHECKING:
 
 _SYNC_INTERVAL = 5.0
 """Seconds between the fetches of --sync."""
-_LOGIN_TIME = 0.12
-"""Seconds that a login usually needs the event loop for."""
 _COMMAND = submit.COMMAND_MARKER
 
 
@@ -70,6 +67,7 @@ def command(
 
     Exit status: that of the command; 130 if interrupted; 4 if the node became unreachable.
     """
+    from ...ssh.startup import import_asyncssh
     from ..prompts import passphrase_prompt
     from ..targets import reject_misplaced
 
@@ -95,6 +93,7 @@ def command(
         raise UsageError("--tty needs a terminal", hint="for a pipe, use --stdin")
     fleet = context.fleet(ask=passphrase_prompt())
     fleet.require_writable()
+    import_asyncssh()
     if submission is None:
         return run(_follow(fleet, arrays.parse_ids([attach or ""]), ports, sync, raw))
     if _COMMAND not in args and not values["where"]:
@@ -115,23 +114,7 @@ def command(
     async def submit_and_follow() -> int:
         fleet.jobs.on_warning = output.warning
         await visits.collect_project(fleet, spec._root or with_absolute_paths(spec).project)
-        equipped = await submit.install_requirements(fleet, submissions)
-        submitting = asyncio.ensure_future(fleet.jobs._submit_all(equipped, detach=detach))
-        async with contextlib.AsyncExitStack() as stack:
-            stack.callback(submitting.cancel)
-            await asyncio.sleep(0)
-            # Placement needs a sample of the nodes. They take it while a thread reads the project, and the dispatcher loads.
-            if (
-                not (submitting.done() or detach or fleet.jobs.dispatcher_info())
-                and fleet.jobs.engine_for(spec) == "ssh"
-            ):
-                await stack.enter_async_context(fleet.jobs._fleet.monitoring())
-                await asyncio.sleep(_LOGIN_TIME)
-                importlib.import_module("gridtui.jobs.dispatch.dispatcher")  # two threads would break circular imports
-            (number,) = await submitting
-            return await follow_or_detach(number)
-
-    async def follow_or_detach(number: int) -> int:
+        (number,) = await fleet.jobs._submit_all(await submit.install_requirements(fleet, submissions), detach=detach)
         if ignored := projects.describe_ignored(fleet.jobs._queue.spec(number)):
             output.note(ignored)
         if not detach:
