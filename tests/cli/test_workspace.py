@@ -105,6 +105,7 @@ def choose_command(pick, number):
         f"{make_parent} echo {number} >{one}", f"{make_parent} echo {number} >>{one}", f"rm -r {one}", "rm -rf ../out",
         f"{make_parent} mv {other} {one}", f"chmod +x {one}", f"mkdir -p {one}", f"cp -p {one} {other}",
         f"rm -rf {one}; {make_parent} ln -sr 1.in {one}", f"rm -rf {one}; mkdir -p {one} && echo {number} >{one}/in",
+        f"[ -d {one} ] && mv {one} ../v{number} && ln -sr ../v{number} {one}",
         "make -s -C ..", "make -s -C ..", f"make -s -C ..; exit {number}",
     ])  # fmt: skip
 
@@ -324,8 +325,11 @@ def test_a_terminal_enters_a_job(program, start, project, tmp_path):
         answer(f"{gridtui} job shell 2; echo left $?", "in job 2")
         answer("echo $SIDE $GRIDTUI_JOB $CUDA_VISIBLE_DEVICES; exit 4", "left 4")
         assert "inner 2 -1" in terminal.screen()
-        terminal.type(f"{gridtui} job shell 2 -- touch go")
+        answer(f"{gridtui} job shell 2 -- touch go; echo touched $((1 + 1))", "touched 2")
         assert running.wait().status == 0 and (project / "go").exists()
+        answer(f"{gridtui} run -w n1 --tty -- 'echo $((6 * 7))nd; sleep 99'; echo status $?", "42nd")
+        terminal.press("C-c")
+        terminal.until(lambda: "status 130" in terminal.screen(), 60)
 
 
 def test_an_editable_install_of_another_checkout_is_named(run, project, servers):
@@ -382,9 +386,26 @@ c.execute("INSERT INTO t VALUES (2)"); c.close()"""
 
     running = start("-w", "n1", "--", sys.executable, "-c", code)
     until(running.so_far, timeout=60)
-    assert "m.db is in .gridtui/running/1/" in program.run("job", "fetch", "1").stderr
+    assert "read m.db in .gridtui/running/1/" in program.run("job", "fetch", "1").stderr
     assert count(project / ".gridtui/running/1/m.db") == 1
     (tmp_path / "go").touch()
     assert (
         running.wait().stderr == "" and count(project / "m.db") == 2 and not (project / ".gridtui/running/1").exists()
     )
+
+
+def test_git_commands_of_a_job_lose_nothing(run, project):
+    commit = "git add . && git -c user.name=t -c user.email=t@example.net commit -qm 1"
+    for name in "ab":
+        assert run("--", f"git init -q out; cd out; : >{name}; {commit}").stderr == ""
+    assert git(project / "out", "status", "-s") == "" and git(project / "out", "ls-files") == "a\nb\n"
+    subprocess.run(commit, shell=True, cwd=project, check=True)
+    write(project, {"src/1.in": "precious"})
+    assert "stashes are not applied" in run("--", "git -c user.name=t -c user.email=t@example.net stash").stderr
+    assert (project / ".gridtui/replaced/3/src/1.in").read_text() == "precious"
+
+
+def test_a_link_can_replace_a_folder(run, project):
+    assert run("--", "mkdir -p out/latest; echo 1 >out/latest/r").status == 0
+    assert run("--", "mv out/latest out/v1; ln -s v1 out/latest").stderr == ""
+    assert os.readlink(project / "out/latest") == "v1" and run("--", "cat out/latest/r").stdout == "1\n"

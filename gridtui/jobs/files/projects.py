@@ -6,6 +6,7 @@ import contextlib
 import glob
 import json
 import os
+import re
 import shutil
 import time
 from collections.abc import Callable, Container, Mapping, Sequence
@@ -133,9 +134,22 @@ class ProjectMerge:
     def _tracked(self) -> Container[str]:
         return list_tracked(self._spec._root) or () if self._spec._root else ()
 
+    def _is_in_repository(self, name: str) -> bool:
+        """Whether a name is inside one of the user's `.git`, as opposed to one that a job has made."""
+        match = re.match(r"(?is)((?:.*?/)?\.git)(?:/|$)", name)
+        return bool(
+            match
+            and os.path.lexists(self._project / match[1])
+            and self._locate(f"{match[1]}/HEAD") not in self._history
+        )
+
     def _describe_surprises(self, arrived: Path, names: Container[str]) -> None:
         """Name the arriving files that the user has deleted meanwhile, or has of another commit."""
+        if any(map(self._is_in_repository, self._changes.files)):
+            self._guard.keeps_all = True  # after `git stash`, the node would have the only copy of the user's edits
+            self.notes.append("the job's commits, branches and stashes are not applied here; its changes to files are")
         sent = [name for name in self._changes.files if name in self._guard.sent and locate_arrival(name) in names]
+        sent = [name for name in sent if not self._is_in_repository(name)]
         sent = [
             name for name in sent if not self._guard.has_content(arrived / locate_arrival(name), self._guard.sent[name])
         ]
@@ -178,12 +192,9 @@ class ProjectMerge:
         names = filter(self._is_wanted, {*self._changes.deleted, *early})
         for name in sorted(names, key=lambda name: (-self._locate(name).count("/"), name)):
             path, sent = self._project / name, guard.sent.get(name)
-            is_protected = (
-                any(part.lower() == ".git" for part in Path(name).parts) and self._locate(name) not in self._history
-            )
             is_journal = name.endswith(("-wal", "-journal", "-shm")) and list_database(self._project, name)
             is_foreign = os.path.basename(name).startswith(".gridtui-") or f"{name}{INCOMPLETE_SUFFIX}" in needed
-            if not os.path.lexists(path) or is_protected or is_journal or is_foreign:
+            if not os.path.lexists(path) or self._is_in_repository(name) or is_journal or is_foreign:
                 continue
             if sent is None and name not in early and not self._spec.late_inputs:
                 continue  # the job has not seen this file

@@ -40,6 +40,8 @@ class ReplacementGuard:
     ) -> None:
         """`early` is the attempt's record of `JobLogStore.early`."""
         self._early_path = early
+        self.keeps_all = False
+        """Also set aside what the job has seen."""
         self.is_running = False
         """The job may not have finished writing."""
         self._into, self._id, self._checkpoints = into, id, checkpoints
@@ -108,7 +110,7 @@ class ReplacementGuard:
                 case InputSymlink(target=target):
                     return os.readlink(path) == target
                 case InputDirectory():
-                    return path.is_dir()
+                    return path.is_dir() and not path.is_symlink()
         return False
 
     def make_room(self, source: Path, destination: Path) -> bool:
@@ -127,7 +129,11 @@ class ReplacementGuard:
         is_seen = any(self.has_content(destination, seen.get(name)) for seen in (self.sent, self._restored))
         # A link to a file outside the project was sent as that file.
         is_seen &= not (destination.is_symlink() and isinstance(self.sent.get(name), InputFile))
-        if (is_early or (is_seen and not self.is_running)) and not journals and name not in self.invented:
+        if (
+            (is_early or (is_seen and not self.is_running and not self.keeps_all))
+            and not journals
+            and name not in self.invented
+        ):
             return False
         copy = self._choose_place(name)
         shutil.move(destination, copy)

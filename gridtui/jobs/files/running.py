@@ -69,6 +69,7 @@ async def fetch_running(
         finally:
             await asyncio.to_thread(shutil.rmtree, arrived, ignore_errors=True)
         await asyncio.to_thread(guard.record_early, moved.names, {name: written[name] for name in fetched})
+    moved = replace(moved, names=(*moved.names, *sorted(parts.intersection(fetched))))
     return directory, moved, "; ".join(filter(None, (guard.describe(spec.project), *notes, note)))
 
 
@@ -113,7 +114,7 @@ def _divert_databases(directory: Path, key: AttemptKey, fetched: Sequence[str]) 
                     os.replace(arrived / part, copies / part)
                 parts.add(part)
     where = f"{OWN_DIRECTORY}/running/{key.id}/"
-    return parts, f"until the job ends, the database {format_names(databases)} is in {where}" * bool(databases)
+    return parts, f"until the job ends, read {format_names(databases)} in {where}" * bool(databases)
 
 
 def _deliver(

@@ -47,7 +47,7 @@ case ${gt_shell##*/} in
     bash | zsh | sh | dash | ash | ksh | mksh)
         # Ubuntu's .bashrc, where conda puts itself, ends early unless the shell is interactive. Others replace such a shell with tmux.
         # After Ctrl-Z, that shell would exit and take the program along.
-        gt_try "$gt_shell" -lic "($gt_run)${gt_terminal:+; gt_status=\$?; while [ \$gt_status = 148 ]; do fg; gt_status=\$?; done; exit \$gt_status}"
+        gt_try "$gt_shell" -lic "${gt_terminal:+trap : INT; }($gt_run)${gt_terminal:+; gt_status=\$?; while [ \$gt_status = 148 ]; do fg; gt_status=\$?; done; exit \$gt_status}"
         gt_try "$gt_shell" -lc "($gt_run)"
         ;;
     *)

@@ -301,7 +301,8 @@ compare_workspace() { # the time of the start: prints the changes, and sorts the
             for (i = 1; i <= count; i++) {
                 $0 = changed[i]; name = get_name(); environment = was_sent[name] ? "" : find_environment(name)
                 print >>"touched"
-                if (name ~ "/[.]git/index$" && was_sent[name]) continue # `git status` rewrites it
+                # `git status` rewrites the index of the repository that workspaces/git.py has made.
+                if (name ~ "/[.]git/index$" && (getline line <("root/" get_parent(name) "/gridtui")) >= 0) continue
                 if (environment != "") {
                     if ($4 !~ /^8/) continue
                     if (environments[environment] !~ /conda-meta$/) copy(environments[environment])

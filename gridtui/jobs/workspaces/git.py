@@ -80,6 +80,7 @@ def _create_repository(root: str, directory: Path, commit: str, branch: str) -> 
         directory / "config",
         ["[core]", "repositoryFormatVersion = 0", *settings, "[gc]", "auto = 0", "[submodule]", "active = ."],
     )
+    _write_lines(directory / "gridtui", ["A partial copy for one job. Changes do not reach the original."])
     _write_lines(directory / "HEAD", [f"ref: {branch}" if branch else commit])
     if branch and commit:
         (directory / branch).parent.mkdir(parents=True, exist_ok=True)

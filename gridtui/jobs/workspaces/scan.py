@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 from ...errors import InputError
 from ...model import clean
+from ...settings import state_folder
 from ..model import PROJECT_INPUT, Input, Spec
 from ..staging import scanner
 from ..staging.ignore import is_local_only, walk_project
@@ -134,7 +135,11 @@ class _Scanner:
         self._entries = self._tree.entries
         self._ignored: list[str] = []
         self._secrets = set(map(os.path.realpath, source.secret_files))
-        withheld = (form for path in (*source.data, *source.secret_files) for form in (path, os.path.realpath(path)))
+        withheld = (
+            form
+            for path in (*source.data, *source.secret_files, str(state_folder()))
+            for form in (path, os.path.realpath(path))
+        )
         self._withheld = {
             os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path)) for path in withheld
         }
