@@ -35,7 +35,7 @@ TOPICS = {
     r"gridtui/(ops/audit|inventory/discovery)/": "lab/test_owners",
     r"gridtui/servers/browser/": "serve.py",
     r"gridtui/servers/exporter/": "export",
-    r"gridtui/jobs/": "unattended engines/ verify policy examples lab/test_runner lab/test_staging sandboxes",
+    r"gridtui/jobs/": "workspace unattended engines/ verify policy examples lab/test_runner lab/test_staging sandboxes",
     r"gridtui/jobs/engines/": "slurm htcondor kubernetes",
     r"gridtui/(monitor|ping)/": "test_check faults/ watch hosts distributions",
     r"gridtui/monitor/notify/": "watch",

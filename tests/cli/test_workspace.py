@@ -22,7 +22,6 @@ from tests.waiting import until
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.invariant,
     pytest.mark.needs("sshd", "rsync", "git", "make", "gcc", "busybox"),
     pytest.mark.timeout(240),
 ]
@@ -110,6 +109,7 @@ def choose_command(pick, number):
     ])  # fmt: skip
 
 
+@pytest.mark.invariant
 @pytest.mark.parametrize("seed", range(int(os.environ.get("GRIDTUI_TEST_SEEDS", "3"))))
 def test_edits_and_commands_give_the_local_results(start, project, tmp_path, seed):
     pick, local = random.Random(seed), tmp_path / "local"

@@ -66,7 +66,7 @@ PROJECTS = {
             "tool/package.json": '{"name": "tool", "version": "1.0.0", "bin": "cli.js"}', ".gitignore": "node_modules\n",
         },
         "tool/cli.js",
-        "[ -d node_modules ] || npm install --offline --no-audit | cut -c 1-15; npx --offline tool",
+        "[ -d node_modules ] || npm install --offline --no-audit --install-links=false | cut -c 1-15; npx --offline tool",
     ),
     "snakemake": (
         {
