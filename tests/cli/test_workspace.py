@@ -394,6 +394,17 @@ c.execute("INSERT INTO t VALUES (2)"); c.close()"""
     )
 
 
+def test_the_fetched_copy_of_a_database_stays_if_the_database_does_not_arrive(program, start, project, tmp_path):
+    create = f"{sys.executable} -c \"import sqlite3; sqlite3.connect('m.db').execute('CREATE TABLE t (x)')\""
+    wait = f"echo ready; until [ -e {tmp_path}/go ]; do sleep 0.1; done"
+    running = start("-w", "n1", "--", f"{create}; {wait}; rm m.db; : >other")
+    until(running.so_far, timeout=60)
+    assert program.run("job", "fetch", "1").status == 0
+    (tmp_path / "go").touch()
+    assert running.wait().status == 0 and (project / "other").exists()
+    assert (project / ".gridtui/running/1/m.db").exists()
+
+
 def test_git_commands_of_a_job_lose_nothing(run, project):
     commit = "git add . && git -c user.name=t -c user.email=t@example.net commit -qm 1"
     for name in "ab":

@@ -24,7 +24,7 @@ from ..files.checkpoints import CheckpointStore
 from ..files.logs import JobLogStore
 from ..files.projects import ProjectMerge
 from ..files.replacement import ReplacementGuard, format_names
-from ..files.running import locate_databases, lock_delivery
+from ..files.running import lock_delivery, remove_database_copies
 from ..model import (
     FUNCTION_OUTPUTS,
     PROJECT_OUTPUTS,
@@ -173,7 +173,7 @@ class FetchStep:
                         async with lock_delivery(self._logs, key) if early.exists() else contextlib.nullcontext():
                             fetched, counted, note = await self._fetch(attempt, report, into, log, guard)
                         if early.exists() and fetched:
-                            await asyncio.to_thread(shutil.rmtree, locate_databases(into, key), ignore_errors=True)
+                            await asyncio.to_thread(remove_database_copies, into, key, fetched)
                     missing = (
                         []
                         if reason

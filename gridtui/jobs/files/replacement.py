@@ -191,6 +191,10 @@ def _append(source: Path, destination: Path) -> bool:
     return True
 
 
+def strip_journal_suffix(name: str) -> str:
+    return re.sub(f"({'|'.join(_JOURNAL_SUFFIXES)})$", "", name)
+
+
 def list_journals(path: Path) -> list[Path]:
     """Return the files that belong to an SQLite database. They have its newest rows, and would damage another of its name."""
     journals = [journal for suffix in _JOURNAL_SUFFIXES if os.path.isfile(journal := Path(f"{path}{suffix}"))]
@@ -199,7 +203,7 @@ def list_journals(path: Path) -> list[Path]:
 
 def list_database(folder: Path, name: str) -> list[str]:
     """If `name` is a part of an SQLite database, return the parts that hold data."""
-    base = re.sub(f"({'|'.join(_JOURNAL_SUFFIXES)})$", "", name)
+    base = strip_journal_suffix(name)
     return [base, f"{base}-wal", f"{base}-journal"] if _is_database(folder / base) else []
 
 

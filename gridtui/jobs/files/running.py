@@ -21,11 +21,17 @@ from ..staging.model import OWN_DIRECTORY
 from ..staging.outputs import ConflictCheck
 from .logs import JobLogStore
 from .projects import ProjectMerge
-from .replacement import ReplacementGuard, create_own_directory, format_names, is_same_file, list_database
+from .replacement import (
+    ReplacementGuard,
+    create_own_directory,
+    format_names,
+    is_same_file,
+    list_database,
+    strip_journal_suffix,
+)
 from .results import MovedFiles, incoming_directory, move_into_place
 
 DEFAULT_DIRECTORY = "job-{number}/{index}"
-_JOURNAL = re.compile(r"-(wal|journal|shm)$")
 _LINE = re.compile(r"([0-9]+ [-0-9.]+) \./(.+)")
 
 
@@ -81,7 +87,7 @@ def _select(listing: str, outputs: Sequence[str], guard: ReplacementGuard) -> di
         raise StagingError("cannot list the job's files: unexpected reply")
     written: dict[str, str] = {}
     for name, status in statuses.items():
-        base = _JOURNAL.sub("", name)
+        base = strip_journal_suffix(name)
         if any(pattern.matches(base) or pattern.matches(name) for pattern in patterns) and not guard.has_early(
             name, status
         ):
@@ -94,13 +100,24 @@ def _select(listing: str, outputs: Sequence[str], guard: ReplacementGuard) -> di
     return written
 
 
-def locate_databases(directory: Path, key: AttemptKey) -> Path:
+def _locate_databases(directory: Path, key: AttemptKey) -> Path:
     return directory / OWN_DIRECTORY / "running" / str(key.id)
+
+
+def remove_database_copies(directory: Path, key: AttemptKey, fetched: Sequence[str]) -> None:
+    """Remove the copies of the databases that have arrived. Any other may be the only one left."""
+    copies, arrived = _locate_databases(directory, key), set(fetched)
+    for folder, _, names in os.walk(copies, topdown=False):
+        with contextlib.suppress(OSError):  # not empty
+            for path in (Path(folder, name) for name in names):
+                if strip_journal_suffix(str(path.relative_to(copies))) in arrived:
+                    path.unlink()
+            os.rmdir(folder)
 
 
 def _divert_databases(directory: Path, key: AttemptKey, fetched: Sequence[str]) -> tuple[set[str], str]:
     """Keep SQLite databases away from their real names, where a mere reader would change them. Return their parts and a note."""
-    arrived, copies, parts = incoming_directory(directory, key), locate_databases(directory, key), set[str]()
+    arrived, copies, parts = incoming_directory(directory, key), _locate_databases(directory, key), set[str]()
     databases = [
         name for name in fetched if list_database(arrived, name)[:1] == [name] and not (arrived / name).is_symlink()
     ]
