@@ -405,6 +405,15 @@ def test_the_fetched_copy_of_a_database_stays_if_the_database_does_not_arrive(pr
     assert (project / ".gridtui/running/1/m.db").exists()
 
 
+@pytest.mark.usefixtures("start")
+def test_a_job_without_a_workspace_keeps_what_it_writes_above_itself(program, project):
+    names = "changes data linked secrets unconfigured"
+    options = "--wait", "-w", "n1", "--sandbox", "plain", "--output", "a"
+    assert program.run("job", "submit", *options, "--", f": >a; cd ..; touch {names}", cwd=project).status == 0
+    assert program.run("job", "fetch", "1", cwd=project).status == 0
+    assert sorted(os.listdir(project / "job-1/.gridtui-parent")) == names.split()
+
+
 def test_git_commands_of_a_job_lose_nothing(run, project):
     commit = "git add . && git -c user.name=t -c user.email=t@example.net commit -qm 1"
     for name in "ab":

@@ -146,8 +146,8 @@ start_processes() {
 
 run_command() { # starts the job, waits for it, and posts the result
     local status
-    if [ "${text_secrets-}" ] && mkfifo secrets && ln secrets tmp/.gridtui-secrets; then # a job cannot replace the first name
-        { printf %s "$text_secrets" >secrets; } >/dev/null 2>&1 8>&- &
+    if [ "${text_secrets-}" ] && mkfifo secrets.pipe && ln secrets.pipe tmp/.gridtui-secrets; then # a job cannot replace the first name
+        { printf %s "$text_secrets" >secrets.pipe; } >/dev/null 2>&1 8>&- &
     fi
     (
         trap - PIPE TERM INT
@@ -165,7 +165,7 @@ run_command() { # starts the job, waits for it, and posts the result
     trap '' PIPE TERM INT HUP
     wait "$pid"
     status=$?
-    [ ! -p secrets ] || : <>secrets # ends the writer
+    [ ! -p secrets.pipe ] || : <>secrets.pipe # ends the writer
     times >&8
     usage >&8
     if oom; then post_event oom; fi
@@ -373,7 +373,7 @@ finish_attempt() { # writes the report. Allocates no data blocks, so it works on
     done
     case $files in *"$nl"*) names=${files#*"$nl"}$nl ;; esac
     line="exit=${exit_status:--} cause=$cause level=$level took=$((now - started_at)) cpu=${cpu_time:--} memory=${peak_memory:--}"
-    [ ! -e changes ] || line="$line changes=1"
+    [ ! -e workspace.changes ] || line="$line changes=1"
     line="$line${throttled_time:+ throttled=$throttled_time} wrote=${output_bytes:--} ${files%%"$nl"*} why=${reason%%"$nl"*}"
     ! find_entry "$key" started/ || ! continue_unfinished || line="continued=1 $line"
     printf '%.480s\n%s.\n' "$line" "$names" 1<>"$job/report"
@@ -396,8 +396,8 @@ collect_strays() { # keeps what a job without a project has written to `..`. Unl
     local name
     for name in *; do
         case $name in
-            beat | began | box | box.* | buried | changes | checkpoint | checkpoint.* | cmd | ctl | data | door | end | end.[01] | folder | forgotten | go) ;;
-            enter.* | in | keeper | launcher | linked | out | over | pid | refused | report | script | secrets | sent | state | times | tmp | unconfigured | work | [0-9]) ;;
+            beat | began | box | box.* | buried | checkpoint | checkpoint.* | cmd | ctl | door | end | end.[01] | folder | forgotten | go) ;;
+            enter.* | in | keeper | launcher | out | over | pid | refused | report | script | secrets.pipe | sent | state | times | tmp | work | workspace.* | [0-9]) ;;
             *) [ "$level" != plain ] || { mkdir -p work/.gridtui-parent && mv "./$name" work/.gridtui-parent; } ;;
         esac
     done

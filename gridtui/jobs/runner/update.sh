@@ -64,18 +64,18 @@ unconfigure_cmake() { # the build folders in the workspace
         ! grep -qF "CMAKE_HOME_DIRECTORY:INTERNAL=$(cd -P workspace && pwd)/" "workspace/root$path/CMakeCache.txt" || continue
         find "workspace/root$path" -depth -name CMakeFiles -type d -exec sh -c 'cd "${1%/*}" &&
             rm -rf CMakeFiles CMakeCache.txt Makefile build.ninja CTestTestfile.cmake' sh {} \; 2>/dev/null
-        printf '%s\n' "$path" >>unconfigured
+        printf '%s\n' "$path" >>workspace.unconfigured
         log_warning "${path##*/}/ was configured in another workspace, so it has only its results here; to build, run cmake again"
     done
 }
 
 keep_cmake_files() { # the attempt's directory. What unconfigure_cmake has removed counts as deleted only if the job has configured again
     local path
-    [ -e "$1/unconfigured" ] || return 0
+    [ -e "$1/workspace.unconfigured" ] || return 0
     while IFS= read -r path; do
         if [ ! -d "root$path" ] || [ -e "root$path/CMakeCache.txt" ]; then continue; fi
         { grep -vF -e "- .$path/" changes || [ $? = 1 ]; } >changes.new && mv changes.new changes || return
-    done <"$1/unconfigured"
+    done <"$1/workspace.unconfigured"
 }
 
 warn_of_absent() { # the project's path in the workspace
@@ -243,14 +243,14 @@ leave_workspace() { # whether the job may have begun: copies its results to wher
         ln -sfn "$folder" work
     else
         # Probably the disk is full. Renaming needs no space.
-        remove_trees root changes workspace/manifest tmp/.gridtui
+        remove_trees root workspace.changes workspace/manifest tmp/.gridtui
         [ ! -d workspace/root ] || { mv workspace/root root && remove_environments root; }
         ln -sfn "$folder" work
     fi
     rm -f workspace
 } 2>/dev/null
 
-# The file `changes` has these records, each ended by NUL: `= TIME` of the start, `+ MODE TIME ./NAME`, `- ./NAME`,
+# The file `workspace.changes` has these records, each ended by NUL: `= TIME` of the start, `+ MODE TIME ./NAME`, `- ./NAME`,
 # `? ./NAME` for an optional file that the job did not get, and `@ ./NAME` followed by the target of that link.
 copy_results() {
     local attempt="$PWD" start name
@@ -270,7 +270,7 @@ copy_results() {
     [ ! -s ../absent ] && [ ! -s ../changes ] && [ ! -s ../created ] || {
         echo "= $start" | cat - ../absent ../changes | split_names
         while IFS= read -r name; do decode_name "$name" && printf '@ %s\0%s\0' "$decoded" "$(readlink "$decoded")"; done <../links
-    } >"$attempt/changes" || return
+    } >"$attempt/workspace.changes" || return
     cd .. && : >>sums && awk "$AWK_FUNCTIONS"'
         FILENAME == "sums" { digests[get_name()] = $1; next }
         { print (get_name() in digests ? digests[get_name()] : "-"), $0 }' sums touched >>manifest.new && mv manifest.new manifest
@@ -320,7 +320,7 @@ compare_workspace() { # the time of the start: prints the changes, and sorts the
         }' manifest listing
 }
 
-send_results() { # key, `all` or nothing: prints the size of `changes`, that file, and with `all` a tar file of work/
-    cd "$spool/$1" && wc -c <changes && cat changes || exit
+send_results() { # key, `all` or nothing: prints the size of `workspace.changes`, that file, and with `all` a tar file of work/
+    cd "$spool/$1" && wc -c <workspace.changes && cat workspace.changes || exit
     [ -z "$2" ] || { cd work && exec tar -cf - .; }
 }

@@ -57,16 +57,16 @@ use_data() { # names of data sets
         [ -d "$workspaces/data/sets/$name" ] || { echo "a data set is missing in the node's cache" >&2; exit 66; }
         touch "$workspaces/data/sets/$name.used"
     done
-    printf '%s\n' "$@" >data
+    printf '%s\n' "$@" >workspace.data
 }
 
 link_data() { # name of a set, its path in the workspace. Unlike a symbolic link, this is a directory for `find` and `tar` too
-    printf '%s\0' "workspace/root$2" >>linked && cp -al "$workspaces/data/sets/$1/data" "workspace/root$2" || exit
+    printf '%s\0' "workspace/root$2" >>workspace.linked && cp -al "$workspaces/data/sets/$1/data" "workspace/root$2" || exit
 }
 
 unlink_data() { # keeps what the job has added, as root can
-    [ ! -e linked ] || xargs -0 sh -c 'find "$@" -type d -exec chmod u+w {} +
-        find "$@" -depth \( -type f -links +1 -o -type l \) -delete; find "$@" -depth -type d -exec rmdir {} +' sh <linked
+    [ ! -e workspace.linked ] || xargs -0 sh -c 'find "$@" -type d -exec chmod u+w {} +
+        find "$@" -depth \( -type f -links +1 -o -type l \) -delete; find "$@" -depth -type d -exec rmdir {} +' sh <workspace.linked
 }
 
 check_data() { # the name of a set that is about to be used, or nothing for all: removes those that were changed, as root can do
@@ -124,7 +124,7 @@ expire_workspaces() ( # at most once an hour
     for path in data/sets/*.used; do
         name=${path##*/} name=${name%.used} days=13
         [ -z "$(find data/sets -maxdepth 1 -name "${name%-*}-*.used" -newer "$path")" ] || days=0 # it has a successor
-        if [ -z "$(find "$path" -mtime +$days)" ] || grep -qsF -e "$name" "$spool"/*/data "$home"/backlog/*/text_*; then continue; fi
+        if [ -z "$(find "$path" -mtime +$days)" ] || grep -qsF -e "$name" "$spool"/*/workspace.data "$home"/backlog/*/text_*; then continue; fi
         rm "$path" && find "${path%.used}" -type d -exec chmod u+w {} + && rm -rf "${path%.used}"
     done
     # staging/settle.sh enforces the cache's size, but does not run for small transfers.
