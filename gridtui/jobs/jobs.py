@@ -258,7 +258,9 @@ class Jobs:
     async def _submit_all(self, submissions: Sequence[Submission], *, detach: bool) -> Sequence[int]:
         self._fleet.require_writable()
         valid = await validate_submissions(submissions, self._fleet, self._open_engines, self.on_warning)
-        secrets = [read_secrets(other.spec) if self._secrets.lacks(0, other.spec) else None for other in valid]
+        secrets = [
+            read_secrets(other.spec) if other.spec.secrets or other.spec.secret_files else None for other in valid
+        ]
         from .staging import snapshots
 
         self._queue.controllers.require_current()
@@ -555,13 +557,13 @@ class Jobs:
         """
         stop = stop or Stop()
         waiter, stalled_polls = AwaitedJobs(self._queue, ids, on_progress), 0
-        with_secrets, told = self._recover_secrets(ids), 0.0
+        with_secrets, shared_at = self._recover_secrets(ids), 0.0
         while not waiter.done() and not stop.count:
             try:
                 await self._dispatch(stop, waiter.done)
             except LockedError:
-                if time.monotonic() - told > 1:  # the dispatcher may change
-                    told = time.monotonic()
+                if time.monotonic() - shared_at > 1:  # the dispatcher may change
+                    shared_at = time.monotonic()
                     self._share_secrets(with_secrets)
                 stall = holder._describe_stall() if (holder := self.dispatcher_info()) else ""
                 stalled_polls = stalled_polls + 1 if stall else 0

@@ -61,9 +61,8 @@ async def validate_submissions(
         if spec.has_ranks:
             _check_ranks(spec, engine, fleet)
             spec = replace(spec, sandbox=replace(spec.sandbox, network=True))
-        if spec._root or spec.user or spec.secrets or spec.secret_files:
-            spec = replace(spec, engine=engine)
-        elif spec.engine_options or spec.verify or spec.has_ranks or engine in SCHEDULERS:
+        needs_ssh = spec._root or spec.user or spec.secrets or spec.secret_files
+        if needs_ssh or spec.engine_options or spec.verify or spec.has_ranks or engine in SCHEDULERS:
             spec = replace(spec, engine=engine)  # a dispatcher with other settings must not bypass the scheduler
         valid.append(replace(submission, spec=spec))
         if engine != "ssh":

@@ -144,10 +144,6 @@ class SshEngine:
         node = self._node(request.node)
         return replace(node, job_user=request.spec.user).for_jobs() if request.spec.user else node.for_jobs()
 
-    async def find_attempt_login(self, node: str, key: AttemptKey) -> Node:
-        """Return the node with the login that has an attempt. Raises SshError."""
-        return await self._find_login(self._node(node), key)
-
     async def has_current_login(self, name: str, key: AttemptKey) -> bool:
         return login_key(await self._find_login(self._node(name), key)) == login_key(self.find_login(name))
 
