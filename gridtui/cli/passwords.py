@@ -11,7 +11,7 @@ from ..errors import UsageError
 from .base import Body, run
 
 if TYPE_CHECKING:
-    from ..fleet import SecretPrompt
+    from ..fleet import Fleet
 
 _MAX_BYTES = 1024
 
@@ -63,13 +63,20 @@ def ask_password(name: str, question: str, hint: str) -> str:
     return text
 
 
-def answer_with(password: str) -> SecretPrompt:
-    """A password prompt for `Fleet` that needs no terminal."""
+def offer_prompt(fleet: Fleet, ask: bool = False, descriptor: int | None = None) -> str | None:
+    """Give the fleet the password of `sudo_options`, which is returned. Without one, it asks on a terminal when a node needs it."""
+    from ..inventory.become import SudoPrompt, answer_with
+    from . import output, prompts
 
-    async def answer(_: str) -> str:
-        return password
+    async def read(question: str) -> str | None:
+        output.progress("")
+        return await prompts.read_secret(question)
 
-    return answer
+    if password := read_sudo_password(ask, descriptor):
+        fleet._ask_sudo = SudoPrompt(answer_with(password))
+    elif prompts.has_terminal():
+        fleet._ask_sudo = SudoPrompt(read)
+    return password
 
 
 def _read_line(descriptor: int, option: str) -> str:

@@ -7,6 +7,7 @@ import time
 from dataclasses import replace
 
 from ..errors import SshError
+from ..inventory.become import answer_with
 from ..model import Node, clean
 from ..monitor import posture
 from ..ssh import Pool, portable, quote
@@ -22,10 +23,7 @@ class SudoPosture:
     """One run with one password, which is verified on one node before the others get it."""
 
     def __init__(self, password: str, gate: asyncio.Semaphore) -> None:
-        async def answer(_: str) -> str:
-            return password
-
-        self._password, self._gate = SudoPassword(answer), gate
+        self._password, self._gate = SudoPassword(answer_with(password)), gate
 
     async def ask(self, node: Node, pool: Pool) -> tuple[posture.Scan | None, ExecResult]:
         """Return the node's reply and the command's result. Without a reply, the result has an `error`."""

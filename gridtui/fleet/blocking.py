@@ -91,6 +91,8 @@ class NodeGroup(Proxy):
     pull = blocking(AsyncNodeGroup.pull)
     check = blocking(AsyncNodeGroup.check)
     playbook = blocking(AsyncNodeGroup.playbook)
+    updates = blocking(AsyncNodeGroup.updates)
+    reboot = blocking(AsyncNodeGroup.reboot)
     provision = blocking(AsyncNodeGroup.provision)
 
     def submit(self, command: str, **options: object) -> Job:

@@ -5,7 +5,6 @@ The functions that take `self` are also methods of `Fleet`.
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
@@ -20,7 +19,7 @@ from ..model import (
 )
 from ..settings import state_folder
 from .core import FleetCore, SecretPrompt
-from .selection import choose, resolve_nodes
+from .selection import choose, find_sudo_password, resolve_nodes, unlock_sudo_passwords
 
 if TYPE_CHECKING:
     from .._base.fanout import Stop
@@ -61,7 +60,7 @@ async def run_task(
     self.require_writable()
     on_result = _with_refresh(self, on_result)
     nodes = await resolve_nodes(self, names, where, exclude)
-    nodes = await _unlock_sudo_passwords(self, nodes) if task.sudo else nodes
+    nodes, ask = await unlock_sudo_passwords(self, nodes) if task.sudo else nodes, ask or self._ask_sudo
     async with self.hold_connections() as pool:
         run = ExecRun(task, nodes, pool, plan or ExecPlan(), on_lines=on_lines, on_result=on_result, ask=ask, stop=stop)
         kind, text, succeeded = task.summary or ("exec", task.command, lambda _: True)
@@ -112,11 +111,12 @@ async def transfer(
     on_progress: OnTransferProgress | None = None,
     on_result: Callable[[TransferResult], None] | None = None,
     stop: Stop | None = None,
+    ask: SecretPrompt | None = None,
 ) -> dict[str, TransferResult]:
     """Copy files to or from the selected nodes. Raises SelectionError or UsageError.
 
     `rate` limits all nodes together. With `via_peers`, nodes forward the data to each other, and `on_notice` gets a line when the topology
-    changes.
+    changes. `ask` prompts for the sudo password.
     """
     from ..push import FANOUT, Direction, SftpMode, TransferRun
 
@@ -124,6 +124,7 @@ async def transfer(
         self.require_writable()
         on_result = _with_refresh(self, on_result)
     nodes = await resolve_nodes(self, names, where, exclude)
+    nodes = await unlock_sudo_passwords(self, nodes) if plan.options.sudo else nodes
 
     async def send_via_peers() -> dict[str, TransferResult]:
         from ..push.peers import broadcast
@@ -145,6 +146,7 @@ async def transfer(
             rate=rate,
             sftp=sftp or SftpMode.AUTO,
             ask=self.ask,
+            ask_sudo=ask or self._ask_sudo,
             on_progress=on_progress,
             on_result=on_result,
             stop=stop,
@@ -200,13 +202,13 @@ async def run_playbooks(
     nodes = await resolve_nodes(self, names, where, exclude)
     run = PlaybookRun(
         plan,
-        [_apply_login(node, plan) for node in await _unlock_sudo_passwords(self, nodes)],
+        [_apply_login(node, plan) for node in await unlock_sudo_passwords(self, nodes)],
         self.inventory.sources,
         self.settings,
         self.hold_connections,
         on_progress=on_progress,
         on_result=on_result,
-        ask=ask,
+        ask=ask or self._ask_sudo,
         passphrase=self.ask,
         stop=stop,
         around=_get_drain_hook(self, plan),
@@ -226,12 +228,6 @@ async def run_playbooks(
         result = await run.finish()
         statuses.update((name, outcome.status) for name, outcome in result.outcomes.items())
         return result
-
-
-async def _unlock_sudo_passwords(fleet: FleetCore, nodes: Sequence[Node]) -> list[Node]:
-    from ..inventory.become import unlock_passwords
-
-    return await asyncio.to_thread(unlock_passwords, nodes, fleet.inventory.sources)
 
 
 def _get_drain_hook(fleet: FleetCore, plan: PlaybookPlan) -> BatchWrapper | None:
@@ -290,6 +286,8 @@ async def _decide(
     stored = artefacts.find_guarded(run)
     chosen = await choose(fleet, where, exclude) if where or exclude else list(fleet.nodes)
     nodes = [fleet.nodes[name] for name in chosen if name in stored.nodes]
+    if password is None and fleet._ask_sudo:
+        password = await find_sudo_password(fleet, nodes)
     if verb == "rollback":
         _forget_provisioning(nodes, stored.playbooks)
     async with fleet.audit.record(

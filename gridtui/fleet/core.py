@@ -37,7 +37,9 @@ from ..model.metrics import CHECK
 from ..settings import Settings, describe_monitoring, load, scale_intervals, state_folder
 
 if TYPE_CHECKING:
+    from ..exec.scripts import ScriptRunner
     from ..inventory import Inventory
+    from ..inventory.become import SudoPrompt
     from ..inventory.selections import Selection
     from ..jobs.jobs import Jobs
     from ..monitor import Examination, Monitor
@@ -68,6 +70,8 @@ class FleetCore:
         """`settings` before they were adapted to the size of the fleet."""
         self.settings = scale_intervals(settings, len(inventory.nodes))
         self.ask = ask
+        self._ask_sudo: SudoPrompt | None = None
+        """Set by a front end that can ask for the sudo password."""
         self.note: Callable[[str, str], None] | None = None
         """Called with (node, text) for connection notices, such as a pinned host key, while the fleet is not started."""
         self.on_members_changed: Callable[[], Awaitable[object]] = self.reload
@@ -597,6 +601,23 @@ class FleetCore:
             self._holders -= 1
             if not self._holders:
                 await self._lifecycle.run(self._close_pool())
+
+    def _create_runner(self, ask: SecretPrompt | None = None) -> ScriptRunner:
+        """Needs a started fleet, or `hold_connections`."""
+        from ..exec.scripts import ScriptRunner
+
+        if self._pool is None:
+            raise ShellError("not connected")
+        return ScriptRunner(self._pool, ask or self._ask_sudo, self.inventory.sources)
+
+    @asynccontextmanager
+    async def _run_scripts(
+        self, nodes: Sequence[Node] = (), ask: SecretPrompt | None = None
+    ) -> AsyncIterator[ScriptRunner]:
+        """Hold connections for an operation. `nodes` are those on which it needs root."""
+        async with self.hold_connections():
+            await (runner := self._create_runner(ask)).unlock(nodes)
+            yield runner
 
     def candidates(self, chosen: Selection) -> list[str]:
         """Return the nodes that may match a selection; exact if it needs no live values. Raises SelectionError."""

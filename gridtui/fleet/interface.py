@@ -25,8 +25,11 @@ if TYPE_CHECKING:
     from ..jobs.spec import Submission
     from ..ops.files.access import NodeFiles
     from ..ops.forwards import Forwards
+    from ..ops.updates import NodeUpdates
     from ..playbooks import Catalogue
     from ..playbooks.artefacts import StoredRun
+    from .reboots import RebootResult
+    from .upgrades import UpgradeOptions, UpgradeResult
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -47,6 +50,7 @@ class Fleet(FleetCore):
 
     choose = selection.choose
     examine = selection.examine
+    _find_sudo_password = selection.find_sudo_password
     check = queries.check
     facts = queries.read_facts
     posture = queries.scan_posture
@@ -83,6 +87,23 @@ class Fleet(FleetCore):
 
         self._services = self._services or Services(self, self._connect_admin)
         return self._services
+
+    async def _list_updates(self, names: Sequence[str], **options: Any) -> dict[str, NodeUpdates]:
+        from .upgrades import list_updates
+
+        return await list_updates(self, names, **options)
+
+    async def _upgrade(
+        self, names: Sequence[str], options: UpgradeOptions, **hooks: Any
+    ) -> dict[str, UpgradeResult] | None:
+        from .upgrades import UpgradeRun
+
+        return await UpgradeRun(self, names, options, **hooks).finish()
+
+    async def _reboot(self, names: Sequence[str], **options: Any) -> dict[str, RebootResult] | None:
+        from .reboots import reboot_nodes
+
+        return await reboot_nodes(self, names, **options)
 
     def mutes(self) -> Sequence[Mute]:
         """Alias of `alerts.mutes`."""

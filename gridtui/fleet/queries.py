@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, replace
+from functools import cache
 from typing import TYPE_CHECKING
 
 from ..errors import SshError, StateError
@@ -19,7 +20,7 @@ from ..model import (
     RoundTrips,
 )
 from .core import FleetCore
-from .selection import examine, resolve_nodes, select_once
+from .selection import examine, find_sudo_password, resolve_nodes, select_once, unlock_sudo_passwords
 
 if TYPE_CHECKING:
     from ..monitor import Examination
@@ -105,6 +106,8 @@ async def scan_posture(
     nodes = await resolve_nodes(self, names, where, exclude)
     stored = posture_scans.open_store(self.nodes, find_origin(self.inventory), on_error)
     settings = self.settings.posture if sudo is None else replace(self.settings.posture, sudo=sudo)
+    if self._ask_sudo and settings.sudo and not (password or every):
+        password = await find_sudo_password(self, nodes)
     gate = asyncio.Semaphore(posture_scans.MAX_CONCURRENT)
     as_root = SudoPosture(password, gate).ask if password and sudo is not False else None
     return await posture_scans.collect_reports(
@@ -166,11 +169,20 @@ async def stream_logs(
 
     Failing nodes are reported only to `on_notice`. Close the generator (`contextlib.aclosing`) to stop following.
     """
+    from ..inventory.become import RunCommand, SudoPassword
     from ..ops.logs.stream import LogStream
 
-    chosen = [node.name for node in await resolve_nodes(self, names, where, exclude)]
+    nodes, password = await resolve_nodes(self, names, where, exclude), SudoPassword(self._ask_sudo)
+    chosen = [node.name for node in nodes]
+    unlock = cache(
+        lambda: asyncio.ensure_future(unlock_sudo_passwords(self, nodes))
+    )  # may ask for the vault's password
+
+    async def verify(node: Node, run: RunCommand) -> str | None:
+        return await password.verify((await asyncio.shield(unlock()))[chosen.index(node.name)], run)
+
     async with self.hold_connections() as pool:
-        stream = LogStream(query, chosen, lambda: self.nodes, pool, self.settings.posture.sudo, on_notice)
+        stream = LogStream(query, chosen, lambda: self.nodes, pool, self.settings.posture.sudo, on_notice, verify)
         async with aclosing(stream.batches()) as batches:
             async for batch in batches:
                 yield batch
@@ -191,14 +203,26 @@ async def list_uses(self: FleetCore, name: str) -> Sequence[NodeUse]:
 
 
 async def read_journal(self: FleetCore, name: str, unit: str, lines: int = 300) -> Journal:
-    """Return a unit's result and latest journal lines, with `sudo -n` if needed and allowed by `posture.sudo`. Raises like `top`."""
-    from ..monitor import queries
+    """Return a unit's result and latest journal lines, with sudo if needed and allowed by `posture.sudo`. Raises like `top`."""
+    from ..monitor import probes, queries
 
-    return await queries.read_journal(await self._connect_admin(name), unit, lines, self.settings.posture.sudo)
+    journal = await queries.read_journal(await self._connect_admin(name), unit, lines, self.settings.posture.sudo)
+    if journal.barred and self._ask_sudo and self.settings.posture.sudo:
+        async with self._run_scripts([node := self.nodes[name]]) as runner:
+            done = await runner.run(node, probes.journal_command(unit, lines), root=True)
+        if done.ok:
+            return probes.parse_journal(unit, 0, done.stdout, done.stderr)
+        return replace(journal, error=f"{journal.error}; {done.error}")
+    return journal
 
 
 async def list_containers(self: FleetCore, name: str) -> Containers:
-    """Return a node's Docker and Podman containers, with `sudo -n` if needed and allowed by `posture.sudo`. Raises SshError."""
+    """Return a node's Docker and Podman containers, with sudo if needed and allowed by `posture.sudo`. Raises SshError."""
+    from ..exec.containers import add_root_containers
     from ..monitor import queries
 
-    return await queries.list_containers(await self._connect_admin(name), self.settings.posture.sudo)
+    containers = await queries.list_containers(await self._connect_admin(name), self.settings.posture.sudo)
+    if containers.is_partial and self._ask_sudo and self.settings.posture.sudo:
+        async with self._run_scripts([node := self.nodes[name]]) as runner:
+            return await add_root_containers(containers, node, runner)
+    return containers

@@ -5,18 +5,20 @@ The functions that take `self` are also methods of `Fleet`.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from .. import inventory as inventories
-from ..errors import LoginError, SelectionError
+from ..errors import GridtuiError, LoginError, SelectionError
 from ..model import (
     NOTHING,
     Node,
     find_nodes,
     login_key,
 )
-from ..model.metrics import FROM_COMMANDS
+from ..model.metrics import FROM_COMMANDS, UPDATE_COUNTS
 from .core import FleetCore
 
 if TYPE_CHECKING:
@@ -58,6 +60,9 @@ def _has_values(fleet: FleetCore, where: str, exclude: str) -> bool:
     chosen, required = inventories.combine_selections(where, exclude, fleet.inventory), inventories.RequiredData
     for status in map(fleet.status, chosen.candidates(fleet.inventory) if chosen.needs else ()):
         has_sample = required.SAMPLE not in chosen.needs or (status.sample and "cpu" in status.sample.metrics)
+        has_sample = has_sample and all(
+            status.sample and name in status.sample.metrics for name in chosen.fields & UPDATE_COUNTS
+        )
         has_facts = required.FACTS not in chosen.needs or status.facts
         if status.reach.pending or (status.reach.up and not (status.node.ping_only or (has_sample and has_facts))):
             return False
@@ -67,6 +72,23 @@ def _has_values(fleet: FleetCore, where: str, exclude: str) -> bool:
 async def resolve_nodes(fleet: FleetCore, names: Iterable[str] | None, where: str, exclude: str) -> list[Node]:
     wanted = await choose(fleet, where, exclude) if names is None else names
     return find_nodes(fleet.nodes, wanted)
+
+
+async def unlock_sudo_passwords(fleet: FleetCore, nodes: Sequence[Node]) -> list[Node]:
+    from ..inventory.become import unlock_passwords
+
+    return await asyncio.to_thread(unlock_passwords, nodes, fleet.inventory.sources)
+
+
+async def find_sudo_password(fleet: FleetCore, nodes: Sequence[Node]) -> str | None:
+    """Ask for the sudo password if one of the nodes wants it. Raises GridtuiError if it is wrong."""
+    from ..playbooks.remote import verify_password
+
+    async with fleet.hold_connections() as pool:
+        secret, refusals = await verify_password(await unlock_sudo_passwords(fleet, nodes), pool, fleet._ask_sudo)
+    if refusals and secret is None:
+        raise GridtuiError(f"sudo: the password was refused on {next(iter(refusals))}; not tried on other nodes")
+    return secret
 
 
 async def select_once(fleet: FleetCore, where: str, exclude: str) -> Sequence[str]:
@@ -123,6 +145,8 @@ async def examine(
     )
     if not rules and any(name.startswith(FROM_COMMANDS) for name in chosen.fields):
         rules = rules_by_node(nodes, self.settings)
+    if chosen.fields & UPDATE_COUNTS:
+        rules = {name: replace(own, counts_updates=True) for name, own in rules.items()}
 
     def make_pool(until: float) -> Pool:
         pool = self._make_pool(until, last, on_notice)

@@ -83,6 +83,15 @@ def digest_files(paths: Iterable[Path]) -> str:
     return hasher.hexdigest()
 
 
+def may_become(playbooks: Sequence[Playbook]) -> bool:
+    """Whether the playbooks or ansible.cfg ask for privilege escalation anywhere."""
+    default = ansible_cfg.read_setting("privilege_escalation", "become", "ANSIBLE_BECOME")[0]
+    if any(playbook.shipped for playbook in playbooks) or str(default).lower() in ("true", "yes", "on", "1"):
+        return True
+    wanted = re.compile(r"^[^#\n]*become: *+(?!(false|no)\b)", re.M | re.I)
+    return any(wanted.search(read_start(path)) for path in find_files([playbook.path for playbook in playbooks]))
+
+
 SSH_CONNECTIONS = (None, "ssh", "smart", "ansible.builtin.ssh")
 
 

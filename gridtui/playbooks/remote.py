@@ -66,26 +66,36 @@ async def _feed_pipe(path: Path, content: bytes) -> None:
         return
 
 
-async def verify_password(nodes: Sequence[Node], pool: Pool, secret: str) -> str | None:
-    """Try the password on the first available node. Return that node's name if sudo rejects it, else None.
+async def verify_password(
+    nodes: Sequence[Node], pool: Pool, ask: become.Ask | None
+) -> tuple[str | None, dict[str, str]]:
+    """Ask once if a node's sudo wants a password. Return it if a node has accepted it, and the error of each node that has no right one.
 
-    `-k` ignores cached credentials. If sudo needs no password, it does not read its input.
+    The node that refused first comes first. Without an answer, Ansible reports the missing password where a task needs it.
     """
-    for node in nodes:
-        if node.vars.get("ansible_become_method", "sudo") != "sudo":
-            continue
+    password, secret, refusals = become.SudoPassword(ask), None, {}
+
+    async def verify(node: Node) -> None:
+        nonlocal secret
+
+        async def run(command: str, input: bytes) -> bytes:
+            return (await (await pool.connect(node)).run(command, input=input, timeout=_SUDO_TIMEOUT)).stdout
+
         try:
-            connection = await pool.connect(node)
-            done = await connection.run(
-                "env LC_ALL=C sudo -S -k -p '' true", input=f"{secret}\n".encode(), timeout=_SUDO_TIMEOUT
-            )
+            if (taken := await password.verify(node, run)) and password.for_node(node) is password:
+                secret = taken
         except SshError:
-            continue
-        if done.exit_status == 0:
-            return None
-        if b"incorrect password" in done.stderr or b"try again" in done.stderr:
-            return node.name
-    return None
+            pass
+        except become.NoPasswordError as error:
+            if "refused" in str(error):
+                refusals[node.name] = str(error)
+
+    await asyncio.gather(*(verify(node) for node in nodes if _uses_sudo(node)))
+    return secret, refusals
+
+
+def _uses_sudo(node: Node) -> bool:
+    return str(node.vars.get("ansible_become_method", "sudo")).endswith("sudo")
 
 
 def choose_password(node: Node, asked: str | None) -> str | None:
@@ -97,8 +107,7 @@ async def run_as_root(
     node: Node, connection: Connection, secret: str | None, script: str, *arguments: str, timeout: float = 60.0
 ) -> Completed:
     """Run a shell script as root, with the password that Ansible gives to sudo. It sees `$SSH_CONNECTION`. Raises SshError."""
-    by_sudo = str(node.vars.get("ansible_become_method", "sudo")).endswith("sudo")
-    secret = choose_password(node, secret) if by_sudo else None  # su's password would count as a failed login
+    secret = choose_password(node, secret) if _uses_sudo(node) else None  # su's password would count as a failed login
     sudo = "sudo -n" if secret is None else "sudo -S -p :"
     start = f'as=; [ "$(id -u)" = 0 ] || as="{sudo}"; exec $as env "SSH_CONNECTION=$SSH_CONNECTION" /bin/sh -c "$@"'
     command = portable(start, f"exec </dev/null\n{script}", "gridtui", *arguments)

@@ -25,7 +25,7 @@ from .._base.compat import install_aliases
 from .._base.fanout import FanOut, Stop
 from .._base.store import lock
 from ..errors import LockedError, SshError, StateError, UsageError
-from ..inventory import fold
+from ..inventory import become, fold
 from ..model import MuteKind, Node, clean
 from ..monitor.mutes import REBOOT_TIMEOUT, MuteStore
 from ..settings import Settings, state_folder
@@ -143,8 +143,7 @@ class PlaybookRun:
         elif self._cuts and not sizes and not self._plan.check:
             sizes = batches.default(len(self._nodes))
         batches.split((), sizes)  # validate before prompting
-        if self._plan.become_password and not self._stop.count:
-            await self._get_password()
+        await self._until_stopped(self._get_password())
         with (
             self._locked(),
             RunWriter(
@@ -196,7 +195,9 @@ class PlaybookRun:
         """Finish the nodes that need no Ansible: unreachable ones, and those where all playbooks match."""
         playbooks = self._plan.playbooks
         if analysis.needs_reachable_nodes(playbooks[0]):
-            for outcome in await remote.find_unreachable(list(self._nodes.values()), pool):
+            for outcome in await remote.find_unreachable(
+                [node for name, node in self._nodes.items() if name not in self._outcomes], pool
+            ):
                 self._fanout.record(outcome)
         await self._find_matching([name for name in self._nodes if name not in self._outcomes], playbooks)
         for name, found in self._matching.items():
@@ -551,16 +552,29 @@ class PlaybookRun:
     # Password, lock and stop
 
     async def _get_password(self) -> None:
-        """Prompt once and verify on one node: a typo sent to the whole fleet could lock the account."""
-        self._secret = await self._ask("[sudo] password for all nodes") if self._ask else None
-        if self._secret is None:
-            reason = "none was given" if self._ask else "prompting is not possible"
-            raise UsageError(f"a sudo password is required, but {reason}")
+        """Prompt once if a node needs it, and verify on one node: a typo sent to the whole fleet could lock the account."""
+        ask, plan, nodes = self._ask, self._plan, list(self._nodes.values())
+        if plan.become_password:
+            self._secret = await ask("[sudo] password for all nodes") if ask else None
+            if self._secret is None:
+                reason = "none was given" if ask else "prompting is not possible"
+                raise UsageError(f"a sudo password is required, but {reason}")
+            ask = become.answer_with(self._secret)
+        elif not (ask or any(map(become.find_password, nodes))):
+            return
+        elif not (plan.become or await asyncio.to_thread(analysis.may_become, plan.playbooks)):
+            nodes = [node for node in nodes if {**node.vars, **plan.extra}.get("ansible_become")]
+        # Ansible prefers a password among the extra variables.
+        nodes = [node for node in nodes if not become.find_password(replace(node, vars=plan.extra))]
         async with self._hold() as pool:
-            refused = await remote.verify_password(list(self._nodes.values()), pool, self._secret)
-        if refused:
+            secret, refusals = await remote.verify_password(nodes, pool, ask)
+        self._secret = secret or self._secret
+        if secret is None and any(not become.find_password(self._nodes[name]) for name in refusals):
             self._secret = None
-            self._error = f"sudo: the password was refused on {refused}; not tried on other nodes"
+            self._error = f"sudo: the password was refused on {next(iter(refusals))}; not tried on other nodes"
+            return
+        for name, error in refusals.items():
+            self._fanout.record(PlaybookOutcome(name, PlaybookStatus.FAILED, error=error))
 
     @contextlib.contextmanager
     def _locked(self) -> Iterator[None]:

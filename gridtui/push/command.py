@@ -50,6 +50,8 @@ _WITH_LOCK = (
     '{begin}"$@"; s=$?; [ "$1 $s" != "sudo 1" ] || echo {sudo_failed} >&2; '
     '[ -z "$l" ] || {{ rm -f "$l"; rmdir "$d" 2>/dev/null; }}; exit $s'
 )
+# rsync's data follows the password through the pipe $0. In a pipeline, the shell would keep rsync's input open after ssh has exited.
+_PREFIX_INPUT = 'exec 3<&0; cat <&3 >"$0" 2>/dev/null & exec "$@" <"$0" 3<&-'
 
 
 def lock_name(destination: str) -> str:
@@ -57,7 +59,7 @@ def lock_name(destination: str) -> str:
     return "push-" + hashlib.sha256(os.fsencode(normalise_destination(destination))).hexdigest()[:24]
 
 
-def build_remote_command(plan: TransferPlan, prints: bool = False) -> str:
+def build_remote_command(plan: TransferPlan, prints: bool = False, has_password: bool = False) -> str:
     """Return the shell text for `--rsync-path`, which finds rsync, holds the lock and applies sudo.
 
     A marker on standard error ends the login shell's own messages. If the login shell `prints` to standard output, it gets a marker too.
@@ -67,7 +69,8 @@ def build_remote_command(plan: TransferPlan, prints: bool = False) -> str:
     script = _WITH_LOCK.format(
         mark=preamble.MARK, missing=MISSING, busy=BUSY, no_sudo=NO_SUDO, sudo_failed=SUDO_FAILED, begin=begin
     )
-    root = ("sudo", "-n") if plan.options.sudo else ()
+    # With -k, sudo reads the password even if it still remembers an earlier one.
+    root = ("sudo", "-k", "-S", "-p", "") if has_password else ("sudo", "-n") if plan.options.sudo else ()
     words = [lock_name(plan.destination) if locked else "", *root, "rsync"]
     return portable(script, *words)
 
@@ -150,17 +153,19 @@ def build_argv(
     progress: bool = False,
     prints: bool = False,
     file_list: str = "",
+    password_pipe: str = "",
 ) -> list[str]:
     """Return the whole command line. `ssh` is the argument list up to the host, and `rate` is in bytes per second.
 
-    `file_list` is a file with absolute paths, which replace the sources.
+    `file_list` is a file with absolute paths, which replace the sources. `password_pipe` is a named pipe that holds the line for sudo.
     """
-    rsh = system.rsh(preamble.wrap_with_filter(ssh) if prints else ssh)
+    ssh = preamble.wrap_with_filter(ssh) if prints else ssh
+    rsh = system.rsh(["/bin/sh", "-c", _PREFIX_INPUT, password_pipe, *ssh] if password_pipe else ssh)
     list_ = [
         "rsync",
         *build_options(plan, progress),
         f"--rsh={rsh}",
-        f"--rsync-path=exec {build_remote_command(plan, prints)}",
+        f"--rsync-path=exec {build_remote_command(plan, prints, bool(password_pipe))}",
     ]
     if prints:
         list_.append(preamble.BLOCKING)
@@ -218,9 +223,6 @@ _COMMAND_BY_DISTRIBUTION = {name: command for command, names in _INSTALL_COMMAND
 NODE_FIXES = {
     "apt-get install rsync": "apt-get update; DEBIAN_FRONTEND=noninteractive apt-get install -y rsync",
     "dnf install rsync": "dnf install -y rsync",
-    # The last matching rule wins, and sudo ignores files with a dot, which a login's name may have.
-    "a NOPASSWD rule for rsync": 'umask 337; echo "#$SUDO_UID ALL=(root) NOPASSWD: /usr/bin/rsync"'
-    " >/etc/sudoers.d/zz-rsync-$SUDO_UID",
 }
 """A part of an error, and the script with which root ends it."""
 _DISTRIBUTION_ID = re.compile(r"[a-z0-9._-]{1,40}", re.ASCII)

@@ -74,7 +74,7 @@ class TransferOptions:
     filters: tuple[str, ...] = ()
     """Rules in order, as rsync options: `--exclude=*.o`, `--include=*/`, `--filter=...`."""
     sudo: bool = False
-    """Run rsync as root on the node, with `sudo -n` (no password)."""
+    """Run rsync as root on the node."""
     chmod: str = ""
     """As rsync's `--chmod`."""
     chown: str = ""

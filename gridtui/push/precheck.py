@@ -10,12 +10,13 @@ import posixpath
 import pwd
 import re
 import stat
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
 from ..errors import InputError
+from ..inventory.become import RunCommand, build_password_input, build_root_shell
 from ..model import clean
 from ..ssh import portable, quote
 from . import guard
@@ -24,18 +25,14 @@ from .lockout import Account, NodeLogins, PushedFile, is_sshd_config
 from .model import remote_path
 from .sources import PushSources, SourceEntry
 
-RunCommand = Callable[[str, bytes], Awaitable[bytes]]
-"""Runs a shell command with this input on the node, and returns its output."""
-
 MAX_OUTPUT = 64 << 20
 _MARK = "gridtui-precheck"
 _MAX_TEXT = 4 << 20
 """Bytes of a file that are compared, as in precheck.sh."""
+_LOGIN = f'printf "%s\\0" {_MARK} "$(id -un)" "$(id -u)" "$HOME" "$(id -Gn)" "${{SSH_CONNECTION##* }}"; '
 # sudoers may allow only rsync. Unlike a refused command, `sudo -l` alarms no administrator.
-_COMMAND = (
-    f'printf "%s\\0" {_MARK} "$(id -un)" "$(id -u)" "$HOME" "$(id -Gn)" "${{SSH_CONNECTION##* }}"; '
-    '{ [ "$1" ] && sudo -n -l /bin/sh >/dev/null && sudo -n /bin/sh -s || /bin/sh -s; } 2>/dev/null'
-)
+_COMMAND = _LOGIN + '{ [ "$1" ] && sudo -n -l /bin/sh >/dev/null && sudo -n /bin/sh -s || /bin/sh -s; } 2>/dev/null'
+_WITH_PASSWORD = _LOGIN + f"{{ {build_root_shell('')} || {build_root_shell('', '')}; }} 2>/dev/null"
 _FIELDS = {"look": 3}
 _CHMOD = re.compile(r"F?(?:([0-7]{3,4})|([ugoa]*)([-+=])([rwxXst]*))")
 
@@ -55,19 +52,22 @@ class _Place(NamedTuple):
 _HIDDEN = _Place("?", "", "")
 
 
-async def find_kept_directories(sources: PushSources, run: RunCommand, *, sets_owners: bool = True) -> frozenset[str]:
+async def find_kept_directories(
+    sources: PushSources, run: RunCommand, *, sets_owners: bool = True, password: str | None = None
+) -> frozenset[str]:
     """Return the existing directories that the push must leave as they are, by their names below the destination ("" is itself).
 
     Raises RefusedError, and what `run` raises.
     """
     try:
-        return await _Precheck(sources, run, sets_owners).finish()
+        return await _Precheck(sources, run, sets_owners, password).finish()
     except InputError as error:
         raise RefusedError(str(error)) from None
 
 
 class _Precheck:
-    def __init__(self, sources: PushSources, run: RunCommand, sets_owners: bool) -> None:
+    def __init__(self, sources: PushSources, run: RunCommand, sets_owners: bool, password: str | None) -> None:
+        self._password = password
         self._sources, self._plan, self._run, self._sets_owners = sources, sources.plan, run, sets_owners
         self._login: Sequence[str] = ("", "", "/home/~", "", "")
         """Name, uid, home, groups and port. Without an answer, as from an account for SFTP only, the paths alone decide."""
@@ -125,7 +125,10 @@ class _Precheck:
     async def _ask(self, calls: Sequence[Sequence[str]]) -> list[list[str]]:
         """Call functions of precheck.sh, and return the fields of each answer."""
         script = os.fsencode("\n".join([_load_script(), *(quote(*call) for call in calls), "exit 0\n"]))
-        output = await self._run(f"exec {portable(_COMMAND, 'sudo' if self._plan.options.sudo else '')}", script)
+        if self._password:
+            output = await self._run(f"exec {portable(_WITH_PASSWORD)}", build_password_input(self._password) + script)
+        else:
+            output = await self._run(f"exec {portable(_COMMAND, 'sudo' if self._plan.options.sudo else '')}", script)
         fields = os.fsdecode(output).partition(f"{_MARK}\0")[2].split("\0")[:-1]
         sizes = [_FIELDS.get(call[0], 1) for call in calls]
         if len(fields) != len(self._login) + sum(sizes):

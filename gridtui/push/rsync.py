@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import signal
+import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 
 from .._base.cancellation import time_limit
@@ -55,7 +57,9 @@ class Rsync:
         rate: int | None = None,
         on_progress: OnTransferProgress | None = None,
         file_list: str = "",
+        password: str | None = None,
     ) -> None:
+        self._password = password
         self._plan, self._link, self._rate, self._file_list = plan, link, rate, file_list
         self._on_progress = on_progress
         self._node = link.node.name
@@ -89,7 +93,8 @@ class Rsync:
         started = time.monotonic()
         until = started + self._plan.options.wait
         while True:
-            result, stderr = await self._run_once(started)
+            with _open_password_pipe(self._password) as pipe:
+                result, stderr = await self._run_once(started, pipe)
             if result.exit == _EXIT_PROTOCOL and not self._link.has_preamble and not self._stopped:
                 self._link.has_preamble = True
                 continue
@@ -125,7 +130,7 @@ class Rsync:
             stopped.cancel()
             await asyncio.wait((check, stopped))
 
-    async def _run_once(self, started: float) -> tuple[TransferResult, RsyncStderr]:
+    async def _run_once(self, started: float, password_pipe: str) -> tuple[TransferResult, RsyncStderr]:
         report, stderr = RsyncStdout(), RsyncStderr()
         link = self._link
         argv = command.build_argv(
@@ -136,6 +141,7 @@ class Rsync:
             self._on_progress is not None,
             link.has_preamble,
             self._file_list,
+            password_pipe,
         )
         try:
             process = self._process = await children.start(argv, command.build_environment())
@@ -250,15 +256,21 @@ def _explain_sudo_failure(stderr: RsyncStderr) -> str:
     reason = stderr.lines[stderr.lines.index(command.SUDO_FAILED, 1) - 1]
     if reason.startswith("rsync"):
         return ""
-    cause = (
-        "needs a password" if "password is required" in reason or "authentication is required" in reason else "refused"
-    )
-    fix = (
-        "`Defaults:LOGIN !requiretty` to sudoers"
-        if " tty" in reason
-        else "a NOPASSWD rule for rsync, which amounts to full root access"
-    )
-    return f"sudo {cause} ({reason.removeprefix('sudo: ')}); fix: add {fix}"
+    fix = "; fix: add `Defaults:LOGIN !requiretty` to sudoers" * (" tty" in reason)
+    return f"sudo refused ({reason.removeprefix('sudo: ')}){fix}"
+
+
+@contextlib.contextmanager
+def _open_password_pipe(password: str | None) -> Iterator[str]:
+    """Yield a named pipe whose buffer holds the password, or "". That keeps it off the disk, the arguments and the environment."""
+    if password is None:
+        yield ""
+        return
+    with tempfile.TemporaryDirectory(prefix="gridtui-") as folder:
+        os.mkfifo(path := os.path.join(folder, "input"), 0o600)
+        with open(path, "r+b", buffering=0) as pipe:
+            pipe.write(f"{password}\n".encode())
+            yield path
 
 
 class RateMeter:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from .._base.compat import install_aliases
 from .._base.fanout import FanOut, HaltedError, Stop
 from ..errors import InputError, SshError
+from ..inventory.become import Ask, NoPasswordError, SudoPassword
 from ..model import Node, clean
 from ..settings import SshSettings
 from ..ssh.agent import PassphrasePrompt
@@ -68,7 +69,10 @@ class TransferRun:
         on_result: Callable[[TransferResult], None] | None = None,
         stop: Stop | None = None,
         ask: PassphrasePrompt | None = None,
+        ask_sudo: Ask | None = None,
     ) -> None:
+        self._sudo = SudoPassword(ask_sudo)
+        self._passwords: dict[str, str | None] = {}
         self._plan, self._nodes, self._settings = plan, nodes, settings
         self._pool, self._sftp, self._ask = pool, sftp, ask
         self._sources = PushSources(plan)
@@ -153,13 +157,20 @@ class TransferRun:
         try:
             async with self._fanout.interruptible():
                 is_push = self._plan.direction is Direction.PUSH
-                kept = await precheck.find_kept_directories(self._sources, run_command) if is_push else ()
+                if self._plan.options.sudo:
+                    self._passwords[node.name] = await self._sudo.verify(node, run_command, "rsync --version")
+                password = self._passwords.get(node.name)
+                kept = (
+                    await precheck.find_kept_directories(self._sources, run_command, password=password)
+                    if is_push
+                    else ()
+                )
                 names = await self._sources.build_file_list(kept) if kept else None
         except TimeoutError:
             return TransferResult(
                 node.name, TransferStatus.TIMEOUT, error=f"no data received for {self._plan.options.timeout} s"
             )
-        except (precheck.RefusedError, InputError, OSError) as error:
+        except (precheck.RefusedError, NoPasswordError, InputError, OSError) as error:
             return TransferResult(node.name, TransferStatus.FAILED, error=str(error))
         try:
             return await (self._supervise(self._plan, link) if names is None else self._send_listed(names, link))
@@ -173,7 +184,10 @@ class TransferRun:
             return result if result.ok else replace(result, error=f"rsync is not installed ({hint}): {result.error}")
 
     async def _supervise(self, plan: TransferPlan, link: MasterConnection, file_list: str = "") -> TransferResult:
-        rsync = Rsync(plan, link, rate=self._rate, on_progress=self._on_progress, file_list=file_list)
+        password = self._passwords.get(link.node.name)
+        rsync = Rsync(
+            plan, link, rate=self._rate, on_progress=self._on_progress, file_list=file_list, password=password
+        )
         with self._fanout.running(rsync):
             return await rsync.finish()
 

@@ -325,6 +325,16 @@ class NodeActions:
     def command_files(self, path: str) -> None:
         self._context.navigator.open_files(self._targets(), path)
 
+    def action_du(self) -> None:
+        self.command_du("")
+
+    def command_du(self, path: str) -> None:
+        for node in self._targets()[:1]:
+            self._context.navigator.open_space(node, path)
+
+    def action_reboot(self) -> None:
+        self._context.navigator.open_updates(self._targets(), reboot=True)
+
     def action_forwards(self) -> None:
         self.command_forwards("")
 

@@ -251,6 +251,9 @@ class Replay:
     async def _refuse(self, *_: Any, **__: Any) -> Any:
         self.require_writable()
 
+    _create_runner = playbooks
+    _ask_sudo: Any = None
+    _upgrade = _reboot = _list_updates = _find_sudo_password = _refuse
     top = _list_uses = journal = containers = signal = exec = push = _refuse
     reload = playbook = rollback_playbook = mute = unmute = posture = _refuse
 

@@ -17,7 +17,7 @@ import click
 from ...errors import UsageError
 from ...model import amounts, clean
 from ...ops.logs.model import MAX_LINES, VOLATILE, LogLine, LogNotice, LogQuery, format_time
-from .. import exits, output
+from .. import exits, output, passwords
 from ..base import CliContext, as_json, run, selection_options, subcommand
 from ..fixes import print_node_fixes
 from ..prompts import passphrase_prompt
@@ -82,6 +82,7 @@ class _LogPatterns:
 @click.option("-g", "--grep", multiple=True, metavar="REGEX", help="Print only matching lines. Repeatable.")
 @click.option("-e", "--exclude", "omit", multiple=True, metavar="REGEX", help="Omit matching lines. Repeatable.")
 @click.option("-H", "--highlight", multiple=True, metavar="REGEX", help="Highlight matches. Repeatable.")
+@passwords.sudo_options
 @as_json
 def command(
     context: CliContext,
@@ -98,6 +99,8 @@ def command(
     grep: Sequence[str],
     omit: Sequence[str],
     highlight: Sequence[str],
+    ask_become_pass: bool,
+    become_password_fd: int | None,
     as_json: bool,
 ) -> int:
     """Print the logs of the selected nodes, merged by time. The default source is the whole journal.
@@ -110,7 +113,9 @@ def command(
     start = None if since is None else amounts.parse_time(since, time.time())
     query = LogQuery(unit, file, container, priority, start, lines, follow, boot=boot)
     patterns = _LogPatterns(*([_compile(text) for text in texts] for texts in (grep, omit, highlight)))
-    return run(_print_logs(context, context.fleet(ask=passphrase_prompt()), query, where, exclude, patterns, as_json))
+    fleet = context.fleet(ask=passphrase_prompt())
+    passwords.offer_prompt(fleet, ask_become_pass, become_password_fd)
+    return run(_print_logs(context, fleet, query, where, exclude, patterns, as_json))
 
 
 def _compile(text: str) -> re.Pattern[str]:

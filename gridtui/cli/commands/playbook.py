@@ -196,8 +196,8 @@ def run_playbooks(
         fleet.require_writable()
     limit = set(ansible_cli.list_hosts(fleet.inventory.sources, values["limit"])) if values["limit"] else None
     plan = replace(plan, with_localhost=bool(limit and "localhost" in limit - fleet.nodes.keys()))
-    password = passwords.read_sudo_password(values["ask_become_pass"], values["become_password_fd"])
-    return run(_run(fleet, plan, _PlaybookDisplay(as_json, yes, context.verbosity), where, exclude, limit, password))
+    passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
+    return run(_run(fleet, plan, _PlaybookDisplay(as_json, yes, context.verbosity), where, exclude, limit))
 
 
 async def _run(
@@ -207,7 +207,6 @@ async def _run(
     where: str,
     exclude: str,
     limit: set[str] | None,
-    password: str | None,
 ) -> int:
     from ... import playbooks
     from ...playbooks.model import DECLINED
@@ -240,7 +239,6 @@ async def _run(
             names=names,
             on_progress=board.on_progress,
             on_result=board.on_result,
-            ask=passwords.answer_with(password) if password else None,
             stop=stop,
             confirm_losses=partial(confirm_losses, fleet=fleet, stop=stop, ask=not (display.yes or plan.check)),
             confirm_pause=confirm_pause if prompts.has_terminal() else None,
@@ -322,6 +320,7 @@ async def _confirm_or_roll_back(
     from ...playbooks.guard import GuardVerdict
 
     fleet = context.fleet(ask=passphrases())
+    passwords.offer_prompt(fleet)
     names = [name for name in artefacts.find_guarded(run_id).nodes if name in fleet.nodes]
     announce_nodes(fleet, names, is_selected=bool(where or exclude))
     action = fleet.confirm_playbook if verb == "confirm" else fleet.rollback_playbook

@@ -86,7 +86,7 @@ def command(
     fleet = context.fleet(ask=passphrase_prompt())
     if (known or no_sudo) and (ask_become_pass or become_password_fd is not None):
         raise UsageError(f"cannot use a sudo password with {'--known' if known else '--no-sudo'}")
-    password = passwords.read_sudo_password(ask_become_pass, become_password_fd)
+    password = passwords.offer_prompt(fleet, ask_become_pass, become_password_fd)
     done = 0
 
     def on_report(_: object) -> None:
@@ -119,8 +119,9 @@ def command(
         return exits.NOTHING
     _check_accepted(fleet.nodes, reports)
     # Where the scan did not get root by itself, a playbook does not either.
+    has_password = bool(password or (fleet._ask_sudo and fleet._ask_sudo.is_known))
     locked = {
-        name for name, report in reports.items() if password or not (report.posture and report.posture.privileged)
+        name for name, report in reports.items() if has_password or not (report.posture and report.posture.privileged)
     }
     fixes = _PostureFixes(context, fleet.fold, locked)
     if as_json:

@@ -11,7 +11,7 @@ import click
 
 from ...errors import UsageError
 from ...model import Node
-from .. import exits, output
+from .. import exits, output, passwords
 from ..base import Body, CliContext, Duration, as_json, run, selection_options, subcommand
 
 if TYPE_CHECKING:
@@ -52,6 +52,7 @@ def wake_command(context: CliContext, **options: Any) -> int:
 @_power_options
 @click.option("--off", is_flag=True, help="Power off instead of suspending.")
 @click.option("--force", is_flag=True, help="Also if a node is in use, or could not be woken again.")
+@passwords.sudo_options
 @click.option("--yes", is_flag=True, help="Skip the confirmation for large selections.")
 def sleep_command(context: CliContext, off: bool, force: bool, yes: bool, **options: Any) -> int:
     """Suspend nodes, or run their gridtui_sleep_command. They are then asleep, which raises no alert.
@@ -78,6 +79,8 @@ def _switch(
     dry_run: bool,
     as_json: bool,
     question: str = "",
+    ask_become_pass: bool = False,
+    become_password_fd: int | None = None,
 ) -> int:
     import asyncio
 
@@ -88,6 +91,7 @@ def _switch(
     fleet = context.fleet(ask=passphrase_prompt())
     if not dry_run:
         fleet.require_writable()
+    passwords.offer_prompt(fleet, ask_become_pass, become_password_fd)
 
     async def switch_all() -> int:
         if not (names := await fleet.choose(where, exclude)):
@@ -96,8 +100,9 @@ def _switch(
         if question and not confirm_nodes(fleet, names, question, is_selected=True, yes=dry_run):
             return exits.INTERRUPTED
         await asyncio.to_thread(fleet.alerts.store.refresh)
-        async with fleet.hold_connections() as pool:
-            switch, results = PowerSwitch(fleet, pool, timeout, dry_run), {}
+        async with fleet._run_scripts() as runner:
+            switch, results = PowerSwitch(fleet, runner.pool, timeout, dry_run), {}
+            switch.runner = runner if fleet._ask_sudo else None
             output.progress(f"waiting for {fleet.fold(names)}")
             for done in asyncio.as_completed([act(switch, fleet.nodes[name], names) for name in names]):
                 result = await done

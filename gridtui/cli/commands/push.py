@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from ...errors import UsageError
-from .. import exits, output
+from .. import exits, output, passwords
 from ..base import CliContext, Duration, Rate, as_json, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
 from ..progress import choose_exit_status
@@ -50,7 +50,8 @@ def transfer_options(function: Body) -> Body:
             click.option("--filter", "filters", multiple=True, metavar="RULE", help="Add an rsync filter rule."),
             click.option("--include", multiple=True, metavar="PATTERN", help="Include matches despite --exclude."),
             click.option("--exclude", "patterns", multiple=True, metavar="PATTERN", help="Exclude matching files."),
-            click.option("--sudo", is_flag=True, help="Run rsync as root on the nodes; needs passwordless sudo."),
+            click.option("--sudo", is_flag=True, help="Run rsync as root on the nodes."),
+            passwords.sudo_options,
             click.option("--chmod", default="", metavar="MODES", help="Set permissions, such as `D755,F644`."),
             click.option("--chown", default="", metavar="USER:GROUP", help="Set the owner and group."),
             click.option("--sparse", "-S", is_flag=True, help="Create sparse files."),
@@ -98,6 +99,8 @@ def parse_options(values: dict[str, Any]) -> tuple[TransferOptions, TransferRunO
     """Convert the values of the shared options."""
     from ...push import TIMEOUT, WAIT, TransferOptions
 
+    if not values["sudo"] and (values["ask_become_pass"] or values["become_password_fd"] is not None):
+        raise UsageError("a sudo password needs --sudo")
     rules = (
         *(f"--filter={rule}" for rule in values["filters"]),
         *(f"--include={pattern}" for pattern in values["include"]),
@@ -179,6 +182,7 @@ def command(
     guard.check_sources(plan)
     if yes_delete or _confirm_delete(plan):
         plan = replace(plan, options=replace(plan.options, careful=False))
+    passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
     return run(run_transfer(context, fleet, plan, run_options, where, exclude))
 
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Literal
 
 from ..._base.cancellation import time_limit
 from ...errors import ConnectionLost, ProbeError, SshError
+from ...inventory.become import build_password_input, build_root_shell
 from ...model import clean
 from ...ssh import quote
 from .timestamps import find_zone
@@ -20,7 +21,8 @@ from .timestamps import find_zone
 if TYPE_CHECKING:
     from ...ssh import Channel, Connection
 
-COMMAND = "/bin/sh -s gridtui-logs"
+_NAME = "gridtui-logs"
+COMMAND = f"/bin/sh -s {_NAME}"
 SCRIPT = files(__package__).joinpath("node.sh").read_bytes()
 TIMEOUT = 60.0
 """Seconds of silence after which a call fails, unless it follows a log."""
@@ -29,7 +31,7 @@ _DENIED = 77
 _CHUNK = 1 << 15
 """Unread bytes at which the channel pauses."""
 
-Privilege = Literal["login", "sudo shell", "sudo program"]
+Privilege = Literal["login", "sudo shell", "sudo program", "sudo password"]
 """A root shell can always terminate its programs, but sudoers may allow only `journalctl` or `docker`."""
 
 
@@ -54,9 +56,11 @@ class LogShell:
         self._ended = False
         self._error: SshError | None = None
 
-    async def open(self, connection: Connection) -> None:
+    async def open(self, connection: Connection, password: str | None = None) -> None:
         sudo = "sudo -n " if self._privilege == "sudo shell" else ""
-        self._channel = await connection.open(f"exec {sudo}{COMMAND}", self)
+        self._channel = await connection.open(f"exec {build_root_shell(_NAME) if password else sudo + COMMAND}", self)
+        if password:
+            self._channel.write(build_password_input(password))
         self._channel.write(SCRIPT + (b"sudo=1\n" if self._privilege == "sudo program" else b""))
         reply = clean((await self.call("hello")).rstrip(b"\n"), 300)
         if not (match := re.fullmatch(r"(\d*) (\d{1,10}) ([+-][01]\d[0-5]\d) (.*)", reply, re.ASCII)):
@@ -113,7 +117,8 @@ class LogShell:
         await asyncio.sleep(0)  # a flood must not occupy the event loop
         while not self._unread:
             if self._ended:
-                if self._privilege == "sudo shell" and not self.started and self._channel.exit_status in (1, 126, 127):
+                is_root_shell = self._privilege in ("sudo shell", "sudo password")
+                if is_root_shell and not self.started and self._channel.exit_status in (1, 126, 127):
                     raise LogAccessError("sudo was refused")
                 raise self._error or ConnectionLost(self._channel.stderr.rstrip("·") or "the session ended")
             self._changed.clear()

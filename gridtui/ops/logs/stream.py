@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from fnmatch import fnmatchcase
 from itertools import islice
 from typing import TYPE_CHECKING
 
 from ...errors import ProbeError, SshError
+from ...inventory.become import NoPasswordError, RunCommand
 from ...model import Node, login_key
 from ...monitor.queries import list_containers
 from . import readers
@@ -18,7 +19,7 @@ from .files import FileReader
 from .merge import LogMerger
 from .model import MAX_CONTAINERS, LogLine, LogNotice, LogQuery, count_backlog, reads_journal
 from .readers import ContainerReader, JournalReader, ReaderContext, SourceReader
-from .shell import LogAccessError, LogShell, Privilege
+from .shell import TIMEOUT, LogAccessError, LogShell, Privilege
 
 if TYPE_CHECKING:
     from ...ssh import Connection, Pool
@@ -45,7 +46,9 @@ class LogStream:
         pool: Pool,
         sudo: bool,
         on_notice: Callable[[LogNotice], None] | None,
+        verify_password: Callable[[Node, RunCommand], Awaitable[str | None]] | None = None,
     ) -> None:
+        self._verify_password = verify_password
         self._query, self._names, self._nodes, self._pool, self._sudo = query, names, nodes, pool, sudo
         self._notify = on_notice
         self._inventory = nodes()
@@ -129,7 +132,9 @@ class LogStream:
     async def _run(self, reader: SourceReader) -> None:
         """Read a source until it ends or fails. When following, retry lost connections and sources that worked before."""
         # The last attempt reads what the login may read, and names the rest.
-        privileges: list[Privilege] = ["login", "sudo shell", "sudo program", "login"] if self._sudo else ["login"]
+        privileges: list[Privilege] = (
+            ["login", "sudo shell", "sudo program", "sudo password", "login"] if self._sudo else ["login"]
+        )
         pause = readers.RETRY
         while node := self._nodes().get(reader.node):
             shell = LogShell(privileges[0], len(privileges) > 1)
@@ -140,7 +145,10 @@ class LogStream:
                 if isinstance(reader, ContainerReader) and _is_pattern(reader.name):
                     await self._start_matches(reader, connection)
                     return
-                await shell.open(connection)
+                needs_password = privileges[0] == "sudo password"
+                await shell.open(
+                    connection, await self._get_password(reader, node, connection) if needs_password else None
+                )
                 await reader.read(shell)
             except SshError as error:
                 reader.set_state("unreachable", str(error))
@@ -161,6 +169,20 @@ class LogStream:
             pause = min(pause * 1.5, 5 * readers.RETRY) if reader.state is before else readers.RETRY
             await asyncio.sleep(pause)
         reader.set_state("failed", "no longer in the inventory")
+
+    async def _get_password(self, reader: SourceReader, node: Node, connection: Connection) -> str:
+        """Raises LogAccessError if there is none."""
+
+        async def run(command: str, input: bytes) -> bytes:
+            return (await connection.run(command, input=input, timeout=TIMEOUT)).stdout
+
+        try:
+            if self._verify_password and (password := await self._verify_password(node, run)):
+                return password
+        except NoPasswordError as error:
+            if "refused" in str(error):
+                reader.inform(str(error))
+        raise LogAccessError("sudo was refused")
 
     async def _start_matches(self, pattern: ContainerReader, connection: Connection) -> None:
         listed = await list_containers(connection, self._sudo)

@@ -25,6 +25,7 @@ from ...ssh import Pool, portable
 from ..audit import AuditRecord, AuditTrail
 
 if TYPE_CHECKING:
+    from ...exec.scripts import ScriptRunner
     from ...monitor.mutes import FleetAlerts
     from ...ssh.connection import Completed
 
@@ -59,6 +60,8 @@ class PowerSwitch:
     def __init__(self, fleet: PowerFleet, pool: Pool, timeout: float = TIMEOUT, dry_run: bool = False) -> None:
         self._fleet, self._pool, self._timeout, self._dry_run = fleet, pool, timeout, dry_run
         self.machines = MachineStore()
+        self.runner: ScriptRunner | None = None
+        """Set where sudo may ask for a password."""
 
     async def wake(self, node: Node) -> PowerResult:
         """Wake a node and wait for its login. If that fails, it is down and no longer asleep."""
@@ -133,9 +136,12 @@ class PowerSwitch:
 
     async def _require_unused(self, node: Node, state: Sequence[bytes]) -> str:
         """Return a note about what could not be seen, to append to the result."""
-        from ...playbooks.uses import read_uses
+        from ...playbooks.uses import build_script, parse_uses, read_uses
 
-        uses = await read_uses(await self._pool.connect(node), sudo=True)
+        if (output := await self._run_as_root(node, build_script())) is not None:
+            uses = parse_uses(output)
+        else:
+            uses = await read_uses(await self._pool.connect(node), sudo=True)
         note = "".join(f"; {use}" for use in uses if use.kind == "unseen")
         if note and node.job_user:
             uses += await read_uses(await self._pool.connect(node.for_jobs()))
@@ -165,7 +171,7 @@ class PowerSwitch:
             async with time_limit(self._timeout):
                 if node.sleep_command:
                     await _run_command(node, how, node.sleep_command)
-                else:
+                elif await self._run_as_root(node, _read_script(), "sleep", verb) is None:
                     with contextlib.suppress(SshError):  # it may go down before it replies
                         if (done := await self._run(node, "sleep", verb, timeout=10)).exit_status > 0 and done.stderr:
                             hint = "allow it in sudoers, or set gridtui_sleep_command"
@@ -256,6 +262,13 @@ class PowerSwitch:
     async def _run(self, node: Node, *arguments: str, timeout: float = 40) -> Completed:
         connection = await self._pool.connect(node)
         return await connection.run(portable(_read_script(), *arguments), timeout=timeout)
+
+    async def _run_as_root(self, node: Node, script: str, *arguments: str) -> str | None:
+        """Return the output, or None if the login must try by itself. Raises GridtuiError for a wrong password."""
+        done = await self.runner.run(node, script, *arguments, root=True, timeout=50) if self.runner else None
+        if done and "password was refused" in done.error:
+            raise GridtuiError(done.error)
+        return done.stdout.decode(errors="replace") if done and done.status != "failed" else None
 
     async def _clear_asleep(self, node: Node) -> None:
         with contextlib.suppress(GridtuiError):

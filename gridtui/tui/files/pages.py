@@ -24,12 +24,12 @@ from ..page import DetailPage, OutputSearch
 
 
 class SudoSwitch:
-    """Shared by a browser and the screens that it opens. Switching it off forgets the password."""
+    """Shared by a browser and the screens that it opens."""
 
     session: SudoSession | None = None
 
     def toggle(self, context: DashboardContext) -> None:
-        self.session = None if self.session else SudoSession(lambda _: context.prompter.ask_secret("[sudo] password"))
+        self.session = None if self.session else SudoSession(context.ask_sudo)
 
     def chunks(self) -> list[StyledText]:
         return [(("sudo", "warning"),)] if self.session else []

@@ -227,7 +227,7 @@ def ask_signal(context: DashboardContext, node: str, process: Process, on_sent: 
             if node not in context.fleet.nodes:
                 raise UsageError("not sent: the node is no longer in the inventory")
             done = await context.fleet.signal(
-                node, process, signal, sudo=not process.ours, ask=None if process.ours else context.prompter.ask_secret
+                node, process, signal, sudo=not process.ours, ask=None if process.ours else context.ask_sudo
             )
         except GridtuiError as error:
             context.activity.record_change(f"{signal} to {target}", [node], str(error))

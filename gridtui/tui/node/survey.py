@@ -66,6 +66,10 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
         """Runs in a thread."""
         raise NotImplementedError
 
+    def list_notes(self) -> Mapping[str, str]:
+        """What the replies of some nodes lack, by node."""
+        return {}
+
     def controllers(self) -> Sequence[object]:
         return [NodeActions(self.context, lambda: self.targets)]
 
@@ -179,7 +183,7 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
             if len(self.query("#summary, #notes, #detail")) < 3:
                 return  # the page is being removed
             notes, line = (
-                group_nodes(self.problems, self.context.fleet.fold, MAX_NOTES),
+                group_nodes({**self.list_notes(), **self.problems}, self.context.fleet.fold, MAX_NOTES),
                 self.query_one("#notes", TextLine),
             )
             line.styles.height = len(notes)

@@ -126,6 +126,8 @@ def containers_rows(data: PanelData, width: int) -> list[PanelRow]:
             parts.append((f"  {container.engine}" if len(value.engines) > 1 else "", "faint"))
         rows.append(PanelRow(tuple(parts), container.id, container))
     rows += [PanelRow(((text.plain(error), "warning"),)) for error in value.errors]
+    if value.is_partial and not value.errors:
+        rows.append(PanelRow((("only root can list root's containers", "warning"),)))
     if not rows:
         words = (
             f"{' and '.join(value.engines)}: no containers"

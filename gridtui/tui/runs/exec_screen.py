@@ -301,7 +301,7 @@ class ExecScreen(RunScreen):
                 names=names,
                 on_lines=lambda node, stream, lines: results.on_output(node, lines),
                 on_result=results.add,
-                ask=self.context.prompter.ask_secret,
+                ask=self.context.ask_sudo,
                 stop=stop,
             )
         finally:

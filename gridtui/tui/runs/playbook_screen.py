@@ -152,7 +152,7 @@ class PlaybookScreen(RunScreen):
                 names=names,
                 on_progress=run_state.on_progress,
                 on_result=run_state.on_result,
-                ask=prompter.ask_secret,
+                ask=self.context.ask_sudo,
                 stop=stop,
                 confirm_losses=confirm_losses,
                 confirm_pause=lambda prompt: prompter.confirm("Continue the playbook?", [(prompt, "strong")]),
@@ -421,7 +421,7 @@ class PlaybookScreen(RunScreen):
         self._set_view(LOG)
         password = None
         if self.plan is not None and self.plan.become_password:
-            password = await context.prompter.ask_secret("[sudo] password for all nodes")
+            password = await context.ask_sudo("[sudo] password for all nodes")
         where = context.fleet.fold(names)
         settled = await context.fleet.rollback_playbook(
             run, where, password=password, on_progress=run_state.on_progress
