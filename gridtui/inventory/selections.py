@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 from ..errors import SelectionError
 from ..model import Status, amounts, clean
-from ..model.metrics import METRICS
+from ..model.metrics import METRICS, YIELD_TO_LABELS
 from . import conditions, names
 from .conditions import Condition, NodePredicate, RequiredData
 from .contents import Inventory
@@ -132,10 +132,12 @@ def select(text: str, inventory: Inventory | None = None) -> Selection:
     root = parser.parse_chain(0)
     if parser.position < len(text):
         raise parser.build_error("unmatched `)`")
-    for condition in parser.conditions:
-        conditions.check(condition, text)
-    needs = frozenset(need for condition in parser.conditions for need in conditions.required_data(condition))
-    parsed = Selection(text, needs, root, fields=frozenset(condition.field for condition in parser.conditions))
+    tests = [test for test in parser.conditions if not (inventory and _is_label(test.field, inventory))]
+    for condition in tests:
+        if condition.field not in YIELD_TO_LABELS:  # `bind` checks these
+            conditions.check(condition, text)
+    needs = frozenset(need for condition in tests for need in conditions.required_data(condition))
+    parsed = Selection(text, needs, root, fields=frozenset(condition.field for condition in tests))
     if inventory is not None:
         parsed.bind(inventory)
     return parsed
@@ -247,14 +249,18 @@ class _SelectionParser:
         return SelectionError(message, text=self.text, position=self.position, hint=hint)
 
 
+def _is_label(field: str, inventory: Inventory) -> bool:
+    """Whether a label takes the place of the live field of that name."""
+    return field in (ATTESTED, *YIELD_TO_LABELS) and any(field in node.labels for node in inventory.nodes.values())
+
+
 def _compile(operand: _Operand, text: str, inventory: Inventory) -> _Compiled:
     if isinstance(operand, _NodeSet):
         if operand.text == ATTESTED and ATTESTED not in inventory.nodes:
             return conditions.compile_live(Condition(ATTESTED, "=", "true", operand.position), text)
         return _look_up(operand, text, inventory)
     if isinstance(operand, Condition):
-        is_label = operand.field == ATTESTED and any(ATTESTED in node.labels for node in inventory.nodes.values())
-        if conditions.is_live(operand.field) and not is_label:
+        if conditions.is_live(operand.field) and not _is_label(operand.field, inventory):
             return conditions.compile_live(operand, text)
         return conditions.select_static(operand, text, inventory.nodes)
     if isinstance(operand, _Not):

@@ -73,6 +73,10 @@ _ALL = (
     Metric("oom.kills", "", "processes killed for memory within 10 minutes"),
     Metric("power.undervoltage", "", "1 when a Raspberry Pi reports under-voltage"),
     Metric("reboot", "", "1 when a reboot is required"),
+    Metric("updates", "", "pending package updates, held ones included"),
+    Metric("updates.security", "", "pending security updates"),
+    Metric("updates.age", "s", "age of the package lists"),
+    Metric("packages.broken", "", "packages that dpkg has left unconfigured"),
     Metric("ids.age", "s", "time since the node's intrusion detection last reported"),
     Metric("ids.bans", "", "addresses that are banned for failed logins"),
     Metric("ids.failed_logins", "", "failed logins within an hour"),
@@ -123,7 +127,16 @@ class _MetricTable(Mapping[str, Metric]):
 METRICS: Mapping[str, Metric] = MappingProxyType(_MetricTable())
 """All metrics by name, in documentation order."""
 
-FROM_COMMANDS = ("smart.", "mounts.", "containers.", f"{CHECK}.")
+UPDATE_COUNTS = frozenset({"updates", "updates.security"})
+"""They cost seconds on a node, so `check` measures them only for a threshold or a selection."""
+
+MAX_LISTS_AGE = 7 * 86400.0
+"""Seconds after which package lists are old. Debian and Red Hat publish security updates on most days."""
+
+YIELD_TO_LABELS = frozenset({*UPDATE_COUNTS, "updates.age", "packages.broken"})
+"""Released inventories may have labels of these names."""
+
+FROM_COMMANDS = ("smart.", "mounts.", "containers.", "updates", f"{CHECK}.")
 """Prefixes of the metrics that need a command of their own, beside the sample."""
 
 MEASURED_BY_MONITOR: frozenset[str] = frozenset({"rtt", "rtt.min", "rtt.avg", "rtt.max", "jitter", "loss"})

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..errors import ProbeError, ShellError, SshError
 from ..model import CustomCheck, Reading, Sample, Unsupported, clean, duration, join_key, size
-from ..model.metrics import CHECK
+from ..model.metrics import CHECK, UPDATE_COUNTS
 from .blind_spots import FIND_HANG, find_failed_probes, select_spots, suggest_ignoring
 from .gpus import IdleCards, compare_cards, get_gpus, restore_idle, track_idle
 from .health import Rules
@@ -25,6 +25,7 @@ from .probes import commands, filesystems, unfinished
 from .probes.commands import Result
 from .probes.faults import NETWORK_TYPES
 from .probes.oom import OomKills
+from .probes.packages import Packages
 from .probes.probe import find_maxima
 from .probes.queries import Queries
 from .probes.sampler import SampleMetrics, SampleParts
@@ -53,6 +54,7 @@ _SHUTDOWN = "shutdown"
 _RERUNS = "reruns"
 _TOP = "top"
 _SPACE = "space"
+_UPDATES = "updates"
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,6 +204,12 @@ class NodeCommands:
         ]
         if points:
             self._commands.append(_Command(_SPACE, "disk", stamp=f"{stamp} {points}", points=points))
+        if rules.counts_updates and isinstance(packages := slow.get("packages"), Packages) and packages.age is not None:
+            # An upgrade changes the stamp all the time.
+            last = results.get(_UPDATES)
+            state = last.stamp if last and packages.broken is None else f"{packages.stamp} {packages.has_old_lists}"
+            self._commands.append(_Command(_UPDATES, "", 6 * 3600.0, stamp=state))
+            values |= last.values if last else {}
         self._commands += [_Command(_identify(check), CHECK, check.interval, check) for check in rules.checks]
         self._commands += [_Command(_SHUTDOWN, "")] if self._memory.has_rebooted else []
         self._commands += [_Command(_RERUNS, "")] if self._memory.awaited_units else []
@@ -244,7 +252,9 @@ class NodeCommands:
             "awaited_units": memory.awaited_units,
             "top": {name: reading.text for name, reading in top.readings.items()} if top else {},
             "pending": any(
-                command.id not in results or results[command.id].stamp != command.stamp for command in self._commands
+                command.id not in results or results[command.id].stamp != command.stamp
+                for command in self._commands
+                if command.id != _UPDATES or not UPDATE_COUNTS.isdisjoint(rules.metrics)
             ),
             "blind_spots": select_spots(spots, sample.node, rules) if spots else (),
         }
@@ -348,6 +358,8 @@ class NodeCommands:
                     result = await self._record_reboot(connection, sample, sudo)
                 elif command.id == _RERUNS:
                     result = await self._follow_reruns(connection, sample)
+                elif command.id == _UPDATES:
+                    result = await _count_updates(connection)
                 elif command.id == _TOP:
                     result = await _find_top(connection)
                 else:
@@ -422,6 +434,17 @@ async def _run_check(check: CustomCheck, connection: Connection) -> Result:
     reading, data = commands.parse_plugin(check.name, done.exit_status, output, done.stderr)
     values = {f"{CHECK}.{check.name}.{label}": value for label, value in data.items()}
     return Result(0.0, {check.name: reading}, {f"{CHECK}.{check.name}": reading.value, **values})
+
+
+async def _count_updates(connection: Connection) -> Result:
+    from .probes import updates
+
+    script = f"{updates.read_script()}\nrenice -n 19 -p $$ >/dev/null 2>&1; list_updates brief </dev/null; exit\n"
+    try:
+        done = await connection.run(updates.COMMAND, input=script.encode(), timeout=3 * INTERVAL, limit=commands.LIMIT)
+        return Result(0.0, values=updates.parse_updates(updates.split_sections(done.stdout)).count())
+    except (ProbeError, ShellError):
+        return Result(0.0)
 
 
 async def _find_top(connection: Connection) -> Result:

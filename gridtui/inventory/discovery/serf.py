@@ -21,11 +21,10 @@ from ... import inventory as inventories
 from ..._base.store import files
 from ...errors import GridtuiError, InventoryError
 from ...model import Node, clean
-from ...model.metrics import METRICS
 from ...settings import SshSettings
 from ...ssh import system
 from .. import Inventory
-from ..gridtui_vars import ATTESTED, FACTS, LABEL
+from ..gridtui_vars import ATTESTED, LABEL, is_reserved
 from ..sources import serf_seeds
 from .names import is_valid_address, is_valid_name
 
@@ -185,6 +184,6 @@ def _read_labels(tags: Mapping[str, str]) -> dict[str, str]:
     return {
         key: value
         for key, value in tags.items()
-        if _TAG.fullmatch(key) and key not in (*_OWN_TAGS, *FACTS, ATTESTED, "serf") and key not in METRICS
+        if _TAG.fullmatch(key) and key not in (*_OWN_TAGS, ATTESTED, "serf") and not is_reserved(key)
         if re.fullmatch(r"[ -z|~]{1,200}", value)  # no braces
     }

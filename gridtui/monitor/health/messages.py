@@ -63,6 +63,15 @@ def _describe_value(metric: str, value: float, name: str, parts: Mapping[str, An
             return f"load {_format_number(value)} per CPU"
         case "reboot":
             return "a reboot is required"
+        case "packages.broken":
+            names = _join_names(getattr(parts.get("packages"), "broken", None) or ()) or _pluralise(
+                value, "package", "packages"
+            )
+            return f"dpkg has left {names} unconfigured; fix: gridtui updates --apply"
+        case "updates" | "updates.security":
+            return f"{shown} {'security ' * (metric != 'updates')}update{'s' * (value != 1)} pending"
+        case "updates.age":
+            return f"the package lists are {shown} old"
         case "ids.bans":
             return f"{_pluralise(value, 'address', 'addresses')} banned for failed logins"
         case "ids.failed_logins":

@@ -17,7 +17,7 @@ from typing import Any
 from ...errors import SettingsError, UsageError
 from ...model import CustomCheck, Node, clean, split_key
 from ...model.amounts import format_number, parse_bool, parse_quantity
-from ...model.metrics import CHECK, METRICS
+from ...model.metrics import CHECK, METRICS, UPDATE_COUNTS
 from ...settings import Settings
 from .objects import OBJECT_RULES
 
@@ -160,6 +160,7 @@ class Rules:
     sudo: bool = False
     """Whether disks and containers may be queried with `sudo -n`."""
     ping_only: bool = False
+    counts_updates: bool = False
     zones: Mapping[str, tuple[float, float]] = field(init=False, default_factory=dict)
     """The acceptable interval of each metric, so that most values need only one comparison."""
     limits: Mapping[str, str] = field(init=False, default_factory=dict)
@@ -239,6 +240,8 @@ DEFAULT_RULES: Mapping[str, Rule] = MappingProxyType(
             _default("units.failed", "0"),
             # One or two restarts are what `Restart=` is for.
             _default("units.restarts", "2", clear=0.0),
+            # Their services may be stopped, and no further update is installed.
+            _default("packages.broken", "0"),
             _default("fs.readonly", crit="0"),
             *(_default(name, "0") for name in ("fs.errors", "containers.failed", "oom.kills", "power.undervoltage")),
             *(
@@ -320,6 +323,7 @@ def rules_for(
         checks=node.checks,
         sudo=settings.posture.sudo,
         ping_only=node.ping_only,
+        counts_updates=live or not UPDATE_COUNTS.isdisjoint(wanted),
     )
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ...model import Unsupported, duration
+from ...model.metrics import MAX_LISTS_AGE
 from .model import ListeningPort
 from .scan import NEEDS_ROOT, NOT_REPORTED, Firewall, NotApplicable, Scan, Sshd
 
@@ -15,8 +16,7 @@ CheckResult = str | Unsupported | NotApplicable
 
 MAX_NAMES = 6
 """Names listed in one line; further ones are only counted."""
-STALE = 7 * 86400.0
-"""Age in seconds at which package lists are outdated. Debian and Red Hat publish security updates on most days."""
+STALE = MAX_LISTS_AGE
 EXPOSED = 9.0
 """The exposure that `systemd-analyze security` rates UNSAFE."""
 

@@ -163,7 +163,7 @@ if have apt-get; then
   done
   # shellcheck disable=SC2010
   ls /var/lib/apt/lists | grep -E '_(Packages|InRelease|Release)' | sed 's/^/list /' | b 100
-  o=$(nice -n 10 $T apt-get -s -q -o Debug::NoLocking=1 dist-upgrade) && echo "$o" | grep '^Inst ' | b 500 && echo complete
+  o=$(nice -n 10 $T apt-get -s -q -o Debug::NoLocking=1 --ignore-hold dist-upgrade) && echo "$o" | grep '^Inst ' | b 500 && echo complete
 elif have dnf || have yum; then
   if [ "$R" != 0 ]; then
     x updates 'needs root'
@@ -176,8 +176,10 @@ elif have dnf || have yum; then
     f=$(ls -dt /var/cache/dnf/*/repodata/repomd.xml /var/cache/libdnf5/*/repodata/repomd.xml /var/cache/yum/*/*/*/repomd.xml | head -n 1)
     set -f
     if [ "$f" ]; then echo "listed $(date -r "$f" +%s)"; fi
-    # -C: use cached metadata only.
-    o=$(nice -n 10 $T "$Y" -q -C updateinfo list --security) && echo "$o" | b 500 && echo complete
+    # -C: use cached metadata only. Updates that are held back count too.
+    case $(readlink -f "$(command -v $Y)") in */dnf5) A='--setopt=disable_excludes=*' ;; *) A='--disableexcludes=all --disableplugin=versionlock' ;; esac
+    # shellcheck disable=SC2086
+    o=$(nice -n 10 $T "$Y" -q -C $A updateinfo list --security) && echo "$o" | b 500 && echo complete
   fi
 else
   x updates 'neither apt nor dnf'

@@ -30,6 +30,7 @@ _MODULES = (
     "queries",
     "restarts",
     "oom",
+    "packages",
 )
 
 PROBES: tuple[Probe, ...] = tuple(import_module(f".{name}", __package__).PROBE for name in _MODULES)

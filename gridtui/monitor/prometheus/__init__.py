@@ -17,6 +17,7 @@ _UNAVAILABLE = {
     *MEASURED_BY_MONITOR,
     *(name for name in METRICS if name.startswith(("users", "ids", "posture", "fs.", "raid.", "oom.", "power."))),
     "units.restarts",
+    "packages.broken",
 }
 
 

@@ -10,10 +10,9 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from ...inventory.gridtui_vars import FACTS
+from ...inventory.gridtui_vars import is_reserved
 from ...inventory.names import PatternError, check_name
 from ...model import Node, clean, login_key
-from ...model.metrics import METRICS
 from .client import Labels
 
 LOOPBACK = ("localhost", "127.0.0.1", "::1")
@@ -183,7 +182,7 @@ def build_nodes(targets: Collection[ExporterTarget], label: str) -> tuple[list[N
             skipped.append(target.key)
             continue
         labels = {
-            f"label.{key}" if key in METRICS or key in FACTS else key: clean(value, 200)
+            f"label.{key}" if is_reserved(key) else key: clean(value, 200)
             for key, value in list(target.labels.items())[:64]
             if _LABEL.fullmatch(key)
         }

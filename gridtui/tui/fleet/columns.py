@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Literal
 
 from ...errors import SettingsError
 from ...model import Layer, PingMethod, State, Status
+from ...model.metrics import MAX_LISTS_AGE
 from ..kit import text
 from ..kit.completion import suggest
 from ..kit.states import (
@@ -43,7 +44,7 @@ GUTTER = 2
 INDENT = "  "
 FAR = "far"
 """Not a column: while it is hidden, every round trip is below 1 ms, and RTT gives way to other columns."""
-OPTIONAL = frozenset({"gpu", "temp", "posture", "loss", "trips", "labels", FAR})
+OPTIONAL = frozenset({"gpu", "temp", "updates", "posture", "loss", "trips", "labels", FAR})
 """Hidden until a node has something to show in them."""
 RARE = frozenset({"gpu", "posture"})
 """Hidden without data even if the user chose them."""
@@ -280,6 +281,14 @@ def _posture(data: CellData, width: int) -> StyledText:
     return ((text.fit(f"{posture.score} {posture.grade}", width, right=True), role),)
 
 
+def _updates(data: CellData, width: int) -> StyledText:
+    """`12 (3)` with three security updates. Old lists add a question mark."""
+    count, security, age = map(data.metric, ("updates", "updates.security", "updates.age"))
+    doubt = "?" * (age is not None and (count is None or age > MAX_LISTS_AGE))
+    content = f"{count:.0f}{doubt}" + f" ({security or 0:.0f})" * bool(security) if count else doubt
+    return ((text.fit(content, width, right=True), "faint" if data.stale else "warning" if security else "dim"),)
+
+
 def _posture_key(status: Status) -> None:
     """A placeholder sort key: the score is not part of a status, so `order` looks it up separately."""
 
@@ -321,6 +330,12 @@ COLUMNS: tuple[FleetColumn, ...] = (
     FleetColumn("loss", "LOSS", 5, 13, _loss, _loss_key, right=True, live=True, total=_LOSS_MEAN, about="lost pings"),
     FleetColumn(
         "posture", "POSTURE", 8, 7, _posture, _posture_key, right=True, descending=False, about="security score"
+    ),
+    replace(
+        metric_column(
+            "updates", "UPDATES", 9, 9, "updates", rounding.count, total="sum", about="pending (security) updates"
+        ),
+        cell=_updates,
     ),
     FleetColumn("users", " USERS", 12, 7, _users, live=True, about="who works there, or free"),
     _fact_column("system", 19, format_system, "distribution"),

@@ -157,6 +157,7 @@ class NodeView:
         filled = {
             "gpu": "gpu" in total.means,
             "temp": "temp" in total.means,
+            "updates": total.sums.get("updates"),
             "loss": lossy,
             "trips": lossy or total.unsteady,
             FAR: FAR in self.table.hidden_columns and any(map(self._is_far, self.context.fleet.nodes)),

@@ -38,3 +38,7 @@ def traffic(value: float | None) -> str:
 def age(value: float | None) -> str:
     """`42s`, `2h`, `12d`."""
     return text.age(value).partition(" ")[0]
+
+
+def count(value: float | None) -> str:
+    return f"{value:.0f}" if value else ""

@@ -358,6 +358,12 @@ class FleetScreen(Page):
     def action_processes(self, search: str = "") -> None:
         self.context.navigator.open_processes(self.context.marks.targets(self.nodes.shown), search)
 
+    def action_updates(self) -> None:
+        self.context.navigator.open_updates(self.context.marks.targets(self.nodes.shown))
+
+    def action_users(self) -> None:
+        self.context.navigator.open_users(self.context.marks.targets(self.nodes.shown))
+
     command_services, command_processes = action_services, action_processes
 
     def action_jobs(self) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import subprocess
 from pathlib import Path
@@ -30,7 +29,7 @@ def tool(folder: Path, name: str, text: str) -> None:
 @pytest.fixture
 def tools(tmp_path: Path) -> Path:
     """The only directory in PATH: basic tools, without docker, podman and systemd."""
-    for name in ("id", "head", "cut", "timeout", "sh", "cat"):
+    for name in ("id", "head", "cut", "timeout", "sh", "cat", "grep"):
         found = shutil.which(name)
         assert found
         (tmp_path / name).symlink_to(found)
@@ -39,7 +38,8 @@ def tools(tmp_path: Path) -> Path:
 
 def run(shell: list[str], command: str, tools: Path) -> subprocess.CompletedProcess[bytes]:
     program = need(shell[0])
-    environment = {"PATH": str(tools), "HOME": os.environ.get("HOME", "/")}
+    environment = {"PATH": str(tools), "HOME": str(tools)}
+    (tools / ".config/containers").mkdir(parents=True, exist_ok=True)
     return subprocess.run([program, *shell[1:], "-c", command], capture_output=True, env=environment, timeout=30)
 
 

@@ -1,0 +1,70 @@
+"""Packages that dpkg has left unconfigured, and the age of the package lists. Format: dpkg(1), "Package states".
+
+The times of the lists are those of their server, so a failed refresh does not make them look new. A mirror that rarely changes would look
+old, so `gridtui updates --refresh` leaves a file among them, which apt removes with its next update.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from ...model import Unsupported, clean
+from ...model.metrics import MAX_LISTS_AGE
+from .frame import Tier
+from .probe import Probe, malformed, marker
+
+
+@dataclass(frozen=True, slots=True)
+class Packages:
+    manager: str
+    """`apt` or `dnf`."""
+    age: float | None
+    """Seconds; None without lists."""
+    broken: tuple[str, ...] | None
+    """None while dpkg runs."""
+    stamp: str
+    """Changes with the installed packages and the lists."""
+
+    @property
+    def has_old_lists(self) -> bool:
+        return self.age is None or self.age > MAX_LISTS_AGE
+
+
+def parse(text: bytes) -> Packages | Unsupported:
+    """Parse `MANAGER NOW`, the times of the database, of the last refresh and of each list, and the unconfigured packages."""
+    if not text.strip():
+        return Unsupported("neither apt nor dnf")
+    if not (head := re.match(rb"(apt|dnf) (\d{1,11})\S*\n", text)):
+        return malformed(text)
+    times = [int(time) for time in re.findall(rb"^\d{1,11}$", text, re.M)]
+    age = max(0, int(head[2]) - min(times[1], max(times[2:]))) if times[2:] else None
+    names = [clean(name, 100) for name in re.findall(rb"^Package: (\S+)", text, re.M)]
+    names = names or ["an interrupted installation"] * (b"\ninterrupted" in text)
+    return Packages(head[1].decode(), age, None if b"\nbusy" in text else tuple(names), str(times))
+
+
+def metrics(value: Packages) -> Mapping[str, float]:
+    values = {"updates.age": value.age, "packages.broken": None if value.broken is None else len(value.broken)}
+    return {name: float(number) for name, number in values.items() if number is not None}
+
+
+# Third parties' lists say nothing about the distribution's, so those of the security suite come first. $d is the time.
+SETUP = (
+    "pb() { grep -B 3 -E '^Status: [a-z]+ (reinstreq|ok (half-|unpacked|triggers-))' /var/lib/dpkg/status; r=$?; "
+    'for i in /var/lib/dpkg/updates/[0-9]*; do if [ -e "$i" ]; then echo interrupted; return; fi; done; return $r; }; '
+    "pk() { set +f; if [ -s /var/lib/dpkg/status ] && command -v apt-get >/dev/null; then x=/var/lib/apt/lists; "
+    'set -- $x/*security*Release; [ -e "$1" ] || set -- $x/*Release; [ -e "$1" ] || set -- $x/*Packages*; '
+    'echo "apt $d"; stat -L -c %Y /var/lib/dpkg/status $x "$@" $x/gridtui-refreshed; '
+    'if pb >/dev/null; then if grep -qx dpkg /proc/[0-9]*/comm || grep -q ":$(stat -c %i /var/lib/dpkg/lock-frontend) " /proc/locks; '
+    "then echo busy; else pb | grep -e ^Package: -e ^interrupted | sed 200q; fi; fi; "
+    'elif command -v dnf >/dev/null; then echo "dnf $d"; '
+    "stat -c %Y /var/lib/rpm/Packages /var/lib/rpm/rpmdb.sqlite /usr/lib/sysimage/rpm/rpmdb.sqlite | "
+    "sort -n | sed -n '$p' | grep . || echo 0; "
+    "stat -c %Y /var/cache/dnf/*/repodata/*primary* /var/cache/libdnf5/*/repodata/*primary* | sort -n | sed -n '$p;$p'; fi; set -f; }"
+)
+
+PROBE = Probe(
+    "packages", Tier.SLOW, parse, metrics, sections=("packages",), setup=SETUP, fragment=f"{marker('packages')}; pk"
+)
