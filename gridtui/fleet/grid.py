@@ -7,6 +7,7 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
@@ -15,6 +16,7 @@ from ..errors import SelectionError, UsageError
 from ..exec import LIMIT, ExecPlan, ExecResult, Stream, Task, parse_batches, sanitise_line
 from ..exec.summary import describe_failure
 from ..inventory import combine_selections
+from ..inventory.become import answer_with
 from ..jobs import JobId
 from ..model import State, amounts, find_nodes, list_names
 from ..settings import load
@@ -26,9 +28,12 @@ from .results import OnEvent, Progress, Result, Results
 
 if TYPE_CHECKING:
     from ..monitor.health import NodeReport
+    from ..ops.updates import NodeUpdates
     from ..playbooks import PlaybookEvent, PlaybookLoss, PlaybookOutcome
     from ..provision import ProvisionOutcome, ProvisionStep
     from ..push import TransferResult
+    from .reboots import RebootResult
+    from .upgrades import UpgradeResult
 
 PathLike = str | os.PathLike[str]
 Nodes = str | Iterable[str]
@@ -141,11 +146,12 @@ class AsyncNodeGroup:
         delete: bool = False,
         sudo: bool = False,
         dry_run: bool = False,
+        sudo_password: str | None = None,
         on_event: OnEvent | None = None,
     ) -> Results:
         """Copy files to the nodes, as rsync does: `site/` means the contents of the directory. `exclude` has patterns such as `*.o`."""
         return await self._transfer(
-            "push", source, destination, exclude, on_event, delete=delete, sudo=sudo, dry_run=dry_run
+            "push", source, destination, exclude, on_event, sudo_password, delete=delete, sudo=sudo, dry_run=dry_run
         )
 
     async def pull(
@@ -155,10 +161,11 @@ class AsyncNodeGroup:
         *,
         exclude: str | Sequence[str] = (),
         sudo: bool = False,
+        sudo_password: str | None = None,
         on_event: OnEvent | None = None,
     ) -> Results:
         """Copy files from each node into `destination/NODE/`."""
-        return await self._transfer("pull", source, destination, exclude, on_event, sudo=sudo)
+        return await self._transfer("pull", source, destination, exclude, on_event, sudo_password, sudo=sudo)
 
     async def _transfer(
         self,
@@ -167,6 +174,7 @@ class AsyncNodeGroup:
         destination: PathLike,
         exclude: str | Sequence[str],
         on_event: OnEvent | None,
+        sudo_password: str | None,
         **options: Any,
     ) -> Results:
         from ..push import Direction, TransferOptions, TransferPlan, guard
@@ -189,6 +197,7 @@ class AsyncNodeGroup:
                 ),
                 on_result=report.on_result,
                 stop=stop,
+                ask=_answer(sudo_password),
             )
         )
 
@@ -236,6 +245,50 @@ class AsyncNodeGroup:
             return {node: _add_run_error(outcome, result.error) for node, outcome in result.outcomes.items()}
 
         return await report.run(run)
+
+    async def updates(
+        self,
+        *,
+        refresh: bool = False,
+        apply: bool = False,
+        security: bool = False,
+        reboot: bool = False,
+        batch: int | str = "",
+        dry_run: bool = False,
+        sudo_password: str | None = None,
+        on_event: OnEvent | None = None,
+    ) -> Results:
+        """List pending updates, or with `apply` install them without asking, like `gridtui updates`. The text of a result has one package per line."""
+        from ..playbooks import batches
+        from .upgrades import BATCHES, UpgradeOptions
+
+        if not apply and (reboot or batch or dry_run):
+            raise UsageError("reboot, batch and dry_run need apply=True")
+        options = UpgradeOptions(security, reboot, batches.parse(str(batch)) if batch else BATCHES, dry_run, refresh)
+        names, ask = await self._list_logins(), _answer(sudo_password)
+        if apply:
+            report = _Reporter(on_event, _describe_upgrade)
+            return await report.run_in_turn(partial(self._fleet._upgrade, names, options, ask=ask))
+        report = _Reporter(on_event, partial(_describe_updates, security=security))
+        reports = await self._fleet._list_updates(names, refresh=refresh, ask=ask)
+        for updates in reports.values():
+            report.on_result(updates)
+        return report.collect(reports)
+
+    async def reboot(
+        self,
+        *,
+        when_free: bool = False,
+        force: bool = False,
+        dry_run: bool = False,
+        sudo_password: str | None = None,
+        on_event: OnEvent | None = None,
+    ) -> Results:
+        """Reboot the nodes in turn without asking, like `gridtui reboot`. A node that is in use has the status `in-use`."""
+        reboot = partial(
+            self._fleet._reboot, when_free=when_free, force=force, dry_run=dry_run, ask=_answer(sudo_password)
+        )
+        return await _Reporter(on_event, _describe_reboot).run_in_turn(partial(reboot, await self._list_logins()))
 
     async def provision(
         self,
@@ -350,6 +403,22 @@ class _Reporter:
             await asyncio.gather(task, return_exceptions=True)
             raise
 
+    async def run_in_turn(self, operation: Callable[..., Awaitable[Any]]) -> Results:
+        """Run an upgrade or reboots. Their plan goes to `on_event`."""
+
+        async def announce(plans: Sequence[Any]) -> bool:
+            for plan in plans:
+                self.emit(Progress(plan.node, "notice", plan.describe(), plan))
+            return not self._error
+
+        async def run(stop: Stop) -> Mapping[str, Any]:
+            return await operation(confirm=announce, on_step=on_step, on_result=self.on_result, stop=stop) or {}
+
+        def on_step(node: str, text: str) -> None:
+            self.emit(Progress(node, "step", text))
+
+        return await self.run(run)
+
     def collect(self, outcomes: Mapping[str, Any]) -> Results:
         if self._error:
             raise self._error
@@ -433,6 +502,29 @@ def _add_run_error(outcome: PlaybookOutcome, error: str) -> PlaybookOutcome:
     return replace(outcome, error=outcome.error or error)
 
 
+def _describe_updates(updates: NodeUpdates, security: bool) -> Result:
+    names = "\n".join(package.name for package in updates.packages if package.security or not security)
+    has_old_lists = updates.pending is not None and updates.pending.system.has_old_lists
+    status = "failed" if updates.broken else "unknown" if has_old_lists and not updates.error else updates.status
+    error = "" if status == "ok" else updates.describe()
+    return Result(updates.node, status, status == "ok", error, stdout=names.encode(), details=updates)
+
+
+def _describe_upgrade(result: UpgradeResult) -> Result:
+    packages = result.plan.install if result.plan and result.status == "planned" else result.changes
+    names, error = (
+        "\n".join(package.name for package in packages),
+        "" if result.ok else result.error or result.describe(),
+    )
+    return Result(result.node, result.status, result.ok, error, stdout=names.encode(), details=result)
+
+
+def _describe_reboot(result: RebootResult) -> Result:
+    return Result(
+        result.node, result.status, result.ok, result.error or "; ".join(result.uses) * (not result.ok), details=result
+    )
+
+
 def _describe_provisioning(outcome: ProvisionOutcome) -> Result:
     return Result(
         outcome.node, outcome.status.value, outcome.ok, outcome.error, seconds=outcome.seconds, details=outcome
@@ -440,10 +532,7 @@ def _describe_provisioning(outcome: ProvisionOutcome) -> Result:
 
 
 def _answer(password: str | None) -> SecretPrompt | None:
-    async def answer(prompt: str) -> str | None:
-        return password
-
-    return answer if password else None
+    return answer_with(password) if password else None
 
 
 def _list_paths(paths: PathLike | Sequence[PathLike]) -> list[str]:

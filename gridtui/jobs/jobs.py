@@ -496,7 +496,7 @@ class Jobs:
 
     @asynccontextmanager
     async def drained(
-        self, names: Sequence[str], on_progress: Callable[[str], None], stop: Stop
+        self, names: Sequence[str], on_progress: Callable[[str], None], stop: Stop, *, _patience: float | None = None
     ) -> AsyncIterator[None]:
         """Drain nodes for the duration of the context, which begins when their jobs have ended. `on_progress` receives progress messages.
 
@@ -507,7 +507,7 @@ class Jobs:
         names = list_names(names)
         before = {name for name, restriction in self._queue.node_restrictions().items() if restriction.drained}
         ours = [name for name in names if name not in before]
-        until = time.monotonic() + self._fleet.settings.jobs.drain
+        until = time.monotonic() + (_patience or self._fleet.settings.jobs.drain)
 
         async def forward(drained: bool) -> None:
             for name, reason in (await self.forward_drain(ours, drained, "reboot pending")).items():

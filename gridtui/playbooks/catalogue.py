@@ -19,7 +19,7 @@ from .model import Playbook
 
 CUTS, REBOOTS, UNDOABLE = "cuts the link", "reboots nodes", "can be undone"
 SUFFIXES = (".yml", ".yaml")
-ADDED = ("gossip", "htcondor", "policy", "slurm", "visibility")
+ADDED = ("gossip", "htcondor", "policy", "slurm", "users", "visibility")
 """Shipped playbooks that yield to a user's playbook of the same name, because that name worked in an earlier release."""
 
 _HEADER_BYTES = 16 << 10

@@ -26,7 +26,7 @@ from .catalogue import shipped
 from .model import Playbook, PlaybookLoss
 
 _ROLES = ("ssh", "firewall", "updates")
-_NO_SHELLS = ("nologin", "false", "sync", "halt", "shutdown")
+NO_SHELLS = ("nologin", "false", "sync", "halt", "shutdown")
 _ADMIN_GROUPS = ("root", "sudo", "wheel", "admin")
 _SSHD_KEYS = (
     "passwordauthentication",
@@ -120,7 +120,7 @@ def _load_defaults(role: str) -> dict[str, Any]:
 
 def _read_settings(role: str, variables: Mapping[str, Any]) -> dict[str, Any]:
     """Return the role's variables without its prefix. `unknown` has those that only Ansible can evaluate."""
-    settings: dict[str, Any] = {"unknown": set()}
+    settings: dict[str, Any] = {"unknown": set(), "people": _list_people(variables.get("gridtui_users"))}
     for name, default in _load_defaults(role).items():
         value, short = variables.get(name, default), name.removeprefix(f"{role}_")
         if name in variables and re.search(r"\{[{%]|<vault>", str(value)):
@@ -211,6 +211,24 @@ def _list_listeners(facts: Mapping[str, str], trusted: Sequence[object]) -> Iter
 # ---- ssh
 
 
+def explain_denial(sshd: Mapping[str, Sequence[str]], name: str, groups: Sequence[str]) -> str:
+    """Return which of sshd's Allow and Deny lists keeps an account out from everywhere, or ""."""
+    for kind, names in (("users", [name]), ("groups", groups)):
+        allowed, denied = sshd.get(f"allow{kind}", ()), sshd.get(f"deny{kind}", ())
+        if any(fnmatch.filter(names, pattern.removesuffix("@*")) for pattern in denied):
+            return f"in sshd's Deny{kind.title()}"
+        if allowed and not any(fnmatch.filter(names, pattern.partition("@")[0]) for pattern in allowed):
+            return f"not in sshd's Allow{kind.title()} ({' '.join(allowed)})"
+    return ""
+
+
+def _list_people(value: Any) -> list[str]:
+    """Return the names in `gridtui_users`, which the playbook `ssh` lets in."""
+    if isinstance(value, Mapping):
+        return list(map(str, value))
+    return [str(entry.get("name")) for entry in value if isinstance(entry, Mapping)] if isinstance(value, list) else []
+
+
 def _check_ssh(
     settings: Mapping[str, Any], facts: Mapping[str, str], logins: Sequence[str]
 ) -> Iterator[tuple[str, str]]:
@@ -232,26 +250,20 @@ def _check_ssh(
     )
     root_login = {"False": "no", "True": "yes"}.get(str(settings["permit_root_login"]), settings["permit_root_login"])
 
-    def is_allowed(kind: str, names: Sequence[str]) -> bool:
-        def lists(patterns: Sequence[str]) -> bool:
-            return any(fnmatch.fnmatchcase(name, pattern.partition("@")[0]) for pattern in patterns for name in names)
-
-        return not lists(sshd[f"deny{kind}"]) and (not sshd[f"allow{kind}"] or lists(sshd[f"allow{kind}"]))
-
     outside, password_only, weak = [], [], []
     for name, uid, shell, usable, groups, keys in (line.split(":") for line in facts["accounts"].splitlines()):
         has_key = bool(keys.strip()) or name in logins
-        has_password = usable == "yes" and takes_passwords and Path(shell).name not in _NO_SHELLS
+        has_password = usable == "yes" and takes_passwords and Path(shell).name not in NO_SHELLS
         if uid == "0":
             has_password &= sshd["permitrootlogin"] == ["yes"]
             has_key &= sshd["permitrootlogin"] != ["no"]
-        if not (has_key or has_password) or not (is_allowed("users", [name]) and is_allowed("groups", groups.split())):
+        if not (has_key or has_password) or explain_denial(sshd, name, groups.split()):
             continue
         if uid == "0" and (root_login in ("no", "forced-commands-only") or (not has_key and root_login != "yes")):
             yield f"locks out {name}", f'ssh_permit_root_login: "{"prohibit-password" if has_key else "yes"}"'
         if (
             restricts
-            and name not in (*logins, *settings["users"])
+            and name not in (*logins, *settings["users"], *settings["people"])
             and {settings["group"], *_ADMIN_GROUPS}.isdisjoint(groups.split())
         ):
             outside.append(name)
@@ -303,6 +315,13 @@ def _check_reboot(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Iter
     if settings["force"] or "force" in settings["unknown"] or "why=" not in facts["reboot"].splitlines():
         for use in uses.parse_uses(facts["uses"]):
             yield str(use), ""
+        if warning := find_passphrase_warning(facts["reboot"]):
+            yield warning, ""
+
+
+def find_passphrase_warning(output: str) -> str:
+    devices = re.search(r"^passphrase=(.*\S)", output, re.M)
+    return f"will wait for the disk passphrase of {devices[1]}, and stay down until someone types it" if devices else ""
 
 
 _CHECKS = {"firewall": _check_firewall, "updates": _check_updates, "reboot": _check_reboot}

@@ -1,6 +1,8 @@
 # The node's part of the reboot playbook. POSIX sh.
 #
-#   look              lines NAME=VALUE: mark (differs after each boot), failed (units, before the reboot), why (it wants a reboot; empty: it does not)
+#   look              lines NAME=VALUE: mark (differs after each boot), failed (units, before the reboot), why (it wants a reboot; empty: it does not),
+#                     passphrase (encrypted devices for which the boot will ask)
+#   why               only that reason
 #   well UNITS        0 when it has booted and nothing failed but UNITS; else says what is wrong
 #   window MIN USERS  for the role updates: reboot in MIN minutes if one is needed; USERS 1: even if the node is in use. Needs uses.sh
 set -u
@@ -34,6 +36,18 @@ updated_since_boot() {
         awk -v boot="$boot" -v now="$(date +%s)" '$1 + 0 > boot && $1 + 0 <= now { print $2 " was updated after the last boot"; exit }'
 }
 
+# crypttab(5). Clevis and systemd's TPM support leave a token in the device's header.
+list_prompting_devices() {
+    [ ! -r /etc/crypttab ] || while read -r name device key options || [ "$name" ]; do
+        case $name:,$options, in '#'* | :* | *,noauto,* | *,nofail,* | *,headless* | *,tpm2-device=*) name='' && continue ;; esac
+        case $options:$key in *keyscript=*decrypt_keyctl*) ;; *keyscript=*) name='' && continue ;; *: | *:none | *:-) ;; *) name='' && continue ;; esac
+        case $device in *=*) device=$(findfs "$device" 2>/dev/null) || : ;; esac
+        [ -e "/etc/cryptsetup-keys.d/$name.key" ] || cryptsetup luksDump "$device" 2>/dev/null | grep -qE 'clevis|systemd-tpm2' || echo "$name"
+        name=''
+    done </etc/crypttab
+    zfs get -H -o name,value keylocation 2>/dev/null | sed -n 's/[[:space:]]prompt$//p'
+}
+
 case $1 in
     window)
         [ -n "$(why)" ] || exit 0
@@ -41,9 +55,11 @@ case $1 in
         exec shutdown -r "+$2" 'Updates need a reboot; cancel it with shutdown -c'
         ;;
     mark) mark ;;
+    why) why ;;
     look)
         echo "mark=$(mark)"
         echo "failed=$(failed | tr '\n' ' ')"
+        echo "passphrase=$(list_prompting_devices | tr '\n' ' ')"
         echo "why=$(why)"
         ;;
     well)

@@ -1,0 +1,274 @@
+"""Reboot nodes in turn, through the playbook `reboot`: those that are free, and gateways last."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import TypeVar
+
+from .._base.fanout import STOPPED, Stop
+from ..errors import GridtuiError, LockedError, SshError
+from ..exec import ExecStatus
+from ..exec.scripts import ScriptRunner
+from ..model import Node, clean, find_nodes
+from ..playbooks import PlaybookLoss, PlaybookNotice, PlaybookPlan, catalogue, invocation, losses, uses
+from ..ssh.route import RouteCache
+from . import changes, queries
+from .core import FleetCore, SecretPrompt
+
+OnStep = Callable[[str, str], None]
+"""Gets a node, and what happens there now."""
+T = TypeVar("T")
+
+POLL = 20.0
+"""Seconds between looks at a node that is in use."""
+SETTLE = (2.0, 5.0, 10.0)
+"""Seconds before each repeated check, until a new problem counts."""
+_TRANSIENT = ("load", "cpu", "psi.", "temp", "gpu.temp", "loss", "rtt", "jitter", "clock", "uptime", "reboot", "updates", "ids.", "posture.")  # fmt: skip
+"""Rules that an upgrade or a boot disturbs without harm."""
+
+
+@dataclass(frozen=True, slots=True)
+class RebootResult:
+    node: str
+    status: str
+    """`planned`, `rebooted`, `in-use`, `skipped`, `failed` or `unreachable`."""
+    error: str = ""
+    uses: tuple[str, ...] = ()
+    """Who or what used the node when it was last asked."""
+    warning: str = ""
+
+    @property
+    def ok(self) -> bool:
+        return self.status in ("planned", "rebooted")
+
+    def is_due(self, when_free: bool) -> bool:
+        return self.ok or (when_free and self.status == "in-use")
+
+    def describe_plan(self, when_free: bool) -> str:
+        return ("will wait, " if when_free else "skipped, ") * (self.status == "in-use") + self.describe()
+
+    def describe(self) -> str:
+        in_use = f"in use: {'; '.join(self.uses)}" if self.uses else ""
+        head = {"planned": f"will reboot{', although it is ' * bool(in_use)}{in_use}", "in-use": in_use}.get(
+            self.status
+        )
+        return "; ".join(filter(None, (head or ": ".join(filter(None, (self.status, self.error))), self.warning)))
+
+
+async def until_stopped(work: Awaitable[T], stop: Stop) -> T | None:
+    """Return the result, or None after a stop request."""
+    task = asyncio.ensure_future(work)
+    stop.listen(task.cancel)
+    try:
+        await asyncio.wait([task], timeout=0 if stop.count else None)
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
+    return None if task.cancelled() else task.result()
+
+
+async def find_dependents(fleet: FleetCore, nodes: Sequence[Node]) -> dict[str, set[str]]:
+    """Return those of `nodes` that are reached through each of them: by `gridtui_parent`, ProxyJump or ProxyCommand."""
+    routes, hops, aliases = RouteCache(fleet.settings.ssh), dict[str, set[str]](), dict[str, set[str]]()
+    for node in nodes:
+        hops[node.name], aliases[node.name] = set(), {node.name, node.address}
+        parent = node.parent
+        while parent and parent in fleet.nodes:
+            hops[node.name].add(parent)
+            parent = fleet.nodes[parent].parent
+        with contextlib.suppress(SshError):
+            route = await routes.find(node)
+            aliases[node.name].add(route.endpoint.host)
+            words = set(re.findall(r"[\w.-]+", " ".join((*route.jump, route.proxy_command))))
+            for hop in route.jump:  # it may be another name of the same machine
+                host = hop.rpartition("@")[2].partition(":")[0]
+                words.add((await routes.find(Node(host, host))).endpoint.host)
+            hops[node.name] |= words if route.jump else words - aliases[node.name]
+    return {name: {other for other in hops if other != name and hops[other] & aliases[name]} for name in hops}
+
+
+async def list_problems(fleet: FleetCore, name: str) -> dict[str, str]:
+    """Check a node over a new login, and return the text of each problem by its key."""
+    report = await queries.check(fleet, fleet.fold([name]), keep=False)
+    reasons = (reason for node in report.nodes for reason in node.verdict.reasons)
+    return {
+        f"{reason.rule}:{reason.object}": reason.text for reason in reasons if not reason.rule.startswith(_TRANSIENT)
+    }
+
+
+async def find_new_problems(fleet: FleetCore, name: str, before: Mapping[str, str]) -> str:
+    """Return the lasting problems that a node did not have `before`, or ""."""
+    for pause in (0.0, *SETTLE):
+        await asyncio.sleep(pause)
+        if not (texts := [text for key, text in (await list_problems(fleet, name)).items() if key not in before]):
+            break
+    return "; ".join(texts)
+
+
+class Rebooter:
+    """Reboots one node at a time. With `force`, also those that are in use."""
+
+    def __init__(
+        self, fleet: FleetCore, runner: ScriptRunner, on_step: OnStep, stop: Stop, force: bool = False
+    ) -> None:
+        invocation.find_ansible()
+        self._fleet, self._runner, self._on_step, self._stop, self._force = fleet, runner, on_step, stop, force
+        self._turn = asyncio.Lock()
+        self._failed = ""
+
+    async def inspect(self, node: Node) -> RebootResult:
+        """Return `planned` if the node can be rebooted now."""
+        if node.local:
+            return RebootResult(node.name, "failed", "it is this machine")
+        done = await self._runner.run(node, losses.build_script(["reboot"], {}), "gridtui-reboot", root=True)
+        if not done.ok:
+            return RebootResult(
+                node.name, "unreachable" if done.status is ExecStatus.UNREACHABLE else "failed", done.error
+            )
+        text = done.stdout.decode("utf-8", "replace")
+        found = tuple(map(str, uses.parse_uses(text.partition("\n== uses\n")[2].partition("\n== ")[0].strip())))
+        status = "in-use" if found and not self._force else "planned"
+        return RebootResult(node.name, status, uses=found, warning=clean(losses.find_passphrase_warning(text)))
+
+    async def reboot(self, node: Node, prepare: Callable[[], Awaitable[str]] | None = None) -> RebootResult:
+        """Reboot a node when it is its turn, if it is free. `prepare` runs just before, and returns an error or ""."""
+        async with self._turn:
+            if self._stop.count or self._failed:
+                return RebootResult(node.name, "skipped", f"{self._failed} failed before" if self._failed else STOPPED)
+            if not (result := await self.inspect(node)).ok:
+                return result
+            async with self._drained(node):
+                try:
+                    before = await list_problems(self._fleet, node.name)
+                    if prepare and (error := await prepare()):
+                        raise GridtuiError(error)
+                    result = await self._run_playbook(node, result)
+                    if result.ok and (problems := await find_new_problems(self._fleet, node.name, before)):
+                        raise GridtuiError(f"rebooted, but has a new problem: {problems}")
+                except GridtuiError as error:
+                    result = replace(result, status="failed", error=str(error))
+            self._failed = node.name * (result.status in ("failed", "unreachable"))
+            return result
+
+    async def _run_playbook(self, node: Node, planned: RebootResult) -> RebootResult:
+        latecomers: list[str] = []
+
+        async def confirm(found: Sequence[PlaybookLoss]) -> bool:
+            latecomers.extend(loss.what for loss in found if loss.what != planned.warning and not self._force)
+            return not latecomers
+
+        def on_progress(event: object) -> None:
+            if isinstance(event, PlaybookNotice):
+                self._on_step(node.name, event.text)
+
+        self._on_step(node.name, "rebooting")
+        plan = PlaybookPlan((catalogue.read().find("reboot"),), extra={"reboot_force": True})
+        while True:
+            try:
+                result = await changes.run_playbooks(
+                    self._fleet,
+                    plan,
+                    names=[node.name],
+                    on_progress=on_progress,
+                    ask=self._runner.ask,
+                    stop=self._stop,
+                    confirm_losses=confirm,
+                )
+                break
+            except LockedError:
+                self._on_step(node.name, "waiting for another playbook run to end")
+                await until_stopped(asyncio.sleep(POLL), self._stop)
+                if self._stop.count:
+                    return replace(planned, status="skipped", error=STOPPED)
+        if latecomers:
+            return replace(planned, status="in-use", uses=tuple(latecomers))
+        outcome = result.outcomes[node.name]
+        if outcome.status == "cancelled":
+            return replace(planned, status="failed", error="stopped; the node may be rebooting, and was not checked")
+        status = {"changed": "rebooted", "unreachable": "unreachable", "skipped": "skipped"}.get(
+            outcome.status, "failed"
+        )
+        status = "failed" if result.error else status
+        return replace(
+            planned,
+            status=status,
+            error=result.error or outcome.error,
+            warning=planned.warning * (status != "rebooted"),
+        )
+
+    @contextlib.asynccontextmanager
+    async def _drained(self, node: Node, patience: float | None = None) -> AsyncIterator[None]:
+        from ..jobs.jobs import queue_exists
+
+        async with contextlib.AsyncExitStack() as stack:
+            if queue_exists() and self._fleet.jobs.has_active_jobs():
+                drained = self._fleet.jobs.drained(
+                    [node.name], lambda text: self._on_step(node.name, text), self._stop, _patience=patience
+                )
+                await stack.enter_async_context(drained)
+            yield
+
+    async def reboot_when_free(self, node: Node, dependents: Sequence[Awaitable[object]]) -> RebootResult:
+        """The node gets no new jobs while it waits."""
+        await asyncio.gather(*dependents)
+        async with self._drained(node, math.inf):
+            result, reported = await self.inspect(node), ""
+            while not (result.ok and (result := await self.reboot(node)).status != "in-use"):
+                if result.status == "failed" or self._stop.count or self._failed:
+                    return replace(result, status="in-use") if result.ok else result
+                if reported != (reported := result.describe()):
+                    self._on_step(node.name, f"waiting: {reported}")
+                await until_stopped(asyncio.sleep(POLL), self._stop)
+                self._runner.pool.wake(node)
+                result = await until_stopped(self.inspect(node), self._stop) or result
+            return result
+
+
+async def reboot_nodes(
+    fleet: FleetCore,
+    names: Sequence[str],
+    *,
+    when_free: bool = False,
+    force: bool = False,
+    dry_run: bool = False,
+    confirm: Callable[[Sequence[RebootResult]], Awaitable[bool]],
+    on_step: OnStep,
+    on_result: Callable[[RebootResult], None],
+    ask: SecretPrompt | None = None,
+    stop: Stop,
+) -> dict[str, RebootResult] | None:
+    """Return the results in the order of the reboots, or None if `confirm` declines the plan. Raises UsageError in read-only mode."""
+    if not dry_run:
+        fleet.require_writable()
+    nodes = find_nodes(fleet.nodes, names)
+    async with fleet._run_scripts(nodes, ask) as runner:
+        rebooter, dependents = Rebooter(fleet, runner, on_step, stop, force), await find_dependents(fleet, nodes)
+        nodes = sorted(nodes, key=lambda node: len(dependents[node.name]))
+        plans = await until_stopped(asyncio.gather(*map(rebooter.inspect, nodes)), stop)
+        if plans is None or not await confirm(plans):
+            return None
+        results = {plan.node: plan for plan in plans}
+        due = [node for node in nodes if results[node.name].is_due(when_free)]
+        if dry_run:
+            return results
+
+        async def take_turn(node: Node) -> None:
+            behind = [asyncio.shield(tasks[name]) for name in tasks.keys() & dependents[node.name]]
+            result = await (rebooter.reboot_when_free(node, behind) if when_free else rebooter.reboot(node))
+            results[node.name], statuses[node.name] = (
+                result,
+                {"rebooted": "ok", "in-use": "skipped"}.get(result.status, result.status),
+            )
+            on_result(result)
+
+        async with fleet.audit.record("reboot", "reboot" + " --force" * force, due, witness=False) as statuses:
+            tasks: dict[str, asyncio.Task[None]] = {}
+            async with asyncio.TaskGroup() as group:
+                for node in due:
+                    tasks[node.name] = group.create_task(take_turn(node))
+        return results

@@ -1,0 +1,261 @@
+"""The updates of one node: list them, plan an upgrade, start it, and read its outcome. `fleet/upgrades.py` takes the nodes in turn."""
+
+from __future__ import annotations
+
+import asyncio
+import fnmatch
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cache
+from pathlib import Path
+from typing import Literal
+
+from ..errors import GridtuiError, ProbeError
+from ..exec import ExecResult, ExecStatus
+from ..exec.scripts import ScriptRunner
+from ..model import Node, clean, duration
+from ..monitor.probes import updates as probe
+from ..monitor.probes.updates import NAME, PackageUpdate, PendingUpdates, find_error, split_sections
+from ..playbooks.catalogue import shipped
+from ..ssh import quote
+
+LOG = "/var/lib/gridtui-upgrade/log"
+RECONNECT = 600.0
+"""Seconds for which a node may stay away during its upgrade."""
+_INST = re.compile(rf"^Inst ({NAME}) (?:\[(\S+)\] )?\((\S+)", re.M | re.A)
+_DNF_ROW = re.compile(rf"^ ({NAME})\s+\S+\s+(?:0:)?(\S+)\s+\S+\s+[\d.]+ +\w* *$", re.M | re.A)
+
+
+class ScriptError(GridtuiError):
+    """A step failed on the node."""
+
+    def __init__(self, result: ExecResult) -> None:
+        super().__init__(result.error)
+        self.status = "unreachable" if result.status is ExecStatus.UNREACHABLE else "failed"
+
+
+@dataclass(frozen=True, slots=True)
+class Upgrade:
+    """The last upgrade that gridtui has started on a node, by any user."""
+
+    time: float
+    state: Literal["running", "ok", "failed", "interrupted"]
+    text: str = ""
+    """The current step, or the error."""
+    changes: tuple[PackageUpdate, ...] = ()
+    """Read back from the package database."""
+    kept_files: tuple[str, ...] = ()
+    """The new versions of edited configuration files, which were put beside them."""
+    failed_units: tuple[str, ...] = ()
+    """Those that failed with the upgrade, and still do."""
+
+    def describe(self) -> str:
+        if self.state == "ok":
+            failed = f"; failed since: {', '.join(self.failed_units)}" * bool(self.failed_units)
+            return f"{len(self.changes)} package{'s' * (len(self.changes) != 1)} changed{failed}"
+        return f"{self.state}: {self.text}"
+
+
+@dataclass(frozen=True, slots=True)
+class NodeUpdates:
+    """What a node reports. Without `pending`, the status is `failed` or `unreachable`."""
+
+    node: str
+    status: str
+    error: str = ""
+    pending: PendingUpdates | None = None
+    reboot: str = ""
+    """Why it needs one."""
+    last: Upgrade | None = None
+
+    @property
+    def packages(self) -> tuple[PackageUpdate, ...]:
+        return self.pending.packages if self.pending else ()
+
+    @property
+    def broken(self) -> tuple[str, ...]:
+        return (self.pending and self.pending.system.broken) or ()
+
+    def count(self, state: str) -> int:
+        return sum(package.state == state for package in self.packages)
+
+    def format_count(self, metric: str) -> str:
+        """Return the number of `updates` or `updates.security`, with `?` if there may be more."""
+        if self.pending is None:
+            return ""
+        count = self.pending.count().get(metric)
+        return "?" if count is None else f"{count:.0f}" + "?" * self.pending.system.has_old_lists
+
+    def format_age(self) -> str:
+        if self.pending is None:
+            return ""
+        return "none" if (age := self.pending.system.age) is None else " ".join(duration(age).split()[:2])
+
+    def describe(self) -> str:
+        """Return what matters most about the node."""
+        if self.pending is None or self.error:
+            return self.error
+        if self.last and self.last.state == "running":
+            return f"upgrade running: {self.last.text}"
+        if self.broken:
+            return f"not configured: {', '.join(self.broken)}"
+        if self.pending.system.has_old_lists:
+            return "no package lists" if self.pending.system.age is None else "the package lists are old"
+        return self.pending.warning or "up to date" * (self.pending.count().get("updates") == 0)
+
+
+@dataclass(frozen=True, slots=True)
+class UpgradePlan:
+    before: NodeUpdates
+    install: tuple[PackageUpdate, ...] = ()
+    drivers: tuple[str, ...] = ()
+    """GPU drivers that have an update. They are in `install` only together with a reboot."""
+    left: tuple[PackageUpdate, ...] = ()
+    """Wanted, but held, kept back or a driver."""
+
+    @property
+    def has_work(self) -> bool:
+        last = self.before.last
+        return bool(self.install or self.before.broken or (last and last.state == "interrupted"))
+
+
+@cache
+def _read_script() -> str:
+    reboot = (shipped() / "roles/reboot/files/reboot.sh").read_text("utf-8")
+    own = Path(__file__).with_suffix(".sh").read_text("utf-8")
+    return f"{probe.read_script()}\nfind_reboot_reason() (\nset -- why\n{reboot}\n)\n{own}"
+
+
+@cache
+def _compile_drivers(manager: str) -> re.Pattern[str]:
+    """The same packages that automatic updates leave out."""
+    import yaml
+
+    patterns = yaml.safe_load((shipped() / "roles/updates/vars/main.yml").read_text("utf-8"))[
+        f"updates_{manager}_drivers"
+    ]
+    return re.compile("|".join(patterns if manager == "apt" else map(fnmatch.translate, patterns)))
+
+
+class Updater:
+    """Only `list` turns a failure into a result. The other methods raise GridtuiError."""
+
+    def __init__(self, runner: ScriptRunner) -> None:
+        self._runner = runner
+
+    async def _run(self, node: Node, verb: str, *lists: Iterable[str], timeout: float = 400) -> bytes:
+        script = f"program={quote(_read_script())}\n" * (verb == "start") + _read_script()
+        arguments = "gridtui-updates", verb, *map(" ".join, lists)
+        done = await self._runner.run(
+            node, f'{script}\nshift; main "$@"', *arguments, root=verb != "list", timeout=timeout
+        )
+        if not done.ok:
+            raise ScriptError(done)
+        return done.stdout
+
+    async def list(self, node: Node, *, refresh: bool = False) -> NodeUpdates:
+        """If the refresh fails, the old lists are read, and the status is `failed`."""
+        error = ""
+        try:
+            if refresh:
+                try:
+                    output = (await self._run(node, "refresh", timeout=900)).decode("utf-8", "replace")
+                    error = find_error(output) if re.search("^(E|Error): ", output, re.M) else ""
+                except ScriptError as failure:
+                    if failure.status == "unreachable":
+                        raise
+                    error = failure.message
+            sections = split_sections(await self._run(node, "list"))
+            pending = await asyncio.to_thread(probe.parse_updates, sections)
+        except (ScriptError, ProbeError) as failure:
+            return NodeUpdates(node.name, getattr(failure, "status", "failed"), failure.message)
+        error = error and f"cannot refresh the package lists: {error}"
+        reboot = clean(sections.get("reboot", "").strip(), 200)
+        return NodeUpdates(node.name, "failed" if error else "ok", error, pending, reboot, parse_upgrade(sections))
+
+    async def plan(self, node: Node, before: NodeUpdates, *, security: bool, drivers: bool) -> UpgradePlan:
+        assert before.pending
+        if security and not before.pending.knows_security:
+            raise GridtuiError("no package source marks its security updates; fix: leave out --security")
+        is_driver = _compile_drivers(before.pending.system.manager).match
+        names = tuple(package.name for package in before.packages if is_driver(package.name.partition(":")[0]))
+        wanted = [package for package in before.packages if package.security or not security]
+        keep = () if drivers else names
+        possible = [package.name for package in wanted if package.state != "held" and package.name not in keep]
+        install = parse_plan(split_sections(await self._run(node, "plan", keep, possible)), before.packages)
+        planned = {package.name for package in install}
+        left = (
+            replace(package, state="kept-back") if package.state == "pending" and package.name not in keep else package
+            for package in wanted
+            if package.name not in planned
+        )
+        return UpgradePlan(before, install, names, tuple(left))
+
+    async def start(self, node: Node, plan: UpgradePlan, *, drivers: bool) -> None:
+        keep = () if drivers else plan.drivers
+        wanted = [package.name for package in plan.install if package.old and package.name not in keep]
+        await self._run(node, "start", keep, wanted, plan.drivers)
+
+    async def wait(self, node: Node, on_step: Callable[[str], None]) -> NodeUpdates:
+        """Return once no upgrade runs on the node. Reconnects; raises ScriptError if the node stays away."""
+        script, attempts, deadline = f'{_read_script()}\nshift; main "$@"', 0, 0.0
+
+        def on_lines(_: str, stream: str, lines: Sequence[bytes]) -> None:
+            nonlocal attempts
+            attempts = 0
+            for line in lines:
+                if line.startswith(b"step "):
+                    on_step(clean(line[5:], 200))
+
+        while True:
+            done = await self._runner.run(
+                node, script, "gridtui-updates", "wait", timeout=None, limit=4096, on_lines=on_lines
+            )
+            updates = await self.list(node) if done.status is not ExecStatus.UNREACHABLE else None
+            if updates and updates.status != "unreachable" and not (updates.last and updates.last.state == "running"):
+                return updates
+            if not attempts:
+                on_step("lost the connection; the upgrade goes on")
+                deadline = asyncio.get_running_loop().time() + RECONNECT
+            if done.layer == "login" or asyncio.get_running_loop().time() > deadline:
+                raise ScriptError(replace(done, status=ExecStatus.UNREACHABLE, error=f"outcome unknown: {done.error}"))
+            attempts += 1
+            await asyncio.sleep(min(attempts, 10))
+            self._runner.pool.wake(node)
+
+
+def parse_upgrade(sections: Mapping[str, str]) -> Upgrade | None:
+    if not (started := re.match(r"\d{1,11}", sections.get("started", ""))):
+        return None
+    time = float(started[0])
+    if "running" in sections:
+        return Upgrade(time, "running", clean(sections["running"].strip(), 200))
+    if "status" not in sections:
+        return Upgrade(time, "interrupted", "the node went down, or it was killed")
+    rows = re.findall(r"^(\S+) (\S+) (\S+)$", sections.get("changes", ""), re.M)
+    changes = tuple(PackageUpdate(*("" if word == "-" else clean(word, 200) for word in row)) for row in rows)  # type: ignore[arg-type]
+    kept = tuple(clean(line, 300) for line in dict.fromkeys(sections.get("kept", "").splitlines()))
+    failing = sections.get("failing", "").split()
+    units = tuple(clean(unit, 200) for unit in sections.get("units", "").split() if unit in failing)
+    if (status := sections["status"].strip()) == "0":
+        return Upgrade(time, "ok", "", changes, kept, units)
+    reason = sections.get("failure", "").strip().partition("\n")[0] or f"exit status {status}"
+    return Upgrade(time, "failed", f"{clean(reason, 300)}; see {LOG}", changes, kept, units)
+
+
+def parse_plan(sections: Mapping[str, str], pending: Sequence[PackageUpdate]) -> tuple[PackageUpdate, ...]:
+    """Read a simulation of apt-get or dnf. Raises ProbeError if it fails, or would remove a package."""
+    if "refused" in sections:
+        raise ProbeError(f"cannot plan the upgrade: {find_error(sections['refused'])}")
+    text, known = sections.get("plan", ""), {package.name: package for package in pending}
+    rows = _INST.findall(text)
+    for title, table in re.findall(r"^(\w[\w ]*):\n((?: .*\n)+)", text, re.M):
+        if title.startswith(("Removing", "Downgrading")):
+            raise ProbeError(f"cannot upgrade without {title.lower()}: {clean(table.split()[0], 100)}")
+        if title.startswith(("Upgrading", "Installing")):
+            rows += [(name, known[name].old if name in known else "", new) for name, new in _DNF_ROW.findall(table)]
+    return tuple(
+        PackageUpdate(name, clean(old, 100), clean(new, 100), name in known and known[name].security)
+        for name, old, new in sorted(set(rows))
+    )

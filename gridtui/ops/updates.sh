@@ -1,0 +1,218 @@
+# Refreshes, plans and installs updates. It follows monitor/probes/updates.sh, and `main` is called with these arguments:
+#
+#   list | wait                  need no root; `wait` prints each step of a running upgrade until it ends
+#   refresh
+#   plan KEEP WANTED             upgrade the packages WANTED, and leave those in KEEP as they are; both are lists of words
+#   start KEEP WANTED DRIVERS    a change of one of the DRIVERS needs a reboot
+#
+# `start` stores $program, which is this whole script, and runs it outside the login's session. It leaves in $STATE:
+#   owner     its process id, the boot, and the start time
+#   step      what it is doing
+#   outcome   the sections that `run_upgrade` writes at its end
+#   log       the package manager's output, for root only
+# shellcheck disable=SC2016,SC2086,SC2154,SC3043
+STATE=/var/lib/gridtui-upgrade
+LOCKED='Could not get lock|lock was locked by|is locked by another process'
+NEEDS_REBOOT='^(linux-image-[0-9]|linux-image-unsigned-[0-9]|kernel(-core)? |(intel|amd64)-microcode |microcode_ctl )'
+DPKG_OPTIONS='--force-confdef --force-confold'
+APT_OPTIONS='-q -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold -o Dpkg::Use-Pty=0 -o APT::Get::AutomaticRemove=0'
+DNF_OPTIONS='--setopt=best=0 --setopt=obsoletes=0 --setopt=installonly_limit=0 --setopt=*.metadata_expire=-1'
+export DEBIAN_FRONTEND=noninteractive APT_LISTCHANGES_FRONTEND=none APT_LISTBUGS_FRONTEND=none UCF_FORCE_CONFFOLD=1
+
+uses_apt() { [ -s /var/lib/dpkg/status ] && command -v apt-get >/dev/null; }
+
+# A container keeps the boot id of its host.
+identify_boot() { echo "$(cat /proc/sys/kernel/random/boot_id)-$(stat -c %Z /run/gridtui-upgrade 2>/dev/null)"; }
+
+is_running() {
+    local pid boot
+    [ ! -e $STATE/outcome ] && [ -r $STATE/owner ] && read -r pid boot _ <$STATE/owner && [ "$boot" = "$(identify_boot)" ] || return
+    case $(kill -0 "$pid" 2>&1) in '' | *permitted*) ;; *) return 1 ;; esac
+}
+
+list_failed_units() {
+    systemctl list-units --state=failed,auto-restart --all --full --plain --no-legend --no-pager 2>/dev/null | sed 's/^[^A-Za-z0-9]* *//; s/ .*//'
+}
+
+list_installed() {
+    uses_apt || { list_installed_rpms && return; }
+    dpkg-query -W -f '${db:Status-Status} ${Package}:${Architecture} ${Version}\n' |
+        sed -n "/^config-files /d; /^not-installed /d; s/:\(all\|$(dpkg --print-architecture)\) / /; s/^[^ ]* //p"
+}
+
+describe_last() {
+    [ -r $STATE/owner ] || return 0
+    echo @started && cut -d ' ' -f 3 $STATE/owner
+    if is_running; then echo @running && cat $STATE/step; else cat $STATE/outcome; fi
+    echo @failing && list_failed_units
+} 2>/dev/null
+
+wait_for_upgrade() {
+    local last='' step
+    while is_running; do
+        step=$(cat $STATE/step)
+        if [ "$step" != "$last" ]; then echo "step $step"; else echo; fi # a write ends this loop when the controller has gone
+        last=$step
+        sleep 1
+    done
+}
+
+set_step() { [ -z "$is_detached" ] || { echo "$1" >$STATE/step.new && mv $STATE/step.new $STATE/step; }; }
+
+# retry_locked SECONDS COMMAND...: run it again while another program holds a lock. Its output ends in $work/output.
+retry_locked() {
+    local deadline=$(($(date +%s) + $1)) status holder
+    shift
+    while :; do
+        set_step installing
+        "$@" >"$work/output" 2>&1 && status=0 || status=$?
+        if [ $status = 0 ] || ! grep -qE "^(E|dpkg): .*($LOCKED)" "$work/output" || [ "$(date +%s)" -gt $deadline ]; then return $status; fi
+        holder=$(sed -n 's/.*It is held by \(process .*\)/, which \1 holds/p' "$work/output" | sed q)
+        set_step "waiting for the package lock$holder"
+        sleep 3
+    done
+}
+
+refresh_lists() {
+    uses_apt || { dnf -q -y makecache --refresh 2>&1 || echo 'Error: dnf makecache failed'; return 0; }
+    # A source that cannot be reached is only a warning for apt.
+    if retry_locked 300 apt-get -q update && ! grep -qE '^(E: |W: Failed|W: Some index)' "$work/output"; then
+        : >/var/lib/apt/lists/gridtui-refreshed
+    else
+        grep -E '^(E: |W: Failed|W: Some index)' "$work/output" | sed 's/^W:/E:/' | grep . || echo 'E: apt-get update failed'
+    fi
+}
+
+# pin_packages 1|0 NAMES: let apt keep these installed packages as they are, or all others.
+pin_packages() {
+    list_installed | awk -v inside="$1" -v names=" $2 " '(index(names, " " $1 " ") > 0) == inside {
+        printf "Package: %s\nPin: version %s\nPin-Priority: 1001\n\n", $1, $2 }' >"$work/pins"
+    [ ! -f /etc/apt/preferences ] || cat /etc/apt/preferences >>"$work/pins"
+}
+
+# choose_arguments KEEP WANTED: set $arguments for the package manager, or leave it empty if it has nothing to do.
+choose_arguments() {
+    local name options names
+    arguments=''
+    if ! uses_apt; then
+        [ -z "$2" ] || arguments="$DNF_OPTIONS $(for name in $1; do echo "--exclude=$name"; done) upgrade $2"
+        return 0
+    fi
+    options="$APT_OPTIONS --fix-broken --no-remove -o Dir::Etc::Preferences=$work/pins"
+    # `upgrade` knows what is possible without a removal, and `install` what these packages need.
+    pin_packages 1 "$1"
+    apt-get -s $options upgrade --with-new-pkgs >"$work/output" 2>&1 || return
+    names=$(awk -v wanted=" $2 " '$1 == "Inst" && index(wanted, " " $2 " ") { print $2 }' "$work/output")
+    apt-get -s $options --only-upgrade install $names >"$work/output" 2>&1 || return
+    names=$(awk '$1 == "Inst" { printf "%s ", $2 }' "$work/output")
+    # Not `install`, which would mark each package as manually installed.
+    pin_packages 0 "$names"
+    [ -z "$names" ] || arguments="$options upgrade --with-new-pkgs"
+}
+
+print_plan() {
+    if ! choose_arguments "$1" "$2"; then
+        echo @refused
+    elif [ -z "$arguments" ]; then
+        return 0
+    elif uses_apt; then
+        if apt-get -s $arguments >"$work/output" 2>&1; then echo @plan; else echo @refused; fi
+    else
+        dnf --assumeno $arguments >"$work/output" 2>&1
+        if grep -qE '^(Transaction Summary|Nothing to do)' "$work/output"; then echo @plan; else echo @refused; fi
+    fi
+    cat "$work/output"
+}
+
+start_upgrade() {
+    local scope='' count=0
+    umask 022
+    mkdir -p $STATE && command exec 9>>$STATE/log && chmod 600 $STATE/log || exit
+    flock 9
+    ! is_running || { echo 'another upgrade is running' >&2 && exit 1; }
+    rm -f $STATE/owner $STATE/outcome
+    printf '%s\nmain "$@"\n' "$program" >$STATE/program && echo installing >$STATE/step && : >$STATE/log && : >/run/gridtui-upgrade || exit
+    # Unlike a service, a scope is not restarted by needrestart.
+    if systemd-run --quiet --scope true 2>/dev/null; then scope="systemd-run --quiet --scope --unit=gridtui-upgrade-$$"; fi
+    setsid $scope /bin/sh $STATE/program upgrade "$1" "$2" "$3" >/dev/null 2>>$STATE/log 9>&- &
+    until [ -s $STATE/owner ]; do
+        [ $((count += 1)) -lt 300 ] || { echo "the upgrade did not start; see $STATE/log" >&2 && exit 1; }
+        sleep 0.1
+    done
+}
+
+install_updates() {
+    if uses_apt && [ "$(dpkg --audit)$(ls /var/lib/dpkg/updates)" ]; then
+        # If a script fails again, a newer version may still repair it.
+        retry_locked 3600 dpkg $DPKG_OPTIONS --configure -a && repaired=0 || repaired=$?
+        cat "$work/output" >>$STATE/log
+    fi
+    choose_arguments "$1" "$2" && if [ -z "$arguments" ]; then
+        return "${repaired:-0}"
+    elif uses_apt; then
+        retry_locked 3600 apt-get -y $arguments
+    else
+        retry_locked 0 dnf -y $arguments
+    fi
+    set -- $?
+    cat "$work/output" >>$STATE/log
+    return "$1"
+}
+
+# rpm replaces an edited file unless its package says `noreplace`.
+list_kept_files() {
+    local file
+    sed -n 's/^.*warning: \(\/.*\) saved as \/.*\.rpmsave$/\1/p' $STATE/log | while read -r file; do
+        [ ! -e "$file" ] || { mv "$file" "$file.rpmnew" && mv "$file.rpmsave" "$file"; }
+    done
+    sed -n "s/^Configuration file '\(.*\)'$/\1.dpkg-dist/p; s/^.*warning: \(\/.*\) \(created\|saved\) as \/.*\.rpm[a-z]*$/\1.rpmnew/p" $STATE/log |
+        while read -r file; do [ ! -e "$file" ] || printf '%s\n' "$file"; done
+    find /etc -xdev -name '*.ucf-dist' -cnewer $STATE/program
+}
+
+# run_upgrade KEEP WANTED DRIVERS
+run_upgrade() {
+    local status
+    trap '' HUP
+    is_detached=1
+    echo "$$ $(identify_boot) $(date +%s)" >$STATE/owner.new && mv $STATE/owner.new $STATE/owner
+    list_installed >"$work/before"
+    list_failed_units >"$work/units"
+    install_updates "$1" "$2"
+    status=$?
+    set_step 'reading the versions back'
+    list_installed | awk 'NR == FNR { old[$1] = $2; next } { new[$1] = $2 }
+        END { for (name in new) if (new[name] "" != old[name] "") print name, (old[name] == "" ? "-" : old[name]), new[name]
+              for (name in old) if (!(name in new)) print name, old[name], "-" }' "$work/before" - | sort >"$work/changes"
+    # Debian and Red Hat leave no sign that every login can read.
+    if grep -qE "$NEEDS_REBOOT" "$work/changes" || awk -v drivers=" $3 " 'index(drivers, " " $1 " ") { found = 1 } END { exit !found }' "$work/changes"; then
+        : >>/run/reboot-required
+    fi
+    sleep 2 # a restarted service may fail at once
+    {
+        printf '@status\n%s\n@changes\n' $status && cat "$work/changes"
+        echo @kept && list_kept_files
+        echo @units && list_failed_units | grep -vxFf "$work/units"
+        echo @failure
+        [ $status = 0 ] || sed '/^dpkg: error processing/{N;s/\n */ /}' "$work/output" | grep -E '^(dpkg: |E: |[Ee]rror)' | sed 5q
+    } >$STATE/outcome.new
+    mv $STATE/outcome.new $STATE/outcome
+}
+
+main() {
+    is_detached=''
+    cd / || exit
+    case $1 in
+    list) describe_last && echo @reboot && find_reboot_reason 2>/dev/null; list_updates all; return ;;
+    wait) wait_for_upgrade; return ;;
+    start) start_upgrade "$2" "$3" "$4"; return ;;
+    esac
+    # /run has room even if the disk is full.
+    work=$(mktemp -d /run/gridtui-upgrade.XXXXXX) || exit
+    trap 'rm -rf "$work"' EXIT
+    case $1 in
+    refresh) refresh_lists ;;
+    plan) print_plan "$2" "$3"; echo @end ;;
+    upgrade) run_upgrade "$2" "$3" "$4" ;;
+    esac
+}
