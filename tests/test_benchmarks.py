@@ -28,6 +28,7 @@ TINY = {
     "provision": ("", "dockerd", "from a bare node"),
     "push": ("--times 1 --size 1 --files 5", "sshd rsync", "5 small files"),
     "queue": ("--alone 2 --many 10 --jobs 2000", "", "wall against the best peer"),
+    "du": ("--files 2000", "dockerd", "relative to du"),
     "run": ("--calls 10 --files 5", "dockerd", "relative to Dask"),
     "scale": ("--nodes 2 --seconds 3", "ssh", "times that of streams"),
     "slow_link": ("--rounds 1 --rate 1000000 --round-trip 0.01 --models buffered", "btop", "Textual"),

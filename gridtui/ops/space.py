@@ -1,0 +1,259 @@
+"""What fills a file system, by directory and by owner, and why that differs from df. The node adds up; see space.sh."""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import re
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import NamedTuple
+
+from ..exec import ExecStatus
+from ..exec.scripts import ScriptRunner, read_script
+from ..model import Node, Sample, clean, size
+from ..ssh import quote
+
+BLOCK = 512
+MAX_LINES = 500_000
+"""Stored per node; more than the script sends."""
+CACHES = {
+    r"\.cache/huggingface": ("Hugging Face", "hf cache ls, then hf cache rm NAME"),
+    r"\.cache/pip": ("pip", "pip cache purge"),
+    r"\.cache/uv": ("uv", "uv cache clean"),
+    r"\.cache/torch": ("PyTorch", "rm -r {path}"),
+    r"[^/]*(conda|forge|mamba)[^/]*/pkgs": ("conda", "conda clean --all"),
+    r"\.npm/_cacache": ("npm", "npm cache clean --force"),
+    r"\.(apptainer|singularity)/cache": ("Apptainer", "apptainer cache clean"),
+    r"\.local/share/Trash": ("trash", "gio trash --empty"),
+    r"(var/lib|\.local/share)/docker": ("Docker", "docker system df, then docker image prune -a; docker builder prune"),
+    r"var/lib/containerd": ("containerd", "docker image prune -a, or crictl rmi --prune"),
+    r"(var/lib|\.local/share)/containers": ("Podman", "podman system df, then podman image prune -a"),
+    r"log/journal": ("journal", "journalctl --vacuum-size=500M"),
+    r"var/cache/apt": ("apt", "apt-get clean"),
+    r"var/cache/dnf": ("dnf", "dnf clean packages"),
+    r"systemd/coredump": ("core dumps", "rm {path}/*"),
+    r"\.(local/state|cache)/gridtui": ("gridtui", "gridtui clean {node}, on the controller"),
+}
+"""The end of a path, with the name of the cache and the command with which its owner clears it."""
+_LINE = re.compile(r"(directory|entry|cache|deleted|system|end) (\d{1,19})(?: (.*))?", re.S)
+_ENTRY = re.compile(r"(\d{1,19}) ([fdx]) (\d{1,10}) ([^/]+)", re.S)
+
+
+class Entry(NamedTuple):
+    """A file or directory. `name` is raw."""
+
+    name: str
+    bytes: int
+    files: int
+    """Including directories."""
+    kind: str
+    """`file`, `directory` or `unreadable`."""
+    uid: int
+    """Of a directory, the owner of most of its bytes."""
+
+
+@dataclass(slots=True)
+class Directory:
+    bytes: int
+    files: int
+    owners: dict[int, int]
+    entries: list[Entry] = field(default_factory=list)
+    """The largest ones."""
+
+    def list_entries(self) -> list[Entry]:
+        return sorted(self.entries, key=lambda entry: (-entry.bytes, entry.name))
+
+    @property
+    def rest(self) -> tuple[int, int]:
+        """The bytes and files that are not in `entries`, apart from the directory itself."""
+        files = self.files - 1 - sum(entry.files for entry in self.entries)
+        return (self.bytes - sum(entry.bytes for entry in self.entries), files) if files > 0 else (0, 0)
+
+
+class DeletedFile(NamedTuple):
+    """It takes space until its process closes it. The smaller ones share an entry without a process."""
+
+    bytes: int
+    pid: int
+    user: str
+    program: str
+    path: str
+
+
+class Cache(NamedTuple):
+    name: str
+    path: str
+    bytes: int
+    command: str
+
+
+@dataclass(slots=True)
+class SpaceReport:
+    """It fills while the node works. Paths are absolute and raw: clean them before display."""
+
+    node: str
+    path: str
+    status: str = "running"
+    """Later `ok`, `failed` or `unreachable`."""
+    error: str = ""
+    mount: str = ""
+    type: str = ""
+    used: int = 0
+    available: int = 0
+    reserved: int = 0
+    """Free, but only for root."""
+    is_root: bool = False
+    directories: dict[str, Directory] = field(default_factory=dict)
+    """The scanned one, and the large ones below it."""
+    users: dict[int, str] = field(default_factory=dict)
+    caches: list[Cache] = field(default_factory=list)
+    deleted: list[DeletedFile] = field(default_factory=list)
+    unreadable: list[str] = field(default_factory=list)
+    """The first few of `unreadable_count` directories."""
+    unreadable_count: int = 0
+    other_systems: list[str] = field(default_factory=list)
+    """The first few mount points and subvolumes, which were not entered."""
+
+    @property
+    def top(self) -> Directory:
+        return self.directories.get(self.path) or Directory(0, 0, {})
+
+    @property
+    def unexplained(self) -> int | None:
+        """The bytes that df counts beyond the files that were found. Known only for a whole file system."""
+        if self.status != "ok" or self.path != self.mount:
+            return None
+        return self.used - self.top.bytes - sum(file.bytes for file in self.deleted)
+
+    def name_user(self, uid: int) -> str:
+        return self.users.get(uid, str(uid))
+
+    def list_owners(self, directory: Directory) -> list[tuple[str, int]]:
+        return [
+            (self.name_user(uid), used) for uid, used in sorted(directory.owners.items(), key=lambda item: -item[1])
+        ]
+
+    def describe_system(self) -> str:
+        percent = 100 * self.used / max(1, self.used + self.available)
+        reserved = f", {size(self.reserved)} reserved for root" * (self.reserved > self.used / 100)
+        return f"{clean(self.mount)} is {percent:.0f} % full: {size(self.used)} used, {size(self.available)} free{reserved}"
+
+    def explain_difference(self) -> list[tuple[int | None, str]]:
+        """Return the bytes and the description of each part of the file system that is not among the files."""
+        parts: list[tuple[int | None, str]] = []
+        for file in self.deleted:
+            holder = f"{file.program} (process {file.pid} of {file.user}): {file.path}"
+            parts.append(
+                (file.bytes, f"deleted, but open in {holder}" if file.pid else "more deleted files that are open")
+            )
+        rest = self.unexplained
+        if self.unreadable_count:
+            count = self.unreadable_count
+            names = ", ".join(map(clean, self.unreadable[:3])) + ", …" * (count > 3)
+            text = f"not seen: {count} unreadable director{'ies' if count > 1 else 'y'} ({names})"
+            parts.append((rest if rest and rest > 0 else None, text + ", deleted files and metadata" * bool(rest)))
+        elif rest is not None and abs(rest) > self.used / 100:
+            if rest < 0:
+                causes = "the files share or compress their blocks"
+            else:
+                causes = "not found: snapshots, subvolumes, metadata, files below a mount point"
+                causes += "" if self.is_root else ", or other users' deleted files"
+            parts.append((rest, causes))
+        return parts
+
+
+def find_fullest(sample: Sample | None) -> str:
+    """Return the mount point that the metric `disk` describes, or `/`."""
+    systems = part if sample and isinstance(part := sample.parts.get("filesystems"), tuple) else ()
+    writable = [system for system in systems if not system.read_only]
+    return max(writable, key=lambda system: system.percent).mount if writable else "/"
+
+
+class SpaceReader:
+    """Fills a report from the script's lines, and calls `on_change` for each consistent state."""
+
+    def __init__(self, report: SpaceReport, on_change: Callable[[], object]) -> None:
+        self._report, self._on_change = report, on_change
+        self._directory = Directory(0, 0, {})
+        self._top: Directory | None = None
+        self._lines = 0
+        self.has_ended = False
+
+    def feed(self, node: str, stream: str, lines: Sequence[bytes]) -> None:
+        for line in lines if stream == "stdout" else ():
+            if self._lines < MAX_LINES:
+                self._lines += 1
+                self._read(os.fsdecode(line).replace("\1", "\n"))
+
+    def _locate(self, path: str) -> str:
+        return posixpath.join(self._report.path, path[2:]) if path[2:] else self._report.path
+
+    def _read(self, line: str) -> None:
+        report = self._report
+        word, _, rest = line.partition(" ")
+        if match := _LINE.fullmatch(line):
+            self._read_amount(word, int(match[2]), match[3] or "")
+        elif word == "complete" and self._top:
+            self._lines -= len(report.top.entries) + 2  # replaced
+            report.directories[report.path] = self._top
+            self._on_change()
+        elif word in ("root", "mount"):
+            setattr(report, "path" if word == "root" else word, rest)
+        elif word == "user" and (user := re.fullmatch(r"(\d{1,10}) (.+)", rest)):
+            report.users[int(user[1])] = clean(user[2], 64)
+        elif word in ("unreadable", "other"):
+            (report.unreadable if word == "unreadable" else report.other_systems).append(self._locate(rest))
+            report.unreadable_count = len(report.unreadable)
+        elif word == "error":
+            report.error = report.error or clean(rest, 300)
+
+    def _read_amount(self, word: str, number: int, rest: str) -> None:
+        report = self._report
+        if word == "entry" and (match := _ENTRY.fullmatch(rest)):
+            kind = {"f": "file", "d": "directory", "x": "unreadable"}[match[2]]
+            self._directory.entries.append(Entry(match[4], number * BLOCK, int(match[1]), kind, int(match[3])))
+        elif word == "directory" and (match := re.fullmatch(r"(\d{1,19}) (\S+) (.+)", rest, re.S)):
+            owners = {int(uid): int(blocks) * BLOCK for uid, blocks in re.findall(r",(\d{1,10}):(\d{1,19})", match[2])}
+            self._directory = Directory(number * BLOCK, int(match[1]), owners)
+            if match[3] == ".":
+                self._top = self._directory
+            else:
+                report.directories[self._locate(match[3])] = self._directory
+        elif word == "cache" and (cache := identify_cache(report.node, self._locate(rest), number * BLOCK)):
+            report.caches.append(cache)
+        elif word == "deleted" and (match := re.fullmatch(r"(\d{1,10}) (\S+) ?([^/]*)/?(.*)", rest, re.S)):
+            user, program, path = (clean(text.removesuffix(" (deleted)"), 500) for text in match.groups()[1:])
+            report.deleted.append(DeletedFile(number * BLOCK, int(match[1]), user, program, path))
+        elif word == "system" and (match := re.fullmatch(r"(\d{1,20}) (\d{1,20}) (\d{1,20}) (\d{1,10}) (.+)", rest)):
+            total, free, report.available = (number * int(blocks) for blocks in match.groups()[:3])
+            report.used, report.reserved = total - free, free - report.available
+            report.is_root, report.type = match[4] == "0", clean(match[5], 40)
+        elif word == "end":
+            report.unreadable_count, self.has_ended = number, True
+
+
+def identify_cache(node: str, path: str, used: int) -> Cache | None:
+    for pattern, (name, command) in CACHES.items():
+        if re.search(rf"/{pattern}\Z", path):
+            return Cache(name, path, used, clean(command.format(path=quote(path), node=quote(node))))
+    return None
+
+
+async def measure_space(
+    report: SpaceReport, node: Node, runner: ScriptRunner, *, root: bool, on_change: Callable[[], object]
+) -> None:
+    """Fill `report`, which names the directory. A relative one starts at the login's home."""
+    reader, path = SpaceReader(report, on_change), re.sub(r"^~(/+|$)", "./", report.path)
+    names = "/".join(pattern.rpartition("/")[2] for pattern in CACHES)
+    script = read_script(Path(__file__).with_suffix(".sh"))
+    done = await runner.run(
+        node, script, "gridtui-du", path, names, root=root, timeout=None, limit=1 << 14, on_lines=reader.feed
+    )
+    report.error = done.error or report.error or "incomplete reply from the node" * (not reader.has_ended)
+    report.status = "unreachable" if done.status is ExecStatus.UNREACHABLE else "failed" if report.error else "ok"
+    if cache := identify_cache(node.name, report.path, report.top.bytes):
+        report.caches.append(cache)
+    report.caches.sort(key=lambda cache: -cache.bytes)
+    on_change()
