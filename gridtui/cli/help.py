@@ -6,6 +6,7 @@ import click
 
 _EXAMPLES = {
     "check": ("check", "check @web --warn disk=80", "check --changed"),
+    "du": ("du -w gpu1", "du -w 'disk>90' --sudo", "du -w gpu1 /home"),
     "exec": ("exec -b -- uname -r", "exec -w @web --batch 1,100% --sudo -- systemctl restart app"),
     "gpus": ("gpus --free", "gpus --format html > gpus.html"),
     "job submit": (
@@ -22,6 +23,7 @@ _EXAMPLES = {
     "provision": ("provision 'new[01-20]' --user root --ask-password",),
     "pull": ("pull -w @web /var/log/app.log logs/",),
     "push": ("push -w @web site/ /srv/www/", "push --dry-run --delete site/ /srv/www/"),
+    "reboot": ("reboot reboot=1", "reboot @gpu --when-free"),
     "run": (
         "run --gpus 1 -- python train.py",
         "run --nodes 2 --gpus 4 -- torchrun train.py",
@@ -31,6 +33,7 @@ _EXAMPLES = {
     "silence": ("silence @db --for 2h --why 'new disks'",),
     "sleep": ("sleep @render", "sleep --off gpu1"),
     "ssh": ("ssh web1",),
+    "updates": ("updates", "updates --apply --security", "updates @gpu --apply --reboot"),
     "wake": ("wake @render", "wake state=asleep"),
 }
 

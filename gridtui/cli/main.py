@@ -34,6 +34,7 @@ COMMANDS = {
     "cron": "Print or install a crontab line or timer for `gridtui check`.",
     "demo": "Open the dashboard with simulated nodes.",
     "doctor": "Check this machine's setup and the nodes' job limits.",
+    "du": "Show what fills a disk, by directory and owner.",
     "events": "List recorded events.",
     "exec": "Run a command on many nodes.",
     "export": "Serve the metrics of all nodes to Prometheus.",
@@ -53,6 +54,7 @@ COMMANDS = {
     "provision": "Set up new machines as nodes.",
     "pull": "Copy files from nodes, into one directory per node.",
     "push": "Copy files to nodes.",
+    "reboot": "Reboot nodes in turn, skipping those in use.",
     "replay": "Replay a recording in the dashboard.",
     "run": "Run a command with the current folder on a free node.",
     "schema": "Print the JSON Schema of a command's --json output.",
@@ -60,6 +62,8 @@ COMMANDS = {
     "silence": "Silence alerts for a limited time.",
     "sleep": "Suspend nodes or power them off.",
     "ssh": "Open a shell on a node.",
+    "updates": "List or install package updates.",
+    "users": "Show who can log in where, with which keys and rights.",
     "wake": "Wake nodes and wait for their login.",
     "watch": "Monitor in the background, for `check` and the dashboard.",
 }
@@ -67,6 +71,7 @@ COMMANDS = {
 _TASKS = {
     "Monitor": "check alerts ack silence maintenance gpus logs ping facts history events replay",
     "Act": "exec ssh push pull playbook wake sleep",
+    "Maintain": "updates reboot du users",
     "Compute": "run job",
     "Secure": "posture audit attest",
     "Set up": "demo inventory provision doctor cron watch clean",
@@ -98,6 +103,8 @@ class LazyGroup(click.Group):
         module, name = ("alerts", cmd_name) if cmd_name in _MUTE_COMMANDS else (cmd_name, "command")
         if cmd_name in ("wake", "sleep"):
             module, name = "power", f"{cmd_name}_command"
+        elif cmd_name in ("updates", "reboot"):
+            module, name = "updates", f"{cmd_name}_command"
         command: click.Command = getattr(importlib.import_module(f".commands.{module}", __package__), name)
         name_variables(command, f"GRIDTUI_{cmd_name.upper()}")
         return command

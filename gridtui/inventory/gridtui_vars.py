@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from ..errors import UsageError
 from ..model import CustomCheck, amounts, clean
-from ..model.metrics import METRICS
+from ..model.metrics import METRICS, YIELD_TO_LABELS
 from ..settings import MAX_INTERVAL, MIN_INTERVAL
 from .documents import VaultValue
 
@@ -44,6 +44,7 @@ PLAYBOOK_VARS = (
     "gridtui_hosts",
     "gridtui_undo",
     "gridtui_run",
+    "gridtui_users",
 )
 """Read by provisioning (the first two) and by the playbooks; not validated here."""
 LABEL = "gridtui_label_"
@@ -142,6 +143,10 @@ def read(
     return own
 
 
+def is_reserved(label: str) -> bool:
+    return (label in METRICS and label not in YIELD_TO_LABELS) or label in FACTS
+
+
 def _parse_labels(value: Any) -> dict[str, str]:
     if value is None:
         return {}
@@ -154,7 +159,7 @@ def _parse_labels(value: Any) -> dict[str, str]:
             raise VariableError(
                 f"label name `{shown}` must begin with a letter and contain only letters, digits and . _ -"
             )
-        if name in METRICS or name in FACTS:
+        if is_reserved(name):
             raise VariableError(f"label name `{shown}` is reserved for selections", "choose another name")
         if isinstance(item, bool):
             labels[name] = "true" if item else "false"

@@ -292,7 +292,103 @@ types:
     host: string
     since: time
 
+  # ---- updates, reboots and disk usage ----
+  package_update:
+    name: string
+    old, new: string; Versions. One is empty for a package that is new or was removed.
+    security: boolean
+    state: (pending held kept-back phased)
+  node_reboot:
+    node, error, warning: string
+    status: (planned rebooted in-use skipped failed unreachable)
+    uses: string[]; Who or what uses the node.
+  upgrade:
+    time: time
+    state: (running ok failed interrupted)
+    text: string; The current step, or the error.
+    changes: package_update[]
+    kept_files: string[]; The new versions of edited configuration files, beside them.
+    failed_units: string[]; Those that failed with the upgrade, and still do.
+  space_owner:
+    user: string
+    bytes: bytes
+  filesystem_usage:
+    mount, type: string
+    used, available, reserved: bytes
+  public_key:
+    type, fingerprint, comment: string
+
 commands:
+  du:
+    schema: version
+    time: time
+    nodes:
+      - node, error, path: string
+        status: (ok running failed unreachable); A scan that was interrupted is `running`.
+        filesystem: filesystem_usage?
+        bytes: bytes?
+        files: integer?; Including directories.
+        owners: space_owner[]
+        directories:
+          - path: string; The scanned directory, or a large one below it.
+            bytes: bytes
+            files: integer
+            owners: space_owner[]
+            entries:
+              - name, user: string
+                kind: (file directory unreadable)
+                bytes: bytes
+                files, uid: integer
+        caches:
+          - name, path, command: string
+            bytes: bytes
+        deleted:
+          - user, program, path: string
+            pid: integer; 0 for the sum of the smaller files.
+            bytes: bytes
+        unreadable, other_systems: string[]; At most 20 directories.
+        unreadable_count: integer
+        unexplained: integer?; The bytes that df counts beyond files and deleted files. Only for a whole file system.
+  reboot:
+    schema: version
+    time: time
+    dry_run: boolean
+    nodes: node_reboot[]
+  updates:
+    schema: version
+    time: time
+    dry_run?: boolean; This and the other optional fields come with --apply. The rest then describes the node before.
+    nodes:
+      - node, error: string
+        status: (ok planned upgraded running skipped failed unreachable)
+        manager: (apt dnf)?
+        updates, security: integer?; Null if old lists show none, or no source marks security updates.
+        lists_age: seconds?
+        lists_old, needs_reboot: boolean?
+        broken: string[]; Packages that dpkg has left unconfigured.
+        packages: package_update[]
+        last_upgrade: upgrade?
+        plan?, not_upgraded?: package_update[]
+        changes?: package_update[]; Read back after the upgrade.
+        kept_files?: string[]
+        reboot?: node_reboot?
+  users:
+    schema: version
+    time: time
+    nodes:
+      - node, error: string
+        status: (ok partial failed unreachable); `partial` is without root.
+        directory: string; A service such as sss, whose accounts are listed only if they have a home.
+        accounts:
+          - name, expires: string
+            uid: integer
+            groups: string[]
+            can_log_in: boolean?
+            login: string; The ways to log in over SSH, or what prevents it.
+            keys: public_key[]?
+            sudo: (no yes nopasswd some root)?
+            last_login: time?
+            is_online: boolean
   ack, maintenance, silence:
     schema: version
     mutes: node_mute[]; Added or, with --end, removed.

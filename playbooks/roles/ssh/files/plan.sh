@@ -238,6 +238,21 @@ allow() {
     done
     echo "AllowGroups $groups" >>"$temp/ours"
     getent group "$group" >/dev/null || change joins ''
+    ! getent group "$group" >/dev/null || note_strays "$(logins "$2")"
+}
+
+# Names the people for whom the list of logins and the group disagree. Somebody may have been added by hand, so none is removed.
+note_strays() {
+    # shellcheck disable=SC2013
+    for user in $(awk -F : -v today=$(($(date +%s) / 86400)) 'NR == FNR { if ($8 != "" && $8 <= today) expired[$1]; next }
+        $3 >= 1000 && $3 < 65534 && $7 !~ /(nologin|false)$/ && !($1 in expired) { print $1 }' /etc/shadow /etc/passwd); do
+        printf '%s\n' "$1" | grep -qxF "$user" && continue
+        case " $(id -Gn "$user") " in
+            *' sudo '* | *' wheel '* | *' admin '*) ;;
+            *" $group "*) note "$user is not in ssh_users, but can still log in; fix: gpasswd -d $user $group" ;;
+            *) note "$user cannot log in, because of the group $group; fix: add $user to gridtui_users or ssh_users" ;;
+        esac
+    done
 }
 
 # -- certificates of the host keys

@@ -5,7 +5,12 @@ ssh_ca_public: "{{ lookup('ansible.builtin.file', ssh_ca_key | regex_replace('\\
 ssh_ca_principals: "{{ ([inventory_hostname, ansible_host | default(inventory_hostname)] + ssh_ca_names) | unique }}"
 ssh_cert_paths: "{{ ssh_plan.certs | map(attribute='file') | map('regex_replace', '$', '-cert.pub') | list }}"
 ssh_cert_texts: "{{ [] if ansible_check_mode else ssh_signed.results | default([]) | map(attribute='stdout') | list }}"
-ssh_logins: "{{ (ssh_users + [ansible_user | default(''), gridtui_job_user | default('')]) | select | unique }}"
+# Those of the playbook users, without the leavers.
+ssh_people: >-
+  {% set people = gridtui_users | default([], true) %}{% for entry in people %}
+  {% set person = people[entry] or {} if people is mapping else entry %}
+  {{ (entry if people is mapping else person.name) if person.state | default('present') == 'present' else '' }}{% endfor %}
+ssh_logins: "{{ (ssh_users + ssh_people.split() + [ansible_user | default(''), gridtui_job_user | default('')]) | select | unique }}"
 ssh_daemon_script: "{{ lookup('ansible.builtin.file', 'daemon.sh', rstrip=false) }}"
 ssh_own_files:
   - /etc/ssh/sshd_config.d/00-gridtui.conf
@@ -41,7 +46,7 @@ ssh_looks:
   - systemctl cat ssh.service sshd.service ssh.socket sshd.socket 2>/dev/null | cksum
   - systemctl show --property=UnitFileState,ActiveState ssh.service sshd.service ssh.socket sshd.socket 2>/dev/null || true
   - getent group sudo wheel admin | cut -d':' -f1; getent passwd root {{ ssh_logins | map('quote') | join(' ') }} | cut -d':' -f1
-  - getent group {{ ssh_group | quote }} || true
+  - getent group {{ ssh_group | quote }}; cut -d':' -f1 /etc/passwd | cksum
   - >-
     for file in /etc/ssh/ssh_host_*_key-cert.pub; do ssh-keygen -L -f "$file" 2>/dev/null; done |
     awk -v limit="$(date -d '+{{ ssh_ca_renew_days | int }} days' +%FT%T)" '$1 == "Valid:" && $NF <= limit { print "renew" }'

@@ -1,0 +1,439 @@
+#!/usr/bin/python
+"""Make the accounts of a node match a list. Runs on the node."""
+
+import datetime
+import fnmatch
+import glob
+import grp
+import json
+import os
+import pwd
+import re
+import shutil
+import subprocess
+import tempfile
+
+from ansible.module_utils.basic import AnsibleModule
+
+DOCUMENTATION = """
+module: gridtui_people
+short_description: Create, change and lock the listed accounts
+description:
+  - Returns the lines C(changes), C(notes) and C(problems). A problem with one person does not stop the others.
+options:
+  people: {description: The result of the filter gridtui_complete_people., type: list, elements: dict, required: true}
+  login: {description: The administrator's account., type: str, default: ""}
+  login_group: {description: The group that the playbook ssh has put into AllowGroups., type: str, default: ""}
+  undo: {description: Restore what earlier runs have changed., type: bool, default: false}
+"""
+
+RECORD = "/var/lib/gridtui/users.json"
+"""By name, what this module has changed: `created`, `joined` and `left` (groups), the earlier `expiry` and `shell`, `locked`, `password`."""
+BEGIN, END = (
+    "# Keys from gridtui_users; changes up to the next comment are overwritten",
+    "# End of the keys from gridtui_users",
+)
+SUDO_GROUPS = ("sudo", "wheel", "admin")
+LOCKED = 1
+"""The expiry date of a leaver. Unlike a locked password, it also stops keys and cron."""
+# As the owner: root cannot write to a home on NFS, and must not follow the owner's links.
+WRITE_KEYS = """umask 077; file=$(readlink -m -- "$1"); mkdir -p "${file%/*}" && cat >"$file.gridtui" && mv -f "$file.gridtui" "$file" || exit
+! command -v restorecon >/dev/null || restorecon "${file%/*}" "$file" || true"""
+
+
+class Problem(Exception):
+    pass
+
+
+def run(*argv, text=None, account=None):
+    def become():
+        os.setgroups([])
+        os.setgid(account.pw_gid)
+        os.setuid(account.pw_uid)
+
+    try:
+        done = subprocess.run(  # noqa: UP022 - for Python 3.6
+            argv,
+            input=(text or "").encode("utf-8", "surrogateescape"),
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            preexec_fn=become if account else None,
+            cwd="/",
+            timeout=120,
+            check=False,
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise Problem(f"cannot run {argv[0]}: {error}") from None
+    if done.returncode:
+        raise Problem(done.stderr.decode(errors="replace").strip().rpartition("\n")[2] or f"{argv[0]} failed")
+    return done.stdout.decode("utf-8", "surrogateescape")
+
+
+def look_up(find, key):
+    try:
+        return find(key)
+    except KeyError:
+        return None
+
+
+def read(path):
+    try:
+        with open(path, errors="replace") as file:
+            return file.read()
+    except (FileNotFoundError, ProcessLookupError):
+        return ""
+
+
+def write(path, text, mode):
+    os.makedirs(os.path.dirname(path), mode=0o755, exist_ok=True)
+    with tempfile.NamedTemporaryFile("w", dir=os.path.dirname(path), prefix=".gridtui-", delete=False) as file:
+        file.write(text)
+        file.flush()
+        os.fchmod(file.fileno(), mode)
+        os.fsync(file.fileno())
+    os.replace(file.name, path)
+
+
+def read_shadow(name):
+    """Return the hash and the expiry of a local account, or None."""
+    for fields in (line.split(":") for line in read("/etc/shadow").splitlines()):
+        if fields[0] == name:
+            return fields[1], int(fields[7]) if fields[7].isdigit() else None
+    return None
+
+
+def read_sshd(name):
+    settings = {}
+    for line in run("sshd", "-T", "-C", f"user={name},host=localhost,addr=127.0.0.1").splitlines():
+        settings.setdefault(line.split()[0].lower(), []).extend(line.split()[1:])
+    return settings
+
+
+def list_processes(uid):
+    """Return `NAME (PID)` of each."""
+    statuses = (read(path) for path in glob.glob("/proc/[0-9]*/status"))
+    own = (text for text in statuses if re.search(rf"^Uid:\s{uid}\s", text, re.M) and "State:\tZ" not in text)
+    return ["{} ({})".format(*re.findall(r"^(?:Name|Pid):\s(.*)", text, re.M)) for text in own]
+
+
+def format_day(days):
+    return (datetime.date(1970, 1, 1) + datetime.timedelta(days)).isoformat()
+
+
+class Person:
+    """One account. Each change is written to the record before it is made."""
+
+    def __init__(self, site, name):
+        self.site, self.name = site, name
+        self.account = look_up(pwd.getpwnam, name)
+        self.record = site.records.get(name, {})
+        self.hash, self.expiry = read_shadow(name) or ("*", None)
+        self.groups = {group.gr_name for group in grp.getgrall() if name in group.gr_mem}
+        self.is_admin = bool(self.account) and self.account.pw_uid in site.admins
+        self.rule = "/etc/sudoers.d/gridtui-user-" + name.replace(".", "+")  # sudo skips names with a dot
+        self.changes = []
+
+    def note(self, text):
+        self.site.notes.append(f"{self.name}: {text}")
+
+    def change(self, text, action, **record):
+        if not self.site.is_dry:
+            self.site.records[self.name] = self.record
+            before = dict(self.record)
+            self.record.update(record)
+            self.site.save()
+            try:
+                action()
+            except Problem:
+                self.record.clear()
+                self.record.update(before)
+                self.site.save()
+                raise
+        self.changes.append(text)
+
+    def modify(self, text, *options, **record):
+        self.change(text, lambda: run("usermod", *options, self.name), **record)
+
+    def apply(self, wanted):
+        if self.is_admin and (wanted["locked"] or wanted["expires"] or wanted["sudo"] == "no"):
+            raise Problem("not changed, because that would lock out the login that runs this playbook, or root")
+        if self.account and not read_shadow(self.name):
+            raise Problem("not changed, because it is not a local account; change it in your directory")
+        if wanted["locked"]:
+            if self.account:
+                self.lock()
+            return
+        if not self.account:
+            self.create(wanted)
+        sshd = read_sshd(self.name)
+        groups = set(wanted["groups"]) | {self.site.login_group}.intersection(sshd.get("allowgroups", ()))
+        if wanted["sudo"] == "yes":
+            groups.add(next((name for name in SUDO_GROUPS if look_up(grp.getgrnam, name)), "sudo"))
+        self.set_groups(groups, SUDO_GROUPS if wanted["sudo"] == "no" else ())
+        self.set_rule(wanted["sudo"] == "nopasswd")
+        has_other_keys = self.set_keys(wanted["keys"], sshd)
+        self.unlock(wanted["expires"])
+        if wanted["shell"] and self.account and self.account.pw_shell != wanted["shell"] and not self.is_admin:
+            self.modify(
+                f"set the shell {wanted['shell']}",
+                "-s",
+                wanted["shell"],
+                shell=self.record.get("shell", self.account.pw_shell),
+            )
+        if wanted["password"] and not self.hash.strip("!*"):  # people change their own
+            self.change(
+                "set the first password",
+                lambda: run("chpasswd", "-e", text=f"{self.name}:{wanted['password']}\n"),
+                password=self.hash,
+            )
+            self.hash = wanted["password"]
+        self.review(wanted, sshd, has_other_keys)
+
+    def create(self, wanted):
+        uid, shell = wanted["new_uid"], wanted["shell"] or ("/bin/bash" if os.path.exists("/bin/bash") else "/bin/sh")
+        owner = look_up(pwd.getpwuid, uid)
+        if owner:
+            raise Problem(
+                f"not created, because {owner.pw_name} has the uid {uid}; set a uid that is free on all nodes"
+            )
+        if not os.path.exists(shell):
+            raise Problem(f"not created, because {shell} is not installed")
+
+        def add():
+            if not look_up(grp.getgrnam, self.name):
+                run("groupadd", *([] if look_up(grp.getgrgid, uid) else ["-g", str(uid)]), self.name)
+            # With the default `!`, an sshd without PAM would also refuse keys.
+            run("useradd", "--create-home", "-u", str(uid), "-g", self.name, "-s", shell, "-p", "*", self.name)
+            self.account = pwd.getpwnam(self.name)
+
+        if look_up(grp.getgrnam, self.name) and self.name in (*SUDO_GROUPS, "docker", "adm", "disk"):
+            raise Problem("not created, because it would get the rights of the group of that name")
+        self.change(f"create with the uid {uid}", add, created=True)
+
+    def set_groups(self, wanted, unwanted=()):
+        joined, left = set(self.record.get("joined", ())), set(self.record.get("left", ()))
+
+        def join(group):
+            if not look_up(grp.getgrnam, group):
+                run("groupadd", group)
+            run("gpasswd", "-a", self.name, group)
+
+        for group in sorted(wanted - self.groups):
+            joined, left = joined | ({group} - left), left - {group}
+            text = f"join {'' if look_up(grp.getgrnam, group) else 'the new group '}{group}"
+            self.change(text, lambda group=group: join(group), joined=sorted(joined), left=sorted(left))
+        for group in sorted(joined.union(unwanted) & self.groups - wanted) if not self.is_admin else ():
+            joined, left = joined - {group}, left | ({group} - joined)
+            self.change(
+                f"leave {group}",
+                lambda group=group: run("gpasswd", "-d", self.name, group),
+                joined=sorted(joined),
+                left=sorted(left),
+            )
+            self.groups.discard(group)
+        self.groups |= wanted
+
+    def set_rule(self, is_wanted):
+        text = f"# Written by the playbook users.\n{self.name} ALL=(ALL:ALL) NOPASSWD: ALL\n"
+
+        def install():
+            with tempfile.NamedTemporaryFile("w") as file:
+                file.write(text)
+                file.flush()
+                run("visudo", "-cf", file.name)
+            write(self.rule, text, 0o440)
+
+        if is_wanted and read(self.rule) != text:
+            self.change("allow sudo without a password", install)
+        elif not is_wanted and os.path.exists(self.rule) and not self.is_admin:
+            self.change("end sudo without a password", lambda: os.unlink(self.rule))
+
+    def set_keys(self, keys, sshd):
+        """Replace our block in authorized_keys. Return whether there are other keys."""
+        if not self.account:  # a dry run
+            self.changes += [f"add {count_keys(keys)}"] * bool(keys)
+            return False
+        home, path = self.account.pw_dir, sshd["authorizedkeysfile"][0]
+        for token, value in (("%h", home), ("%u", self.name), ("%U", str(self.account.pw_uid))):
+            path = path.replace(token, value)
+        path = os.path.join(home, path)
+        owner = self.account if path.startswith(home.rstrip("/") + "/") else None
+        if not owner and not re.search("%[uU]", sshd["authorizedkeysfile"][0]):
+            raise Problem(f"keys not changed, because all accounts share {path}")
+        lines = run("sh", "-c", '[ ! -f "$1" ] || cat -- "$1"', "sh", path, account=owner).splitlines()
+        start = lines.index(BEGIN) if BEGIN in lines else len(lines)
+        stop = lines.index(END, start) if END in lines[start:] else len(lines)
+        before, others = lines[start + 1 : stop], lines[:start] + lines[stop + 1 :]
+        added, removed = [key for key in keys if key not in before], [key for key in before if key not in keys]
+        if removed and self.is_admin:
+            self.note(f"{count_keys(removed)} not removed, because this playbook logs in as {self.name}")
+            keys, removed = keys + removed, []
+        if added or removed:
+            text = "".join(line + "\n" for line in others + [BEGIN, *keys, END] * bool(keys))
+            what = " and ".join(
+                f"{verb} {count_keys(some)}" for verb, some in (("add", added), ("remove", removed)) if some
+            )
+            self.change(
+                what,
+                lambda: (
+                    run("sh", "-c", WRITE_KEYS, "sh", path, text=text, account=owner)
+                    if owner
+                    else write(path, text, 0o644)
+                ),
+            )
+        listed = " ".join(keys)
+        return any(
+            blob not in listed
+            for line in others
+            if not line.lstrip().startswith("#")
+            for blob in re.findall(r"AAAA\S+", line)
+        )
+
+    def set_expiry(self, days, text):
+        if self.expiry != days:
+            self.modify(
+                text, "-e", "" if days is None else format_day(days), expiry=self.record.get("expiry", self.expiry)
+            )
+            self.expiry = days
+
+    def lock(self):
+        self.set_expiry(LOCKED, "lock")
+        if self.hash.strip("*") and not self.hash.startswith("!"):
+            self.modify("lock the password", "-L", locked=True)
+        self.set_groups(set(), SUDO_GROUPS)
+        self.set_rule(False)
+        processes = list_processes(self.account.pw_uid)
+        if processes:
+            more = f" and {len(processes) - 10} more" * (len(processes) > 10)
+            self.note(f"still runs {', '.join(processes[:10])}{more}; to end that: pkill -u {self.name}")
+        if os.path.exists(f"/var/lib/systemd/linger/{self.name}"):
+            self.note(f"still has lingering services; to end them: loginctl disable-linger {self.name}")
+        self.set_keys([], read_sshd(self.name))
+
+    def unlock(self, expires):
+        if expires or "expiry" in self.record:
+            days = expires or self.record["expiry"]
+            self.set_expiry(
+                days, f"expire on {format_day(days)}" if days else "unlock" if self.expiry == LOCKED else "never expire"
+            )
+        if self.record.get("locked") and self.hash.startswith("!"):
+            self.modify("unlock the password", "-U", locked=False)
+            self.hash = self.hash[1:]
+
+    def review(self, wanted, sshd, has_other_keys):
+        """Name what would surprise the administrator later."""
+        groups = self.groups | {self.name}
+        for kind, names in (("users", [self.name]), ("groups", groups)):
+            allowed, denied = (
+                any(
+                    fnmatch.fnmatchcase(name, pattern.partition("@")[0])
+                    for pattern in sshd.get(verb + kind, default)
+                    for name in names
+                )
+                for verb, default in (("allow", ["*"]), ("deny", []))
+            )
+            if (denied or not allowed) and not self.is_admin:
+                self.note(f"cannot log in, because of sshd's {'Deny' if denied else 'Allow'}{kind.title()}")
+        if self.expiry and format_day(self.expiry) <= datetime.date.today().isoformat():
+            self.note("cannot log in, because the account has expired")
+        if has_other_keys and not self.is_admin:
+            self.note("also has keys that are not in the list; they stay")
+        if wanted["sudo"] == "yes" and not self.hash.strip("!*") and not self.is_admin:
+            self.note("has no password for sudo; set `password`, or `sudo: nopasswd`")
+        is_checked = wanted["sudo"] == "no" and not self.site.is_dry and shutil.which("sudo")
+        if is_checked and "may run" in run("sh", "-c", 'sudo -n -l -U "$1"; :', "sh", self.name):
+            raise Problem(f"still has sudo, through a rule of its own; see `sudo -l -U {self.name}`")
+        if self.account and self.account.pw_uid != wanted["new_uid"]:
+            text = f"has the uid {self.account.pw_uid}, not {wanted['new_uid']}; fix: usermod -u {wanted['new_uid']} {self.name}, then chown files outside the home"
+            if wanted["uid"]:
+                raise Problem(text)
+            self.note(text)
+
+    def undo(self):
+        if self.is_admin:
+            self.note("not restored, because this playbook logs in with it")
+            return
+        if self.account:
+            self.set_rule(False)
+            self.set_keys([], read_sshd(self.name))
+            if self.record.get("created"):
+                self.change(f"remove, but keep {self.account.pw_dir}", lambda: run("userdel", self.name))
+            else:
+                self.set_groups(set(self.record.get("left", ())))
+                self.unlock(None)
+                if self.record.get("shell", self.account.pw_shell) != self.account.pw_shell:
+                    self.modify("restore the shell", "-s", self.record["shell"])
+                if "password" in self.record:
+                    self.modify("remove the password", "-p", self.record["password"])
+        self.site.records.pop(self.name)
+
+
+def count_keys(keys):
+    return f"{len(keys)} key{'s' * (len(keys) != 1)}"
+
+
+class Site:
+    """The node, and what this run has to report."""
+
+    def __init__(self, module):
+        self.is_dry, self.login_group = module.check_mode, module.params["login_group"]
+        self.records = json.loads(read(RECORD) or "{}").get("people", {})
+        logins = (look_up(pwd.getpwnam, name) for name in (module.params["login"], os.environ.get("SUDO_USER", "")))
+        self.admins = {0, *(account.pw_uid for account in logins if account)}
+        self.changes, self.notes, self.problems = [], [], []
+
+    def save(self):
+        if self.records:
+            write(RECORD, json.dumps({"schema": 1, "people": self.records}, indent=1), 0o600)
+        elif os.path.exists(RECORD):
+            os.unlink(RECORD)
+
+    def visit(self, name, action, *arguments):
+        person = Person(self, name)
+        try:
+            action(person, *arguments)
+        except (Problem, OSError) as error:
+            self.problems.append(f"{name}: {error}")
+        self.changes += [f"{name}: {', '.join(person.changes)}"] * bool(person.changes)
+
+
+def main():
+    lists, numbers = {"type": "list", "elements": "str", "no_log": False}, {"type": "int"}
+    fields = {name: {} for name in ("name", "sudo", "shell")}
+    fields.update(
+        keys=lists,
+        groups=lists,
+        expires=numbers,
+        uid=numbers,
+        new_uid=numbers,
+        locked={"type": "bool"},
+        password={"no_log": True},
+    )
+    module = AnsibleModule(
+        argument_spec={
+            "people": {"type": "list", "elements": "dict", "required": True, "options": fields},
+            "login": {"default": ""},
+            "login_group": {"default": ""},
+            "undo": {"type": "bool", "default": False},
+        },
+        supports_check_mode=True,
+    )
+    os.umask(0o022)
+    os.environ.update(LC_ALL="C", PATH=os.environ.get("PATH", "") + ":/usr/sbin:/sbin")
+    site, people = Site(module), module.params["people"]
+    for wanted in people:
+        site.visit(wanted["name"], Person.apply, wanted)
+    for name in sorted(site.records.keys() - {wanted["name"] for wanted in people}):
+        if module.params["undo"]:
+            site.visit(name, Person.undo)
+        elif (read_shadow(name) or ("", LOCKED))[1] != LOCKED:
+            site.notes.append(f"{name}: no longer in the list, but not locked; fix: list it with `state: locked`")
+    if not (people or site.records or module.params["undo"]):
+        site.notes.append("gridtui_users lists nobody for this node")
+    if not site.is_dry:
+        site.save()
+    module.exit_json(changed=bool(site.changes), changes=site.changes, notes=site.notes, problems=site.problems)
+
+
+if __name__ == "__main__":
+    main()

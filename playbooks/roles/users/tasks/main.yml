@@ -1,0 +1,40 @@
+---
+# Only the names: the list may hold hashes of passwords, and facts are logged.
+- name: Check the list of people
+  ansible.builtin.set_fact:
+    users_names: "{{ users_people | map(attribute='name') | list }}"
+
+- name: Find the leavers of all nodes
+  ansible.builtin.set_fact:
+    users_leavers: >-
+      {{ groups['all'] | map('extract', hostvars) | selectattr('gridtui_users', 'defined') | map(attribute='gridtui_users')
+         | gridtui_find_leavers if users_state == 'present' else [] }}
+  run_once: true # noqa: run-once[task]
+
+- name: Look up their accounts
+  ansible.builtin.command:
+    argv: "{{ ['getent', 'passwd', 'root'] + users_names }}"
+  register: users_accounts
+  changed_when: false
+  failed_when: users_accounts.rc not in [0, 2]
+  check_mode: false
+
+- name: Apply the list
+  gridtui_people:
+    people: >-
+      {{ users_people | gridtui_complete_people(users_leavers,
+           ansible_play_hosts | map('extract', hostvars, ['users_accounts', 'stdout']) | list) }}
+    login: "{{ ansible_user | default('') }}"
+    login_group: "{{ ssh_group | default('ssh-login') }}"
+    undo: "{{ users_state == 'absent' }}"
+  register: users_result
+
+- name: Report
+  ansible.builtin.debug:
+    msg: "{{ (users_result.changes + users_result.notes) | join('\n') }}"
+  when: (users_result.changes + users_result.notes) | length > 0
+
+- name: Stop at what could not be applied
+  ansible.builtin.fail:
+    msg: "{{ users_result.problems | join('; ') }}"
+  when: users_result.problems | length > 0

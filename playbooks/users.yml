@@ -1,0 +1,13 @@
+---
+# People: accounts, keys, groups and sudo from the variable gridtui_users
+#
+# Creates the listed accounts with the same uid on all nodes, and locks those with `state: locked`, which keep their homes.
+# Touches no other account, and takes nothing away from the login that runs it.
+#
+# gridtui: can be undone
+- name: Manage people
+  hosts: "{{ gridtui_hosts | default('all') }}"
+  become: true
+  gather_facts: false
+  roles:
+    - users
