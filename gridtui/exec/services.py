@@ -1,18 +1,25 @@
-"""Read and change the systemd units of monitored nodes, and work out how to undo a change."""
+"""Read and change the systemd units and containers of monitored nodes, and work out how to undo a change."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from typing import Protocol
 
-from ..errors import ProbeError, UsageError
+from ..errors import GridtuiError, ProbeError, UsageError
+from ..inventory.become import SudoPrompt
 from ..model import Node, clean
-from ..monitor.probes import services
-from ..monitor.probes.services import VERBS, Service, unit_name
-from ..ssh import Connection, portable
+from ..monitor import queries
+from ..monitor.probes import Containers, services
+from ..monitor.probes.services import CONTAINER, MISSING, VERBS, Service, unit_name
+from ..settings import Settings
+from ..ssh import Connection, portable, quote
+from . import containers
 from .model import ExecResult, ExecStatus, Task, TaskSummary
+from .scripts import ScriptRunner
 from .sudo import Ask
 
 READ_TIMEOUT = 30.0
@@ -24,6 +31,10 @@ INVERSE = {"start": "stop", "restart": "stop", "stop": "start", "enable": "disab
 class ServiceFleet(Protocol):
     """The part of `fleet.Fleet` that `Services` uses."""
 
+    settings: Settings
+    _ask_sudo: SudoPrompt | None
+
+    def _create_runner(self) -> ScriptRunner: ...
     @property
     def nodes(self) -> Mapping[str, Node]: ...
     def require_writable(self) -> None: ...
@@ -76,14 +87,53 @@ class Services:
     def __init__(self, fleet: ServiceFleet, connect: Callable[[str], Awaitable[Connection]]) -> None:
         self._fleet, self._connect = fleet, connect
         self._changes: dict[str, list[ServiceChange]] = {}
+        self.hidden: set[str] = set()
+        """The nodes whose last list lacked root's containers."""
+        self._needs_password: set[str] = set()
+        """Nodes log each refused `sudo -n`, so it is not repeated."""
+        self._runner: ScriptRunner | None = None
 
     async def units(self, node: str) -> tuple[Service, ...]:
         """List a node's services, sockets, timers and paths, and its failed units of any type."""
         return await asyncio.to_thread(services.parse_list, await self._read(node, "list"))
 
+    async def list_with_containers(self, node: str) -> tuple[tuple[Service, ...], str]:
+        """Return a node's units and containers, and why some of them cannot be listed."""
+        listed = await self._list_containers(node)
+        services = tuple(containers.describe_containers(listed).values())
+        errors = [error for error in listed.errors if not (listed.is_partial and "permission denied" in error)]
+        try:
+            services += await self.units(node)
+        except ProbeError as error:
+            if not services:
+                raise
+            errors.append(error.message)
+        return services, "; ".join(errors)
+
     async def show(self, node: str, unit: str) -> Service:
-        """Return the details of one unit. Raises UsageError for an invalid name."""
+        """Return the details of one unit or container. Raises UsageError for an invalid name."""
+        if unit_name(unit).startswith(CONTAINER):
+            listed = await self._list_containers(node)
+            if service := containers.describe_containers(listed).get(unit):
+                return service
+            if listed.errors or listed.is_partial:
+                raise ProbeError("; ".join(listed.errors) or "only root can list all containers")
+            return Service(unit, MISSING)
         return services.parse_show(await self._read(node, "show", unit_name(unit)))
+
+    async def _list_containers(self, node: str) -> Containers:
+        """Never asks for the sudo password, but uses it while the dashboard remembers it."""
+        fleet, may_sudo = self._fleet, self._fleet.settings.posture.sudo
+        listed = await queries.list_containers(await self._connect(node), may_sudo and node not in self._needs_password)
+        if not (may_sudo and fleet._ask_sudo and fleet._ask_sudo.is_known):
+            self._runner = None
+        elif listed.is_partial:
+            self._runner = self._runner or fleet._create_runner()  # it remembers which nodes refuse the password
+            self._needs_password.add(node)
+            listed = await containers.add_root_containers(listed, fleet.nodes[node], self._runner)
+        (self.hidden.add if listed.is_partial else self.hidden.discard)(node)
+        self._needs_password |= self.hidden
+        return listed
 
     async def _read(self, node: str, *arguments: str) -> bytes:
         connection = await self._connect(node)
@@ -107,26 +157,39 @@ class Services:
         `targets` maps nodes to their result of `show`, which resolves aliases: `sshd` is `ssh.service` on Debian.
         """
         self._fleet.require_writable()
-        if verb not in VERBS:
-            raise UsageError(f"unknown service action `{clean(verb, 40)}`", hint=f"use one of {', '.join(VERBS)}")
+        is_container = unit_name(unit).startswith(CONTAINER)
+        if verb not in (verbs := containers.VERBS if is_container else VERBS):
+            raise UsageError(f"unknown service action `{clean(verb, 40)}`", hint=f"use one of {', '.join(verbs)}")
         groups: dict[Task, list[str]] = {}
-        commands = {name: _command(verb, unit_name(name)) for name in {service.name for service in targets.values()}}
         for node, service in targets.items():
-            summary = TaskSummary(
-                "service", f"systemctl {verb} {service.name}", lambda done: not _parse_result(verb, done).error
-            )
-            task = Task(commands[service.name], sudo=service.needs_sudo, timeout=CHANGE_TIMEOUT, summary=summary)
-            groups.setdefault(task, []).append(node)
+            groups.setdefault(_build_task(verb, service.name, service.engine, service.needs_sudo), []).append(node)
         change = ServiceChange(verb, frozenset(targets))
         self._changes.setdefault(unit_name(unit), []).append(change)
 
+        readers: list[asyncio.Task[None]] = []
+
+        async def read_back(outcome: ExecResult) -> None:
+            error = "" if outcome.ok else outcome.error or clean(outcome.stderr.strip().rpartition(b"\n")[2], 300)
+            error, after = error or f"exit status {outcome.exit}" * (not outcome.ok), None
+            if outcome.exit is not None and not error.startswith("sudo"):
+                with suppress(GridtuiError):
+                    after = await self.show(outcome.node, unit)
+                error = error or (_explain_surprise(verb, after) if after else "result unknown: cannot list it")
+            report(outcome.node, ServiceResult(targets[outcome.node], after, error))
+
         def record(outcome: ExecResult) -> None:
+            if is_container:
+                readers.append(asyncio.create_task(read_back(outcome)))
+                return
             result, known = _parse_result(verb, outcome), targets[outcome.node]
             if result.after:  # read as root, so it does not describe the login
                 after = replace(result.after, needs_sudo=known.needs_sudo, affects_access=known.affects_access)
                 result = replace(result, after=after)
-            change.results[outcome.node] = result
-            on_result(outcome.node, result)
+            report(outcome.node, result)
+
+        def report(node: str, result: ServiceResult) -> None:
+            change.results[node] = result
+            on_result(node, result)
 
         async def run(task: Task, nodes: Sequence[str]) -> None:
             known = [node for node in nodes if node in self._fleet.nodes]
@@ -135,7 +198,19 @@ class Services:
             await self._fleet.exec(task, names=known, on_result=record, ask=ask)
 
         await asyncio.gather(*(run(task, nodes) for task, nodes in groups.items()))
+        await asyncio.gather(*readers)
         return change
+
+
+@lru_cache(16)
+def _build_task(verb: str, name: str, engine: str, sudo: bool) -> Task:
+    if engine:
+        text = quote(engine, verb, "--", name.removeprefix(CONTAINER))
+        # The pause lets a container that cannot run exit before it is read back.
+        command = "exec " + portable(f"PATH=$PATH:/snap/bin; cd /; {text} && sleep 1")
+        return Task(command, sudo=sudo, timeout=CHANGE_TIMEOUT, summary=TaskSummary("service", text, lambda _: True))
+    summary = TaskSummary("service", f"systemctl {verb} {name}", lambda done: not _parse_result(verb, done).error)
+    return Task(_command(verb, unit_name(name)), sudo=sudo, timeout=CHANGE_TIMEOUT, summary=summary)
 
 
 def _parse_result(verb: str, outcome: ExecResult) -> ServiceResult:
@@ -150,7 +225,9 @@ def _parse_result(verb: str, outcome: ExecResult) -> ServiceResult:
 def _explain_surprise(verb: str, after: Service) -> str:
     """systemctl also reports success for a service that crashes at once, and for a unit that cannot be enabled."""
     if verb in ("start", "restart", "reload") and (after.state == "failed" or after.detail.startswith("auto-restart")):
-        return f"the unit exited after the {verb} ({after.detail})"
+        return f"the {'container' if after.engine else 'unit'} exited after the {verb} ({after.detail})"
+    if verb in ("start", "restart") and after.engine and not after.running:
+        return f"the container exited after the {verb}"
     if verb == "stop" and after.running:
         return "the unit was started again"
     if verb in ("enable", "disable") and after.boot not in (f"{verb}d", "indirect", "generated", ""):

@@ -8,12 +8,11 @@ from __future__ import annotations
 import re
 import shlex
 import time
-import zlib
 from collections.abc import Callable
 from typing import Protocol
 
 from ..monitor import probes
-from . import jobs, proc
+from . import chores, jobs, proc
 from .custom import fill_placeholders
 from .file_tree import SimFileRequest, parse_request
 from .logs import COMMAND as LOGS_COMMAND
@@ -22,7 +21,7 @@ from .machine import HERTZ, Machine
 from .population import Hardware, SimFault
 from .probe_loop import SimProbeLoop
 from .proc import meminfo
-from .services import command_line, get_units, simulate_systemctl
+from .services import change_container, command_line, get_units, list_containers, simulate_systemctl
 
 _ALWAYS = "systemctl systemd-run nft python3 rsync tar curl perl sudo tc apt-get"
 _PROGRAMS = {
@@ -137,7 +136,9 @@ def _reply_to_query(command: str, machine: Machine) -> tuple[str, int] | None:
     if nonce := _NONCE.search(command):
         for sudo in (False, True):
             if command == probes.containers_command(nonce[1], sudo=sudo):
-                return _containers(nonce[1], machine), 0
+                return list_containers(nonce[1], machine, programs(machine)), 0
+    if change_container(command, machine):
+        return "", 0
     if units := simulate_systemctl(command, get_units(machine), machine.now):
         return units, 0
     if " gridtui-uses " in command:
@@ -167,19 +168,6 @@ def _journal(unit: str, machine: Machine) -> str:
         f"StateChangeTimestamp={since}\n"
     )
     return f"{head}\n" + "\n".join(lines) + "\n"
-
-
-def _containers(nonce: str, machine: Machine) -> str:
-    replies = ""
-    for engine in ("docker", "podman"):
-        if engine in programs(machine):
-            profile = machine.profile
-            rows = [
-                f"{zlib.crc32(f'{profile.name} {at}'.encode()):012x}\t{name}-{at + 1}\tregistry.example/{name}:2.{at}\tUp {5 + at} days\t"
-                for at, name in enumerate(profile.hardware.services[:3])
-            ]
-            replies += f"@{nonce} {engine} own 0\n" + "".join(f"{row}\n" for row in rows)
-    return f"{replies}@{nonce} end\n"
 
 
 _PAUSE = re.compile(r"sleep [0-9.]+")
@@ -241,6 +229,8 @@ def create_handler(command: str, machine: Machine) -> CommandHandler:
         return FixedReply(facts(machine).encode(), 0)
     if _PAUSE.sub("sleep", command) == _TOP:
         return FixedReply(top(machine).encode(), 0)
+    if (reply := chores.reply_to_script(command, machine)) is not None:
+        return FixedReply(reply.encode(), 0, "".join(re.findall(r"sudo-runs-\w+:", command)[:1]).encode())
     if (answer := _reply_to_query(command, machine)) is not None:
         return FixedReply(answer[0].encode(), answer[1])
     return _simulate_command(command, machine)

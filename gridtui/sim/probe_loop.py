@@ -13,9 +13,9 @@ import uuid
 from collections.abc import Callable
 
 from ..monitor import probes
-from . import proc
+from . import chores, proc
 from .machine import NOTEBOOK, Machine
-from .population import Hardware, SimFault
+from .population import Hardware
 from .services import command_line, get_units
 
 _BLOCK = 4096
@@ -101,8 +101,7 @@ def gpu_owners(machine: Machine) -> str:
 
 def reboot(machine: Machine) -> str:
     """`file` if a reboot is required, then `ok`. Rebooting clears it."""
-    wanted = SimFault.REBOOT in machine.profile.faults and machine.uptime > 3600
-    return "file\nok\n" if wanted else "ok\n"
+    return "file\nok\n" if chores.needs_reboot(machine) else "ok\n"
 
 
 def temperatures(machine: Machine) -> str:
@@ -172,6 +171,7 @@ SECTIONS: dict[str, Callable[[Machine], str]] = {
     "gpus.apps": gpu_apps,
     "gpus.owners": gpu_owners,
     "ids": ids,
+    "packages": chores.describe_packages,
     "reboot": reboot,
     "temperatures": temperatures,
     "units": units,

@@ -1,4 +1,4 @@
-"""The systemd units of simulated nodes. They can be started, stopped, enabled and disabled."""
+"""The systemd units and containers of simulated nodes. They can be started and stopped."""
 
 from __future__ import annotations
 
@@ -70,6 +70,29 @@ def get_units(machine: Machine) -> dict[str, SimUnit]:
         _units[machine] = {name: SimUnit(text, machine.booted) for name, text in (_COMMON | own).items()}
         _units[machine]["backup.service"].state = "failed" if SimFault.UNIT in machine.profile.faults else "inactive"
     return _units[machine]
+
+
+_stopped: WeakKeyDictionary[Machine, set[str]] = WeakKeyDictionary()
+
+
+def list_containers(nonce: str, machine: Machine, programs: list[str]) -> str:
+    """Simulate the output of `probes.containers_command`."""
+    reply, profile = "", machine.profile
+    for engine in {"docker", "podman"}.intersection(programs):
+        reply += f"@{nonce} {engine} own 0\n"
+        for at, program in enumerate(profile.hardware.services[:3]):
+            name, id = f"{program}-{at + 1}", f"{zlib.crc32(f'{profile.name} {at}'.encode()):012x}"
+            status = "Exited (0) 1 minute ago" if name in _stopped.get(machine, ()) else f"Up {5 + at} days"
+            reply += f"{id}\t{name}\tregistry.example/{program}:2.{at}\t{status}\t\n= {id} false unless-stopped\n"
+    return f"{reply}@{nonce} end\n"
+
+
+def change_container(command: str, machine: Machine) -> bool:
+    """Return whether the command starts or stops a container."""
+    if match := re.search(r"; (?:docker|podman) (start|stop|restart) -- (\S+) && ", command):
+        stopped = _stopped.setdefault(machine, set())
+        (stopped.add if match[1] == "stop" else stopped.discard)(match[2])
+    return bool(match)
 
 
 def command_line(program: str) -> str:

@@ -54,6 +54,9 @@ Scope = Literal[
     "form",
     "menu",
     "checklist",
+    "updates",
+    "space",
+    "users",
 ]
 """The screen, dialog or kind of widget in which an action works."""
 
@@ -80,6 +83,7 @@ class Action:
 
 
 _UNITS: tuple[Scope, ...] = ("services", "unit")
+_CHORES: tuple[Scope, ...] = ("updates", "space", "users")
 _PLOTS: tuple[Scope, ...] = ("fleet", "node", "compare", "gpus")
 TIME_ACTIONS = (
     Action("zoom_out", "minus", "zoom out", "Plot a longer time, up to 90 days", _PLOTS, footer=True),
@@ -190,6 +194,7 @@ REGISTRY: tuple[Action, ...] = (
             "file_versions",
             "download",
             "logs",
+            *_CHORES,
         ),
         footer=True,
         palette=False,
@@ -211,9 +216,38 @@ REGISTRY: tuple[Action, ...] = (
         changes=True,
     ),
     Action("process_tree", "v,f5", "tree", "Show processes as a tree or a list", ("node",), footer=True),
-    Action("services", "S", "services", "List systemd units", ("fleet", "node"), footer=True),
+    Action("services", "S", "services", "List systemd units and containers", ("fleet", "node"), footer=True),
     Action("open_unit", "enter", "open", "Show the unit on each node", ("services",), footer=True),
     Action("journal", "enter", "journal", "Show the unit's journal on this node", ("unit",), footer=True),
+    Action("updates", "5", "updates", "List and install package updates", ("fleet", "node")),
+    Action("users", "6", "users", "Show who can log in, with which keys and rights", ("fleet", "node")),
+    Action("du", "d", "disk usage", "Show what fills the fullest file system", ("fleet", "node")),
+    Action("open_packages", "enter", "packages", "List the node's updates", ("updates",), footer=True),
+    Action("open_directory", "enter,right,l", "open", "Open the directory", ("space",), footer=True),
+    Action("switch_view", "v", "view", "Show the next view of the list", ("updates", "space"), footer=True),
+    Action(
+        "sort_space", "greater_than_sign", "sort", "Sort by size or by the number of files", ("space",), footer=True
+    ),
+    Action("apply_updates", "a", "upgrade", "Plan an upgrade of these nodes", ("updates",), footer=True, changes=True),
+    Action("apply_security", "S", "security", "Plan only security updates", ("updates",), footer=True, changes=True),
+    Action(
+        "apply_and_reboot",
+        "r",
+        "with reboot",
+        "Plan an upgrade with GPU drivers and reboots",
+        ("updates",),
+        footer=True,
+        changes=True,
+    ),
+    Action(
+        "download_lists", "u", "update lists", "Download the package lists", ("updates",), footer=True, changes=True
+    ),
+    Action(
+        "reboot", "B", "reboot", "Reboot nodes in turn, except those in use", ("fleet", "node", "updates"), changes=True
+    ),
+    Action("reboot_when_free", "W", "when free", "Reboot each node as soon as it is free", ("updates",), changes=True),
+    Action("stop_rollout", "K", "stop", "Start no further upgrade or reboot", ("updates",), footer=True),
+    Action("apply_users", "b", "playbooks", "Start a dry run of the playbook `users`", ("users",), footer=True),
     Action("restart_unit", "r", "restart", "Restart the unit", _UNITS, footer=True, changes=True),
     Action("start_unit", "a", "start", "Start the unit", _UNITS, footer=True, changes=True),
     Action("stop_unit", "K", "stop", "Stop the unit", _UNITS, footer=True, changes=True),
@@ -222,7 +256,7 @@ REGISTRY: tuple[Action, ...] = (
     Action("enable_unit", "e", "enable", "Start the unit at boot", _UNITS, footer=True, changes=True),
     Action("disable_unit", "d", "disable", "Do not start the unit at boot", _UNITS, footer=True, changes=True),
     Action("undo_change", "u", "undo", "Undo the unit's last change", ("unit",), footer=True, changes=True),
-    Action("refresh_list", "R", "refresh", "Query the nodes again now", (*_UNITS, "processes"), footer=True),
+    Action("refresh_list", "R", "refresh", "Query the nodes again now", (*_UNITS, "processes", *_CHORES), footer=True),
     Action("send", "enter", "send", "Send the selected signal", ("signals",), palette=False, changes=True),
     Action("next_node", "right_square_bracket", "next", "Go to the next node", ("node", "posture"), footer=True),
     Action("previous_node", "left_square_bracket", "previous", "Go to the previous node", ("node", "posture")),
@@ -377,6 +411,7 @@ REGISTRY: tuple[Action, ...] = (
             "file_versions",
             "download",
             "logs",
+            *_CHORES,
         ),
         footer=True,
         prompt=True,
@@ -402,7 +437,7 @@ REGISTRY: tuple[Action, ...] = (
         "o",
         "node",
         "Open the selected node",
-        ("exec", "unit", "push", "playbook", "jobs", "job", "activity", "logs", "gpus"),
+        ("exec", "unit", "push", "playbook", "jobs", "job", "activity", "logs", "gpus", *_CHORES),
         footer=True,
     ),
     Action("drain", "D", "drain", "Drain or undrain the node", ("jobs", "job", "node", "nodes"), changes=True),
@@ -449,7 +484,7 @@ REGISTRY: tuple[Action, ...] = (
         "f2",
         "sudo",
         "Toggle running as root with sudo",
-        ("exec", "files", "file", "file_review", "file_versions"),
+        ("exec", "files", "file", "file_review", "file_versions", *_UNITS, "space"),
         footer=True,
     ),
     Action("timeout", "f3", "timeout", "Cycle the timeout per node", ("exec",), footer=True),
@@ -519,7 +554,7 @@ REGISTRY: tuple[Action, ...] = (
     Action("stop_forward", "d,delete", "stop", "Stop the selected forward", ("forwards",), footer=True),
     Action("files", "F", "files", "Browse the files of the selected node", ("fleet", "node"), footer=True),
     Action("open_file", "enter,right,l", "open", "Open the file or directory", ("files", "file_versions"), footer=True),
-    Action("parent_directory", "left,h", "up", "Go to the parent directory", ("files",), footer=True),
+    Action("parent_directory", "left,h", "up", "Go to the parent directory", ("files", "space"), footer=True),
     Action("open_path", "o", "go to", "Go to a path", ("files",), footer=True, prompt=True),
     Action("save_file", "w", "save", "Write the change to the node", ("file_review",), footer=True, changes=True),
     Action(
@@ -670,7 +705,7 @@ RENAMED: Mapping[str, str] = {
 ADDED_SCOPES = frozenset(
     {
         *("custom", "services", "unit", "processes", "logs", "forwards", "form", "menu", "nodes", "gpus", "network"),
-        *("files", "file_versions", "download", "file", "file_review", "file_diff", "checklist"),
+        *("files", "file_versions", "download", "file", "file_review", "file_diff", "checklist", *_CHORES),
     }
 )
 ADDED_ACTIONS = frozenset(
@@ -678,11 +713,12 @@ ADDED_ACTIONS = frozenset(
         *("logs", "services", "files", "forwards", "panes", "custom", "process_tree", "submit", "download_job"),
         *("add_node", "edit_node", "delete_node", "undo_inventory", "edit_inventory", "reload"),
         *("save_command", "preview_push", "menu", "copy_row", "copy", "redraw", "nodes", "gpus", "network"),
+        *("updates", "users", "du", "reboot"),
         *TIME_NAMES,
         *(action.name for action in REGISTRY if ADDED_SCOPES.issuperset(action.scopes)),
     }
 )
-ADDED_AFTER_CUSTOM = frozenset({"nodes", "gpus", *TIME_NAMES})
+ADDED_AFTER_CUSTOM = frozenset({"nodes", "gpus", "updates", "users", "du", "reboot", *TIME_NAMES})
 """Their default keys also yield to those of custom commands."""
 ADDED_TO_SCOPE: Mapping[str, Scope] = {
     "processes": "fleet",
@@ -715,6 +751,9 @@ TITLES: Mapping[Scope, str] = {
     "job": "Job",
     "nodes": "Nodes of job engines",
     "gpus": "GPUs",
+    "updates": "Updates",
+    "space": "Disk usage",
+    "users": "Users",
     "network": "Network",
     "activity": "Activity",
     "alerts": "Alerts",
@@ -787,6 +826,7 @@ LIVE_ONLY = frozenset(
         "download_job",
         "forwards",
         "shell",
+        *("updates", "users", "du", "apply_users"),
     }
 )
 """Actions that need live nodes. A replay refuses these, and all that have `changes`."""
@@ -798,6 +838,7 @@ OWNER_ONLY = frozenset(
         *("files", "follow_file", "compare_file"),  # a file may be a key that allows changes
         *("download_file", "download_job", "save_log"),
         *("new_command", "edit_command", "delete_command", "save_command"),
+        *("du", "users", "apply_users"),  # the names of files, and people's keys
         "retry",  # rejected logins can get this machine banned
     }
 )

@@ -122,6 +122,8 @@ class Dashboard(BaseApp):
         )
         if fleet.ask is None:
             fleet.ask = context.prompter.ask_secret
+        if not context.is_guest:
+            fleet._ask_sudo = context.ask_sudo
 
     @property
     def read_only(self) -> bool:

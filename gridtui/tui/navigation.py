@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from ..ops.logs import LogQuery
     from ..playbooks.artefacts import StoredRun
     from ..playbooks.model import PlaybookPlan
+    from .maintenance.rollout import Rollout
     from .runs.catalog_screen import PlaybooksScreen
     from .runs.operations import Operation
     from .runs.playbook_screen import PlaybookScreen
@@ -52,6 +53,7 @@ LAZY_SCREENS = (
     "jobs.forms",
     "jobs.nodes_screen",
     "gpus",
+    *("maintenance.updates", "maintenance.space", "maintenance.users"),
 )
 
 
@@ -70,6 +72,7 @@ class Navigator:
         self._retained: set[Page] = set()
         """Pages that are installed only for `forward`."""
         self._singletons: dict[type[Screen[None]], Screen[None]] = {}
+        self._rollout: Rollout | None = None
 
     # ---- back and forward ----
 
@@ -189,6 +192,32 @@ class Navigator:
 
         self._app.push_screen(ProcessSearchScreen(nodes, search))
 
+    def open_updates(self, nodes: Sequence[str], reboot: bool = False) -> None:
+        """With `reboot`, also propose to reboot these nodes. The screen shows the progress."""
+        from .maintenance.rollout import Rollout
+        from .maintenance.updates import UpdatesScreen
+
+        self._rollout = self._rollout or Rollout(self._context)
+        if nodes := self._keep_logins(nodes):
+            self._app.push_screen(UpdatesScreen(nodes, self._rollout))
+            if reboot:
+                self._rollout.reboot(nodes)
+
+    def open_space(self, node: str, path: str = "", by_files: bool = False) -> None:
+        from .maintenance.space import SpaceScreen
+
+        if not self._context.refuses("du") and self._keep_logins([node]):
+            self._app.push_screen(SpaceScreen(node, path, by_files))
+
+    def open_users(self, nodes: Sequence[str]) -> None:
+        from .maintenance.users import UsersScreen
+
+        self._app.push_screen(UsersScreen(self._keep_logins(nodes)))
+
+    def _keep_logins(self, names: Sequence[str]) -> list[str]:
+        nodes = self._context.fleet.nodes
+        return [name for name in names if name in nodes and not nodes[name].ping_only]
+
     def open_alerts(self) -> None:
         from .alerts.screen import AlertsScreen
 
@@ -285,12 +314,13 @@ class Navigator:
 
     def running(self) -> dict[str, int]:
         """The operations in progress (`exec`, `push`, `playbook`), each with its number of unfinished nodes."""
+        rollout = {self._rollout.name: len(self._rollout.waiting)} if self._rollout and self._rollout.name else {}
         if not self._singletons:
-            return {}
+            return rollout
         from .runs.run_screen import RunScreen
 
         screens = self._singletons.values()
-        return {
+        return rollout | {
             screen.NOUN: screen.unfinished_count()
             for screen in screens
             if isinstance(screen, RunScreen) and screen.running

@@ -69,6 +69,7 @@ from gridtui.playbooks.model import (
 from gridtui.settings import Settings
 
 from ..ops.audit.offline import OfflineTrail
+from .fake_chores import FakeChores
 from .fake_files import FakeFiles
 from .fake_jobs import FakeJobs
 from .fake_logs import FakeLogs
@@ -273,7 +274,7 @@ class ForwardList(list):
         super().remove(forward)
 
 
-class FakeFleet:
+class FakeFleet(FakeChores):
     """The interface of `Fleet`; `extra` nodes come first."""
 
     def __init__(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from types import SimpleNamespace
@@ -24,6 +25,7 @@ class FakeServices(Services):
         self.without_systemd = {"db01"}
         self.frozen: set[str] = set()
         self.uid = 0
+        self.containers: dict[str, str] = {}
 
     def _create_units(self) -> dict[str, SimUnit]:
         since = self.fleet.now - 7200
@@ -37,12 +39,22 @@ class FakeServices(Services):
     def nodes(self) -> Any:
         return self.fleet.nodes
 
+    _ask_sudo = None
+
+    @property
+    def settings(self) -> Any:
+        return self.fleet.settings
+
     def require_writable(self) -> None:
         self.fleet.require_writable()
 
     async def _run(self, node: str, command: str, sudo: bool = False) -> Completed:
         if node in self.frozen:
             await asyncio.Event().wait()
+        if nonce := re.search(r"@(\w{16}) end", command):
+            return Completed(
+                0, f"@{nonce[1]} docker own 0\n{self.containers.get(node, '')}@{nonce[1]} end\n".encode(), b""
+            )
         output = (
             "no systemd"
             if node in self.without_systemd

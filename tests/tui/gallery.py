@@ -65,6 +65,7 @@ from gridtui.tui.services.screen import ServicesScreen
 from gridtui.tui.services.unit_screen import UnitScreen
 
 from .fake import FakeFleet, mixed_fleet
+from .fake_chores import CHORE_SCENES, CHORE_SCREENS
 from .fake_inventory import form_scene, patch_scene
 from .fake_jobs import CLUSTERS, fill_queue
 from .fake_services import show_processes, show_services, show_unit
@@ -653,6 +654,7 @@ SCENES: dict[str, Scene] = {
     "past": _past,
     "node-past": _node_past,
     "host-keys": _host_keys,
+    **CHORE_SCENES,
 }
 """Scenes by name. Add new ones at the end: the position chooses the theme of a snapshot."""
 
@@ -704,6 +706,7 @@ SCREEN_CLASSES: dict[str, type[Screen[Any]]] = {
     "engine-nodes": EngineNodesScreen,
     "inventory-diff": PatchScreen,
     **FILE_SCREENS,
+    **CHORE_SCREENS,
     "forwards": ForwardsScreen,
     "gpus": GpusScreen,
     "network": NetworkScreen,

@@ -111,7 +111,7 @@ def hostile_fleet() -> FakeFleet:
             )
         elif number % 7 == 1:
             fleet.fail(name, Layer.TCP, text)
-    fleet.services.description = " ".join(texts)
+    fleet.services.description = fleet.hostile_text = " ".join(texts)
     fleet.processes += [replace(fleet.processes[0], pid=5000 + at, command=text) for at, text in enumerate(texts)]
     fleet.answer = _answer
     return gallery_fleet(fleet)

@@ -55,11 +55,12 @@ from gridtui.tui.runs.exec_screen import ExecScreen
 from gridtui.tui.runs.history_screen import RunsScreen
 from gridtui.tui.runs.playbook_screen import PlaybookScreen
 from gridtui.tui.runs.push_screen import PushScreen
-from gridtui.tui.services.changes import ServiceKeys
+from gridtui.tui.services.changes import HiddenContainers, ServiceKeys
 from gridtui.tui.services.screen import ServicesScreen
 from gridtui.tui.services.unit_screen import UnitScreen
 
 from .fake import FakeFleet
+from .fake_chores import CHORE_SCREENS
 from .scenes_files import FILE_SCREENS
 from .screens import until
 
@@ -97,6 +98,7 @@ OWNERS = {
     "signals": SignalScreen,
     "replay": Dashboard,
     **{name.replace("-", "_"): kind for name, kind in FILE_SCREENS.items()},
+    **CHORE_SCREENS,
     "forwards": ForwardsScreen,
     "gpus": GpusScreen,
     "network": NetworkScreen,
@@ -109,8 +111,8 @@ CONTROLLERS = {
     "app": [Navigator, CommandRunner, ReplayControls, MuteControls, RowMenus],
     "files": [FileActions],
     "file": [FileActions],
-    "services": [ServiceKeys],
-    "unit": [ServiceKeys, NodeActions],
+    "services": [ServiceKeys, HiddenContainers],
+    "unit": [ServiceKeys, HiddenContainers, NodeActions],
     "processes": [NodeActions],
     "replay": [ReplayControls],
     "jobs": [CommandRunner, Navigator],

@@ -1,12 +1,12 @@
 """List docker and podman containers on demand. Format: `ps` with a tab-separated template.
 
-Not part of a sample: podman creates directories in the caller's home, and a hung daemon would block the probe loop.
+Not part of a sample: a hung daemon would block the probe loop.
 """
 
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from ...model import clean
 
@@ -16,12 +16,13 @@ MAX_CONTAINERS = 500
 """Per engine."""
 ENGINES = ("docker", "podman")
 
-_MARKER = re.compile(rb"@([0-9a-f]{16}) (docker|podman|end) ?(own|root)? ?(\d{1,3})?")
+_MARKER = re.compile(rb"@([0-9a-f]{16}) (docker|podman|end) ?(own|root|hidden)? ?(\d{1,3})?")
 _DENIED = re.compile(
     rb"permission denied|connect: operation not permitted|a password is required|sudo: .*not allowed|may not run sudo"
     rb"|authentication is required|I'm afraid I can|is not in the sudoers|sudo: command not found|sudo: not found",
     re.I,
 )
+_SETTINGS = re.compile(rb"^= ([0-9a-f]{12})[0-9a-f]{0,52} (true|false) ([a-z-]{0,20})$", re.M)
 _ABSENT = re.compile(rb"cannot connect to the docker daemon|is the docker daemon running", re.I)
 
 
@@ -36,6 +37,11 @@ class Container:
     status: str
     """The engine's wording: `Up 3 hours`, `Exited (1) 2 days ago`."""
     ports: str = ""
+    needs_root: bool = False
+    """It was listed through sudo."""
+    restart_policy: str = ""
+    is_temporary: bool = False
+    """Started with `--rm`: stopping it removes it."""
 
     @property
     def running(self) -> bool:
@@ -52,6 +58,8 @@ class Containers:
     """The engines that responded."""
     errors: tuple[str, ...] = ()
     """One line per installed engine that failed."""
+    is_partial: bool = False
+    """Root may see more."""
 
 
 def containers_command(nonce: str, *, sudo: bool = False) -> str:
@@ -59,13 +67,21 @@ def containers_command(nonce: str, *, sudo: bool = False) -> str:
     if not re.fullmatch(r"[0-9a-f]{16}", nonce):
         raise ValueError(f"invalid nonce {nonce!r}")
     fields = "{{.ID}}\\t{{.Names}}\\t{{.Image}}\\t{{.Status}}\\t{{.Ports}}"
+    settings = "= {{.ID}} {{.HostConfig.AutoRemove}} {{.HostConfig.RestartPolicy.Name}}"
     script = (
-        'LC_ALL=C; export LC_ALL; exec </dev/null; cd /; T=; if timeout 5 true 2>/dev/null; then T="timeout 10"; fi; '
-        f'a() {{ w=$1; e=$2; shift; o=$($S $T "$@" ps -a --format "{fields}" 2>&1); s=$?; '
-        f'echo "@{nonce} $e $w $s"; printf "%s\\n" "$o" | head -n {MAX_CONTAINERS} | cut -b 1-600; }}; '
-        f"for e in {' '.join(ENGINES)}; do if command -v $e >/dev/null; then S=; a own $e; "
+        'LC_ALL=C; export LC_ALL; PATH=$PATH:/snap/bin; exec </dev/null; cd /; T=; if timeout 5 true 2>/dev/null; then T="timeout 10"; fi; '
+        f'a() {{ w=$1; o=$($S $T $e ps -a --format "{fields}" 2>&1); s=$?; '
+        f'echo "@{nonce} $e $w $s"; printf "%s\\n" "$o" | head -n {MAX_CONTAINERS} | cut -b 1-600; '
+        f'i=$(printf "%s\\n" "$o" | head -n {MAX_CONTAINERS} | grep -oE "^[0-9a-f]{{12}}"); '
+        f'[ -z "$i" ] || $S $T $e container inspect --format "{settings}" $i 2>/dev/null; }}; '
+        f"for e in {' '.join(ENGINES)}; do if command -v $e >/dev/null; then S=; "
+        # podman creates directories and a process for a user who has never run it.
+        'if [ $e = docker ] || [ "$(id -u)" = 0 ] || [ -d "${XDG_DATA_HOME:-$HOME/.local/share}/containers" ] || [ -d "$HOME/.config/containers" ]; '
+        f'then a own; else echo "@{nonce} $e own 0"; fi; '
         # podman has a separate list for root; docker has only one.
-        f'if [ {int(sudo)} = 1 ] && [ "$(id -u)" != 0 ] && {{ [ $e = podman ] || [ $s != 0 ]; }}; then S="sudo -n"; a root $e; fi; fi; done; '
+        'if [ "$(id -u)" = 0 ]; then continue; fi; case $e:$s in docker:0) continue;; '
+        "podman:*) [ -d /run/libpod ] || [ -d /var/lib/containers/storage ] || continue;; esac; "
+        f'if [ {int(sudo)} = 1 ]; then S="sudo -n"; a root; else echo "@{nonce} $e hidden"; fi; fi; done; '
         f'echo "@{nonce} end"'
     )
     return f"exec /bin/sh -c '{script}'"
@@ -77,10 +93,13 @@ def parse_containers(nonce: str, stdout: bytes) -> Containers:
     engines: list[str] = []
     errors: dict[str, str] = {}
     engine = ""
-    failed, complete = False, False
+    failed = complete = needs_root = False
+    hidden: set[str] = set()
     output: list[bytes] = []
 
     def close() -> None:
+        if failed and needs_root and _DENIED.search(b"\n".join(output)):
+            hidden.add(engine)
         if engine and failed and engine not in engines:
             reason = _explain_failure(engine, output)
             if reason != _permission_error(engine) or engine not in errors:  # prefer the engine's error to sudo's
@@ -91,30 +110,38 @@ def parse_containers(nonce: str, stdout: bytes) -> Containers:
         if marker and marker[1].decode() == nonce:
             close()
             engine, output = marker[2].decode(), []
-            failed = marker[4] not in (b"0", None)
-            if engine == "end":
+            failed, needs_root = marker[4] not in (b"0", None), marker[3] == b"root"
+            if marker[3] == b"hidden":
+                hidden.add(engine)
+                engine = ""
+            elif engine == "end":
                 complete, engine = True, ""
             elif not failed:
                 engines += [engine] if engine not in engines else []
                 errors.pop(engine, None)
         elif engine and not failed:
-            if container := _container(engine, line):
+            if container := _container(engine, line, needs_root):
                 containers.setdefault((container.id, container.name), container)  # `docker` may be an alias of podman
         elif engine:
             output.append(line)
     close()
     if not complete:
         errors["answer"] = "incomplete reply from the node"
-    ordered = sorted(containers.values(), key=lambda other: not other.running)
-    return Containers(tuple(ordered), tuple(engines), tuple(errors.values()))
+    settings = {id.decode(): (policy.decode(), removes == b"true") for id, removes, policy in _SETTINGS.findall(stdout)}
+    ordered = []
+    for container in sorted(containers.values(), key=lambda other: not other.running):
+        policy, is_temporary = settings.get(container.id, ("", False))
+        ordered.append(replace(container, restart_policy=policy, is_temporary=is_temporary))
+    is_partial = "podman" in hidden or ("docker" in hidden and errors.get("docker") == _permission_error("docker"))
+    return Containers(tuple(ordered), tuple(engines), tuple(errors.values()), is_partial)
 
 
-def _container(engine: str, line: bytes) -> Container | None:
+def _container(engine: str, line: bytes, needs_root: bool) -> Container | None:
     fields = line.split(b"\t")
     if len(fields) < 4 or not re.fullmatch(rb"[0-9a-f]{6,64}", fields[0]):
         return None
     id, name, image, status, ports = (clean(field, 200) for field in (*fields, b"")[:5])
-    return Container(engine, id[:12], name, image, status, ports)
+    return Container(engine, id[:12], name, image, status, ports, needs_root)
 
 
 def _explain_failure(engine: str, output: list[bytes]) -> str:
@@ -123,7 +150,7 @@ def _explain_failure(engine: str, output: list[bytes]) -> str:
         return _permission_error(engine)
     if _ABSENT.search(complete):
         return f"{engine}: the daemon is not running"
-    message = next((clean(line, 200) for line in output if line.strip()), "")
+    message = next((clean(line, 200) for line in output if line.strip() and b"level=warning" not in line), "")
     return f"{engine}: {message}" if message else f"{engine}: timed out after 10 s"
 
 

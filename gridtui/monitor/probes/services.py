@@ -14,6 +14,8 @@ VERBS = ("start", "stop", "restart", "reload", "enable", "disable", "reset-faile
 LIMIT = 2 << 20
 """Output limit in bytes: about 10,000 units."""
 MISSING = "not installed"
+CONTAINER = "container:"
+"""Begins the name of a container, as in the sources of logs."""
 
 _TYPES = ("service", "socket", "timer", "path", "mount", "automount", "swap", "target", "scope", "slice", "device")
 _NAME = r"[A-Za-z0-9:_.@\\-]{1,255}"
@@ -83,14 +85,18 @@ class Service:
     affects_access: bool = False
     """A change may cut SSH access."""
     needs_sudo: bool = False
+    engine: str = ""
+    """`docker` or `podman` for a container."""
 
     @property
     def running(self) -> bool:
-        return self.state in ("active", "activating", "reloading", "refreshing")
+        return self.state in ("active", "activating", "reloading", "refreshing", "unhealthy", "paused")
 
 
 def unit_name(text: str) -> str:
     """Complete `nginx` to `nginx.service`. Raises UsageError for patterns, templates and other invalid names."""
+    if re.fullmatch(rf"{CONTAINER}[A-Za-z0-9][\w.-]{{0,199}}", text, re.ASCII):
+        return text
     stem, _, kind = text.rpartition(".")
     if not stem or kind not in _TYPES:
         stem, kind = text, "service"

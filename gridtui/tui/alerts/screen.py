@@ -248,6 +248,12 @@ class AlertsScreen(Page):
         node = self.node
         if node is None:
             self.rows.fold()
+            return
+        row = self.rows.row
+        reasons = row.reasons if isinstance(row, Alert) and not row.verdict.layer else ()
+        full = next((reason for reason in reasons if reason.rule in ("disk", "disk.inodes")), None)
+        if full and self.context.feed.replay is None and not self.context.browser_refusal("du"):
+            self.context.navigator.open_space(node, full.object, by_files=full.rule == "disk.inodes")
         else:
             self.context.navigator.open_node(node)
 

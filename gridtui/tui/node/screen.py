@@ -248,6 +248,8 @@ class NodeScreen(Page):
             case "units" if key:
                 self._read_journal(key)
                 self._expand("journal")
+            case "filesystems" if key:
+                self.context.navigator.open_space(self.node, key)
             case "processes":
                 self.action_signal()
 
@@ -452,6 +454,12 @@ class NodeScreen(Page):
 
     def command_processes(self, search: str) -> None:
         self.context.navigator.open_processes([self.node], search)
+
+    def action_updates(self) -> None:
+        self.context.navigator.open_updates([self.node])
+
+    def action_users(self) -> None:
+        self.context.navigator.open_users([self.node])
 
     def action_retry(self) -> None:
         self.context.retry(self.node)

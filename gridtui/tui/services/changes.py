@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
 
 from ...errors import GridtuiError
+from ...exec import containers
 from ...exec.services import ServiceResult
-from ...monitor.probes.services import MISSING, Service
+from ...monitor.probes.services import CONTAINER, MISSING, Service
 from ..context import DashboardContext
 from ..kit.text import Span, plural
-from ..node.survey import group_nodes
+from ..node.survey import SurveyPage, group_nodes
 
 ACTION_VERBS = {
     **{f"{verb}_unit": verb for verb in ("start", "stop", "restart", "reload", "enable", "disable")},
@@ -45,10 +47,43 @@ class ServiceKeys:
         self._request("reset-failed")
 
 
+class HiddenContainers:
+    """Asks for the sudo password, so that a page can list root's containers."""
+
+    def __init__(self, page: SurveyPage[Any, Any]) -> None:
+        self._page, self._context = page, page.context
+
+    @property
+    def nodes(self) -> list[str]:
+        hidden = self._context.feed.fleet.services.hidden
+        return [node for node in self._page.nodes if node in hidden and node in self._context.fleet.nodes]
+
+    def list_notes(self) -> dict[str, str]:
+        return dict.fromkeys(self.nodes, f"{self._context.key('sudo')} lists root's containers too")
+
+    def action_sudo(self) -> None:
+        async def unlock() -> None:
+            fleet, nodes = self._context.feed.fleet, self.nodes
+            try:
+                await fleet._find_sudo_password([fleet.nodes[node] for node in nodes])
+            except GridtuiError as error:
+                self._page.show_message(str(error))
+            self._page.reload(nodes)
+
+        self._page.run_worker(unlock, group="sudo", exclusive=True)  # type: ignore[arg-type]
+
+
+def open_unit_logs(context: DashboardContext, nodes: Sequence[str], name: str) -> None:
+    if name.startswith(CONTAINER):
+        context.navigator.open_logs(nodes, container=name.removeprefix(CONTAINER))
+    else:
+        context.navigator.open_logs(nodes, unit=name)
+
+
 def describe_effect(verb: str, service: Service) -> str:
     """The expected transition, such as `failed → active`; '' if the verb does not apply."""
     state, boot = service.state, service.boot
-    if state == MISSING:
+    if state == MISSING or (service.engine and verb not in containers.VERBS):
         return ""
     match verb:
         case "restart" | "reload" if service.running:
@@ -65,6 +100,8 @@ def describe_effect(verb: str, service: Service) -> str:
 
 
 def explain_skip(verb: str, service: Service) -> str:
+    if service.engine and verb not in containers.VERBS:
+        return "not for containers"
     by_boot = verb in ("enable", "disable") or service.boot.startswith("masked")
     return (by_boot and service.boot) or service.state
 
@@ -80,7 +117,9 @@ def preview_change(
         return ", ".join(found[:3]) + (f" and {len(found) - 3} more" if found[3:] else "")
 
     sudo = "sudo " if any(service.needs_sudo for service in services) else ""
-    lines = [(f"{sudo}systemctl {verb} {join(service.name for service in services)}", "accent")]
+    program = join(service.engine or "systemctl" for service in services)
+    names = join(service.name.removeprefix(CONTAINER) for service in services)
+    lines = [(f"{sudo}{program} {verb} {names}", "accent")]
     if verb != "reset-failed" and any(service.affects_access for service in services):
         lines.append(("▲ This may cut SSH access. Without SSH, it cannot be undone.", "critical"))
     if verb in ("stop", "restart") and (units := join(unit for service in services for unit in service.dependants)):
@@ -89,7 +128,8 @@ def preview_change(
     if verb == "stop" and (units := join(unit for service in services for unit in service.triggers)):
         lines.append((f"{units} can start it again.", "warning"))
     if verb == "stop" and any(service.boot == "transient" for service in services):
-        lines.append(("This removes the transient unit and cannot be undone.", "warning"))
+        what = "transient unit" if program == "systemctl" else "container with its files (it was started with --rm)"
+        lines.append((f"This removes the {what} and cannot be undone.", "warning"))
     if verb == "disable" and any(service.linked for service in services):
         lines.append(("This removes the link to the unit file and cannot be undone.", "warning"))
     effects = {node: describe_effect(verb, service) for node, service in targets.items()}
@@ -115,7 +155,7 @@ async def apply_change(
         on_result(node, result)
 
     try:
-        await context.fleet.services.change(verb, unit, targets, ask=context.prompter.ask_secret, on_result=ended)
+        await context.fleet.services.change(verb, unit, targets, ask=context.ask_sudo, on_result=ended)
     except GridtuiError as error:
         errors = dict.fromkeys(targets, str(error))
     finally:

@@ -1,22 +1,22 @@
-"""The units of some nodes, with the number of nodes in each state. Failed units come first."""
+"""The units and containers of some nodes, with the number of nodes in each state. Failed units come first."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import ClassVar
+from typing import ClassVar, cast
 
 from textual.binding import BindingType
 
 from ...errors import UsageError
-from ...monitor.probes.services import Service
+from ...monitor.probes.services import CONTAINER, Service
 from ..actions import bindings
 from ..kit import text
 from ..kit.table import TableColumn
 from ..kit.text import Span, StyledText
 from ..node.survey import SurveyPage
-from .changes import ACTION_VERBS, ServiceKeys, describe_effect
+from .changes import ACTION_VERBS, HiddenContainers, ServiceKeys, describe_effect, open_unit_logs
 from .unit_screen import UnitScreen, style_state
 
 
@@ -70,13 +70,14 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
     def __init__(self, nodes: Sequence[str]) -> None:
         super().__init__(nodes, _columns(len(nodes) > 1), lambda row: row.name)
         self._counts: Counter[str] = Counter()
+        self._notes: dict[str, str] = {}
 
     @property
     def breadcrumb(self) -> str:
         return "services"
 
     def controllers(self) -> Sequence[object]:
-        return [ServiceKeys(self.action_open_unit), *super().controllers()]
+        return [ServiceKeys(self.action_open_unit), HiddenContainers(self), *super().controllers()]
 
     @property
     def selected_nodes(self) -> Sequence[str]:
@@ -86,10 +87,16 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
         row = self.table.selected
         if verb := ACTION_VERBS.get(action):
             return row is not None and any(describe_effect(verb, service) for service in row.variants)
+        if action == "sudo":
+            return bool(HiddenContainers(self).nodes)
         return row is not None or action not in ("open_unit", "logs")
 
     async def fetch(self, node: str) -> Sequence[Service]:
-        return await self.context.fleet.services.units(node)
+        services, self._notes[node] = await self.context.fleet.services.list_with_containers(node)
+        return cast("Sequence[Service]", services)
+
+    def list_notes(self) -> Mapping[str, str]:
+        return HiddenContainers(self).list_notes() | {node: note for node, note in self._notes.items() if note}
 
     def build_rows(self, replies: Mapping[str, Sequence[Service]], problems: Mapping[str, str]) -> list[UnitSummary]:
         units: dict[str, UnitSummary] = {}
@@ -100,7 +107,12 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
                 units[service.name].variants.setdefault(service, []).append(node)
         rows = sorted(
             units.values(),
-            key=lambda row: (style_state(row.worst.state), row.worst.detail != "running", row.name.lower()),
+            key=lambda row: (
+                style_state(row.worst.state),
+                not row.worst.engine,
+                row.worst.detail != "running",
+                row.name.lower(),
+            ),
         )
         self._counts = Counter(row.worst.state for row in rows)
         return rows
@@ -113,7 +125,11 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
 
     def summary(self) -> list[StyledText]:
         counts = [((f"{count} {state}", style_state(state)[2]),) for state, count in self._counts.items()]
-        return [((text.plural(len(self.rows), "unit"), "strong"),), self.coverage(), *counts]
+        containers = sum(row.name.startswith(CONTAINER) for row in self.rows)
+        total = text.plural(len(self.rows) - containers, "unit") + f", {text.plural(containers, 'container')}" * bool(
+            containers
+        )
+        return [((total, "strong"),), self.coverage(), *counts]
 
     def default_detail(self) -> list[StyledText]:
         if (row := self.table.selected) is None:
@@ -139,4 +155,4 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
 
     def action_logs(self) -> None:
         if row := self.table.selected:
-            self.context.navigator.open_logs(self.targets, unit=row.name)
+            open_unit_logs(self.context, self.targets, row.name)

@@ -9,14 +9,23 @@ from typing import ClassVar, NamedTuple
 from textual.binding import BindingType
 
 from ...exec.services import INVERSE, ServiceChange, ServiceResult
-from ...monitor.probes.services import MISSING, Service, unit_name
+from ...monitor.probes.services import CONTAINER, MISSING, Service, unit_name
 from ..actions import bindings
 from ..kit import text
 from ..kit.dialogs import confirm
 from ..kit.table import TableColumn
 from ..kit.text import Span, StyledText
 from ..node.survey import START_RATE, WAITING, SurveyPage
-from .changes import ACTION_VERBS, ServiceKeys, apply_change, describe_effect, explain_skip, preview_change
+from .changes import (
+    ACTION_VERBS,
+    HiddenContainers,
+    ServiceKeys,
+    apply_change,
+    describe_effect,
+    explain_skip,
+    open_unit_logs,
+    preview_change,
+)
 
 PREVIEW_WAIT = 3.0
 """Seconds for which a change from the unit list waits for slow nodes, which are then skipped."""
@@ -86,7 +95,11 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         return self.unit
 
     def controllers(self) -> Sequence[object]:
-        return [ServiceKeys(lambda verb: self._request(verb, self.targets)), *super().controllers()]
+        return [
+            ServiceKeys(lambda verb: self._request(verb, self.targets)),
+            HiddenContainers(self),
+            *super().controllers(),
+        ]
 
     @property
     def selected_nodes(self) -> Sequence[str]:
@@ -101,6 +114,8 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
     def applies(self, action: str) -> bool:
         if verb := ACTION_VERBS.get(action):
             return any(describe_effect(verb, self.replies[node]) for node in self.targets if node in self.replies)
+        if action == "sudo":
+            return self.unit.startswith(CONTAINER) and bool(HiddenContainers(self).nodes)
         if action in ("mark", "mark_all"):
             return len(self.nodes) > 1
         return action != "undo_change" or bool(self._find_undo()[1])
@@ -211,11 +226,11 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
     # ---- other keys ----
 
     def action_logs(self) -> None:
-        self.context.navigator.open_logs(self.targets, unit=self._find_real_name(self.targets))
+        open_unit_logs(self.context, self.targets, self._find_real_name(self.targets))
 
     def action_journal(self) -> None:
         if (nodes := super().targets) and not self.context.refuses("logs"):
-            self.context.navigator.open_logs(nodes, unit=self._find_real_name(nodes))
+            open_unit_logs(self.context, nodes, self._find_real_name(nodes))
 
     def _find_real_name(self, nodes: Sequence[str]) -> str:
         """journalctl does not resolve aliases."""

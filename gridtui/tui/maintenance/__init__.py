@@ -1,0 +1,1 @@
+"""The weekly chores: updates and reboots, full disks, and people."""

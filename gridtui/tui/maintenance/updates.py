@@ -1,0 +1,204 @@
+"""The pending updates of some nodes, by node or by package, and the keys that upgrade and reboot them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import ClassVar, NamedTuple
+
+from textual.binding import BindingType
+
+from ...errors import GridtuiError
+from ...fleet.upgrades import UpgradeOptions, group_packages
+from ...monitor.probes.updates import PackageUpdate
+from ...ops.updates import NodeUpdates, Updater
+from ..actions import bindings
+from ..kit import text
+from ..kit.table import TableColumn
+from ..kit.text import Span, StyledText
+from ..node.survey import SurveyPage, group_nodes
+from .rollout import Rollout
+
+
+class UpdateRow(NamedTuple):
+    """A node with its report, or a package with its nodes."""
+
+    nodes: tuple[str, ...]
+    report: NodeUpdates = NodeUpdates("", "")
+    package: PackageUpdate = PackageUpdate("", "", "")
+
+
+def _count_column(
+    title: str, count: Callable[[NodeUpdates], object], role: str, optional: bool = False
+) -> TableColumn[UpdateRow]:
+    return TableColumn(title, lambda row: (str(count(row.report)).lstrip("0"), role), right=True, optional=optional)
+
+
+class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
+    BINDINGS: ClassVar[list[BindingType]] = [*bindings("updates")]
+    INTERVAL = 300.0
+    EMPTY = "the package lists show no updates"
+    breadcrumb = "updates"
+
+    def __init__(self, nodes: Sequence[str], rollout: Rollout, by_package: bool = False) -> None:
+        self._rollout, self._by_package = rollout, by_package
+        super().__init__(nodes, self._list_columns(), lambda row: row.package if row.package.name else row.nodes)
+
+    def _list_columns(self) -> list[TableColumn[UpdateRow]]:
+        if self._by_package:
+            return [
+                TableColumn("PACKAGE", lambda row: (row.package.name, "text"), min_width=24),
+                TableColumn("KIND", lambda row: ("security" * row.package.security, "warning")),
+                TableColumn(
+                    "STATE", lambda row: (row.package.state, "dim" if row.package.state == "pending" else "warning")
+                ),
+                TableColumn("NODES", lambda row: (self.context.fleet.fold(row.nodes), "text")),
+                TableColumn("INSTALLED", lambda row: (row.package.old, "dim"), optional=True),
+                TableColumn("AVAILABLE", lambda row: (row.package.new, "dim"), optional=True),
+            ]
+        return [
+            TableColumn("NODE", lambda row: (row.nodes[0], "strong")),
+            _count_column("UPDATES", lambda report: report.format_count("updates"), "text"),
+            _count_column("SECURITY", lambda report: report.format_count("updates.security"), "warning"),
+            TableColumn("REBOOT", lambda row: ("needed" * bool(row.report.reboot), "warning")),
+            _count_column("LISTS", NodeUpdates.format_age, "dim"),
+            _count_column("HELD", lambda report: report.count("held"), "text", optional=True),
+            _count_column("KEPT BACK", lambda report: report.count("kept-back"), "text", optional=True),
+            TableColumn("NOTE", self._describe, min_width=24),
+        ]
+
+    def _describe(self, row: UpdateRow) -> Span:
+        report = row.report
+        note = report.describe()
+        role = "critical" if report.broken else "dim" if note == "up to date" else "warning"
+        return self._rollout.steps.get(row.nodes[0], (note, role))
+
+    @property
+    def selected_nodes(self) -> Sequence[str]:
+        return row.nodes if (row := self.table.selected) else ()
+
+    @property
+    def _known_nodes(self) -> list[str]:
+        nodes = self.context.fleet.nodes
+        return [node for node in self.nodes if node in nodes and not nodes[node].ping_only]
+
+    def applies(self, action: str) -> bool:
+        if action == "stop_rollout":
+            return bool(self._rollout.name)
+        if action in ("apply_updates", "apply_security", "apply_and_reboot", "reboot", "reboot_when_free"):
+            return not self._rollout.name
+        return action != "open_packages" or not self._by_package
+
+    def on_screen_resume(self) -> None:
+        def on_change(node: str, has_ended: bool) -> None:
+            for screen in self.context.app.screen_stack:
+                if isinstance(screen, UpdatesScreen) and node in screen.nodes:
+                    screen.reload([node] * has_ended)
+                    screen.rebuild()
+
+        self._rollout.on_change = on_change
+
+    async def fetch(self, node: str) -> NodeUpdates:
+        fleet = self.context.fleet
+        report = await Updater(fleet._create_runner()).list(fleet.nodes[node])
+        if report.pending is None:
+            raise GridtuiError(report.error)
+        return report
+
+    def build_rows(self, replies: Mapping[str, NodeUpdates], problems: Mapping[str, str]) -> list[UpdateRow]:
+        reports = [replies.get(node) or NodeUpdates(node, "failed", problems.get(node, "")) for node in self.nodes]
+        if self._by_package:
+            return [UpdateRow(tuple(nodes), package=package) for package, nodes in group_packages(reports)]
+        return [UpdateRow((report.node,), report) for report in reports]
+
+    def list_notes(self) -> Mapping[str, str]:
+        """The list of packages has no row for these."""
+        notes = {node: report.describe() for node, report in self.replies.items() if self._by_package}
+        steps = {node: step for node, (step, _) in self._rollout.steps.items() if node in notes}
+        return {node: note for node, note in (notes | steps).items() if note not in ("", "up to date")}
+
+    def summary(self) -> list[StyledText]:
+        reports = self.replies.values()
+        counts = (
+            (sum(bool(report.packages) for report in reports), "with updates", "text"),
+            (
+                sum(any(package.security for package in report.packages) for report in reports),
+                "with security updates",
+                "warning",
+            ),
+            (sum(bool(report.reboot) for report in reports), "to reboot", "warning"),
+            (len(self._rollout.waiting), f"left in the {self._rollout.name}", "accent"),
+        )
+        return [
+            (("updates", "title"),),
+            self.coverage(),
+            *(((f"{count} {what}", role),) for count, what, role in counts if count),
+        ]
+
+    def default_detail(self) -> list[StyledText]:
+        if (row := self.table.selected) is None:
+            return []
+        if self._by_package:
+            return [((text.plain(f"{row.package.name} {row.package.old} → {row.package.new}"), "dim"),)]
+        note, role = self._describe(row)
+        last = row.report.last
+        ago = f"last upgrade, {text.age(self.context.clock() - last.time)} ago: {last.describe()}" if last else ""
+        return [((text.plain(content), its_role),) for content, its_role in ((note, role), (ago, "dim")) if content]
+
+    def on_lines_chosen(self) -> None:
+        self.action_open_packages()
+
+    def action_open_packages(self) -> None:
+        if self.selected_nodes and not self._by_package:
+            self.app.push_screen(UpdatesScreen(self.selected_nodes, self._rollout, by_package=True))
+
+    def action_switch_view(self) -> None:
+        self._by_package = not self._by_package
+        self.table.set_columns(self._list_columns())
+        self.set_rows(self.build_rows(self.replies, self.problems), self.EMPTY, 0)
+        self.rebuild()
+
+    def action_refresh_list(self) -> None:
+        if not self._rollout.name:
+            self._rollout.steps = {}
+        super().action_refresh_list()
+
+    def action_download_lists(self) -> None:
+        async def download() -> None:
+            try:
+                reports = await self.context.feed.fleet._list_updates(nodes, refresh=True)
+            except GridtuiError as error:
+                self.show_message(str(error))
+                return
+            errors = {node: report.error for node, report in reports.items() if report.error}
+            self.show_message("; ".join(group_nodes(errors, self.context.fleet.fold, 2)))
+            self.action_refresh_list()
+
+        nodes = self._known_nodes
+        self.show_message("downloading the package lists…", "dim")
+        self.run_worker(download, group="download", exclusive=True)  # type: ignore[arg-type]
+
+    def action_apply_updates(self) -> None:
+        self._rollout.upgrade(self._known_nodes, UpgradeOptions())
+
+    def action_apply_security(self) -> None:
+        self._rollout.upgrade(self._known_nodes, UpgradeOptions(security=True))
+
+    def action_apply_and_reboot(self) -> None:
+        self._rollout.upgrade(self._known_nodes, UpgradeOptions(reboot=True))
+
+    def _list_rebootable(self) -> list[str]:
+        """The nodes that need it, or else the selected one."""
+        return [
+            node for node in self._known_nodes if node in self.replies and self.replies[node].reboot
+        ] or self.targets
+
+    def action_reboot(self) -> None:
+        self._rollout.reboot(self._list_rebootable())
+
+    def action_reboot_when_free(self) -> None:
+        self._rollout.reboot(self._list_rebootable(), when_free=True)
+
+    def action_stop_rollout(self) -> None:
+        if self._rollout.name:
+            self._rollout.stop.ask()
+            self.show_message("stopping: no further node is started", "warning")

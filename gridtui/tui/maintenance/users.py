@@ -1,0 +1,116 @@
+"""The people on some nodes. The nodes on which an account is the same share a row."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import ClassVar, NamedTuple
+
+from textual.binding import BindingType
+
+from ...errors import GridtuiError
+from ...exec.scripts import ScriptRunner
+from ...ops.accounts import Account, NodeAccounts, find_differing_uids, group_accounts, read_accounts
+from ...playbooks import PlaybookPlan
+from ..actions import bindings
+from ..kit import text
+from ..kit.table import TableColumn
+from ..kit.text import Span, StyledText
+from ..node.survey import SurveyPage
+
+
+class AccountRow(NamedTuple):
+    account: Account
+    nodes: Sequence[str]
+    folded: str
+    has_other_uid: bool
+
+
+def _format_sudo(row: AccountRow) -> Span:
+    sudo = row.account.sudo or "?"
+    return sudo * (sudo != "no"), "accent"
+
+
+COLUMNS: Sequence[TableColumn[AccountRow]] = (
+    TableColumn("USER", lambda row: (row.account.name, "dim" if row.account.can_log_in is False else "strong")),
+    TableColumn("NODES", lambda row: (row.folded, "text"), min_width=12),
+    TableColumn("SSH LOGIN", lambda row: (row.account.format_login(), "text" if row.account.can_log_in else "dim")),
+    TableColumn(
+        "KEYS", lambda row: ("?" if row.account.keys is None else str(len(row.account.keys) or ""), "text"), right=True
+    ),
+    TableColumn("SUDO", _format_sudo),
+    TableColumn("LAST LOGIN", lambda row: (row.account.format_last_login(), "ok" if row.account.is_online else "dim")),
+    TableColumn(
+        "UID", lambda row: (str(row.account.uid), "warning" if row.has_other_uid else "dim"), right=True, optional=True
+    ),
+    TableColumn("EXPIRES", lambda row: (row.account.expires, "text"), optional=True),
+)
+
+
+class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
+    BINDINGS: ClassVar[list[BindingType]] = [*bindings("users")]
+    INTERVAL = 86400.0  # each query is a call of sudo, which the node logs
+    EMPTY = "no accounts to show"
+    breadcrumb = "users"
+
+    def __init__(self, nodes: Sequence[str]) -> None:
+        super().__init__(nodes, COLUMNS, lambda row: (row.account.name, row.nodes[0]))
+        self._runner: ScriptRunner | None = None
+
+    @property
+    def selected_nodes(self) -> Sequence[str]:
+        return row.nodes if (row := self.table.selected) else ()
+
+    async def fetch(self, node: str) -> NodeAccounts:
+        self._runner = self._runner or self.context.fleet._create_runner()  # one question for all nodes
+        report = await read_accounts(self.context.fleet.nodes[node], self._runner)
+        if not report.accounts:
+            raise GridtuiError(report.error)
+        return report
+
+    def build_rows(self, replies: Mapping[str, NodeAccounts], problems: Mapping[str, str]) -> list[AccountRow]:
+        groups = group_accounts(replies[node] for node in self.nodes if node in replies)
+        differing, fold = find_differing_uids(account for account, _ in groups), self.context.fleet.fold
+        return [AccountRow(account, nodes, fold(nodes), account.name in differing) for account, nodes in groups]
+
+    def list_notes(self) -> Mapping[str, str]:
+        return {node: report.note for node, report in self.replies.items() if report.note}
+
+    def search_text(self, row: AccountRow) -> str:
+        keys = (f"{key.fingerprint} {key.comment}" for key in row.account.keys or ())
+        return " ".join((super().search_text(row), *row.nodes, *row.account.groups, *keys))
+
+    def summary(self) -> list[StyledText]:
+        names = {row.account.name for row in self.rows}
+        admins = {row.account.name for row in self.rows if row.account.sudo in ("yes", "nopasswd")}
+        return [
+            ((text.plural(len(names), "account"), "strong"),),
+            self.coverage(),
+            *[((f"{len(admins)} with sudo", "accent"),)] * bool(admins),
+        ]
+
+    def default_detail(self) -> list[StyledText]:
+        if (row := self.table.selected) is None:
+            return []
+        account = row.account
+        spans = (
+            (account.format_login() * (not account.can_log_in), "warning"),
+            *((f"{key.comment} {key.type} {key.fingerprint}".lstrip(), "text") for key in account.keys or ()),
+            (f"groups: {', '.join(account.groups)}", "dim"),
+        )
+        return [((text.plain(content), role),) for content, role in spans if content]
+
+    def action_refresh_list(self) -> None:
+        self._runner = None
+        super().action_refresh_list()
+
+    def action_apply_users(self) -> None:
+        """The playbook's screen starts with a dry run."""
+        context = self.context
+        try:
+            plan = PlaybookPlan((context.fleet.playbooks().find("users"),))
+        except GridtuiError as error:
+            context.app.warn(error)
+        else:
+            context.navigator.open_playbook(plan, self.nodes, dry=True)
+            self._runner = None
+            self.reload(self.nodes)
