@@ -26,6 +26,7 @@ TOPICS = {
     r"playbooks/(roles/)?(gossip|policy)\b": "lab/test_owners",
     r"playbooks/(roles/)?(ids|updates|sandbox)\b": "node_setup",
     r"playbooks/(roles/)?reboot\b": "updates",
+    r"playbooks/(roles/)?users\b|gridtui/(ops/(updates|space|accounts)|fleet/(upgrades|reboots)|tui/maintenance|inventory/become)": "test_week",
     r"playbooks/(roles/)?ssh\b": "lab/test_sshd logins",
     r"playbooks/(roles/)?visibility\b|gridtui/monitor/(probes/)?commands": "blind_spots",
     r"playbooks/roles/guard/": "late sshd.py firewall",
