@@ -6,6 +6,7 @@ import asyncio
 import os
 import re
 import subprocess
+import time
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gridtui.exec.sudo import NoPasswordError, SudoHandshake, SudoPassword, SudoStage
+from gridtui.inventory.become import SudoPrompt
 
 
 def markers(handshake: SudoHandshake) -> tuple[bytes, bytes]:
@@ -155,3 +157,13 @@ async def test_a_cancelled_prompt_is_repeated_for_the_next_node() -> None:
     await asyncio.sleep(0)
     first.cancel()
     assert await password.get("b") == "secret"
+
+
+@pytest.mark.parametrize(("is_right", "hours", "asked"), [(True, 0, 1), (True, 1, 2), (False, 0, 2)])
+async def test_the_next_operation_repeats_an_accepted_password_for_a_while(monkeypatch, is_right, hours, asked):
+    prompt = SudoPrompt(typed := FakePrompt("secret"))
+    await (password := SudoPassword(prompt)).get("a")
+    password.mark_accepted() if is_right else password.mark_refused("a")
+    later = time.time() + 3600 * hours
+    monkeypatch.setattr(time, "time", lambda: later)
+    assert (await SudoPassword(prompt).get("b"), typed.asked) == ("secret", asked)

@@ -53,8 +53,5 @@ def prepare(lab):
 def start_container(lab, node, name, options=""):
     """Start one as root."""
     sh(lab, node, f"podman image exists lab || {{ {hardened.IMAGE}\n}}")
-    sh(
-        lab,
-        node,
-        f"{PODMAN} --name {name} --stop-timeout 0 {options} lab /bin/sh -c 'echo hello; exec /bin/busybox sleep 9999'",
-    )
+    script = "trap exit TERM; echo hello; /bin/busybox sleep 9999 & wait"
+    sh(lab, node, f"{PODMAN} --name {name} {options} lab /bin/sh -c '{script}'")

@@ -147,7 +147,12 @@ class SpaceScreen(TablePage[SpaceRow]):
             yield SpaceRow(rest[0], "smaller entries", share(rest[0]), rest[1], role="dim")
         if self._path == report.path:
             yield from (
-                SpaceRow(used, what.partition(":")[0].partition(" (")[0], note=what, role="warning")
+                SpaceRow(
+                    used,
+                    what.partition(":")[0].partition(" (")[0],
+                    note=what.removeprefix("not seen: "),
+                    role="warning",
+                )
                 for used, what in report.explain_difference()
             )
 

@@ -1,0 +1,129 @@
+"""The order of upgrades and reboots, and when they stop, on made-up nodes. tests/lab/test_week.py has real ones."""
+
+import asyncio
+import random
+from dataclasses import replace
+
+import pytest
+
+from gridtui.exec import Stop
+from gridtui.fleet import Fleet, reboots, upgrades
+from gridtui.fleet.reboots import RebootResult
+from gridtui.monitor.probes.packages import Packages
+from gridtui.monitor.probes.updates import PackageUpdate, PendingUpdates
+from gridtui.ops.updates import NodeUpdates, Upgrade, UpgradePlan
+from gridtui.settings import Settings
+
+NAMES = [f"n{number}" for number in range(1, 10)]
+APP, DRIVER = PackageUpdate("app", "1", "2"), PackageUpdate("driver", "1", "2")
+
+
+class World:
+    """Stands in for `Updater`, the checks and the playbook. n1 is the gateway of n2, and n3 that of n4."""
+
+    def __init__(self, tmp_path, monkeypatch):
+        monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+        (path := tmp_path / "hosts").write_text("n[1:9]\nn2 gridtui_parent=n1\nn4 ansible_ssh_common_args='-J n3'\n")
+        self.fleet, self.stop = Fleet.open([path], Settings()), Stop()
+        self.pending, self.last = {name: [APP, DRIVER] for name in NAMES}, {}
+        self.failing, self.sickening, self.busy, self.log = set(), set(), set(), []
+        monkeypatch.setattr(upgrades, "Updater", lambda runner: self)
+        monkeypatch.setattr(reboots, "SETTLE", ())
+        monkeypatch.setattr(reboots, "POLL", 0.001)
+        for module in (upgrades, reboots):
+            monkeypatch.setattr(module, "list_problems", self.list_problems)
+        monkeypatch.setattr(reboots.Rebooter, "inspect", self.inspect)
+        monkeypatch.setattr(reboots.Rebooter, "_run_playbook", self.run_playbook)
+
+    async def list(self, node, refresh=False):
+        pending = PendingUpdates(Packages("apt", 0, (), ""), tuple(self.pending[node.name]), True)
+        return NodeUpdates(node.name, "ok", pending=pending, last=self.last.get(node.name))
+
+    async def plan(self, node, before, *, security, drivers):
+        return UpgradePlan(before, tuple(p for p in before.packages if drivers or p != DRIVER), ("driver",))
+
+    async def start(self, node, plan, *, drivers):
+        self.log.append(("driver" if drivers else "upgrade", node.name))
+        if node.name in self.failing:
+            self.last[node.name] = Upgrade(0, "failed", "its script failed")
+        else:
+            self.pending[node.name].remove(package := DRIVER if drivers else APP)
+            self.last[node.name] = Upgrade(0, "ok", changes=(package,))
+
+    async def wait(self, node, on_step):
+        return await self.list(node)
+
+    async def list_problems(self, fleet, name):
+        return {"old": "known"} | ({"new": "sick"} if name in self.sickening and name in self.list_done() else {})
+
+    async def inspect(self, node):
+        return RebootResult(node.name, "in-use" if node.name in self.busy else "planned")
+
+    async def run_playbook(self, node, planned):
+        self.log.append(("reboot", node.name))
+        return replace(planned, status="rebooted")
+
+    def list_done(self, verb=""):
+        return [name for what, name in self.log if verb in what]
+
+    def hooks(self, on_result=lambda result: None, answer=True):
+        async def confirm(plans):
+            return answer
+
+        return {"confirm": confirm, "on_step": lambda *_: None, "on_result": on_result, "stop": self.stop}
+
+    async def upgrade(self, hooks=None, **options):
+        run = upgrades.UpgradeRun(self.fleet, NAMES, upgrades.UpgradeOptions(**options), **hooks or self.hooks())
+        return await run.finish()
+
+
+@pytest.fixture
+def world(tmp_path, monkeypatch):
+    return World(tmp_path, monkeypatch)
+
+
+@pytest.mark.parametrize("seed", range(8))
+async def test_a_fault_stops_after_its_batch(world, seed):
+    pick = random.Random(seed)
+    (world.failing if seed % 2 else world.sickening).add(faulty := pick.choice(NAMES))
+    world.busy = set(pick.sample(NAMES, 2))
+    results = await world.upgrade(reboot=True, batches=("1", "2"))
+    order = [name for name in NAMES if name not in ("n1", "n3")] + ["n1", "n3"]
+    reached = order[: (order.index(faulty) + 1) // 2 * 2 + 1]
+    assert world.list_done("upgrade") == reached
+    earlier = reached[: max(0, len(reached) - 2)]
+    assert world.list_done("driver") == world.list_done("reboot") == [n for n in earlier if n not in world.busy]
+    statuses = dict.fromkeys(NAMES, "skipped") | dict.fromkeys(reached, "upgraded") | {faulty: "failed"}
+    assert {name: result.status for name, result in results.items()} == statuses
+
+
+async def test_the_next_run_starts_with_the_node_that_failed(world):
+    world.failing = {"n6"}
+    await world.upgrade()
+    world.log.clear()
+    await world.upgrade()
+    assert world.log == [("upgrade", "n6")]
+
+
+async def test_nothing_starts_in_a_dry_run_when_declined_or_after_a_stop(world):
+    await world.upgrade(dry_run=True)
+    assert await world.upgrade(world.hooks(answer=False)) is None and not world.log
+    await world.upgrade(world.hooks(lambda result: world.stop.count or world.stop.ask()))
+    assert world.log == [("upgrade", "n2")]
+
+
+async def test_a_busy_node_holds_up_only_its_gateway(world):
+    def on_result(result):
+        if len(world.log) == 7:
+            world.busy.clear()
+
+    world.busy = {"n4"}
+    await asyncio.wait_for(reboots.reboot_nodes(world.fleet, NAMES, when_free=True, **world.hooks(on_result)), 20)
+    done = world.list_done()
+    assert done[-2:] == ["n4", "n3"] and done.index("n2") < done.index("n1") and sorted(done) == NAMES
+
+
+async def test_a_new_problem_stops_the_reboots(world):
+    world.busy, world.sickening = {"n2"}, {"n5"}
+    results = await reboots.reboot_nodes(world.fleet, NAMES, **world.hooks())
+    assert [result.status for result in results.values()] == ["in-use", "rebooted", "failed", *["skipped"] * 6]

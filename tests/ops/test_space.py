@@ -1,0 +1,77 @@
+"""space.sh on real directories, against `du -x`."""
+
+import os
+import random
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from gridtui.ops import space
+from gridtui.ops.space import SpaceReader, SpaceReport, identify_cache
+
+NAMES = ("a", "two  blanks ", " d f", "new\nline", "-dash", "back\\slash", "*", "%s", "é", os.fsdecode(b"\xff"), "0")
+
+
+def measure(path, awk="awk"):
+    script = f'awk() {{ command {awk} "$@"; }}\n' + Path(space.__file__).with_suffix(".sh").read_text()
+    output = subprocess.run(["sh", "-c", script, "sh", "du", path, "pip"], capture_output=True, check=True).stdout
+    reader = SpaceReader(report := SpaceReport("a", str(path)), lambda: None)
+    reader.feed("a", "stdout", output.split(b"\n"))
+    assert reader.has_ended and not report.error
+    return report, len(output)
+
+
+def du(path, *options):
+    return int(subprocess.run(["du", "-sx", *options, path], capture_output=True, check=True).stdout.split()[0])
+
+
+@pytest.mark.parametrize(("seed", "awk"), enumerate(("awk", "mawk", "gawk", "busybox awk")))
+def test_a_random_tree(tmp_path, seed, awk):
+    if not shutil.which(awk.split()[0]):
+        pytest.skip(f"{awk} is not installed")
+    pick, directories = random.Random(seed), [tmp_path]
+    for number in range(200):
+        path = pick.choice(directories) / f"{pick.choice(NAMES)}{number}{pick.choice(NAMES)}"
+        if (kind := pick.randrange(8)) < 2:
+            path.mkdir()
+            directories.append(path)
+        elif kind == 2:
+            path.symlink_to(tmp_path)
+        else:
+            path.write_bytes(b"x" * pick.choice((0, 1, 5000, 300_000)))
+            os.truncate(path, 1 << 30) if kind == 3 else os.link(path, f"{path}.link") if kind == 4 else None
+    report, _ = measure(tmp_path, awk)
+    assert len(report.directories) > 3
+    for path, directory in report.directories.items():
+        assert (directory.bytes, directory.files) == (du(path, "-B1"), du(path, "--inodes"))
+        assert directory.owners == {os.getuid(): directory.bytes}
+        assert all(entry.bytes == du(Path(path, entry.name), "-B1") for entry in directory.entries)
+
+
+def test_a_large_directory_lists_its_largest_files_and_adds_up_the_rest(tmp_path):
+    (directory := tmp_path / ".cache/pip").mkdir(parents=True)
+    for number in range(3000):
+        (directory / str(number)).write_bytes(b"x" * (1 << 20 if number % 1000 == 7 else 1))
+    report, traffic = measure(tmp_path)
+    listed = report.directories[str(directory)]
+    assert [entry.name for entry in listed.list_entries()[:3]] == ["1007", "2007", "7"]
+    assert listed.rest[1] + len(listed.entries) == 3000 and traffic < 10_000
+    assert [(cache.name, cache.bytes) for cache in report.caches] == [("pip", du(directory, "-B1"))]
+
+
+@pytest.mark.parametrize(
+    ("path", "name"),
+    [
+        ("/home/ann/.cache/huggingface", "Hugging Face"),
+        ("/opt/miniforge3/pkgs", "conda"),
+        ("/var/lib/docker", "Docker"),
+        ("/var/log/journal", "journal"),
+        ("/home/ann/.local/state/gridtui", "gridtui"),
+        ("/usr/lib/python3/dist-packages/pip", None),
+        ("/home/ann/project/pkgs", None),
+    ],
+)
+def test_caches(path, name):
+    assert getattr(identify_cache("a", path, 1), "name", None) == name

@@ -1,0 +1,105 @@
+"""What the lab's repositories cannot show: Ubuntu's suites, dnf 5, old lists and interrupted upgrades."""
+
+import pytest
+
+from gridtui.errors import ProbeError
+from gridtui.monitor.probes.updates import PackageUpdate, parse_updates, split_sections
+from gridtui.ops.updates import NodeUpdates, parse_plan, parse_upgrade
+
+DAY = 86400
+SOURCES = """\
+ 500 http://mirror/ubuntu noble-security/main amd64 Packages
+     release v=24.04,o=Ubuntu,a=noble-security,n=noble,l=Ubuntu,c=main,b=amd64
+ 500 http://mirror/ubuntu noble-updates/main amd64 Packages
+     release v=24.04,o=Ubuntu,a=noble-updates,n=noble,l=Ubuntu,c=main,b=amd64
+"""
+
+
+def describe_lists(manager, days):
+    return f"{manager} {100 * DAY}\n1\n{(100 - days) * DAY}\n{(100 - days) * DAY}\n"
+
+
+def read_ubuntu(versions, days=1, **sections):
+    """`versions` has the suite of each, from the newest; version 2 is installed."""
+    table = "".join(
+        f" {'***' if version[0] == '2' else '   '} {version}\n        500 http://mirror/ubuntu noble-{suite}/main amd64 Packages\n"
+        for version, suite in versions.items()
+    )
+    text = f"app:\n  Installed: 2\n  Candidate: {table.split()[0]}\n  Version table:\n{table}" if versions else ""
+    return parse_updates({"packages": describe_lists("apt", days), "sources": SOURCES, "versions": text, **sections})
+
+
+@pytest.mark.parametrize(
+    ("versions", "sections", "security", "state"),
+    [
+        ({"3 500": "security", "2 500": "updates"}, {"possible": "Inst app\n"}, True, "pending"),
+        ({"4 500": "updates", "3 500": "security", "2 500": "updates"}, {"possible": "Inst app\n"}, True, "pending"),
+        ({"3 500": "updates", "2 500": "security"}, {"possible": "Inst app\n"}, False, "pending"),
+        ({"3 500": "security", "2 500": "updates"}, {"possible": "", "held": "app\n"}, True, "held"),
+        ({"3 500": "updates", "2 500": "updates"}, {"possible": ""}, False, "kept-back"),
+        ({"3 500 (phased 10%)": "updates", "2 500": "updates"}, {"possible": ""}, False, "phased"),
+    ],
+)
+def test_the_kind_and_state_of_an_update(versions, sections, security, state):
+    pending = read_ubuntu(versions, **sections)
+    assert [(package.security, package.state) for package in pending.packages] == [(security, state)]
+    assert pending.count() == {"updates": state != "phased", "updates.security": security}
+
+
+@pytest.mark.parametrize(
+    ("days", "warnings", "count", "note"),
+    [(1, "", "0", "up to date"), (8, "", "?", "the package lists are old"), (1, "W: cannot read", "?", "cannot read")],
+)
+def test_only_fresh_and_complete_lists_read_as_up_to_date(days, warnings, count, note):
+    report = NodeUpdates("a", "ok", pending=read_ubuntu({}, days, warnings=warnings))
+    assert (report.format_count("updates"), report.describe()) == (count, note)
+
+
+@pytest.mark.parametrize(
+    "advisory",
+    [
+        "RLSA-2026:1 Important/Sec. vim-common-2:9.1-3.el9.x86_64",
+        "F-1 security None vim-common-2:9.1-3.el9.x86_64 2026",
+    ],
+)
+def test_dnf_4_and_5(advisory):
+    wrapped = "a-very-long-name.noarch\n          0:2-1.el9   appstream\n"
+    sections = {
+        "packages": describe_lists("dnf", 0),
+        "available": f"\nvim-common.x86_64   2:9.1-3.el9   baseos\n{wrapped}Obsoleting Packages\nother.noarch 1-1 baseos\n",
+        "allowed": wrapped,
+        "advisories": advisory,
+        "installed": "vim-common 2:9.1-2.el9\na-very-long-name 1-1.el9\n",
+    }
+    assert parse_updates(sections).packages == (
+        PackageUpdate("vim-common", "2:9.1-2.el9", "2:9.1-3.el9", True, "held"),
+        PackageUpdate("a-very-long-name", "1-1.el9", "2-1.el9"),
+    )
+
+
+def test_a_plan_with_a_removal_is_refused():
+    with pytest.raises(ProbeError, match="cannot upgrade without removing dependent packages: old"):
+        parse_plan(
+            {"plan": "Upgrading:\n app noarch 2-1 lab 6 k\nRemoving dependent packages:\n old noarch 1-1 @lab 1\n"}, ()
+        )
+
+
+def test_a_reply_that_was_cut_off_is_no_list():
+    with pytest.raises(ProbeError, match="incomplete"):
+        split_sections(b"@packages\napt 1\n@sources\n")
+
+
+@pytest.mark.parametrize(
+    ("sections", "text"),
+    [
+        ({}, "interrupted: the node went down, or it was killed"),
+        ({"running": "installing\n"}, "running: installing"),
+        ({"status": "100\n"}, "failed: exit status 100; see /var/lib/gridtui-upgrade/log"),
+        (
+            {"status": "0\n", "changes": "a 1 2\n", "units": "a\nb\n", "failing": "b\nc\n"},
+            "1 package changed; failed since: b",
+        ),
+    ],
+)
+def test_the_last_upgrade(sections, text):
+    assert parse_upgrade({"started": "1\n", **sections}).describe() == text
