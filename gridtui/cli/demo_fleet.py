@@ -6,12 +6,14 @@ import asyncio
 import math
 import random
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import cached_property
+from pathlib import Path
 from typing import Any
 
+from ..errors import UsageError
 from ..events import NodeRebooted, VerdictChanged
 from ..fleet import Fleet
 from ..inventory import Inventory
@@ -21,6 +23,7 @@ from ..monitor.history import PingBuffer
 from ..monitor.recorder import codec, path_for
 from ..monitor.recorder.schema import COARSE, DAY, FINE, StorageTier
 from ..monitor.recorder.writer import ADD_PIECE, RecordingWriter, WriteBatch
+from ..playbooks.model import PlaybookOutcome, PlaybookPlan, PlaybookResult, PlaybookStatus
 from ..sim import proc
 from ..sim.machine import Machine
 from ..sim.population import NodeProfile, SimFault, generate_population
@@ -58,6 +61,29 @@ class DemoFleet(Fleet):
             return status
         base, last = _find_distance(profile), trips.last and _add_distance(profile, trips.last)
         return replace(status, trips=replace(trips, last=last, min=base, avg=1.2 * base, max=2 * base, jitter=base / 4))
+
+    async def playbook(self, plan: PlaybookPlan, *selection: str, **options: Any) -> PlaybookResult:
+        """Simulated nodes cannot run Ansible. They only reboot."""
+        names = options.get("names") or await self.choose(*selection)
+        if all(self.nodes[name].local for name in names):
+            return await super().playbook(plan, *selection, **options)
+        if plan.check or not all(playbook.reboots for playbook in plan.playbooks):
+            raise UsageError("simulated nodes cannot run playbooks")
+        for name in self._list_simulated(names):
+            await self._create_runner().run(self.nodes[name], "", "gridtui-reboot", "now")
+        return PlaybookResult(
+            "", Path(), {name: PlaybookOutcome(name, PlaybookStatus.CHANGED) for name in self._list_simulated(names)}
+        )
+
+    async def _list_updates(self, names: Sequence[str], **options: Any) -> Any:
+        return await super()._list_updates(self._list_simulated(names), **options)
+
+    async def _upgrade(self, names: Sequence[str], options: Any, **hooks: Any) -> Any:
+        return await super()._upgrade(self._list_simulated(names), options, **hooks)
+
+    def _list_simulated(self, names: Sequence[str]) -> list[str]:
+        """The demo never upgrades or reboots this machine."""
+        return [name for name in names if not self.nodes[name].local]
 
     def _invent_week(self, now: float) -> None:
         nodes = [self.nodes[name] for name in self._profiles]

@@ -73,7 +73,7 @@ def offer_prompt(fleet: Fleet, ask: bool = False, descriptor: int | None = None)
         return await prompts.read_secret(question)
 
     if password := read_sudo_password(ask, descriptor):
-        fleet._ask_sudo = SudoPrompt(answer_with(password))
+        fleet._ask_sudo = SudoPrompt(answer_with(password), tries=1)
     elif prompts.has_terminal():
         fleet._ask_sudo = SudoPrompt(read)
     return password

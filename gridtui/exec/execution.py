@@ -139,7 +139,7 @@ class Execution:
         self._wake: asyncio.Future[None] = self._loop.create_future()
         self._runner: asyncio.Task[object] | None = None
         self._input_task: asyncio.Task[None] | None = None
-        self._verifying = False
+        self._verifying, self._answers = False, 0
         self._sudo_error = ""
         self._timer: asyncio.TimerHandle | None = None
 
@@ -154,6 +154,8 @@ class Execution:
                 self._timer.cancel()
             if self._input_task:
                 self._input_task.cancel()
+            if self._handshake and self._handshake.stage is SudoStage.WRONG:
+                self._report_password(accepted=False)
             if self._verifying and self._password:
                 self._password.mark_unverified()
             if self._channel and not self._closed:
@@ -316,6 +318,12 @@ class Execution:
         elif self._handshake.stage is SudoStage.ASKED:
             self._handshake.stage = SudoStage.ANSWERED
             self._input_task = asyncio.create_task(self._send_password())
+        elif (
+            self._handshake.stage is SudoStage.WRONG and self._verifying and self._password and self._password.may_retry
+        ):
+            if self._handshake.prompts > self._answers:  # else sudo has yet to ask again, or exits
+                self._handshake.stage, self._handshake.stderr = SudoStage.ANSWERED, b""
+                self._input_task = asyncio.create_task(self._send_password())
         elif self._handshake.stage is SudoStage.WRONG and self._channel:
             self._report_password(accepted=False)
             self._channel.write_eof()  # sudo exits, so no second attempt counts towards an account lockout
@@ -328,12 +336,14 @@ class Execution:
         try:
             if self._password is None:
                 raise NoPasswordError("sudo needs a password, but none was given")
-            secret = await self._password.get(self._node)
+            if (secret := await (self._password.retry if self._verifying else self._password.get)(self._node)) is None:
+                raise NoPasswordError("sudo: the password was refused")
         except NoPasswordError as refused:
+            self._report_password(accepted=False)
             await self._opened.wait()
             self._end_sudo(str(refused))
             return
-        self._verifying = True
+        self._verifying, self._answers = True, self._answers + 1
         self._start_timer()
         await self._opened.wait()
         if self._channel:

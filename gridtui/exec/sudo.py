@@ -36,6 +36,7 @@ class SudoHandshake:
         token = secrets.token_hex(12)
         self._prompt, self._start = f"sudo-asks-{token}:", f"sudo-runs-{token}:"
         self.stage = SudoStage.WAITING
+        self.prompts = 0
         self.stderr = b""
         """Standard error before the command started, without the markers."""
 
@@ -65,7 +66,7 @@ class SudoHandshake:
             self.stage = SudoStage.STARTED
             return after
         if prompt in self.stderr:
-            self.stderr = self.stderr.replace(prompt, b"", 1)
+            self.stderr, self.prompts = self.stderr.replace(prompt, b"", 1), self.prompts + 1
             self.stage = SudoStage.WRONG if self.stage in (SudoStage.ANSWERED, SudoStage.WRONG) else SudoStage.ASKED
         elif self.stage is SudoStage.ANSWERED and WRONG_PASSWORD.search(self.stderr):  # with passwd_tries=1
             self.stage = SudoStage.WRONG

@@ -8,17 +8,20 @@ import math
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from .._base.fanout import STOPPED, Stop
 from ..errors import GridtuiError, LockedError, SshError
 from ..exec import ExecStatus
 from ..exec.scripts import ScriptRunner
-from ..model import Node, clean, find_nodes
+from ..model import Node, find_nodes
 from ..playbooks import PlaybookLoss, PlaybookNotice, PlaybookPlan, catalogue, invocation, losses, uses
 from ..ssh.route import RouteCache
-from . import changes, queries
-from .core import FleetCore, SecretPrompt
+from . import queries
+from .core import SecretPrompt
+
+if TYPE_CHECKING:
+    from .interface import Fleet
 
 OnStep = Callable[[str, str], None]
 """Gets a node, and what happens there now."""
@@ -72,7 +75,7 @@ async def until_stopped(work: Awaitable[T], stop: Stop) -> T | None:
     return None if task.cancelled() else task.result()
 
 
-async def find_dependents(fleet: FleetCore, nodes: Sequence[Node]) -> dict[str, set[str]]:
+async def find_dependents(fleet: Fleet, nodes: Sequence[Node]) -> dict[str, set[str]]:
     """Return those of `nodes` that are reached through each of them: by `gridtui_parent`, ProxyJump or ProxyCommand."""
     routes, hops, aliases = RouteCache(fleet.settings.ssh), dict[str, set[str]](), dict[str, set[str]]()
     for node in nodes:
@@ -92,7 +95,7 @@ async def find_dependents(fleet: FleetCore, nodes: Sequence[Node]) -> dict[str, 
     return {name: {other for other in hops if other != name and hops[other] & aliases[name]} for name in hops}
 
 
-async def list_problems(fleet: FleetCore, name: str) -> dict[str, str]:
+async def list_problems(fleet: Fleet, name: str) -> dict[str, str]:
     """Check a node over a new login, and return the text of each problem by its key."""
     report = await queries.check(fleet, fleet.fold([name]), keep=False)
     reasons = (reason for node in report.nodes for reason in node.verdict.reasons)
@@ -101,7 +104,7 @@ async def list_problems(fleet: FleetCore, name: str) -> dict[str, str]:
     }
 
 
-async def find_new_problems(fleet: FleetCore, name: str, before: Mapping[str, str]) -> str:
+async def find_new_problems(fleet: Fleet, name: str, before: Mapping[str, str]) -> str:
     """Return the lasting problems that a node did not have `before`, or ""."""
     for pause in (0.0, *SETTLE):
         await asyncio.sleep(pause)
@@ -113,16 +116,14 @@ async def find_new_problems(fleet: FleetCore, name: str, before: Mapping[str, st
 class Rebooter:
     """Reboots one node at a time. With `force`, also those that are in use."""
 
-    def __init__(
-        self, fleet: FleetCore, runner: ScriptRunner, on_step: OnStep, stop: Stop, force: bool = False
-    ) -> None:
+    def __init__(self, fleet: Fleet, runner: ScriptRunner, on_step: OnStep, stop: Stop, force: bool = False) -> None:
         invocation.find_ansible()
         self._fleet, self._runner, self._on_step, self._stop, self._force = fleet, runner, on_step, stop, force
         self._turn = asyncio.Lock()
         self._failed = ""
 
-    async def inspect(self, node: Node) -> RebootResult:
-        """Return `planned` if the node can be rebooted now."""
+    async def inspect(self, node: Node, *, after_upgrade: bool = False) -> RebootResult:
+        """Return `planned` if the node can be rebooted now, or after an upgrade has configured its packages."""
         if node.local:
             return RebootResult(node.name, "failed", "it is this machine")
         done = await self._runner.run(node, losses.build_script(["reboot"], {}), "gridtui-reboot", root=True)
@@ -132,8 +133,14 @@ class Rebooter:
             )
         text = done.stdout.decode("utf-8", "replace")
         found = tuple(map(str, uses.parse_uses(text.partition("\n== uses\n")[2].partition("\n== ")[0].strip())))
+        passphrase, broken = (
+            losses.find_passphrase_warning(text),
+            losses.find_broken_packages(text) * (not after_upgrade),
+        )
+        if broken and not (found or self._force):
+            return RebootResult(node.name, "skipped", f"{broken}; fix: gridtui updates --apply, or --force")
         status = "in-use" if found and not self._force else "planned"
-        return RebootResult(node.name, status, uses=found, warning=clean(losses.find_passphrase_warning(text)))
+        return RebootResult(node.name, status, uses=found, warning="; ".join(filter(None, (passphrase, broken))))
 
     async def reboot(self, node: Node, prepare: Callable[[], Awaitable[str]] | None = None) -> RebootResult:
         """Reboot a node when it is its turn, if it is free. `prepare` runs just before, and returns an error or ""."""
@@ -159,7 +166,7 @@ class Rebooter:
         latecomers: list[str] = []
 
         async def confirm(found: Sequence[PlaybookLoss]) -> bool:
-            latecomers.extend(loss.what for loss in found if loss.what != planned.warning and not self._force)
+            latecomers.extend(loss.what for loss in found if loss.what not in planned.warning and not self._force)
             return not latecomers
 
         def on_progress(event: object) -> None:
@@ -170,8 +177,7 @@ class Rebooter:
         plan = PlaybookPlan((catalogue.read().find("reboot"),), extra={"reboot_force": True})
         while True:
             try:
-                result = await changes.run_playbooks(
-                    self._fleet,
+                result = await self._fleet.playbook(
                     plan,
                     names=[node.name],
                     on_progress=on_progress,
@@ -206,7 +212,7 @@ class Rebooter:
         from ..jobs.jobs import queue_exists
 
         async with contextlib.AsyncExitStack() as stack:
-            if queue_exists() and self._fleet.jobs.has_active_jobs():
+            if patience or queue_exists():
                 drained = self._fleet.jobs.drained(
                     [node.name], lambda text: self._on_step(node.name, text), self._stop, _patience=patience
                 )
@@ -230,7 +236,7 @@ class Rebooter:
 
 
 async def reboot_nodes(
-    fleet: FleetCore,
+    fleet: Fleet,
     names: Sequence[str],
     *,
     when_free: bool = False,

@@ -5,15 +5,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
 
 from .._base.fanout import STOPPED, Fold, Stop
 from ..errors import GridtuiError
 from ..model import Node, find_nodes
 from ..monitor.probes.updates import PackageUpdate
-from ..ops.updates import NodeUpdates, ScriptError, Updater, Upgrade, UpgradePlan
+from ..ops.updates import NodeUpdates, PackageChange, ScriptError, Updater, Upgrade, UpgradePlan
 from ..playbooks import batches
-from .core import FleetCore, SecretPrompt
+from .core import SecretPrompt
 from .reboots import OnStep, Rebooter, RebootResult, find_dependents, find_new_problems, list_problems, until_stopped
+
+if TYPE_CHECKING:
+    from .interface import Fleet
 
 BATCHES = ("1", "25%")
 MAX_REFRESHES = 16
@@ -37,10 +41,11 @@ class UpgradeResult:
     """`ok` (nothing to install), `planned`, `upgraded`, `running`, `skipped`, `failed` or `unreachable`."""
     error: str = ""
     plan: UpgradePlan | None = None
-    changes: tuple[PackageUpdate, ...] = ()
+    changes: tuple[PackageChange, ...] = ()
     kept_files: tuple[str, ...] = ()
     needs_reboot: bool = False
     reboot: RebootResult | None = None
+    after: NodeUpdates | None = None
 
     @property
     def ok(self) -> bool:
@@ -52,22 +57,33 @@ class UpgradeResult:
         return self.status == "planned" or (self.status == "ok" and self.reboot is not None)
 
     def describe(self) -> str:
-        head = {"ok": "nothing to install"}.get(self.status, self.status)
-        if self.status == "upgraded":
-            head = _count_packages(self.changes, "upgraded", "installed") or "finished the last upgrade"
-        elif self.status == "planned" and self.plan:
+        if self.status == "planned" and self.plan:
             return _count_packages(self.plan.install, "upgrade", "install") or "finish the last upgrade"
-        parts = [": ".join(filter(None, (head, self.error)))]
+        if self.status in ("ok", "upgraded"):
+            done = _count_packages(self.changes, "upgraded", "installed") or "finished the last upgrade"
+            head = "nothing to install" if self.status == "ok" else done
+            parts = [head + f", but {self.error}" * bool(self.error)]
+        else:
+            parts = [": ".join(filter(None, (self.status, self.error)))]
+            parts += [
+                f"changed {', '.join(change.name for change in self.changes[:5])}{', …' * (len(self.changes) > 5)}"
+            ] * bool(self.changes)
+        planned = {package.name: package.new for package in self.plan.install} if self.plan else {}
+        parts += [
+            f"got {change.name} {change.new}, not the planned {planned[change.name]}"
+            for change in self.changes
+            if change.new and planned.get(change.name, change.new) != change.new
+        ]
         parts += [f"kept your {path.rpartition('.')[0]} (new: {path})" for path in self.kept_files]
         parts += [f"removed {change.name}" for change in self.changes if not change.new]
         if self.reboot and self.status != "failed":
             parts.append(self.reboot.describe() if self.reboot.ok else f"not rebooted: {self.reboot.describe()}")
-        elif self.needs_reboot:
+        elif self.needs_reboot and self.status != "failed":
             parts.append("needs a reboot")
         return "; ".join(parts)
 
 
-def _count_packages(packages: Sequence[PackageUpdate], upgrade: str, install: str) -> str:
+def _count_packages(packages: Sequence[PackageUpdate | PackageChange], upgrade: str, install: str) -> str:
     """Return `upgrade 12 packages, install 1 new`."""
     new = sum(not package.old for package in packages)
     old = sum(bool(package.old and package.new) for package in packages)
@@ -75,7 +91,7 @@ def _count_packages(packages: Sequence[PackageUpdate], upgrade: str, install: st
 
 
 async def list_updates(
-    fleet: FleetCore, names: Sequence[str], *, refresh: bool = False, ask: SecretPrompt | None = None
+    fleet: Fleet, names: Sequence[str], *, refresh: bool = False, ask: SecretPrompt | None = None
 ) -> dict[str, NodeUpdates]:
     """With `refresh`, download the package lists first, as root. That raises UsageError in read-only mode."""
     if refresh:
@@ -85,7 +101,7 @@ async def list_updates(
         return await _list(fleet, Updater(runner), nodes, refresh)
 
 
-async def _list(fleet: FleetCore, updater: Updater, nodes: Sequence[Node], refresh: bool) -> dict[str, NodeUpdates]:
+async def _list(fleet: Fleet, updater: Updater, nodes: Sequence[Node], refresh: bool) -> dict[str, NodeUpdates]:
     slots = asyncio.Semaphore(MAX_REFRESHES if refresh else len(nodes))
 
     async def read(node: Node) -> NodeUpdates:
@@ -131,7 +147,7 @@ def _list_notes(result: UpgradeResult, plan: UpgradePlan) -> Iterable[str]:
     titles = {
         "held": "held",
         "kept-back": "kept back",
-        "pending": "GPU drivers, which change only together with a reboot",
+        "pending": "GPU drivers and what needs them change only with --reboot",
     }
     for state, title in titles.items():
         if names := [
@@ -155,7 +171,7 @@ class UpgradeRun:
 
     def __init__(
         self,
-        fleet: FleetCore,
+        fleet: Fleet,
         names: Sequence[str],
         options: UpgradeOptions,
         *,
@@ -221,7 +237,9 @@ class UpgradeRun:
         except GridtuiError as error:
             return UpgradeResult(node.name, getattr(error, "status", "failed"), error.message)
         status = "planned" if plan.has_work else "ok"
-        reboot = await self._rebooter.inspect(node) if self._rebooter and (plan.has_work or before.reboot) else None
+        reboot = None
+        if self._rebooter and (plan.has_work or before.reboot):
+            reboot = await self._rebooter.inspect(node, after_upgrade=True)
         return UpgradeResult(node.name, status, before.error, plan, needs_reboot=bool(before.reboot), reboot=reboot)
 
     async def _order(self) -> list[str]:
@@ -304,7 +322,7 @@ class UpgradeRun:
             return False
         last = after.last or Upgrade(0.0, "failed", f"cannot read the outcome: {after.error or 'it is missing'}")
         changes, kept = (*result.changes, *last.changes), (*result.kept_files, *last.kept_files)
-        self._update(node.name, changes=changes, kept_files=kept, needs_reboot=bool(after.reboot))
+        self._update(node.name, changes=changes, kept_files=kept, needs_reboot=bool(after.reboot), after=after)
         error = last.text
         if not error and (drivers or not (self._rebooter and result.plan.drivers)):
             missing = {package.name for package in result.plan.install}.difference(change.name for change in changes)
@@ -327,12 +345,13 @@ class UpgradeRun:
         reboot = await rebooter.reboot(node, install_drivers if drivers else None)
         changed = {change.name for change in self._results[node.name].changes}
         if drivers and not reboot.ok:
-            what = (
-                "changed, so GPU programs may fail until the reboot"
-                if changed & {*drivers}
-                else "were left as they are"
-            )
-            reboot = replace(reboot, warning=f"the GPU drivers {what}")
+            left = [
+                package.name + " (security)" * package.security
+                for package in result.plan.install
+                if package.name not in changed
+            ]
+            warning = "the GPU drivers changed, so GPU programs may fail until the reboot"
+            reboot = replace(reboot, warning=warning if changed & {*drivers} else f"not upgraded: {', '.join(left)}")
         self._update(node.name, reboot=reboot, needs_reboot=self._results[node.name].needs_reboot and not reboot.ok)
         if has_failed := reboot.status in ("failed", "unreachable"):
             self._update(node.name, status=reboot.status, error=reboot.error)

@@ -23,6 +23,8 @@ RunCommand = Callable[[str, bytes], Awaitable[bytes]]
 
 REMEMBER = 900.0
 """Seconds after its last use for which an accepted password is kept, as by sudo itself."""
+TRIES = 3
+QUESTION = "[sudo] password for all nodes"
 WRONG_PASSWORD = re.compile(rb"incorrect (password|authentication)|try again|Authentication failed")
 _NEEDS_PASSWORD = re.compile(rb"(password|authentication) is required")
 _INPUT_MARK = "gridtui-input"
@@ -35,10 +37,13 @@ class NoPasswordError(Exception):
 
 
 class SudoPrompt:
-    """An `Ask` that repeats an accepted password for a while, so that one command or dashboard asks once."""
+    """An `Ask` that repeats an accepted password for a while, so that one command or dashboard asks once.
 
-    def __init__(self, ask: Ask) -> None:
-        self._ask = ask
+    A person at the keyboard gets several `tries`.
+    """
+
+    def __init__(self, ask: Ask, tries: int = TRIES) -> None:
+        self._ask, self.tries = ask, tries
         self._secret: str | None = None
         self._expiry: asyncio.TimerHandle | None = None
         self._until = 0.0
@@ -68,6 +73,7 @@ class SudoPassword:
         """`missing` says why there is no password, if that is known."""
         self._ask, self._missing = ask, missing
         self._asked = False
+        self._retries = ask.tries - 1 if isinstance(ask, SudoPrompt) else 0
         self._secret: str | None = None
         self._lock = asyncio.Lock()
         self._accepted = False
@@ -98,7 +104,7 @@ class SudoPassword:
                     f"sudo: the password was refused on {self._rejected_by}, so it was not tried here"
                 )
             if not self._asked:
-                self._secret = await self._ask("[sudo] password for all nodes") if self._ask else None
+                self._secret = await self._ask(QUESTION) if self._ask else None
                 self._asked = True
             if self._secret is None:
                 reason = "none was given" if self._ask else "there is no terminal to ask for it"
@@ -108,6 +114,18 @@ class SudoPassword:
             raise
         if self._accepted:  # verified while this node was waiting
             self._lock.release()
+        return self._secret
+
+    @property
+    def may_retry(self) -> bool:
+        return self._retries > 0 and not self._accepted
+
+    async def retry(self, node: str) -> str | None:
+        """Ask for another password, instead of `mark_refused`. The other nodes go on waiting."""
+        assert isinstance(self._ask, SudoPrompt)
+        self._retries, self._asked, self._secret = self._retries - 1, False, None
+        self._ask.remember(None)
+        self._secret, self._asked = await self._ask(f"{node} refused it. {QUESTION}"), True
         return self._secret
 
     async def repeat(self, question: str) -> str | None:
@@ -153,6 +171,8 @@ class SudoPassword:
         secret = await password.get(node.name)
         try:
             reply = await try_sudo("-k -S -p :", f"{secret}\n".encode())
+            while WRONG_PASSWORD.search(reply) and password.may_retry and (typed := await password.retry(node.name)):
+                secret, reply = typed, await try_sudo("-k -S -p :", f"{typed}\n".encode())
         except BaseException:
             password.mark_unverified()
             raise

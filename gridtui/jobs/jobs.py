@@ -89,6 +89,9 @@ class JobDetails:
     after: Sequence[JobDependency]
 
 
+_REBOOT_REASON = "reboot pending"
+
+
 def queue_exists() -> bool:
     """Whether the queue file exists. Does not create it."""
     return (state_folder() / f"{NAME}.db").exists()
@@ -112,6 +115,7 @@ class Jobs:
         self._secrets = SecretStore()
         self._stopped = asyncio.Event()
         self._stopped.set()
+        self._draining: set[str] = set()
         self._resumed = asyncio.Event()
         """Each pause replaces it, and sets it at its end."""
         self._resumed.set()
@@ -505,18 +509,22 @@ class Jobs:
         """
         self._fleet.require_writable()
         names = list_names(names)
-        before = {name for name, restriction in self._queue.node_restrictions().items() if restriction.drained}
-        ours = [name for name in names if name not in before]
+        # A drain with our reason is taken over: a process that was killed may have left it.
+        before = {
+            name for name, old in self._queue.node_restrictions().items() if old.drained and old.why != _REBOOT_REASON
+        }
+        ours = [name for name in names if name not in before and name not in self._draining]
         until = time.monotonic() + (_patience or self._fleet.settings.jobs.drain)
 
         async def forward(drained: bool) -> None:
-            for name, reason in (await self.forward_drain(ours, drained, "reboot pending")).items():
+            for name, reason in (await self.forward_drain(ours, drained, _REBOOT_REASON)).items():
                 on_progress(f"{name}: cannot forward the {'drain' if drained else 'undrain'}: {reason}")
 
         reported = 0
+        self._draining.update(ours)
         try:
             for name in ours:
-                await self.when_unlocked(partial(self.drain, name, "reboot pending"))
+                await self.when_unlocked(partial(self.drain, name, _REBOOT_REASON))
             await forward(True)
             while left := self._count_placed(names):
                 if stop.count:
@@ -535,6 +543,7 @@ class Jobs:
                     await asyncio.sleep(POLL_INTERVAL)
             yield
         finally:
+            self._draining.difference_update(ours)
             for name in ours:
                 await self.when_unlocked(partial(self._queue.undrain, name, clear_quarantine=False))
             await forward(False)

@@ -110,8 +110,8 @@ def _read_account(entry: str, logins: Mapping[str, Sequence[str]], is_root: bool
     expires = "" if expiry in (None, 86400) else time.strftime("%Y-%m-%d", time.gmtime(expiry))
     if expiry is not None and expiry <= now:
         can_log_in, login = False, f"expired on {expires}" if expires else "locked"
-    elif Path(shell).name in NO_SHELLS:
-        can_log_in, login = False, f"its shell is {shell}"
+    elif Path(shell).name in NO_SHELLS or fields["no_shell"]:
+        can_log_in, login = False, f"its shell is {shell}" + ", which is missing" * bool(fields["no_shell"])
     else:
         can_log_in, login = _judge_login(name, uid, groups, bool(keys), shadow, fields)  # type: ignore[assignment]
     return Account(

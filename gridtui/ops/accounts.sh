@@ -19,7 +19,8 @@ list_keys() { # NAME UID HOME
         if [ "$is_root" ]; then as="timeout 5 setpriv --reuid=$2 --regid=$(id -g "$1") --clear-groups"; else as='timeout 5'; fi
         $as true || as='timeout 5'
         case $($as ls -L "$file" 2>&1) in "$file") ;; *'No such'* | *'Not a dir'*) continue ;; *) echo hidden && continue ;; esac
-        $as ssh-keygen -lf "$file" | sed 's/^/key /; 200q'
+        $as awk -v now="$(unset TZ && date +%Y%m%d%H%M%S)" '!(match($0, /expiry-time="[0-9]+/) && substr($0, RSTART + 13, RLENGTH - 13) < now "")' "$file" |
+            ssh-keygen -lf - | sed 's/^/key /; 200q'
         for path in "$file" "${file%/*}" "$3"; do
             # Debian's sshd tolerates a group of one.
             $as find -L "$path" -maxdepth 0 \( -perm -002 -o ! \( -user 0 -o -user "$2" \) -o -perm -020 ! -group "$1" \) -printf 'unsafe %p\n'
@@ -48,6 +49,7 @@ list_logins
     !seen[$1]++ && ($3 == 0 || ($3 >= first && $3 != 65534) || $7 !~ /(nologin|false|sync|halt|shutdown)$/)' |
     while IFS=: read -r name _ uid _ _ home shell; do
         printf 'account %s %s %s\ngroups %s\n' "$name" "$uid" "$shell" "$(id -Gn "$name")"
+        [ -e "${shell:-/}" ] || echo no_shell
         [ -z "$has_match" ] || settings=$(read_sshd "$name")
         [ -z "$settings" ] || printf '%s\n' "$settings" | sed 's/^/sshd /'
         list_keys "$name" "$uid" "$home"

@@ -104,6 +104,7 @@ class SpaceReport:
     available: int = 0
     reserved: int = 0
     """Free, but only for root."""
+    inodes_percent: float = 0.0
     is_root: bool = False
     directories: dict[str, Directory] = field(default_factory=dict)
     """The scanned one, and the large ones below it."""
@@ -135,10 +136,18 @@ class SpaceReport:
             (self.name_user(uid), used) for uid, used in sorted(directory.owners.items(), key=lambda item: -item[1])
         ]
 
+    @property
+    def percent(self) -> float:
+        return 100 * self.used / max(1, self.used + self.available)
+
+    @property
+    def lacks_inodes(self) -> bool:
+        return self.inodes_percent > max(80, self.percent)
+
     def describe_system(self) -> str:
-        percent = 100 * self.used / max(1, self.used + self.available)
+        inodes = f"has used {self.inodes_percent:.0f} % of its inodes, and " * self.lacks_inodes
         reserved = f", {size(self.reserved)} reserved for root" * (self.reserved > self.used / 100)
-        return f"{clean(self.mount)} is {percent:.0f} % full: {size(self.used)} used, {size(self.available)} free{reserved}"
+        return f"{clean(self.mount)} {inodes}is {self.percent:.0f} % full: {size(self.used)} used, {size(self.available)} free{reserved}"
 
     def explain_difference(self) -> list[tuple[int | None, str]]:
         """Return the bytes and the description of each part of the file system that is not among the files."""
@@ -165,10 +174,10 @@ class SpaceReport:
 
 
 def find_fullest(sample: Sample | None) -> str:
-    """Return the mount point that the metric `disk` describes, or `/`."""
+    """Return the mount point that is shortest of space or inodes, or `/`."""
     systems = part if sample and isinstance(part := sample.parts.get("filesystems"), tuple) else ()
     writable = [system for system in systems if not system.read_only]
-    return max(writable, key=lambda system: system.percent).mount if writable else "/"
+    return max(writable, key=lambda system: max(system.percent, system.inodes_percent or 0)).mount if writable else "/"
 
 
 class SpaceReader:
@@ -226,10 +235,11 @@ class SpaceReader:
         elif word == "deleted" and (match := re.fullmatch(r"(\d{1,10}) (\S+) ?([^/]*)/?(.*)", rest, re.S)):
             user, program, path = (clean(text.removesuffix(" (deleted)"), 500) for text in match.groups()[1:])
             report.deleted.append(DeletedFile(number * BLOCK, int(match[1]), user, program, path))
-        elif word == "system" and (match := re.fullmatch(r"(\d{1,20}) (\d{1,20}) (\d{1,20}) (\d{1,10}) (.+)", rest)):
+        elif word == "system" and (match := re.fullmatch(r"(\d{1,20}) " * 6 + "(.+)", rest)):
             total, free, report.available = (number * int(blocks) for blocks in match.groups()[:3])
             report.used, report.reserved = total - free, free - report.available
-            report.is_root, report.type = match[4] == "0", clean(match[5], 40)
+            report.inodes_percent = 100 * (int(match[4]) - int(match[5])) / max(1, int(match[4]))
+            report.is_root, report.type = match[6] == "0", clean(match[7], 40)
         elif word == "end":
             report.unreadable_count, self.has_ended = number, True
 

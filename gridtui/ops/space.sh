@@ -60,12 +60,12 @@ add_up() {
     }
     function describe(level, blocks, count, last,    at, n, ids, id, sums, line) {
         for (at = level; at <= last; at++) for (n = split(owners[at], ids, " "); n; n--) sums[ids[n]] += owned[at, ids[n]]
-        for (id in sums) { line = line sprintf(",%s:%.0f", id, sums[id]); name_user(id) }
+        for (id in sums) line = line sprintf(",%s:%.0f", id, sums[id])
         printf "directory %.0f %.0f -%s %s\n", blocks, count, line, paths[level]
         for (at = 1; at <= entries[level]; at++) printf "entry %.0f %s\n", sizes[level, at], texts[level, at]
     }
     function name_user(id,    query, entry) {
-        if (named[id]++ || ++users > 2000) return
+        if ((named[id] = ++users) > 2000) return
         query = "getent passwd " id; query | getline entry; close(query)
         if (sub(/:.*/, "", entry)) print "user", id, entry
     }
@@ -96,6 +96,7 @@ add_up() {
         if (NR > 1) settle()
         while (depth >= $1) leave()
         uid = $3; below = depth + 1; kind = substr($4, 1, 1)
+        if (!(uid in named)) name_user(uid)
         if (kind == "d" || kind == "x") {
             name = get_name(); paths[below] = below ? paths[depth] "/" name : "."
             if (substr($4, 2) != device) { if (others++ < 20) print "other", paths[below]; next }
@@ -124,7 +125,7 @@ root=$PWD device=$(stat -c %d .) mount=$(stat -c %m .)
 export mount
 find . -maxdepth 0 -readable -printf '' 2>/dev/null || fail 'GNU find is missing; fix: install findutils'
 printf 'root %s\nmount %s\n' "$(printf %s "$root" | tr '\n' '\001')" "$mount"
-stat -f -c "system %S %b %f %a $(id -u) %T" .
+stat -f -c "system %S %b %f %a %c %d $(id -u) %T" .
 list_deleted_files
 # Files vanish while the node works. Other errors are passed on, beside the pipeline.
 exec 3>&1

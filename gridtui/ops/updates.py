@@ -36,6 +36,15 @@ class ScriptError(GridtuiError):
 
 
 @dataclass(frozen=True, slots=True)
+class PackageChange:
+    """One version is empty if the package is new, or was removed."""
+
+    name: str
+    old: str
+    new: str
+
+
+@dataclass(frozen=True, slots=True)
 class Upgrade:
     """The last upgrade that gridtui has started on a node, by any user."""
 
@@ -43,7 +52,7 @@ class Upgrade:
     state: Literal["running", "ok", "failed", "interrupted"]
     text: str = ""
     """The current step, or the error."""
-    changes: tuple[PackageUpdate, ...] = ()
+    changes: tuple[PackageChange, ...] = ()
     """Read back from the package database."""
     kept_files: tuple[str, ...] = ()
     """The new versions of edited configuration files, which were put beside them."""
@@ -53,7 +62,8 @@ class Upgrade:
     def describe(self) -> str:
         if self.state == "ok":
             failed = f"; failed since: {', '.join(self.failed_units)}" * bool(self.failed_units)
-            return f"{len(self.changes)} package{'s' * (len(self.changes) != 1)} changed{failed}"
+            count = len(self.changes)
+            return (f"{count} package{'s' * (count > 1)} changed" if count else "finished an earlier one") + failed
         return f"{self.state}: {self.text}"
 
 
@@ -177,7 +187,9 @@ class Updater:
     async def plan(self, node: Node, before: NodeUpdates, *, security: bool, drivers: bool) -> UpgradePlan:
         assert before.pending
         if security and not before.pending.knows_security:
-            raise GridtuiError("no package source marks its security updates; fix: leave out --security")
+            raise GridtuiError(
+                before.error or "no package source marks its security updates; fix: leave out --security"
+            )
         is_driver = _compile_drivers(before.pending.system.manager).match
         names = tuple(package.name for package in before.packages if is_driver(package.name.partition(":")[0]))
         wanted = [package for package in before.packages if package.security or not security]
@@ -185,8 +197,12 @@ class Updater:
         possible = [package.name for package in wanted if package.state != "held" and package.name not in keep]
         install = parse_plan(split_sections(await self._run(node, "plan", keep, possible)), before.packages)
         planned = {package.name for package in install}
+        # apt has already said what is kept back, so the rest needs a driver.
+        is_dnf = before.pending.system.manager == "dnf"
         left = (
-            replace(package, state="kept-back") if package.state == "pending" and package.name not in keep else package
+            replace(package, state="kept-back")
+            if is_dnf and package.state == "pending" and package.name not in keep
+            else package
             for package in wanted
             if package.name not in planned
         )
@@ -234,7 +250,7 @@ def parse_upgrade(sections: Mapping[str, str]) -> Upgrade | None:
     if "status" not in sections:
         return Upgrade(time, "interrupted", "the node went down, or it was killed")
     rows = re.findall(r"^(\S+) (\S+) (\S+)$", sections.get("changes", ""), re.M)
-    changes = tuple(PackageUpdate(*("" if word == "-" else clean(word, 200) for word in row)) for row in rows)  # type: ignore[arg-type]
+    changes = tuple(PackageChange(*("" if word == "-" else clean(word, 200) for word in row)) for row in rows)
     kept = tuple(clean(line, 300) for line in dict.fromkeys(sections.get("kept", "").splitlines()))
     failing = sections.get("failing", "").split()
     units = tuple(clean(unit, 200) for unit in sections.get("units", "").split() if unit in failing)

@@ -74,7 +74,12 @@ retry_locked() {
 }
 
 refresh_lists() {
-    uses_apt || { dnf -q -y makecache --refresh 2>&1 || echo 'Error: dnf makecache failed'; return 0; }
+    if ! uses_apt; then
+        # The second run refreshes the sources that can be reached.
+        dnf -q -y makecache --refresh --setopt=*.skip_if_unavailable=0 2>&1 ||
+            { echo 'Error: dnf makecache failed' && dnf -q -y makecache --refresh --setopt=*.skip_if_unavailable=1 2>&1; }
+        return 0
+    fi
     # A source that cannot be reached is only a warning for apt.
     if retry_locked 300 apt-get -q update && ! grep -qE '^(E: |W: Failed|W: Some index)' "$work/output"; then
         : >/var/lib/apt/lists/gridtui-refreshed
@@ -170,6 +175,14 @@ list_kept_files() {
     find /etc -xdev -name '*.ucf-dist' -cnewer $STATE/program
 }
 
+# A failed script's last words come just before dpkg's error.
+find_failure() {
+    awk '/^dpkg: error processing/ { getline detail; sub(/^ */, "", detail); print $0, (words == "" ? detail : words); exit }
+        /^(dpkg: error|E: |[Ee]rror)/ && first == "" { first = $0 }
+        { words = /^(Setting up|Preparing|Unpacking|Installing|Processing|Selecting|.Reading| )/ ? "" : $0 }
+        END { print first }'
+}
+
 # run_upgrade KEEP WANTED DRIVERS
 run_upgrade() {
     local status
@@ -194,7 +207,7 @@ run_upgrade() {
         echo @kept && list_kept_files
         echo @units && list_failed_units | grep -vxFf "$work/units"
         echo @failure
-        [ $status = 0 ] || sed '/^dpkg: error processing/{N;s/\n */ /}' "$work/output" | grep -E '^(dpkg: |E: |[Ee]rror)' | sed 5q
+        [ $status = 0 ] || find_failure <$STATE/log
     } >$STATE/outcome.new
     mv $STATE/outcome.new $STATE/outcome
 }

@@ -142,6 +142,9 @@ class AnsibleEventReader:
         self._seen: dict[tuple[int, str], int] = {}
         self._part = 0
         self._other_failures: dict[str, str] = {}
+        self._playing: set[str] = set()
+        self.abandoned: set[str] = set()
+        """The nodes of a play that has ended early, as with `max_fail_percentage`. Ansible counts no failure for them."""
         self.counts: dict[str, TaskCounts] = {name: TaskCounts() for name in self._nodes}
         self.stats: AnsibleStats | None = None
         self.started = False
@@ -160,10 +163,13 @@ class AnsibleEventReader:
         if kind in ("playbook_on_task_start", "playbook_on_handler_task_start"):
             yield self._read_task(data)
         elif kind == "playbook_on_play_start":
-            self.started = True
+            self.started, self._playing = True, set()
+        elif kind == "playbook_on_no_hosts_remaining":
+            self.abandoned |= self._playing
         elif kind in _STATES:
             result = self._read_result(_STATES[str(kind)], data)
             if result.node in self._nodes:
+                self._playing.add(result.node)
                 self._count(result, _strip_escapes(event.get("stdout")))
                 yield result
             else:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import fnmatch
 import ipaddress
+import json
 import re
 import runpy
 import sys
@@ -25,7 +26,7 @@ from . import uses
 from .catalogue import shipped
 from .model import Playbook, PlaybookLoss
 
-_ROLES = ("ssh", "firewall", "updates")
+_ROLES = ("ssh", "firewall", "updates", "users")
 NO_SHELLS = ("nologin", "false", "sync", "halt", "shutdown")
 _ADMIN_GROUPS = ("root", "sudo", "wheel", "admin")
 _SSHD_KEYS = (
@@ -45,10 +46,15 @@ _SERVICES = {("udp", 5353): " (NAME.local)"}
 
 def select_roles(playbooks: Sequence[Playbook], variables: Mapping[str, Any]) -> list[str]:
     """Return the roles to examine: those of the shipped playbooks that can take something away, and `reboot` for any that reboots."""
-    paths = [playbook.path.resolve() for playbook in playbooks if not variables.get("gridtui_undo")]
-    names = [path.stem for path in paths if path.parent == shipped().resolve()]
-    roles = [name for name in names if name in _ROLES and variables.get(f"{name}_state") != "absent"]
-    return roles + ["reboot"] * any(playbook.reboots for playbook in playbooks)
+    names = [path.stem for playbook in playbooks if (path := playbook.path.resolve()).parent == shipped().resolve()]
+    is_undo = bool(variables.get("gridtui_undo"))
+    # `users` takes accounts away when it is undone.
+    roles = [
+        name
+        for name in names
+        if name in _ROLES and (is_undo or variables.get(f"{name}_state") == "absent") == (name == "users")
+    ]
+    return roles + ["reboot"] * any(playbook.reboots and not is_undo for playbook in playbooks)
 
 
 def build_script(roles: Sequence[str], variables: Mapping[str, Any]) -> str:
@@ -308,6 +314,21 @@ def _check_updates(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Ite
         yield f"starts {', '.join(facts['masked'].split())}, which somebody had masked", "leave the node out with -x"
 
 
+# ---- users
+
+
+def _check_users(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    records, keep = json.loads(facts["people"] or "{}").get("people", {}), "change gridtui_users, and run it again"
+    created = [name for name, record in records.items() if record.get("created")]
+    if created:
+        yield f"removes {', '.join(created)}; their homes stay, and pass to whoever gets the same uid", keep
+    leavers = [name for name in facts["locked"].split() if records.get(name, {}).get("expiry", 1) != 1]
+    if leavers := [name for name in leavers if name not in created]:
+        yield f"unlocks {', '.join(leavers)}", keep
+    if others := [name for name in records if name not in (*created, *leavers)]:
+        yield f"takes the listed keys, groups and sudo from {', '.join(others)}", keep
+
+
 # ---- reboot
 
 
@@ -315,13 +336,22 @@ def _check_reboot(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Iter
     if settings["force"] or "force" in settings["unknown"] or "why=" not in facts["reboot"].splitlines():
         for use in uses.parse_uses(facts["uses"]):
             yield str(use), ""
-        if warning := find_passphrase_warning(facts["reboot"]):
+        for warning in filter(None, (find_passphrase_warning(facts["reboot"]), find_broken_packages(facts["reboot"]))):
             yield warning, ""
+
+
+def find_broken_packages(output: str) -> str:
+    names = re.search(r"^broken=(.*\S)", output, re.M)
+    return f"may not boot, because dpkg has not configured {clean(names[1], 200)}" if names else ""
 
 
 def find_passphrase_warning(output: str) -> str:
     devices = re.search(r"^passphrase=(.*\S)", output, re.M)
-    return f"will wait for the disk passphrase of {devices[1]}, and stay down until someone types it" if devices else ""
+    return (
+        f"will wait for the disk passphrase of {clean(devices[1])}, and stay down until someone types it"
+        if devices
+        else ""
+    )
 
 
-_CHECKS = {"firewall": _check_firewall, "updates": _check_updates, "reboot": _check_reboot}
+_CHECKS = {"firewall": _check_firewall, "updates": _check_updates, "users": _check_users, "reboot": _check_reboot}

@@ -56,3 +56,10 @@ inspect_updates() {
     section masked
     systemctl list-unit-files --no-legend --state=masked 'apt-daily*.timer' 'dnf*-automatic.timer' | cut -d ' ' -f 1
 }
+
+inspect_users() {
+    section people
+    cat /var/lib/gridtui/users.json
+    section locked
+    awk -F : '$8 == 1 { print $1 }' /etc/shadow
+}

@@ -93,7 +93,7 @@ class PlaybookRun:
         find_losses: bool = True,
     ) -> None:
         self._confirm_losses, self._confirm_pause = confirm_losses, confirm_pause
-        self._finds_losses = find_losses and not plan.undo
+        self._finds_losses = find_losses
         self._losses: list[PlaybookLoss] = []
         self._refusal = ""
         """Why a question ended the current Ansible process."""
@@ -214,7 +214,7 @@ class PlaybookRun:
 
     async def _find_losses(self, node: Node, pool: Pool) -> list[PlaybookLoss]:
         """Fail the node if one of the playbooks would refuse it after the others have changed it."""
-        variables = {**node.vars, **self._plan.extra}
+        variables = {**node.vars, **self._plan.extra} | ({"gridtui_undo": True} if self._plan.undo else {})
         if not (roles := losses.select_roles(self._plan.playbooks, variables)):
             return []
         if self._plan.extra_files or [playbook.shipped for playbook in self._plan.playbooks] != [True]:
@@ -478,6 +478,8 @@ class PlaybookRun:
                 node_status = PlaybookStatus.FAILED
             elif stats is None and self._stop.count:
                 node_status, error = PlaybookStatus.CANCELLED, "stopped in the middle of the playbook"
+            elif name in reader.abandoned:
+                node_status, error = PlaybookStatus.CANCELLED, "stopped in the middle, because another node failed"
             elif stats is None or crash:
                 node_status, error = PlaybookStatus.FAILED, crash or "Ansible exited in the middle of the playbook"
             if node_status:

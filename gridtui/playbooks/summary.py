@@ -143,4 +143,4 @@ def _find_hint(text: str) -> str:
 def _strip_prefixes(line: str) -> str:
     for prefix in _PREFIXES * 2:
         line = line.removeprefix(prefix)
-    return clean(line, 300)
+    return clean(re.sub(r"^.*The filter plugin 'gridtui_\w+' failed: ", "", line), 300)

@@ -117,11 +117,14 @@ def _measure(machine: Machine, path: str) -> str:
     volume = max((volume for volume in volumes if path.startswith(volume.mount)), key=lambda volume: len(volume.mount))
     blocks = volume.size // 512
     used, top = int(blocks * proc.usage(machine, volume)), volume.mount.rstrip("/")
-    files = {f"{top}/{name}/data": (used * share // 100, uid) for name, (share, uid) in _FILES.items()}
+    files = {
+        f"{top}/{name.rpartition('/')[2] if top else name}/data": (used * share // 100, uid)
+        for name, (share, uid) in _FILES.items()
+    }
     lines = [
         f"root {path}",
         f"mount {volume.mount}",
-        f"system 512 {blocks} {blocks - used} {blocks - used} 0 {volume.kind}",
+        f"system 512 {blocks} {blocks - used} {blocks - used} 0 0 0 {volume.kind}",
     ]
     lines += [
         f"deleted {used * 6 // 100} 812 root rsyslogd/{top}/var/log/syslog.1",
@@ -193,6 +196,10 @@ def reply_to_script(command: str, machine: Machine) -> str | None:
 
 
 def run_script(name: str, arguments: Sequence[str], machine: Machine) -> str:
+    if name == "reboot" and arguments:
+        machine.boot(machine.now)
+        get_packages(machine).needs_reboot = False
+        return ""
     if name == "reboot":
         jobs = any(not attempt.ended for attempt in machine.spool.attempts.values())
         users = "".join(f"terminal {session.user} has a terminal: {session.tty}\n" for session in machine.sessions())

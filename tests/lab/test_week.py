@@ -92,6 +92,7 @@ def test_updates(lab, admin):
 
     sh(lab, "node2", "find /var/lib/apt /var/cache/apt -exec touch -d '40 days ago' {} +")
     assert re.search(r"node2 +6\? .* 40 d +the package lists are old", admin.run("updates").stdout)
+    assert "lists are 40 d" in admin.run("check", "node2", "--warn", "updates.security=9", status=1).stdout
     before = [admin.list_versions(name) for name in NAMES]
     assert "app 1 → 2 (security)\n  libapp 1 (new)" in admin.sudo("updates", "--apply", "--dry-run").stdout
     admin.sudo("updates", "--apply", "--yes", password="mistyped", status=1)
@@ -100,10 +101,12 @@ def test_updates(lab, admin):
 
     # A failing script stays on the first node, also in the next run.
     for name in NAMES:
-        sh(lab, name, "echo 'exit 1' >/etc/app.hook")
+        sh(lab, name, "echo 'echo no space for the initramfs; exit 1' >/etc/app.hook")
     for _ in range(2):
         nodes = by_node(admin.sudo("updates", "--apply", "--yes", "--json", status=1))
         assert [nodes[name]["status"] for name in NAMES] == ["failed", "skipped", "skipped"]
+        assert "no space for the initramfs" in nodes["node1"]["error"] and nodes["node1"]["broken"] == ["app"]
+    assert "skipped: may not boot" in admin.sudo("reboot", "node1", "--yes", status=1).stdout
     assert [admin.list_versions(name) for name in NAMES[1:]] == before[1:]
     assert "app" in admin.run("check", "node1", status=1).stdout
 
@@ -131,6 +134,8 @@ def test_updates(lab, admin):
     assert admin.sudo("updates", "--apply").stdout.count("nothing to install") == 2
     admin.run("check")
     assert "apply" in admin.run("audit").stdout
+    sh(lab, "node3", "mv /srv/rpm /srv/gone")
+    assert "cannot refresh" in admin.sudo("updates", "node3", "--refresh", status=1).stdout
 
 
 def test_reboots(lab, admin):
@@ -144,8 +149,10 @@ def test_reboots(lab, admin):
     with Firmware(lab) as firmware:
         running = admin.start("reboot", "@*", "--when-free", "--yes")
         until(lambda: len(firmware.ended) == 2, timeout=200)
+        assert re.search("node2 .*drained", admin.run("job", "nodes").stdout)
         sh(lab, "node2", "pkill -u grid")
         assert running.wait().status == 0
+        assert "drained" not in admin.run("job", "nodes").stdout
         assert (firmware.ended, firmware.together) == (["node3", "node1", "node2"], 1)
 
         # A GPU driver changes only on a node that can reboot.
@@ -205,21 +212,49 @@ def test_people(lab, admin, tmp_path):
         (ann,) = (account for account in node["accounts"] if account["name"] == "ann")
         assert (ann["can_log_in"], ann["sudo"], ann["expires"], len(ann["keys"])) == (True, "nopasswd", "2099-01-01", 1)
 
-    admin.list_people({"name": "ann", "state": "locked"}, {"name": "lab", "state": "locked"})
+    admin.list_people(
+        {"name": "ann", "state": "locked"}, {"name": "lab", "state": "locked"}, {"name": "bbo", "state": "locked"}
+    )
     log_in("node1", "touch thesis; nohup sleep 600 >/dev/null 2>&1 &")
     lab.stop("node3")
-    done = admin.sudo("playbook", "run", "users", status=1)
+    done = admin.sudo("playbook", "run", "users", status=4)
     lab.start("node3")
-    for text in ("ann: still runs", "sleep (", "lab: not changed, because that would lock out", "node3"):
+    for text in (
+        "ann: still runs",
+        "sleep (",
+        "lab: not changed, because that would lock out",
+        "bbo: not locked",
+        "node3",
+    ):
         assert text in done.stdout + done.stderr
-    until(lambda: log_in("node3"))  # once it has booted
-    assert not log_in("node1") and not log_in("node2")
+    assert [log_in(name) for name in NAMES] == [False, False, True]
     assert re.search(r"ann +node\[1-2\] .* no: locked", admin.sudo("users").stdout)
 
     sh(lab, "node1", "pkill -KILL -u ann; while pgrep -u ann; do sleep 0.1; done")
-    admin.sudo("playbook", "run", "users", "--undo", "-w", "node[1-2]")
+    losses = admin.sudo("playbook", "run", "users", "--undo", "-w", "node[1-2]").stderr
+    assert "node1: users: removes ann;" in losses and "node2: users: unlocks ann;" in losses
     assert sh(lab, "node1", f"ls /home/ann/thesis; ! id ann; {others}") == f"/home/ann/thesis\n{before}"
     assert sh(lab, "node2", "id -nG ann; chage -l ann | grep -c 'Account expires.*never'") == "ann\n1\n"
+
+
+def test_each_command_asks_once_on_a_terminal_and_forgives_a_typo(lab, admin, tmp_path):
+    commands = {
+        "exec --sudo -- id -un": "node3: root",
+        "playbook run users": "lists nobody",
+        f"push -w @* --sudo {admin.inventory} /root/": "3 nodes",
+        "logs --file /root/inventory.yaml": "ansible_user",
+        "posture": "GRADE",
+    }
+    with Terminal(tmp_path, env=admin.program.env, height=100) as terminal:
+        for command, text in commands.items():
+            terminal.run([sys.executable, "-m", "gridtui", *command.split()])
+            for prompt, answer in (("password for all nodes", "mistyped"), ("refused it", PASSWORD)):
+                terminal.until(lambda prompt=prompt: prompt in terminal.screen(), 60, command)
+                terminal.type(answer)
+            terminal.until(lambda: re.search(r"exit=\d", terminal.screen()), 60, command)
+            assert text in terminal.screen() and "was refused" not in terminal.screen()
+            terminal.type("clear")
+            terminal.until(lambda: "exit=" not in terminal.screen(), 60)
 
 
 def test_the_dashboard(lab, admin, tmp_path):
@@ -239,6 +274,8 @@ def test_the_dashboard(lab, admin, tmp_path):
         press("", "3 up")
         press("5", "3 with security updates")
         press("a", "password for all nodes")
+        terminal.type("mistyped")
+        press("", r"node\d refused it")
         terminal.type(PASSWORD)
         press("", "Upgrade: all 3 nodes", r"\(held\): pinned")
         press("y", "node1 .* kept your /etc/app.conf")
@@ -251,8 +288,8 @@ def test_the_dashboard(lab, admin, tmp_path):
         press("Escape", "3 up")
         press("6", r"lab +node\[1-3\] +key, password +1 +yes")
         press("Escape", "3 up")
-        press("d", r"node1:/data .* /data is 9\d % full", "deleted, but open in sleep")
-        press("F2", r"10\.\dM .* secret/")
+        press("d", r"node1:/data .* /data is 9\d % full", "root +secret/ +unreadable")
+        press("F2", r"10\.\dM .* secret/", "deleted, but open in sleep")
         press("Escape", "3 up")
         press("S", "1 container")
         terminal.type("/container:web")

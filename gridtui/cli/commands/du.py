@@ -6,6 +6,7 @@ import posixpath
 import time
 from collections.abc import Iterator, Sequence
 from functools import partial
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -116,20 +117,24 @@ def _format_row(used: int | None, text: str) -> str:
 
 
 def _format_tree(report: SpaceReport, path: str, depth: int = 0) -> Iterator[str]:
-    directory, least = report.directories[path], SHARE * report.top.bytes
-    entries = [entry for entry in directory.list_entries()[:MAX_ROWS] if entry.bytes >= least or not depth]
+    weigh = attrgetter("files" if report.lacks_inodes else "bytes")
+    directory, least = report.directories[path], SHARE * weigh(report.top)
+    largest = sorted(directory.list_entries(), key=weigh, reverse=True)[:MAX_ROWS]
+    entries = [entry for entry in largest if weigh(entry) >= least or not depth]
     for entry in entries:
         name, below = entry.name, posixpath.join(path, entry.name)
         # A chain of directories with nothing else in them takes one line.
         while (
             (inner := report.directories.get(below))
             and inner.entries
-            and (first := inner.list_entries()[0]).bytes > 0.99 * entry.bytes
+            and weigh(first := max(inner.entries, key=weigh)) > 0.99 * weigh(entry)
         ):
             entry, name, below = first, f"{name}/{first.name}", posixpath.join(below, first.name)
         note = {"file": "", "directory": "/", "unreadable": "/  (unreadable)"}[entry.kind]
+        note += f"  ({entry.files:,} files)" * (report.lacks_inodes and entry.files > 1)
+        name = name if len(name) < 300 else f"{name[:150]}…{name[-150:]}"
         yield _format_row(entry.bytes, f"{report.name_user(entry.uid):<10}  {'  ' * depth}{name}{note}")
-        if entry.bytes >= least and below in report.directories and depth < 20:
+        if weigh(entry) >= least and below in report.directories and depth < 20:
             yield from _format_tree(report, below, depth + 1)
     if not depth and (files := directory.files - 1 - sum(entry.files for entry in entries)) > 0:
         yield _format_row(
@@ -170,7 +175,9 @@ def _encode(report: SpaceReport) -> dict[str, object]:
         }
         for path, directory in sorted(report.directories.items())
     ]
-    system = {name: getattr(report, name) for name in ("mount", "type", "used", "available", "reserved")}
+    system = {
+        name: getattr(report, name) for name in ("mount", "type", "used", "available", "reserved", "inodes_percent")
+    }
     return {
         **{name: getattr(report, name) for name in ("node", "status", "error", "path")},
         "filesystem": system if report.mount else None,

@@ -165,7 +165,7 @@ async def _exec(
     password: str | None,
 ) -> int:
     from ...exec import Stop, log, sanitise_line
-    from ...inventory.become import answer_with
+    from ...inventory.become import SudoPrompt, answer_with
     from .. import exec_output, prompts
 
     names = await _select_nodes(fleet, where, exclude, retry)
@@ -201,7 +201,7 @@ async def _exec(
         stop, "terminating running commands and skipping the remaining nodes", lambda: output.progress("")
     )
     timestamp, start = time.time(), time.monotonic()
-    prompt = answer_with(password) if password else ask if prompts.has_terminal() else None
+    prompt = answer_with(password) if password else SudoPrompt(ask) if prompts.has_terminal() else None
     outcomes = await fleet.exec(
         task, names=names, plan=plan, on_lines=lines, on_result=on_result, ask=prompt, stop=stop
     )

@@ -243,8 +243,10 @@ def _encode_updates(report: NodeUpdates, security: bool = False) -> dict[str, ob
 
 
 def _encode_result(result: UpgradeResult) -> dict[str, object]:
+    from ...ops.updates import NodeUpdates
+
     plan = result.plan
-    return _encode_updates(plan.before if plan else _blank(result.node)) | {
+    return _encode_updates(result.after or (plan.before if plan else NodeUpdates(result.node, "failed"))) | {
         "status": result.status,
         "error": result.error,
         "needs_reboot": plan and result.needs_reboot,
@@ -254,12 +256,6 @@ def _encode_result(result: UpgradeResult) -> dict[str, object]:
         "kept_files": list(result.kept_files),
         "reboot": result.reboot and asdict(result.reboot),
     }
-
-
-def _blank(node: str) -> NodeUpdates:
-    from ...ops.updates import NodeUpdates
-
-    return NodeUpdates(node, "failed")
 
 
 def _print_updates(context: CliContext, fleet: Fleet, reports: Mapping[str, NodeUpdates], security: bool) -> None:

@@ -295,9 +295,12 @@ types:
   # ---- updates, reboots and disk usage ----
   package_update:
     name: string
-    old, new: string; Versions. One is empty for a package that is new or was removed.
+    old, new: string; Versions. `old` is empty for a new package.
     security: boolean
     state: (pending held kept-back phased)
+  package_change:
+    name: string
+    old, new: string; Versions. One is empty for a package that is new or was removed.
   node_reboot:
     node, error, warning: string
     status: (planned rebooted in-use skipped failed unreachable)
@@ -306,7 +309,7 @@ types:
     time: time
     state: (running ok failed interrupted)
     text: string; The current step, or the error.
-    changes: package_update[]
+    changes: package_change[]
     kept_files: string[]; The new versions of edited configuration files, beside them.
     failed_units: string[]; Those that failed with the upgrade, and still do.
   space_owner:
@@ -315,6 +318,7 @@ types:
   filesystem_usage:
     mount, type: string
     used, available, reserved: bytes
+    inodes_percent: number
   public_key:
     type, fingerprint, comment: string
 
@@ -357,7 +361,7 @@ commands:
   updates:
     schema: version
     time: time
-    dry_run?: boolean; This and the other optional fields come with --apply. The rest then describes the node before.
+    dry_run?: boolean; This and the other optional fields come with --apply.
     nodes:
       - node, error: string
         status: (ok planned upgraded running skipped failed unreachable)
@@ -369,7 +373,7 @@ commands:
         packages: package_update[]
         last_upgrade: upgrade?
         plan?, not_upgraded?: package_update[]
-        changes?: package_update[]; Read back after the upgrade.
+        changes?: package_change[]; Read back after the upgrade.
         kept_files?: string[]
         reboot?: node_reboot?
   users:

@@ -17,7 +17,7 @@ from typing import Any
 from ...errors import SettingsError, UsageError
 from ...model import CustomCheck, Node, clean, split_key
 from ...model.amounts import format_number, parse_bool, parse_quantity
-from ...model.metrics import CHECK, METRICS, UPDATE_COUNTS
+from ...model.metrics import CHECK, MAX_LISTS_AGE, METRICS, UPDATE_COUNTS
 from ...settings import Settings
 from .objects import OBJECT_RULES
 
@@ -301,6 +301,9 @@ def rules_for(
             changes.append((key, value, f"{where}.{key}"))
     for name, limits in (("warn", warn), ("crit", crit)):
         changes += [(key, {name: limit and str(limit)}, f"--{name} {key}") for key, limit in limits.items()]
+    limited = {key for key, value, _ in changes if value not in ("off", False, {"warn": None}, {"crit": None})}
+    if limited & UPDATE_COUNTS:  # old lists would pass any limit
+        changes.insert(0, ("updates.age", {"warn": str(Range(0, MAX_LISTS_AGE))}, "updates.age"))
     # Objects come last, because they inherit from their metric's final rule.
     for key, value, where in sorted(changes, key=lambda change: ":" in change[0]):
         metric = split_key(key)[0]

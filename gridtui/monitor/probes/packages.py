@@ -50,7 +50,7 @@ def metrics(value: Packages) -> Mapping[str, float]:
     return {name: float(number) for name, number in values.items() if number is not None}
 
 
-# Third parties' lists say nothing about the distribution's, so those of the security suite come first. $d is the time.
+# Third parties' lists say nothing about the distribution's, so those with its security updates come first. $d is the time.
 SETUP = (
     "pb() { grep -B 3 -E '^Status: [a-z]+ (reinstreq|ok (half-|unpacked|triggers-))' /var/lib/dpkg/status; r=$?; "
     'for i in /var/lib/dpkg/updates/[0-9]*; do if [ -e "$i" ]; then echo interrupted; return; fi; done; return $r; }; '
@@ -62,7 +62,8 @@ SETUP = (
     'elif command -v dnf >/dev/null; then echo "dnf $d"; '
     "stat -c %Y /var/lib/rpm/Packages /var/lib/rpm/rpmdb.sqlite /usr/lib/sysimage/rpm/rpmdb.sqlite | "
     "sort -n | sed -n '$p' | grep . || echo 0; "
-    "stat -c %Y /var/cache/dnf/*/repodata/*primary* /var/cache/libdnf5/*/repodata/*primary* | sort -n | sed -n '$p;$p'; fi; set -f; }"
+    "for i in 'updates-????????????????' '*baseos*' '*'; do stat -c %Y /var/cache/*dnf*/$i/repodata/*primary* && break; done | "
+    "sort -n | sed -n '$p;$p'; fi; set -f; }"
 )
 
 PROBE = Probe(

@@ -27,7 +27,7 @@ _AVAILABLE = re.compile(rf"^({NAME})\.\w+\s+(?:0:)?(\S+-\S+)\s+\S+ *$", re.M | r
 
 @dataclass(frozen=True, slots=True)
 class PackageUpdate:
-    """A package and two versions. One is empty if it is installed anew or removed."""
+    """A package and two versions. `old` is empty if it is new."""
 
     name: str
     old: str

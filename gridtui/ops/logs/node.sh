@@ -73,6 +73,11 @@ find_container() {
     problem="" code=1
     for engine in docker podman; do
         command -v "$engine" >/dev/null || continue
+        # Podman creates directories and a process for a user who has never run it.
+        if [ "$engine$sudo" = podman ] && [ "$(id -u)" != 0 ] && [ ! -d "${XDG_DATA_HOME:-$HOME/.local/share}/containers" ] && [ ! -d "$HOME/.config/containers" ]; then
+            problem=${problem:-"unknown container $1"} code=77
+            continue
+        fi
         if reply=$(run "$engine" container inspect --format '<{{.State.Running}} {{.State.StartedAt}}' "$1" 2>&1); then
             echo "$engine ${reply##*<}"
             return

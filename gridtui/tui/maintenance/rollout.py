@@ -121,6 +121,7 @@ class Rollout:
         errors = {node: result.describe() for node, result in results.items() if not result.ok}
         context.activity.record_change(name, results, errors, audited=True)
         context.posture.invalidate(results)
-        head = f"{name}: {f'not done on {len(errors)} of' if errors else 'done on'} {plural(len(results), 'node')}"
+        count = sum(result.status != "ok" or not result.ok for result in results.values()) or len(results)
+        head = f"{name}: {f'not done on {len(errors)} of' if errors else 'done on'} {plural(count, 'node')}"
         lines = [head, *group_nodes(errors, context.fleet.fold, 2)]
         context.app.notify("; ".join(lines), severity="error" if errors else "information")

@@ -80,6 +80,7 @@ class SpaceScreen(TablePage[SpaceRow]):
 
         def on_change() -> None:
             self._path = report.path if self._path == asked else self._path  # the node resolves links
+            self._by_files |= report.lacks_inodes and report.status != "running" and len(self._reports) == 1
             self._fill()
 
         async def scan() -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import ClassVar, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 from textual.binding import BindingType
 
@@ -177,26 +177,23 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         self.show_message("downloading the package lists…", "dim")
         self.run_worker(download, group="download", exclusive=True)  # type: ignore[arg-type]
 
-    def action_apply_updates(self) -> None:
-        self._rollout.upgrade(self._known_nodes, UpgradeOptions())
+    def action_apply_updates(self, **options: Any) -> None:
+        self.show_message("")
+        self._rollout.upgrade(self._known_nodes, UpgradeOptions(**options))
 
     def action_apply_security(self) -> None:
-        self._rollout.upgrade(self._known_nodes, UpgradeOptions(security=True))
+        self.action_apply_updates(security=True)
 
     def action_apply_and_reboot(self) -> None:
-        self._rollout.upgrade(self._known_nodes, UpgradeOptions(reboot=True))
+        self.action_apply_updates(reboot=True)
 
-    def _list_rebootable(self) -> list[str]:
-        """The nodes that need it, or else the selected one."""
-        return [
-            node for node in self._known_nodes if node in self.replies and self.replies[node].reboot
-        ] or self.targets
-
-    def action_reboot(self) -> None:
-        self._rollout.reboot(self._list_rebootable())
+    def action_reboot(self, when_free: bool = False) -> None:
+        nodes = [node for node in self._known_nodes if node in self.replies and self.replies[node].reboot]
+        self.show_message("no listed node needs a reboot" * (not nodes), "text")
+        self._rollout.reboot(nodes, when_free=when_free)
 
     def action_reboot_when_free(self) -> None:
-        self._rollout.reboot(self._list_rebootable(), when_free=True)
+        self.action_reboot(when_free=True)
 
     def action_stop_rollout(self) -> None:
         if self._rollout.name:

@@ -1,7 +1,7 @@
 # The node's part of the reboot playbook. POSIX sh.
 #
 #   look              lines NAME=VALUE: mark (differs after each boot), failed (units, before the reboot), why (it wants a reboot; empty: it does not),
-#                     passphrase (encrypted devices for which the boot will ask)
+#                     passphrase (encrypted devices for which the boot will ask), broken (packages that dpkg has not configured)
 #   why               only that reason
 #   well UNITS        0 when it has booted and nothing failed but UNITS; else says what is wrong
 #   window MIN USERS  for the role updates: reboot in MIN minutes if one is needed; USERS 1: even if the node is in use. Needs uses.sh
@@ -60,6 +60,8 @@ case $1 in
         echo "mark=$(mark)"
         echo "failed=$(failed | tr '\n' ' ')"
         echo "passphrase=$(list_prompting_devices | tr '\n' ' ')"
+        # shellcheck disable=SC2016
+        echo "broken=$(dpkg-query -W -f '${db:Status-Status} ${Package}\n' 2>/dev/null | sed -nE 's/^(half-[a-z]*|unpacked|triggers-[a-z]*) //p' | tr '\n' ' ')"
         echo "why=$(why)"
         ;;
     well)

@@ -40,7 +40,10 @@ def parse_people(value):
 
 def parse_person(entry):
     if not isinstance(entry, Mapping) or not NAME.fullmatch(name := str(entry.get("name") or "")):
-        raise AnsibleFilterError("invalid gridtui_users: each entry needs a login name, as in `- name: ann`")
+        given = str(entry.get("name") if isinstance(entry, Mapping) else entry)[:40]
+        raise AnsibleFilterError(
+            f"invalid entry `{given}` in gridtui_users; it needs a login name, as in `- name: ann`"
+        )
 
     def invalid(field, fix):
         return AnsibleFilterError(f"invalid {field} of {name} in gridtui_users; {fix}")
@@ -118,7 +121,11 @@ def complete_people(people, leavers, passwds):
     def choose_uid(name):
         return uids[name].most_common(1)[0][0] if name in uids else FIRST_UID + zlib.crc32(name.encode()) % UIDS
 
-    return [dict(person, new_uid=person["uid"] or choose_uid(person["name"])) for person in people]
+    unknown = listed - uids.keys()
+    return [
+        dict(person, new_uid=person["uid"] or choose_uid(person["name"]), is_unknown=person["name"] in unknown)
+        for person in people
+    ]
 
 
 class FilterModule:

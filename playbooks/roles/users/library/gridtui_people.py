@@ -12,6 +12,7 @@ import re
 import shutil
 import subprocess
 import tempfile
+import zlib
 
 from ansible.module_utils.basic import AnsibleModule
 
@@ -37,7 +38,8 @@ SUDO_GROUPS = ("sudo", "wheel", "admin")
 LOCKED = 1
 """The expiry date of a leaver. Unlike a locked password, it also stops keys and cron."""
 # As the owner: root cannot write to a home on NFS, and must not follow the owner's links.
-WRITE_KEYS = """umask 077; file=$(readlink -m -- "$1"); mkdir -p "${file%/*}" && cat >"$file.gridtui" && mv -f "$file.gridtui" "$file" || exit
+WRITE_KEYS = """umask 077; file=$(readlink -m -- "$1"); mkdir -p "${file%/*}" && cat >"$file.gridtui" && mv -f "$file.gridtui" "$file" ||
+    { rm -f "$file.gridtui" 2>/dev/null; exit 1; }
 ! command -v restorecon >/dev/null || restorecon "${file%/*}" "$file" || true"""
 
 
@@ -74,6 +76,11 @@ def look_up(find, key):
         return find(key)
     except KeyError:
         return None
+
+
+def add_group(name, gid):
+    if not look_up(grp.getgrnam, name):
+        run("groupadd", *([] if look_up(grp.getgrgid, gid) else ["-g", str(gid)]), name)
 
 
 def read(path):
@@ -162,6 +169,8 @@ class Person:
         if wanted["locked"]:
             if self.account:
                 self.lock()
+            elif wanted["is_unknown"]:
+                self.note("not locked, because no selected node has an account of that name")
             return
         if not self.account:
             self.create(wanted)
@@ -200,22 +209,24 @@ class Person:
             raise Problem(f"not created, because {shell} is not installed")
 
         def add():
-            if not look_up(grp.getgrnam, self.name):
-                run("groupadd", *([] if look_up(grp.getgrgid, uid) else ["-g", str(uid)]), self.name)
+            add_group(self.name, uid)
             # With the default `!`, an sshd without PAM would also refuse keys.
             run("useradd", "--create-home", "-u", str(uid), "-g", self.name, "-s", shell, "-p", "*", self.name)
             self.account = pwd.getpwnam(self.name)
 
-        if look_up(grp.getgrnam, self.name) and self.name in (*SUDO_GROUPS, "docker", "adm", "disk"):
+        group, home = look_up(grp.getgrnam, self.name), f"/home/{self.name}"
+        if group and (group.gr_gid < 1000 or group.gr_mem):
             raise Problem("not created, because it would get the rights of the group of that name")
+        if os.path.exists(home) and os.stat(home).st_uid != uid:
+            fix = f"chown -R {uid} {home}" + " or set that uid" * bool(os.stat(home).st_uid)
+            raise Problem(f"not created, because {home} belongs to the uid {os.stat(home).st_uid}; fix: {fix}")
         self.change(f"create with the uid {uid}", add, created=True)
 
     def set_groups(self, wanted, unwanted=()):
         joined, left = set(self.record.get("joined", ())), set(self.record.get("left", ()))
 
         def join(group):
-            if not look_up(grp.getgrnam, group):
-                run("groupadd", group)
+            add_group(group, 10000 + zlib.crc32(group.encode()) % 10000)  # the same on all nodes
             run("gpasswd", "-a", self.name, group)
 
         for group in sorted(wanted - self.groups):
@@ -336,6 +347,8 @@ class Person:
                 self.note(f"cannot log in, because of sshd's {'Deny' if denied else 'Allow'}{kind.title()}")
         if self.expiry and format_day(self.expiry) <= datetime.date.today().isoformat():
             self.note("cannot log in, because the account has expired")
+        if self.account and 0 < self.account.pw_uid < 1000:
+            self.note("is an account of the system, not of a person")
         if has_other_keys and not self.is_admin:
             self.note("also has keys that are not in the list; they stay")
         if wanted["sudo"] == "yes" and not self.hash.strip("!*") and not self.is_admin:
@@ -353,6 +366,8 @@ class Person:
         if self.is_admin:
             self.note("not restored, because this playbook logs in with it")
             return
+        if self.account and self.record.get("created") and list_processes(self.account.pw_uid):
+            raise Problem(f"not removed, because it still runs programs; to end them: pkill -u {self.name}")
         if self.account:
             self.set_rule(False)
             self.set_keys([], read_sshd(self.name))
@@ -407,6 +422,7 @@ def main():
         uid=numbers,
         new_uid=numbers,
         locked={"type": "bool"},
+        is_unknown={"type": "bool"},
         password={"no_log": True},
     )
     module = AnsibleModule(
@@ -432,7 +448,10 @@ def main():
         site.notes.append("gridtui_users lists nobody for this node")
     if not site.is_dry:
         site.save()
-    module.exit_json(changed=bool(site.changes), changes=site.changes, notes=site.notes, problems=site.problems)
+    diff = {"prepared": "\n".join(site.changes + site.notes)}
+    module.exit_json(
+        changed=bool(site.changes), diff=diff, changes=site.changes, notes=site.notes, problems=site.problems
+    )
 
 
 if __name__ == "__main__":

@@ -32,7 +32,7 @@
 - name: Report
   ansible.builtin.debug:
     msg: "{{ (users_result.changes + users_result.notes) | join('\n') }}"
-  when: (users_result.changes + users_result.notes) | length > 0
+  when: (users_result.changes + users_result.notes) | length > 0 and not (ansible_diff_mode and users_result is changed)
 
 - name: Stop at what could not be applied
   ansible.builtin.fail:
