@@ -98,12 +98,12 @@ class Fleet(FleetCore):
     ) -> dict[str, UpgradeResult] | None:
         from .upgrades import UpgradeRun
 
-        return await UpgradeRun(self, names, options, **hooks).finish()
+        return await UpgradeRun(self, names, options, play=self.playbook, **hooks).finish()
 
     async def _reboot(self, names: Sequence[str], **options: Any) -> dict[str, RebootResult] | None:
         from .reboots import reboot_nodes
 
-        return await reboot_nodes(self, names, **options)
+        return await reboot_nodes(self, names, play=self.playbook, **options)
 
     def mutes(self) -> Sequence[Mute]:
         """Alias of `alerts.mutes`."""

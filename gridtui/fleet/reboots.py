@@ -8,23 +8,22 @@ import math
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from .._base.fanout import STOPPED, Stop
 from ..errors import GridtuiError, LockedError, SshError
 from ..exec import ExecStatus
 from ..exec.scripts import ScriptRunner
 from ..model import Node, find_nodes
-from ..playbooks import PlaybookLoss, PlaybookNotice, PlaybookPlan, catalogue, invocation, losses, uses
+from ..playbooks import PlaybookLoss, PlaybookNotice, PlaybookPlan, PlaybookResult, catalogue, invocation, losses, uses
 from ..ssh.route import RouteCache
 from . import queries
-from .core import SecretPrompt
-
-if TYPE_CHECKING:
-    from .interface import Fleet
+from .core import FleetCore, SecretPrompt
 
 OnStep = Callable[[str, str], None]
 """Gets a node, and what happens there now."""
+RunPlaybook = Callable[..., Awaitable[PlaybookResult]]
+"""`Fleet.playbook`."""
 T = TypeVar("T")
 
 POLL = 20.0
@@ -75,7 +74,7 @@ async def until_stopped(work: Awaitable[T], stop: Stop) -> T | None:
     return None if task.cancelled() else task.result()
 
 
-async def find_dependents(fleet: Fleet, nodes: Sequence[Node]) -> dict[str, set[str]]:
+async def find_dependents(fleet: FleetCore, nodes: Sequence[Node]) -> dict[str, set[str]]:
     """Return those of `nodes` that are reached through each of them: by `gridtui_parent`, ProxyJump or ProxyCommand."""
     routes, hops, aliases = RouteCache(fleet.settings.ssh), dict[str, set[str]](), dict[str, set[str]]()
     for node in nodes:
@@ -95,7 +94,7 @@ async def find_dependents(fleet: Fleet, nodes: Sequence[Node]) -> dict[str, set[
     return {name: {other for other in hops if other != name and hops[other] & aliases[name]} for name in hops}
 
 
-async def list_problems(fleet: Fleet, name: str) -> dict[str, str]:
+async def list_problems(fleet: FleetCore, name: str) -> dict[str, str]:
     """Check a node over a new login, and return the text of each problem by its key."""
     report = await queries.check(fleet, fleet.fold([name]), keep=False)
     reasons = (reason for node in report.nodes for reason in node.verdict.reasons)
@@ -104,7 +103,7 @@ async def list_problems(fleet: Fleet, name: str) -> dict[str, str]:
     }
 
 
-async def find_new_problems(fleet: Fleet, name: str, before: Mapping[str, str]) -> str:
+async def find_new_problems(fleet: FleetCore, name: str, before: Mapping[str, str]) -> str:
     """Return the lasting problems that a node did not have `before`, or ""."""
     for pause in (0.0, *SETTLE):
         await asyncio.sleep(pause)
@@ -116,11 +115,19 @@ async def find_new_problems(fleet: Fleet, name: str, before: Mapping[str, str]) 
 class Rebooter:
     """Reboots one node at a time. With `force`, also those that are in use."""
 
-    def __init__(self, fleet: Fleet, runner: ScriptRunner, on_step: OnStep, stop: Stop, force: bool = False) -> None:
+    def __init__(
+        self,
+        fleet: FleetCore,
+        runner: ScriptRunner,
+        play: RunPlaybook,
+        on_step: OnStep,
+        stop: Stop,
+        force: bool = False,
+    ) -> None:
         invocation.find_ansible()
         self._fleet, self._runner, self._on_step, self._stop, self._force = fleet, runner, on_step, stop, force
         self._turn = asyncio.Lock()
-        self._failed = ""
+        self._play, self._failed = play, ""
 
     async def inspect(self, node: Node, *, after_upgrade: bool = False) -> RebootResult:
         """Return `planned` if the node can be rebooted now, or after an upgrade has configured its packages."""
@@ -177,7 +184,7 @@ class Rebooter:
         plan = PlaybookPlan((catalogue.read().find("reboot"),), extra={"reboot_force": True})
         while True:
             try:
-                result = await self._fleet.playbook(
+                result = await self._play(
                     plan,
                     names=[node.name],
                     on_progress=on_progress,
@@ -236,9 +243,10 @@ class Rebooter:
 
 
 async def reboot_nodes(
-    fleet: Fleet,
+    fleet: FleetCore,
     names: Sequence[str],
     *,
+    play: RunPlaybook,
     when_free: bool = False,
     force: bool = False,
     dry_run: bool = False,
@@ -253,7 +261,7 @@ async def reboot_nodes(
         fleet.require_writable()
     nodes = find_nodes(fleet.nodes, names)
     async with fleet._run_scripts(nodes, ask) as runner:
-        rebooter, dependents = Rebooter(fleet, runner, on_step, stop, force), await find_dependents(fleet, nodes)
+        rebooter, dependents = Rebooter(fleet, runner, play, on_step, stop, force), await find_dependents(fleet, nodes)
         nodes = sorted(nodes, key=lambda node: len(dependents[node.name]))
         plans = await until_stopped(asyncio.gather(*map(rebooter.inspect, nodes)), stop)
         if plans is None or not await confirm(plans):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
 
 from .._base.fanout import STOPPED, Fold, Stop
 from ..errors import GridtuiError
@@ -13,11 +12,17 @@ from ..model import Node, find_nodes
 from ..monitor.probes.updates import PackageUpdate
 from ..ops.updates import NodeUpdates, PackageChange, ScriptError, Updater, Upgrade, UpgradePlan
 from ..playbooks import batches
-from .core import SecretPrompt
-from .reboots import OnStep, Rebooter, RebootResult, find_dependents, find_new_problems, list_problems, until_stopped
-
-if TYPE_CHECKING:
-    from .interface import Fleet
+from .core import FleetCore, SecretPrompt
+from .reboots import (
+    OnStep,
+    Rebooter,
+    RebootResult,
+    RunPlaybook,
+    find_dependents,
+    find_new_problems,
+    list_problems,
+    until_stopped,
+)
 
 BATCHES = ("1", "25%")
 MAX_REFRESHES = 16
@@ -60,8 +65,15 @@ class UpgradeResult:
         if self.status == "planned" and self.plan:
             return _count_packages(self.plan.install, "upgrade", "install") or "finish the last upgrade"
         if self.status in ("ok", "upgraded"):
-            done = _count_packages(self.changes, "upgraded", "installed") or "finished the last upgrade"
-            head = "nothing to install" if self.status == "ok" else done
+            head = _count_packages(self.changes, "upgraded", "installed")
+            if self.plan and not head:
+                head = (
+                    "finished the last upgrade"
+                    if self.plan.is_repair
+                    else "nothing installed"
+                    if self.plan.install
+                    else "nothing to install"
+                )
             parts = [head + f", but {self.error}" * bool(self.error)]
         else:
             parts = [": ".join(filter(None, (self.status, self.error)))]
@@ -91,7 +103,7 @@ def _count_packages(packages: Sequence[PackageUpdate | PackageChange], upgrade: 
 
 
 async def list_updates(
-    fleet: Fleet, names: Sequence[str], *, refresh: bool = False, ask: SecretPrompt | None = None
+    fleet: FleetCore, names: Sequence[str], *, refresh: bool = False, ask: SecretPrompt | None = None
 ) -> dict[str, NodeUpdates]:
     """With `refresh`, download the package lists first, as root. That raises UsageError in read-only mode."""
     if refresh:
@@ -101,7 +113,7 @@ async def list_updates(
         return await _list(fleet, Updater(runner), nodes, refresh)
 
 
-async def _list(fleet: Fleet, updater: Updater, nodes: Sequence[Node], refresh: bool) -> dict[str, NodeUpdates]:
+async def _list(fleet: FleetCore, updater: Updater, nodes: Sequence[Node], refresh: bool) -> dict[str, NodeUpdates]:
     slots = asyncio.Semaphore(MAX_REFRESHES if refresh else len(nodes))
 
     async def read(node: Node) -> NodeUpdates:
@@ -171,17 +183,18 @@ class UpgradeRun:
 
     def __init__(
         self,
-        fleet: Fleet,
+        fleet: FleetCore,
         names: Sequence[str],
         options: UpgradeOptions,
         *,
+        play: RunPlaybook,
         confirm: Callable[[Sequence[UpgradeResult]], Awaitable[bool]],
         on_step: OnStep,
         on_result: Callable[[UpgradeResult], None],
         ask: SecretPrompt | None = None,
         stop: Stop,
     ) -> None:
-        self._fleet, self._options, self._ask = fleet, options, ask
+        self._fleet, self._options, self._play, self._ask = fleet, options, play, ask
         self._nodes = {node.name: node for node in find_nodes(fleet.nodes, names)}
         self._confirm, self._on_step, self._on_result, self._stop = confirm, on_step, on_result, stop
         self._results: dict[str, UpgradeResult] = {}
@@ -195,7 +208,7 @@ class UpgradeRun:
             fleet.require_writable()
         async with fleet._run_scripts(nodes, self._ask) as runner:
             self._updater = Updater(runner)
-            self._rebooter = Rebooter(fleet, runner, self._on_step, self._stop) if options.reboot else None
+            self._rebooter = Rebooter(fleet, runner, self._play, self._on_step, self._stop) if options.reboot else None
             if await until_stopped(self._plan_all(nodes), self._stop) is None:
                 return None
             due = await self._order()
@@ -290,7 +303,9 @@ class UpgradeRun:
     async def _upgrade(self, node: Node) -> bool:
         """Install all but the drivers. Return whether the run may go on."""
         self._update(node.name, reboot=None)
-        if self._results[node.name].status != "planned":
+        plan = self._results[node.name].plan
+        if plan and not plan.is_repair and all(package.name in plan.drivers for package in plan.install):
+            self._update(node.name, status="ok")
             return True
         before = await list_problems(self._fleet, node.name)
         if not await self._install(node, drivers=False):

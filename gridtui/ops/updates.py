@@ -125,9 +125,12 @@ class UpgradePlan:
     """Wanted, but held, kept back or a driver."""
 
     @property
+    def is_repair(self) -> bool:
+        return bool(self.before.broken or (self.before.last and self.before.last.state == "interrupted"))
+
+    @property
     def has_work(self) -> bool:
-        last = self.before.last
-        return bool(self.install or self.before.broken or (last and last.state == "interrupted"))
+        return bool(self.install) or self.is_repair
 
 
 @cache

@@ -9,6 +9,7 @@ from typing import Any, cast
 import pytest
 
 from gridtui.exec import ExecPlan, ExecRun, ExecStatus, Task
+from gridtui.inventory.become import SudoPrompt
 from gridtui.model import Node
 from gridtui.settings import SshSettings
 from gridtui.ssh import Channel, Connection, Pool, Receiver
@@ -94,3 +95,41 @@ async def test_the_input_arrives_where_no_password_is_asked_for(
         run = ExecRun(task, [Node("here", "here", local=True)], cast(Pool, LatePool(pool)), ExecPlan())
         outcome = (await run.finish())["here"]
     assert (outcome.status, outcome.stdout) == (ExecStatus.OK, b"well\ninput\n")
+
+
+RETRYING_SUDO = """#!/bin/sh
+for _ in $TRIES; do
+    printf %s "$3" >&2
+    IFS= read -r password || exit
+    echo "$password" >>"$0.log"
+    [ "$password" != secret ] || { shift 4 && exec "$@"; }
+    echo 'Sorry, try again.' >&2
+    sleep 0.05
+done
+exit 1
+"""
+
+
+@pytest.mark.parametrize(
+    ("tries", "typed", "tried"),
+    [
+        ("1 2 3", ["a", "b", "secret"], ["a", "b", *["secret"] * 3]),
+        ("1 2 3 4", ["a", "b", "c", "secret"], ["a", "b", "c"]),
+        ("1 2 3", ["a", None], ["a"]),
+        ("1", ["a", "secret"], ["a"]),
+    ],
+)
+async def test_typos_stay_on_one_node(tries, typed, tried, tmp_path, monkeypatch):
+    (program := tmp_path / "sudo").write_text(RETRYING_SUDO.replace("$TRIES", tries))
+    program.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
+    answers = iter(typed)
+
+    async def ask(question):
+        return next(answers)
+
+    async with Pool(SshSettings()) as pool:
+        nodes = [Node(name, name, local=True) for name in "xyz"]
+        results = await ExecRun(Task("true", sudo=True), nodes, pool, ExecPlan(), ask=SudoPrompt(ask)).finish()
+    assert (tmp_path / "sudo.log").read_text().split() == tried
+    assert all(result.ok if "secret" in tried else "refused" in result.error for result in results.values())

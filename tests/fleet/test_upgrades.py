@@ -73,8 +73,7 @@ class World:
         return {"confirm": confirm, "on_step": lambda *_: None, "on_result": on_result, "stop": self.stop}
 
     async def upgrade(self, hooks=None, **options):
-        run = upgrades.UpgradeRun(self.fleet, NAMES, upgrades.UpgradeOptions(**options), **hooks or self.hooks())
-        return await run.finish()
+        return await self.fleet._upgrade(NAMES, upgrades.UpgradeOptions(**options), **hooks or self.hooks())
 
 
 @pytest.fixture
@@ -118,12 +117,12 @@ async def test_a_busy_node_holds_up_only_its_gateway(world):
             world.busy.clear()
 
     world.busy = {"n4"}
-    await asyncio.wait_for(reboots.reboot_nodes(world.fleet, NAMES, when_free=True, **world.hooks(on_result)), 20)
+    await asyncio.wait_for(world.fleet._reboot(NAMES, when_free=True, **world.hooks(on_result)), 20)
     done = world.list_done()
     assert done[-2:] == ["n4", "n3"] and done.index("n2") < done.index("n1") and sorted(done) == NAMES
 
 
 async def test_a_new_problem_stops_the_reboots(world):
     world.busy, world.sickening = {"n2"}, {"n5"}
-    results = await reboots.reboot_nodes(world.fleet, NAMES, **world.hooks())
+    results = await world.fleet._reboot(NAMES, **world.hooks())
     assert [result.status for result in results.values()] == ["in-use", "rebooted", "failed", *["skipped"] * 6]

@@ -382,3 +382,10 @@ def test_a_filter_over_5000_nodes_is_a_few_milliseconds() -> None:
 
     # 4 to 8 ms; the limit leaves room for a machine that is busy with other tests.
     assert min(once(lambda: matcher.names(of.get)) for _ in range(5)) < 0.05
+
+
+def test_a_label_named_updates_keeps_its_meaning(tmp_path):
+    (tmp_path / "hosts.yaml").write_text("all: {hosts: {a: {gridtui_labels: {updates: weekly}}, b: {}}}")
+    nodes = inventory.load([tmp_path / "hosts.yaml"])
+    selection = inventory.select("updates=weekly", nodes)
+    assert not selection.needs and list(selection.bind(nodes).static) == ["a"]

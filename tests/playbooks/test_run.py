@@ -228,3 +228,10 @@ async def test_the_pipe_gives_the_password_once(tmp_path: Path) -> None:
 )
 def test_the_password_of_the_inventory_wins(variables, chosen):
     assert remote.choose_password(Node("n1", "n1", vars=variables), "asked") == chosen
+
+
+@pytest.mark.slow
+async def test_a_play_that_ends_early_does_not_count_as_applied(fleet, play):
+    tasks = "    - ansible.builtin.fail:\n      when: inventory_hostname == 'n2'\n    - ansible.builtin.debug:\n"
+    result = await fleet.playbook(playbooks.PlaybookPlan((play(f"{tasks}  max_fail_percentage: 0\n"),)))
+    assert [outcome.status for outcome in result.outcomes.values()] == ["cancelled", "failed", "cancelled"]

@@ -145,3 +145,13 @@ def test_success_is_reported_only_if_observed() -> None:
     assert _parse_result("start", crashed).error == "the unit exited after the start (auto-restart)"
     lost = ExecResult("a", ExecStatus.UNREACHABLE, stdout=show + b"@\n", error="connection lost")
     assert _parse_result("stop", lost).error == "result unknown: connection lost"
+
+
+async def test_containers_are_listed_and_a_stop_warns_of_removal(fleet):
+    fleet.services.containers["web03"] = "0123456789ab\tscratch\tnginx:1\tUp 2 hours\t\n= 0123456789ab true no\n"
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        await press(pilot, "S", "1 container", "container:scratch", "nginx:1")
+        await wait_for_replies(pilot)
+        await press(pilot, "/ s c r a t enter K", "Stop container:scratch on web03?", "This removes the container")

@@ -93,8 +93,6 @@ def reboot_command(
 
     Exit status: 0 all rebooted, 1 a node was skipped or failed, 2 usage error, 3 nothing selected, 4 node unreachable, 130 interrupted.
     """
-    from ...fleet.reboots import reboot_nodes
-
     if not where:
         raise UsageError("select the nodes to reboot", hint="`reboot=1` selects those that need it, and `@*` all")
     if when_free and force:
@@ -113,8 +111,7 @@ def reboot_command(
             lines = [f"{plan.node}: {plan.describe_plan(when_free)}" for plan in plans]
             return await dialogue.confirm(lines, f"Reboot {fleet.fold(due)}" * bool(due))
 
-        results = await reboot_nodes(
-            fleet,
+        results = await fleet._reboot(
             nodes,
             when_free=when_free,
             force=force,
@@ -188,7 +185,7 @@ class _Dialogue:
 
 
 async def _apply(fleet: Fleet, nodes: Sequence[str], options: UpgradeOptions, dialogue: _Dialogue) -> int:
-    from ...fleet.upgrades import UpgradeRun, describe_plans
+    from ...fleet.upgrades import describe_plans
 
     async def confirm(plans: Sequence[UpgradeResult]) -> bool:
         lines = [f"{'  ' * (kind != 'nodes')}{text}" for kind, text in describe_plans(plans, fleet.fold)]
@@ -198,15 +195,14 @@ async def _apply(fleet: Fleet, nodes: Sequence[str], options: UpgradeOptions, di
             lines, f"Upgrade {'and reboot ' * options.reboot}{fleet.fold(due)}{first}" * bool(due)
         )
 
-    results = await UpgradeRun(
-        fleet,
+    results = await fleet._upgrade(
         nodes,
         options,
         confirm=confirm,
         on_step=dialogue.on_step,
         on_result=dialogue.on_result,
         stop=dialogue.stop,
-    ).finish()
+    )
     if results is not None and dialogue.as_json:
         documents = [_encode_result(result) for result in results.values()]
         _print_document(documents, dry_run=options.dry_run)

@@ -73,7 +73,7 @@ def containers_command(nonce: str, *, sudo: bool = False) -> str:
         f'a() {{ w=$1; o=$($S $T $e ps -a --format "{fields}" 2>&1); s=$?; '
         f'echo "@{nonce} $e $w $s"; printf "%s\\n" "$o" | head -n {MAX_CONTAINERS} | cut -b 1-600; '
         f'i=$(printf "%s\\n" "$o" | head -n {MAX_CONTAINERS} | grep -oE "^[0-9a-f]{{12}}"); '
-        f'[ -z "$i" ] || $S $T $e container inspect --format "{settings}" $i 2>/dev/null; }}; '
+        f'[ -z "$i" ] || $S $T $e container inspect --format "{settings}" $i 2>/dev/null | head -n {MAX_CONTAINERS} | cut -b 1-100 | grep ^=; }}; '
         f"for e in {' '.join(ENGINES)}; do if command -v $e >/dev/null; then S=; "
         # podman creates directories and a process for a user who has never run it.
         'if [ $e = docker ] || [ "$(id -u)" = 0 ] || [ -d "${XDG_DATA_HOME:-$HOME/.local/share}/containers" ] || [ -d "$HOME/.config/containers" ]; '

@@ -333,7 +333,7 @@ COLUMNS: tuple[FleetColumn, ...] = (
     ),
     replace(
         metric_column(
-            "updates", "UPDATES", 9, 9, "updates", rounding.count, total="sum", about="pending (security) updates"
+            "updates", "UPDATES", 9, 13, "updates", rounding.count, total="sum", about="pending (security) updates"
         ),
         cell=_updates,
     ),
