@@ -174,9 +174,8 @@ async def stream_logs(
 
     nodes, password = await resolve_nodes(self, names, where, exclude), SudoPassword(self._ask_sudo)
     chosen = [node.name for node in nodes]
-    unlock = cache(
-        lambda: asyncio.ensure_future(unlock_sudo_passwords(self, nodes))
-    )  # may ask for the vault's password
+    # Only when it is needed, because it may ask for the vault's password.
+    unlock = cache(lambda: asyncio.ensure_future(unlock_sudo_passwords(self, nodes)))
 
     async def verify(node: Node, run: RunCommand) -> str | None:
         return await password.verify((await asyncio.shield(unlock()))[chosen.index(node.name)], run)

@@ -301,9 +301,6 @@ def rules_for(
             changes.append((key, value, f"{where}.{key}"))
     for name, limits in (("warn", warn), ("crit", crit)):
         changes += [(key, {name: limit and str(limit)}, f"--{name} {key}") for key, limit in limits.items()]
-    limited = {key for key, value, _ in changes if value not in ("off", False, {"warn": None}, {"crit": None})}
-    if limited & UPDATE_COUNTS:  # old lists would pass any limit
-        changes.insert(0, ("updates.age", {"warn": str(Range(0, MAX_LISTS_AGE))}, "updates.age"))
     # Objects come last, because they inherit from their metric's final rule.
     for key, value, where in sorted(changes, key=lambda change: ":" in change[0]):
         metric = split_key(key)[0]
@@ -313,6 +310,9 @@ def rules_for(
     reach = rules.pop(REACH)
     objects = {key: rules.pop(key) for key in list(rules) if ":" in key}
     wanted = {rule.metric for rule in (*rules.values(), *objects.values()) if rule.warn or rule.crit}
+    if wanted & UPDATE_COUNTS and "updates.age" not in rules:  # old lists would pass any limit
+        rules["updates.age"] = Rule("updates.age", Range(0, MAX_LISTS_AGE), raise_after=count, clear_after=count)
+        wanted.add("updates.age")
     if not node.checks:
         wanted.discard(CHECK)
     return Rules(
