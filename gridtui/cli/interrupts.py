@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
@@ -28,10 +29,14 @@ class InterruptHandler:
         self.status = exits.INTERRUPTED
         """The exit status of a stopped run: 128 plus the signal number."""
         loop = asyncio.get_running_loop()
+        self._terminals = list(filter(os.isatty, (1, 2)))
         for number in signals:
-            loop.add_signal_handler(number, self._on_signal, number)
+            if number != signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:  # nohup
+                loop.add_signal_handler(number, self._on_signal, number)
 
     def _on_signal(self, number: int) -> None:
+        for descriptor in self._terminals if number == signal.SIGHUP else ():  # writing would fail
+            os.dup2(os.open(os.devnull, os.O_WRONLY), descriptor)
         self.status = 128 + number
         self._stop.ask()
         self._clear()

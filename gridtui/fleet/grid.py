@@ -264,7 +264,9 @@ class AsyncNodeGroup:
 
         if not apply and (reboot or batch or dry_run):
             raise UsageError("reboot, batch and dry_run need apply=True")
-        options = UpgradeOptions(security, reboot, batches.parse(str(batch)) if batch else BATCHES, dry_run, refresh)
+        options = UpgradeOptions(
+            security, reboot, batches.parse(str(batch)) if batch != "" else BATCHES, dry_run, refresh
+        )
         names, ask = await self._list_logins(), _answer(sudo_password)
         if apply:
             report = _Reporter(on_event, _describe_upgrade)

@@ -127,6 +127,7 @@ class Rebooter:
         invocation.find_ansible()
         self._fleet, self._runner, self._on_step, self._stop, self._force = fleet, runner, on_step, stop, force
         self._turn = asyncio.Lock()
+        self._boots: dict[str, list[str]] = {}
         self._play, self._failed = play, ""
 
     async def inspect(self, node: Node, *, after_upgrade: bool = False) -> RebootResult:
@@ -139,6 +140,9 @@ class Rebooter:
                 node.name, "unreachable" if done.status is ExecStatus.UNREACHABLE else "failed", done.error
             )
         text = done.stdout.decode("utf-8", "replace")
+        boot = re.findall(r"^mark=.*", text, re.M)
+        if not after_upgrade and self._boots.setdefault(node.name, boot) != boot:
+            return RebootResult(node.name, "rebooted", warning="someone else did that meanwhile")
         found = tuple(map(str, uses.parse_uses(text.partition("\n== uses\n")[2].partition("\n== ")[0].strip())))
         passphrase, broken = (
             losses.find_passphrase_warning(text),
@@ -154,7 +158,7 @@ class Rebooter:
         async with self._turn:
             if self._stop.count or self._failed:
                 return RebootResult(node.name, "skipped", f"{self._failed} failed before" if self._failed else STOPPED)
-            if not (result := await self.inspect(node)).ok:
+            if (result := await self.inspect(node)).status != "planned":
                 return result
             async with self._drained(node):
                 try:
@@ -180,7 +184,7 @@ class Rebooter:
             if isinstance(event, PlaybookNotice):
                 self._on_step(node.name, event.text)
 
-        self._on_step(node.name, "rebooting")
+        self._on_step(node.name, "rebooting, then waiting until it is healthy")
         plan = PlaybookPlan((catalogue.read().find("reboot"),), extra={"reboot_force": True})
         while True:
             try:
@@ -198,6 +202,9 @@ class Rebooter:
                 await until_stopped(asyncio.sleep(POLL), self._stop)
                 if self._stop.count:
                     return replace(planned, status="skipped", error=STOPPED)
+                self._runner.pool.wake(node)
+                if (now := await self.inspect(node)).status == "rebooted":
+                    return now
         if latecomers:
             return replace(planned, status="in-use", uses=tuple(latecomers))
         outcome = result.outcomes[node.name]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from .._base.fanout import STOPPED, Fold, Stop
@@ -323,7 +324,7 @@ class UpgradeRun:
             self._skip(node.name, "")
             return False
         try:
-            await self._updater.start(node, result.plan, drivers=drivers)
+            await self._updater.start(node, result.plan, drivers=drivers, continues=bool(result.after))
             is_started = True
             after = await until_stopped(
                 self._updater.wait(node, lambda step: self._on_step(node.name, step)), self._stop
@@ -336,7 +337,7 @@ class UpgradeRun:
             self._update(node.name, status="running", error="it goes on; `gridtui updates` shows the outcome")
             return False
         last = after.last or Upgrade(0.0, "failed", f"cannot read the outcome: {after.error or 'it is missing'}")
-        changes, kept = (*result.changes, *last.changes), (*result.kept_files, *last.kept_files)
+        changes, kept = last.changes, last.kept_files
         self._update(node.name, changes=changes, kept_files=kept, needs_reboot=bool(after.reboot), after=after)
         error = last.text
         if not error and (drivers or not (self._rebooter and result.plan.drivers)):
@@ -370,4 +371,6 @@ class UpgradeRun:
         self._update(node.name, reboot=reboot, needs_reboot=self._results[node.name].needs_reboot and not reboot.ok)
         if has_failed := reboot.status in ("failed", "unreachable"):
             self._update(node.name, status=reboot.status, error=reboot.error)
+            with suppress(ScriptError):  # the result already says that it is unreachable
+                await self._updater.blame(node, result.plan.before)
         return not has_failed

@@ -509,11 +509,13 @@ class Jobs:
         """
         self._fleet.require_writable()
         names = list_names(names)
-        # A drain with our reason is taken over: a process that was killed may have left it.
-        before = {
-            name for name, old in self._queue.node_restrictions().items() if old.drained and old.why != _REBOOT_REASON
-        }
-        ours = [name for name in names if name not in before and name not in self._draining]
+
+        def list_free(names: Iterable[str]) -> list[str]:
+            """Leave out what a person has drained. A drain with our reason may be that of a process that was killed."""
+            drains = {name: old.why for name, old in self._queue.node_restrictions().items() if old.drained}
+            return [name for name in names if drains.get(name, _REBOOT_REASON) == _REBOOT_REASON]
+
+        ours = list_free(name for name in names if name not in self._draining)
         until = time.monotonic() + (_patience or self._fleet.settings.jobs.drain)
 
         async def forward(drained: bool) -> None:
@@ -544,6 +546,7 @@ class Jobs:
             yield
         finally:
             self._draining.difference_update(ours)
+            ours = list_free(ours)
             for name in ours:
                 await self.when_unlocked(partial(self._queue.undrain, name, clear_quarantine=False))
             await forward(False)

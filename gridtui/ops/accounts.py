@@ -104,7 +104,11 @@ def _read_account(entry: str, logins: Mapping[str, Sequence[str]], is_root: bool
         fields[word].append(rest)
     groups = tuple(clean(group, 64) for group in " ".join(fields["groups"]).split())
     matches = filter(None, map(_KEY.fullmatch, fields["key"]))
-    keys = tuple(Key(clean(key[4]), clean(key[2]), clean(key[3].removeprefix("no comment"), 100)) for key in matches)
+    keys = tuple(
+        dict.fromkeys(
+            Key(clean(key[4]), clean(key[2]), clean(key[3].removeprefix("no comment"), 100)) for key in matches
+        )
+    )
     shadow, _, days = "".join(fields["shadow"][:1]).partition(" ")
     expiry = int(days) * 86400 if re.fullmatch(r"[1-9]\d{0,5}", days) else None
     expires = "" if expiry in (None, 86400) else time.strftime("%Y-%m-%d", time.gmtime(expiry))

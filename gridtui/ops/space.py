@@ -59,6 +59,8 @@ class Directory:
     bytes: int
     files: int
     owners: dict[int, int]
+    """Bytes by uid."""
+    file_owners: dict[int, int] = field(default_factory=dict)
     entries: list[Entry] = field(default_factory=list)
     """The largest ones."""
 
@@ -131,10 +133,11 @@ class SpaceReport:
     def name_user(self, uid: int) -> str:
         return self.users.get(uid, str(uid))
 
-    def list_owners(self, directory: Directory) -> list[tuple[str, int]]:
-        return [
-            (self.name_user(uid), used) for uid, used in sorted(directory.owners.items(), key=lambda item: -item[1])
-        ]
+    def list_owners(self, directory: Directory, by_files: bool = False) -> list[tuple[str, int, int]]:
+        """Return each user with bytes and files, the largest first."""
+        used, files = directory.owners, directory.file_owners
+        uids = sorted(used.keys() | files.keys(), key=lambda uid: -(files if by_files else used).get(uid, 0))
+        return [(self.name_user(uid), used.get(uid, 0), files.get(uid, 0)) for uid in uids]
 
     @property
     def percent(self) -> float:
@@ -225,7 +228,8 @@ class SpaceReader:
             self._directory.entries.append(Entry(match[4], number * BLOCK, int(match[1]), kind, int(match[3])))
         elif word == "directory" and (match := re.fullmatch(r"(\d{1,19}) (\S+) (.+)", rest, re.S)):
             owners = {int(uid): int(blocks) * BLOCK for uid, blocks in re.findall(r",(\d{1,10}):(\d{1,19})", match[2])}
-            self._directory = Directory(number * BLOCK, int(match[1]), owners)
+            counts = {int(uid): int(files) for uid, files in re.findall(r",f(\d{1,10}):(\d{1,19})", match[2])}
+            self._directory = Directory(number * BLOCK, int(match[1]), owners, counts)
             if match[3] == ".":
                 self._top = self._directory
             else:

@@ -42,6 +42,7 @@ add_up() {
     function get_name() { return substr($0, length($1 $2 $3 $4) + 5) }
     function settle() { # the hot path adds to these variables only
         if (run) own(depth, uid, run)
+        if (count) own(depth, "f" uid, count)
         size[depth] += run; files[depth] += count; total += run; run = count = 0
     }
     function own(level, id, blocks) {
@@ -76,7 +77,7 @@ add_up() {
             if (index(caches, "/" names[level] "/") && found++ < 2000) printf "cache %.0f %s\n", size[level], paths[level]
         }
         for (n = split(owners[level], ids, " "); n; n--) {
-            if (owned[level, ids[n]] >= most) { most = owned[level, ids[n]]; uids[level] = ids[n] }
+            if (ids[n] !~ /f/ && owned[level, ids[n]] >= most) { most = owned[level, ids[n]]; uids[level] = ids[n] }
             own(depth, ids[n], owned[level, ids[n]]); delete owned[level, ids[n]]
         }
         size[depth] += size[level]; files[depth] += files[level]

@@ -63,7 +63,7 @@ class Upgrade:
         if self.state == "ok":
             failed = f"; failed since: {', '.join(self.failed_units)}" * bool(self.failed_units)
             count = len(self.changes)
-            return (f"{count} package{'s' * (count > 1)} changed" if count else "finished an earlier one") + failed
+            return (f"{count} package{'s' * (count > 1)} changed" if count else "no version changed") + failed
         return f"{self.state}: {self.text}"
 
 
@@ -78,6 +78,7 @@ class NodeUpdates:
     reboot: str = ""
     """Why it needs one."""
     last: Upgrade | None = None
+    failed_units: tuple[str, ...] = ()
 
     @property
     def packages(self) -> tuple[PackageUpdate, ...]:
@@ -95,7 +96,11 @@ class NodeUpdates:
         if self.pending is None:
             return ""
         count = self.pending.count().get(metric)
-        return "?" if count is None else f"{count:.0f}" + "?" * self.pending.system.has_old_lists
+        return (
+            "?"
+            if count is None
+            else f"{count:.0f}" + "?" * bool(self.pending.system.has_old_lists or self.pending.warning)
+        )
 
     def format_age(self) -> str:
         if self.pending is None:
@@ -185,7 +190,8 @@ class Updater:
             return NodeUpdates(node.name, getattr(failure, "status", "failed"), failure.message)
         error = error and f"cannot refresh the package lists: {error}"
         reboot = clean(sections.get("reboot", "").strip(), 200)
-        return NodeUpdates(node.name, "failed" if error else "ok", error, pending, reboot, parse_upgrade(sections))
+        last, units = parse_upgrade(sections), tuple(sections.get("failing", "").split())
+        return NodeUpdates(node.name, "failed" if error else "ok", error, pending, reboot, last, units)
 
     async def plan(self, node: Node, before: NodeUpdates, *, security: bool, drivers: bool) -> UpgradePlan:
         assert before.pending
@@ -211,10 +217,14 @@ class Updater:
         )
         return UpgradePlan(before, install, names, tuple(left))
 
-    async def start(self, node: Node, plan: UpgradePlan, *, drivers: bool) -> None:
+    async def start(self, node: Node, plan: UpgradePlan, *, drivers: bool, continues: bool) -> None:
         keep = () if drivers else plan.drivers
         wanted = [package.name for package in plan.install if package.old and package.name not in keep]
-        await self._run(node, "start", keep, wanted, plan.drivers)
+        await self._run(node, "start", keep, wanted, plan.drivers, ["1"] * continues)
+
+    async def blame(self, node: Node, before: NodeUpdates) -> None:
+        """Record the units that have failed since `before` as part of the last upgrade, so that the next run stops too."""
+        await self._run(node, "blame", before.failed_units)
 
     async def wait(self, node: Node, on_step: Callable[[str], None]) -> NodeUpdates:
         """Return once no upgrade runs on the node. Reconnects; raises ScriptError if the node stays away."""

@@ -3,7 +3,8 @@
 #   list | wait                  need no root; `wait` prints each step of a running upgrade until it ends
 #   refresh
 #   plan KEEP WANTED             upgrade the packages WANTED, and leave those in KEEP as they are; both are lists of words
-#   start KEEP WANTED DRIVERS    a change of one of the DRIVERS needs a reboot
+#   start KEEP WANTED DRIVERS [1]   a change of one of the DRIVERS needs a reboot; 1 continues the last upgrade
+#   blame UNITS                  add the failed units, apart from these, to the outcome
 #
 # `start` stores $program, which is this whole script, and runs it outside the login's session. It leaves in $STATE:
 #   owner     its process id, the boot, and the start time
@@ -44,8 +45,13 @@ describe_last() {
     [ -r $STATE/owner ] || return 0
     echo @started && cut -d ' ' -f 3 $STATE/owner
     if is_running; then echo @running && cat $STATE/step; else cat $STATE/outcome; fi
-    echo @failing && list_failed_units
 } 2>/dev/null
+
+blame_upgrade() {
+    umask 022
+    [ -e $STATE/outcome ] || { mkdir -p $STATE && echo "0 - $(date +%s)" >$STATE/owner && printf '@status\n0\n' >$STATE/outcome; }
+    { echo @units && list_failed_units | awk -v known=" $1 " '!index(known, " " $0 " ")'; } >>$STATE/outcome
+}
 
 wait_for_upgrade() {
     local last='' step
@@ -135,8 +141,10 @@ start_upgrade() {
     mkdir -p $STATE && command exec 9>>$STATE/log && chmod 600 $STATE/log || exit
     flock 9
     ! is_running || { echo 'another upgrade is running' >&2 && exit 1; }
+    printf '%s\nmain "$@"\n' "$program" >$STATE/program || { echo "cannot write to $STATE; is its disk full?" >&2 && exit 1; }
+    { [ -z "$4" ] || sed -n '/^@units/q; /^@changes/,$p' $STATE/outcome; } >$STATE/earlier
     rm -f $STATE/owner $STATE/outcome
-    printf '%s\nmain "$@"\n' "$program" >$STATE/program && echo installing >$STATE/step && : >$STATE/log && : >/run/gridtui-upgrade || exit
+    echo installing >$STATE/step && : >$STATE/log && : >/run/gridtui-upgrade || exit
     # Unlike a service, a scope is not restarted by needrestart.
     if systemd-run --quiet --scope true 2>/dev/null; then scope="systemd-run --quiet --scope --unit=gridtui-upgrade-$$"; fi
     setsid $scope /bin/sh $STATE/program upgrade "$1" "$2" "$3" >/dev/null 2>>$STATE/log 9>&- &
@@ -178,7 +186,7 @@ list_kept_files() {
 # A failed script's last words come just before dpkg's error.
 find_failure() {
     awk '/^dpkg: error processing/ { getline detail; sub(/^ */, "", detail); print $0, (words == "" ? detail : words); exit }
-        /^(dpkg: error|E: |[Ee]rror)/ && first == "" { first = $0 }
+        /^(dpkg: error|E: |[Ee]rror)/ && first == "" { first = $0; if (/:$/ && (getline) > 0) first = first $0 }
         { words = /^(Setting up|Preparing|Unpacking|Installing|Processing|Selecting|.Reading| )/ ? "" : $0 }
         END { print first }'
 }
@@ -203,6 +211,7 @@ run_upgrade() {
     fi
     sleep 2 # a restarted service may fail at once
     {
+        cat $STATE/earlier
         printf '@status\n%s\n@changes\n' $status && cat "$work/changes"
         echo @kept && list_kept_files
         echo @units && list_failed_units | grep -vxFf "$work/units"
@@ -216,9 +225,10 @@ main() {
     is_detached=''
     cd / || exit
     case $1 in
-    list) describe_last && echo @reboot && find_reboot_reason 2>/dev/null; list_updates all; return ;;
+    list) describe_last; echo @failing; list_failed_units; echo @reboot; find_reboot_reason 2>/dev/null; list_updates all; return ;;
     wait) wait_for_upgrade; return ;;
-    start) start_upgrade "$2" "$3" "$4"; return ;;
+    start) start_upgrade "$2" "$3" "$4" "$5"; return ;;
+    blame) blame_upgrade "$2"; return ;;
     esac
     # /run has room even if the disk is full.
     work=$(mktemp -d /run/gridtui-upgrade.XXXXXX) || exit

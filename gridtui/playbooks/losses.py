@@ -325,8 +325,12 @@ def _check_users(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Itera
     leavers = [name for name in facts["locked"].split() if records.get(name, {}).get("expiry", 1) != 1]
     if leavers := [name for name in leavers if name not in created]:
         yield f"unlocks {', '.join(leavers)}", keep
-    if others := [name for name in records if name not in (*created, *leavers)]:
-        yield f"takes the listed keys, groups and sudo from {', '.join(others)}", keep
+    others = {name: record for name, record in records.items() if name not in created}
+    for name, record in others.items():
+        if record.get("left"):
+            yield f"puts {name} back into the group {', '.join(record['left'])}", keep
+    if others:
+        yield f"restores the earlier keys and rights of {', '.join(others)}", keep
 
 
 # ---- reboot

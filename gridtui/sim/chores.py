@@ -93,7 +93,9 @@ def _format_plan(names: list[str]) -> str:
     )
 
 
-def _update(machine: Machine, verb: str, keep: str = "", wanted: str = "", drivers: str = "") -> str:
+def _update(
+    machine: Machine, verb: str, keep: str = "", wanted: str = "", drivers: str = "", continues: str = ""
+) -> str:
     packages = get_packages(machine)
     names = [name for name in wanted.split() if name in packages.pending]
     if verb == "list":
@@ -104,7 +106,8 @@ def _update(machine: Machine, verb: str, keep: str = "", wanted: str = "", drive
         packages.age = 0.0
     elif verb == "start":
         changes = "".join(f"{name} {_UPDATES[name][0]} {_UPDATES[name][1]}\n" for name in names)
-        packages.outcome = f"@started\n{machine.now:.0f}\n@status\n0\n@changes\n{changes}"
+        packages.outcome = (continues and packages.outcome) or f"@started\n{machine.now:.0f}\n@status\n0\n@changes\n"
+        packages.outcome += changes
         packages.pending = [name for name in packages.pending if name not in names]
         packages.changed = machine.now
         packages.needs_reboot |= any(name.startswith(("linux-", "nvidia-")) for name in names)

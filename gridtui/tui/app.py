@@ -41,6 +41,7 @@ from .kit import themes
 from .kit.base_app import BaseApp
 from .kit.dialogs import confirm
 from .kit.exit_guard import ExitGuard
+from .kit.text import plural
 from .menus import RowMenus
 from .navigation import Navigator, preload_screens
 from .page import Page
@@ -302,7 +303,16 @@ class Dashboard(BaseApp):
     async def action_quit(self) -> None:
         if running := self.navigator.running().items():
             lines = [
-                (f"{name} is still running on {count} nodes and will be aborted.", "text") for name, count in running
+                (
+                    f"{name} is still running on {plural(count, 'node')}"
+                    + (
+                        ". A node that has begun goes on by itself, but no further one starts."
+                        if name in ("upgrade", "reboot")
+                        else " and will be aborted."
+                    ),
+                    "text",
+                )
+                for name, count in running
             ]
             confirm(self, "Quit the dashboard?", lines, self._offer_handover)
         else:

@@ -42,13 +42,13 @@ class World:
     async def plan(self, node, before, *, security, drivers):
         return UpgradePlan(before, tuple(p for p in before.packages if drivers or p != DRIVER), ("driver",))
 
-    async def start(self, node, plan, *, drivers):
+    async def start(self, node, plan, *, drivers, continues):
         self.log.append(("driver" if drivers else "upgrade", node.name))
         if node.name in self.failing:
             self.last[node.name] = Upgrade(0, "failed", "its script failed")
         else:
             self.pending[node.name].remove(package := DRIVER if drivers else APP)
-            self.last[node.name] = Upgrade(0, "ok", changes=(package,))
+            self.last[node.name] = Upgrade(0, "ok", changes=(APP, package))
 
     async def wait(self, node, on_step):
         return await self.list(node)

@@ -18,6 +18,7 @@ from tests.waiting import until
 
 from . import chores
 from .chores import PASSWORD, sh
+from .docker import LabError
 from .test_updates import Firmware
 
 pytestmark = pytest.mark.timeout(240)
@@ -136,6 +137,9 @@ def test_updates(lab, admin):
     assert "apply" in admin.run("audit").stdout
     sh(lab, "node3", "mv /srv/rpm /srv/gone")
     assert "cannot refresh" in admin.sudo("updates", "node3", "--refresh", status=1).stdout
+    sh(lab, "node3", "echo skip_if_unavailable=1 >>/etc/yum.repos.d/lab.repo; sed -i s,srv,moved, /etc/yum.repos.d/*")
+    sh(lab, "node1", "sed -i s,srv,moved, /etc/apt/sources.list.d/*")
+    assert "up to date" not in admin.run("updates").stdout and not admin.run("updates", "updates=0", status=3).stdout
 
 
 def test_reboots(lab, admin):
@@ -163,6 +167,35 @@ def test_reboots(lab, admin):
         assert firmware.ended[3:] == ["node1"]
     assert [admin.list_versions(name)["nvidia-driver-535"] for name in NAMES[:2]] == ["2", "1"]
     assert admin.select("reboot=1") == ["node2"]
+    assert len(by_node(admin.run("updates", "node1", "--json"))["node1"]["last_upgrade"]["changes"]) == 5
+
+
+def test_the_day_after_a_reboot(lab, admin):
+    def wait_for_drain():
+        until(lambda: "reboot pending" in admin.run("job", "nodes").stdout)
+
+    lab.ssh("node2", "nohup sleep 600 >/dev/null 2>&1 &", user="grid")
+    running = admin.start("reboot", "node2", "--when-free", "--yes")
+    wait_for_drain()
+    running.send(signal.SIGHUP)
+    running.wait()
+    assert "drained" not in admin.run("job", "nodes").stdout
+
+    with Firmware(lab) as firmware:
+        both = [admin.start("reboot", "node2", "--when-free", "--yes") for _ in range(2)]
+        wait_for_drain()
+        admin.run("job", "drain", "node2", "--why", "bad RAM")
+        sh(lab, "node2", "sleep 5; pkill -u grid")
+        assert [running.wait().status for running in both] == [0, 0] and firmware.ended == ["node2"]
+        assert "bad RAM" in admin.run("job", "nodes").stdout
+
+        # A service that fails at boot stops the next night's run, too.
+        unit = "[Service]\nExecStart=/bin/false\n[Install]\nWantedBy=multi-user.target"
+        sh(lab, "node1", f"echo '{unit}' >/etc/systemd/system/web.service; systemctl enable web")
+        admin.inventory.write_text(f"{lab.inventory.read_text()}    reboot_settle_seconds: 9\n")
+        for _ in range(2):
+            nodes = by_node(admin.sudo("updates", "--apply", "--reboot", "--yes", "--json", status=1))
+            assert "web.service" in nodes["node1"]["error"] and firmware.ended[1:] == ["node1"]
 
 
 def fill_disk(lab):
@@ -235,6 +268,27 @@ def test_people(lab, admin, tmp_path):
     assert "node1: users: removes ann;" in losses and "node2: users: unlocks ann;" in losses
     assert sh(lab, "node1", f"ls /home/ann/thesis; ! id ann; {others}") == f"/home/ann/thesis\n{before}"
     assert sh(lab, "node2", "id -nG ann; chage -l ann | grep -c 'Account expires.*never'") == "ann\n1\n"
+
+
+def test_an_account_that_was_made_by_hand(lab, admin):
+    key = lab.key.with_suffix(".pub").read_text().strip()
+    state = "id -nG grid; cat ~grid/.ssh/authorized_keys"
+    before = sh(
+        lab, "node1", f"gpasswd -a grid sudo >/dev/null; echo 'grid ALL=(ALL) ALL' >/etc/sudoers.d/own; {state}"
+    )
+
+    def apply(*options, status=0):
+        return admin.sudo("playbook", "run", "users", "-w", "node1", *options, status=status).stderr
+
+    admin.list_people({"name": "grid", "keys": [f'from="192.0.2.1" {key}'], "sudo": False})
+    for output in (apply("--dry-run", status=1), apply(status=1)):
+        assert "still has sudo" in output and "with other options" in output
+    admin.list_people({"name": "grid"})
+    apply()
+    with pytest.raises(LabError):
+        lab.ssh("node1", "true", user="grid")
+    assert "puts grid back into the group sudo" in apply("--undo")
+    assert sh(lab, "node1", state) == before
 
 
 def test_each_command_asks_once_on_a_terminal_and_forgives_a_typo(lab, admin, tmp_path):

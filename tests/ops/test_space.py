@@ -46,7 +46,10 @@ def test_a_random_tree(tmp_path, seed, awk):
     assert len(report.directories) > 3
     for path, directory in report.directories.items():
         assert (directory.bytes, directory.files) == (du(path, "-B1"), du(path, "--inodes"))
-        assert directory.owners == {os.getuid(): directory.bytes}
+        assert (directory.owners, directory.file_owners) == (
+            {os.getuid(): directory.bytes},
+            {os.getuid(): directory.files},
+        )
         assert all(entry.bytes == du(Path(path, entry.name), "-B1") for entry in directory.entries)
 
 

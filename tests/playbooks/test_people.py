@@ -50,6 +50,6 @@ def test_mistakes(value, error):
 
 
 def test_a_person_gets_the_uid_of_most_nodes_and_a_leaver_is_locked_everywhere():
-    leavers = people.find_leavers([{"bob": {"state": "locked"}, "ann": {"state": "locked"}}, {"ann": None}])
+    leavers = people.find_states([{"bob": {"state": "locked"}, "ann": {"state": "locked"}}, {"ann": None}])["leavers"]
     ann, bob = people.complete_people(people.parse_people({"ann": None}), leavers, ["ann:x:5:", *["ann:x:7:"] * 2])
     assert (ann["new_uid"], ann["locked"], bob["name"], bob["locked"]) == (7, False, "bob", True)

@@ -149,7 +149,10 @@ def _format_report(report: SpaceReport) -> Iterator[str]:
     yield f"  {report.describe_system()}"
     yield from _format_tree(report, report.path)
     sections: dict[str, Sequence[tuple[int | None, str]]] = {
-        "by owner": [(used, user) for user, used in report.list_owners(top)[:MAX_ROWS]],
+        "by owner": [
+            (used, user + f"  ({files:,} files)" * report.lacks_inodes)
+            for user, used, files in report.list_owners(top, report.lacks_inodes)[:MAX_ROWS]
+        ],
         "caches, for their owners to clear": [
             (cache.bytes, f"{cache.name} in {cache.path}: {cache.command}") for cache in report.caches[:MAX_ROWS]
         ],
@@ -163,7 +166,10 @@ def _format_report(report: SpaceReport) -> Iterator[str]:
 
 def _encode(report: SpaceReport) -> dict[str, object]:
     def encode_owners(path: str) -> list[dict[str, object]]:
-        return [{"user": user, "bytes": used} for user, used in report.list_owners(report.directories[path])]
+        return [
+            {"user": user, "bytes": used, "files": files}
+            for user, used, files in report.list_owners(report.directories[path])
+        ]
 
     directories = [
         {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict
@@ -134,7 +135,10 @@ class _Dialogue:
     def __init__(self, dry_run: bool, yes: bool, as_json: bool) -> None:
         self._dry_run, self._yes, self.as_json = dry_run, yes, as_json
         self.stop = Stop()
-        self._interrupts = InterruptHandler(self.stop, "no further node is started", lambda: output.progress(""))
+        signals = signal.SIGINT, signal.SIGTERM, signal.SIGHUP  # a node must not stay drained
+        self._interrupts = InterruptHandler(
+            self.stop, "no further node is started", lambda: output.progress(""), signals
+        )
         self._steps: dict[str, str] = {}
         self._started = 0.0
 

@@ -60,7 +60,7 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, **valu
         output.table(("USER", "NODES", "UID", "KEYS", "SUDO", "LAST LOGIN", "EXPIRES", "SSH LOGIN"), rows, (2, 3))
         keys: dict[tuple[str, ...], list[str]] = {}
         for account, nodes in groups:
-            for key in dict.fromkeys(account.keys or ()):
+            for key in account.keys or ():
                 keys.setdefault((account.name, key.type, key.fingerprint, key.comment), []).extend(nodes)
         if keys:
             output.data("")

@@ -315,6 +315,7 @@ types:
   space_owner:
     user: string
     bytes: bytes
+    files: integer
   filesystem_usage:
     mount, type: string
     used, available, reserved: bytes

@@ -80,11 +80,11 @@ def parse_updates(sections: Mapping[str, str]) -> PendingUpdates:
         if system.age is None:
             return PendingUpdates(system, (), False)
         raise ProbeError(f"cannot list updates: {find_error(sections['error'])}")
+    warning = find_error(sections["warnings"]) if sections.get("warnings", "").strip() else ""
     if system.manager == "dnf":
-        return PendingUpdates(system, tuple(_read_dnf(sections)), "advisories" in sections)
+        return PendingUpdates(system, tuple(_read_dnf(sections)), "advisories" in sections, warning)
     sources = re.findall(r"^ *-?\d+ (.+)\n +release (.*)", sections.get("sources", ""), re.M)
     secure = {source for source, release in sources if _SECURITY.search(f",{release}")}
-    warning = find_error(sections["warnings"]) if sections.get("warnings", "").strip() else ""
     return PendingUpdates(system, tuple(_read_apt(sections, secure)), bool(secure), warning)
 
 

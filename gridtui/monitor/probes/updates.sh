@@ -7,10 +7,13 @@ export LC_ALL PATH
 set -f
 
 list_apt_updates() {
-    local listing names
+    local listing names source
     listing=$(apt list --upgradable 2>&1) || { printf '@error\n%s\n' "$listing" && return; }
     printf '@warnings\n%s\n' "$listing" | grep -e ^@ -e '^W: .*\(read\|open\)'
     names=$(printf '%s\n' "$listing" | sed -n 's|^\([^/ ]*\)/[^ ]* [^ ]* \([^ ]*\) \[upgradable.*|\1:\2|p')
+    for source in $(apt-get update --print-uris | sed -n 's/^[^ ]* \([^ ]*\)InRelease .*/\1/p'); do
+        [ "$(find /var/lib/apt/lists/ -maxdepth 1 -name "$source*")" ] || echo "E: no package list from $source" | tr _ /
+    done
     echo @sources
     apt-cache policy
     [ "$names" ] || return 0
@@ -26,7 +29,9 @@ list_apt_updates() {
 list_dnf_updates() {
     local listing everything='--disableexcludes=all --disableplugin=versionlock'
     case $(readlink -f "$(command -v dnf)") in */dnf5) everything='--setopt=disable_excludes=*' ;; esac
-    listing=$(dnf -q -C $everything check-update 2>&1)
+    # dnf would silently leave out a source without a list.
+    listing=$(dnf -q -C $everything --setopt=*.skip_if_unavailable=0 check-update 2>&1)
+    case $? in 0 | 100) ;; *) printf '@warnings\n%s\n' "$listing" && listing=$(dnf -q -C $everything check-update 2>&1) ;; esac
     case $? in 0 | 100) printf '@available\n%s\n' "$listing" ;; *) printf '@error\n%s\n' "$listing" && return ;; esac
     if find /var/cache/dnf /var/cache/libdnf5 -name '*updateinfo*' | grep -q . && listing=$(dnf -q -C $everything updateinfo list --security); then
         printf '@advisories\n%s\n' "$listing"

@@ -89,11 +89,15 @@ find_container() {
         esac
         [ "$engine" = docker ] || code=77 # root has its own Podman containers
     done
+    case $code$sudo:$(id -u):$problem in 77:[1-9]*:unknown*) problem="$problem, unless it is root's: that needs sudo" ;; esac
     fail "$code" "${problem:-neither docker nor podman is installed}"
 }
 
 container() {
     run "$@" 2>&1
+    status=$?
+    echo # the last line may lack its end
+    return "$status"
 }
 
 # list PATTERN...: `DEVICE:INODE SIZE MTIME PATH` for readable files, otherwise `PROBLEM PATH`.

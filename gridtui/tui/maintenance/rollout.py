@@ -50,6 +50,8 @@ class Rollout:
                 else "Upgrade"
             )
             reboots = [plan.reboot for plan in plans if plan.reboot]
+            if free := [reboot.node for reboot in reboots if reboot.ok]:
+                lines.insert(0, (f"reboots if needed: {self._context.fleet.fold(free)}", "warning"))
             return await self._confirm(verb, [plan.node for plan in plans if plan.is_due], lines, reboots)
 
         fleet = self._context.feed.fleet

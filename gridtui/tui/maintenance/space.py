@@ -111,15 +111,18 @@ class SpaceScreen(TablePage[SpaceRow]):
             )
 
     def _build_rows(self, report: SpaceReport, directory: Directory) -> Iterator[SpaceRow]:
-        def share(used: int) -> float:
-            return 100 * used / max(1, directory.bytes)
+        def share(used: int, files: int = 0) -> float:
+            return 100 * (
+                files / max(1, directory.files) if files and self._by_files else used / max(1, directory.bytes)
+            )
 
         def is_below(path: str, top: str) -> bool:
             return f"{path}/".startswith(f"{top.rstrip('/')}/")
 
         caches = [cache for cache in report.caches if is_below(cache.path, self._path)]
         if self._view == "owners":
-            yield from (SpaceRow(used, user, share(used)) for user, used in report.list_owners(directory))
+            for user, used, files in report.list_owners(directory, self._by_files):
+                yield SpaceRow(used, user, share(used, files), files)
             return
         if self._view == "caches":
             for cache in caches:
@@ -137,7 +140,7 @@ class SpaceScreen(TablePage[SpaceRow]):
             yield SpaceRow(
                 entry.bytes,
                 format_name(entry.name) + "/" * (not is_file),
-                100 * entry.files / max(1, directory.files) if self._by_files else share(entry.bytes),
+                share(entry.bytes, entry.files),
                 entry.files,
                 report.name_user(entry.uid),
                 "unreadable" if entry.kind == "unreadable" else note,
@@ -145,7 +148,7 @@ class SpaceScreen(TablePage[SpaceRow]):
                 "text" if is_file else "strong",
             )
         if (rest := directory.rest)[1]:
-            yield SpaceRow(rest[0], "smaller entries", share(rest[0]), rest[1], role="dim")
+            yield SpaceRow(rest[0], "smaller entries", share(*rest), rest[1], role="dim")
         if self._path == report.path:
             yield from (
                 SpaceRow(
@@ -177,7 +180,7 @@ class SpaceScreen(TablePage[SpaceRow]):
         row = self.table.selected
         inner = report.directories.get(row.directory) if row else None
         owners = (
-            ", ".join(f"{user} {text.amount(used)}" for user, used in report.list_owners(inner)[:5]) if inner else ""
+            ", ".join(f"{user} {text.amount(used)}" for user, used, _ in report.list_owners(inner)[:5]) if inner else ""
         )
         is_denied = not (self._sudo or report.is_root) and (report.unreadable or "denied" in report.error)
         spans = (

@@ -60,6 +60,9 @@ class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
     def selected_nodes(self) -> Sequence[str]:
         return row.nodes if (row := self.table.selected) else ()
 
+    def on_screen_resume(self) -> None:
+        self.reload(self.replies)  # a playbook may have run
+
     async def fetch(self, node: str) -> NodeAccounts:
         self._runner = self._runner or self.context.fleet._create_runner()  # one question for all nodes
         report = await read_accounts(self.context.fleet.nodes[node], self._runner)

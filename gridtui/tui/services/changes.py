@@ -130,6 +130,8 @@ def preview_change(
     if verb == "stop" and any(service.boot == "transient" for service in services):
         what = "transient unit" if program == "systemctl" else "container with its files (it was started with --rm)"
         lines.append((f"This removes the {what} and cannot be undone.", "warning"))
+    if verb == "restart" and any(service.engine == "podman" and service.boot == "transient" for service in services):
+        lines.append(("Podman may remove the container with its files, because it was started with --rm.", "warning"))
     if verb == "disable" and any(service.linked for service in services):
         lines.append(("This removes the link to the unit file and cannot be undone.", "warning"))
     effects = {node: describe_effect(verb, service) for node, service in targets.items()}

@@ -102,12 +102,13 @@ def is_public_key(line):
     return not data and fields[:1] == [match[1].encode()] and len(fields) > 1
 
 
-def find_leavers(lists):
-    """Return the names that are locked wherever they are listed. A group's own list must not let them stay."""
+def find_states(lists):
+    """Return the names that are locked wherever they are listed, and those that are not. A group's own list must not let a leaver stay."""
     states = {}
     for entry in (entry for value in lists for entry in list_entries(value or []) if isinstance(entry, Mapping)):
         states.setdefault(str(entry.get("name")), set()).add(STATES.get(str(entry.get("state")).strip()))
-    return [name for name, own in states.items() if own == {"locked"} and NAME.fullmatch(name)]
+    leavers = [name for name, own in states.items() if own == {"locked"} and NAME.fullmatch(name)]
+    return {"leavers": leavers, "active": [name for name in states if name not in leavers]}
 
 
 def complete_people(people, leavers, passwds):
@@ -132,6 +133,6 @@ class FilterModule:
     def filters(self):
         return {
             "gridtui_parse_people": parse_people,
-            "gridtui_find_leavers": find_leavers,
+            "gridtui_find_states": find_states,
             "gridtui_complete_people": complete_people,
         }

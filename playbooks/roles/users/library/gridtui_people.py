@@ -12,6 +12,7 @@ import re
 import shutil
 import subprocess
 import tempfile
+import time
 import zlib
 
 from ansible.module_utils.basic import AnsibleModule
@@ -23,6 +24,7 @@ description:
   - Returns the lines C(changes), C(notes) and C(problems). A problem with one person does not stop the others.
 options:
   people: {description: The result of the filter gridtui_complete_people., type: list, elements: dict, required: true}
+  active: {description: Who is listed for some node and is no leaver there., type: list, elements: str, default: []}
   login: {description: The administrator's account., type: str, default: ""}
   login_group: {description: The group that the playbook ssh has put into AllowGroups., type: str, default: ""}
   undo: {description: Restore what earlier runs have changed., type: bool, default: false}
@@ -34,6 +36,7 @@ BEGIN, END = (
     "# Keys from gridtui_users; changes up to the next comment are overwritten",
     "# End of the keys from gridtui_users",
 )
+REVOKED = "# Revoked by gridtui_users: "
 SUDO_GROUPS = ("sudo", "wheel", "admin")
 LOCKED = 1
 """The expiry date of a leaver. Unlike a locked password, it also stops keys and cron."""
@@ -169,18 +172,22 @@ class Person:
         if wanted["locked"]:
             if self.account:
                 self.lock()
+                if self.name in self.site.active:
+                    self.note("stays active on other nodes, whose lists say so")
             elif wanted["is_unknown"]:
                 self.note("not locked, because no selected node has an account of that name")
             return
         if not self.account:
             self.create(wanted)
+        if not self.is_admin:
+            self.site.records[self.name] = self.record  # to notice when the name leaves the list
         sshd = read_sshd(self.name)
         groups = set(wanted["groups"]) | {self.site.login_group}.intersection(sshd.get("allowgroups", ()))
         if wanted["sudo"] == "yes":
             groups.add(next((name for name in SUDO_GROUPS if look_up(grp.getgrnam, name)), "sudo"))
         self.set_groups(groups, SUDO_GROUPS if wanted["sudo"] == "no" else ())
         self.set_rule(wanted["sudo"] == "nopasswd")
-        has_other_keys = self.set_keys(wanted["keys"], sshd)
+        other_keys = self.set_keys(wanted["keys"], sshd, revokes=True)
         self.unlock(wanted["expires"])
         if wanted["shell"] and self.account and self.account.pw_shell != wanted["shell"] and not self.is_admin:
             self.modify(
@@ -196,7 +203,7 @@ class Person:
                 password=self.hash,
             )
             self.hash = wanted["password"]
-        self.review(wanted, sshd, has_other_keys)
+        self.review(wanted, sshd, other_keys)
 
     def create(self, wanted):
         uid, shell = wanted["new_uid"], wanted["shell"] or ("/bin/bash" if os.path.exists("/bin/bash") else "/bin/sh")
@@ -259,11 +266,14 @@ class Person:
         elif not is_wanted and os.path.exists(self.rule) and not self.is_admin:
             self.change("end sudo without a password", lambda: os.unlink(self.rule))
 
-    def set_keys(self, keys, sshd):
-        """Replace our block in authorized_keys. Return whether there are other keys."""
+    def set_keys(self, keys, sshd, revokes=False):
+        """Replace our block in authorized_keys. Return the other keys.
+
+        A key that leaves the block is also disabled outside it, if `revokes`.
+        """
         if not self.account:  # a dry run
             self.changes += [f"add {count_keys(keys)}"] * bool(keys)
-            return False
+            return []
         home, path = self.account.pw_dir, sshd["authorizedkeysfile"][0]
         for token, value in (("%h", home), ("%u", self.name), ("%U", str(self.account.pw_uid))):
             path = path.replace(token, value)
@@ -279,11 +289,16 @@ class Person:
         if removed and self.is_admin:
             self.note(f"{count_keys(removed)} not removed, because this playbook logs in as {self.name}")
             keys, removed = keys + removed, []
-        if added or removed:
+        gone = set(map(find_blob, removed if revokes else ())) - set(map(find_blob, keys))
+        restored = [line for line in others if line.startswith(REVOKED) and self.site.is_undo]
+        others = [
+            REVOKED + line if find_blob(line) in gone - {""} else line[len(REVOKED) :] if line in restored else line
+            for line in others
+        ]
+        if added or removed or restored:
             text = "".join(line + "\n" for line in others + [BEGIN, *keys, END] * bool(keys))
-            what = " and ".join(
-                f"{verb} {count_keys(some)}" for verb, some in (("add", added), ("remove", removed)) if some
-            )
+            verbs = ("add", added), ("remove", removed), ("restore", restored)
+            what = " and ".join(f"{verb} {count_keys(some)}" for verb, some in verbs if some)
             self.change(
                 what,
                 lambda: (
@@ -292,13 +307,7 @@ class Person:
                     else write(path, text, 0o644)
                 ),
             )
-        listed = " ".join(keys)
-        return any(
-            blob not in listed
-            for line in others
-            if not line.lstrip().startswith("#")
-            for blob in re.findall(r"AAAA\S+", line)
-        )
+        return list(filter(find_blob, others))
 
     def set_expiry(self, days, text):
         if self.expiry != days:
@@ -331,7 +340,7 @@ class Person:
             self.modify("unlock the password", "-U", locked=False)
             self.hash = self.hash[1:]
 
-    def review(self, wanted, sshd, has_other_keys):
+    def review(self, wanted, sshd, other_keys):
         """Name what would surprise the administrator later."""
         groups = self.groups | {self.name}
         for kind, names in (("users", [self.name]), ("groups", groups)):
@@ -345,22 +354,44 @@ class Person:
             )
             if (denied or not allowed) and not self.is_admin:
                 self.note(f"cannot log in, because of sshd's {'Deny' if denied else 'Allow'}{kind.title()}")
-        if self.expiry and format_day(self.expiry) <= datetime.date.today().isoformat():
+        if self.expiry and self.expiry * 86400 <= time.time():
             self.note("cannot log in, because the account has expired")
         if self.account and 0 < self.account.pw_uid < 1000:
             self.note("is an account of the system, not of a person")
-        if has_other_keys and not self.is_admin:
+        listed, starts = (
+            set(map(find_blob, wanted["keys"])),
+            {key.partition("AAAA")[0] + find_blob(key) for key in wanted["keys"]},
+        )
+        if any(find_blob(key) not in listed for key in other_keys) and not self.is_admin:
             self.note("also has keys that are not in the list; they stay")
+        if any(
+            find_blob(key) in listed and key.partition("AAAA")[0] + find_blob(key) not in starts for key in other_keys
+        ):
+            self.note("has a listed key in authorized_keys with other options, too; each line lets it in")
+        if (
+            wanted["keys"]
+            and self.account
+            and os.path.isdir(self.account.pw_dir)
+            and os.stat(self.account.pw_dir).st_mode & 0o002
+        ):
+            self.note(f"cannot log in with a key, because others can write to {self.account.pw_dir}")
         if wanted["sudo"] == "yes" and not self.hash.strip("!*") and not self.is_admin:
             self.note("has no password for sudo; set `password`, or `sudo: nopasswd`")
-        is_checked = wanted["sudo"] == "no" and not self.site.is_dry and shutil.which("sudo")
-        if is_checked and "may run" in run("sh", "-c", 'sudo -n -l -U "$1"; :', "sh", self.name):
-            raise Problem(f"still has sudo, through a rule of its own; see `sudo -l -U {self.name}`")
+        if wanted["sudo"] == "no" and self.has_sudo():
+            self.site.problems.append(
+                f"{self.name}: still has sudo, through a rule of its own; see `sudo -l -U {self.name}`"
+            )
         if self.account and self.account.pw_uid != wanted["new_uid"]:
             text = f"has the uid {self.account.pw_uid}, not {wanted['new_uid']}; fix: usermod -u {wanted['new_uid']} {self.name}, then chown files outside the home"
             if wanted["uid"]:
                 raise Problem(text)
             self.note(text)
+
+    def has_sudo(self):
+        if self.site.is_dry and self.changes:  # sudo would still see what this run takes away
+            files = {"/etc/sudoers", *glob.glob("/etc/sudoers.d/*")} - {self.rule}
+            return any(re.search(rf"^\s*{re.escape(self.name)}\s", read(path), re.M) for path in files)
+        return shutil.which("sudo") and "may run" in run("sh", "-c", 'sudo -n -l -U "$1"; :', "sh", self.name)
 
     def undo(self):
         if self.is_admin:
@@ -383,6 +414,12 @@ class Person:
         self.site.records.pop(self.name)
 
 
+def find_blob(line):
+    """Return the key itself, without options and comment, or ""."""
+    match = re.match(r"(?!\s*#).*?(AAAA\S+)", line)
+    return match.group(1) if match else ""
+
+
 def count_keys(keys):
     return f"{len(keys)} key{'s' * (len(keys) != 1)}"
 
@@ -392,6 +429,7 @@ class Site:
 
     def __init__(self, module):
         self.is_dry, self.login_group = module.check_mode, module.params["login_group"]
+        self.active, self.is_undo = module.params["active"], module.params["undo"]
         self.records = json.loads(read(RECORD) or "{}").get("people", {})
         logins = (look_up(pwd.getpwnam, name) for name in (module.params["login"], os.environ.get("SUDO_USER", "")))
         self.admins = {0, *(account.pw_uid for account in logins if account)}
@@ -428,6 +466,7 @@ def main():
     module = AnsibleModule(
         argument_spec={
             "people": {"type": "list", "elements": "dict", "required": True, "options": fields},
+            "active": {"type": "list", "elements": "str", "default": []},
             "login": {"default": ""},
             "login_group": {"default": ""},
             "undo": {"type": "bool", "default": False},
@@ -440,11 +479,13 @@ def main():
     for wanted in people:
         site.visit(wanted["name"], Person.apply, wanted)
     for name in sorted(site.records.keys() - {wanted["name"] for wanted in people}):
-        if module.params["undo"]:
+        if site.is_undo:
             site.visit(name, Person.undo)
         elif (read_shadow(name) or ("", LOCKED))[1] != LOCKED:
             site.notes.append(f"{name}: no longer in the list, but not locked; fix: list it with `state: locked`")
-    if not (people or site.records or module.params["undo"]):
+        elif name in site.active and read_shadow(name):
+            site.notes.append(f"{name}: still locked here, because this node's list lacks the name")
+    if not (people or site.records or site.is_undo):
         site.notes.append("gridtui_users lists nobody for this node")
     if not site.is_dry:
         site.save()

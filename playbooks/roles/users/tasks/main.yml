@@ -6,14 +6,14 @@
 
 - name: Find the leavers of all nodes
   ansible.builtin.set_fact:
-    users_leavers: >-
+    users_states: >-
       {{ groups['all'] | map('extract', hostvars) | selectattr('gridtui_users', 'defined') | map(attribute='gridtui_users')
-         | gridtui_find_leavers if users_state == 'present' else [] }}
+         | gridtui_find_states if users_state == 'present' else {'leavers': [], 'active': []} }}
   run_once: true # noqa: run-once[task]
 
 - name: Look up their accounts
   ansible.builtin.command:
-    argv: "{{ ['getent', 'passwd', 'root'] + users_names }}"
+    argv: "{{ ['getent', 'passwd', 'root'] + users_names + users_states.leavers }}"
   register: users_accounts
   changed_when: false
   failed_when: users_accounts.rc not in [0, 2]
@@ -22,8 +22,9 @@
 - name: Apply the list
   gridtui_people:
     people: >-
-      {{ users_people | gridtui_complete_people(users_leavers,
+      {{ users_people | gridtui_complete_people(users_states.leavers,
            ansible_play_hosts | map('extract', hostvars, ['users_accounts', 'stdout']) | list) }}
+    active: "{{ users_states.active }}"
     login: "{{ ansible_user | default('') }}"
     login_group: "{{ ssh_group | default('ssh-login') }}"
     undo: "{{ users_state == 'absent' }}"
