@@ -197,7 +197,7 @@ class SpaceReader:
         for line in lines if stream == "stdout" else ():
             if self._lines < MAX_LINES:
                 self._lines += 1
-                self._read(os.fsdecode(line).replace("\1", "\n"))
+                self._read(os.fsdecode(line.replace(b"\0", b"")).replace("\1", "\n"))
 
     def _locate(self, path: str) -> str:
         return posixpath.join(self._report.path, path[2:]) if path[2:] else self._report.path
@@ -251,7 +251,7 @@ class SpaceReader:
 def identify_cache(node: str, path: str, used: int) -> Cache | None:
     for pattern, (name, command) in CACHES.items():
         if re.search(rf"/{pattern}\Z", path):
-            return Cache(name, path, used, clean(command.format(path=quote(path), node=quote(node))))
+            return Cache(name, path, used, command.format(path=quote(clean(path)), node=quote(clean(node))))
     return None
 
 

@@ -10,7 +10,6 @@ from textual.dom import DOMNode
 from textual.screen import Screen
 
 from ..errors import GridtuiError
-from ..inventory.become import SudoPrompt
 from .actions import BY_NAME, LIVE_ONLY, OWNER_ONLY, TERMINAL_ONLY
 from .alerts.notifier import AlertNotifier
 from .custom.model import CommandStore
@@ -29,6 +28,7 @@ from .posture.state import PostureCache
 from .shells import NEEDS_TERMINAL, Shells
 
 if TYPE_CHECKING:
+    from ..inventory.become import SudoPrompt
     from ..jobs.model import JobId
     from ..ops.logs import LogQuery
     from ..playbooks.artefacts import StoredRun
@@ -114,7 +114,6 @@ class DashboardContext:
         self.views = ViewStore(settings.views, self.storage)
         self.custom = CommandStore(settings.commands, app.keys, app.warn)
         self.prompter = SecretPrompter(app)
-        self.ask_sudo = SudoPrompt(self.prompter.ask_secret)
         self.posture = PostureCache(app, self.feed)
         self.usage = UsageSurvey(self.feed)
         self.processes: dict[str, QueryResult] = {}
@@ -128,6 +127,12 @@ class DashboardContext:
     def fleet(self) -> FleetSource:
         """The live fleet, or the recording during a replay."""
         return self.feed.source
+
+    @cached_property
+    def ask_sudo(self) -> SudoPrompt:
+        from ..inventory.become import SudoPrompt
+
+        return SudoPrompt(self.prompter.ask_secret)
 
     @cached_property
     def selection_index(self) -> SelectionIndex:

@@ -313,6 +313,9 @@ def test_the_password_is_typed_once_without_echo(
         screen.type(f"echo input | {command.format(fleet)}; echo exit=$?")
         screen.until(lambda: "password for all nodes:" in screen.screen(), 20)
         screen.type(typed)
+        if typed == "wrong":
+            screen.until(lambda: "refused it" in screen.screen(), 20)
+            screen.press("Enter")
         screen.until(lambda: shown in screen.screen(), 20)
         text = screen.screen()
     assert typed not in text

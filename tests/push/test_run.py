@@ -322,7 +322,7 @@ async def test_sudo_that_wants_a_password(server: Sshd, fresh: Callable[..., Ssh
     sshd = fresh(f"SetEnv PATH={tmp_path}/bin:/usr/bin:/bin")
     outcome = await push(sshd, f"{site}/", tmp_path / "there", sudo=True)
     assert outcome.status is TransferStatus.FAILED
-    assert "NOPASSWD" in outcome.error, outcome
+    assert "a password is required" in outcome.error, outcome
     sudo.write_text('#!/bin/sh\n[ "$1" = -n ] || exit 9\nshift\nexec "$@"\n')
     outcome = await push(sshd, f"{site}/", tmp_path / "there", sudo=True)
     assert outcome.ok, outcome

@@ -270,6 +270,9 @@ def answer(name: str, task: Task) -> ExecResult:
 
 
 class ForwardList(list):
+    async def add(self, *arguments, **options):
+        raise GridtuiError("the fake fleet has no connections")
+
     async def remove(self, forward):
         super().remove(forward)
 

@@ -10,7 +10,7 @@ ssh_people: >-
   {% set people = gridtui_users | default([], true) %}{% for entry in people %}
   {% set person = people[entry] or {} if people is mapping else entry %}
   {{ (entry if people is mapping else person.name) if person.state | default('present') == 'present' else '' }}{% endfor %}
-ssh_logins: "{{ (ssh_users + ssh_people.split() + [ansible_user | default(''), gridtui_job_user | default('')]) | select | unique }}"
+ssh_logins: "{{ (ssh_users + (ssh_people or '').split() + [ansible_user | default(''), gridtui_job_user | default('')]) | select | unique }}"
 ssh_daemon_script: "{{ lookup('ansible.builtin.file', 'daemon.sh', rstrip=false) }}"
 ssh_own_files:
   - /etc/ssh/sshd_config.d/00-gridtui.conf
