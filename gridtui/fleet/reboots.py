@@ -13,8 +13,10 @@ from typing import TypeVar
 from .._base.fanout import STOPPED, Stop
 from ..errors import GridtuiError, LockedError, SshError
 from ..exec import ExecStatus
+from ..exec.containers import add_root_containers
 from ..exec.scripts import ScriptRunner
 from ..model import Node, find_nodes
+from ..monitor.probes import Containers
 from ..playbooks import PlaybookLoss, PlaybookNotice, PlaybookPlan, PlaybookResult, catalogue, invocation, losses, uses
 from ..ssh.route import RouteCache
 from . import queries
@@ -151,7 +153,19 @@ class Rebooter:
         if broken and not (found or self._force):
             return RebootResult(node.name, "skipped", f"{broken}; fix: gridtui updates --apply, or --force")
         status = "in-use" if found and not self._force else "planned"
-        return RebootResult(node.name, status, uses=found, warning="; ".join(filter(None, (passphrase, broken))))
+        warnings = passphrase, broken, await self._describe_containers(node)
+        return RebootResult(node.name, status, uses=found, warning="; ".join(filter(None, warnings)))
+
+    async def _describe_containers(self, node: Node) -> str:
+        """Name root's containers that their engine will not start again."""
+        listed = await add_root_containers(Containers(), node, self._runner)
+        lost = [container for container in listed.found if container.running and container.restart_policy in ("", "no")]
+        return "; ".join(
+            f"removes the container {container.name} (--rm)"
+            if container.is_temporary
+            else f"stops the container {container.name}, which has no restart policy"
+            for container in lost[:5]
+        )
 
     async def reboot(self, node: Node, prepare: Callable[[], Awaitable[str]] | None = None) -> RebootResult:
         """Reboot a node when it is its turn, if it is free. `prepare` runs just before, and returns an error or ""."""
@@ -160,7 +174,7 @@ class Rebooter:
                 return RebootResult(node.name, "skipped", f"{self._failed} failed before" if self._failed else STOPPED)
             if (result := await self.inspect(node)).status != "planned":
                 return result
-            async with self._drained(node):
+            async with self._drained(node, 0 if self._force else None):
                 try:
                     before = await list_problems(self._fleet, node.name)
                     if prepare and (error := await prepare()):

@@ -88,6 +88,8 @@ class UpgradeResult:
             if change.new and planned.get(change.name, change.new) != change.new
         ]
         parts += [f"kept your {path.rpartition('.')[0]} (new: {path})" for path in self.kept_files]
+        if self.after and self.after.last and self.after.last.stopped_units:
+            parts.append(f"no longer running: {', '.join(self.after.last.stopped_units)}")
         parts += [f"removed {change.name}" for change in self.changes if not change.new]
         if self.reboot and self.status != "failed":
             parts.append(self.reboot.describe() if self.reboot.ok else f"not rebooted: {self.reboot.describe()}")

@@ -515,8 +515,9 @@ class Jobs:
             drains = {name: old.why for name, old in self._queue.node_restrictions().items() if old.drained}
             return [name for name in names if drains.get(name, _REBOOT_REASON) == _REBOOT_REASON]
 
-        ours = list_free(name for name in names if name not in self._draining)
-        until = time.monotonic() + (_patience or self._fleet.settings.jobs.drain)
+        names = [name for name in names if name not in self._draining]  # an outer context has waited for these
+        ours = list_free(names)
+        until = time.monotonic() + (self._fleet.settings.jobs.drain if _patience is None else _patience)
 
         async def forward(drained: bool) -> None:
             for name, reason in (await self.forward_drain(ours, drained, _REBOOT_REASON)).items():

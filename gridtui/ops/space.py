@@ -30,7 +30,7 @@ CACHES = {
     r"(var/lib|\.local/share)/docker": ("Docker", "docker system df, then docker image prune -a; docker builder prune"),
     r"var/lib/containerd": ("containerd", "docker image prune -a, or crictl rmi --prune"),
     r"(var/lib|\.local/share)/containers": ("Podman", "podman system df, then podman image prune -a"),
-    r"log/journal": ("journal", "journalctl --vacuum-size=500M"),
+    r"log/journal": ("journal", "journalctl --vacuum-size={half}M"),
     r"var/cache/apt": ("apt", "apt-get clean"),
     r"var/cache/dnf": ("dnf", "dnf clean packages"),
     r"systemd/coredump": ("core dumps", "rm {path}/*"),
@@ -251,7 +251,9 @@ class SpaceReader:
 def identify_cache(node: str, path: str, used: int) -> Cache | None:
     for pattern, (name, command) in CACHES.items():
         if re.search(rf"/{pattern}\Z", path):
-            return Cache(name, path, used, command.format(path=quote(clean(path)), node=quote(clean(node))))
+            return Cache(
+                name, path, used, command.format(path=quote(clean(path)), node=quote(clean(node)), half=used >> 21)
+            )
     return None
 
 

@@ -58,6 +58,8 @@ class Upgrade:
     """The new versions of edited configuration files, which were put beside them."""
     failed_units: tuple[str, ...] = ()
     """Those that failed with the upgrade, and still do."""
+    stopped_units: tuple[str, ...] = ()
+    """Services that ran before it, but not afterwards."""
 
     def describe(self) -> str:
         if self.state == "ok":
@@ -267,10 +269,11 @@ def parse_upgrade(sections: Mapping[str, str]) -> Upgrade | None:
     kept = tuple(clean(line, 300) for line in dict.fromkeys(sections.get("kept", "").splitlines()))
     failing = sections.get("failing", "").split()
     units = tuple(clean(unit, 200) for unit in sections.get("units", "").split() if unit in failing)
+    stopped = tuple(clean(unit, 200) for unit in sections.get("stopped", "").split())
     if (status := sections["status"].strip()) == "0":
-        return Upgrade(time, "ok", "", changes, kept, units)
+        return Upgrade(time, "ok", "", changes, kept, units, stopped)
     reason = sections.get("failure", "").strip().partition("\n")[0] or f"exit status {status}"
-    return Upgrade(time, "failed", f"{clean(reason, 300)}; see {LOG}", changes, kept, units)
+    return Upgrade(time, "failed", f"{clean(reason, 300)}; see {LOG}", changes, kept, units, stopped)
 
 
 def parse_plan(sections: Mapping[str, str], pending: Sequence[PackageUpdate]) -> tuple[PackageUpdate, ...]:

@@ -35,6 +35,10 @@ list_failed_units() {
     systemctl list-units --state=failed,auto-restart --all --full --plain --no-legend --no-pager 2>/dev/null | sed 's/^[^A-Za-z0-9]* *//; s/ .*//'
 }
 
+list_running_services() {
+    systemctl list-units --type=service --state=running,activating,reloading --full --plain --no-legend 2>/dev/null | awk '$1 !~ /@/ { print $1 }'
+}
+
 list_installed() {
     uses_apt || { list_installed_rpms && return; }
     dpkg-query -W -f '${db:Status-Status} ${Package}:${Architecture} ${Version}\n' |
@@ -199,6 +203,7 @@ run_upgrade() {
     echo "$$ $(identify_boot) $(date +%s)" >$STATE/owner.new && mv $STATE/owner.new $STATE/owner
     list_installed >"$work/before"
     list_failed_units >"$work/units"
+    list_running_services >"$work/running"
     install_updates "$1" "$2"
     status=$?
     set_step 'reading the versions back'
@@ -215,6 +220,10 @@ run_upgrade() {
         printf '@status\n%s\n@changes\n' $status && cat "$work/changes"
         echo @kept && list_kept_files
         echo @units && list_failed_units | grep -vxFf "$work/units"
+        # Services that start on demand also stop by themselves.
+        echo @stopped && list_running_services | grep -vxFf - "$work/running" | while read -r unit; do
+            systemctl show -p Type,TriggeredBy "$unit" | grep -qE '^(Type=dbus|TriggeredBy=.)' || echo "$unit"
+        done
         echo @failure
         [ $status = 0 ] || find_failure <$STATE/log
     } >$STATE/outcome.new

@@ -43,7 +43,7 @@ inspect_ssh() {
             case $file in /*) ;; *) file=$home/$file ;; esac
             [ ! -f "$file" ] || timeout 5 ssh-keygen -lf "$file" | awk '{ printf "%s%s ", $1, $NF }'
         done)
-        [ "$password$keys" = no ] || echo "$name:$uid:$shell:$password:$(id -Gn "$name"):$keys"
+        [ "$password$keys" = no ] || [ "$(getent shadow "$name" | cut -d: -f8)" = 1 ] || echo "$name:$uid:$shell:$password:$(id -Gn "$name"):$keys"
     done
 }
 

@@ -93,6 +93,10 @@ CASES = {
     "firewall": Case("nft list ruleset | grep -q 'policy drop'"),
     "ids": Case("fail2ban-client ping"),
     "updates": Case("dpkg -l unattended-upgrades | grep -q ^ii"),
+    "users": Case(
+        "id -nG grid | grep -w video && runuser -u grid -- sudo -n true",
+        {"gridtui_users": [{"name": "grid", "groups": ["video"], "sudo": "nopasswd", "expires": "2099-01-01"}]},
+    ),
     "policy": Case(
         "systemctl is-active gridtui-policy && gridtui-policy check",
         prepare="mkdir -p /etc/gridtui; echo 'guests = grid' >/etc/gridtui/policy",

@@ -115,12 +115,13 @@ def test_updates(lab, admin):
     sh(lab, "node1", "rm /etc/app.hook")
     for name in NAMES[1:]:
         sh(lab, name, SLOW_SCRIPT)
+    sh(lab, "node2", "systemd-run -u appd sleep 600; echo 'systemctl stop appd' >>/etc/app.hook")
     running = admin.start("updates", "--apply", "--yes")
     wait_for_script(lab, "node2")
     sh(lab, "node2", "pkill -KILL -f '^sshd: lab'; pkill -KILL -u lab; sleep 1; rm /run/installing")
     wait_for_script(lab, "node3")
     running.send(signal.SIGKILL)
-    assert "node2: upgraded 2 packages, installed 2 new; kept your /etc/app.conf" in running.wait().stdout
+    assert re.search("node2: upgraded 2 .*; kept your /etc/app.conf .*; no longer running: appd", running.wait().stdout)
     assert "upgrade running" in admin.run("updates", "node3").stdout
     sh(lab, "node3", "rm /etc/app.hook /run/installing")
     until(lambda: "3 packages changed; kept your /etc/app.conf" in admin.run("updates", "node3").stdout, timeout=60)
@@ -189,13 +190,22 @@ def test_the_day_after_a_reboot(lab, admin):
         assert [running.wait().status for running in both] == [0, 0] and firmware.ended == ["node2"]
         assert "bad RAM" in admin.run("job", "nodes").stdout
 
+        # --force does not wait for a job.
+        chores.start_container(lab, "node3", "scratch", "--rm")
+        admin.run("job", "submit", "-w", "node3", "--", "sleep", "600")
+        dispatcher = admin.program.start("job", "wait")
+        until(lambda: sh(lab, "node3", "pgrep -fx 'sleep 600'", check=False))
+        assert "removes the container scratch" in admin.sudo("reboot", "node3", "--force", "--yes").stdout
+        admin.run("job", "cancel", "1")
+        dispatcher.wait()
+
         # A service that fails at boot stops the next night's run, too.
         unit = "[Service]\nExecStart=/bin/false\n[Install]\nWantedBy=multi-user.target"
         sh(lab, "node1", f"echo '{unit}' >/etc/systemd/system/web.service; systemctl enable web")
         admin.inventory.write_text(f"{lab.inventory.read_text()}    reboot_settle_seconds: 9\n")
         for _ in range(2):
             nodes = by_node(admin.sudo("updates", "--apply", "--reboot", "--yes", "--json", status=1))
-            assert "web.service" in nodes["node1"]["error"] and firmware.ended[1:] == ["node1"]
+            assert "web.service" in nodes["node1"]["error"] and firmware.ended[2:] == ["node1"]
 
 
 def fill_disk(lab):
@@ -272,7 +282,8 @@ def test_people(lab, admin, tmp_path):
 
 def test_an_account_that_was_made_by_hand(lab, admin):
     key = lab.key.with_suffix(".pub").read_text().strip()
-    state = "id -nG grid; cat ~grid/.ssh/authorized_keys"
+    state = "id -nG grid; cat ~grid/.ssh/authorized_keys*"
+    sh(lab, "node1", "cp -p ~grid/.ssh/authorized_keys ~grid/.ssh/authorized_keys2")
     before = sh(
         lab, "node1", f"gpasswd -a grid sudo >/dev/null; echo 'grid ALL=(ALL) ALL' >/etc/sudoers.d/own; {state}"
     )
@@ -283,8 +294,9 @@ def test_an_account_that_was_made_by_hand(lab, admin):
     admin.list_people({"name": "grid", "keys": [f'from="192.0.2.1" {key}'], "sudo": False})
     for output in (apply("--dry-run", status=1), apply(status=1)):
         assert "still has sudo" in output and "with other options" in output
-    admin.list_people({"name": "grid"})
-    apply()
+    for person in ({"name": "grid", "state": "locked"}, {"name": "grid"}):  # comes back without that key
+        admin.list_people(person)
+        apply()
     with pytest.raises(LabError):
         lab.ssh("node1", "true", user="grid")
     assert "puts grid back into the group sudo" in apply("--undo")

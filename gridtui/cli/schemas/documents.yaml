@@ -312,6 +312,7 @@ types:
     changes: package_change[]
     kept_files: string[]; The new versions of edited configuration files, beside them.
     failed_units: string[]; Those that failed with the upgrade, and still do.
+    stopped_units: string[]; Services that ran before it, but not afterwards.
   space_owner:
     user: string
     bytes: bytes

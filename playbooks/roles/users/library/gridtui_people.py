@@ -187,7 +187,7 @@ class Person:
             groups.add(next((name for name in SUDO_GROUPS if look_up(grp.getgrnam, name)), "sudo"))
         self.set_groups(groups, SUDO_GROUPS if wanted["sudo"] == "no" else ())
         self.set_rule(wanted["sudo"] == "nopasswd")
-        other_keys = self.set_keys(wanted["keys"], sshd, revokes=True)
+        other_keys = self.set_keys(wanted["keys"], sshd)
         self.unlock(wanted["expires"])
         if wanted["shell"] and self.account and self.account.pw_shell != wanted["shell"] and not self.is_admin:
             self.modify(
@@ -266,22 +266,31 @@ class Person:
         elif not is_wanted and os.path.exists(self.rule) and not self.is_admin:
             self.change("end sudo without a password", lambda: os.unlink(self.rule))
 
-    def set_keys(self, keys, sshd, revokes=False):
-        """Replace our block in authorized_keys. Return the other keys.
-
-        A key that leaves the block is also disabled outside it, if `revokes`.
-        """
-        if not self.account:  # a dry run
-            self.changes += [f"add {count_keys(keys)}"] * bool(keys)
-            return []
-        home, path = self.account.pw_dir, sshd["authorizedkeysfile"][0]
+    def read_keys(self, pattern):
+        """Return the path of one of sshd's AuthorizedKeysFile, the account that writes it (None for root), and its lines."""
+        home, path = self.account.pw_dir, pattern
         for token, value in (("%h", home), ("%u", self.name), ("%U", str(self.account.pw_uid))):
             path = path.replace(token, value)
         path = os.path.join(home, path)
         owner = self.account if path.startswith(home.rstrip("/") + "/") else None
-        if not owner and not re.search("%[uU]", sshd["authorizedkeysfile"][0]):
-            raise Problem(f"keys not changed, because all accounts share {path}")
-        lines = run("sh", "-c", '[ ! -f "$1" ] || cat -- "$1"', "sh", path, account=owner).splitlines()
+        return path, owner, run("sh", "-c", '[ ! -f "$1" ] || cat -- "$1"', "sh", path, account=owner).splitlines()
+
+    def write_keys(self, what, path, owner, lines):
+        text = "".join(line + "\n" for line in lines)
+        if owner:
+            self.change(what, lambda: run("sh", "-c", WRITE_KEYS, "sh", path, text=text, account=owner))
+        else:
+            self.change(what, lambda: write(path, text, 0o644))
+
+    def set_keys(self, keys, sshd):
+        """Replace our block in authorized_keys, and return the other keys. A key that leaves the block is disabled outside it, too."""
+        if not self.account:  # a dry run
+            self.changes += [f"add {count_keys(keys)}"] * bool(keys)
+            return []
+        first = sshd["authorizedkeysfile"][0]
+        if is_shared(first):
+            raise Problem(f"keys not changed, because all accounts share {first}")
+        path, owner, lines = self.read_keys(first)
         start = lines.index(BEGIN) if BEGIN in lines else len(lines)
         stop = lines.index(END, start) if END in lines[start:] else len(lines)
         before, others = lines[start + 1 : stop], lines[:start] + lines[stop + 1 :]
@@ -289,25 +298,27 @@ class Person:
         if removed and self.is_admin:
             self.note(f"{count_keys(removed)} not removed, because this playbook logs in as {self.name}")
             keys, removed = keys + removed, []
-        gone = set(map(find_blob, removed if revokes else ())) - set(map(find_blob, keys))
-        restored = [line for line in others if line.startswith(REVOKED) and self.site.is_undo]
-        others = [
-            REVOKED + line if find_blob(line) in gone - {""} else line[len(REVOKED) :] if line in restored else line
-            for line in others
-        ]
-        if added or removed or restored:
-            text = "".join(line + "\n" for line in others + [BEGIN, *keys, END] * bool(keys))
-            verbs = ("add", added), ("remove", removed), ("restore", restored)
-            what = " and ".join(f"{verb} {count_keys(some)}" for verb, some in verbs if some)
-            self.change(
-                what,
-                lambda: (
-                    run("sh", "-c", WRITE_KEYS, "sh", path, text=text, account=owner)
-                    if owner
-                    else write(path, text, 0o644)
-                ),
-            )
-        return list(filter(find_blob, others))
+        listed, gone = set(map(find_blob, keys)), set(filter(None, map(find_blob, removed)))
+
+        def revise(line):
+            plain = line[len(REVOKED) :] if line.startswith(REVOKED) else line
+            if self.site.is_undo or find_blob(plain) in listed:
+                return plain
+            return REVOKED + line if find_blob(line) in gone else line
+
+        further = []
+        for pattern in sshd["authorizedkeysfile"][1:]:  # before the block, which is all that remembers a key
+            its_path, its_owner, old = self.read_keys(pattern)
+            new = old if is_shared(pattern) else list(map(revise, old))
+            further += new
+            if new != old:
+                self.write_keys(f"update {its_path}", its_path, its_owner, new)
+        revised = list(map(revise, others))
+        if added or removed or revised != others:
+            verbs = ("add", added), ("remove", removed)
+            what = " and ".join(f"{verb} {count_keys(some)}" for verb, some in verbs if some) or "restore revoked keys"
+            self.write_keys(what, path, owner, revised + [BEGIN, *keys, END] * bool(keys))
+        return list(filter(find_blob, revised + further))
 
     def set_expiry(self, days, text):
         if self.expiry != days:
@@ -412,6 +423,10 @@ class Person:
                 if "password" in self.record:
                     self.modify("remove the password", "-p", self.record["password"])
         self.site.records.pop(self.name)
+
+
+def is_shared(pattern):
+    return pattern.startswith("/") and not re.search("%[huU]", pattern)
 
 
 def find_blob(line):
