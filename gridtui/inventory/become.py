@@ -27,6 +27,7 @@ TRIES = 3
 QUESTION = "[sudo] password for all nodes"
 WRONG_PASSWORD = re.compile(rb"incorrect (password|authentication)|try again|Authentication failed")
 _NEEDS_PASSWORD = re.compile(rb"(password|authentication) is required")
+_NO_TERMINAL = "there is no terminal to ask for it; fix: use --become-password-fd, or sudo_password in Python"
 _INPUT_MARK = "gridtui-input"
 _NAMES = ("ansible_sudo_pass", "ansible_become_pass", "ansible_become_password")
 """In Ansible's order of precedence."""
@@ -107,7 +108,7 @@ class SudoPassword:
                 self._secret = await self._ask(QUESTION) if self._ask else None
                 self._asked = True
             if self._secret is None:
-                reason = "none was given" if self._ask else "there is no terminal to ask for it"
+                reason = "none was given" if self._ask else _NO_TERMINAL
                 raise NoPasswordError(f"sudo needs a password, but {self._missing or reason}")
         except BaseException:
             self._lock.release()

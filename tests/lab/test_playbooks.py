@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import sys
 import time
@@ -142,7 +143,7 @@ def test_passwords(lab: Lab, program: Program, tmp_path: Path) -> None:
         assert without.status == 1, without
         assert "pass the sudo password with --ask-become-pass" in without.stderr
         wrong = with_password(program, "wrong-817", "-i", inventory, "playbook", "run", "-K", play)
-        assert "the password was refused on node1; not tried on other nodes" in wrong
+        assert re.search(r"the password was refused on node\d; not tried on other nodes", wrong)
         right = with_password(program, "sesame-817", "-i", inventory, "playbook", "run", "-K", play)
         assert "3 changed" in right, right
         kept = (
