@@ -369,6 +369,6 @@ def test_the_dashboard(lab, admin, tmp_path):
 
         terminal.type(":updates")
         press("", "2 to reboot")
-        press("B", r"Reboot: node1\?", "skipped, in use: .*: node2")  # the container has stayed in its session
+        press("B", r"Reboot: node1\?", "skipped, in use: root runs")  # the container has stayed in its session
         press("y", "node1 .* rebooted", timeout=200)
         assert firmware.ended == ["node1"]

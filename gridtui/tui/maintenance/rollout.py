@@ -72,7 +72,8 @@ class Rollout:
         self, verb: str, due: Sequence[str], lines: Sequence[Span], reboots: Sequence[RebootResult]
     ) -> bool:
         """Warnings come first, because a long plan is cut."""
-        context, warnings = self._context, {reboot.node: reboot.warning for reboot in reboots if reboot.warning}
+        context = self._context
+        warnings = {reboot.node: reboot.warning for reboot in reboots if reboot.warning and reboot.node in due}
         self.waiting, self.steps = set(due), dict.fromkeys(due, ("waiting for its turn", "dim"))
         lines = [*((f"▲ {line}", "critical") for line in group_nodes(warnings, context.fleet.fold, 2)), *lines]
         if len(lines) > MAX_LINES:
