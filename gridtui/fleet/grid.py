@@ -513,7 +513,7 @@ def _describe_updates(updates: NodeUpdates, security: bool) -> Result:
 
 
 def _describe_upgrade(result: UpgradeResult) -> Result:
-    packages = result.plan.install if result.plan and result.status == "planned" else result.changes
+    packages = result.plan.install if result.plan and result.status == "planned" else result.outcome.changes
     names, error = (
         "\n".join(package.name for package in packages),
         "" if result.ok else result.error or result.describe(),

@@ -47,11 +47,14 @@ class UpgradeResult:
     """`ok` (nothing to install), `planned`, `upgraded`, `running`, `skipped`, `failed` or `unreachable`."""
     error: str = ""
     plan: UpgradePlan | None = None
-    changes: tuple[PackageChange, ...] = ()
-    kept_files: tuple[str, ...] = ()
     needs_reboot: bool = False
     reboot: RebootResult | None = None
     after: NodeUpdates | None = None
+
+    @property
+    def outcome(self) -> Upgrade:
+        """What the node has recorded of this upgrade; empty if none has ended."""
+        return (self.after and self.after.last) or Upgrade(0.0, "ok")
 
     @property
     def ok(self) -> bool:
@@ -65,32 +68,25 @@ class UpgradeResult:
     def describe(self) -> str:
         if self.status == "planned" and self.plan:
             return _count_packages(self.plan.install, "upgrade", "install") or "finish the last upgrade"
-        if self.status in ("ok", "upgraded"):
-            head = _count_packages(self.changes, "upgraded", "installed")
-            if self.plan and not head:
-                head = (
-                    "finished the last upgrade"
-                    if self.plan.is_repair
-                    else "nothing installed"
-                    if self.plan.install
-                    else "nothing to install"
-                )
+        outcome, changes = self.outcome, self.outcome.changes
+        if self.status in ("ok", "upgraded") and self.plan:
+            nothing = "nothing installed" if self.plan.install else "nothing to install"
+            head = _count_packages(changes, "upgraded", "installed")
+            head = head or ("finished the last upgrade" if self.plan.is_repair else nothing)
             parts = [head + f", but {self.error}" * bool(self.error)]
         else:
-            parts = [": ".join(filter(None, (self.status, self.error)))]
-            parts += [
-                f"changed {', '.join(change.name for change in self.changes[:5])}{', …' * (len(self.changes) > 5)}"
-            ] * bool(self.changes)
+            names = ", ".join(change.name for change in changes[:5]) + ", …" * (len(changes) > 5)
+            parts = [": ".join(filter(None, (self.status, self.error))), *[f"changed {names}"] * bool(names)]
         planned = {package.name: package.new for package in self.plan.install} if self.plan else {}
         parts += [
             f"got {change.name} {change.new}, not the planned {planned[change.name]}"
-            for change in self.changes
+            for change in changes
             if change.new and planned.get(change.name, change.new) != change.new
         ]
-        parts += [f"kept your {path.rpartition('.')[0]} (new: {path})" for path in self.kept_files]
-        if self.after and self.after.last and self.after.last.stopped_units:
-            parts.append(f"no longer running: {', '.join(self.after.last.stopped_units)}")
-        parts += [f"removed {change.name}" for change in self.changes if not change.new]
+        parts += [f"kept your {path.rpartition('.')[0]} (new: {path})" for path in outcome.kept_files]
+        if outcome.stopped_units:
+            parts.append(f"no longer running: {', '.join(outcome.stopped_units)}")
+        parts += [f"removed {change.name}" for change in changes if not change.new]
         if self.reboot and self.status != "failed":
             parts.append(self.reboot.describe() if self.reboot.ok else f"not rebooted: {self.reboot.describe()}")
         elif self.needs_reboot and self.status != "failed":
@@ -291,9 +287,8 @@ class UpgradeRun:
                     self._skip(name, failed)
                     self._on_result(self._results[name])
                 continue
-            befores = await asyncio.gather(*(self._upgrade(self._nodes[name]) for name in batch))
-            for name, is_healthy in zip(batch, befores, strict=True):
-                failed = failed or name * (not is_healthy)
+            verdicts = await asyncio.gather(*(self._upgrade(self._nodes[name]) for name in batch))
+            failed = next((name for name, is_healthy in zip(batch, verdicts, strict=True) if not is_healthy), "")
             for name in batch:
                 if self._rebooter and not failed and not await self._reboot(self._nodes[name], self._rebooter):
                     failed = name
@@ -339,11 +334,12 @@ class UpgradeRun:
             self._update(node.name, status="running", error="it goes on; `gridtui updates` shows the outcome")
             return False
         last = after.last or Upgrade(0.0, "failed", f"cannot read the outcome: {after.error or 'it is missing'}")
-        changes, kept = last.changes, last.kept_files
-        self._update(node.name, changes=changes, kept_files=kept, needs_reboot=bool(after.reboot), after=after)
+        self._update(node.name, needs_reboot=bool(after.reboot), after=after)
         error = last.text
         if not error and (drivers or not (self._rebooter and result.plan.drivers)):
-            missing = {package.name for package in result.plan.install}.difference(change.name for change in changes)
+            missing = {package.name for package in result.plan.install}.difference(
+                change.name for change in last.changes
+            )
             if names := [package.name for package in after.packages if package.name in missing]:
                 error = f"still not upgraded: {', '.join(names)}"
         self._update(node.name, status="failed" if error else "upgraded", error=error or result.error)
@@ -361,7 +357,7 @@ class UpgradeRun:
         if not (drivers or result.needs_reboot):
             return True
         reboot = await rebooter.reboot(node, install_drivers if drivers else None)
-        changed = {change.name for change in self._results[node.name].changes}
+        changed = {change.name for change in self._results[node.name].outcome.changes}
         if drivers and not reboot.ok:
             left = [
                 package.name + " (security)" * package.security

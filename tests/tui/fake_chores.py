@@ -68,7 +68,7 @@ class FakeChores:
             return None
         for name in plans.keys() & self.nodes.keys():
             await updater.start(self.nodes[name], plans[name], drivers=False, continues=False)
-        return {name: UpgradeResult(name, "upgraded", changes=plan.install) for name, plan in plans.items()}
+        return {name: UpgradeResult(name, "upgraded", plan=plan) for name, plan in plans.items()}
 
     async def _reboot(self, names, *, when_free, confirm, **hooks):
         self.require_writable()

@@ -252,8 +252,8 @@ def _encode_result(result: UpgradeResult) -> dict[str, object]:
         "needs_reboot": plan and result.needs_reboot,
         "plan": [*map(asdict, plan.install if plan else ())],
         "not_upgraded": [*map(asdict, plan.left if plan else ())],
-        "changes": [*map(asdict, result.changes)],
-        "kept_files": list(result.kept_files),
+        "changes": [*map(asdict, result.outcome.changes)],
+        "kept_files": list(result.outcome.kept_files),
         "reboot": result.reboot and asdict(result.reboot),
     }
 
