@@ -75,8 +75,9 @@ class LocalConnection:
             loop = asyncio.get_running_loop()
             channel = self._create_channel(receiver)
             self._processes.add(channel)
+            env = None if os.environ.get("SHELL") else {**os.environ, "SHELL": SHELL}  # sshd always sets it
             starting = asyncio.ensure_future(
-                loop.subprocess_exec(lambda: channel, *self._build_argv(command), start_new_session=True)
+                loop.subprocess_exec(lambda: channel, *self._build_argv(command), env=env, start_new_session=True)
             )
             try:
                 await asyncio.shield(starting)

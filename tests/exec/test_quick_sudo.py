@@ -123,6 +123,7 @@ async def test_typos_stay_on_one_node(tries, typed, tried, tmp_path, monkeypatch
     (program := tmp_path / "sudo").write_text(RETRYING_SUDO.replace("$TRIES", tries))
     program.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
+    monkeypatch.delenv("SHELL", raising=False)  # as in a container
     answers = iter(typed)
 
     async def ask(question):
