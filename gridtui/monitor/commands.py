@@ -439,9 +439,10 @@ async def _run_check(check: CustomCheck, connection: Connection) -> Result:
 async def _count_updates(connection: Connection) -> Result:
     from .probes import updates
 
-    script = f"{updates.read_script()}\nrenice -n 19 -p $$ >/dev/null 2>&1; list_updates brief </dev/null; exit\n"
     try:
-        done = await connection.run(updates.COMMAND, input=script.encode(), timeout=3 * INTERVAL, limit=commands.LIMIT)
+        done = await connection.run(
+            updates.COMMAND, input=updates.build_count_input(), timeout=3 * INTERVAL, limit=commands.LIMIT
+        )
         return Result(0.0, values=updates.parse_updates(updates.split_sections(done.stdout)).count())
     except (ProbeError, ShellError):
         return Result(0.0)

@@ -1,10 +1,15 @@
 """What the lab's repositories cannot show: Ubuntu's suites, dnf 5, old lists and interrupted upgrades."""
 
+import os
+import subprocess
+
 import pytest
 
 from gridtui.errors import ProbeError
-from gridtui.monitor.probes.updates import PackageUpdate, parse_updates, split_sections
+from gridtui.monitor.probes.updates import COMMAND, PackageUpdate, build_count_input, parse_updates, split_sections
 from gridtui.ops.updates import NodeUpdates, parse_plan, parse_upgrade
+from tests import leftovers
+from tests.waiting import until
 
 DAY = 86400
 SOURCES = """\
@@ -103,3 +108,19 @@ def test_a_reply_that_was_cut_off_is_no_list():
 )
 def test_the_last_upgrade(sections, text):
     assert parse_upgrade({"started": "1\n", **sections}).describe() == text
+
+
+@pytest.mark.needs("apt")
+@pytest.mark.parametrize("is_abandoned", [False, True])
+def test_counting_leaves_no_process_behind(is_abandoned, tmp_path):
+    (apt := tmp_path / "apt").write_text(f"#!/bin/sh\n: >$0.started\n{'sleep 600' * is_abandoned}\nexit 1")
+    apt.chmod(0o755)
+    env, pipes = {"PATH": f"{tmp_path}:{os.defpath}"}, dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    with subprocess.Popen(COMMAND, shell=True, env=env, start_new_session=True, **pipes) as session:
+        session.stdin.write(build_count_input())
+        session.stdin.close()
+        until((tmp_path / "apt.started").exists)
+        if is_abandoned:
+            session.stderr.close()
+        assert leftovers.end(tmp_path) == []
+        assert session.stdout.read().endswith(b"@end\n") != is_abandoned

@@ -61,6 +61,15 @@ def read_script() -> str:
     return f"{packages.SETUP}\n{Path(__file__).with_suffix('.sh').read_text('utf-8')}"
 
 
+def build_count_input() -> bytes:
+    """At the lowest priority, counting can take minutes on a busy node. So it ends once nobody reads its standard error."""
+    watch = (
+        "(trap '' PIPE; while sleep 1 2>&- && printf . >&2; do :; done; kill -s TERM -- -$$) </dev/null >/dev/null &"
+    )
+    count = "renice -n 19 -p $$ >/dev/null 2>&1; list_updates brief </dev/null; kill $!; exit"
+    return f"{read_script()}\n{watch}\n{count}\n".encode()
+
+
 def split_sections(output: bytes) -> dict[str, str]:
     """Raises ProbeError if the last section is not `@end`."""
     _, *parts = re.split(r"^@(\w+)\n", output.decode("utf-8", "replace"), flags=re.M)
