@@ -31,6 +31,11 @@ def sudo_options(function: Body) -> Body:
     return function
 
 
+def require_sudo(sudo: bool, ask: bool, descriptor: int | None) -> None:
+    if not sudo and (ask or descriptor is not None):
+        raise UsageError("a sudo password needs --sudo")
+
+
 def read_sudo_password(ask: bool, descriptor: int | None) -> str | None:
     """Read the password selected by `sudo_options`. See `read_password`."""
     return read_password("[sudo] password", ask, descriptor, "--become-password-fd")

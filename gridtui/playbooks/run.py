@@ -557,7 +557,7 @@ class PlaybookRun:
         """Prompt once if a node needs it, and verify on one node: a typo sent to the whole fleet could lock the account."""
         ask, plan, nodes = self._ask, self._plan, list(self._nodes.values())
         if plan.become_password:
-            self._secret = await ask("[sudo] password for all nodes") if ask else None
+            self._secret = await ask(become.QUESTION) if ask else None
             if self._secret is None:
                 reason = "none was given" if ask else "prompting is not possible"
                 raise UsageError(f"a sudo password is required, but {reason}")

@@ -46,8 +46,7 @@ def command(
     from ...exec.misplaced import names_nodes
     from ..prompts import passphrase_prompt
 
-    if not sudo and (values["ask_become_pass"] or values["become_password_fd"] is not None):
-        raise UsageError("a sudo password needs --sudo")
+    passwords.require_sudo(sudo, values["ask_become_pass"], values["become_password_fd"])
     fleet = context.fleet(ask=passphrase_prompt())
     if path is not None and not path.strip():
         raise UsageError("the path is empty")

@@ -129,8 +129,7 @@ def command(
         _compare_inventories(last.command, last._sources, fleet.inventory.sources)
     reject_misplaced(context, fleet, words)
     Task(text)  # validate before reading input or prompting
-    if not sudo and (ask_become_pass or become_password_fd is not None):
-        raise UsageError("a sudo password needs --sudo")
+    passwords.require_sudo(sudo, ask_become_pass, become_password_fd)
     password = passwords.read_sudo_password(ask_become_pass, become_password_fd)
     task = Task(text, _read_input() if stdin else b"", sudo, timeout, limit)
     return run(_exec(fleet, task, plan, mode, where, exclude, None if last is None else last.failed, yes, password))

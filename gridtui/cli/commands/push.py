@@ -99,8 +99,7 @@ def parse_options(values: dict[str, Any]) -> tuple[TransferOptions, TransferRunO
     """Convert the values of the shared options."""
     from ...push import TIMEOUT, WAIT, TransferOptions
 
-    if not values["sudo"] and (values["ask_become_pass"] or values["become_password_fd"] is not None):
-        raise UsageError("a sudo password needs --sudo")
+    passwords.require_sudo(values["sudo"], values["ask_become_pass"], values["become_password_fd"])
     rules = (
         *(f"--filter={rule}" for rule in values["filters"]),
         *(f"--include={pattern}" for pattern in values["include"]),
