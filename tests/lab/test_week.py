@@ -294,6 +294,12 @@ def test_an_account_that_was_made_by_hand(lab, admin):
     admin.list_people({"name": "grid", "keys": [f'from="192.0.2.1" {key}'], "sudo": False})
     for output in (apply("--dry-run", status=1), apply(status=1)):
         assert "still has sudo" in output and "with other options" in output
+    damage = (
+        "cp -p ~grid/.ssh/authorized_keys /run/keys; sed -i 's/^# End of.*/ssh-rsa AAAAown/' ~grid/.ssh/authorized_keys"
+    )
+    damaged = sh(lab, "node1", f"{damage}; {state}")
+    assert "lacks the line" in apply(status=1) and sh(lab, "node1", state) == damaged
+    sh(lab, "node1", "cp -p /run/keys ~grid/.ssh/authorized_keys")
     for person in ({"name": "grid", "state": "locked"}, {"name": "grid"}):  # comes back without that key
         admin.list_people(person)
         apply()

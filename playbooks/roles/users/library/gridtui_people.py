@@ -292,7 +292,9 @@ class Person:
             raise Problem(f"keys not changed, because all accounts share {first}")
         path, owner, lines = self.read_keys(first)
         start = lines.index(BEGIN) if BEGIN in lines else len(lines)
-        stop = lines.index(END, start) if END in lines[start:] else len(lines)
+        if BEGIN in lines and END not in lines[start:]:  # the person's own keys may follow
+            raise Problem(f"keys not changed, because {path} lacks the line '{END}'; fix: put it back")
+        stop = lines.index(END, start) if BEGIN in lines else len(lines)
         before, others = lines[start + 1 : stop], lines[:start] + lines[stop + 1 :]
         added, removed = [key for key in keys if key not in before], [key for key in before if key not in keys]
         if removed and self.is_admin:
