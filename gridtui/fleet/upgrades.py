@@ -101,6 +101,10 @@ def _count_packages(packages: Sequence[PackageUpdate | PackageChange], upgrade: 
     return ", ".join([f"{upgrade} {old} package{'s' * (old > 1)}"] * bool(old) + [f"{install} {new} new"] * bool(new))
 
 
+def _describe_blame(units: Iterable[str]) -> str:
+    return f"failed since an earlier upgrade: {', '.join(units)}; fix that, or exclude the node"
+
+
 async def list_updates(
     fleet: FleetCore, names: Sequence[str], *, refresh: bool = False, ask: SecretPrompt | None = None
 ) -> dict[str, NodeUpdates]:
@@ -259,8 +263,8 @@ class UpgradeRun:
         due = [result for result in self._results.values() if result.is_due]
         dependents = await find_dependents(self._fleet, [self._nodes[result.node] for result in due])
         for result in self._results.values():
-            if (last := result.plan and result.plan.before.last) and last.failed_units and result.status == "ok":
-                error = f"failed since the last upgrade: {', '.join(last.failed_units)}; fix that, or exclude the node"
+            if result.plan and result.plan.has_only_drivers and (units := result.plan.before.blamed_units):
+                error = _describe_blame(units)
                 self._results[result.node] = replace(result, status="failed", error=error)
                 for other in due:
                     self._skip(other.node, result.node)
@@ -302,7 +306,7 @@ class UpgradeRun:
         """Install all but the drivers. Return whether the run may go on."""
         self._update(node.name, reboot=None)
         plan = self._results[node.name].plan
-        if plan and not plan.is_repair and all(package.name in plan.drivers for package in plan.install):
+        if plan and plan.has_only_drivers:
             self._update(node.name, status="ok")
             return True
         before = await list_problems(self._fleet, node.name)
@@ -336,6 +340,8 @@ class UpgradeRun:
         last = after.last or Upgrade(0.0, "failed", f"cannot read the outcome: {after.error or 'it is missing'}")
         self._update(node.name, needs_reboot=bool(after.reboot), after=after)
         error = last.text
+        if not error and (units := [unit for unit in result.plan.before.blamed_units if unit in after.failed_units]):
+            error = _describe_blame(units)
         if not error and (drivers or not (self._rebooter and result.plan.drivers)):
             missing = {package.name for package in result.plan.install}.difference(
                 change.name for change in last.changes

@@ -90,6 +90,10 @@ class NodeUpdates:
     def broken(self) -> tuple[str, ...]:
         return (self.pending and self.pending.system.broken) or ()
 
+    @property
+    def blamed_units(self) -> tuple[str, ...]:
+        return self.last.failed_units if self.last else ()
+
     def count(self, state: str) -> int:
         return sum(package.state == state for package in self.packages)
 
@@ -138,6 +142,10 @@ class UpgradePlan:
     @property
     def has_work(self) -> bool:
         return bool(self.install) or self.is_repair
+
+    @property
+    def has_only_drivers(self) -> bool:
+        return not self.is_repair and all(package.name in self.drivers for package in self.install)
 
 
 @cache

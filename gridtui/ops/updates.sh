@@ -147,6 +147,8 @@ start_upgrade() {
     ! is_running || { echo 'another upgrade is running' >&2 && exit 1; }
     printf '%s\nmain "$@"\n' "$program" >$STATE/program || { echo "cannot write to $STATE; is its disk full?" >&2 && exit 1; }
     { [ -z "$4" ] || sed -n '/^@units/q; /^@changes/,$p' $STATE/outcome; } >$STATE/earlier
+    # Units that failed with an earlier upgrade count against this one, too.
+    [ ! -e $STATE/outcome ] || sed -n '/^@units/,/^@stopped/p' $STATE/outcome >$STATE/blamed
     rm -f $STATE/owner $STATE/outcome
     echo installing >$STATE/step && : >$STATE/log && : >/run/gridtui-upgrade || exit
     # Unlike a service, a scope is not restarted by needrestart.
@@ -202,7 +204,7 @@ run_upgrade() {
     is_detached=1
     echo "$$ $(identify_boot) $(date +%s)" >$STATE/owner.new && mv $STATE/owner.new $STATE/owner
     list_installed >"$work/before"
-    list_failed_units >"$work/units"
+    : >>$STATE/blamed && list_failed_units | grep -vxFf $STATE/blamed >"$work/units"
     list_running_services >"$work/running"
     install_updates "$1" "$2"
     status=$?

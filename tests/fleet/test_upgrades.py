@@ -26,6 +26,7 @@ class World:
         (path := tmp_path / "hosts").write_text("n[1:9]\nn2 gridtui_parent=n1\nn4 ansible_ssh_common_args='-J n3'\n")
         self.fleet, self.stop = Fleet.open([path], Settings()), Stop()
         self.pending, self.last = {name: [APP, DRIVER] for name in NAMES}, {}
+        self.units = {}
         self.failing, self.sickening, self.busy, self.log = set(), set(), set(), []
         monkeypatch.setattr(upgrades, "Updater", lambda runner: self)
         monkeypatch.setattr(reboots, "SETTLE", ())
@@ -37,7 +38,8 @@ class World:
 
     async def list(self, node, refresh=False):
         pending = PendingUpdates(Packages("apt", 0, (), ""), tuple(self.pending[node.name]), True)
-        return NodeUpdates(node.name, "ok", pending=pending, last=self.last.get(node.name))
+        units = self.units.get(node.name, ())
+        return NodeUpdates(node.name, "ok", pending=pending, last=self.last.get(node.name), failed_units=units)
 
     async def plan(self, node, before, *, security, drivers):
         return UpgradePlan(before, tuple(p for p in before.packages if drivers or p != DRIVER), ("driver",))
@@ -48,7 +50,7 @@ class World:
             self.last[node.name] = Upgrade(0, "failed", "its script failed")
         else:
             self.pending[node.name].remove(package := DRIVER if drivers else APP)
-            self.last[node.name] = Upgrade(0, "ok", changes=(APP, package))
+            self.last[node.name] = Upgrade(0, "ok", changes=(APP, package), failed_units=self.units.get(node.name, ()))
 
     async def wait(self, node, on_step):
         return await self.list(node)
@@ -102,6 +104,15 @@ async def test_the_next_run_starts_with_the_node_that_failed(world):
     world.log.clear()
     await world.upgrade()
     assert world.log == [("upgrade", "n6")]
+
+
+@pytest.mark.parametrize("pending", [[], [APP], [DRIVER]])
+async def test_a_service_that_is_still_down_stops_each_run(world, pending):
+    world.pending["n6"], world.units["n6"] = list(pending), ("web.service",)
+    world.last["n6"] = Upgrade(0, "ok", failed_units=("web.service",))
+    for _ in range(2):
+        results = await world.upgrade(reboot=True)
+        assert "web.service" in results["n6"].error and set(world.list_done()) <= {"n6"}
 
 
 async def test_nothing_starts_in_a_dry_run_when_declined_or_after_a_stop(world):

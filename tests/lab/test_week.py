@@ -203,9 +203,11 @@ def test_the_day_after_a_reboot(lab, admin):
         unit = "[Service]\nExecStart=/bin/false\n[Install]\nWantedBy=multi-user.target"
         sh(lab, "node1", f"echo '{unit}' >/etc/systemd/system/web.service; systemctl enable web")
         admin.inventory.write_text(f"{lab.inventory.read_text()}    reboot_settle_seconds: 9\n")
-        for _ in range(2):
+        for meanwhile in ("true", "true", "repository deb lab app 3", "true"):
+            sh(lab, "node1", meanwhile)
             nodes = by_node(admin.sudo("updates", "--apply", "--reboot", "--yes", "--json", status=1))
             assert "web.service" in nodes["node1"]["error"] and firmware.ended[2:] == ["node1"]
+        assert (admin.list_versions("node1")["app"], admin.list_versions("node2")["app"]) == ("3", "1")
 
 
 def fill_disk(lab):
