@@ -14,6 +14,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+import math
 import os
 import sys
 import tempfile
@@ -169,7 +170,7 @@ async def compare(nodes: int, folder: Path) -> None:
                 f" loop lag {1e3 * run.lags[len(run.lags) * 95 // 100]:.0f} ms (95th percentile), {1e3 * run.lags[-1]:.0f} ms (worst)",
                 flush=True,
             )
-    ratio = costs["gridtui"] / costs["streams"]
+    ratio = costs["gridtui"] / (costs["streams"] or math.nan)  # a short run may take less than a clock tick
     print(f"  CPU per sample: {ratio:.2f} times that of streams")
     measure.check_target("percent of samples missed", max(0.0, 100 - delivered), 2)
     if nodes == 1000:
