@@ -296,12 +296,6 @@ def test_an_account_that_was_made_by_hand(lab, admin):
     admin.list_people({"name": "grid", "keys": [f'from="192.0.2.1" {key}'], "sudo": False})
     for output in (apply("--dry-run", status=1), apply(status=1)):
         assert "still has sudo" in output and "with other options" in output
-    damage = (
-        "cp -p ~grid/.ssh/authorized_keys /run/keys; sed -i 's/^# End of.*/ssh-rsa AAAAown/' ~grid/.ssh/authorized_keys"
-    )
-    damaged = sh(lab, "node1", f"{damage}; {state}")
-    assert "lacks the line" in apply(status=1) and sh(lab, "node1", state) == damaged
-    sh(lab, "node1", "cp -p /run/keys ~grid/.ssh/authorized_keys")
     for person in ({"name": "grid", "state": "locked"}, {"name": "grid"}):  # comes back without that key
         admin.list_people(person)
         apply()
@@ -309,6 +303,26 @@ def test_an_account_that_was_made_by_hand(lab, admin):
         lab.ssh("node1", "true", user="grid")
     assert "puts grid back into the group sudo" in apply("--undo")
     assert sh(lab, "node1", state) == before
+
+
+def test_people_edit_their_keys(lab, admin, tmp_path):
+    keys = {}
+    for name in ("old", "new", "own"):
+        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", name, "-f", tmp_path / name], check=True)
+        keys[name] = (tmp_path / f"{name}.pub").read_text().strip()
+    file = "~ann/.ssh/authorized_keys"
+
+    def apply(key):
+        admin.list_people({"name": "ann", "keys": [keys[key]]})
+        admin.sudo("playbook", "run", "users")
+        return [sorted(sh(lab, node, f"grep -v ^# {file} | cut -d ' ' -f 3").split()) for node in NAMES]
+
+    apply("old")
+    for node, edit in zip(NAMES, ("/^#/d", "/^# End/d", f"/^# End/i {keys['own']}"), strict=True):
+        sh(lab, node, f"sed -i '{edit}' {file}; grep -q own$ {file} || echo '{keys['own']}' >>{file}")
+    assert apply("new") == [["new", "own"]] * 3
+    sh(lab, "node1", f"echo '{keys['old']}' >>{file}")
+    assert apply("new") == [["new", "own"]] * 3
 
 
 def test_each_command_asks_once_on_a_terminal_and_forgives_a_typo(lab, admin, tmp_path):

@@ -31,11 +31,9 @@ options:
 """
 
 RECORD = "/var/lib/gridtui/users.json"
-"""By name, what this module has changed: `created`, `joined` and `left` (groups), the earlier `expiry` and `shell`, `locked`, `password`."""
-BEGIN, END = (
-    "# Keys from gridtui_users; changes up to the next comment are overwritten",
-    "# End of the keys from gridtui_users",
-)
+"""By name, what this module has changed: `created`, `joined` and `left` (groups), `keys`, `revoked`, the earlier `expiry` and `shell`,
+`locked`, `password`."""
+BEGIN, END = "# Keys from gridtui_users", "# End of the keys from gridtui_users"
 REVOKED = "# Revoked by gridtui_users: "
 SUDO_GROUPS = ("sudo", "wheel", "admin")
 LOCKED = 1
@@ -275,15 +273,15 @@ class Person:
         owner = self.account if path.startswith(home.rstrip("/") + "/") else None
         return path, owner, run("sh", "-c", '[ ! -f "$1" ] || cat -- "$1"', "sh", path, account=owner).splitlines()
 
-    def write_keys(self, what, path, owner, lines):
+    def write_keys(self, what, path, owner, lines, **record):
         text = "".join(line + "\n" for line in lines)
         if owner:
-            self.change(what, lambda: run("sh", "-c", WRITE_KEYS, "sh", path, text=text, account=owner))
+            self.change(what, lambda: run("sh", "-c", WRITE_KEYS, "sh", path, text=text, account=owner), **record)
         else:
-            self.change(what, lambda: write(path, text, 0o644))
+            self.change(what, lambda: write(path, text, 0o644), **record)
 
     def set_keys(self, keys, sshd):
-        """Replace our block in authorized_keys, and return the other keys. A key that leaves the block is disabled outside it, too."""
+        """Replace our block in authorized_keys, and return the other keys. People edit the file, so the record says which keys are ours."""
         if not self.account:  # a dry run
             self.changes += [f"add {count_keys(keys)}"] * bool(keys)
             return []
@@ -291,16 +289,18 @@ class Person:
         if is_shared(first):
             raise Problem(f"keys not changed, because all accounts share {first}")
         path, owner, lines = self.read_keys(first)
-        start = lines.index(BEGIN) if BEGIN in lines else len(lines)
-        if BEGIN in lines and END not in lines[start:]:  # the person's own keys may follow
-            raise Problem(f"keys not changed, because {path} lacks the line '{END}'; fix: put it back")
-        stop = lines.index(END, start) if BEGIN in lines else len(lines)
-        before, others = lines[start + 1 : stop], lines[:start] + lines[stop + 1 :]
-        added, removed = [key for key in keys if key not in before], [key for key in before if key not in keys]
-        if removed and self.is_admin:
-            self.note(f"{count_keys(removed)} not removed, because this playbook logs in as {self.name}")
-            keys, removed = keys + removed, []
-        listed, gone = set(map(find_blob, keys)), set(filter(None, map(find_blob, removed)))
+        dropped = [key for key in self.record.get("keys", ()) if key not in keys]
+        if dropped and self.is_admin:
+            self.note(f"{count_keys(dropped)} not removed, because this playbook logs in as {self.name}")
+            keys = keys + dropped
+        listed = set(map(find_blob, keys))
+        gone = set(map(find_blob, dropped)).union(self.record.get("revoked", ())) - listed
+        ours, others, is_inside = [], [], False
+        for line in lines:
+            if line in (BEGIN, END):
+                is_inside = line == BEGIN
+            else:
+                (ours if is_inside and find_blob(line) in listed | gone else others).append(line)
 
         def revise(line):
             plain = line[len(REVOKED) :] if line.startswith(REVOKED) else line
@@ -309,17 +309,20 @@ class Person:
             return REVOKED + line if find_blob(line) in gone else line
 
         further = []
-        for pattern in sshd["authorizedkeysfile"][1:]:  # before the block, which is all that remembers a key
+        for pattern in sshd["authorizedkeysfile"][1:]:
             its_path, its_owner, old = self.read_keys(pattern)
             new = old if is_shared(pattern) else list(map(revise, old))
             further += new
             if new != old:
                 self.write_keys(f"update {its_path}", its_path, its_owner, new)
-        revised = list(map(revise, others))
+        revised, record = list(map(revise, others)), {"keys": keys, "revoked": sorted(gone)}
+        added, removed = [key for key in keys if key not in ours], {find_blob(key) for key in ours if key not in keys}
+        removed |= gone.intersection(map(find_blob, others)) if not self.site.is_undo else set()
         if added or removed or revised != others:
             verbs = ("add", added), ("remove", removed)
             what = " and ".join(f"{verb} {count_keys(some)}" for verb, some in verbs if some) or "restore revoked keys"
-            self.write_keys(what, path, owner, revised + [BEGIN, *keys, END] * bool(keys))
+            self.write_keys(what, path, owner, revised + [BEGIN, *keys, END] * bool(keys), **record)
+        self.record.update(record)  # with a shared home, another node has written the file
         return list(filter(find_blob, revised + further))
 
     def set_expiry(self, days, text):
