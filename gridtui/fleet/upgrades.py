@@ -11,6 +11,7 @@ from .._base.fanout import STOPPED, Fold, Stop
 from ..errors import GridtuiError
 from ..model import Node, find_nodes
 from ..monitor.probes.updates import PackageUpdate
+from ..ops import audit
 from ..ops.updates import NodeUpdates, PackageChange, ScriptError, Updater, Upgrade, UpgradePlan
 from ..playbooks import batches
 from .core import FleetCore, SecretPrompt
@@ -26,6 +27,7 @@ from .reboots import (
 )
 
 BATCHES = ("1", "25%")
+AUDIT_TAIL = 4 << 20
 MAX_REFRESHES = 16
 """Nodes that download their lists at once."""
 
@@ -102,7 +104,18 @@ def _count_packages(packages: Sequence[PackageUpdate | PackageChange], upgrade: 
 
 
 def _describe_blame(units: Iterable[str]) -> str:
-    return f"failed since an earlier upgrade: {', '.join(units)}; fix that, or exclude the node"
+    return f"down since an upgrade or reboot: {', '.join(units)}; fix that, or exclude the node"
+
+
+def _find_lost_nodes() -> set[str]:
+    """Return the nodes that have not answered a refresh since their upgrade failed. Only the audit log can tell. Blocks."""
+    lost: set[str] = set()
+    for record in audit.read_records(AUDIT_TAIL):
+        if record.kind == "updates" and "apply" in record.what:
+            lost.update(record.results.get("failed", ()), record.results.get("unreachable", ()))
+        elif record.kind == "updates":
+            lost.difference_update(record.results.get("ok", ()), record.results.get("failed", ()))
+    return lost
 
 
 async def list_updates(
@@ -262,13 +275,20 @@ class UpgradeRun:
         """Return the nodes that have work. Those on which the last upgrade went wrong come first, so that a fault does not spread."""
         due = [result for result in self._results.values() if result.is_due]
         dependents = await find_dependents(self._fleet, [self._nodes[result.node] for result in due])
-        for result in self._results.values():
+        is_any_down = any(result.status == "unreachable" for result in self._results.values())
+        lost = await asyncio.to_thread(_find_lost_nodes) if is_any_down else ()
+        for name, result in self._results.items():
             if result.plan and result.plan.has_only_drivers and (units := result.plan.before.blamed_units):
-                error = _describe_blame(units)
-                self._results[result.node] = replace(result, status="failed", error=error)
-                for other in due:
-                    self._skip(other.node, result.node)
-                return []
+                self._update(name, status="failed", error=_describe_blame(units))
+            elif result.status == "unreachable" and name in lost:
+                self._update(
+                    name, error=f"{result.error}; not seen since its last upgrade failed; fix that, or exclude the node"
+                )
+            else:
+                continue
+            for other in due:
+                self._skip(other.node, name)
+            return []
 
         def rank(result: UpgradeResult) -> tuple[bool, int, bool]:
             assert result.plan
@@ -313,10 +333,11 @@ class UpgradeRun:
         if not await self._install(node, drivers=False):
             return False
         self._on_step(node.name, "checking its health")
-        problems = await find_new_problems(self._fleet, node.name, before)
-        if problems:
+        if problems := await find_new_problems(self._fleet, node.name, before):
             self._update(node.name, status="failed", error=f"upgraded, but has a new problem: {problems}")
-        return not problems
+        elif self._results[node.name].outcome.failed_units and (units := (await self._updater.list(node)).blamed_units):
+            self._update(node.name, status="failed", error=_describe_blame(units))
+        return self._results[node.name].status != "failed"
 
     async def _install(self, node: Node, *, drivers: bool) -> bool:
         result, is_started = self._results[node.name], False
@@ -340,8 +361,6 @@ class UpgradeRun:
         last = after.last or Upgrade(0.0, "failed", f"cannot read the outcome: {after.error or 'it is missing'}")
         self._update(node.name, needs_reboot=bool(after.reboot), after=after)
         error = last.text
-        if not error and (units := [unit for unit in result.plan.before.blamed_units if unit in after.failed_units]):
-            error = _describe_blame(units)
         if not error and (drivers or not (self._rebooter and result.plan.drivers)):
             missing = {package.name for package in result.plan.install}.difference(
                 change.name for change in last.changes

@@ -57,13 +57,13 @@ class Upgrade:
     kept_files: tuple[str, ...] = ()
     """The new versions of edited configuration files, which were put beside them."""
     failed_units: tuple[str, ...] = ()
-    """Those that failed with the upgrade, and still do."""
+    """Those that failed with the upgrade, or are enabled and were stopped by it, and are still down."""
     stopped_units: tuple[str, ...] = ()
     """Services that ran before it, but not afterwards."""
 
     def describe(self) -> str:
         if self.state == "ok":
-            failed = f"; failed since: {', '.join(self.failed_units)}" * bool(self.failed_units)
+            failed = f"; down since: {', '.join(self.failed_units)}" * bool(self.failed_units)
             count = len(self.changes)
             return (f"{count} package{'s' * (count > 1)} changed" if count else "no version changed") + failed
         return f"{self.state}: {self.text}"
@@ -276,8 +276,9 @@ def parse_upgrade(sections: Mapping[str, str]) -> Upgrade | None:
     changes = tuple(PackageChange(*("" if word == "-" else clean(word, 200) for word in row)) for row in rows)
     kept = tuple(clean(line, 300) for line in dict.fromkeys(sections.get("kept", "").splitlines()))
     failing = sections.get("failing", "").split()
-    units = tuple(clean(unit, 200) for unit in sections.get("units", "").split() if unit in failing)
     stopped = tuple(clean(unit, 200) for unit in sections.get("stopped", "").split())
+    suspects = dict.fromkeys((*sections.get("units", "").split(), *stopped))
+    units = tuple(clean(unit, 200) for unit in suspects if unit in failing)
     if (status := sections["status"].strip()) == "0":
         return Upgrade(time, "ok", "", changes, kept, units, stopped)
     reason = sections.get("failure", "").strip().partition("\n")[0] or f"exit status {status}"

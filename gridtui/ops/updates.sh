@@ -10,6 +10,7 @@
 #   owner     its process id, the boot, and the start time
 #   step      what it is doing
 #   outcome   the sections that `run_upgrade` writes at its end
+#   blamed, stopped   the units that were down after the upgrade before it
 #   log       the package manager's output, for root only
 # shellcheck disable=SC2016,SC2086,SC2154,SC3043
 STATE=/var/lib/gridtui-upgrade
@@ -38,6 +39,13 @@ list_failed_units() {
 list_running_services() {
     systemctl list-units --type=service --state=running,activating,reloading --full --plain --no-legend 2>/dev/null | awk '$1 !~ /@/ { print $1 }'
 }
+
+# Enabled services that the last upgrade has stopped, and that nobody has started since.
+list_stopped_services() {
+    sed -n '/^@stopped/,/^@failure/{/^@/!p;}' $STATE/outcome | while read -r unit; do
+        [ "$(systemctl is-enabled "$unit") $(systemctl is-active "$unit")" != 'enabled inactive' ] || echo "$unit"
+    done
+} 2>/dev/null
 
 list_installed() {
     uses_apt || { list_installed_rpms && return; }
@@ -147,8 +155,8 @@ start_upgrade() {
     ! is_running || { echo 'another upgrade is running' >&2 && exit 1; }
     printf '%s\nmain "$@"\n' "$program" >$STATE/program || { echo "cannot write to $STATE; is its disk full?" >&2 && exit 1; }
     { [ -z "$4" ] || sed -n '/^@units/q; /^@changes/,$p' $STATE/outcome; } >$STATE/earlier
-    # Units that failed with an earlier upgrade count against this one, too.
-    [ ! -e $STATE/outcome ] || sed -n '/^@units/,/^@stopped/p' $STATE/outcome >$STATE/blamed
+    # Units that went down with an earlier upgrade count against this one, too.
+    [ ! -e $STATE/outcome ] || { sed -n '/^@units/,/^@stopped/p' $STATE/outcome >$STATE/blamed && list_stopped_services >$STATE/stopped; }
     rm -f $STATE/owner $STATE/outcome
     echo installing >$STATE/step && : >$STATE/log && : >/run/gridtui-upgrade || exit
     # Unlike a service, a scope is not restarted by needrestart.
@@ -205,7 +213,7 @@ run_upgrade() {
     echo "$$ $(identify_boot) $(date +%s)" >$STATE/owner.new && mv $STATE/owner.new $STATE/owner
     list_installed >"$work/before"
     : >>$STATE/blamed && list_failed_units | grep -vxFf $STATE/blamed >"$work/units"
-    list_running_services >"$work/running"
+    : >>$STATE/stopped && list_running_services | sort -u - $STATE/stopped >"$work/running"
     install_updates "$1" "$2"
     status=$?
     set_step 'reading the versions back'
@@ -236,7 +244,7 @@ main() {
     is_detached=''
     cd / || exit
     case $1 in
-    list) describe_last; echo @failing; list_failed_units; echo @reboot; find_reboot_reason 2>/dev/null; list_updates all; return ;;
+    list) describe_last; echo @failing; list_failed_units; list_stopped_services; echo @reboot; find_reboot_reason 2>/dev/null; list_updates all; return ;;
     wait) wait_for_upgrade; return ;;
     start) start_upgrade "$2" "$3" "$4" "$5"; return ;;
     blame) blame_upgrade "$2"; return ;;

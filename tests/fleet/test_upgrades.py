@@ -26,7 +26,7 @@ class World:
         (path := tmp_path / "hosts").write_text("n[1:9]\nn2 gridtui_parent=n1\nn4 ansible_ssh_common_args='-J n3'\n")
         self.fleet, self.stop = Fleet.open([path], Settings()), Stop()
         self.pending, self.last = {name: [APP, DRIVER] for name in NAMES}, {}
-        self.units = {}
+        self.units, self.down = {}, set()
         self.failing, self.sickening, self.busy, self.log = set(), set(), set(), []
         monkeypatch.setattr(upgrades, "Updater", lambda runner: self)
         monkeypatch.setattr(reboots, "SETTLE", ())
@@ -38,8 +38,9 @@ class World:
 
     async def list(self, node, refresh=False):
         pending = PendingUpdates(Packages("apt", 0, (), ""), tuple(self.pending[node.name]), True)
-        units = self.units.get(node.name, ())
-        return NodeUpdates(node.name, "ok", pending=pending, last=self.last.get(node.name), failed_units=units)
+        if node.name in self.down:
+            return NodeUpdates(node.name, "unreachable", "connection refused")
+        return NodeUpdates(node.name, "ok", pending=pending, last=self.last.get(node.name))
 
     async def plan(self, node, before, *, security, drivers):
         return UpgradePlan(before, tuple(p for p in before.packages if drivers or p != DRIVER), ("driver",))
@@ -113,6 +114,19 @@ async def test_a_service_that_is_still_down_stops_each_run(world, pending):
     for _ in range(2):
         results = await world.upgrade(reboot=True)
         assert "web.service" in results["n6"].error and set(world.list_done()) <= {"n6"}
+
+
+async def test_only_a_node_that_its_upgrade_has_cut_off_stops_the_next_runs(world):
+    world.sickening, world.down = {"n2"}, {"n9"}
+    await world.upgrade()
+    world.down.add("n2")
+    for _ in range(2):
+        assert "since its last upgrade" in (await world.upgrade())["n2"].error and world.list_done() == ["n2"]
+    world.down.remove("n2")
+    await world.upgrade(dry_run=True, refresh=True)
+    world.down.add("n2")  # seen in between, so it is merely switched off
+    await world.upgrade()
+    assert len(world.list_done()) == 8
 
 
 async def test_nothing_starts_in_a_dry_run_when_declined_or_after_a_stop(world):

@@ -143,6 +143,24 @@ def test_updates(lab, admin):
     assert "up to date" not in admin.run("updates").stdout and not admin.run("updates", "updates=0", status=3).stdout
 
 
+def test_an_outage_stays_on_the_first_node(lab, admin):
+    def upgrade(status):
+        nodes = by_node(admin.sudo("updates", "node[1-2]", "--apply", "--yes", "--json", status=status))
+        assert nodes["node2"]["status"] == ("skipped" if status else "upgraded")
+        return nodes["node1"]["error"]
+
+    unit = "[Service]\nExecStart=/bin/sleep 600\n[Install]\nWantedBy=multi-user.target"
+    sh(lab, "node1", f"echo '{unit}' >/etc/systemd/system/web.service; systemctl enable --now web")
+    for meanwhile in ("echo systemctl stop web >/etc/app.hook", "rm /etc/app.hook", "repository deb lab app 3", "true"):
+        sh(lab, "node1", meanwhile)
+        assert "web.service" in upgrade(1)
+    sh(lab, "node1", "systemctl start web; repository deb lab app 4; echo systemctl stop ssh >/etc/app.hook")
+    assert "down" in upgrade(1)
+    assert "since its last upgrade" in upgrade(4)
+    sh(lab, "node1", "systemctl start ssh")
+    upgrade(0)
+
+
 def test_reboots(lab, admin):
     admin.inventory.write_text(lab.inventory.read_text().replace("node3:", "node3:\n      gridtui_parent: node1"))
     lab.ssh("node2", "nohup sleep 600 >/dev/null 2>&1 &", user="grid")

@@ -102,7 +102,7 @@ def test_a_reply_that_was_cut_off_is_no_list():
         ({"status": "100\n"}, "failed: exit status 100; see /var/lib/gridtui-upgrade/log"),
         (
             {"status": "0\n", "changes": "a 1 2\n", "units": "a\nb\n", "failing": "b\nc\n"},
-            "1 package changed; failed since: b",
+            "1 package changed; down since: b",
         ),
     ],
 )

@@ -311,7 +311,7 @@ types:
     text: string; The current step, or the error.
     changes: package_change[]
     kept_files: string[]; The new versions of edited configuration files, beside them.
-    failed_units: string[]; Those that failed with the upgrade, and still do.
+    failed_units: string[]; Those that failed with the upgrade, or are enabled and were stopped by it, and are still down.
     stopped_units: string[]; Services that ran before it, but not afterwards.
   space_owner:
     user: string
