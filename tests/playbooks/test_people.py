@@ -18,6 +18,7 @@ KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAI" + "A" * 43
     [
         ("keys", f"\ufeff{KEY} ann\r\n# old\r\n", [f"{KEY} ann"]),
         ("keys", [f'from="10.*" {KEY}'], [f'from="10.*" {KEY}']),
+        ("keys", (line := f'restrict,No-X11-Forwarding,command="echo \\"a, b\\"" {KEY}'), [line]),
         ("groups", "docker, video", ["docker", "video"]),
         ("sudo", True, "yes"),
         ("sudo", "NOPASSWD", "nopasswd"),
@@ -37,6 +38,9 @@ def test_spellings(field, given, meant):
         ({"ann": {"uid": 2000}, "bob": {"uid": 2000}}, "the uid 2000 appears twice"),
         ({"ann": {"group": "video"}}, "invalid field `group` of ann in gridtui_users; use groups"),
         ({"ann": {"keys": KEY[:-8]}}, "invalid key of ann"),
+        ({"ann": {"keys": f"no-ptty {KEY}"}}, "invalid key option of ann"),
+        ({"ann": {"keys": f"from=10.* {KEY}"}}, "invalid key option of ann"),
+        ({"ann": {"keys": f"restrict, pty {KEY}"}}, "invalid key option of ann"),
         ({"ann": {"keys": "ann.pub"}}, "invalid key of ann"),
         ({"ann": {"expires": "2027-02-30"}}, "2027-02-30 is no date"),
         ({"ann": {"password": "hunter2"}}, "give a hash"),

@@ -13,6 +13,10 @@ from ansible.errors import AnsibleFilterError
 FIELDS = ("name", "keys", "groups", "sudo", "expires", "uid", "shell", "password", "state")
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,31}")
 KEY = re.compile(r"(?:^| )((?:sk-)?(?:ssh|ecdsa)-[\w.@-]+) +(AAAA[A-Za-z0-9+/]+=*)(?: |$)")
+OPTIONS = re.compile(  # sshd(8), AUTHORIZED_KEYS FILE FORMAT
+    r"(?i)(?:(?:restrict|cert-authority|(?:no-)?(?:(?:agent|port|x11)-forwarding|pty|user-rc|(?:touch|verify)-required)"
+    r'|(?:command|environment|expiry-time|from|permitlisten|permitopen|principals|tunnel)="(?:\\"|[^"])*")(?:,|$))*'
+)
 SUDO = {"true": "yes", "yes": "yes", "false": "no", "no": "no", "nopasswd": "nopasswd"}
 STATES = {"present": "present", "locked": "locked", "absent": "locked"}
 FIRST_UID, UIDS = 20000, 40000
@@ -69,6 +73,8 @@ def parse_person(entry):
     keys = [line for line in read_list("keys", r"[\r\n\ufeff]") if not line.startswith("#")]
     if not all(map(is_public_key, keys)):
         raise invalid("key", "give the whole line of a .pub file, or \"{{ lookup('file', 'ann.pub') }}\"")
+    if not all(OPTIONS.fullmatch(key[: KEY.search(key).start()].strip()) for key in keys):
+        raise invalid("key option", "sshd would refuse that key; see AUTHORIZED_KEYS in `man sshd`")
     groups = read_list("groups", r"[,\s]")
     if not all(map(NAME.fullmatch, groups)):
         raise invalid("group", "write `groups: [docker, video]`")

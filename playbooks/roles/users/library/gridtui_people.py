@@ -295,6 +295,7 @@ class Person:
             keys = keys + dropped
         listed = set(map(find_blob, keys))
         gone = set(map(find_blob, dropped)).union(self.record.get("revoked", ())) - listed
+        is_restoring = self.site.is_undo and not self.record.get("created")  # a kept home may get an account again
         ours, others, is_inside = [], [], False
         for line in lines:
             if line in (BEGIN, END):
@@ -304,7 +305,7 @@ class Person:
 
         def revise(line):
             plain = line[len(REVOKED) :] if line.startswith(REVOKED) else line
-            if self.site.is_undo or find_blob(plain) in listed:
+            if is_restoring or find_blob(plain) in listed:
                 return plain
             return REVOKED + line if find_blob(line) in gone else line
 
@@ -317,7 +318,7 @@ class Person:
                 self.write_keys(f"update {its_path}", its_path, its_owner, new)
         revised, record = list(map(revise, others)), {"keys": keys, "revoked": sorted(gone)}
         added, removed = [key for key in keys if key not in ours], {find_blob(key) for key in ours if key not in keys}
-        removed |= gone.intersection(map(find_blob, others)) if not self.site.is_undo else set()
+        removed |= gone.intersection(map(find_blob, others)) if not is_restoring else set()
         if added or removed or revised != others:
             verbs = ("add", added), ("remove", removed)
             what = " and ".join(f"{verb} {count_keys(some)}" for verb, some in verbs if some) or "restore revoked keys"
