@@ -104,15 +104,15 @@ def _count_packages(packages: Sequence[PackageUpdate | PackageChange], upgrade: 
 
 
 def _describe_blame(units: Iterable[str]) -> str:
-    return f"down since an upgrade or reboot: {', '.join(units)}; fix that, or exclude the node"
+    return f"down since an upgrade or reboot: {', '.join(units)}; start it, or accept that with systemctl disable or reset-failed"
 
 
 def _find_lost_nodes() -> set[str]:
-    """Return the nodes that have not answered a refresh since their upgrade failed. Only the audit log can tell. Blocks."""
+    """Return the nodes that have not answered a refresh since their upgrade failed or was interrupted, by the audit log. Blocks."""
     lost: set[str] = set()
     for record in audit.read_records(AUDIT_TAIL):
         if record.kind == "updates" and "apply" in record.what:
-            lost.update(record.results.get("failed", ()), record.results.get("unreachable", ()))
+            lost.update(*(names for status, names in record.results.items() if status not in ("ok", "skipped")))
         elif record.kind == "updates":
             lost.difference_update(record.results.get("ok", ()), record.results.get("failed", ()))
     return lost
@@ -282,7 +282,7 @@ class UpgradeRun:
                 self._update(name, status="failed", error=_describe_blame(units))
             elif result.status == "unreachable" and name in lost:
                 self._update(
-                    name, error=f"{result.error}; not seen since its last upgrade failed; fix that, or exclude the node"
+                    name, error=f"{result.error}; its last upgrade did not end well, so bring it back, or exclude it"
                 )
             else:
                 continue

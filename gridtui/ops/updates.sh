@@ -43,8 +43,14 @@ list_running_services() {
 # Enabled services that the last upgrade has stopped, and that nobody has started since.
 list_stopped_services() {
     sed -n '/^@stopped/,/^@failure/{/^@/!p;}' $STATE/outcome | while read -r unit; do
-        [ "$(systemctl is-enabled "$unit") $(systemctl is-active "$unit")" != 'enabled inactive' ] || echo "$unit"
+        [ "$(systemctl is-enabled "$unit") $(systemctl is-active "$unit")" = 'enabled inactive' ] || continue
+        since=$(TZ=UTC systemctl show -p InactiveEnterTimestamp "$unit" | cut -d = -f 2)
+        [ "$(date -d "${since:-@0}" +%s)" -gt "$(stat -c %Y $STATE/outcome)" ] || echo "$unit"
     done
+} 2>/dev/null
+
+list_start_times() {
+    xargs -r systemctl show -p ExecMainStartTimestampMonotonic -- <"$work/running"
 } 2>/dev/null
 
 list_installed() {
@@ -207,13 +213,14 @@ find_failure() {
 
 # run_upgrade KEEP WANTED DRIVERS
 run_upgrade() {
-    local status
+    local status starts
     trap '' HUP
     is_detached=1
     echo "$$ $(identify_boot) $(date +%s)" >$STATE/owner.new && mv $STATE/owner.new $STATE/owner
     list_installed >"$work/before"
     : >>$STATE/blamed && list_failed_units | grep -vxFf $STATE/blamed >"$work/units"
     : >>$STATE/stopped && list_running_services | sort -u - $STATE/stopped >"$work/running"
+    starts=$(list_start_times)
     install_updates "$1" "$2"
     status=$?
     set_step 'reading the versions back'
@@ -224,7 +231,8 @@ run_upgrade() {
     if grep -qE "$NEEDS_REBOOT" "$work/changes" || awk -v drivers=" $3 " 'index(drivers, " " $1 " ") { found = 1 } END { exit !found }' "$work/changes"; then
         : >>/run/reboot-required
     fi
-    sleep 2 # a restarted service may fail at once
+    sleep 2 # a new service may fail at once
+    [ "$starts" = "$(list_start_times)" ] || { set_step 'watching the restarted services' && sleep 20; }
     {
         cat $STATE/earlier
         printf '@status\n%s\n@changes\n' $status && cat "$work/changes"

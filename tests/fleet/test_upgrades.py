@@ -116,12 +116,21 @@ async def test_a_service_that_is_still_down_stops_each_run(world, pending):
         assert "web.service" in results["n6"].error and set(world.list_done()) <= {"n6"}
 
 
-async def test_only_a_node_that_its_upgrade_has_cut_off_stops_the_next_runs(world):
+@pytest.mark.parametrize("is_interrupted", [False, True])
+async def test_only_a_node_that_its_upgrade_has_cut_off_stops_the_next_runs(world, is_interrupted, monkeypatch):
+    async def interrupt(node, on_step):
+        world.stop.ask()
+        await asyncio.Event().wait()
+
     world.sickening, world.down = {"n2"}, {"n9"}
-    await world.upgrade()
+    with monkeypatch.context() as patch:
+        if is_interrupted:
+            patch.setattr(world, "wait", interrupt)
+        await world.upgrade()
+    world.stop = Stop()
     world.down.add("n2")
     for _ in range(2):
-        assert "since its last upgrade" in (await world.upgrade())["n2"].error and world.list_done() == ["n2"]
+        assert "its last upgrade" in (await world.upgrade())["n2"].error and world.list_done() == ["n2"]
     world.down.remove("n2")
     await world.upgrade(dry_run=True, refresh=True)
     world.down.add("n2")  # seen in between, so it is merely switched off

@@ -21,7 +21,7 @@ from .chores import PASSWORD, sh
 from .docker import LabError
 from .test_updates import Firmware
 
-pytestmark = pytest.mark.timeout(240)
+pytestmark = pytest.mark.timeout(480)
 IMAGES = {12: chores.IMAGE}
 NAMES = ("node1", "node2", "node3")
 SLOW_SCRIPT = "echo 'touch /run/installing; while [ -e /run/installing ]; do sleep 0.2; done' >/etc/app.hook"
@@ -149,14 +149,19 @@ def test_an_outage_stays_on_the_first_node(lab, admin):
         assert nodes["node2"]["status"] == ("skipped" if status else "upgraded")
         return nodes["node1"]["error"]
 
-    unit = "[Service]\nExecStart=/bin/sleep 600\n[Install]\nWantedBy=multi-user.target"
-    sh(lab, "node1", f"echo '{unit}' >/etc/systemd/system/web.service; systemctl enable --now web")
+    unit = "[Service]\nExecStart=/usr/bin/env sh /etc/web\n[Install]\nWantedBy=multi-user.target"
+    sh(lab, "node1", f"echo '{unit}' >/etc/systemd/system/web.service; echo exec sleep 600 >/etc/web")
+    sh(lab, "node1", "systemctl enable --now web")
     for meanwhile in ("echo systemctl stop web >/etc/app.hook", "rm /etc/app.hook", "repository deb lab app 3", "true"):
         sh(lab, "node1", meanwhile)
         assert "web.service" in upgrade(1)
-    sh(lab, "node1", "systemctl start web; repository deb lab app 4; echo systemctl stop ssh >/etc/app.hook")
+    hook = "echo 'sleep 8; exit 1' >/etc/web; systemctl restart web"
+    sh(lab, "node1", f'systemctl start web; repository deb lab app 4; echo "{hook}" >/etc/app.hook')
+    assert "web.service" in upgrade(1)
+    sh(lab, "node1", "echo exec sleep 600 >/etc/web; systemctl start web; sleep 1; systemctl stop web")  # on purpose
+    sh(lab, "node1", "repository deb lab app 5; echo systemctl stop ssh >/etc/app.hook")
     assert "down" in upgrade(1)
-    assert "since its last upgrade" in upgrade(4)
+    assert "its last upgrade" in upgrade(4)
     sh(lab, "node1", "systemctl start ssh")
     upgrade(0)
 
@@ -340,6 +345,8 @@ def test_people_edit_their_keys(lab, admin, tmp_path):
         sh(lab, node, f"sed -i '{edit}' {file}; grep -q own$ {file} || echo '{keys['own']}' >>{file}")
     assert apply("new") == [["new", "own"]] * 3
     sh(lab, "node1", f"echo '{keys['old']}' >>{file}")
+    assert apply("new") == [["new", "own"]] * 3
+    admin.sudo("playbook", "run", "users", "--undo")
     assert apply("new") == [["new", "own"]] * 3
 
 
