@@ -160,12 +160,10 @@ class Rebooter:
         """Name root's containers that their engine will not start again."""
         listed = await add_root_containers(Containers(), node, self._runner)
         lost = [container for container in listed.found if container.running and container.restart_policy in ("", "no")]
-        return "; ".join(
-            f"removes the container {container.name} (--rm)"
-            if container.is_temporary
-            else f"stops the container {container.name}, which has no restart policy"
-            for container in lost[:5]
-        )
+        removed = [f"removes the container {container.name} (--rm)" for container in lost if container.is_temporary]
+        names = [container.name for container in lost if not container.is_temporary]
+        stopped = [f"stops the container {name}, which has no restart policy" for name in names[:5]]
+        return "; ".join(removed + stopped + [f"stops {len(names) - 5} more"] * (len(names) > 5))
 
     async def reboot(self, node: Node, prepare: Callable[[], Awaitable[str]] | None = None) -> RebootResult:
         """Reboot a node when it is its turn, if it is free. `prepare` runs just before, and returns an error or ""."""

@@ -9,6 +9,7 @@ import pytest
 from gridtui.exec import Stop
 from gridtui.fleet import Fleet, reboots, upgrades
 from gridtui.fleet.reboots import RebootResult
+from gridtui.monitor.probes.containers import Container, Containers
 from gridtui.monitor.probes.packages import Packages
 from gridtui.monitor.probes.updates import PackageUpdate, PendingUpdates
 from gridtui.ops.updates import NodeUpdates, Upgrade, UpgradePlan
@@ -160,3 +161,13 @@ async def test_a_new_problem_stops_the_reboots(world):
     world.busy, world.sickening = {"n2"}, {"n5"}
     results = await world.fleet._reboot(NAMES, **world.hooks())
     assert [result.status for result in results.values()] == ["in-use", "rebooted", "failed", *["skipped"] * 6]
+
+
+async def test_a_plan_names_every_container_that_a_reboot_removes(monkeypatch):
+    async def list_containers(*_):
+        return Containers(tuple(Container("podman", "", f"c{n}", "", "Up", is_temporary=n >= 7) for n in range(14)))
+
+    monkeypatch.setattr(reboots, "add_root_containers", list_containers)
+    warning = await reboots.Rebooter(None, None, None, None, Stop())._describe_containers(None)
+    assert all(f"removes the container c{n} " in warning for n in range(7, 14))
+    assert warning.count("stops the container") == 5 and warning.endswith("stops 2 more")
