@@ -137,7 +137,7 @@ def test_sudo(lab: Lab, program: Program, tmp_path: Path) -> None:
     words = ("push", "-w", "node1", "--sudo", "--chown", "root:root", source, "/srv/push/")
     refused = program.run("-i", inventory, *words)
     assert refused.status == 1, refused
-    assert "sudo" in refused.stderr
+    assert "sudo needs a password" in refused.stderr and "--become-password-fd" in refused.stderr
     lab.run("node1", ["sh", "-c", f"echo 'grid ALL=(root) NOPASSWD: /usr/bin/rsync' >{rule}; chmod 440 {rule}"])
     try:
         done = program.run("-i", inventory, *words)
