@@ -13,6 +13,7 @@ from textual.binding import BindingType
 
 from ..._base.fanout import Stop
 from ...errors import GridtuiError
+from ...inventory.become import QUESTION
 from ...playbooks import PlaybookLoss, PlaybookNotice
 from ...playbooks.losses import format_losses
 from ...playbooks.model import PlaybookOutcome, PlaybookPlan
@@ -421,7 +422,7 @@ class PlaybookScreen(RunScreen):
         self._set_view(LOG)
         password = None
         if self.plan is not None and self.plan.become_password:
-            password = await context.ask_sudo("[sudo] password for all nodes")
+            password = await context.ask_sudo(QUESTION)
         where = context.fleet.fold(names)
         settled = await context.fleet.rollback_playbook(
             run, where, password=password, on_progress=run_state.on_progress
