@@ -39,6 +39,7 @@ class NodeResult(Protocol[S_co]):
 
 
 R = TypeVar("R", bound=NodeResult[StrEnum])
+T = TypeVar("T")
 
 
 class Stop:
@@ -57,6 +58,19 @@ class Stop:
     def listen(self, on_request: Callable[[], object]) -> None:
         """Register a callback for every request."""
         self._callbacks.append(on_request)
+
+
+async def until_stopped(work: Awaitable[T], stop: Stop) -> T | None:
+    """Return the result, or None after a stop request."""
+    task = asyncio.ensure_future(work)
+    stop.listen(task.cancel)
+    try:
+        if not stop.count:
+            await asyncio.wait([task])
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
+    return None if task.cancelled() else task.result()
 
 
 class Halt(NamedTuple):

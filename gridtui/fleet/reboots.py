@@ -8,9 +8,8 @@ import math
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
-from .._base.fanout import STOPPED, Stop
+from .._base.fanout import STOPPED, Stop, until_stopped
 from ..errors import GridtuiError, LockedError, SshError
 from ..exec import ExecStatus
 from ..exec.containers import add_root_containers
@@ -26,7 +25,6 @@ OnStep = Callable[[str, str], None]
 """Gets a node, and what happens there now."""
 RunPlaybook = Callable[..., Awaitable[PlaybookResult]]
 """`Fleet.playbook`."""
-T = TypeVar("T")
 
 POLL = 20.0
 """Seconds between looks at a node that is in use."""
@@ -62,18 +60,6 @@ class RebootResult:
             self.status
         )
         return "; ".join(filter(None, (head or ": ".join(filter(None, (self.status, self.error))), self.warning)))
-
-
-async def until_stopped(work: Awaitable[T], stop: Stop) -> T | None:
-    """Return the result, or None after a stop request."""
-    task = asyncio.ensure_future(work)
-    stop.listen(task.cancel)
-    try:
-        await asyncio.wait([task], timeout=0 if stop.count else None)
-    finally:
-        task.cancel()
-        await asyncio.wait([task])
-    return None if task.cancelled() else task.result()
 
 
 async def find_dependents(fleet: FleetCore, nodes: Sequence[Node]) -> dict[str, set[str]]:

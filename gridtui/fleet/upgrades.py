@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from .._base.fanout import STOPPED, Fold, Stop
+from .._base.fanout import STOPPED, Fold, Stop, until_stopped
 from ..errors import GridtuiError
 from ..model import Node, find_nodes
 from ..monitor.probes.updates import PackageUpdate
@@ -15,16 +15,7 @@ from ..ops import audit
 from ..ops.updates import NodeUpdates, PackageChange, ScriptError, Updater, Upgrade, UpgradePlan
 from ..playbooks import batches
 from .core import FleetCore, SecretPrompt
-from .reboots import (
-    OnStep,
-    Rebooter,
-    RebootResult,
-    RunPlaybook,
-    find_dependents,
-    find_new_problems,
-    list_problems,
-    until_stopped,
-)
+from .reboots import OnStep, Rebooter, RebootResult, RunPlaybook, find_dependents, find_new_problems, list_problems
 
 BATCHES = ("1", "25%")
 AUDIT_TAIL = 4 << 20

@@ -12,7 +12,7 @@ import json
 import os
 import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from functools import partial
@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 
 from .._base import platform
 from .._base.compat import install_aliases
-from .._base.fanout import FanOut, Stop
+from .._base.fanout import FanOut, Stop, until_stopped
 from .._base.store import lock
 from ..errors import LockedError, SshError, StateError, UsageError
 from ..inventory import become, fold
@@ -116,7 +116,6 @@ class PlaybookRun:
         self._error = ""
         self._is_batched = False
         self._secret: str | None = None
-        self._cancellable: asyncio.Future[None] | None = None
         self._warm = contextlib.AsyncExitStack()
         self._process: AnsibleProcess | None = None
         self._artefacts: RunWriter | None = None
@@ -143,7 +142,7 @@ class PlaybookRun:
         elif self._cuts and not sizes and not self._plan.check:
             sizes = batches.default(len(self._nodes))
         batches.split((), sizes)  # validate before prompting
-        await self._until_stopped(self._get_password())
+        await until_stopped(self._get_password(), self._stop)
         with (
             self._locked(),
             RunWriter(
@@ -170,7 +169,7 @@ class PlaybookRun:
         async with self._hold() as pool:
             self._drift = drift.Drift(state_folder() / f"drift-{self._inventory_id}.json", inputs, pool, self._secret)
             self._manifests = drift.Manifests(plan, pool, self._secret)
-            await self._until_stopped(self._precheck(pool))
+            await until_stopped(self._precheck(pool), self._stop)
             # Prefer a canary that skips the fewest guarded playbooks.
             remaining = sorted(
                 (name for name in self._nodes if name not in self._outcomes), key=self._count_skipped_cuts
@@ -179,17 +178,6 @@ class PlaybookRun:
 
     def _count_skipped_cuts(self, name: str) -> int:
         return sum(playbook.cuts for playbook in self._matching.get(name, ()))
-
-    async def _until_stopped(self, work: Awaitable[None]) -> None:
-        self._cancellable = asyncio.ensure_future(work)
-        if self._stop.count:
-            self._cancellable.cancel()
-        try:
-            await asyncio.wait([self._cancellable])  # cancelled by a stop request
-        finally:
-            self._cancellable.cancel()
-        if not self._cancellable.cancelled():
-            self._cancellable.result()
 
     async def _precheck(self, pool: Pool) -> None:
         """Finish the nodes that need no Ansible: unreachable ones, and those where all playbooks match."""
@@ -244,7 +232,7 @@ class PlaybookRun:
     async def _pending(self, names: Sequence[str], playbooks: Sequence[Playbook]) -> tuple[list[str], list[Playbook]]:
         """Drop the nodes and leading playbooks that match. Nodes that an earlier playbook touched are checked again."""
         touched = [name for name in names if self._reader.counts[name].touched]
-        await self._until_stopped(self._find_matching(touched, playbooks))
+        await until_stopped(self._find_matching(touched, playbooks), self._stop)
         remaining = [name for name in names if not self._matching.get(name, set()).issuperset(playbooks)]
         return remaining, list(
             dropwhile(lambda playbook: all(playbook in self._matching.get(name, ()) for name in remaining), playbooks)
@@ -329,9 +317,9 @@ class PlaybookRun:
                 break
             # Only trailing shipped playbooks: a later user playbook may have changed what the others manage.
             shipped = list(takewhile(lambda playbook: playbook.shipped, reversed(playbooks)))
-            await self._until_stopped(self._drift.remember(self._touched(set(names) - set(failures)), shipped))
+            await until_stopped(self._drift.remember(self._touched(set(names) - set(failures)), shipped), self._stop)
         else:
-            await self._until_stopped(self._manifests.update(self._touched(remaining), self.run))
+            await until_stopped(self._manifests.update(self._touched(remaining), self.run), self._stop)
         for name in remaining:
             self._fanout.record(self._success_outcome(name))
 
@@ -594,8 +582,6 @@ class PlaybookRun:
             yield
 
     def _on_stop(self) -> None:
-        if self._cancellable:
-            self._cancellable.cancel()
         process = self._process
         if process is None:
             return
