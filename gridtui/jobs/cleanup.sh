@@ -52,9 +52,14 @@ for attempt in "$jobs"/spool/*.*.*.* "$jobs"/kept/*.*.*.* "$shared"/slurm/*.*.*.
 done
 
 for backlog in "$jobs"/backlog/*@*; do
-    other_host=${backlog##*@} feeder_boot=''
-    read -r _ _ feeder_boot 2>/dev/null <"$backlog/feeder"
-    if [ "$other_host" != "$host" ] && [ -d "$jobs/run/$other_host@$feeder_boot" ]; then refuse_shared 'jobs were handed over to' "$other_host"; fi
+    other_host=${backlog##*@} pauses=0
+    # A feeder outlives its last job by a moment. One without waiting jobs is about to end, or to be cleaned too.
+    while [ "$other_host" != "$host" ] && read -r _ _ feeder_boot 2>/dev/null <"$backlog/feeder" && [ -d "$jobs/run/$other_host@$feeder_boot" ]; do
+        set -- "$backlog"/*,*
+        if [ -e "$1" ] || [ $pauses = 40 ]; then refuse_shared 'jobs were handed over to' "$other_host"; fi
+        pauses=$((pauses + 1))
+        pause
+    done
     for entry in "$backlog"/*,*; do
         [ -e "$entry" ] || continue
         ! find_process "$backlog/feeder" || refuse 'jobs were handed over to it; fix: gridtui job wait'
@@ -96,7 +101,7 @@ for path in "$jobs"/runner-* "$jobs"/.runner-* "$jobs"/probe.* "$jobs/spool" "$j
     [ "$path" != "$own/workspaces" ] || space=" ($(du -sh "$path" 2>/dev/null | cut -f 1))"
     if [ "$dry" ]; then
         echo "would remove $path$space"
-    elif rm -rf "$path" 2>/dev/null || { chmod -R u+rwx "$path" && rm -rf "$path"; }; then
+    elif rm -rf "$path" 2>/dev/null || { chmod -R u+rwx "$path" 2>/dev/null; rm -rf "$path"; }; then
         echo "removed $path$space"
     else
         status=1

@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import sqlite3
+import threading
 from contextlib import closing
 from pathlib import Path
 
@@ -36,7 +37,8 @@ def program(tmp_path):
 
 def clean(program, files, sql, *options):
     """The queue OWN has job 1 on `b`. Only a dry run, because `clean` also removes files outside the home."""
-    (state := program.home / ".local/state/gridtui").mkdir(0o700, parents=True)
+    (state := program.home / ".local/state/gridtui").mkdir(parents=True, exist_ok=True)
+    state.chmod(0o700)
     with Queue.open(state) as queue, closing(sqlite3.connect(state / "queue.db")) as database:
         queue.hand_over([Placement(JobId(queue.submit(Spec("true"))), "b", SandboxLevel.PLAIN)], 2e9)
         database.executescript(sql)
@@ -81,6 +83,20 @@ def test_force_does_not_delete_the_work_of_other_nodes(program, files, sql, reas
 def test_what_may_be_the_only_copy_needs_force(program, files, sql):
     assert "--force" in clean(program, files, sql).stdout
     assert clean(program, files, sql, "--force").status == 0
+
+
+def test_waits_for_the_feeder_of_an_emptied_backlog(program):
+    def end_feeder_after_first_look():
+        with feeder.open("w") as fifo:
+            feeder.unlink()
+            fifo.write("1 x b\n")
+
+    feeder = program.home / ".local/state/gridtui/jobs/backlog/0123abcd@other/feeder"
+    feeder.parent.mkdir(parents=True)
+    os.mkfifo(feeder)
+    threading.Thread(target=end_feeder_after_first_look, daemon=True).start()
+    done = clean(program, RUN, "")
+    assert done.status == 0, done
 
 
 def test_collected_and_dead_attempts_are_removed(program):
