@@ -30,7 +30,8 @@ def test_a_failing_rank_stops_the_others_and_all_are_retried(program, tmp_path):
         " [ $GRIDTUI_ATTEMPT = 1 ] || exit 0; [ $GRIDTUI_RANK = 1 ] && sleep 0.5 && exit 9; sleep 60"
     )
     options = "--nodes", "2", "--retries", "1", "--output", "*", "--into", tmp_path / "out", "--log", tmp_path / "log"
-    assert (done := submit(program, "--wait", *options, "--", command)).status == 0, done
+    done = submit(program, "--wait", *options, "--", command)
+    assert done.status == 0, done
     first, second = program.run("job", "show", "--json", "1").json["attempts"]
     note = "ranks wrote different files of one name: see own.rank1"
     assert (first["exit"], first["why"]) == (9, f"rank 1 on {first['peers'][0]}: exit status 9; {note}")
@@ -66,7 +67,8 @@ def test_a_queue_is_handed_over_and_then_adopted(program, tmp_path):
     until(lambda: (tmp_path / "ran").exists() and len((tmp_path / "ran").read_text().split()) == 5)
     (queue,) = program.state.glob("*/queue.db")
     shutil.move(queue, tmp_path / "old.db")
-    assert (done := program.run("job", "adopt")).status == 0, done
+    done = program.run("job", "adopt")
+    assert done.status == 0, done
     assert program.run("job", "wait").status == 0
     assert sorted((tmp_path / "ran").read_text().split()) == program.run("job", "logs", "1").stdout.split()[2::3]
     shutil.move(tmp_path / "old.db", queue)

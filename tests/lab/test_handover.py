@@ -59,7 +59,8 @@ def test_200_jobs_finish_without_a_controller(lab, tmp_path):
         assert (done.status, done.json["nodes"]) == (0, {"node1": 25, "node2": 50, "node3": 125}), done
         assert "handed over" in program.run("job", "list").stdout
         until(lambda: len(list_runs(lab)) == 200, timeout=150)
-        assert (done := program.run("job", "wait", "--json")).status == 0, done
+        done = program.run("job", "wait", "--json")
+        assert done.status == 0, done
         assert {job["attempt"] for job in done.json["jobs"]} == {1}
         assert_once(lab, tmp_path, 200)
 
@@ -77,7 +78,8 @@ def test_the_next_dispatcher_takes_back_what_has_not_started(lab, tmp_path):
             )
         finally:
             lab.run("node3", ["ip", "link", "set", "eth0", "up"])
-        assert (done := waiting.wait()).status == 0, done
+        done = waiting.wait()
+        assert done.status == 0, done
         assert_once(lab, tmp_path, 64)
 
 
@@ -96,7 +98,8 @@ def test_a_second_controller_adopts_the_queue(lab, tmp_path, is_deleted):
             assert "was deleted" in (done := running.wait(30)).stderr, done
         else:
             running.send(signal.SIGSTOP)
-        assert (done := second.run("job", "adopt")).status == 0, done
+        done = second.run("job", "adopt")
+        assert done.status == 0, done
         assert "succeeded" in done.stdout
         assert "warning" not in done.stderr, done
         continuing = second.start("job", "wait")
@@ -108,7 +111,8 @@ def test_a_second_controller_adopts_the_queue(lab, tmp_path, is_deleted):
             running.send(signal.SIGCONT)
         assert "has adopted this queue, and the nodes refuse this machine" in (done := running.wait(60)).stderr, done
         assert first.run("job", "submit", "--", "true").status != 0
-        assert (done := continuing.wait()).status == 0, done
+        done = continuing.wait()
+        assert done.status == 0, done
         assert_once(lab, tmp_path, 80)
         assert second.run("job", "logs", "1").stdout.count("done") == 80
         assert second.run("clean", "--force").status == 0
@@ -132,11 +136,13 @@ def test_a_stale_copy_is_adopted_only_by_force_and_destroys_nothing(lab, tmp_pat
         newer = read("node1", "replicas/*/0/about.json")
         lab.start("node2")
         lab.stop("node1")
-        assert (done := second.run("job", "adopt")).status != 0, done
+        done = second.run("job", "adopt")
+        assert done.status != 0, done
         assert "node1 may have a newer copy" in done.stderr
         assert "job 2 on node3" in done.stderr
         assert read("node2", f"controllers/{queue}") == read("node3", f"controllers/{queue}") == ""
-        assert (done := second.run("job", "adopt", "--force")).status == 0, done
+        done = second.run("job", "adopt", "--force")
+        assert done.status == 0, done
         lab.start("node1")
         assert "job 2" in (done := second.run(*words, "--wait", "--", "touch ~/ran")).stderr, done
         until(lambda: read("node3", f"spool/{queue}.2.-.1/work/result") == "precious\n")

@@ -65,7 +65,8 @@ def test_a_node_wakes_for_its_jobs_and_sleeps_again(lab, program, packets):
     lab.stop("node2")
     program.run("job", "submit", "--array", "1-3", "--where", "node2", "--", "hostname")
     dispatcher = program.start("job", "dispatch", "--standby")
-    assert (done := program.run("job", "wait")).status == 0, (done, dispatcher.so_far())
+    done = program.run("job", "wait")
+    assert done.status == 0, (done, dispatcher.so_far())
     assert packets
     until(lambda: lab.states()["node2"] == "exited", timeout=60)
     assert lab.states()["node3"] == "running", "gridtui has not woken it"
@@ -86,10 +87,12 @@ def test_a_node_in_use_stays_awake_and_one_that_does_not_wake_is_an_alert(lab, p
         assert (done.status, reason in done.stdout) == (1, True), done
         lab.run("node2", ["systemctl", "stop", "busy"])
     assert program.run("sleep", "--dry-run", "node2").stdout == "node2: would run systemctl poweroff\n"
-    assert (done := program.run("sleep", "node2")).stdout == "node2: powered off, because it cannot suspend\n", done
+    done = program.run("sleep", "node2")
+    assert done.stdout == "node2: powered off, because it cannot suspend\n", done
     assert "asleep" in (done := program.run("check", "node2")).stdout
     assert done.status == 0
-    assert (done := program.run("wake", "--timeout", "3", "node2")).status == 1
+    done = program.run("wake", "--timeout", "3", "node2")
+    assert done.status == 1
     assert "no login within 3 s after Wake-on-LAN from this machine" in done.stdout
     assert program.run("check", "node2").status == 2
 

@@ -112,7 +112,8 @@ def test_two_users_who_need_all_nodes_take_turns(lab, program, tmp_path):
             command,
         )
         for running in [program.start(*words), other.start(*words)]:
-            assert (done := running.wait()).status == 0, done
+            done = running.wait()
+            assert done.status == 0, done
 
 
 def test_a_closed_firewall_is_avoided_or_named(lab, program, project):

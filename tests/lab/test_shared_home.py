@@ -42,5 +42,6 @@ def test_clean_spares_the_jobs_of_another_node(lab, shared, tmp_path):
         assert [job["attempt"] for job in owner.run("job", "wait", "--json").json["jobs"]] == [1] * 3
         assert_refused(owner, "not selected")
         assert len(list(jobs.glob("*/*/work/result"))) == 3
-        assert (done := owner.run("clean", "--force")).status == 0, done
+        done = owner.run("clean", "--force")
+        assert done.status == 0, done
         assert not (jobs / "kept").exists()

@@ -98,7 +98,8 @@ def test_a_script_gives_the_results_of_sbatch(site, program, name):
         check=False,
     )
     assert done.returncode == 0, done
-    assert (done := program.run("job", "wait", timeout=120)).status == 0, done
+    done = program.run("job", "wait", timeout=120)
+    assert done.status == 0, done
     assert read_results(ours) == read_results(theirs)
 
 
@@ -120,7 +121,8 @@ def test_a_future_reservation_is_accepted(site, program):
         "/opt/slurm/scontrol create reservation=later starttime=now+1days duration=60 users=grid nodes=node3", "node1"
     )
     (program.folder / "script").write_text("#!/bin/sh\n#SBATCH --reservation=later --time=1\ntrue\n")
-    assert (done := program.run("job", "submit", "script")).status == 0, done
+    done = program.run("job", "submit", "script")
+    assert done.status == 0, done
     program.start("job", "wait")
     until(lambda: "later" in site.run("/opt/squeue -ho %v", "node1"), timeout=30)
     assert program.run("job", "cancel", "1").status == 0
@@ -133,5 +135,6 @@ def test_the_cluster_of_others_is_polled_once_a_minute(site, program):
     site.run(": >/var/tmp/calls", "node1")
     for _ in range(8):
         assert program.run("job", "submit", "--", "sleep 2").status == 0
-    assert (done := program.run("job", "wait", timeout=150)).status == 0, done
+    done = program.run("job", "wait", timeout=150)
+    assert done.status == 0, done
     assert len(site.run("cat /var/tmp/calls", "node1")) <= 4

@@ -82,7 +82,8 @@ class Walk:
         (meanwhile or self.random.choice([self.submit, self.cancel, self.hold, self.drain, self.resume, list, list]))()
         time.sleep(self.random.uniform(0, 3))
         dispatcher.send(signal.SIGKILL)
-        assert (done := dispatcher.wait()).status == -signal.SIGKILL, done
+        done = dispatcher.wait()
+        assert done.status == -signal.SIGKILL, done
         until(lambda: not self.laptop.ask(LIST_CHANNELS), timeout=30)
         # A job that was just moving to another node waits for the next dispatcher.
         if moving := self.find_missing() - self.moving:

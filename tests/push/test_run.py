@@ -372,7 +372,8 @@ async def test_the_destination_keeps_its_mode_and_all_else_is_as_with_rsync(serv
     plan = TransferPlan((f"{source}/",), str(ours), options=TransferOptions(**options))
     async with Pool(server.settings()) as pool:
         run = TransferRun(plan, [server.node("n")], server.settings(), pool=pool, sftp=sftp)
-        assert (result := (await run.finish())["n"]).ok, result
+        result = (await run.finish())["n"]
+        assert result.ok, result
     subprocess.run(["rsync", *command.build_options(plan), f"{source}/", theirs], check=True, capture_output=True)  # noqa: ASYNC221
     listings = [
         {path.relative_to(top): (path.lstat().st_mode, path.is_file() and path.read_bytes()) for path in top.rglob("*")}
