@@ -19,6 +19,7 @@ DEBIAN = (pytest.param(12, marks=pytest.mark.repeat), 13)
 PLAYBOOKS = ("base", "sandbox", "updates", "ids")
 OTHER_KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIEvTuyp1bGdWhGaHUXVCkaPUEZEbgGTZIHi/BjWScJjc second"
 REDIRECTS = "grep . /proc/sys/net/*/conf/*/accept_redirects /proc/sys/net/*/conf/*/send_redirects"
+REBOOT_WINDOW = "touch /run/reboot-required; systemctl start gridtui-reboot; cat /run/systemd/shutdown/scheduled; shutdown -c; rm /run/reboot-required"
 LOG_SERVER = "systemd-run busybox nc -ll -p 5140 -e sh -c 'cat >>/tmp/received'"
 
 
@@ -100,12 +101,16 @@ def test_needrestart_restarts_a_service_but_no_job(node: Setup) -> None:
     assert after[0] == before[0] and after[1] not in (before[1], "0")
 
 
-@pytest.mark.parametrize(("terminal", "reboots"), [("-T", True), ("-tt", False)])
-def test_only_a_terminal_postpones_the_reboot(node: Setup, terminal: str, reboots: bool) -> None:
-    window = "touch /run/reboot-required; systemctl start gridtui-reboot; cat /run/systemd/shutdown/scheduled; shutdown -c; rm /run/reboot-required"
-    ssh = ["ssh", "-F", str(node.lab.ssh_config), terminal, "root@node1", window]
+@pytest.mark.parametrize("terminal", ["-T", "-tt"])
+def test_a_session_postpones_the_reboot(node: Setup, terminal: str) -> None:
+    ssh = ["ssh", "-F", str(node.lab.ssh_config), terminal, "root@node1", REBOOT_WINDOW]
     done = subprocess.run(ssh, stdin=subprocess.DEVNULL, capture_output=True, check=True)
-    assert (b"MODE=reboot" in done.stdout) is reboots
+    assert b"MODE=reboot" not in done.stdout
+    node.wait("journalctl -u gridtui-reboot | grep -q 'reboot postponed: root'")
+
+
+def test_a_free_node_reboots_in_the_window(node: Setup) -> None:
+    assert "MODE=reboot" in node.sh(REBOOT_WINDOW), node.sh("journalctl -u gridtui-reboot -n 9")
 
 
 def test_a_second_administrator_keeps_the_first_key(node: Setup) -> None:
