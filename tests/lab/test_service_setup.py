@@ -36,6 +36,11 @@ def read_keys(laptop):
     return "".join(laptop.root("cat /home/*/.ssh/authorized_keys", name) for name in ("node2", "node3"))
 
 
+def count_failed_logins(laptop, name):
+    """Not by unit: journald cannot find that of a process that has already ended."""
+    return laptop.root("journalctl", name).count("authenticating user")
+
+
 def test_the_key_needs_consent_follows_the_inventory_and_leaves_nothing(laptop):
     name_nodes(laptop, "node2")
     before = read_keys(laptop)
@@ -48,7 +53,7 @@ def test_the_key_needs_consent_follows_the_inventory_and_leaves_nothing(laptop):
     assert "fix: accept the host keys" in laptop.type("gridtui cron --install", status=1)
     laptop.shell("mv known_hosts .ssh/")
     assert "cron can log in to node2" in laptop.type("gridtui cron --install")
-    assert "authenticating user" not in laptop.root("journalctl -u ssh", "node2"), "fail2ban counts these"
+    assert count_failed_logins(laptop, "node2") == 0, "fail2ban counts these"
     laptop.shell("gridtui doctor")
 
     name_nodes(laptop, "node2", "node3")
@@ -56,7 +61,7 @@ def test_the_key_needs_consent_follows_the_inventory_and_leaves_nothing(laptop):
     assert "unreachable: node3" in laptop.shell("gridtui cron --install")
     laptop.root("systemctl start ssh", "node3")
     assert "added the key to node3" in laptop.shell("gridtui cron --install")
-    assert laptop.root("journalctl -u ssh", "node3").count("authenticating user") == 1
+    assert count_failed_logins(laptop, "node3") == 1
     assert read_keys(laptop).count("\nrestrict ssh-ed25519 ") == 2
 
     laptop.shell("mv inventory.yaml .config/gridtui/; gridtui doctor; mv .config/gridtui/inventory.yaml .")
