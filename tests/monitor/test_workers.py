@@ -94,6 +94,7 @@ async def test_a_single_view(sshd: Sshd, tmp_path: Path, monkeypatch: pytest.Mon
         monkeypatch.setattr(monitor, "PARENT_GRACE", 0.1)
         await asyncio.to_thread(sshd.stop)
         await watched.until(lambda: fleet.status("a").verdict.blamed == "gw", WAIT, "blame")
+        await watched.until(lambda: fleet.status("new").verdict.state is State.CRITICAL, WAIT, "new is down")
         pids = {find_worker(fleet, 0), find_worker(fleet, 1)}
     assert len(pids) == 2 and not any(map(is_running, pids))
     assert asyncio.all_tasks() == {asyncio.current_task()}
