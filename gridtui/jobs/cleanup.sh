@@ -24,6 +24,22 @@ check_key() { # key: sets key and number, and refuses what the controller still 
     case $unselected in *" $key "*) refuse "job $number has left files on a node that shares this home and is not selected; fix: gridtui job fetch $number" ;; esac
 }
 
+find_other_feeder() { # backlog: sets other_host, and fails unless its feeder may be running on another node
+    local feeder_boot=''
+    other_host=${1##*@}
+    read -r _ _ feeder_boot 2>/dev/null <"$1/feeder"
+    [ "$other_host" != "$host" ] && [ -d "$jobs/run/$other_host@$feeder_boot" ]
+}
+
+# A feeder outlives its last job by a moment. Wait for it before all checks, because a job may start meanwhile.
+for backlog in "$jobs"/backlog/*@*; do
+    pauses=0
+    while set -- "$backlog"/*,* && [ ! -e "$1" ] && [ $pauses -lt 40 ] && find_other_feeder "$backlog"; do
+        pauses=$((pauses + 1))
+        pause
+    done
+done
+
 # Only this node can tell the others that its earlier boots are over.
 [ "$dry" ] || for path in "$jobs/run/$host"@*; do [ "$path" = "$run" ] || rm -rf "$path"; done
 
@@ -52,14 +68,7 @@ for attempt in "$jobs"/spool/*.*.*.* "$jobs"/kept/*.*.*.* "$shared"/slurm/*.*.*.
 done
 
 for backlog in "$jobs"/backlog/*@*; do
-    other_host=${backlog##*@} pauses=0
-    # A feeder outlives its last job by a moment. One without waiting jobs is about to end, or to be cleaned too.
-    while [ "$other_host" != "$host" ] && read -r _ _ feeder_boot 2>/dev/null <"$backlog/feeder" && [ -d "$jobs/run/$other_host@$feeder_boot" ]; do
-        set -- "$backlog"/*,*
-        if [ -e "$1" ] || [ $pauses = 40 ]; then refuse_shared 'jobs were handed over to' "$other_host"; fi
-        pauses=$((pauses + 1))
-        pause
-    done
+    ! find_other_feeder "$backlog" || refuse_shared 'jobs were handed over to' "$other_host"
     for entry in "$backlog"/*,*; do
         [ -e "$entry" ] || continue
         ! find_process "$backlog/feeder" || refuse 'jobs were handed over to it; fix: gridtui job wait'

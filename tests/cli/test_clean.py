@@ -85,9 +85,13 @@ def test_what_may_be_the_only_copy_needs_force(program, files, sql):
     assert clean(program, files, sql, "--force").status == 0
 
 
-def test_waits_for_the_feeder_of_an_emptied_backlog(program):
+@pytest.mark.parametrize("starts_job", [False, True])
+def test_waits_for_the_feeder_of_an_emptied_backlog(program, starts_job):
     def end_feeder_after_first_look():
         with feeder.open("w") as fifo:
+            if starts_job:
+                (attempt := feeder.parents[2] / "spool" / KEY).mkdir(parents=True)
+                (attempt / "keeper").write_text("1 x 0 b plain\n")
             feeder.unlink()
             fifo.write("1 x b\n")
 
@@ -96,7 +100,7 @@ def test_waits_for_the_feeder_of_an_emptied_backlog(program):
     os.mkfifo(feeder)
     threading.Thread(target=end_feeder_after_first_look, daemon=True).start()
     done = clean(program, RUN, "")
-    assert done.status == 0, done
+    assert (done.status, "may be running on other" in done.stdout) == (int(starts_job), starts_job), done
 
 
 def test_collected_and_dead_attempts_are_removed(program):
