@@ -110,7 +110,7 @@ for path in "$jobs"/runner-* "$jobs"/.runner-* "$jobs"/probe.* "$jobs/spool" "$j
     [ "$path" != "$own/workspaces" ] || space=" ($(du -sh "$path" 2>/dev/null | cut -f 1))"
     if [ "$dry" ]; then
         echo "would remove $path$space"
-    elif rm -rf "$path" 2>/dev/null || { chmod -R u+rwx "$path" 2>/dev/null; rm -rf "$path"; }; then
+    elif remove_trees "$path" || rm -rf "$path"; then # only rm prints the reason
         echo "removed $path$space"
     else
         status=1
