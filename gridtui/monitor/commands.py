@@ -29,6 +29,7 @@ from .probes.packages import Packages
 from .probes.probe import find_maxima
 from .probes.queries import Queries
 from .probes.sampler import SampleMetrics, SampleParts
+from .probes.smart import Counts
 from .probes.top import MAX_PROCESSES, Process
 from .queries import list_processes
 from .reboots import MAX_REBOOTS, RETENTION, Reboot, identify_boot, restore_reboots
@@ -92,6 +93,8 @@ class _Memory:
     """Those that failed in an earlier boot, and whose timer has not run them again."""
     stamp: str = ""
     """The `Queries.stamp` to which `refused` applies."""
+    defects: Counts = field(default_factory=dict)
+    """Those of the disks, also from earlier boots."""
 
     @classmethod
     def from_json(cls, data: Any) -> _Memory:
@@ -126,6 +129,10 @@ class _Memory:
                 failed_units=tuple(map(clean, data.get("failed_units", ()))),
                 awaited_units=tuple(map(clean, data.get("awaited_units", ()))),
                 stamp=str(data.get("stamp", "")),
+                defects={
+                    clean(key): (int(count), int(earlier), float(grown))
+                    for key, (count, earlier, grown) in data.get("defects", {}).items()
+                },
             )
         except (LookupError, TypeError, ValueError, AttributeError, OverflowError):
             return cls()
@@ -266,6 +273,7 @@ class NodeCommands:
         elif not memory.boot_id.startswith(boot):
             containers = (self._expired | memory.results).get("containers")
             self._memory, self._expired = _Memory(boot, gpus=memory.gpus, reboots=memory.reboots, has_rebooted=True), {}
+            self._memory.defects = memory.defects
             self._memory.awaited_units = tuple({*memory.failed_units, *memory.awaited_units})
             if containers:  # a reboot does not repair those that cannot be seen
                 self._memory.results["containers"] = containers.hide()
@@ -395,9 +403,10 @@ class NodeCommands:
         for program in re.findall(rb"^@refused (gridtui-visibility|smartctl|docker|podman|stat)$", output, re.M):
             refused[program.decode()] = sample.time
         if command.id == "disks":
-            return commands.parse_disks(output, before)
+            return commands.parse_disks(output, before, self._memory.defects, sample.time)
         if command.id == "containers":
-            return commands.parse_containers(output, before, sample.time + sample.metrics.get("clock", 0.0))
+            now = sample.time + sample.metrics.get("clock", 0.0)
+            return commands.parse_containers(output, before, now, sample.metrics.get("uptime", math.inf))
         return commands.parse_space(output, command.points) if command.points else commands.parse_mounts(output)
 
 

@@ -84,6 +84,24 @@ async def test_disks(before, reply, why):
     assert len(checks.calls) == 3
 
 
+async def test_defects_warn_for_a_day_when_they_are_new():
+    checks, hour, day = Checks("disks"), 3600, 86400
+    for device, serial, count, after, boot, text in (
+        ("sda", "A", 304, hour, "1", "has 304 grown defects (reported for a day, and again if the count grows)"),
+        ("sda", "A", 304, day, "1", ""),
+        ("sdb", "A", 304, hour, "2", ""),
+        ("sdb", "A", 305, hour, "3", "has 305 grown defects (up from 304)"),
+        ("sdb", "A", 309, day - 1, "3", "has 309 grown defects (up from 304)"),
+        ("sdb", "A", 300, day, "3", ""),
+        ("sdb", "A", 309, hour, "3", ""),
+        ("sdb", "B", 0, hour, "3", ""),
+        ("sdb", "B", 1, hour, "3", "has 1 grown defect (up from 0)"),
+    ):
+        reply = {"smart_status": {"passed": True}, "serial_number": serial, "scsi_grown_defect_list": count}
+        await checks.run(f"@disk /dev/{device}\n{json.dumps(reply)}", after, boot)
+        assert [reason.text for reason in checks.state.verdict.reasons] == [f"/dev/{device} {text}"] * bool(text)
+
+
 async def test_a_refused_sudo_is_tried_again_when_sudoers_changes():
     checks = Checks("disks\nstamp 1")
     await checks.run(DENIED)
@@ -98,7 +116,7 @@ async def test_a_refused_sudo_is_tried_again_when_sudoers_changes():
 
 
 async def test_a_container_is_gone_only_if_its_own_list_is_complete():
-    checks, crash = Checks("containers"), '0 false =always {"Status": "exited", "ExitCode": 1}\n@complete\n'
+    checks, crash = Checks("containers"), '0 false =always {"Status": "restarting", "ExitCode": 1}\n@complete\n'
     assert len((await checks.run(f"@source podman\nown {crash}@source root-podman\nweb {crash}"))[1]) == 2
     assert len((await checks.run(None))[1]) == 2
     hidden = "@source podman\n@complete\n@source root-podman\n"

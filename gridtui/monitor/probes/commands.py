@@ -1,6 +1,6 @@
 """Disks, containers, mounts and custom checks: the calls of `commands.sh`, and parsers for its output.
 
-Formats: smartctl(8) `--json`; `State` of `docker inspect` and `podman inspect`; the monitoring-plugins guidelines, "Plugin Output".
+Formats: `State` of `docker inspect` and `podman inspect`; the monitoring-plugins guidelines, "Plugin Output".
 A reading of NaN means that the object exists but was not measured. `before` is the previous result.
 """
 
@@ -23,21 +23,22 @@ from ..blind_spots import FIND_HANG, PLAYBOOK, suggest_ignoring
 from ..health.report import BlindSpot
 from .filesystems import unescape
 from .restarts import WINDOW
+from .smart import Counts, evaluate_disk
 
 SHELL = "exec /bin/sh -s gridtui-query"
 LIMIT = 4 << 20
 """Output limit in bytes."""
 MAX_PERFORMANCE_DATA = 50
 """Values per check."""
-WORN = 90
-"""Percent of an SSD's rated life."""
 RECENT = 3600.0
 """Seconds for which the exit of a container without a restart policy is news."""
+REMEMBERED = 86400.0
+"""Seconds after which such an exit is no longer a problem."""
 _START = b"@gridtui\n"
 _STOPPED = (0, 130, 137, 143)
 """Exit statuses after `docker stop`, `docker kill` or Ctrl-C."""
-_NVME_WARNINGS = ("few spare blocks", "temperature", "reliability degraded", "read-only", "backup power failed")
-"""By bit of Critical Warning: NVM Express Base Specification, "SMART / Health Information"."""
+_NOT_STARTED = (126, 127, 128)
+"""Exit statuses that Docker records when it cannot start a container."""
 _DATUM = re.compile(r"(?:'((?:[^'=]|'')+)'|([^\s'=]+))=(-?(?:\d+[.,]?\d*|\.\d+)(?:[eE][-+]?\d+)?)([A-Za-z%]*)", re.A)
 _FACTORS = {"ms": 1e-3, "us": 1e-6, "ns": 1e-9} | {
     f"{prefix}{unit}": 1024.0**power for power, prefix in enumerate("kmgt", 1) for unit in ("b", "ib")
@@ -54,7 +55,7 @@ class Result:
     """0 if the command is still due."""
     readings: Mapping[str, Reading] = field(default_factory=dict)
     values: Mapping[str, float] = field(default_factory=dict)
-    """Performance data."""
+    """Performance data, or the time at which each container was stopped."""
     blind_spots: tuple[BlindSpot, ...] = ()
     sources: Mapping[str, str] = field(default_factory=dict)
     """The list that each container is in, or the kind of each disk. They tell whether an absent one is gone or hidden."""
@@ -67,6 +68,7 @@ class Result:
         """Return the same objects, none of them measured."""
         return Result(
             readings=dict.fromkeys(self.readings, UNMEASURED),
+            values=self.values,
             blind_spots=spots,
             sources=self.sources,
             is_measured=False,
@@ -98,8 +100,8 @@ def _suggest_access(output: bytes) -> str:
     return PLAYBOOK
 
 
-def parse_disks(output: bytes, before: Result) -> Result:
-    """A sleeping disk keeps its previous reading. A virtual one is expected to answer only if it did before."""
+def parse_disks(output: bytes, before: Result, counts: Counts, now: float) -> Result:
+    """A sleeping disk keeps its previous reading. A virtual one is expected to answer only if it did before. Updates `counts`."""
     head, *pieces = re.split(rb"^@disk (.{1,100})\n", output, flags=re.M)
     kinds = {clean(name): clean(kind) for name, kind in re.findall(rb"^@device (\S{1,100}) (\w{1,9})$", head, re.M)}
     if cause := re.search(rb"^@(denied|missing) ", head, re.M):
@@ -112,7 +114,7 @@ def parse_disks(output: bytes, before: Result) -> Result:
     kinds = dict.fromkeys(replies, "fixed") | kinds
     readings, errors = {}, {}
     for name, kind in kinds.items():
-        reading, error = _read_disk(name, replies.get(name, b""))
+        reading, error = _read_disk(name, replies.get(name, b""), counts, now)
         if reading := reading or (None if error else before.readings.get(name)):
             readings[name] = reading
         elif error and name in before.readings:
@@ -137,43 +139,28 @@ def parse_disks(output: bytes, before: Result) -> Result:
     return Result(readings=readings, blind_spots=spots, sources=kinds, is_measured=is_measured)
 
 
-def _read_disk(name: str, reply: bytes) -> tuple[Reading | None, str]:
+def _read_disk(name: str, reply: bytes, counts: Counts, now: float) -> tuple[Reading | None, str]:
     """Return a reading or an error; neither if the disk sleeps."""
     try:
         disk = json.loads(reply)
-        if reading := _evaluate_disk(name, disk):
+        if reading := evaluate_disk(name, disk, counts, now):
             return reading, ""
         message = "; ".join(entry["string"] for entry in disk.get("smartctl", {}).get("messages", ()))
-    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
         return None, "smartctl is older than version 7" if b"UNRECOGNIZED" in reply else "no reply from smartctl"
     if re.search("Device is in .{1,40} mode", message):
         return None, ""
     return None, clean(message, 150) or "it reports no SMART data"
 
 
-def _evaluate_disk(name: str, disk: dict[str, Any]) -> Reading | None:
-    log = disk.get("nvme_smart_health_information_log", {})
-    raw = {row["id"]: row["raw"]["value"] for row in disk.get("ata_smart_attributes", {}).get("table", ())}
-    passed = disk.get("smart_status", {}).get("passed")
-    if model := disk.get("model_name"):
-        name += f" ({clean(str(model), 40)})"
-    if bits := log.get("critical_warning"):
-        causes = ", ".join(text for bit, text in enumerate(_NVME_WARNINGS) if bits >> bit & 1)
-        return Reading(2.0, f"{name} is failing: {causes or 'critical warning'}")
-    if passed is False:
-        return Reading(2.0, f"{name} is failing: its SMART health check failed")
-    # Current_Pending_Sector and Offline_Uncorrectable. Some vendors use the upper bytes for other counts.
-    if sectors := max(raw.get(197, 0) & 0xFFFFFFFF, raw.get(198, 0) & 0xFFFFFFFF):
-        return Reading(1.0, f"{name} has {sectors} pending or unreadable sector{'s' * (sectors > 1)}")
-    if (used := log.get("percentage_used", 0)) >= WORN:
-        return Reading(1.0, f"{name} is worn: {used:.0f} % of its rated life is used")
-    return Reading(0.0) if passed or log or raw else None
-
-
-def parse_containers(output: bytes, before: Result, now: float) -> Result:
+def parse_containers(output: bytes, before: Result, now: float, uptime: float = math.inf) -> Result:
     """List the containers that have a problem, except those of jobs. `now` is the node's time."""
     readings, sources = dict.fromkeys(before.readings, UNMEASURED), dict(before.sources)
     source, complete, spots = "", set(), []
+    # Docker soon forgets its events, and all of them at a reboot.
+    events = re.findall(rb"^@stopped (\S{1,100}) (\d{1,11})$", output, re.M)
+    stops = {name: time for name, time in before.values.items() if now - time < REMEMBERED}
+    stops |= {clean(name): float(time) for name, time in events[-1000:]}
     for line in output.decode(errors="replace").split("\n"):
         match line.split(" ", 4):
             case ["@source", name]:
@@ -190,8 +177,9 @@ def parse_containers(output: bytes, before: Result, now: float) -> Result:
             case [name, restarts, terminal, policy, text]:
                 with suppress(ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
                     name = clean(name.removeprefix("/"), 100)
-                    is_service = policy not in ("=", "=no") or name in before.readings
-                    problem = _evaluate_container(json.loads(text), int(restarts), is_service, terminal == "true", now)
+                    container = _Container(json.loads(text), int(restarts), policy[1:], now)
+                    recent = REMEMBERED if name in before.readings else 0 if terminal == "true" else min(RECENT, uptime)
+                    problem = container.find_problem(recent, stops.get(name, 0.0))
                     if problem and not name.startswith("gridtui-"):
                         readings[name], sources[name] = Reading(1.0, f"container {name} {problem}"), source
                     elif readings.get(name) is UNMEASURED and sources.get(name, source) == source:
@@ -205,33 +193,57 @@ def parse_containers(output: bytes, before: Result, now: float) -> Result:
     }
     return Result(
         readings=readings,
+        values=stops,
         blind_spots=tuple(BlindSpot("containers.failed", "", *spot) for spot in dict.fromkeys(spots)),
         sources={name: source for name, source in sources.items() if name in readings},
     )
 
 
-def _evaluate_container(state: dict[str, Any], restarts: int, is_service: bool, has_terminal: bool, now: float) -> str:
-    def age(field: str) -> float:
-        return now - datetime.fromisoformat(state[field]).timestamp()
+@dataclass(frozen=True, slots=True)
+class _Container:
+    state: dict[str, Any]
+    restarts: int
+    policy: str
+    """Such as `always` or `on-failure:3`. The script of an older release omits the number."""
+    now: float
 
-    status, code = state["Status"], int(state["ExitCode"])
-    if status == "restarting" or (status == "running" and restarts > 2 and age("StartedAt") < WINDOW):
-        return f"keeps restarting ({restarts} restarts)"
-    if status == "running":
-        health = state.get("Health") or state.get("Healthcheck") or {}
-        return "is unhealthy" if health.get("Status") == "unhealthy" else ""
-    # People leave failed experiments behind, and a shell exits with the status of its last command.
-    if status not in ("exited", "stopped", "dead") or not (
-        is_service or (age("FinishedAt") < RECENT and not has_terminal)
-    ):
-        return ""
-    return (
-        "was killed for memory"
-        if code and state.get("OOMKilled")
-        else ""
-        if code in _STOPPED
-        else f"crashed with exit status {code}"
-    )
+    def find_problem(self, recent: float, stopped: float) -> str:
+        """Without a restart policy, an exit counts for `recent` seconds. `stopped` is the time of the last `docker stop`."""
+        status, code = self.state["Status"], int(self.state["ExitCode"])
+        restarting = f"keeps restarting ({self.restarts} restarts)"
+        if status == "restarting" or (status == "running" and self.restarts > 2 and self._age("StartedAt") < WINDOW):
+            return restarting
+        if status == "running":
+            health = self.state.get("Health") or self.state.get("Healthcheck") or {}
+            return "is unhealthy" if health.get("Status") == "unhealthy" else ""
+        if status not in ("exited", "stopped", "dead") or self.state.get("StoppedByUser") or not code:
+            return ""
+        ended = self._age("FinishedAt")
+        if abs(self.now - ended - stopped) < 5:
+            return ""
+        if self.policy in ("", "no"):
+            # People leave failed experiments behind, and a shell exits with the status of its last command.
+            if ended >= recent:
+                return ""
+        elif self._has_restarts_left():
+            if self.restarts > 2 and ended < 5:  # podman has no status for the moment between two runs
+                return restarting
+            if (
+                status != "dead"
+                and code not in _NOT_STARTED
+                and not (self.state.get("Error") or self.state.get("OOMKilled"))
+            ):
+                return ""  # it would be running, had nobody stopped it
+        if self.state.get("OOMKilled"):
+            return "was killed for memory"
+        return "" if code in _STOPPED else f"crashed with exit status {code}"
+
+    def _has_restarts_left(self) -> bool:
+        name, _, limit = self.policy.partition(":")
+        return name != "on-failure" or limit == "0" or self.restarts < int(limit or 1)
+
+    def _age(self, field: str) -> float:
+        return self.now - datetime.fromisoformat(self.state[field]).timestamp()
 
 
 def parse_space(output: bytes, points: Iterable[str]) -> Result:

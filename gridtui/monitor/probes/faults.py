@@ -10,11 +10,13 @@ import re
 from collections.abc import Iterator
 
 from ...model import Reading, Unsupported, clean
+from ..blind_spots import suggest_ignoring
 from .filesystems import list_mounts, unescape
 from .frame import Tier
 from .probe import Probe, RuleReadings, find_maxima, lines, marker
 
 NETWORK_TYPES = "nfs|nfs4|cifs|smb3|ceph|lustre|beegfs|gpfs|9p|fuse.glusterfs|fuse.sshfs|fuse.ceph-fuse"
+_SYNOLOGY = "/proc/sys/kernel/syno_hw_version"
 
 Files = dict[str, str]
 """Path to content."""
@@ -52,6 +54,8 @@ def _find_read_only(text: bytes) -> Found:
         clean(unescape(point), 256).rstrip("/") or "/": mode == b"rw"
         for mode, point in re.findall(rb"^fstab (r[ow]) (\S+)", text, re.M)
     }
+    # These never turn read-only after an error. ZFS mounts its snapshots `rw`, and the fstab of Fedora Atomic says so of its image.
+    stopped -= {device.decode() for device in re.findall(rb"^(\d+:\d+) (?:zfs|overlay) ", text, re.M)}
     mounts = list_mounts(text)
     writable = {device for device, _, is_writable in mounts if is_writable}
     for device, point in {device: point for device, point, _ in reversed(mounts)}.items():
@@ -108,7 +112,13 @@ def _find_degraded(files: Files) -> Found:
         elif missing and files.get(f"{folder}/sync_action") in ("recover", "reshape"):
             reading = Reading(1.0, f"RAID {name} is degraded, and is being rebuilt")
         elif missing:
-            reading = Reading(2.0, f"RAID {name} is degraded: {missing} disk{'s' * (missing > 1)} failed or missing")
+            text = f"RAID {name} is degraded: {missing} disk{'s' * (missing > 1)} failed or missing"
+            # The system arrays of these are mirrors with a slot for each disk that could be added.
+            if files.get(f"{folder}/level", "raid1") == "raid1" and (
+                missing > 1 or (_SYNOLOGY in files and array in ("md0", "md1"))
+            ):
+                text += f"; if it is a system array of Synology or QNAP, {suggest_ignoring('raid.state', name)}"
+            reading = Reading(2.0, text)
         yield "raid.state", name, reading
     for pool, state in _match(files, "/proc/spl/kstat/zfs/([^/]+)/state"):
         yield "raid.state", pool, Reading(2.0 * (state != "ONLINE"), f"ZFS pool {pool} is {state.lower()}")
@@ -122,9 +132,9 @@ _SETUP = (
     """case $ty,$op, in swap,*|*,noauto,*) ;; *) case $M in *" $mp r"[ow]*) ;; *) W=1;; esac;; esac;; esac; s=; done </etc/fstab; fi; }; """
     "fs() { set +f; set -- /sys/fs/ext4/*/errors_count; "
     'for i in "$@"; do i=${i%/*}; set -- "$@" "/sys/class/block/${i##*/}/dev"; done; '
-    'for i in /sys/block/md*/md; do set -- "$@" "$i/array_state" "$i/degraded" "$i/sync_action" "$i/metadata_version"; done; '
+    'for i in /sys/block/md*/md; do set -- "$@" "$i/array_state" "$i/degraded" "$i/level" "$i/sync_action" "$i/metadata_version"; done; '
     'for i in /sys/class/hwmon/*/in0_lcrit_alarm; do set -- "$@" "$i" "${i%/*}/name"; done; '
-    '$T grep -s . /dev/null "$@" /proc/spl/kstat/zfs/*/state /sys/fs/btrfs/*/label '
+    f'$T grep -s . /dev/null "$@" {_SYNOLOGY} /proc/spl/kstat/zfs/*/state /sys/fs/btrfs/*/label '
     '/sys/fs/btrfs/*/devinfo/*/error_stats /sys/fs/btrfs/*/devinfo/*/missing; [ $? -lt 124 ] || QF="$QF faults"; set -f; }'
 )
 _SHELL = f"{marker('faults.mounts')}; fm; {marker('faults.files')}; fs"

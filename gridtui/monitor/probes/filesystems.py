@@ -161,12 +161,12 @@ _SCAN = (
     "M=$x; X=; A=; L=; R=; FL=; FH=; D=' '; c=0; set --; IFS=$nl; "
     f"for l in $x; do IFS=' '; m $l; case $ty in autofs) A=$A$mp$nl;; {LOCAL_TYPES}|{_HARMLESS}) ;; *) if [ \"$mp\" != / ]; then X=$X$mp$nl; fi;; esac; done; "
     "for FP in 1 2; do IFS=$nl; for l in $x; do IFS=' '; m $l; "
-    f"case $ty:$mp in {_SYSTEM_TMPFS}) continue;; overlay:/|tmpfs:*) ;; *) case $ty in {LOCAL_TYPES}) ;; *) continue;; esac;; esac; "
+    f"case $ty:$mp in {_SYSTEM_TMPFS}|zfs:*/.zfs/*) continue;; overlay:/|tmpfs:*) ;; *) case $ty in {LOCAL_TYPES}) ;; *) continue;; esac;; esac; "
     'case ,$op, in *,ro,*) op=ro;; *) op=rw;; esac; case $D in *" $dev:rw "*|*" $dev:$op "*) continue;; esac; e; '
     # Skip bind-mounted files such as a container's /etc/hosts: they belong to the host.
     'if [ $FP = 1 ]; then if b || fp; then FL=$FL$l$nl; continue; fi; [ -d "$e" ] || { [ ! -e "$e" ] || FH="$FH $dev "; continue; }; '
     # Docker's and podman's layers are part of a file system that is measured elsewhere.
-    'else case $FH:$mp in *" $dev "*|*/zfs/graph/*|*/storage/zfs/*|*/devicemapper/mnt/*|*/.zfs/*) continue;; esac; '
+    'else case $FH:$mp in *" $dev "*|*/zfs/graph/*|*/storage/zfs/*|*/devicemapper/mnt/*) continue;; esac; '
     'if b; then L="${L}risky $dev $ty $op $mp$nl"; D="$D$dev:$op "; continue; fi; fi; '
     'D="$D$dev:$op "; case ,$so, in *,ro,*|*,emergency_ro,*|*,shutdown,*) R="$R $dev";; esac; '
     f'L="$L$dev $ty $op $mp$nl"; set -- "$@" "$e"; c=$((c+1)); [ $c -ge {MAX_MOUNTS} ] && break 2; done; x=$FL; done; IFS=\' \''

@@ -31,6 +31,8 @@ BTRFS = "/sys/fs/btrfs/u/devinfo/1/error_stats:write_errs {}\n/sys/fs/btrfs/u/de
         ("8:1 ext4 ro /a\nro  8:1\nfstab ro /a", "", {}),
         ("8:1 ext4 ro /image\nro  8:1", "", {}),
         ("8:1 ext4 ro /usr\nro \nfstab rw /usr", "", {}),
+        ("0:61 zfs rw /mnt/snapshot\nro  0:61", "", {}),
+        ("0:35 overlay ro /\n0:33 btrfs rw /etc\nro  0:35\nfstab rw /", "", {}),
         ("8:1 ext4 rw /a", "/sys/fs/ext4/sda1/errors_count:3\n/sys/class/block/sda1/dev:8:1", {("fs.errors", "/a"): 3}),
         ("", BTRFS.format(1) + "/sys/fs/btrfs/u/label:tank", {("fs.errors", "tank"): 3}),
         ("", "/sys/fs/btrfs/u/devinfo/1/missing:0\n/sys/fs/btrfs/u/devinfo/2/missing:1", {("raid.state", "u"): 2}),
@@ -56,27 +58,71 @@ def test_a_stopped_service_is_not_restarting():
     assert list_faults(restarts.parse(text)) == {("units.restarts", "a.service"): 9}
 
 
-def ata(id, value):
-    return {"smart_status": {"passed": True}, "ata_smart_attributes": {"table": [{"id": id, "raw": {"value": value}}]}}
+@pytest.mark.parametrize(
+    ("files", "names_override"),
+    [
+        (md(degraded=28, level="raid1"), True),
+        (md(degraded=1, level="raid1") + "/proc/sys/kernel/syno_hw_version:DS920+", True),
+        (md(degraded=1, level="raid1"), False),
+        (md(degraded=2, level="raid6"), False),
+    ],
+)
+def test_an_array_of_a_nas_names_its_override(files, names_override):
+    text = faults.parse(b"", files.encode())["raid.state"]["/dev/md0"].text
+    assert text.endswith('add `"raid.state:/dev/md0": off` to gridtui_thresholds') == names_override
+
+
+def ata(id, name, raw, value=100, string="", **more):
+    row = {"id": id, "name": name, "value": value, "raw": {"value": raw, "string": string or str(raw)}}
+    return {"smart_status": {"passed": True}, "ata_smart_attributes": {"table": [row]}, **more}
+
+
+def nvme(**log):
+    return {"nvme_smart_health_information_log": {"critical_warning": 0, **log}}
+
+
+PASSED, PHISON = {"smart_status": {"passed": True}}, {"model_family": "Phison Driven SSDs"}
 
 
 @pytest.mark.parametrize(
     ("disk", "value", "text"),
     [
-        (ata(197, 0), 0, ""),
-        (ata(1, 9**9), 0, ""),
-        (ata(197, 8), 1, "/dev/sda has 8 pending or unreadable sectors"),
+        (ata(197, "Current_Pending_Sector", 0), 0, ""),
+        (ata(1, "Raw_Read_Error_Rate", 9**9), 0, ""),
+        (ata(197, "Current_Pending_Sector", 8), 1, "/dev/sda has 8 pending or unreadable sectors"),
+        (ata(197, "Pending_Sector_Count", 1), 1, "has 1 pending"),
+        (ata(197, "Current_Pending_ECC_Cnt", 1), 0, ""),
+        (ata(198, "Host_Reads_GiB", 5120), 0, ""),
+        (ata(198, "Uncorrectable_Sector_Ct", 817, string="0/817"), 0, ""),
+        (ata(5, "Reallocated_Sector_Ct", 4), 0, ""),
+        (ata(5, "Reallocated_Sector_Ct", 387), 1, "has 387 reallocated sectors"),
+        (ata(5, "Reallocated_Sector_Ct", 2000 << 16, string="0 (0 2000)"), 0, ""),
+        (ata(187, "Reported_Uncorrect", 1), 0, ""),
+        (PASSED | {"scsi_grown_defect_list": 56, "scsi_model_name": "X"}, 1, "(X) has 56 grown defects"),
+        (nvme(media_errors=7), 1, "has 7 media errors"),
         (
             {"smart_status": {"passed": False}, "model_name": "X"},
             2,
             "/dev/sda (X) is failing: its SMART health check failed",
         ),
-        ({"nvme_smart_health_information_log": {"critical_warning": 5}}, 2, "few spare blocks, reliability degraded"),
-        ({"nvme_smart_health_information_log": {"critical_warning": 0, "percentage_used": 93}}, 1, "93 % of its"),
+        (nvme(critical_warning=5), 2, "few spare blocks, reliability degraded"),
+        (nvme(percentage_used=93), 1, "93 % of its"),
+        (PASSED | {"scsi_percentage_used_endurance_indicator": 91}, 1, "91 % of its"),
+        (PASSED | {"endurance_used": {"current_percent": 90}}, 1, "90 % of its"),
+        (ata(233, "Media_Wearout_Indicator", 0, 15), 0, ""),
+        (ata(233, "Media_Wearout_Indicator", 0, 4), 1, "96 % of its"),
+        (ata(233, "Media_Wearout_Indicator", 4711, 0), 0, ""),
+        (ata(230, "Media_Wearout_Indicator", 300, 1), 0, ""),
+        (ata(177, "Wear_Leveling_Count", 2900, 1), 1, "99 % of its"),
+        (ata(202, "Percent_Lifetime_Remain", 100, 0, in_smartctl_database=True), 1, "100 % of its"),
+        (ata(231, "SSD_Life_Left", 1, 100), 0, ""),
+        (ata(231, "SSD_Life_Left", 7, 100, **PHISON), 1, "93 % of its"),
+        (ata(231, "SSD_Life_Left", 98, 2, endurance_used={"current_percent": 98}, **PHISON), 0, ""),
     ],
 )
 def test_disks(disk, value, text):
-    found = commands.parse_disks(b"@disk /dev/sda\n" + json.dumps(disk, indent=2).encode(), commands.Result()).readings
+    reply = b"@disk /dev/sda\n" + json.dumps(disk, indent=2).encode()
+    found = commands.parse_disks(reply, commands.Result(), {}, NOW).readings
     assert found["/dev/sda"].value == value
     assert text in found["/dev/sda"].text
 
@@ -95,7 +141,15 @@ OLD, NEW = "2026-12-01T00:00:00.123456789Z", "2027-01-15T08:59:00.5+01:00"
         ("/a 0 false =no", {"ExitCode": 1, "FinishedAt": NEW}, "crashed with exit status 1"),
         ("/a 0 true =no", {"ExitCode": 1, "FinishedAt": NEW}, None),
         ("/a 0 false =no", {"ExitCode": 1}, None),
-        ("/a 0 false =on-failure", {"ExitCode": 1}, "crashed with exit status 1"),
+        ("/a 3 false =on-failure:3", {"ExitCode": 1}, "crashed with exit status 1"),
+        ("/a 3 false =on-failure", {"ExitCode": 1}, "crashed with exit status 1"),
+        ("/a 1 false =on-failure:3", {"ExitCode": 2}, None),
+        ("/a 9 false =on-failure:0", {"ExitCode": 2}, None),
+        ("/a 0 false =unless-stopped", {"ExitCode": 2, "FinishedAt": NEW}, None),
+        ("a 0 false =", {"ExitCode": 2, "FinishedAt": NEW, "StoppedByUser": True}, None),
+        ("/a 0 false =always", {"ExitCode": 128}, "crashed with exit status 128"),
+        ("/a 0 false =always", {"ExitCode": 255, "Error": "-"}, "crashed with exit status 255"),
+        ("a 9 false =always", {"ExitCode": 1, "FinishedAt": "2027-01-15T07:59:59Z"}, "keeps restarting (9 restarts)"),
         ("/a 0 false =always", {"ExitCode": 137}, None),
         ("/a 0 false =always", {"ExitCode": 137, "OOMKilled": True}, "was killed for memory"),
         ("gridtui-1 0 false =", {"ExitCode": 1, "FinishedAt": NEW}, None),
@@ -105,6 +159,19 @@ def test_containers(head, state, text):
     state = {"Status": "exited", "ExitCode": 0, "StartedAt": OLD, "FinishedAt": OLD} | state
     found = commands.parse_containers(f"{head} {json.dumps(state)}\n".encode(), commands.Result(), NOW).readings
     assert [one.text for one in found.values()] == ([f"container a {text}"] if text else [])
+
+
+def test_an_exit_without_a_restart_policy():
+    def parse(before, after, event="", **uptime):
+        state = {"Status": "exited", "ExitCode": 2, "FinishedAt": NEW}
+        output = f"/a 0 false =no {json.dumps(state)}\n@complete\n{event}"
+        return commands.parse_containers(output.encode(), before, NOW + after, **uptime)
+
+    crashed = parse(commands.Result(), 0, f"@stopped a {NOW - 600}")
+    assert [list(parse(crashed, after).readings) for after in (0, 7200, 86400)] == [["a"], ["a"], []]
+    stopped = parse(commands.Result(), 0, f"@stopped a {NOW - 59}")
+    assert not stopped.readings and not parse(stopped.hide(), 60).readings
+    assert not parse(commands.Result(), 0, uptime=30).readings, "it ended with the node"
 
 
 @pytest.mark.parametrize(

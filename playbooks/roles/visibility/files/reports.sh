@@ -41,16 +41,24 @@ report_disks() {
 
 # inspect_containers ENGINE. Errors and the output of health checks may hold secrets, and are left out.
 inspect_containers() {
-    local ids
+    local ids list now policy=.HostConfig.RestartPolicy
+    policy="={{$policy.Name}}{{if eq (print $policy.Name) \"on-failure\"}}:{{$policy.MaximumRetryCount}}{{end}}"
     ids=$(limit 10 $as "$1" ps -aq) || { echo "@failed $1" && return; }
-    {
+    list=$(
         [ -z "$ids" ] || limit 10 $as "$1" container inspect --format \
-            '{{.Name}} {{.RestartCount}} {{.Config.Tty}} ={{.HostConfig.RestartPolicy.Name}} {{json .State}}' $ids
+            "{{.Name}} {{.RestartCount}} {{.Config.Tty}} $policy {{json .State}}" $ids
         case $? in
         0) echo @complete ;;
         *) [ "$ids" != "$(limit 10 $as "$1" ps -aq)" ] || echo "@failed $1" ;; # unless a container was just removed
         esac
-    } | sed -E 's/"(Output|Error)":"([^"\\]|\\.)*"/"\1":""/g'
+    )
+    printf '%s\n' "$list" | sed -E 's/"(Output|Error)":"([^"\\]|\\.)+"/"\1":"-"/g'
+    # After `docker stop`, a program may exit with any status.
+    case $1:$list in docker:*'"ExitCode":'[1-9]*)
+        now=$(date +%s.%N) && now=${now%.*N}
+        limit 10 $as docker events --since 1h --until "${now%.}" --filter type=container --filter event=stop \
+            --format '@stopped {{.Actor.Attributes.name}} {{.Time}}' ;;
+    esac
 }
 
 # Asking must not start Docker's daemon, nor make podman create its directories.
