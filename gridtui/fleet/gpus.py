@@ -13,7 +13,7 @@ from .._base.store import files
 from ..errors import StateError
 from ..model import Sample, State, duration, name_gpu, size
 from ..monitor.gpus import IdleCards, get_gpus, restore_idle, track_idle
-from ..monitor.probes.gpus import BUSY_PERCENT, Gpu, GpuProcess, is_filled
+from ..monitor.probes.gpus import Gpu, GpuProcess, is_filled
 from ..ops.audit.masking import mask_secrets
 from ..settings import state_folder
 from .selection import examine
@@ -46,9 +46,15 @@ class Card:
             return "broken"
         if self.idle is not None:
             return "idle"
-        if gpu.processes or gpu.claims or (gpu.share or 0) > BUSY_PERCENT:
+        if gpu.processes or gpu.claims or gpu.is_loaded:
             return "busy"
-        return "integrated" if gpu.integrated else "busy" if is_filled(gpu.memory, gpu.memory_free) else "free"
+        return (
+            "integrated"
+            if gpu.integrated
+            else "busy"
+            if is_filled(gpu.memory, gpu.memory_free, gpu.unified)
+            else "free"
+        )
 
     @property
     def holders(self) -> list[GpuProcess]:

@@ -217,7 +217,7 @@ class ProbeChannel:
             requested_at = self._pending[1]
             if now - requested_at > SILENCE_TIMEOUT:
                 watch.verify_reach()
-            if soon - requested_at > intervals.overdue:
+            if soon - requested_at > intervals.overdue + self._decoder.gpu_wait:
                 self.hung_probes = find_hung_probes(self._decoder) - self._skip
                 self._end(ProbeError(f"no sample received for {duration(now - requested_at)}"))
             return

@@ -12,7 +12,6 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from .. import ping
-from .._base.cancellation import time_limit
 from .._base.compat import install_aliases
 from ..errors import NameServerError, PingError, ProbeError, ShellError, SshError
 from ..model import NOTHING, Facts, Layer, Node, PingMethod, Reach, RoundTrips, Sample
@@ -293,7 +292,7 @@ async def _take_sample(
         try:
             receiver.channel = channel
             channel.write(probes.script(receiver.nonce, skip=skip))
-            latest = await receiver.request(probes.Tier.SLOW, timeout)
+            latest = await receiver.request(probes.Tier.SLOW, timeout, until - SAMPLE_TIMEOUT / 2)
             if "cpu" not in latest.metrics:
                 await asyncio.sleep(RATE_PAUSE)
                 latest = await receiver.request(probes.Tier.FAST, _choose_timeout(SAMPLE_TIMEOUT, until))
@@ -319,16 +318,20 @@ class _SampleReceiver:
         self._ended: Exception | None = None
         self._answer: asyncio.Future[Sample] = asyncio.get_running_loop().create_future()
 
-    async def request(self, tier: probes.Tier, timeout: float) -> Sample:
-        """Request one sample. Raises TimeoutError, ProbeError or SshError."""
+    async def request(self, tier: probes.Tier, timeout: float, latest: float = 0.0) -> Sample:
+        """Request one sample. A slow nvidia-smi extends the timeout up to the loop's time `latest`. Raises TimeoutError, ProbeError or SshError."""
         assert self.channel is not None
         if self._ended:
             raise self._ended  # closed before the request
         self._answer = asyncio.get_running_loop().create_future()
         self._requested_at = time.time()
         self.channel.write(self.decoder.tick(tier))
-        async with time_limit(timeout):
-            return await self._answer
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + timeout
+        while (left := max(deadline, min(deadline + self.decoder.gpu_wait, latest)) - loop.time()) > 0:
+            if (await asyncio.wait([self._answer], timeout=left))[0]:
+                return self._answer.result()
+        raise TimeoutError
 
     def received(self, data: bytes) -> None:
         try:

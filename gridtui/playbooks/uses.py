@@ -30,7 +30,8 @@ class NodeUse(NamedTuple):
 @cache
 def build_script() -> str:
     """Return the script whose output `parse_uses` reads."""
-    return (shipped() / "roles/reboot/files/uses.sh").read_text("utf-8") + 'list_uses "${1-}"; echo end'
+    parts = (shipped() / "roles/reboot/files" / name for name in ("gpus.sh", "uses.sh"))
+    return "".join(path.read_text("utf-8") for path in parts) + 'list_uses "${1-}"; echo end'
 
 
 def parse_uses(output: str) -> list[NodeUse]:
@@ -50,5 +51,5 @@ def _build_command(sudo: bool) -> str:
 
 async def read_uses(connection: Connection, *, sudo: bool = False) -> list[NodeUse]:
     """Ask a node; with `sudo`, as root if that needs no password. Raises SshError."""
-    done = await connection.run(_build_command(sudo), timeout=50, limit=1 << 18)
+    done = await connection.run(_build_command(sudo), timeout=100, limit=1 << 18)
     return parse_uses(done.stdout.decode("utf-8", "replace"))

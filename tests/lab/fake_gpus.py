@@ -3,9 +3,9 @@
 
 Formats: nvidia-smi(1), its DTD nvsmi_device_v12, the MIG User Guide, and the kernel's amdgpu and KFD documentation.
 
-A card is a dict, and every key is optional: name, memory and used (MiB), load, processes ({PID: MiB}), mig (a list of such dicts), and a
-fault: lost, unlisted, ecc, hot, or vfio. `vendor` is nvidia, amd, apu, intel or jetson. The fault of the whole driver is one of `FAILURES`,
-hangs or old.
+A card is a dict, and every key is optional: name, memory and used (MiB), load, processes ({PID: MiB}), types ({PID: "C+G"}), names, mig (a list of such dicts), and a
+fault: lost, unlisted, ecc, hot, or vfio. `vendor` is nvidia, amd, apu, intel, jetson, spark or wsl. The fault of the whole driver is one of `FAILURES`,
+hangs, slow (for as many seconds as `DELAY`) or old.
 """
 
 # ruff: noqa: T201
@@ -21,6 +21,7 @@ FAILURES = {
 }
 VENDORS = {"nvidia": "0x10de", "amd": "0x1002", "apu": "0x1002", "intel": "0x8086"}
 MIB = 1 << 20
+DELAY = 12
 
 
 def install(root, cards, fault=""):
@@ -49,12 +50,14 @@ def install(root, cards, fault=""):
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(f"{text}\n")
     listed = [
-        card for card in cards if card["vendor"] in ("nvidia", "jetson") and card["fault"] not in ("unlisted", "vfio")
+        card
+        for card in cards
+        if card["vendor"] in ("nvidia", "jetson", "spark", "wsl") and card["fault"] not in ("unlisted", "vfio")
     ]
     (root / "state.json").write_text(json.dumps({"cards": listed, "fault": fault}))
     (root / "calls").write_text("")
     (root / "calls").chmod(0o666)
-    if fault or any(card["vendor"] in ("nvidia", "jetson") for card in cards):
+    if fault or any(card["vendor"] in ("nvidia", "jetson", "spark", "wsl") for card in cards):
         shutil.copyfile(__file__, root / "bin/nvidia-smi")
         (root / "bin/nvidia-smi").chmod(0o755)
 
@@ -62,6 +65,10 @@ def install(root, cards, fault=""):
 def _describe_files(root, at, card):
     if card["vendor"] == "jetson":
         return {"dev/nvidiactl": "", "dev/nvmap": "", "dev/nvgpu/igpu0/ctrl": ""}
+    if card["vendor"] == "spark":
+        return {"dev/nvidiactl": "", "dev/nvidia0": ""}
+    if card["vendor"] == "wsl":
+        return {"dev/dxg": ""}
     device, drm, minor = f"sys/bus/pci/devices/{card['bus']}", f"sys/class/drm/card{at}/device", 128 + at
     files = {f"{folder}/vendor": VENDORS[card["vendor"]] for folder in (device, drm)}
     files |= {
@@ -123,6 +130,8 @@ def _query(index, card):
     }
     if card["vendor"] == "jetson":
         return dict.fromkeys(values, "[N/A]") | {"index": index, "uuid": card["uuid"][4:], "name": "Orin (nvgpu)"}
+    if card["vendor"] == "spark":
+        return values | {f"memory.{name}": "[N/A]" for name in ("total", "used", "free")} | {"name": "NVIDIA GB10"}
     return values
 
 
@@ -142,9 +151,11 @@ def _print_xml(cards):
             )
             show("bar1_memory_usage", total="16383 MiB", used="0 MiB", free="16383 MiB")
         for at, one in enumerate(card.get("mig") or [card]):
-            ids = {"gpu_instance_id": at + 1, "compute_instance_id": 0} if "mig" in card else {"gpu_instance_id": "N/A"}
+            ids = {"gpu_instance_id": at + 1, "compute_instance_id": 0}
+            ids = ids if "mig" in card else dict.fromkeys(ids, "N/A")
             for pid, mib in one.get("processes", {}).items():
-                show("process_info", **ids, pid=pid, type="C", process_name="python", used_memory=f"{mib} MiB")
+                kind = one.get("types", {}).get(pid, "C")
+                show("process_info", **ids, pid=pid, type=kind, process_name="python", used_memory=f"{mib} MiB")
 
 
 def main(arguments):
@@ -155,6 +166,8 @@ def main(arguments):
     option, _, names = arguments[0].partition("=")
     if state["fault"] == "hangs":
         time.sleep(60)
+    if state["fault"] == "slow":
+        time.sleep(DELAY)
     if state["fault"] == "old" and "mig.mode.current" in names:
         print('Field "mig.mode.current" is not a valid field to query.\n')
         return 2
@@ -170,8 +183,9 @@ def main(arguments):
         elif option == "--query-gpu":
             print(*map(_query(index, card).get, names.split(",")), sep=", ")
         elif option == "--query-compute-apps":
-            for pid, mib in card["processes"].items():
-                values = {"gpu_uuid": card["uuid"], "pid": pid, "used_memory": mib, "process_name": "python"}
+            for pid, mib in (pair for one in card.get("mig") or [card] for pair in one.get("processes", {}).items()):
+                name = card.get("names", {}).get(pid, "python")
+                values = {"gpu_uuid": card["uuid"], "pid": pid, "used_memory": mib, "process_name": name}
                 print(*map(values.get, names.split(",")), sep=", ")
         elif option == "-L":
             print(f"GPU {index}: {card['name']} (UUID: {_query(index, card)['uuid']})")

@@ -2,6 +2,7 @@
 
 import json
 import shlex
+import time
 from pathlib import Path
 
 import pytest
@@ -74,7 +75,7 @@ def test_jobs_avoid_the_cards_of_colleagues_and_share_on_request(node, submit, t
     dispatcher = gridtui.start("job", "dispatch")
     until(lambda: gridtui.run("job", "logs", "1.2").stdout, timeout=60)
     pid, visible, share = gridtui.run("job", "logs", "1.2").stdout.split()
-    assert visible.startswith("GPU-00000002") and share == "0.5"
+    assert (visible, share) == ("2", "0.5")
     node.show([*theirs, {"processes": {int(pid): 900}, "load": 60}])
     first, _, shared = node.read("gpus")["gpus"]
     assert (first["state"], first["processes"][0]["user"], first["processes"][0]["command"]) == (
@@ -98,6 +99,37 @@ def test_jobs_avoid_the_cards_of_colleagues_and_share_on_request(node, submit, t
     finally:
         node.run("mount -o remount,hidepid=0 /proc")
     assert "(hidden)" in board.stdout and "ada" not in board.stdout and "hidepid" in board.stderr
+
+
+def test_a_slow_nvidia_smi_is_no_fault(node):
+    node.show([{"load": 100}, {}], "slow")
+    done = node.program.run("check")
+    assert done.status == 0, done
+    assert [card["state"] for card in node.read("gpus")["gpus"]] == ["free", "free"]
+    command = "echo $CUDA_VISIBLE_DEVICES"
+    done = node.program.run("job", "submit", "--wait", "--gpus", "2", "--sandbox", "plain", "--", command, timeout=200)
+    assert (done.status, node.program.run("job", "logs", "1").stdout) == (0, "0,1\n"), done
+
+
+def test_a_backlog_waits_for_a_colleague_but_not_for_a_desktop(node):
+    def count_runs():
+        return len(node.run("cat /tmp/gpu-runs || true").split())
+
+    desktop = node.start("gdm")
+    free = {"processes": {desktop: 200}, "types": {desktop: "C+G"}}
+    node.show([free])
+    command = "echo x >>/tmp/gpu-runs; until [ -e /tmp/gpu-go ]; do sleep 0.2; done"
+    node.program.run("job", "submit", "--gpus", "1", "--array", "1-2", "--sandbox", "plain", "--", command)
+    assert node.program.run("job", "handover").status == 0
+    until(lambda: count_runs() == 1, timeout=60)
+    node.show([{"processes": {node.start("ada"): 200}}])
+    node.run("touch /tmp/gpu-go")
+    until(lambda: "-q -x" in node.run(f"cat {ROOT}/calls"), timeout=60)
+    time.sleep(3)
+    assert count_runs() == 1
+    node.show([free])
+    until(lambda: count_runs() == 2, timeout=60)
+    assert node.program.run("job", "wait").status == 0
 
 
 def test_broken_and_missing_cards_are_problems_until_accepted(node):

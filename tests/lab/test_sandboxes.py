@@ -340,7 +340,7 @@ print('connected')
             for level in levels:
                 gpus = (1,) if place is root else ()
                 seen = place.run(level, "", box=box, gpus=gpus, command=command)
-                wanted = "['nvidia1', 'nvidiactl'] 1" if gpus else "[] -1"
+                wanted = "['nvidia1', 'nvidiactl'] 0" if gpus else "[] -1"
                 # A container has a loopback of its own, even with the network.
                 assert seen.out.splitlines()[0] == f"fine False True {wanted}", (level, seen)
                 assert level is SandboxLevel.CONTAINER or "connected" in seen.out, (level, seen)

@@ -7,9 +7,9 @@ import pytest
 
 from gridtui.exec.sudo import SudoHandshake
 from gridtui.monitor import probes
-from gridtui.monitor.probes import gpus
-from gridtui.playbooks.uses import build_script, parse_uses
+from gridtui.playbooks.uses import parse_uses
 from gridtui.ssh import portable, preamble
+from tests.lab import fake_gpus
 
 from .test_losses import describe
 from .test_role_scripts import FakeNode
@@ -48,7 +48,7 @@ def node(tmp_path):
 
 def ask_window(node, with_users="0"):
     """Return the reasons to postpone, or "" if it reboots."""
-    output = node.run("reboot/uses.sh reboot/reboot.sh", "window", "5", with_users)
+    output = node.run("reboot/gpus.sh reboot/uses.sh reboot/reboot.sh", "window", "5", with_users)
     assert output
     return "" if output == "-r +5\n" else "; ".join(sorted(output.replace("reboot postponed: ", "").splitlines()))
 
@@ -125,10 +125,13 @@ def test_desktops_gpus_claims_and_inhibitors(node, shell, awk):
     node.file("dev/shm/gridtui/1001,k,bob,2,5,1000,0,-").write_text("")
     start(node, "/usr/bin/gnome-shell", 20, uid=120, cgroup="/")
     start(node, "python", 21, uid=0, cgroup="/system.slice/docker-0a.scope")
-    node.program("nvidia-smi", "echo 20; echo 21")
+    cards = [{"processes": {20: 300, 21: 300}, "types": {20: "C+G"}}, {"used": 9000}]
+    fake_gpus.install(node.root / "gpus", cards)
+    (node.root / "bin/nvidia-smi").symlink_to(node.root / "gpus/bin/nvidia-smi")
     node.program("systemd-inhibit", "echo backup 0 root 9 borg sleep copying block-weak")
     assert ask_window(node) == (
-        "a program inhibits sleep or shutdown; ann has a desktop; bob has 1 running job; u0 uses a GPU: python"
+        "a GPU is in use, by its load or memory: number 1; a program inhibits sleep or shutdown; "
+        "ann has a desktop; bob has 1 running job; u0 uses a GPU: python"
     )
 
 
@@ -144,10 +147,6 @@ def test_gpu_programs_are_found_when_nvidia_smi_fails(node):
     assert not ask_window(node)
     node.file("proc/2/maps", "7f00-7f01 rw-s 0 00:05 9 /dev/nvidia-uvm")
     assert ask_window(node) == "u0 uses a GPU: cron"
-
-
-def test_the_gpu_probe_ignores_the_same_programs():
-    assert gpus._DESKTOP.pattern.replace(r"\S", "[^ ]") in build_script()
 
 
 @pytest.mark.parametrize("missing", ["proc/1/stat", "bin/awk", "bin/xargs"])

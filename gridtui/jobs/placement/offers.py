@@ -19,7 +19,7 @@ from ..._base.compat import install_aliases
 from ...model import Layer, Node, Sample, Status, duration
 from ...monitor.mutes import REBOOT_LEAD
 from ...monitor.network import Machine, split_interfaces
-from ...monitor.probes.gpus import BUSY_PERCENT, Gpu
+from ...monitor.probes.gpus import Gpu
 from ..engines.protocol import NodeCapabilities, OwnerPolicy, Reservation
 from ..model import JobLimits, Needs, SandboxLevel
 
@@ -119,6 +119,8 @@ class OfferedGpu:
     """Why the card is broken. It is then also `busy`."""
     users: tuple[str, ...] = ()
     """Of the processes that are not jobs."""
+    unified: bool = False
+    """Whether `memory` and `free` are those of the main memory."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -381,11 +383,20 @@ def _offered_gpus(
         # Reservations account for jobs. The sample may still show one that has ended.
         users = tuple(dict.fromkeys(process.user or "a hidden user" for process in gpu.processes if not process.job))
         number, taken = gpu.number, gpu.number in held
-        is_used = bool(users and held.get(number, 1.0)) or (not taken and (gpu.share or 0) > BUSY_PERCENT)
+        is_used = bool(users and held.get(number, 1.0)) or (not taken and gpu.is_loaded)
         busy = number in others or is_used or bool(gpu.problem)
         problem = f"{gpu.title} {gpu.problem}" if gpu.key and gpu.problem else gpu.problem
         return OfferedGpu(
-            number, gpu.memory, gpu.memory_free, busy, taken, held.get(number, 0.0), gpu.integrated, problem, users
+            number,
+            gpu.memory,
+            gpu.memory_free,
+            busy,
+            taken,
+            held.get(number, 0.0),
+            gpu.integrated,
+            problem,
+            users,
+            gpu.unified,
         )
 
     return tuple(offer(gpu) for gpu in found if isinstance(gpu, Gpu))

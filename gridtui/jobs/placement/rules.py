@@ -76,7 +76,7 @@ def gpu_fits(needs: Needs, gpu: OfferedGpu) -> bool:
         return False
     if gpu.taken:
         return bool(needs.gpu_share and gpu.shared) and gpu.shared + needs.gpu_share <= 1 + EPSILON
-    return bool(needs.gpu_memory) or not is_filled(gpu.memory, gpu.free)
+    return bool(needs.gpu_memory) or not is_filled(gpu.memory, gpu.free, gpu.unified or gpu.integrated)
 
 
 def choose_gpus(needs: Needs, gpus: Iterable[OfferedGpu]) -> tuple[int, ...] | None:

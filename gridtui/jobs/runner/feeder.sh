@@ -100,7 +100,7 @@ await_reservation() { # so that the next attempt sees it
 }
 
 check_backlog_room() { # whether the attempt fits now. These tests are otherwise the dispatcher's
-    local shares_gpu='' count=0 marker gpu
+    local shares_gpu='' count=0 marker
     for marker in "$run"/live/*; do
         has_keeper "${marker##*/}" || continue
         count=$((count + 1))
@@ -115,9 +115,20 @@ check_backlog_room() { # whether the attempt fits now. These tests are otherwise
         [ $((reserved_cpus + need_cpus)) -le $((slots - slots * other_load / 1000 + 500 + slots / 20)) ] || return
     fi
     [ "$need_memory" = 0 ] || [ "$need_memory" -le $(($(awk '$1 == "MemAvailable:" { print $2 }' /proc/meminfo) * 1024)) ] || return
-    for gpu in $need_gpus; do
-        ! timeout 10 nvidia-smi -i "$gpu" --query-compute-apps=pid --format=csv,noheader | grep -q '^[0-9]' || return
-    done
+    [ -z "$need_gpus" ] || are_gpus_free
+}
+
+gpu_uses='' gpu_uses_expiry=0
+are_gpus_free() { # nvidia-smi is expensive, so a refusal holds for ten seconds
+    local gpu is_fresh=''
+    if [ "$now" -ge "$gpu_uses_expiry" ]; then
+        gpu_uses=" $(list_gpu_uses | tr '\n ' ' :')" is_fresh=1
+        read_clock
+        gpu_uses_expiry=$((now + 1000))
+    fi
+    for gpu in $need_gpus; do case $gpu_uses in *" $gpu:free "*) ;; *) return 1 ;; esac; done
+    gpu_uses_expiry=0
+    [ "$is_fresh" ] || are_gpus_free
 }
 
 # --- the unit that resumes a backlog at boot

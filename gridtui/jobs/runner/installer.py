@@ -34,6 +34,7 @@ PARTS = (
     "start",
     "listen",
     "backlog",
+    "gpus",
     "feeder",
     "serve",
 )

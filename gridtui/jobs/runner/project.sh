@@ -18,7 +18,7 @@ printf %s "$gt_command" >"$GRIDTUI_RUN/command"
 {
     if [ "$gt_terminal" ]; then echo 'exec <&7 >&7 2>&7 7>&-'; else echo 'exec >&7 2>"$GRIDTUI_RUN/stderr" 7>&-'; fi
     echo ': >"$GRIDTUI_RUN/entered"; cd "$GRIDTUI_FOLDER" || exit'
-    export -p | grep -E '^export (CUDA_DEVICE_ORDER|(CUDA|ROCR)_VISIBLE_DEVICES)='
+    export -p | grep -E '^export (CUDA_DEVICE_ORDER|(CUDA|HIP|ROCR)_VISIBLE_DEVICES)='
     printf '%s\n' "$gt_setup"
 } >"$GRIDTUI_RUN/enter" || exit
 export GRIDTUI_FOLDER="$PWD"

@@ -44,9 +44,14 @@ box_check() {
     [ "$(find "$1" -maxdepth 0 -perm -001)" ] || box_refuse "cannot mount $1: root's jobs run as another user; fix: --sandbox plain, or mount a subdirectory"
 }
 
-# Jobs without GPUs see none. gpus.sh replaces these two.
+# Jobs without GPUs see none. gpus.sh replaces these two. box_selection has the variables that say so.
 box_devices() { :; }
-box_visible() { export CUDA_DEVICE_ORDER=PCI_BUS_ID CUDA_VISIBLE_DEVICES=-1 ROCR_VISIBLE_DEVICES=-1; }
+box_visible() {
+    box_selection='CUDA_DEVICE_ORDER=PCI_BUS_ID CUDA_VISIBLE_DEVICES=-1'
+    [ ! -e "${box_dev:-/dev}/kfd" ] || box_selection="$box_selection HIP_VISIBLE_DEVICES=-1 ROCR_VISIBLE_DEVICES=-1"
+    # shellcheck disable=SC2086,SC2163
+    export $box_selection
+}
 # Print the groups of these devices, except root. The job's user needs them.
 box_shared() {
     for box_path in $(box_devices); do

@@ -20,7 +20,7 @@ launch() {
         --workdir "$work" --volume "$work:$work:Z" --volume "$job/tmp:/tmp:Z" --volume "$job/tmp:/var/tmp:Z" --volume "$job/cmd:$job/cmd:ro,Z" \
         --env TMPDIR=/tmp --env "HOME=$work" --env "GRIDTUI_UNIT=$unit"
     [ ! -e "$job/script" ] || set -- "$@" --volume "$job/script:$job/script:ro,Z"
-    for box_word in CUDA_DEVICE_ORDER CUDA_VISIBLE_DEVICES ROCR_VISIBLE_DEVICES; do set -- "$@" --env "$box_word"; done
+    for box_word in $box_selection; do set -- "$@" --env "$box_word"; done
     [ "$box_network" = 1 ] || set -- "$@" --network none
     if [ "$box_root" = 1 ]; then
         box_own

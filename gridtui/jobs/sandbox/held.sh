@@ -43,7 +43,7 @@ box_order() {
     set -- "/run/gridtui/${job#"$box_jobs/"}"
     printf '%s\n' "groups='$box_v2 $box_v1' uid=$box_uid place='$job' bounds='$box_bounds'" \
         "export TMPDIR=/tmp HOME='$work' USER='$unit' LOGNAME='$unit' SHELL=/bin/sh GRIDTUI_UNIT='$unit'" \
-        "export CUDA_DEVICE_ORDER=PCI_BUS_ID CUDA_VISIBLE_DEVICES=-1 ROCR_VISIBLE_DEVICES=-1" >"$job/box.order"
+        "export CUDA_DEVICE_ORDER=PCI_BUS_ID CUDA_VISIBLE_DEVICES=-1" >"$job/box.order"
     {
         printf "$unit %s 0 0\n" '/proc proc nosuid,nodev,noexec' '/dev/shm tmpfs mode=1777,nosuid,nodev' \
             '/dev/mqueue mqueue nosuid,nodev,noexec' '/run/sys sysfs nosuid,nodev,noexec' "$box_jobs tmpfs mode=755,size=64k,nosuid,nodev"

@@ -7,10 +7,10 @@ launch() {
     box_join
     # Every user can read these settings, so the job's own environment is in cmd.
     set -- --wait --pipe --unit="$unit" --description="Job $unit" \
-        --setenv=TMPDIR=/tmp --setenv=HOME="$work" --setenv=GRIDTUI_UNIT="$unit" --setenv=CUDA_DEVICE_ORDER="$CUDA_DEVICE_ORDER" \
-        --setenv=CUDA_VISIBLE_DEVICES="$CUDA_VISIBLE_DEVICES" --setenv=ROCR_VISIBLE_DEVICES="$ROCR_VISIBLE_DEVICES" \
+        --setenv=TMPDIR=/tmp --setenv=HOME="$work" --setenv=GRIDTUI_UNIT="$unit" \
         -p DynamicUser=yes -p ProtectHome=tmpfs -p CapabilityBoundingSet= -p RestrictNamespaces=yes -p PrivateUsers=yes \
         -p KeyringMode=private -p KillSignal=SIGKILL -p TasksMax="$box_tasks"
+    for box_word in $box_selection; do set -- "$@" --setenv="$box_word"; done
     # Newer systemd gives the empty /root mode 0700, and the job cannot reach its folder below. ProtectHome=tmpfs must stay:
     # without it DynamicUser implies read-only, which overrides this mount and shows the real homes.
     [ ! -d /root ] || set -- "$@" -p TemporaryFileSystem=/root:ro,mode=0755

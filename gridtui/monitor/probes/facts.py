@@ -80,7 +80,7 @@ _SECTION = "@gridtui-facts"
 
 # This runs at every login, so capability tests use shell built-ins where possible.
 _SCRIPT = (
-    "set -f; LC_ALL=C; PATH=/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin:/run/current-system/sw/bin:$PATH; export LC_ALL PATH; "
+    "set -f; LC_ALL=C; PATH=/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin:/run/current-system/sw/bin:/usr/lib/wsl/lib:$PATH; export LC_ALL PATH; "
     'exec 2>/dev/null </dev/null; T=; if timeout 5 true; then T="timeout 5"; fi; '
     f"s() {{ echo; echo {_SECTION} $1; }}; "
     "s uname; uname -n; uname -r; uname -m; "
@@ -100,7 +100,8 @@ _SCRIPT = (
     "cat /sys/devices/system/cpu/cpu[0-9]*/topology/physical_package_id | sort -u | wc -l; set -f; "
     "s online; getconf _NPROCESSORS_ONLN; "
     "s memory; cat /proc/meminfo; "
-    "s nvidia; if command -v nvidia-smi >/dev/null; then $T nvidia-smi --query-gpu=name --format=csv,noheader; fi; "
+    "s nvidia; if command -v nvidia-smi >/dev/null; then $T nvidia-smi --query-gpu=name --format=csv,noheader; "
+    """[ $? -lt 124 ] || { set +f; sed -n "s/^Model:[[:space:]]*//p" /proc/driver/nvidia/gpus/*/information; set -f; }; fi; """
     "s pci; set +f; grep -s . /dev/null /sys/class/drm/card[0-9]/device/vendor /sys/class/drm/card[0-9]/device/device /sys/class/drm/card[0-9]/device/product_name; set -f; "
     'f() { command -v "$1" >/dev/null && echo "$1"; }; '
     f"s programs; for p in {' '.join(PROGRAMS)}; do f $p; done; "

@@ -44,6 +44,9 @@ _SECTION = re.compile(rb"[a-z][a-z0-9.]{0,31}\Z")
 _LINE = 160  # a marker line after its nonce: number, tier and clock take at most 52 bytes
 _SECTIONS = 64
 
+NVIDIA_TIMEOUT = 30
+"""Seconds. Without persistence mode, nvidia-smi needs up to 3 s to start each card."""
+
 
 class Tier(StrEnum):
     """The probes that a tick requests. Values are sent on the wire. Every tier includes FAST."""
@@ -108,6 +111,7 @@ class Decoder:
         self._requested = 0
         self._answered = 0
         self._error: str | None = None
+        self._gpu_wait: tuple[float, float | None] = 0.0, 0.0
 
     @property
     def waiting(self) -> int:
@@ -123,9 +127,16 @@ class Decoder:
         name = rest.partition(b"\n")[0]
         return name.decode("ascii") if found and _SECTION.match(name) else FAST_SECTION
 
+    @property
+    def gpu_wait(self) -> float:
+        """Seconds that the latest request has waited for nvidia-smi, which has a limit of its own. Add them to a timeout."""
+        began, ended = self._gpu_wait
+        return min((time.monotonic() if ended is None else ended) - began, 2 * NVIDIA_TIMEOUT + 5)
+
     def tick(self, tier: Tier) -> bytes:
         """Encode the next request. Only requested blocks are accepted, once each and in order."""
         self._requested += 1
+        self._gpu_wait = 0.0, 0.0
         return tick(tier, self._requested)
 
     def feed(self, data: bytes, now: float | None = None) -> list[Block]:
@@ -162,6 +173,10 @@ class Decoder:
             if block is None:
                 break
             blocks.append(block)
+        if buffer.endswith(self._mark + b"gpus.nvidia\n") and not self._gpu_wait[0]:
+            self._gpu_wait = time.monotonic(), None
+        elif self._gpu_wait[1] is None:
+            self._gpu_wait = self._gpu_wait[0], time.monotonic()
         return blocks
 
     def _find_header(self, now: float) -> bool:

@@ -11,27 +11,28 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 from ...model import FIRST_MIG_GPU, FIRST_SECONDARY_GPU, Reading, State, Unsupported, clean, name_gpu
-from .frame import Tier
+from .frame import NVIDIA_TIMEOUT, Tier
 from .probe import Probe, decimal, lines, marker
 
 MAX_GPUS = 256
 MAX_PROCESSES = 512
 BUSY_PERCENT = 20.0
 """Load above which a card is in use even without a known process."""
+MIN_WORKING_MEMORY = 64 << 20
+"""Bytes below which load is not a program's: a card that nvidia-smi has just started shows 100 % while it clears its memory."""
 IDLE_PERCENT = 2.0
 DESKTOP_MEMORY = 4 << 30
 """Bytes that a desktop may use on a card that counts as free."""
+DESKTOP_PROCESS_MEMORY = 1 << 30
+"""Bytes up to which a process that also draws, of the type C+G, is part of the desktop."""
 
 _MIB = 1024 * 1024
 _STATUS = re.compile(rb"status (\d{1,3})")
 _INDEX = re.compile(rb"\d{1,2}")
 _UUID = re.compile(rb"GPU-.*|[0-9a-f-]{36}|\[?N/A\]?")  # a Jetson's has no prefix
 _BUS = re.compile(rb"([0-9a-f]{4}:[0-9a-f]{2}:[0-9a-f]{2}\.\d)", re.I)
-_DESKTOP = re.compile(
-    r"(\S*/)?(X|Xorg|Xwayland|gnome-shell|gnome-remote-desktop\S*|mutter\S*|kwin\S*|plasmashell|cinnamon|sddm\S*|nautilus"
-    r"|snapd-desktop\S*|xdg-desktop\S*|nvidia-cuda-mps-server)( |$)|.* --type=gpu-process"
-)
-"""Programs that nvidia-smi lists among the compute processes although they only draw, or only serve others."""
+_MPS_SERVER = re.compile(r"(\S*/)?nvidia-cuda-mps-server( |$)")
+"""It only serves other processes, which are listed too."""
 _DRIVER_FAULTS = (
     (b"version mismatch", "the NVIDIA driver and its library differ in version; fix: reboot to load the new driver"),
     (
@@ -39,7 +40,7 @@ _DRIVER_FAULTS = (
         "the NVIDIA driver is not loaded; fix: install it for this kernel, then reboot",
     ),
 )
-_HUNG = "nvidia-smi does not answer within 5 s; fix: reboot, or start nvidia-persistenced if it is only slow"
+_HUNG = f"nvidia-smi does not answer within {NVIDIA_TIMEOUT} s; fix: reboot, or start nvidia-persistenced if it is only slow"
 _LOST = "does not respond; fix: reboot, and check its power and seating if it happens again"
 
 
@@ -85,6 +86,14 @@ class Gpu:
     processes: tuple[GpuProcess, ...] = ()
     claims: tuple[tuple[str, str], ...] = ()
     """The attempt and user of each job that has reserved the card, of any queue."""
+    unified: bool = False
+    """Whether it uses the main memory, as in a DGX Spark or Jetson. `memory_used` is then that of its processes."""
+
+    @property
+    def is_loaded(self) -> bool:
+        """Whether the load shows a program, which may be hidden."""
+        is_empty = not self.unified and self.memory_used is not None and self.memory_used < MIN_WORKING_MEMORY
+        return (self.share or 0) > BUSY_PERCENT and not is_empty
 
     @property
     def number(self) -> int:
@@ -108,19 +117,23 @@ class Gpu:
         )
 
 
-def is_filled(memory: int | None, free: int | None) -> bool:
-    """Whether more memory is in use than a desktop needs. In a container, that is the only sign of the host's processes."""
-    return memory is not None and free is not None and memory - free > min(memory / 2, DESKTOP_MEMORY)
+def is_filled(memory: int | None, free: int | None, is_shared: bool = False) -> bool:
+    """Whether more memory is in use than a desktop needs. In a container, that is the only sign of the host's processes.
+
+    A card is free without `processes`, `is_loaded` and this. playbooks/roles/reboot/files/gpus.sh decides the same on a node.
+    """
+    return not is_shared and memory is not None and free is not None and memory - free > min(memory / 2, DESKTOP_MEMORY)
 
 
 def parse(
-    nvidia: bytes, amd: bytes, pci: bytes = b"", apps: bytes = b"", owners: bytes = b""
+    nvidia: bytes, amd: bytes, pci: bytes = b"", apps: bytes = b"", owners: bytes = b"", types: bytes = b""
 ) -> tuple[Gpu, ...] | Unsupported:
     """Parse the sections that `_SETUP` prints. Each may be empty."""
     gpus, reason = _parse_nvidia(nvidia, pci) if nvidia.strip() else ([], "no GPU")
     gpus = _add_xml(gpus, apps) if b"<gpu id" in apps else _add_apps(gpus, apps)
-    gpus += _parse_amd(amd, secondary=bool(gpus))
-    return tuple(_add_owners(gpus[:MAX_GPUS], owners)) if gpus else Unsupported(reason)
+    gpus = _add_owners([*gpus, *_parse_amd(amd, secondary=bool(gpus))][:MAX_GPUS], owners)
+    gpus = _drop_desktop([_add_main_memory(gpu, pci) if gpu.unified else gpu for gpu in gpus], types + apps)
+    return tuple(gpus) or Unsupported(reason)
 
 
 # ---- NVIDIA ----
@@ -196,7 +209,29 @@ def _parse_card(line: bytes) -> Gpu | None:
         _find_bus(bus),
         state=state if problem else State.OK,
         problem=problem,
+        unified=fields[-5] in (b"[N/A]", b"[Not Supported]") and mig != b"Enabled",
     )
+
+
+def _add_main_memory(gpu: Gpu, text: bytes) -> Gpu:
+    if not (match := re.search(rb"^MemTotal: +(\d{1,12}) kB\nMemAvailable: +(\d{1,12}) kB", text, re.M)):
+        return gpu
+    used = sum(process.memory or 0 for process in gpu.processes)
+    return replace(gpu, memory=int(match[1]) << 10, memory_used=used, memory_free=int(match[2]) << 10)
+
+
+def _drop_desktop(gpus: list[Gpu], xml: bytes) -> list[Gpu]:
+    """nvidia-smi lists terminals, browsers and window managers among the compute processes, because they use OpenCL or Vulkan."""
+    types = re.findall(rb"<pid>(\d{1,9})</pid>\s*<type>([A-Z+]+)<", xml)
+    drawing = {int(pid) for pid, kind in types if kind == b"C+G"} - {
+        int(pid) for pid, kind in types if b"G" not in kind
+    }
+
+    def computes(process: GpuProcess) -> bool:
+        is_desktop = process.pid in drawing and (process.memory or 0) <= DESKTOP_PROCESS_MEMORY
+        return bool(process.job) or not (is_desktop or _MPS_SERVER.match(process.command))
+
+    return [replace(gpu, processes=tuple(filter(computes, gpu.processes))) for gpu in gpus]
 
 
 _NO_INSTANCES = "has MIG on, but no instances; fix: create them with `nvidia-smi mig -cgi PROFILE -C`, or turn MIG off"
@@ -325,7 +360,7 @@ def _add_owners(cards: Iterable[Gpu], text: bytes) -> list[Gpu]:
     return [
         replace(
             gpu,
-            processes=tuple(process for process in map(describe, gpu.processes) if not _DESKTOP.match(process.command)),
+            processes=tuple(map(describe, gpu.processes)),
             claims=tuple(
                 (job.decode(), clean(user, 32)) for job, user, held in claims if b"%d" % gpu.number in held.split(b"+")
             ),
@@ -380,19 +415,31 @@ _KFD = "/sys/class/kfd/kfd"
 # Each function prints its sections, and adds the PIDs that it found to $GP. $GA is set if the node has a GPU.
 _SETUP = "; ".join(
     (
-        f"GQ={_NEWER_FIELDS}",
+        f"GQ={_NEWER_FIELDS} GX= GB= GK=",
         # A stuck nvidia-smi cannot be killed. It must not hold our pipe, and more of them must not pile up.
-        """gs() { $T sh -c '{ nvidia-smi "$@" 2>&1; echo "status $?"; } | cat' sh "$@"; }""",
-        'gn() { if [ "$(pgrep -c -r D -x nvidia-smi)" -ge 8 ]; then x=; else '
-        f'x=$(gs --query-gpu={_FIELDS}$GQ {_CSV}); case $GQ:$x in ,*"status 2") GQ=; x=$(gs --query-gpu={_FIELDS} {_CSV});; esac; fi; '
-        """printf '%s\\n' "${x:-status 124}"; GA=1; """
+        f"""gs() {{ ${{T:+${{T% *}} {NVIDIA_TIMEOUT}}} sh -c '{{ nvidia-smi "$@" 2>&1; echo "status $?"; }} | cat' sh "$@"; }}""",
+        """gi() { sed -n -e 's/^[^,<]*, *\\([0-9][0-9]*\\),.*/\\1/p' -e 's/^ *<pid>\\([0-9]*\\)<.*/\\1/p' | tr '\\n' ' '; }""",
+        # Without persistence mode, each call starts all cards, so two run at once. The types of small processes cost a third call,
+        # and are kept while the processes $GK stay the same. The last line is `slow` if all this took 3 s.
+        'gq() { read -r i r </proc/uptime; if [ "$(pgrep -c -r D -x nvidia-smi)" -lt 8 ]; then '
+        f"gs --query-gpu={_FIELDS}$GQ {_CSV} | {{ a=$(gs --query-compute-apps=gpu_uuid,pid,used_memory,process_name {_CSV}); x=$(cat); "
+        f"""printf '%s\\n' "${{x:-status 124}}"; {marker("gpus.apps")}; case $x in """
+        f"""*", Enabled"*status*) gs -q -x | grep -E '<({_TAGS})' | tr -d '\\t';; *", "*", "*status*) printf '%s\\n' "$a"; """
+        f"""{marker("gpus.types")}; x=${{GX##*gpus.types$nl}}; """
+        """if printf '%s\\n' "$a" | grep -Eq '^[^,]*, *[0-9]+, *(\\[|[0-9]{1,3},|10[0-2][0-9],)'; then """
+        """if [ "${x#*<pid>}" != "$x" ] && [ "$(printf '%s\\n' "$a" | gi)" = "$GK" ]; then printf '%s\\n' "$x"; else gs -q -x; fi | """
+        "grep -E '<(pid|type)>'; fi;; esac; }; else echo status 124; fi; "
+        "read -r c r </proc/uptime; [ $((${c%.*} - ${i%.*})) -lt 3 ] || echo slow; }",
+        # After a slow answer, ask in the background, and repeat the last answer meanwhile.
+        'gn() { if [ "$GB" ] && ! kill -0 $GB; then GX=$(cat <&6) GB=; fi; '
+        'if [ "$GB" ]; then :; elif [ "${GX##*$nl}" = slow ] && x=$(mktemp); then exec 5>"$x" 6<"$x"; rm -f "$x"; gq >&5 & GB=$!; '
+        'else GX=$(gq); case $GQ:$GX in ,*"status 2$nl"*) GQ=; GX=$(gq);; esac; fi; '
+        """printf '%s\\n' "${GX%${nl}slow}"; GA=1; x=${GX#*gpus.apps}; [ "$x" != "$GX" ] || x=; """
+        """GP=$(printf '%s\\n' "${x%gpus.types*}" | gi); GK=$GP; """
         f"{marker('gpus.pci')}; set +f; for i in /sys/bus/pci/devices/*/vendor; do read -r a <$i; [ $a = 0x10de ] || continue; "
         'i=${i%/*}; read -r a <$i/class; c=$(readlink $i/driver) || c=-; a="${i##*/} $a ${c##*/}"; '
         """if grep -q 'GPU-[0-9a-f]' /proc/driver/nvidia/gpus/${i##*/}/information; then a="$a started"; fi; echo "$a"; done; set -f; """
-        f"""{marker("gpus.apps")}; case $x in *", Enabled"*status*) x=$(gs -q -x | grep -E '<({_TAGS})' | tr -d '\\t');; """
-        f'*", "*", "*status*) x=$(gs --query-compute-apps=gpu_uuid,pid,used_memory,process_name {_CSV});; *) x=;; esac; '
-        """printf '%s\\n' "$x"; GP=$(printf '%s\\n' "$x" | sed -n -e 's/^[^,<]*, *\\([0-9][0-9]*\\),.*/\\1/p' """
-        """-e 's/^ *<pid>\\([0-9]*\\)<.*/\\1/p' | tr '\\n' ' '); }""",
+        """{ read -r a; read -r c; read -r c; } </proc/meminfo; printf '%s\\n' "$a" "$c"; }""",
         "ga() { set +f; set -- /sys/class/drm/card[0-9]/device/gpu_busy_percent /sys/class/drm/card[0-9][0-9]/device/gpu_busy_percent; "
         'if [ -e "$1" ] || [ -e "$2" ]; then set -- /sys/class/drm/card[0-9]/device /sys/class/drm/card[0-9][0-9]/device; set -f; a=; '
         'for i in "$@"; do a="$a $i/vendor $i/device $i/product_name $i/uevent $i/drm/renderD*/dev $i/gpu_busy_percent '
@@ -412,6 +459,6 @@ _SHELL = (
     f"GA= GP=; {marker('gpus.nvidia')}; if command -v nvidia-smi >/dev/null; then gn; fi; "
     f'{marker("gpus.amd")}; ga; if [ "$GA" ]; then go; fi'
 )
-_SECTIONS = ("gpus.nvidia", "gpus.amd", "gpus.pci", "gpus.apps", "gpus.owners")
+_SECTIONS = ("gpus.nvidia", "gpus.amd", "gpus.pci", "gpus.apps", "gpus.owners", "gpus.types")
 
 PROBE = Probe("gpus", Tier.GPU, parse, metrics, sections=_SECTIONS, setup=_SETUP, fragment=_SHELL)

@@ -20,7 +20,7 @@ SEPARATOR = b"Linux\n"
 """Text of /proc/sys/kernel/ostype, read between two files of the fast section, so that an unreadable file is an empty piece."""
 
 _OSTYPE = "/proc/sys/kernel/ostype"
-_PATH = "/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin:/run/current-system/sw/bin"
+_PATH = "/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin:/run/current-system/sw/bin:/usr/lib/wsl/lib"
 
 # Also drops virtual devices (see `devices`), of which container hosts and storage servers have thousands, and all but two of the 150 lines
 # of ZFS's arcstats.

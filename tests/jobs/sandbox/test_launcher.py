@@ -261,7 +261,7 @@ def test_nothing_of_a_container_stays(tmp_path: Path) -> None:
     }
 
 
-def test_gpus_are_named_by_uuid(tmp_path: Path) -> None:
+def test_gpus_are_named_by_uuid_without_nvidia_smi(tmp_path: Path) -> None:
     """GPUs are sorted by bus, like nvidia-smi does, not by minor number."""
     for bus, minor, uuid in (("0000:81:00.0", 0, "GPU-b"), ("0000:01:00.0", 1, "GPU-a")):
         folder = tmp_path / "gpus" / bus
@@ -270,8 +270,8 @@ def test_gpus_are_named_by_uuid(tmp_path: Path) -> None:
             f"Model: \t\t NVIDIA H200\nIRQ:   \t\t 255\nGPU UUID: \t {uuid}\nBus Location: \t {bus}\nDevice Minor: \t {minor}\n"
         )
     text = f"box_nvidia='{tmp_path}/gpus'\n" + sandbox.build_launcher(order(gpus=(1,)), SandboxLevel.PLAIN)
-    command = 'echo "$CUDA_VISIBLE_DEVICES $CUDA_DEVICE_ORDER $ROCR_VISIBLE_DEVICES"'
-    assert keep(tmp_path / "one", text, command).out == "GPU-b PCI_BUS_ID -1\n"
+    command = 'echo "$CUDA_VISIBLE_DEVICES $CUDA_DEVICE_ORDER"'
+    assert keep(tmp_path / "one", text, command).out == "GPU-b PCI_BUS_ID\n"
     # Fall back to indices without the kernel module.
     assert (
         keep(
@@ -279,7 +279,7 @@ def test_gpus_are_named_by_uuid(tmp_path: Path) -> None:
             "box_nvidia=/none\n" + sandbox.build_launcher(order(gpus=(0, 1)), SandboxLevel.PLAIN),
             command,
         ).out
-        == "0,1 PCI_BUS_ID -1\n"
+        == "0,1 PCI_BUS_ID\n"
     )
 
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 from contextlib import contextmanager
 from dataclasses import replace
@@ -21,8 +22,10 @@ from gridtui.monitor.gpus import MAX_GAP, track_idle
 from gridtui.monitor.health import CheckReport, NodeReport
 from gridtui.monitor.probes import Tier
 from gridtui.monitor.probes.gpus import Gpu, GpuProcess, read_faults
+from gridtui.playbooks.catalogue import shipped
 from gridtui.servers.exporter.families import build_families
 from tests.lab import fake_gpus
+from tests.waiting import until
 
 from ...jobs.placement.builders import NOW, nothing, submission
 from ...jobs.placement.builders import node as empty_offer
@@ -36,16 +39,22 @@ APU = {"vendor": "apu", "memory": 2048}
 
 
 def sample(root, cards, fault="", shell=("sh",), change=bytes, ticks=1):
-    fake_gpus.install(root, cards, fault)
-    paths = (b"/sys/class/drm", b"/sys/class/kfd", b"/sys/bus/pci", b"/proc/driver")
-
-    def move(text):
-        for path in paths:
-            text = text.replace(path, bytes(root) + path)
-        return change(first_in_path(root / "bin")(text))
-
-    with node(*shell, "-c", LOOP, change=move, env={**os.environ, "GRIDTUI_CLAIMS": str(root / "claims")}) as here:
+    with probing(root, cards, fault, shell, change) as here:
         return [here.ask(Tier.GPU) for _ in range(ticks)][-1].parts
+
+
+def move_paths(text, root):
+    for path in (b"/sys/class/drm", b"/sys/class/kfd", b"/sys/bus/pci", b"/proc/driver"):
+        text = text.replace(path, bytes(root) + path)
+    return text
+
+
+def probing(root, cards, fault="", shell=("sh",), change=bytes):
+    def move(text):
+        return change(first_in_path(root / "bin")(move_paths(text, root)))
+
+    fake_gpus.install(root, cards, fault)
+    return node(*shell, "-c", LOOP, change=move, env={**os.environ, "GRIDTUI_CLAIMS": str(root / "claims")})
 
 
 @contextmanager
@@ -81,21 +90,21 @@ def test_the_board_names_users_jobs_and_idle_cards(tmp_path, shell):
     ):
         (tmp_path / "claims" / name).touch()
     with (
-        running("python <b>x</b> --token=hunter22", "/usr/lib/xorg/Xorg") as (own, display),
+        running("python <b>x</b> --token=hunter22", "/usr/bin/ptyxis") as (own, display),
         running("train", env={"GRIDTUI_UNIT": f"gridtui-{KEY}"}) as (job,),
     ):
         cards = [
             {"processes": {own: 11000}, "name": "<i>A</i>"},
             {"processes": {job: 9000}, "load": 97},
-            {"processes": {display: 400}, "load": 5},
+            {"processes": {display: 400}, "types": {display: "C+G"}, "load": 5},
             {"processes": {99999999: 10}, "load": 50},
             {"load": 30},
             {"used": 11000},
             {"vendor": "amd", "processes": {own: 100}, "load": 40},
             APU,
         ]
-        parts = sample(tmp_path, cards, shell=shell)
-    assert len((tmp_path / "calls").read_text().splitlines()) == 2
+        parts = sample(tmp_path, cards, shell=shell, ticks=2)
+    assert len((tmp_path / "calls").read_text().splitlines()) == 5, "the types are asked for once"
     idle = track_idle(track_idle({}, parts["gpus"], 0), parts["gpus"], 600)
     board = gpus.Board(0, gpus.list_cards("n1", parts, idle))
     rows = [row for card in board.cards for row in gpus.format_rows(card)]
@@ -153,14 +162,68 @@ def test_idle_time_needs_the_same_holder_in_all_samples(pid, load, pause, second
     ],
 )
 def test_faults_are_named_and_only_working_free_cards_get_jobs(tmp_path, cards, fault, problem, usable):
-    hurry = replaced((b"-k 1 5", b"-k 1 0.5")) if fault == "hangs" else bytes
+    hurry = replaced((b"} 30}", b"} 0.5}")) if fault == "hangs" else bytes
     parts = sample(tmp_path, cards, fault, change=hurry, ticks=2)
-    assert len((tmp_path / "calls").read_text().splitlines()) <= 4 + (fault == "old")
+    assert len((tmp_path / "calls").read_text().splitlines()) <= 6
     problems = [reading.text for reading in read_faults(parts["gpus"]).values() if reading.value]
     assert len(problems) == bool(problem) and problem in "".join(problems)
     assert place(parts, Needs(gpus=1)) == usable
     if not usable:
         assert problem in find_obstacles(submission(needs=Needs(gpus=1)).spec, offer(parts), True, NOW)[0]
+
+
+DESKTOP = {"processes": {1: 183, 2: 25}, "types": {1: "C+G", 2: "C+G"}, "used": 2000}
+USES = (
+    ({}, "0"),
+    ({"load": 100}, "1"),  # an L40S without persistence mode
+    ({"load": 100, "used": 500}, ""),
+    (DESKTOP, "3"),
+    (DESKTOP | {"load": 60}, ""),
+    (DESKTOP | {"used": 5000}, ""),
+    ({"processes": {3: 160}}, ""),
+    ({"processes": {4: 1500}, "types": {4: "C+G"}}, ""),
+    ({"processes": {99999999: 30}, "names": {99999999: "nvidia-cuda-mps-server"}}, "8"),
+    ({"memory": 4096, "used": 2500}, ""),
+    ({"vendor": "amd"}, "amd0"),
+    ({"vendor": "amd", "processes": {6: 100}}, ""),
+    ({"vendor": "amd", "used": 9000}, ""),
+    ({"vendor": "amd", "used": 900, "load": 90}, ""),
+)
+MIG = [{"memory": 9728, "processes": {1: 500}}, {"memory": 9728}, {"memory": 40192, "used": 5000}]
+
+
+@pytest.mark.parametrize("awk", ["mawk", "gawk", "busybox"])
+@pytest.mark.parametrize(
+    "uses", [USES, [({"mig": MIG}, "0:1"), (DESKTOP | {"processes": {2: 25}}, "1")], [({"vendor": "spark"}, "0")]]
+)
+def test_the_board_placement_and_the_node_agree_on_free_cards(tmp_path, uses, awk):
+    """The node's own script decides for backlogs, `sleep` and reboots."""
+    parts, free = sample(tmp_path, [card for card, _ in uses]), {name for _, name in uses} - {""}
+    assert {card.label for card in gpus.list_cards("n1", parts) if card.state == "free"} == free
+    assert set(place(parts, Needs(gpus=1))) == free
+    (tmp_path / "bin/awk").symlink_to(shutil.which(awk))
+    script = move_paths((shipped() / "roles/reboot/files/gpus.sh").read_bytes(), tmp_path) + b"list_gpu_uses"
+    env = {"PATH": f"{tmp_path}/bin:{os.defpath}"}
+    rows = map(str.split, subprocess.check_output(["sh", "-c", script], env=env, text=True).splitlines())
+    assert {name_gpu(int(number)) for number, use in rows if use == "free"} == free
+
+
+def test_a_gpu_without_its_own_memory_offers_the_main_memory(tmp_path):
+    parts = sample(tmp_path, [{"vendor": "spark"}])
+    assert parts["gpus"][0].memory == os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    assert [place(parts, Needs(gpus=1, gpu_memory=size)) for size in (1 << 20, 1 << 50)] == [["0"], []]
+
+
+@pytest.mark.parametrize("shell", SHELLS)
+def test_a_slow_nvidia_smi_delays_only_the_first_sample(tmp_path, shell):
+    def read_load():
+        return here.ask(Tier.GPU).metrics["gpu"]
+
+    with probing(tmp_path, [{"load": 7}], shell=shell, change=replaced((b"-lt 3 ]", b"-lt 0 ]"))) as here:
+        assert read_load() == 7
+        fake_gpus.install(tmp_path, [{"load": 8}])
+        assert read_load() == 7
+        until(lambda: read_load() == 8)
 
 
 def test_a_node_without_gpus_runs_nothing(tmp_path):
@@ -181,43 +244,56 @@ def test_cards_are_shared_or_chosen_on_request(tmp_path):
     assert sorted((one.node, *one.gpus) for one in placed[3:]) == [("a", 1), ("b", 0), ("b", 1)]
 
 
+SHOW = "echo $CUDA_VISIBLE_DEVICES/${HIP_VISIBLE_DEVICES-unset}/${ROCR_VISIBLE_DEVICES-unset}/$GRIDTUI_GPU_UUIDS"
+
+
 def launch(root, cards, numbers, level, command, levels="limits ulimit\n"):
     fake_gpus.install(root, cards)
     for name in ("bwrap", "docker", "nvidia-container-runtime-hook"):
-        (root / "bin" / name).write_text(
-            f'#!/bin/sh\necho "$CUDA_VISIBLE_DEVICES $ROCR_VISIBLE_DEVICES $*" >>{root}/told\n'
-        )
+        (root / "bin" / name).write_text(f'#!/bin/sh\n{SHOW} "$*" >>{root}/told\n')
     (root / "bin" / "nvidia-modprobe").write_text(f"#!/bin/sh\n: >{root}/dev/nvidia-uvm\n")
     for path in (root / "bin").iterdir():
         path.chmod(0o755)
     places = f"box_dev={root}/dev box_sys={root}/sys box_nvidia={root}/proc/driver/nvidia/gpus\n"
     launcher = sandbox.build_launcher(order(box=Sandbox(image="image"), gpus=numbers), level)
-    return keep(root / "job", places + launcher, command, path=root / "bin", levels=levels).out
+    folder = root / f"job{os.getpid()}"  # it names the job, whose end kills all processes of that name
+    return keep(folder, places + launcher, command, path=root / "bin", levels=levels).out
 
 
 UUID = "GPU-00000001-aaaa-bbbb-cccc-0123456789ab"
+NVIDIA = f"unset/unset/{UUID}"
 AMD = [{"vendor": "intel"}, {"vendor": "amd"}, {"vendor": "amd"}]
 
 
 @pytest.mark.parametrize(
     ("cards", "numbers", "plain", "sandboxed", "devices"),
     [
-        ([{}, {}], (1,), f"{UUID} -1", None, "nvidia-uvm nvidia0 nvidiactl"),
-        ([{"fault": "unlisted"}, {}], (0,), f"{UUID} -1", None, "nvidia-uvm nvidia0 nvidiactl"),
-        ([{"mig": [{}, {}]}, {}], (1001,), "MIG-0-1 -1", None, "nvidia-caps/nvidia-cap12 nvidia-uvm nvidia1 nvidiactl"),
-        ([{"vendor": "jetson"}], (0,), "0 -1", None, "nvgpu/igpu0/ctrl nvidia-uvm nvidiactl nvmap"),
-        (AMD, (1,), "0 1", "0 0", "dri/renderD130 kfd"),
-        (AMD, (0, 1), "0,1 0,1", None, "dri/renderD129 dri/renderD130 kfd"),
-        ([{}, APU], (500,), "0 0", None, "dri/renderD129 kfd"),
-        ([], (0,), "0 -1", None, "nvidia-uvm"),
+        ([{}, {}], (1,), f"1/{NVIDIA}", f"0/{NVIDIA}", "nvidia-uvm nvidia0 nvidiactl"),
+        ([{"fault": "unlisted"}, {}], (0,), f"0/{NVIDIA}", None, "nvidia-uvm nvidia0 nvidiactl"),
+        ([{"fault": "lost"}, {}], (1,), f"{UUID}/{NVIDIA}", None, "nvidia-uvm nvidia0 nvidiactl"),
+        ([{"mig": []}, {}], (1,), f"{UUID}/{NVIDIA}", None, "nvidia-uvm nvidia0 nvidiactl"),
+        (
+            [{"mig": [{}, {}]}, {}],
+            (1001,),
+            "MIG-0-1/unset/unset/MIG-0-1",
+            None,
+            "nvidia-caps/nvidia-cap12 nvidia-uvm nvidia1 nvidiactl",
+        ),
+        ([{"vendor": "jetson"}], (0,), "0/unset/unset/", None, "nvgpu/igpu0/ctrl nvidia-uvm nvidiactl nvmap"),
+        ([{"vendor": "wsl"}] * 2, (1,), f"1/{NVIDIA}", None, "dxg nvidia-uvm"),
+        (AMD, (1,), "0/0/1/", "0/0/0/", "dri/renderD130 kfd"),
+        (AMD, (0, 1), "0,1/0,1/0,1/", None, "dri/renderD129 dri/renderD130 kfd"),
+        (AMD, (), "-1/-1/-1/", None, ""),
+        ([{}], (), "-1/unset/unset/", None, ""),
+        ([{}, APU], (500,), "0/0/0/", None, "dri/renderD129 kfd"),
+        ([], (0,), "0/unset/unset/", None, "nvidia-uvm"),
     ],
 )
 def test_a_job_gets_its_own_devices(tmp_path, cards, numbers, plain, sandboxed, devices):
-    command = 'echo "$CUDA_VISIBLE_DEVICES $ROCR_VISIBLE_DEVICES"'
-    assert launch(tmp_path / "plain", cards, numbers, SandboxLevel.PLAIN, command) == f"{plain}\n"
+    assert launch(tmp_path / "plain", cards, numbers, SandboxLevel.PLAIN, SHOW) == f"{plain}\n"
     launch(tmp_path, cards, numbers, SandboxLevel.BWRAP, "")
     words = (tmp_path / "told").read_text().split()
-    assert " ".join(words[:2]) == (sandboxed or plain)
+    assert words[0] == (sandboxed or plain)
     bound = [words[at + 1].removeprefix(f"{tmp_path}/dev/") for at, word in enumerate(words) if word == "--dev-bind"]
     assert sorted(bound) == devices.split()
 

@@ -1,5 +1,6 @@
 # shellcheck shell=sh disable=SC3043 # dash, bash and busybox have `local`
 # Who or what uses this node: the one test for reboots, the reboot window, sleep and the node page. Changes nothing.
+# Needs gpus.sh.
 #
 # `list_uses [STATE_DIRECTORY]` prints a line `KIND USER TEXT` for each use; USER is `-` for nobody in particular. The kinds are
 #   terminal desktop tunnel process gpu job backlog result inhibitor
@@ -43,8 +44,10 @@ print_evidence() { # grep names the process on each line, so that no process can
 }
 
 list_gpu_processes() {
-    ls /sys/class/kfd/kfd/proc
-    timeout -k 1 20 nvidia-smi --query-compute-apps=pid --format=csv,noheader && return
+    local uses
+    uses=$(list_gpu_uses)
+    printf '%s\n' "$uses" | sed -n 's/^[0-9]* \([0-9]\)/\1/p; s/^\([0-9]*\) used$/used \1/p'
+    case $uses in *'nvidia failed'*) ;; *) return 0 ;; esac
     # After an update of the driver, nvidia-smi fails while CUDA programs go on.
     [ -e /dev/nvidia-uvm ] || return 0
     if [ "$(id -u)" = 0 ]; then search_processes maps -l nvidia-uvm | cut -d / -f 1; else echo hidden; fi
@@ -88,8 +91,6 @@ judge_evidence() {
         EXEC_SUDO = "^sudo .*sudo-runs-.*exec ..1. -c " # the command of a person, although gridtui has started it
         PLUMBING = "^(systemd|.sd-pam.|sshd.*|dropbear|login|sudo|systemctl|a?getty|(ssh|gpg)-agent|dirmngr|keyboxd|scdaemon|gnome-keyring-d"
         PLUMBING = PLUMBING "|dbus-.*|pulseaudio|pipewire.*|wireplumber|gvfs.*|at-spi.*|dconf-service|catatonit)$"
-        # They only draw on a GPU, or only serve others. monitor/probes/gpus.py has the same list.
-        DESKTOP = "^([^ ]*/)?(X|Xorg|Xwayland|gnome-shell|gnome-remote-desktop[^ ]*|mutter[^ ]*|kwin[^ ]*|plasmashell|cinnamon|sddm[^ ]*|nautilus|snapd-desktop[^ ]*|xdg-desktop[^ ]*|nvidia-cuda-mps-server)( |$)|.* --type=gpu-process"
     }
     match($0, "^[0-9]+/[a-z]+:") {
         split(substr($0, 1, RLENGTH - 1), part, "/")
@@ -105,6 +106,7 @@ judge_evidence() {
     $1 == "UID_MIN" { first_uid = $2 + 0 }
     $1 == "transient" { transient[$2] }
     $1 == "gpu" && $2 ~ /^[0-9]+$/ { on_gpu[$2] }
+    $1 == "gpu" && $2 == "used" { add("gpu - a GPU is in use, by its load or memory: number", $3) }
     $0 == "gpu hidden" { print "unknown - cannot see GPU programs without root, because nvidia-smi fails" }
     $1 == "claim" && split($2, part, ",") == 8 && !((part[4], part[5]) in claim) { claim[part[4], part[5]] = part[3] }
     $1 == "backlog" || $1 == "result" { count[$1 " " $2]++ }
@@ -185,7 +187,7 @@ judge_evidence() {
         }
         for (pid in on_gpu) {
             if (!(pid in name)) add("gpu - a program uses a GPU: process", pid)
-            else if (command[pid] !~ DESKTOP) add("gpu " find_user(uid[pid]) " uses a GPU:", name[pid])
+            else add("gpu " find_user(uid[pid]) " uses a GPU:", name[pid])
         }
         for (id in sessions)
             if (session[id, "CLASS"] ~ /^user/ && session[id, "TYPE"] ~ /x11|wayland|mir/ && session[id, "STATE"] != "closing")

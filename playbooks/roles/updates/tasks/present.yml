@@ -22,7 +22,7 @@
     record_files: "{{ updates_files | map(attribute='path') + [updates_window_link] }}"
     record_units: "{{ updates_timers }}"
     record_looks: [systemctl show -p ActiveState gridtui-reboot.timer, grep -s ^exclude /etc/dnf/dnf.conf || true]
-    record_sources: ["{{ updates_window_script }}", "{{ updates_uses_script }}"]
+    record_sources: ["{{ updates_window_script }}", "{{ updates_uses_script }}", "{{ updates_gpus_script }}"]
 
 # After the installation, which creates the file.
 - name: Read the settings of dnf

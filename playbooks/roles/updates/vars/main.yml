@@ -9,6 +9,7 @@ updates_packages: >-
 updates_window_link: /etc/systemd/system/timers.target.wants/gridtui-reboot.timer
 # The window and the playbook reboot decide by the same scripts.
 updates_window_script: "{{ role_path | dirname }}/reboot/files/reboot.sh"
+updates_gpus_script: "{{ role_path | dirname }}/reboot/files/gpus.sh"
 updates_uses_script: "{{ role_path | dirname }}/reboot/files/uses.sh"
 updates_files: "{{ (updates_apt_files if updates_apt | bool else updates_dnf_files) + updates_timer_files }}"
 updates_apt_files:
@@ -36,7 +37,10 @@ updates_timer_files:
   - path: /etc/systemd/system/{{ updates_timer }}.d/gridtui.conf
     content: "{{ lookup('ansible.builtin.template', 'when.conf') }}"
   - path: /var/lib/gridtui/reboot-window
-    content: "{{ lookup('ansible.builtin.file', updates_uses_script) }}\n{{ lookup('ansible.builtin.file', updates_window_script) }}\n"
+    content: |
+      {{ lookup('ansible.builtin.file', updates_gpus_script) }}
+      {{ lookup('ansible.builtin.file', updates_uses_script) }}
+      {{ lookup('ansible.builtin.file', updates_window_script) }}
     absent: "{{ not updates_reboot_at }}"
   - path: /etc/systemd/system/gridtui-reboot.service
     content: "{{ lookup('ansible.builtin.template', 'gridtui-reboot.service') }}"
