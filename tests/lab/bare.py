@@ -23,8 +23,8 @@ _OFFSET = 90
 class Bare:
     """The nodes `bare1`, `bare2`, ..., with passwords for `root` and `admin` and no authorized keys."""
 
-    def __init__(self, lab: Lab, count: int) -> None:
-        self.lab = lab
+    def __init__(self, lab: Lab, count: int, recipe: image.Recipe = image.BARE) -> None:
+        self.lab, self.recipe = lab, recipe
         self.nodes = tuple(
             Node(f"bare{number}", str(SUBNET[FIRST + _OFFSET + number])) for number in range(1, count + 1)
         )
@@ -32,7 +32,7 @@ class Bare:
     def make(self) -> None:
         """Create and boot the nodes. Raises LabError."""
         self.remove()
-        self.lab.build(image.BARE)
+        self.lab.build(self.recipe)
         for node in self.nodes:
             self._start(node)
         for node in self.nodes:
@@ -55,7 +55,7 @@ class Bare:
             f"--network={NETWORK}",
             f"--ip={node.address}",
             *RUN,
-            image.BARE.tag,
+            self.recipe.tag,
         )
 
     def remove(self) -> None:
@@ -94,8 +94,8 @@ class Bare:
 
 
 @contextmanager
-def bare_nodes(lab: Lab, count: int = 3) -> Iterator[Bare]:
-    bare = Bare(lab, count)
+def bare_nodes(lab: Lab, count: int = 3, recipe: image.Recipe = image.BARE) -> Iterator[Bare]:
+    bare = Bare(lab, count, recipe)
     try:
         bare.make()
         yield bare

@@ -14,6 +14,9 @@ from . import image
 from .docker import ENV
 
 IMAGES = {12: image.Recipe(name="controller", base=image.NODE, packages=("cron",), setup="")}
+TESTING = image.Recipe(
+    name="controller-testing", base=image.NODE_TESTING, packages=("cron", "openssh-client", "pipx"), setup=""
+)
 SAME_PYTHON = pytest.mark.skipif(
     (sys.base_prefix, *sys.version_info[:2]) != ("/usr", 3, 11), reason="the node's Python cannot run this environment"
 )
@@ -30,7 +33,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 http.server.HTTPServer(("", 8099), Handler).serve_forever()
 """
-_SESSION = f"cd; export PATH={quote(sys.prefix)}/bin:$PATH LANG=C.UTF-8 SSH_AUTH_SOCK=~/agent XDG_RUNTIME_DIR=/run/user/$(id -u)\n"
+ROOT = Path(__file__).parents[2]
+_SESSION = f"cd; export PATH={quote(sys.prefix)}/bin:~/.local/bin:$PATH LANG=C.UTF-8 SSH_AUTH_SOCK=~/agent XDG_RUNTIME_DIR=/run/user/$(id -u)\n"
 
 
 class Controller:
@@ -38,17 +42,26 @@ class Controller:
 
     def __init__(self, lab):
         self.lab, self.container = lab, lab.node("node1").container
-        folders = [sys.prefix, *(Path(__file__).parents[2] / name for name in ("gridtui", "playbooks"))]
-        copy = f'tar -cP "$@" | docker exec -i {self.container} tar -xP'
-        subprocess.run(["sh", "-c", copy, "sh", *folders], env=ENV, check=True)
-        self.root(
-            f"chmod a+x /root; touch /tmp/messages; systemd-run -q -p StandardError=null python3 -c {quote(RECEIVER)}"
-        )
+        self._install()
+        self.root(f"touch /tmp/messages; systemd-run -q -p StandardError=null python3 -c {quote(RECEIVER)}")
         self.shell(
             "ssh-agent -a ~/agent; mkdir -p .ssh .config/gridtui; ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519\n"
             "ssh-add; ssh-keygen -p -N passphrase -f .ssh/id_ed25519"
         )
         self.write(".config/gridtui/config.toml", disable_rules())
+
+    def _install(self):
+        """Copy this environment. Debian testing has another Python, and gets the newest libraries as the manual says."""
+        paths = [ROOT / name for name in ("gridtui", "playbooks")]
+        if self.lab.recipe is TESTING:
+            self._copy(*paths, image.AUTHORITIES, *(ROOT / name for name in ("pyproject.toml", "README.md", "LICENSE")))
+            self.shell(f"PIP_CERT={quote(str(image.AUTHORITIES))} pipx install {quote(str(ROOT))}")
+        else:
+            self._copy(sys.prefix, *paths)
+
+    def _copy(self, *paths):
+        copy = f'tar -cP "$@" | docker exec -i {self.container} sh -c "tar -xP && chmod a+x /root"'
+        subprocess.run(["sh", "-c", copy, "sh", *paths], env=ENV, check=True)
 
     def root(self, script, node="node1"):
         return self.lab.run(node, ["sh", "-ec", script]).stdout
@@ -72,17 +85,21 @@ class Controller:
 
     def type(self, script, consent="y", status=0):
         """Run a script in a terminal, and answer its questions."""
-        answers = {r"(?i)password[^\n]*: $": image.ADMIN_PASSWORD, r"\[y/N\]:? $": consent, r"URL \(.*\): $": URL}
         argv = ["docker", "exec", "-it", "-u", "grid", self.container, "sh", "-ec", _SESSION + script]
-        terminal, text = PtyProcessUnicode.spawn(argv, env=ENV, dimensions=(50, 200)), ""
-        try:
-            while True:
-                text += terminal.read()
-                for question, answer in answers.items():
-                    if re.search(question, text[-200:]):
-                        terminal.write(f"{answer}\n")
-        except EOFError:
-            assert terminal.wait() == status, text
-        finally:
-            terminal.close()
-        return re.sub(r"\x1b\[[0-9;?]*\w", "", text).replace("\r\n", "\n")
+        return converse(argv, consent, status)
+
+
+def converse(argv, consent="y", status=0):
+    answers = {r"(?i)password[^\n]*: $": image.ADMIN_PASSWORD, r"\[y/N\]:? $": consent, r"URL \(.*\): $": URL}
+    terminal, text = PtyProcessUnicode.spawn(argv, env=ENV, dimensions=(50, 200)), ""
+    try:
+        while True:
+            text += terminal.read()
+            for question, answer in answers.items():
+                if re.search(question, text[-200:]):
+                    terminal.write(f"{answer}\n")
+    except EOFError:
+        assert terminal.wait() == status, text
+    finally:
+        terminal.close()
+    return re.sub(r"\x1b\[[0-9;?]*\w", "", text).replace("\r\n", "\n")

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import hashlib
 import os
+import ssl
 import subprocess
 import tempfile
-from dataclasses import astuple, dataclass
+from dataclasses import astuple, dataclass, replace
 from pathlib import Path
 
 from .docker import ENV, LabError, call, docker
@@ -17,6 +18,8 @@ from .docker import ENV, LabError, call, docker
 REPOSITORY = "gridtui-lab"
 MIRROR = os.environ.get("GRIDTUI_LAB_MIRROR", "")
 """The Debian mirror; empty for debootstrap's default."""
+AUTHORITIES = Path(ssl.get_default_verify_paths().cafile or "/etc/ssl/certs/ca-certificates.crt").resolve()
+"""The certificates that this machine trusts. pip needs them on a node if the package index is behind a proxy."""
 
 # Runs in the new root folder. Host keys and the machine id are each node's own and are made at its first
 # start. sshd_config stays as Debian ships it: root by key only, MaxStartups and MaxSessions at their defaults.
@@ -152,10 +155,29 @@ INIT
 chmod 755 /sbin/init
 """
 
-NODE_TESTING = Recipe(
-    name="testing", base="testing", packages=(*_BASE.packages, *_ADDED), setup=_MACHINE + SETUP + _CGROUP_V2
+# A mirror may be a snapshot, and Debian 11 gets no new lists. Signatures are still checked.
+_OLD_LISTS = """echo 'Acquire::Check-Valid-Until "false";' >/etc/apt/apt.conf.d/snapshot\n"""
+
+# Under their usual names, as on Ubuntu since 25.10.
+_RUST = """
+set -eu
+dpkg-divert --rename --divert /usr/bin/sudo.ws /usr/bin/sudo
+dpkg-divert --rename --divert /usr/sbin/visudo.ws /usr/sbin/visudo
+ln -s sudo-rs /usr/bin/sudo
+ln -s ../bin/visudo-rs /usr/sbin/visudo
+for path in /usr/lib/cargo/bin/coreutils/*; do [ ! -e "/usr/bin/${path##*/}" ] || ln -sf "$path" /usr/bin/; done
+"""
+
+_BASE_11 = Recipe("base11", "bullseye", _BASE.packages, _MACHINE + _OLD_LISTS)
+_BASE_TESTING = Recipe(
+    name="rust",
+    base=Recipe("base-testing", "testing", _BASE.packages, _MACHINE + _OLD_LISTS + _CGROUP_V2),
+    packages=("rust-coreutils", "sudo", "sudo-rs"),
+    setup=_RUST,
 )
-"""Debian testing as it is when the image is built, for the newest OpenSSH."""
+NODE_11 = Recipe("node11", _BASE_11, _ADDED, SETUP)
+NODE_TESTING = Recipe("testing", _BASE_TESTING, _ADDED, SETUP)
+"""Debian testing as it is when the image is built, with sudo-rs and the Rust coreutils."""
 
 ADMIN_PASSWORD, ROOT_PASSWORD = "installed-7Qm2-admin", "installed-9Xk4-root"
 """The login secret of bare nodes. Distinctive, so that tests can search for leaks."""
@@ -172,6 +194,8 @@ printf '%s\\n' root:{ROOT_PASSWORD} admin:{ADMIN_PASSWORD} | chpasswd
 echo 'PermitRootLogin yes' > /etc/ssh/sshd_config.d/installer.conf
 """,
 )
+BARE_11 = replace(BARE, name="bare11", base=_BASE_11)
+BARE_TESTING = replace(BARE, name="bare-testing", base=_BASE_TESTING)
 
 
 def exists(recipe: Recipe) -> bool:
@@ -209,9 +233,10 @@ def _extend(base: str, recipe: Recipe) -> None:
     """Make it in a container of the image `base`."""
     maker = f"{recipe.tag.replace(':', '-')}-maker"
     docker("rm", "--force", maker, check=False)
-    inside = ("exec", "--env=DEBIAN_FRONTEND=noninteractive", maker, "sh", "-c")
+    inside = ("exec", "--env=DEBIAN_FRONTEND=noninteractive", "--env=PIP_CERT=/run/authorities", maker, "sh", "-c")
     try:
-        docker("run", "--detach", f"--name={maker}", "--network=host", base, "sleep", "infinity")
+        options = "--network=host", f"--volume={AUTHORITIES}:/run/authorities:ro"
+        docker("run", "--detach", f"--name={maker}", *options, base, "sleep", "infinity")
         if recipe.packages:
             docker(*inside, INSTALL, "install", *recipe.packages, timeout=1500)
         docker(*inside, recipe.setup, timeout=300)

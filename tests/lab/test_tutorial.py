@@ -11,17 +11,24 @@ from . import controller, image
 from .bare import bare_nodes
 from .docker import docker
 
-pytestmark = controller.SAME_PYTHON
-IMAGES = controller.IMAGES
+# dnf on Debian must not be taken for its package manager.
+FIREWALLD = image.Recipe("firewalld", image.BARE, ("dnf", "firewalld"), "systemctl enable firewalld")
+NODES = {12: image.BARE, 11: image.BARE_11, "testing": image.BARE_TESTING, "firewalld": FIREWALLD}
+IMAGES = dict.fromkeys(NODES, controller.IMAGES[12]) | {"testing": controller.TESTING}
+DEBIAN = (
+    pytest.param(12, marks=controller.SAME_PYTHON),
+    *(pytest.param(name, marks=[controller.SAME_PYTHON, pytest.mark.repeat]) for name in (11, "firewalld")),
+    pytest.param("testing", marks=pytest.mark.repeat),
+)
 TUTORIAL = (Path(__file__).parents[2] / "docs" / "TUTORIAL.md").read_text()
 STEPS = re.findall(r"(?m)^\$ (.*)\n((?:(?!\$ |```).*\n)*)", TUTORIAL)
 
 
 @pytest.mark.timeout(900)
-def test_the_tutorial(lab):
+def test_the_tutorial(lab, request):
     laptop = controller.Controller(lab)
     inventory = re.search(r"```yaml\n(.*?)```", TUTORIAL, re.S)[1]
-    with bare_nodes(lab, 3) as bare:
+    with bare_nodes(lab, 3, NODES[request.node.callspec.params["lab"]]) as bare:
         for number, node in enumerate(bare.nodes, 1):
             inventory = inventory.replace(f"192.0.2.{number}", node.address)
             bare.run(
