@@ -27,7 +27,7 @@ from .probes.faults import NETWORK_TYPES
 from .probes.oom import OomKills
 from .probes.packages import Packages
 from .probes.probe import find_maxima
-from .probes.queries import Queries
+from .probes.queries import Home, Queries
 from .probes.sampler import SampleMetrics, SampleParts
 from .probes.smart import Counts
 from .probes.top import MAX_PROCESSES, Process
@@ -159,6 +159,8 @@ class NodeCommands:
         """The slow parts and the rules from which the following were built."""
         self._parts: dict[str, Any] = {}
         self._metrics: dict[str, float] = {}
+        self.home: Home | None = None
+        """None while it is unknown."""
 
     def to_json(self) -> dict[str, Any]:
         memory = self._memory
@@ -195,6 +197,7 @@ class NodeCommands:
         self._follow_boots(sample)
         results = self._memory.results
         queries = part if isinstance(part := slow.get("queries"), Queries) else Queries()
+        self.home = queries.home if queries is part else None
         if self._memory.stamp != queries.stamp:
             self._memory.stamp, self._memory.refused = queries.stamp, {}
         spots = list(find_failed_probes(slow, queries.failed, rules))
@@ -242,6 +245,8 @@ class NodeCommands:
         for command in self._commands:
             result = results.get(command.id)
             if check := command.check:
+                if queries.home.hangs:
+                    result = _describe_failure(check, f"cannot run: {queries.home.point} hangs")
                 found = result.readings if result and result.readings else {check.name: Reading(math.nan)}
                 readings.setdefault(CHECK, {}).update(found)
                 values |= dict(result.values) if result else {}
@@ -249,6 +254,10 @@ class NodeCommands:
                 spots += result.blind_spots
                 if result.is_measured and command.rule and command.id != _SPACE:
                     readings[command.rule] = dict(result.readings)
+        if (home := queries.home).hangs:
+            readings.setdefault("mounts.state", {})[home.point] = Reading(
+                2.0, f"{home.point} hangs: no reply within 5 s"
+            )
         top = results.get(_TOP)
         self._metrics = {**find_maxima(readings), **values}
         self._parts = {
@@ -337,6 +346,8 @@ class NodeCommands:
 
     def take_due(self, sample: Sample, rules: Rules, direct: bool = False) -> list[_Command]:
         """Return the commands that the caller must now `run`. `direct` is for a check, which cron may start a little early."""
+        if self.home and self.home.hangs:
+            return []  # each session would hang too, and stay
         results, wanted = self._memory.results, self._commands
         for name in TOP_RESOURCES.keys() & rules.zones.keys():
             low, high = rules.zones[name]

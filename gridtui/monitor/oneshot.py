@@ -18,6 +18,7 @@ from ..model import NOTHING, Facts, Layer, Node, PingMethod, Reach, RoundTrips, 
 from . import health, probes
 from .channel import NO_SHELL, SHELL_HINT, find_hung_probes
 from .commands import NodeCommands
+from .probes.queries import Queries
 from .watcher import NO_ICMP, NO_PING_REPLY, as_setup_error, find_failed_layer, read_facts
 
 if TYPE_CHECKING:
@@ -232,6 +233,8 @@ async def _query_node(
                 await read_facts(node, connection, _choose_timeout(SAMPLE_TIMEOUT * 2, until), pool) if facts else None
             )
             latest, after = await _take_sample(node, connection, counters, until) if sample else (None, None)
+            if latest and isinstance(queries := latest.parts.get("queries"), Queries):
+                pool.note_home(node, queries.home.source, queries.home.address)
             if latest and after is not None and rules:
                 commands = NodeCommands((counters or {}).get("commands"))
                 await _run_commands(commands, connection, latest, rules, until)

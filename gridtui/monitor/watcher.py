@@ -428,6 +428,8 @@ class NodeWatcher(MonitoredNode):
         self._failures = 0
         self._lost_at = None
         self._commands.extend(sample, self.rules)
+        if (home := self._commands.home) is not None:
+            self._pool.note_home(self.node, home.source, home.address)
         self.add_sample(sample, rechecked)
         if connection := self._connection:
             for command in self._commands.take_due(sample, self.rules):

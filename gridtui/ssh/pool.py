@@ -25,6 +25,7 @@ from ..errors import (
     HostKeyChanged,
     HostKeyError,
     LoginError,
+    LoginTimeout,
     ResolveError,
     ShellError,
     SshError,
@@ -33,10 +34,11 @@ from ..model import Node, login_key
 from ..settings import SshSettings
 from . import failures, shared
 from .connection import Connection
+from .homes import NetworkHomes
 from .interactive import InteractiveLogins
 from .keys import Keyring, PassphrasePrompt
 from .local import LocalConnection
-from .login import login
+from .login import MIN_TIMEOUT, login
 from .multiplexed import MultiplexedConnection
 from .registry import LoginRegistry
 from .remote import RemoteConnection
@@ -71,6 +73,8 @@ class _PoolEntry:
     """Whether the attempt has gone on to the system's ssh."""
     watch: asyncio.Task[None] | None = None
     retirement: asyncio.Task[None] | None = None
+    is_requested: bool = False
+    """Whether a person has asked for the next attempt."""
 
 
 class Pool:
@@ -97,6 +101,7 @@ class Pool:
         self._routes = RouteCache(settings, sends_environment)
         self.logins = LoginRegistry(LoginThrottle(settings.logins, settings.logins_per_host), note)
         self._fresh = fresh
+        self._homes = NetworkHomes()
         self._interactive = InteractiveLogins(settings, lambda node, text: self.logins.notify(node, text))
         self._entries: dict[object, _PoolEntry] = {}
         """By `login_key`."""
@@ -154,6 +159,13 @@ class Pool:
             self._routes.forget(found.name)
             self.logins.forget(login_key(found))
             self.wake(found)
+            if entry := self._entries.get(login_key(found)):
+                entry.is_requested = True
+
+    def note_home(self, node: Node, source: str, address: str) -> None:
+        """Remember the network file system of a login's home, so that a hanging login can be explained; see `homes`."""
+        if not node.local and (route := self._routes.known(node)):
+            self._homes.note(route.where, source, address)
 
     def waits_for_user(self, node: Node) -> bool:
         """Whether a question is open that holds up the login to this node or to one of its jump hosts."""
@@ -190,6 +202,7 @@ class Pool:
         for connection in jumps:
             await connection.close()
         await self.keys.close()
+        await self._homes.close()
 
     async def _connect(self, node: Node, chain: tuple[Node, ...]) -> RemoteConnection | LocalConnection:
         """`chain`: the nodes whose login waits for this jump host."""
@@ -219,6 +232,7 @@ class Pool:
         entry = self._entries.get(login_key(node))
         if entry is None:
             entry = _PoolEntry(node, Backoff(self._settings.backoff, self._settings.backoff_max))
+            entry.is_requested = self._fresh or self.keys.ask is not None
             self._entries[login_key(node)] = entry
         elif entry.retirement:
             entry.retirement.cancel()
@@ -262,14 +276,34 @@ class Pool:
         if proves or not (path := shared.find(route)):
             if route.jump:  # its denial is not this node's
                 await self._jump(node, route, (*chain, node))
+            is_requested, entry.is_requested = entry.is_requested, False
+            if not is_requested:
+                await self._homes.check_pause(route.where)
             try:
-                return await self._login(entry, chain)
+                async with self._homes.explain(route.where, not route.jump) as is_remote_home:
+                    connection = await self._login(entry, chain)
+                    if is_remote_home:
+                        await self._try_shell(connection, route)
+                    return connection
             except LoginError as error:
                 if error.retry or isinstance(error, HostKeyError | shared.InteractiveLoginError):
                     raise
                 entry.is_interactive = True
                 path = await self._interactive.open(node, route, error, self.keys.ask, proves)
         return MultiplexedConnection(path, route.where, node.name, self._settings.sessions, time.monotonic() - began)
+
+    async def _try_shell(self, connection: RemoteConnection, route: Route) -> None:
+        """sshd may accept the key, and hang only when it enters the home. Raises LoginTimeout."""
+        seconds = min(self._settings.login_timeout, max(MIN_TIMEOUT, self._until - asyncio.get_running_loop().time()))
+        try:
+            with contextlib.suppress(SshError):  # the first real command reports it
+                async with time_limit(seconds):
+                    await connection.run("true", timeout=2 * seconds, limit=1 << 16)
+        except BaseException as error:
+            await connection.close()
+            if isinstance(error, TimeoutError):
+                raise LoginTimeout(f"{route.where}: logged in, but no shell started within {seconds:.0f} s") from None
+            raise
 
     async def _login(self, entry: _PoolEntry, chain: tuple[Node, ...], extra: int = MAX_EXTRA) -> RemoteConnection:
         node = entry.node

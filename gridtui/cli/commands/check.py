@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shlex
+import threading
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
@@ -26,6 +28,7 @@ if TYPE_CHECKING:
 FORMATS = ("text", "json", "nagios", "prometheus")
 MAX_RUNTIME = 50.0
 """Seconds; ends before cron starts the next check."""
+OWN_FILES_TIMEOUT = 20.0
 MIN_RUNTIME = 0.5
 """Seconds that nodes get even if startup used up the time limit."""
 RESERVE_FACTOR = 2.0
@@ -93,6 +96,7 @@ def command(context: CliContext, **values: Any) -> int:
     a row agree, so one lost packet sends no mail.
     """
     options = CheckOptions(**values)
+    _require_own_files(min(options.max_runtime, OWN_FILES_TIMEOUT))
     outbox = report = None
     try:
         if outbox := open_outbox(context, options):
@@ -121,6 +125,24 @@ def command(context: CliContext, **values: Any) -> int:
         StartupAlert(context, output.warning).resolve(outbox.settings)
         notify_report(outbox, fleet, report, options, output.warning)
     return int(report.state)
+
+
+def _require_own_files(timeout: float) -> None:
+    """Raise StateError if the settings or the state are on a network mount that hangs. Else each run from cron would stay."""
+    from ...settings import config_folder, state_folder
+
+    folders = [config_folder(), state_folder()]
+
+    def touch() -> None:
+        while folders:
+            with contextlib.suppress(OSError):
+                os.statvfs(folders[-1])  # unlike stat, it is never answered from a cache
+            folders.pop()
+
+    (thread := threading.Thread(target=touch, daemon=True)).start()
+    thread.join(timeout)
+    for folder in folders[-1:]:
+        raise StateError(f"{folder} hangs: no reply within {timeout:g} s", hint="check its file server")
 
 
 def _check(context: CliContext, options: CheckOptions) -> tuple[Fleet, CheckReport]:

@@ -54,7 +54,7 @@ def script(nonce: str, skip: AbstractSet[str] = frozenset()) -> bytes:
     parts = [
         # The user's environment must not affect tool output, and only blocks may reach the channel.
         f"set -f; umask 077; LC_ALL=C; PATH={_PATH}:$PATH; IFS=' '; export LC_ALL PATH; unset CDPATH POSIXLY_CORRECT; exec 2>/dev/null",
-        f"N={nonce}; S=; M=; L=; R=; U=; V=; W=; cd /",  # probes share these, and any of them may be skipped
+        f"N={nonce}; S=; M=; L=; R=; U=; V=; W=; QD=$PWD; cd /",  # probes share these, and any of them may be skipped
         "nl=$(echo; echo x); nl=${nl%x}",
         # `timeout` limits commands that can hang (systemctl, nvidia-smi). Old busybox has another syntax and runs them without a limit.
         'T=; if timeout -k 1 5 true; then T="timeout -k 1 5"; elif timeout 5 true; then T="timeout 5"; fi',
