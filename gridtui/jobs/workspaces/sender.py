@@ -204,7 +204,9 @@ class WorkspaceSender:
         """Return the output of a command. Raises SshError or StagingError."""
         done = await (await self._connect(node)).run(command, input=content, timeout=TIMEOUT, limit=_MAX_REPLY_BYTES)
         if done.exit_status or done.truncated:
-            reason = clean(b"".join(done.stderr.splitlines()[-1:]), 300) or f"exit status {done.exit_status}"
+            # The last line of tar only says that there were errors.
+            errors = [line for line in done.stderr.splitlines() if not line.startswith(b"tar: Exiting with")]
+            reason = clean(b"".join(errors[-1:]), 300) or f"exit status {done.exit_status}"
             raise StagingError(f"{node.name}: cannot {action}: {'the reply is too long' if done.truncated else reason}")
         return done.stdout
 

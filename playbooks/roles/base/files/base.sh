@@ -1,6 +1,6 @@
 # The parts of the role base that are not files. CHECK 1 changes nothing. Prints a line per change, and `note: ` lines.
 #
-#   look LIMITS SYSCTLS                              as JSON, the limits and kernel settings that this node supports
+#   look LIMITS SYSCTLS                              as JSON, the limits and kernel settings that this node supports, and whether root can create homes
 #   apply CHECK USER MODE KEYS SYSCTLS CLOCK_UNIT... MODE for the KEYS: keep (the file as it is), add or replace
 #   undo CHECK USER
 #
@@ -45,7 +45,8 @@ look() {
         case $pair in kernel.unprivileged_bpf_disabled=[02]) ! grep -qsx 1 $BPF || continue ;; esac
         [ -z "$(sysctl_files "$pair")" ] || printf '"%s",' "${pair%%=*}"
     done)
-    echo "{\"limits\": {${limits%,}}, \"sysctls\": [${sysctls%,}]}"
+    if [ -w /home ] || [ ! -e /home ]; then is_locked=false; else is_locked=true; fi # as NFS with root_squash
+    echo "{\"limits\": {${limits%,}}, \"sysctls\": [${sysctls%,}], \"is_home_locked\": $is_locked}"
 }
 
 current() { tr '\t' ' ' <"$1"; }
@@ -104,7 +105,7 @@ set_keys() {
         runuser -u "$user" -- rm -f "$file"
     else
         # shellcheck disable=SC2016
-        printf '%s\n' "$new" | runuser -u "$user" -- sh -c 'umask 077; mkdir -p "${1%/*}" && cat >"$1.gridtui" && mv -f "$1.gridtui" "$1"' keys "$file"
+        printf '%s\n' "$new" | runuser -u "$user" -- sh -c 'umask 077; mkdir -p "${1%/*}" && cat >"$2" && mv -f "$2" "$1"' keys "$file" "$file.gridtui.$(uname -n)"
     fi
 }
 

@@ -50,7 +50,10 @@
     # Matches no password. Without PAM, sshd would treat `!` as a locked account.
     password: "*"
     update_password: on_create
-    shell: "{{ (('missing user ' ~ base_user) in record_kept.stdout_lines) | ternary(base_shell, omit) }}"
+    shell: "{{ base_is_new | bool | ternary(base_shell, omit) }}"
+    home: "{{ (base_is_new | bool and (base_inspection.stdout | from_json).is_home_locked) | ternary('/var/lib/' ~ base_user, omit) }}"
+  vars:
+    base_is_new: "{{ ('missing user ' ~ base_user) in record_kept.stdout_lines }}"
 
 # Before the files: a value that the kernel rejects must not reach the next boot.
 - name: Apply the keys, the kernel settings and the time service

@@ -38,9 +38,9 @@ REVOKED = "# Revoked by gridtui_users: "
 SUDO_GROUPS = ("sudo", "wheel", "admin")
 LOCKED = 1
 """The expiry date of a leaver. Unlike a locked password, it also stops keys and cron."""
-# As the owner: root cannot write to a home on NFS, and must not follow the owner's links.
-WRITE_KEYS = """umask 077; file=$(readlink -m -- "$1"); mkdir -p "${file%/*}" && cat >"$file.gridtui" && mv -f "$file.gridtui" "$file" ||
-    { rm -f "$file.gridtui" 2>/dev/null; exit 1; }
+# As the owner: root cannot write to a home on NFS, and must not follow the owner's links. Other nodes may write there at the same time.
+WRITE_KEYS = """umask 077; file=$(readlink -m -- "$1"); new=$file.gridtui.$(uname -n)
+mkdir -p "${file%/*}" && cat >"$new" && mv -f "$new" "$file" || { rm -f "$new" 2>/dev/null; exit 1; }
 ! command -v restorecon >/dev/null || restorecon "${file%/*}" "$file" || true"""
 
 
@@ -222,9 +222,16 @@ class Person:
         group, home = look_up(grp.getgrnam, self.name), f"/home/{self.name}"
         if group and (group.gr_gid < 1000 or group.gr_mem):
             raise Problem("not created, because it would get the rights of the group of that name")
+        is_locked = os.path.isdir("/home") and not os.access("/home", os.W_OK)
+        if is_locked and os.access("/home", os.R_OK):
+            os.listdir("/home")  # else an NFS client remembers for a minute that the home was missing
         if os.path.exists(home) and os.stat(home).st_uid != uid:
             fix = f"chown -R {uid} {home}" + " or set that uid" * bool(os.stat(home).st_uid)
             raise Problem(f"not created, because {home} belongs to the uid {os.stat(home).st_uid}; fix: {fix}")
+        if is_locked and not os.path.exists(home):
+            raise Problem(
+                f"not created, because root cannot write to /home; fix: create {home} on the file server, for the uid {uid}"
+            )
         self.change(f"create with the uid {uid}", add, created=True)
 
     def set_groups(self, wanted, unwanted=()):
