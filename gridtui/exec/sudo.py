@@ -9,7 +9,7 @@ from __future__ import annotations
 import secrets
 from enum import Enum, auto
 
-from ..inventory.become import WRONG_PASSWORD, Ask, NoPasswordError, SudoPassword
+from ..inventory.become import WRONG_PASSWORD, Ask, NoPasswordError, SudoPassword, explain_refusal
 from ..model import clean
 from ..ssh import portable, quote
 
@@ -81,4 +81,8 @@ class SudoHandshake:
         if exit_status == 127:
             return "sudo is not installed"
         lines = [line for line in self.stderr.decode("utf-8", "replace").splitlines() if line.strip()]
-        return f"sudo refused: {clean(lines[-1], 300)}" if lines else "sudo exited before the command started"
+        return (
+            f"sudo refused: {explain_refusal(clean(lines[-1], 300))}"
+            if lines
+            else "sudo exited before the command started"
+        )

@@ -33,6 +33,11 @@ _NAMES = ("ansible_sudo_pass", "ansible_become_pass", "ansible_become_password")
 """In Ansible's order of precedence."""
 
 
+def explain_refusal(line: str) -> str:
+    """Return a message of sudo. That of sudo-rs for a missing rule does not name its cause."""
+    return re.sub(r"I'm sorry (\S+)\. I'm afraid I can't do that", r"sudoers does not allow this for \1", line)
+
+
 class NoPasswordError(Exception):
     """No password can be sent. The message gives the reason."""
 

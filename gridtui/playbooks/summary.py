@@ -70,6 +70,7 @@ _HINTS = (
         r"Missing sudo password|a password is required|interactive authentication is required",
         "pass the sudo password with --ask-become-pass or --become-password-fd",
     ),
+    (r"not in the sudoers|afraid I can't do that", "add the login to sudoers, or to the group sudo"),
     (r"Incorrect sudo password", "sudo rejected the password"),
     (
         r"waiting for privilege escalation prompt",
@@ -79,6 +80,7 @@ _HINTS = (
     (r"requiretty|must have a tty", "sudoers has requiretty: set ANSIBLE_PIPELINING=0"),
     (r"Read-only file system|\[Errno 30\]", "the file system is read-only"),
     (r"No space left on device|\[Errno 28\]", "the disk is full"),
+    (r"Disk quota exceeded|\[Errno 122\]", "the login's quota is used up"),
     (r"is undefined|has no attribute", "set the variable in the inventory, or with -e"),
     (r"dpkg was interrupted", "complete it with `gridtui playbook run base`"),
     (

@@ -13,6 +13,7 @@ from dataclasses import replace
 
 from .._base.cancellation import time_limit
 from ..errors import LayerName, ShellError
+from ..inventory.become import explain_refusal
 from ..ssh import children
 from ..ssh.masters import MasterConnection
 from . import command
@@ -257,7 +258,7 @@ def _explain_sudo_failure(stderr: RsyncStderr) -> str:
     if reason.startswith("rsync"):
         return ""
     fix = "; fix: add `Defaults:LOGIN !requiretty` to sudoers" * (" tty" in reason)
-    return f"sudo refused ({reason.removeprefix('sudo: ')}){fix}"
+    return f"sudo refused ({explain_refusal(reason.removeprefix('sudo: '))}){fix}"
 
 
 @contextlib.contextmanager

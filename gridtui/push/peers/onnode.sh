@@ -188,6 +188,7 @@ rsync_to() { # child, parts
 }
 
 feed() { # child, user, address, port, host key algorithms, first part, parts to skip: one login, two transfers at a time
+    hybrid=$(ssh -Q kex | grep -x mlkem768x25519-sha256) # sshd 10.6 logs a warning without it
     # IdentityFile=none: the only key is in the controller's agent.
     ssh -F /dev/null -N -T -x -a -p "$4" -l "$2" -S "$tmp/link.$1" -o ControlMaster=yes -o ControlPersist=no \
         -o BatchMode=yes -o PreferredAuthentications=publickey -o IdentityFile=none -o IdentityAgent="$tmp/agent" \
@@ -195,7 +196,7 @@ feed() { # child, user, address, port, host key algorithms, first part, parts to
         -o HostKeyAlias=gridtui-peer -o HostKeyAlgorithms="$5" -o UpdateHostKeys=no -o CheckHostIP=no \
         -o BindAddress="$host_at" -o ConnectTimeout=5 -o ServerAliveInterval=4 -o ServerAliveCountMax=3 \
         -o ClearAllForwardings=yes -o Compression=no -o LogLevel=ERROR \
-        -o KexAlgorithms=curve25519-sha256,curve25519-sha256@libssh.org,ecdh-sha2-nistp256,diffie-hellman-group-exchange-sha256 \
+        -o KexAlgorithms="${hybrid:+$hybrid,}"curve25519-sha256,curve25519-sha256@libssh.org,ecdh-sha2-nistp256,diffie-hellman-group-exchange-sha256 \
         -o Ciphers=aes128-gcm@openssh.com,chacha20-poly1305@openssh.com,aes256-gcm@openssh.com,aes128-ctr \
         "$3" >/dev/null 2>"$tmp/ssh.$1" </dev/null &
     master=$!
