@@ -32,6 +32,7 @@ TOPICS = {
     r"playbooks/roles/guard/": "late sshd.py firewall",
     r"playbooks/": "test_role guarded_roles catalogue rack odd_nodes",
     r"gridtui/(\w+\.py|\w+/__init__|cli/|fleet/|_base/compat)": "compat/",
+    r"playbooks/roles/reboot/files/gpus": "test_gpus",
     r"gridtui/monitor/attestation/": "quote lab/test_owners",
     r"gridtui/(ops/audit|inventory/discovery)/": "lab/test_owners",
     r"gridtui/servers/browser/": "serve.py",

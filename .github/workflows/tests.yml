@@ -61,3 +61,28 @@ jobs:
       - run: make upgrade PYTHON=python
       - if: always()
         run: git diff requirements.lock
+
+  # The only Ubuntu that the project can test on.
+  tutorial:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: make venv
+      - run: PATH="$PWD/.venv/bin:$PATH" ssh-agent python -m tests.lab.hosted
+
+  # An early warning: the next OpenSSH, systemd, Python, sudo-rs and Rust coreutils, as node and as controller.
+  debian-testing:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: make venv && tests/needs.sh debootstrap dockerd
+      - run: >-
+          sudo env PATH="$PWD/.venv/bin:$PATH" pytest -k testing
+          tests/lab/test_tutorial.py tests/lab/test_sshd_releases.py tests/lab/test_firewalld_dnf.py

@@ -11,8 +11,8 @@ rm -rf /var/lib/containers/storage; systemctl mask podman.service podman.socket 
 IMAGE = image.Recipe("chores", image.NODE, ("createrepo-c", "crun", "dnf", "podman", "rpm"), _STORAGE)
 PODMAN = "podman --runtime=crun run -d --cgroups=disabled --network=none"
 
-_COMMON = f"""
-echo lab:{PASSWORD} | chpasswd; echo 'lab ALL=(ALL) ALL' >/etc/sudoers.d/lab
+_SUDO = f"echo lab:{PASSWORD} | chpasswd; echo 'lab ALL=(ALL) ALL' >/etc/sudoers.d/lab"
+REPOSITORY = f"""
 printf %s {shlex.quote(Path(__file__).with_name("repository.sh").read_text())} >/usr/local/bin/repository
 chmod 755 /usr/local/bin/repository
 rm -rf /etc/apt/sources.list /var/lib/apt/lists/*
@@ -28,7 +28,7 @@ repository deb lab linux-image-9.9-lab 1; repository deb lab linux-image-lab 2 '
 apt-get -qq update
 """
 # Debian's rpm keeps its database in the home directory, and has no release for $releasever.
-_DNF = """
+DNF = """
 mv /usr/bin/apt-get /usr/bin/apt-get.hidden; mkdir -p /etc/rpm /etc/dnf/vars
 echo '%_dbpath /var/lib/rpm' >/etc/rpm/macros; echo 9 >/etc/dnf/vars/releasever
 for name in app pinned tool clash nvidia-driver; do repository rpm lab $name 1; done
@@ -46,8 +46,8 @@ def sh(lab, node, script, check=True):
 
 def prepare(lab):
     """node1 and node2 use apt, and node3 dnf."""
-    for node, packages in (("node1", _APT), ("node2", _APT), ("node3", _DNF)):
-        sh(lab, node, _COMMON + packages)
+    for node, packages in (("node1", _APT), ("node2", _APT), ("node3", DNF)):
+        sh(lab, node, _SUDO + REPOSITORY + packages)
 
 
 def start_container(lab, node, name, options=""):

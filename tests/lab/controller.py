@@ -14,9 +14,7 @@ from . import image
 from .docker import ENV
 
 IMAGES = {12: image.Recipe(name="controller", base=image.NODE, packages=("cron",), setup="")}
-TESTING = image.Recipe(
-    name="controller-testing", base=image.NODE_TESTING, packages=("cron", "openssh-client", "pipx"), setup=""
-)
+TESTING = image.Recipe(name="controller-testing", base=image.NODE_TESTING, packages=("cron", "pipx"), setup="")
 SAME_PYTHON = pytest.mark.skipif(
     (sys.base_prefix, *sys.version_info[:2]) != ("/usr", 3, 11), reason="the node's Python cannot run this environment"
 )
@@ -54,14 +52,15 @@ class Controller:
         """Copy this environment. Debian testing has another Python, and gets the newest libraries as the manual says."""
         paths = [ROOT / name for name in ("gridtui", "playbooks")]
         if self.lab.recipe is TESTING:
-            self._copy(*paths, image.AUTHORITIES, *(ROOT / name for name in ("pyproject.toml", "README.md", "LICENSE")))
+            copy(
+                self.container,
+                *paths,
+                image.AUTHORITIES,
+                *(ROOT / name for name in ("pyproject.toml", "README.md", "LICENSE")),
+            )
             self.shell(f"PIP_CERT={quote(str(image.AUTHORITIES))} pipx install {quote(str(ROOT))}")
         else:
-            self._copy(sys.prefix, *paths)
-
-    def _copy(self, *paths):
-        copy = f'tar -cP "$@" | docker exec -i {self.container} sh -c "tar -xP && chmod a+x /root"'
-        subprocess.run(["sh", "-c", copy, "sh", *paths], env=ENV, check=True)
+            copy(self.container, sys.prefix, *paths)
 
     def root(self, script, node="node1"):
         return self.lab.run(node, ["sh", "-ec", script]).stdout
@@ -87,6 +86,11 @@ class Controller:
         """Run a script in a terminal, and answer its questions."""
         argv = ["docker", "exec", "-it", "-u", "grid", self.container, "sh", "-ec", _SESSION + script]
         return converse(argv, consent, status)
+
+
+def copy(container, *paths):
+    script = f'tar -cP "$@" | docker exec -i {container} sh -c "tar -xP && chmod a+x /root"'
+    subprocess.run(["sh", "-c", script, "sh", *paths], env=ENV, check=True)
 
 
 def converse(argv, consent="y", status=0):

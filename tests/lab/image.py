@@ -176,7 +176,7 @@ _BASE_TESTING = Recipe(
     setup=_RUST,
 )
 NODE_11 = Recipe("node11", _BASE_11, _ADDED, SETUP)
-NODE_TESTING = Recipe("testing", _BASE_TESTING, _ADDED, SETUP)
+NODE_TESTING = Recipe("testing", _BASE_TESTING, (*_ADDED, "openssh-client"), SETUP)
 """Debian testing as it is when the image is built, with sudo-rs and the Rust coreutils."""
 
 ADMIN_PASSWORD, ROOT_PASSWORD = "installed-7Qm2-admin", "installed-9Xk4-root"

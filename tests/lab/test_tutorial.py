@@ -12,7 +12,7 @@ from .bare import bare_nodes
 from .docker import docker
 
 # dnf on Debian must not be taken for its package manager.
-FIREWALLD = image.Recipe("firewalld", image.BARE, ("dnf", "firewalld"), "systemctl enable firewalld")
+FIREWALLD = image.Recipe("firewalld", image.BARE, ("dnf", "firewalld", "netbase"), "")
 NODES = {12: image.BARE, 11: image.BARE_11, "testing": image.BARE_TESTING, "firewalld": FIREWALLD}
 IMAGES = dict.fromkeys(NODES, controller.IMAGES[12]) | {"testing": controller.TESTING}
 DEBIAN = (
@@ -21,13 +21,14 @@ DEBIAN = (
     pytest.param("testing", marks=pytest.mark.repeat),
 )
 TUTORIAL = (Path(__file__).parents[2] / "docs" / "TUTORIAL.md").read_text()
+INVENTORY = re.search(r"```yaml\n(.*?)```", TUTORIAL, re.S)[1]
 STEPS = re.findall(r"(?m)^\$ (.*)\n((?:(?!\$ |```).*\n)*)", TUTORIAL)
 
 
 @pytest.mark.timeout(900)
 def test_the_tutorial(lab, request):
     laptop = controller.Controller(lab)
-    inventory = re.search(r"```yaml\n(.*?)```", TUTORIAL, re.S)[1]
+    inventory = INVENTORY
     with bare_nodes(lab, 3, NODES[request.node.callspec.params["lab"]]) as bare:
         for number, node in enumerate(bare.nodes, 1):
             inventory = inventory.replace(f"192.0.2.{number}", node.address)
@@ -41,6 +42,7 @@ def test_the_tutorial(lab, request):
             # Names, numbers and the width of columns vary.
             for word in re.findall(r"\b(?!min|node\d)[A-Za-z]{3,}|\d{9,}|(?m:^\d$)", shown):
                 assert word in found, (command, found)
+        assert ("firewalld is active and stays in charge" in printed) == (bare.recipe is FIREWALLD)
         assert "This is a test" in laptop.read_messages()
         assert "CRITICAL" not in laptop.read_messages()
         docker("kill", bare.nodes[2].container)

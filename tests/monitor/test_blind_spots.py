@@ -115,6 +115,13 @@ async def test_a_refused_sudo_is_tried_again_when_sudoers_changes():
     assert ["refused=smartctl" in call for call in checks.calls] == [False, True, False]
 
 
+async def test_no_session_starts_while_the_home_hangs():
+    checks = Checks("mounts\nhome nfs4 /home nas:/export 192.0.2.9 hangs")
+    assert (await checks.run(), checks.calls) == (([], ["mounts.state:/home"]), [])
+    checks.needed = checks.needed.removesuffix(" hangs")
+    assert (await checks.run(), len(checks.calls)) == (([], []), 1)
+
+
 async def test_a_container_is_gone_only_if_its_own_list_is_complete():
     checks, crash = Checks("containers"), '0 false =always {"Status": "restarting", "ExitCode": 1}\n@complete\n'
     assert len((await checks.run(f"@source podman\nown {crash}@source root-podman\nweb {crash}"))[1]) == 2
