@@ -44,7 +44,7 @@ list_gpu_uses() {
 print_nvidia_evidence() (
     PATH=$PATH:/usr/lib/wsl/lib
     command -v nvidia-smi >/dev/null || exit 0
-    csv=--format=csv,noheader,nounits
+    local apps cards csv=--format=csv,noheader,nounits
     ask() { timeout -k 1 30 nvidia-smi "$@" </dev/null; }
     # At the same time, because each may have to start all cards.
     { ask --query-gpu=index,uuid,pci.bus_id,utilization.gpu,memory.total,memory.used,memory.free $csv || echo failed; } | {
