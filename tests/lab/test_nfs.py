@@ -148,7 +148,7 @@ def test_a_monitor_starts_no_more_sessions(site, program, server_returns):
     time.sleep(90)
     assert count_stuck(site) == before and max(before) <= 4
     sh(site, SERVER, "systemctl start nfs-server")
-    until(lambda: monitor.so_far().count(b"RESOLVED") >= 2, timeout=300)
+    until(lambda: monitor.so_far().count(b": OK") >= 2, timeout=300)
 
 
 @controller.SAME_PYTHON

@@ -14,6 +14,7 @@ from ..engines.ssh import SshEngine
 from ..model import Phase, ReadyJobs, StartRequest
 from ..placement import PENDING_REASONS, NodeOffer, explain_wait
 from ..placement.backlog import NO_NODE, plan_backlog
+from ..placement.rules import is_too_small
 from ..queue.handovers import WAITS_FOR_NODE
 from ..runner.client import PROBING
 from .context import DispatchContext, loop_time
@@ -92,7 +93,13 @@ class HandoverStep:
 
     def _awaits_nodes(self, jobs: ReadyJobs, offers: Sequence[NodeOffer]) -> bool:
         waited, reasons = loop_time() - self._first_seen[jobs.number], {offer.closed for offer in offers}
-        if waited > LOGIN_TIMEOUT and "" in reasons:
+        if jobs.spec.needs.gpus and waited < PROBE_TIMEOUT:
+            # A node is no candidate until its cards are known, and nvidia-smi may be slow.
+            names = self._place_step.match()(jobs.spec.where)
+            for offer in self._place_step.offers(names, self._queue.node_restrictions(), time.time()):
+                if offer.closed == PENDING_REASONS[0] or not is_too_small(jobs.spec.needs, offer):
+                    reasons.add(offer.closed)
+        elif waited > LOGIN_TIMEOUT and "" in reasons:
             reasons.discard(PENDING_REASONS[0])
         is_pending = any(reason in PENDING_REASONS or reason.endswith(PROBING) for reason in reasons)
         return (is_pending and waited < PROBE_TIMEOUT) or self._power_step.may_add_nodes(jobs)
