@@ -1,5 +1,6 @@
 # The feeder: a process that starts the attempts of one backlog while no dispatcher is connected. It ends with the last of them.
 DISPATCHER_GRACE=60 # seconds after a boot
+gpu_uses='' gpu_uses_expiry=0
 
 ensure_feeder() {
     ! has_feeder || return 0
@@ -118,17 +119,17 @@ check_backlog_room() { # whether the attempt fits now. These tests are otherwise
     [ -z "$need_gpus" ] || are_gpus_free
 }
 
-gpu_uses='' gpu_uses_expiry=0
 are_gpus_free() { # nvidia-smi is expensive, so a refusal holds for ten seconds
-    local gpu is_fresh=''
-    if [ "$now" -ge "$gpu_uses_expiry" ]; then
-        gpu_uses=" $(list_gpu_uses | tr '\n ' ' :')" is_fresh=1
-        read_clock
-        gpu_uses_expiry=$((now + 1000))
-    fi
+    if [ "$now" -lt "$gpu_uses_expiry" ] && ! lists_free_gpus; then return 1; fi
+    gpu_uses=" $(list_gpu_uses | tr '\n ' ' :')"
+    read_clock
+    gpu_uses_expiry=$((now + 1000))
+    lists_free_gpus
+}
+
+lists_free_gpus() {
+    local gpu
     for gpu in $need_gpus; do case $gpu_uses in *" $gpu:free "*) ;; *) return 1 ;; esac; done
-    gpu_uses_expiry=0
-    [ "$is_fresh" ] || are_gpus_free
 }
 
 # --- the unit that resumes a backlog at boot
