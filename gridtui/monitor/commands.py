@@ -29,7 +29,7 @@ from .probes.packages import Packages
 from .probes.probe import find_maxima
 from .probes.queries import Home, Queries
 from .probes.sampler import SampleMetrics, SampleParts
-from .probes.smart import Counts
+from .probes.smart import Count, Counts
 from .probes.top import MAX_PROCESSES, Process
 from .queries import list_processes
 from .reboots import MAX_REBOOTS, RETENTION, Reboot, identify_boot, restore_reboots
@@ -130,15 +130,15 @@ class _Memory:
                 awaited_units=tuple(map(clean, data.get("awaited_units", ()))),
                 stamp=str(data.get("stamp", "")),
                 defects={
-                    clean(key): (int(count), int(earlier), float(grown))
-                    for key, (count, earlier, grown) in data.get("defects", {}).items()
+                    clean(key): Count(int(highest), int(earlier), int(announced), float(grown))
+                    for key, (highest, earlier, announced, grown) in data.get("defects", {}).items()
                 },
             )
         except (LookupError, TypeError, ValueError, AttributeError, OverflowError):
             return cls()
 
     def to_json(self) -> dict[str, Any]:
-        data = asdict(self)
+        data = asdict(self) | {"defects": {key: list(count) for key, count in self.defects.items()}}
         for result in data["results"].values():
             result["blind_spots"] = list(map(list, result["blind_spots"]))
             for name, entry in result["readings"].items():

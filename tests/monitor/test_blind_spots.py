@@ -96,10 +96,13 @@ async def test_defects_warn_for_a_day_when_they_are_new():
         ("sdb", "A", 309, hour, "3", ""),
         ("sdb", "B", 0, hour, "3", ""),
         ("sdb", "B", 1, hour, "3", "has 1 grown defect (up from 0)"),
+        ("sdb", "B", 100, hour, "3", "has 100 grown defects (up from 0)"),
+        ("sdb", "B", 101, hour, "3", "has 101 grown defects (up from 0)"),
     ):
         reply = {"smart_status": {"passed": True}, "serial_number": serial, "scsi_grown_defect_list": count}
         await checks.run(f"@disk /dev/{device}\n{json.dumps(reply)}", after, boot)
         assert [reason.text for reason in checks.state.verdict.reasons] == [f"/dev/{device} {text}"] * bool(text)
+        assert checks.state.verdict.state == bool(text) + (count == 101)
 
 
 async def test_a_refused_sudo_is_tried_again_when_sudoers_changes():

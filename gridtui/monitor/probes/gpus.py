@@ -415,25 +415,27 @@ _KFD = "/sys/class/kfd/kfd"
 # Each function prints its sections, and adds the PIDs that it found to $GP. $GA is set if the node has a GPU.
 _SETUP = "; ".join(
     (
-        f"GQ={_NEWER_FIELDS} GX= GB= GK=",
+        f"GQ={_NEWER_FIELDS} GX= GB= GK= GT=",
         # A stuck nvidia-smi cannot be killed. It must not hold our pipe, and more of them must not pile up.
-        f"""gs() {{ ${{T:+${{T% *}} {NVIDIA_TIMEOUT}}} sh -c '{{ nvidia-smi "$@" 2>&1; echo "status $?"; }} | cat' sh "$@"; }}""",
+        f"""gs() {{ ${{T:+${{T% *}} ${{GT:-{NVIDIA_TIMEOUT}}}}} sh -c '{{ nvidia-smi "$@" 2>&1; echo "status $?"; }} | cat' sh "$@"; }}""",
         """gi() { sed -n -e 's/^[^,<]*, *\\([0-9][0-9]*\\),.*/\\1/p' -e 's/^ *<pid>\\([0-9]*\\)<.*/\\1/p' | tr '\\n' ' '; }""",
         # Without persistence mode, each call starts all cards, so two run at once. The types of small processes cost a third call,
-        # and are kept while the processes $GK stay the same. The last line is `slow` if all this took 3 s.
+        # and are kept while the processes $GK stay the same. That call ends $1 seconds after the start, so that a check has its sample in time.
+        # The last line is `slow` if all this took 3 s.
         'gq() { read -r i r </proc/uptime; if [ "$(pgrep -c -r D -x nvidia-smi)" -lt 8 ]; then '
         f"gs --query-gpu={_FIELDS}$GQ {_CSV} | {{ a=$(gs --query-compute-apps=gpu_uuid,pid,used_memory,process_name {_CSV}); x=$(cat); "
         f"""printf '%s\\n' "${{x:-status 124}}"; {marker("gpus.apps")}; case $x in """
         f"""*", Enabled"*status*) gs -q -x | grep -E '<({_TAGS})' | tr -d '\\t';; *", "*", "*status*) printf '%s\\n' "$a"; """
         f"""{marker("gpus.types")}; x=${{GX##*gpus.types$nl}}; """
         """if printf '%s\\n' "$a" | grep -Eq '^[^,]*, *[0-9]+, *(\\[|[0-9]{1,3},|10[0-2][0-9],)'; then """
-        """if [ "${x#*<pid>}" != "$x" ] && [ "$(printf '%s\\n' "$a" | gi)" = "$GK" ]; then printf '%s\\n' "$x"; else gs -q -x; fi | """
+        """if [ "${x#*<pid>}" != "$x" ] && [ "$(printf '%s\\n' "$a" | gi)" = "$GK" ]; then printf '%s\\n' "$x"; else """
+        """read -r c r </proc/uptime; GT=$(($1 - ${c%.*} + ${i%.*})); [ $GT -lt 1 ] || gs -q -x; fi | """
         "grep -E '<(pid|type)>'; fi;; esac; }; else echo status 124; fi; "
         "read -r c r </proc/uptime; [ $((${c%.*} - ${i%.*})) -lt 3 ] || echo slow; }",
         # After a slow answer, ask in the background, and repeat the last answer meanwhile.
         'gn() { if [ "$GB" ] && ! kill -0 $GB; then GX=$(cat <&6) GB=; fi; '
-        'if [ "$GB" ]; then :; elif [ "${GX##*$nl}" = slow ] && x=$(mktemp); then exec 5>"$x" 6<"$x"; rm -f "$x"; gq >&5 & GB=$!; '
-        'else GX=$(gq); case $GQ:$GX in ,*"status 2$nl"*) GQ=; GX=$(gq);; esac; fi; '
+        'if [ "$GB" ]; then :; elif [ "${GX##*$nl}" = slow ] && x=$(mktemp); then exec 5>"$x" 6<"$x"; rm -f "$x"; gq 60 >&5 & GB=$!; '
+        'else GX=$(gq 38); case $GQ:$GX in ,*"status 2$nl"*) GQ=; GX=$(gq 38);; esac; fi; '
         """printf '%s\\n' "${GX%${nl}slow}"; GA=1; x=${GX#*gpus.apps}; [ "$x" != "$GX" ] || x=; """
         """GP=$(printf '%s\\n' "${x%gpus.types*}" | gi); GK=$GP; """
         f"{marker('gpus.pci')}; set +f; for i in /sys/bus/pci/devices/*/vendor; do read -r a <$i; [ $a = 0x10de ] || continue; "

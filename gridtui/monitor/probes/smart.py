@@ -6,7 +6,7 @@ ATA attributes are read by the names in smartmontools' drivedb.h, because vendor
 from __future__ import annotations
 
 import re
-from typing import Any
+from typing import Any, NamedTuple
 
 from ...model import Reading, clean
 
@@ -18,8 +18,29 @@ NEWS = 86400.0
 """Seconds for which a count that has grown is a problem."""
 MAX_COUNTS = 4096
 
-Counts = dict[str, tuple[int, int, float]]
-"""By disk and kind of defect: the highest count, the count before the warning (-1 if unknown), and when it last grew."""
+
+class Count(NamedTuple):
+    """The history of one kind of defect on one disk."""
+
+    highest: int
+    earlier: int
+    """Before the latest warning; -1 if unknown."""
+    announced: int
+    """When that warning began."""
+    grown: float
+    """The time of the latest growth."""
+
+    @property
+    def is_racing(self) -> bool:
+        """Whether it is worth a second alert during the warning."""
+        return self.highest >= max(2 * self.announced, self.announced + 100)
+
+    def describe(self, kind: str) -> str:
+        change = f"up from {self.earlier}" if self.earlier >= 0 else "reported for a day, and again if the count grows"
+        return f"has {self.highest} {kind}{'s' * (self.highest != 1)} ({change})"
+
+
+Counts = dict[str, Count]
 
 _NVME_WARNINGS = ("few spare blocks", "temperature", "reliability degraded", "read-only", "backup power failed")
 """By bit of Critical Warning: NVM Express Base Specification, "SMART / Health Information"."""
@@ -50,11 +71,13 @@ def evaluate_disk(device: str, disk: dict[str, Any], counts: Counts, now: float)
     }
     # Device names change at a boot, and pass to a replacement.
     identity = clean(str(disk.get("serial_number") or name), 100)
-    problems = [
-        text
-        for kind, count in defects.items()
-        if count is not None and (text := _follow_count(counts, f"{identity} {kind}", kind, int(count), now))
-    ]
+    followed = {
+        kind: _follow_count(counts, f"{identity} {kind}", int(number), now)
+        for kind, number in defects.items()
+        if number is not None
+    }
+    news = {kind: count for kind, count in followed.items() if now - count.grown < NEWS}
+    problems = [count.describe(kind) for kind, count in news.items()]
     if bits := log.get("critical_warning"):
         causes = ", ".join(text for bit, text in enumerate(_NVME_WARNINGS) if bits >> bit & 1)
         return Reading(2.0, f"{name} is failing: {causes or 'critical warning'}")
@@ -65,7 +88,7 @@ def evaluate_disk(device: str, disk: dict[str, Any], counts: Counts, now: float)
     if (used := _read_wear(disk, table)) >= WORN:
         problems.append(f"is worn: {used:.0f} % of its rated life is used")
     if problems:
-        return Reading(1.0, f"{name} {', and '.join(problems)}")
+        return Reading(1.0 + any(count.is_racing for count in news.values()), f"{name} {', and '.join(problems)}")
     return Reading(0.0) if passed or log or table else None
 
 
@@ -99,15 +122,13 @@ def _read_wear(disk: dict[str, Any], table: Any) -> float:
     )
 
 
-def _follow_count(counts: Counts, key: str, kind: str, count: int, now: float) -> str:
-    """Store a count, and describe it while it is news."""
-    highest, earlier, grown = counts.pop(key, (count, -1, now if count >= HIGH else 0.0))
-    if count > highest:
-        highest, earlier, grown = count, earlier if now - grown < NEWS and earlier >= 0 else highest, now
-    counts[key] = highest, earlier, min(grown, now)
+def _follow_count(counts: Counts, key: str, number: int, now: float) -> Count:
+    count = counts.pop(key, Count(number, -1, number, now if number >= HIGH else 0.0))
+    if number > count.highest and now - count.grown >= NEWS:
+        count = Count(number, count.highest, number, now)
+    elif number > count.highest:
+        count = Count(number, count.highest if count.earlier < 0 else count.earlier, count.announced, now)
+    counts[key] = count = count._replace(grown=min(count.grown, now))
     if len(counts) > MAX_COUNTS:
         del counts[next(iter(counts))]
-    if now - grown >= NEWS:
-        return ""
-    change = f"up from {earlier}" if earlier >= 0 else "reported for a day, and again if the count grows"
-    return f"has {highest} {kind}{'s' * (highest != 1)} ({change})"
+    return count

@@ -162,7 +162,7 @@ def test_idle_time_needs_the_same_holder_in_all_samples(pid, load, pause, second
     ],
 )
 def test_faults_are_named_and_only_working_free_cards_get_jobs(tmp_path, cards, fault, problem, usable):
-    hurry = replaced((b"} 30}", b"} 0.5}")) if fault == "hangs" else bytes
+    hurry = replaced((b"GT:-30}", b"GT:-0.5}")) if fault == "hangs" else bytes
     parts = sample(tmp_path, cards, fault, change=hurry, ticks=2)
     assert len((tmp_path / "calls").read_text().splitlines()) <= 6
     problems = [reading.text for reading in read_faults(parts["gpus"]).values() if reading.value]
