@@ -18,7 +18,7 @@ gt_copy() { # prints the start of the output as it arrives, then the end
         gt_size=$(($(wc -c <chunk)))
         gt_left=$((gt_left - gt_size))
     done
-    tail -c $((gt_last + 1)) >chunk
+    cat | tail -c $((gt_last + 1)) >chunk # the Rust tail would open the FIFO again, and wait for a writer
     if [ -s chunk ]; then
         [ "$(wc -c <chunk)" -le $gt_last ] || printf '\n[gridtui: output omitted]\n'
         tail -c $gt_last chunk
