@@ -256,7 +256,7 @@ class NodeCommands:
                     readings[command.rule] = dict(result.readings)
         if (home := queries.home).hangs:
             readings.setdefault("mounts.state", {})[home.point] = Reading(
-                2.0, f"{home.point} hangs: no reply within 5 s"
+                2.0, f"{home.point} hangs: no reply from {home.source}"
             )
         top = results.get(_TOP)
         self._metrics = {**find_maxima(readings), **values}

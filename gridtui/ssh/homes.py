@@ -74,11 +74,8 @@ class NetworkHomes:
             if record.is_silent and not await _is_silent(record.address):
                 return
             until = time.strftime("%H:%M", time.localtime(record.next_login))
-            sooner = "when the server answers, or " * record.is_silent
-            raise LoginTimeout(
-                f"{where}: logins hang: {record.describe()}",
-                hint=f"the next one is tried {sooner}at {until}, or by a command in a terminal",
-            )
+            hint = f"next try at {until}{', or when it answers' * record.is_silent}"
+            raise LoginTimeout(f"{where}: logins hang: {record.describe()}", hint=hint)
 
     @asynccontextmanager
     async def explain(self, where: str, may_ask: bool) -> AsyncIterator[bool]:

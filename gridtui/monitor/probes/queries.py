@@ -59,8 +59,10 @@ def _parse_home(text: bytes) -> Home:
 _NETWORK = "|".join(f'*" - {kind} "*' for kind in NETWORK_TYPES.split("|"))
 _SETUP = (
     # A new session would hang in a network home, so the loop tests it: from the second sample on, with one process at a time.
-    f'QH=; QP=; qh() {{ x=; IFS=$nl; for l in $M; do IFS=" "; m $l; case $QD/ in "${{mp%/}}"/*) x=; case $ty in {NETWORK_TYPES}) '
-    """l=${l#* - * }; r=${so##*,addr=}; [ "$r" != "$so" ] || r=; x="home $ty $mp ${l%% *} ${r%%,*}";; esac;; esac; done; IFS=' '; [ "$x" ] || return; """
+    # $M is empty while the probe `filesystems` is skipped.
+    f"QH=; QP=; qh() {{ x=${{M:-$(cat /proc/self/mountinfo)}}; case $x in {_NETWORK}) ;; *) return;; esac; IFS=$nl; set -- $x; IFS=' '; x=; "
+    'for l; do set -- $l; mp=$5; set -- ${l#* - }; case $QD/ in "${mp%/}"/*) x=; '
+    f'case $1 in {NETWORK_TYPES}) r=${{3##*,addr=}}; [ "$r" != "$3" ] || r=; x="home $1 $mp $2 ${{r%%,*}}";; esac;; esac; done; [ "$x" ] || return; '
     'read -r c r </proc/uptime; c=${c%.*}; if [ "$QP" ] && kill -0 $QP; then [ $((c - QH)) -lt 5 ] || x="$x hangs"; '
     """else if [ "$QH" ]; then stat -f "$QD" >/dev/null & QP=$!; fi; QH=$c; fi; printf '%s\\n' "$x"; }; """
     f'QF=; QM=; qs() {{ echo "$QF"; QF=; x=$QM; case $M in {_NETWORK}) W=1;; esac; if [ "$W" ]; then echo mounts; fi; '
@@ -69,8 +71,7 @@ _SETUP = (
     'if command -v smartctl >/dev/null; then r=$r+; fi; if [ "$r" ]; then echo disks; x=1; fi; '
     "if command -v docker >/dev/null || command -v podman >/dev/null || [ -x /snap/bin/docker ]; then echo containers; x=1; fi; "
     """if [ "$x" ]; then echo "stamp $HOME:$r${GRIDTUI_MOUNTINFO:+ service}"; TZ=UTC0 stat -c 'stamp %z' /etc/sudoers* /etc/sudoers.d/* """
-    "/usr/libexec/gridtui-visibility; fi; set -f; "
-    f"case $M in {_NETWORK}) qh;; esac; }}"
+    "/usr/libexec/gridtui-visibility; fi; set -f; qh; }"
 )
 _SHELL = f'{marker("queries")}; qs; {marker("queries.mounts")}; printf %s "$QM"'
 

@@ -376,11 +376,28 @@ def program(folder: Path, name: str, text: str) -> None:
 
 def test_programs_that_hang_are_ended_and_their_children_too(tmp_path: Path) -> None:
     program(tmp_path, "nvidia-smi", f"echo $$ >{tmp_path}/pid; exec sleep 60")
-    hurried = replaced((b" 5 true", b" 0.2 true"), (b"-k 1 5", b"-k 1 0.2"))
+    hurried = replaced((b"GT:-30}", b"GT:-0.2}"))
     with node(change=lambda text: hurried(first_in_path(tmp_path)(text))) as here:
         sample = here.ask(Tier.GPU)
     assert sample.metrics["gpu.state"] == 2
     until(lambda: not Path(f"/proc/{(tmp_path / 'pid').read_text().strip()}/cwd").exists())
+
+
+@pytest.mark.parametrize("shell", SHELLS)
+@pytest.mark.parametrize("skip", [frozenset(), frozenset({"filesystems"})])
+def test_a_network_home_is_found_and_tested(tmp_path, shell, skip):
+    table = tmp_path / "mountinfo"
+    table.write_text(
+        "1 0 8:1 / / rw - ext4 /dev/a rw\n"
+        f"2 1 0:9 / {Path.cwd().parent} rw shared:1 - nfs4 nas:/export rw,clientaddr=192.0.2.1,addr=192.0.2.9\n"
+        f"3 1 0:8 / {Path.cwd()}2 rw - cifs //other/share rw\n"
+    )
+    program(tmp_path, "stat", f"[ $# != 2 ] || while [ -e {table} ]; do sleep 0.05; done")
+    change = replaced((b"/proc/self/mountinfo", bytes(table)), (b"QH)) -lt 5", b"QH)) -lt 0"))
+    with node(*shell, "-c", LOOP, change=lambda text: change(first_in_path(tmp_path)(text)), skip=skip) as here:
+        homes = [here.ask(Tier.SLOW).parts["queries"].home for _ in range(3)]
+        table.unlink()
+    assert homes == [(str(Path.cwd().parent), "nas:/export", "192.0.2.9", hangs) for hangs in (False, False, True)]
 
 
 def test_a_program_that_reads_its_input_cannot_eat_ticks(tmp_path: Path) -> None:
