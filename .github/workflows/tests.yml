@@ -85,4 +85,4 @@ jobs:
       - run: make venv && tests/needs.sh debootstrap dockerd
       - run: >-
           sudo env PATH="$PWD/.venv/bin:$PATH" pytest -k testing
-          tests/lab/test_tutorial.py tests/lab/test_sshd_releases.py tests/lab/test_firewalld_dnf.py
+          tests/lab/test_tutorial.py tests/lab/test_sshd_releases.py tests/lab/test_firewalld_dnf.py tests/lab/test_rust_coreutils.py

@@ -10,7 +10,8 @@ copy_output() { # maximum bytes, file: appends standard input. Fails on a write 
         block=65536 count=$((($1 - copied_bytes) / 65536))
         [ $count -gt 0 ] || block=$(($1 - copied_bytes)) count=1
         [ $count -lt 256 ] || count=256
-        summary=$([ "$was_copier_terminated" ] || trap - TERM; read_process self && post_event "copier $process_id" && exec dd bs=$block count=$count 2>&1 >>"$2")
+        # Without notrunc, the Rust dd empties the file if it reads nothing.
+        summary=$([ "$was_copier_terminated" ] || trap - TERM; read_process self && post_event "copier $process_id" && exec dd conv=notrunc bs=$block count=$count 2>&1 >>"$2")
         status=$?
         # "12+3 records in", "12+3 records out", "4567 bytes ..."; each read is a record, whole or not
         records=${summary%%' records in'*} records=${records##*"$nl"}

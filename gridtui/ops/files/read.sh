@@ -11,7 +11,7 @@ esac
 
 # A shell that waits for a dead file server would occupy one of sshd's sessions forever.
 { timeout -s KILL 8 stat -f "$path"; } >/dev/null 2>&1
-[ $? = 137 ] && fail hung
+case $? in 124 | 137) fail hung ;; esac
 problem=$(stat -L -c '' "$path" 2>&1) || case $problem in
     *'No such file or directory' | *'Not a directory') fail missing ;;
     *'Permission denied') fail denied ;;

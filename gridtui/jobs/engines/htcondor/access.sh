@@ -65,7 +65,7 @@ check() { # batch: unpacks and tests the submit file
     echo "0 $1" >"$batch/items"
     reply=$(limited condor_submit -dry-run /dev/null "$1/submit" 2>&1)
     case $?$reply in
-        137*) die 'condor_submit does not respond' ;;
+        124* | 137*) die 'condor_submit does not respond' ;;
         [!0]* | *'was unused'*) printf '%s\n' "$reply" >&2 && exit $INVALID ;;
     esac
 }
