@@ -138,7 +138,8 @@ class _Memory:
             return cls()
 
     def to_json(self) -> dict[str, Any]:
-        data = asdict(self) | {"defects": {key: list(count) for key, count in self.defects.items()}}
+        data = asdict(self)
+        data["defects"] = {key: list(count) for key, count in self.defects.items()}
         for result in data["results"].values():
             result["blind_spots"] = list(map(list, result["blind_spots"]))
             for name, entry in result["readings"].items():

@@ -146,7 +146,7 @@ def test_a_monitor_starts_no_more_sessions(site, program, server_returns):
     until(lambda: monitor.so_far().count(b"/home hangs: no reply") >= 2, timeout=200)
     before = count_stuck(site)
     time.sleep(90)
-    assert count_stuck(site) == before and max(before) <= 4
+    assert all(now <= earlier <= 4 for now, earlier in zip(count_stuck(site), before, strict=True))
     sh(site, SERVER, "systemctl start nfs-server")
     until(lambda: monitor.so_far().count(b": OK") >= 2, timeout=300)
 

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.repeat
 def test_a_log_survives_a_dd_that_reads_nothing(lab, tmp_path):
     """With the default limit of output, one dd copies 240 writes. The next finds the end, and would truncate the log."""
     with Program(tmp_path) as program:
-        job = "-i", lab.inventory, "job"
+        job = "-i", program.inventory(lab.inventory.read_text() + "    gridtui_slots: 2\n"), "job"
         command = "for line in $(seq 240); do echo $line; sleep 0.05; done"
         assert program.run(*job, "submit", "--wait", "-w", "node1", "--", command, timeout=200).status == 0
         assert program.run(*job, "logs", "1").stdout.split() == list(map(str, range(1, 241)))
