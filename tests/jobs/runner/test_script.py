@@ -67,7 +67,7 @@ def test_no_terminal_waits_for_a_job_that_ended_before_it_began(home: Path, ther
 
 def list_assigned(code):
     names = re.findall(r"(?<![\w$-])(?<!-v )([a-z_]+)=", code) + re.findall(r"\bfor (\w+)", code)
-    return {*names, *" ".join(re.findall(r"\bread -r ([a-z_ ]+)", code)).split()} - {"_", "bs", "count"}
+    return {*names, *" ".join(re.findall(r"\bread -r ([a-z_ ]+)", code)).split()} - {"_", "bs", "conv", "count"}
 
 
 def test_each_variable_is_local_or_belongs_to_one_part():
