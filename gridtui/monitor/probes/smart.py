@@ -26,7 +26,7 @@ class Count(NamedTuple):
     earlier: int
     """Before the latest warning; -1 if unknown."""
     announced: int
-    """When that warning began."""
+    """The count at which that warning began."""
     grown: float
     """The time of the latest growth."""
 
