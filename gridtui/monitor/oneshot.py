@@ -294,7 +294,7 @@ async def _take_sample(
         channel = await connection.open(probes.COMMAND, receiver)
         try:
             receiver.channel = channel
-            channel.write(probes.script(receiver.nonce, skip=skip))
+            channel.write(probes.script(receiver.nonce, skip, receiver.reading.findings))
             latest = await receiver.request(probes.Tier.SLOW, timeout, until - SAMPLE_TIMEOUT / 2)
             if "cpu" not in latest.metrics:
                 await asyncio.sleep(RATE_PAUSE)

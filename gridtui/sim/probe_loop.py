@@ -212,7 +212,8 @@ class SimProbeLoop:
         replies = []
         for line in lines:
             if not self._nonce:
-                self._start(line)
+                if b" dd bs=" not in line:  # the line that reads the script
+                    self._start(line)
             elif tick := _TICK.fullmatch(line):
                 replies.append(self._block(int(tick[1]), probes.Tier(tick[2].decode())))
         return "".join(replies).encode()

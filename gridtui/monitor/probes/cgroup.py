@@ -118,8 +118,9 @@ _FUNCTION = (
     "grep -s . /proc/1/stat $G/memory.max $G/cpu.max $G/memory/memory.limit_in_bytes $G/cpu/cpu.cfs_quota_us $G/cpu/cpu.cfs_period_us; "
     # The first look often sees only our own login.
     "for i in 1 2; do set +f; set -- /proc/[0-9]*/task/*/stat; set -f; "
-    """x=$(grep -ls ') [RD] ' "$@" | sed "/^.proc.$$.task/d;/^.proc.$PPID.task/d;4000q"); """
-    """if [ -z "$x" ] || [ $i = 2 ]; then break; fi; sleep 0.1; done; printf 'tasks %s\\n%s\\n' $# "$x"; }"""
+    """x=; c=0; IFS=$nl; for r in $(grep -ls ') [RD] ' "$@"); do case $r in /proc/$$/*|/proc/$PPID/*) continue;; esac; """
+    "x=$x$r$nl; [ $((c += 1)) -lt 4000 ] || break; done; IFS=' '; "
+    """if [ -z "$x" ] || [ $i = 2 ]; then break; fi; sleep 0.1; done; printf 'tasks %s\\n%s' $# "$x"; }"""
 )
 _SHELL = f'{marker("cgroup")}; if [ "$V" ]; then cg; fi'
 

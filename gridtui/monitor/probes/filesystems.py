@@ -171,9 +171,10 @@ _SCAN = (
     'D="$D$dev:$op "; case ,$so, in *,ro,*|*,emergency_ro,*|*,shutdown,*) R="$R $dev";; esac; '
     f'L="$L$dev $ty $op $mp$nl"; set -- "$@" "$e"; c=$((c+1)); [ $c -ge {MAX_MOUNTS} ] && break 2; done; x=$FL; done; IFS=\' \''
 )
+# The variable is for a local node, whose disks appear read-only inside gridtui's systemd unit.
+READ_MOUNTS = 'x=$(cat "${GRIDTUI_MOUNTINFO:-/proc/self/mountinfo}") || x=$(cat /proc/self/mountinfo)'
 _SHELL = (
-    # The variable is for a local node, whose disks appear read-only inside gridtui's systemd unit.
-    'x=$(cat "${GRIDTUI_MOUNTINFO:-/proc/self/mountinfo}" || cat /proc/self/mountinfo); '
+    f'x=$MF; MF=; [ "$x" ] || {READ_MOUNTS}; '  # the loop has read the first table
     f'if [ "$x" != "$M" ]; then {_SCAN}; fi; '
     f"{marker('filesystems')}; printf '%s' \"$L\"; {marker('filesystems.figures')}; "
     "QM=; case $L in *'risky '*) QM=$L;; esac; "

@@ -9,9 +9,10 @@ it buffers its output instead of waking the shell per file. On a busy two-core m
 
 from __future__ import annotations
 
+import re
 from collections.abc import Set as AbstractSet
 
-from . import cgroup
+from . import cgroup, filesystems
 from .catalogue import PROBES
 from .frame import Tier
 from .probe import Probe
@@ -33,7 +34,8 @@ _READ = (
 # lxcfs always mounts /proc/loadavg, but passes the host's through unless it runs with --enable-loadavg. The number of tasks
 # in the file shows which: a host has over 50 that the container cannot see, in kernel threads alone.
 _SKIP_HOST_FILES = (
-    "if x=$(grep -E '^([^ ]+ ){4}/proc/.* - fuse.lxcfs ' /proc/self/mountinfo); then "
+    f"{filesystems.READ_MOUNTS}; MF=$x; case $x in *' - fuse.lxcfs '*) "
+    """x=$(printf '%s\\n' "$x" | grep -E '^([^ ]+ ){4}/proc/.* - fuse.lxcfs ');; *) x=;; esac; if [ "$x" ]; then """
     "set +f; set -- /proc/[0-9]*/task/*; set -f; c=$(cat /proc/loadavg); c=${c#*/}; r=; for i in $F; do case $i in "
     '*/loadavg) [ "${c%% *}" -le $(($# + 50)) ] || continue;; '
     '*/arcstats|*/pressure/*) case $x in *" $i "*) ;; *) continue;; esac;; '
@@ -47,17 +49,26 @@ FAST_FILES: tuple[str, ...] = tuple(path for probe in PROBES for path in probe.f
 """The files of the fast section, in order."""
 
 
-def script(nonce: str, skip: AbstractSet[str] = frozenset()) -> bytes:
-    """Build the loop, which is the channel's first line of input. `skip` names probes to omit, such as one that hung."""
+FINDINGS = re.compile(r"KO=[\w.-]{0,64} KP=\d{0,11} KR=\d{0,11}", re.A)
+"""The last section of a slow block. Each variable names a state in which `oom`, `packages` or `restarts` has searched and found nothing.
+
+The search is not repeated while that state lasts. `check` hands the section to its next loop.
+"""
+
+
+def script(nonce: str, skip: AbstractSet[str] = frozenset(), findings: str = "") -> bytes:
+    """Build the loop, which begins the channel's input. `skip` names probes to omit, such as one that hung. `findings`: see `FINDINGS`."""
     files = f" {_OSTYPE} ".join(path.replace("/proc/self/", "/proc/$$/") for path in FAST_FILES)
     wanted = [probe for probe in PROBES if probe.sections and probe.name not in skip]
     parts = [
         # The user's environment must not affect tool output, and only blocks may reach the channel.
         f"set -f; umask 077; LC_ALL=C; PATH={_PATH}:$PATH; IFS=' '; export LC_ALL PATH; unset CDPATH POSIXLY_CORRECT; exec 2>/dev/null",
         f"N={nonce}; S=; M=; L=; R=; U=; V=; W=; QD=$PWD; cd /",  # probes share these, and any of them may be skipped
-        "nl=$(echo; echo x); nl=${nl%x}",
+        findings if FINDINGS.fullmatch(findings) else "KO= KP= KR=",
+        "nl=$(printf '\\nx'); nl=${nl%x}",
         # `timeout` limits commands that can hang (systemctl, nvidia-smi). Old busybox has another syntax and runs them without a limit.
-        'T=; if timeout -k 1 5 true; then T="timeout -k 1 5"; elif timeout 5 true; then T="timeout 5"; fi',
+        "T=; if [ -x /usr/bin/timeout ] && [ ! /usr/bin/timeout -ef /bin/busybox ] || timeout -k 1 5 true; "
+        'then T="timeout -k 1 5"; elif timeout 5 true; then T="timeout 5"; fi',
         f'F="{files}"',
         cgroup.SETUP,
         _SKIP_HOST_FILES,
@@ -67,7 +78,10 @@ def script(nonce: str, skip: AbstractSet[str] = frozenset()) -> bytes:
         *(probe.setup for probe in wanted if probe.setup),
         f"while read -r n t; do {{ {_body(wanted)}; }} </dev/null; done",
     ]
-    return ("; ".join(parts) + "\n").encode("ascii")
+    loop = "; ".join(parts)
+    # `read` makes a system call for each byte, which costs more than all probes. dd makes one, and stops before the end of the line.
+    start = f's=$(command -p dd bs={len(loop) - 100} count=1 2>/dev/null); IFS= read -r r; eval "$s$r"'
+    return f"{start}\n{loop}\n".encode("ascii")
 
 
 def _body(wanted: list[Probe]) -> str:
@@ -84,6 +98,6 @@ def _body(wanted: list[Probe]) -> str:
         f"""S=1; x=$({_READ} $F); echo "@$N begin $n $t ${{d:--}}"; printf '%s\\n' "$x"; """
         f"{first}"
         f"case $t in gpu|slow) {gpu or ':; '}esac; "
-        f"case $t in slow) {slow or ':; '}esac; "
+        f"""case $t in slow) {slow}echo "@$N findings${{nl}}KO=$KO KP=$KP KR=$KR";; esac; """
         'echo "@$N end $n"'
     )

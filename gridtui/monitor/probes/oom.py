@@ -43,10 +43,14 @@ def parse(text: bytes) -> OomKills | Unsupported:
 
 
 # The details are read again only when the count has changed, and in an order in which a job's kill is never missed. $C: see `cgroup`.
+# $KO is the boot and count at which no cgroup mattered.
 _SETUP = (
-    "K=; O=; om() { x=$(grep '^oom_kill ' /proc/vmstat); if [ \"$x\" != \"$K\" ]; then K=$x; case $x in ''|*' 0') ;; *) "
+    "K=; O=; om() { x=$(grep '^oom_kill ' /proc/vmstat); read -r r </proc/sys/kernel/random/boot_id; r=$r.${x#* }; "
+    """if [ "$x" != "$K" ] && K=$x && [ "${x#* }" != 0 ]; then O=; if [ $r != "$KO" ]; then """
     "O=$($T find /sys/fs/cgroup '(' -name memory.events -o -name memory.oom_control ')' -exec grep -sE '^oom(_kill)? [1-9]' /dev/null {} + "
-    "| sed 400q; set +f; printf '%s\\n' /tmp/gridtui-oom-*/* | sed 2000q);; esac; fi; printf '%s\\n' \"$K${C:+ container}\" \"$O\"; }"
+    "| sed 400q); case ${C:+container}$O in container/*|*/gridtui-*) KO=;; *) KO=$r;; esac; fi; "
+    "set +f; c=0; for i in /tmp/gridtui-oom-*/*; do O=$O$nl$i; [ $((c += 1)) -lt 2000 ] || break; done; set -f; fi; "
+    """printf '%s\\n' "$K${C:+ container}" "$O"; }"""
 )
 
 PROBE = Probe("oom", Tier.SLOW, parse, sections=("oom",), setup=_SETUP, fragment=f"{marker('oom')}; om")

@@ -51,12 +51,15 @@ def metrics(value: Packages) -> Mapping[str, float]:
 
 
 # Third parties' lists say nothing about the distribution's, so those with its security updates come first. $d is the time.
+# $KP is the time of a database without such packages. It must be over, or a change could have the same.
 SETUP = (
-    "pb() { grep -B 3 -E '^Status: [a-z]+ (reinstreq|ok (half-|unpacked|triggers-))' /var/lib/dpkg/status; r=$?; "
+    """pb() { r=1; if [ "${KP:--}" != "$c" ]; then KP=; """
+    "grep -B 3 -E '^Status: [a-z]+ (reinstreq|ok (half-|unpacked|triggers-))' /var/lib/dpkg/status; r=$?; "
+    'if [ $r = 1 ] && [ "$c" -lt $((${d%.*} - 1)) ]; then KP=$c; fi; fi; '
     'for i in /var/lib/dpkg/updates/[0-9]*; do if [ -e "$i" ]; then echo interrupted; return; fi; done; return $r; }; '
     "pk() { set +f; if [ -s /var/lib/dpkg/status ] && command -v apt-get >/dev/null; then x=/var/lib/apt/lists; "
     'set -- $x/*security*Release; [ -e "$1" ] || set -- $x/*Release; [ -e "$1" ] || set -- $x/*Packages*; '
-    'echo "apt $d"; stat -L -c %Y /var/lib/dpkg/status $x "$@" $x/gridtui-refreshed; '
+    'x=$(stat -L -c %Y /var/lib/dpkg/status $x "$@" $x/gridtui-refreshed); c=${x%%[!0-9]*}; printf "apt $d\\n%s\\n" "$x"; '
     'if pb >/dev/null; then if grep -qx dpkg /proc/[0-9]*/comm || grep -q ":$(stat -c %i /var/lib/dpkg/lock-frontend) " /proc/locks; '
     "then echo busy; else pb | grep -e ^Package: -e ^interrupted | sed 200q; fi; fi; "
     'elif command -v dnf >/dev/null; then echo "dnf $d"; '

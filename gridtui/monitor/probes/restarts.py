@@ -30,12 +30,16 @@ def parse(text: bytes) -> RuleReadings | Unsupported:
     return {"units.restarts": readings}
 
 
-# $U is the list of the probe `units`. A getty restarts at every logout.
+# $U is the list of the probe `units`. A getty restarts at every logout. Up to the time $KR, no service had restarted.
 _SETUP = (
-    f"rs() {{ set --; IFS=$nl; for i in $(find /run/systemd/units -name 'invocation:*.service' -mmin -{WINDOW / 60:.0f}) $U; do "
-    "case $i in /*) i=${i#*invocation:};; *' auto-restart'*) i=${i%%.service *}; i=${i##* }.service;; *) continue;; esac; "
+    f"rs() {{ c=$((${{d%.*}} - {WINDOW:.0f})); if [ ${{KR:=0}} -gt $c ] && [ $KR -lt ${{d%.*}} ]; then c=$KR; fi; "
+    "set +f; set -- /run/systemd/units/invocation:*.service; set -f; "
+    """x=$(stat -c '@%Y %n' "$@"); set --; IFS=$nl; for i in $x $U; do """
+    "case $i in @*) r=${i%% *}; [ ${r#@} -gt $c ] || continue; i=${i#*invocation:};; "
+    "*' auto-restart'*) i=${i%%.service *}; i=${i##* }.service;; *) continue;; esac; "
     """case $i in user@*|user-runtime-dir@*|*getty*) ;; *) set -- "$@" "$i";; esac; done; IFS=' '; """
-    """if [ $# -gt 0 ]; then $T systemctl show -p Id,NRestarts,ActiveState -- "$@"; fi; echo "status $?"; }"""
+    """x=; if [ $# -gt 0 ]; then x=$($T systemctl show -p Id,NRestarts,ActiveState -- "$@"); fi; x="$x${nl}status $?"; """
+    """case $x in *NRestarts=[1-9]*) ;; *'status 0') KR=$((${d%.*} - 2));; esac; printf '%s\\n' "$x"; }"""
 )
 _SHELL = f"{marker('restarts')}; if [ -d /run/systemd/system ]; then rs; fi"
 

@@ -199,6 +199,8 @@ class Sampler:
     def __init__(self, node: str, counters: Mapping[str, Any] | None = None) -> None:
         self.node = node
         self._before: Counters | None = from_json(counters)
+        self.findings = str((counters or {}).get("findings", ""))
+        """For the next `loop.script`."""
         self._devices = devices.Devices()
         self._container: cgroup.ContainerLimits | Unsupported = Unsupported()
         self._slow_parts: dict[str, Any] = {"taken": NOTHING}
@@ -209,7 +211,7 @@ class Sampler:
 
     def counters(self) -> dict[str, Any]:
         """Return the latest counters as JSON data; {} before the first sample."""
-        return self._before.to_json() if self._before is not None else {}
+        return self._before.to_json() | {"findings": self.findings} if self._before is not None else {}
 
     @property
     def slow_metrics(self) -> Container[str]:
@@ -296,6 +298,7 @@ class Sampler:
             parts[probe.name], taken[probe.name] = value, now
         if isinstance(self._container, cgroup.ContainerLimits):
             parts["container_start"] = self._container.started
+        self.findings = block.sections.get("findings", self.findings.encode())[:200].decode("ascii", "ignore")
         if block.clock is not None:
             offset = parts["clock"] = clock.measure(block, sent)
             taken["clock"] = now
