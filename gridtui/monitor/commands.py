@@ -209,7 +209,9 @@ class NodeCommands:
             values |= filesystems.metrics(slow["filesystems"] if isinstance(slow["filesystems"], tuple) else ())
         stamp = f"{queries.stamp} {rules.sudo}"
         self._commands = [
-            _Command(name, rule, interval, stamp=stamp)
+            _Command(name, rule, 1800.0, stamp=f"{stamp} dormant")
+            if name == "containers" and queries.is_dormant
+            else _Command(name, rule, interval, stamp=stamp)
             for name, (rule, interval) in _QUERIES.items()
             if name in queries.needed and rule in rules.metrics
         ]

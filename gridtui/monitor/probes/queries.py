@@ -34,6 +34,8 @@ class Queries:
     stamp: str = ""
     """Changes with the login, sudoers, the installed script and the set of disks."""
     home: Home = Home()  # noqa: RUF009 - a tuple
+    is_dormant: bool = False
+    """Whether the only container engine is a Docker that does not run."""
 
 
 def parse(text: bytes, mounts: bytes) -> Queries:
@@ -44,6 +46,7 @@ def parse(text: bytes, mounts: bytes) -> Queries:
         mounts,
         str(zlib.crc32(b"".join(re.findall(rb"^stamp .*", text, re.M)))),
         _parse_home(text),
+        "dormant" in words,
     )
 
 
@@ -69,7 +72,8 @@ _SETUP = (
     "if [ -e /dev/nvidia0 ] && ! command -v nvidia-smi >/dev/null; then echo nvidia-smi; fi; "
     'set +f; r=; for i in /dev/sd*[a-z] /dev/nvme?; do if [ -e "$i" ]; then r=$r$i; fi; done; '
     'if command -v smartctl >/dev/null; then r=$r+; fi; if [ "$r" ]; then echo disks; x=1; fi; '
-    "if command -v docker >/dev/null || command -v podman >/dev/null || [ -x /snap/bin/docker ]; then echo containers; x=1; fi; "
+    "if command -v podman >/dev/null; then echo containers; x=1; elif command -v docker >/dev/null || [ -x /snap/bin/docker ]; then "
+    'echo containers; x=1; [ -e /run/docker.sock ] || [ -e "$XDG_RUNTIME_DIR/docker.sock" ] || echo dormant; fi; '
     """if [ "$x" ]; then echo "stamp $HOME:$r${GRIDTUI_MOUNTINFO:+ service}"; TZ=UTC0 stat -c 'stamp %z' /etc/sudoers* /etc/sudoers.d/* """
     "/usr/libexec/gridtui-visibility; fi; set -f; qh; }"
 )
