@@ -1,23 +1,18 @@
-"""Import asyncssh without its search for optional C libraries, which starts the compiler and the linker twice for each missing one."""
+"""Import asyncssh without starting the compiler and the linker, which Python asks for each optional C library that ldconfig does not list."""
 
 from __future__ import annotations
 
-import ctypes.util
 import importlib
 import os
-import subprocess
 
 
 def import_asyncssh() -> None:
-    """Saves 0.3 s where gcc is installed. For the command line only, because it briefly replaces a function of ctypes."""
-    find_library = ctypes.util.find_library
-    try:
-        installed = subprocess.run(["/sbin/ldconfig", "-p"], capture_output=True, check=True).stdout
-    except (OSError, subprocess.CalledProcessError):
+    """Saves a fifth of a short command where gcc is installed. Call it before any thread runs programs: PATH is empty meanwhile."""
+    path = os.environ.get("PATH")
+    if path is None or os.environ.get("LD_LIBRARY_PATH"):  # only the linker searches there
         return
-    if not os.environ.get("LD_LIBRARY_PATH"):
-        ctypes.util.find_library = lambda name: find_library(name) if f"lib{name}.".encode() in installed else None
+    os.environ["PATH"] = os.devnull
     try:
         importlib.import_module("asyncssh")
     finally:
-        ctypes.util.find_library = find_library
+        os.environ["PATH"] = path

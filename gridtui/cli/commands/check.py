@@ -147,6 +147,7 @@ def _require_own_files(timeout: float) -> None:
 
 def _check(context: CliContext, options: CheckOptions) -> tuple[Fleet, CheckReport]:
     from ...monitor import health
+    from ...ssh.startup import import_asyncssh
     from ..prompts import passphrase_prompt
 
     started = time.process_time()
@@ -169,6 +170,8 @@ def _check(context: CliContext, options: CheckOptions) -> tuple[Fleet, CheckRepo
         output.warning(f"{error}; continuing without stored state")
 
     fleet.note = on_notice
+    if not fleet.prometheus:
+        import_asyncssh()
     report = run(
         fleet.check(
             options.where,

@@ -95,6 +95,7 @@ def command(
     Exit status: 0 ok, 1 failed on a node, 2 usage error, 3 nothing selected, 4 node unreachable, 130 interrupted.
     """
     from ...exec import FANOUT, LIMIT, ExecPlan, Task, join_command, log, parse_batches, parse_node_count
+    from ...ssh.startup import import_asyncssh
 
     mode = _ExecOutputMode(gather, diff, as_json, raw)
     if raw and (as_json or diff):
@@ -132,6 +133,7 @@ def command(
     passwords.require_sudo(sudo, ask_become_pass, become_password_fd)
     password = passwords.read_sudo_password(ask_become_pass, become_password_fd)
     task = Task(text, _read_input() if stdin else b"", sudo, timeout, limit)
+    import_asyncssh()
     return run(_exec(fleet, task, plan, mode, where, exclude, None if last is None else last.failed, yes, password))
 
 
