@@ -27,6 +27,15 @@ MAX_CONTROL_PATH = MAX_SOCKET_PATH - 17
 _PR_SET_PDEATHSIG = 1
 
 
+def has_aes() -> bool:
+    """Whether the processor has AES instructions. Every Mac has."""
+    try:
+        with open("/proc/cpuinfo", "rb") as file:
+            return b"aes" in file.read(8192).split()
+    except OSError:
+        return sys.platform == "darwin"
+
+
 def get_short_temporary_directory() -> str | None:
     """The `dir` for a temporary directory with sockets. TMPDIR has about 50 characters on macOS."""
     return None if len(os.fsencode(os.environ.get("TMPDIR", ""))) <= 16 else "/tmp"  # noqa: S108

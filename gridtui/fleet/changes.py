@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from ..playbooks.pauses import ConfirmPause
     from ..provision import ConfirmHostKeys, ProvisionOutcome, ProvisionPlan, StepCallback
     from ..push import OnTransferProgress, SftpMode, TransferPlan, TransferResult
+    from ..ssh.masters import ControlMasters
 
 _Result = TypeVar("_Result", bound="ExecResult | TransferResult | PlaybookOutcome")
 _Outcome = TypeVar("_Outcome", bound="ExecResult | TransferResult | ProvisionOutcome")
@@ -135,8 +136,11 @@ async def transfer(
         )
         return {outcome.node: outcome for outcome in done}
 
-    async def send() -> dict[str, TransferResult]:
-        return await TransferRun(
+    what = f"{' '.join(plan.sources)} → {plan.destination}{' (--delete)' if plan.options.delete else ''}"
+    async with AsyncExitStack() as stack:
+        if via_peers:
+            return await _audited(self, "push", what, nodes if changes else (), send_via_peers)
+        run = TransferRun(
             plan,
             nodes,
             self.settings.ssh,
@@ -150,11 +154,9 @@ async def transfer(
             on_progress=on_progress,
             on_result=on_result,
             stop=stop,
-        ).finish()
-
-    what = f"{' '.join(plan.sources)} → {plan.destination}{' (--delete)' if plan.options.delete else ''}"
-    async with AsyncExitStack() as stack:
-        return await _audited(self, "push", what, nodes if changes else (), send_via_peers if via_peers else send)
+        )
+        masters = await stack.enter_async_context(run._masters)
+        return await _audited(self, "push", what, nodes if changes else (), run._transfer_all, masters)
 
 
 def build_shell_command(self: FleetCore, name: str, command: str = "", *, job_login: bool = False) -> list[str]:
@@ -352,9 +354,14 @@ async def run_as_job_user(fleet: FleetCore, task: Task, where: str) -> Mapping[s
 
 
 async def _audited(
-    fleet: FleetCore, kind: str, what: str, nodes: Sequence[Node], change: Callable[[], Awaitable[dict[str, _Outcome]]]
+    fleet: FleetCore,
+    kind: str,
+    what: str,
+    nodes: Sequence[Node],
+    change: Callable[[], Awaitable[dict[str, _Outcome]]],
+    masters: ControlMasters | None = None,
 ) -> dict[str, _Outcome]:
-    async with fleet.audit.record(kind, what, nodes) as statuses:
+    async with fleet.audit.record(kind, what, nodes, _masters=masters) as statuses:
         results = await change()
         statuses.update((name, result.status) for name, result in results.items())
         return results

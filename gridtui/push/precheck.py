@@ -10,7 +10,7 @@ import posixpath
 import pwd
 import re
 import stat
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
@@ -53,14 +53,19 @@ _HIDDEN = _Place("?", "", "")
 
 
 async def find_kept_directories(
-    sources: PushSources, run: RunCommand, *, sets_owners: bool = True, password: str | None = None
+    sources: PushSources,
+    run: RunCommand,
+    *,
+    sets_owners: bool = True,
+    password: str | None = None,
+    on_no_aes: Callable[[], None] = lambda: None,
 ) -> frozenset[str]:
     """Return the existing directories that the push must leave as they are, by their names below the destination ("" is itself).
 
-    Raises RefusedError, and what `run` raises.
+    `on_no_aes` is called if the node lacks AES instructions. Raises RefusedError, and what `run` raises.
     """
     try:
-        return await _Precheck(sources, run, sets_owners, password).finish()
+        return await _Precheck(sources, run, sets_owners, password).finish(on_no_aes)
     except InputError as error:
         raise RefusedError(str(error)) from None
 
@@ -74,7 +79,7 @@ class _Precheck:
         self._aliases: dict[str, str] = {}
         """The usual path of each real one, where /home or ~/.ssh is a link."""
 
-    async def finish(self) -> frozenset[str]:
+    async def finish(self, on_no_aes: Callable[[], None]) -> frozenset[str]:
         plan, written = self._plan, remote_path(self._plan.destination)
         targets = guard.find_targets(plan) if plan.options.careful and guard.deletes_on_nodes(plan) else []
         parent = posixpath.dirname(written.rstrip("/")) or "."
@@ -83,9 +88,12 @@ class _Precheck:
             ("attributes", written),
             ("show", "/etc/passwd"),
             ("key_settings",),
+            ("lacks_aes",),
             *(("look", path) for path in paths),
         ]
-        [attributes], [passwd], [key_settings], *answers = await self._ask(calls)
+        [attributes], [passwd], [key_settings], [lacks_aes], *answers = await self._ask(calls)
+        if lacks_aes:
+            on_no_aes()
         places = {path: _Place(*answer) for path, answer in zip(paths, answers, strict=True)}
         name, uid, home, groups, port = self._login
         own = Account(name, uid, posixpath.normpath(home))

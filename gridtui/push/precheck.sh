@@ -20,6 +20,8 @@ look() {
 
 attributes() { printf '%s\0' "$(stat -Lc '%a %U %G' "$1" 2>/dev/null)"; }
 
+lacks_aes() { grep -qsw aes /proc/cpuinfo || printf yes; printf '\0'; }
+
 answer() {
     tr -d '\000'
     printf '\0'

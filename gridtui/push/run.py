@@ -11,6 +11,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from enum import StrEnum
+from functools import partial
 from typing import TYPE_CHECKING
 
 from .._base.compat import install_aliases
@@ -73,8 +74,8 @@ class TransferRun:
     ) -> None:
         self._sudo = SudoPassword(ask_sudo)
         self._passwords: dict[str, str | None] = {}
-        self._plan, self._nodes, self._settings = plan, nodes, settings
-        self._pool, self._sftp, self._ask = pool, sftp, ask
+        self._plan, self._nodes, self._pool, self._sftp = plan, nodes, pool, sftp
+        self._masters = ControlMasters(settings, ask, aes=plan.direction is Direction.PUSH)  # a pull has no precheck
         self._sources = PushSources(plan)
         self._width = max(1, min(fanout, len(nodes)))
         self._logins, self._slots = SlotLimiter(self._width + _EXTRA_LOGINS), asyncio.Semaphore(self._width)
@@ -85,26 +86,30 @@ class TransferRun:
 
     async def finish(self) -> dict[str, TransferResult]:
         """Run the transfers and return the results in node order. Raises UsageError if a source is missing."""
+        async with self._masters:
+            return await self._transfer_all()
+
+    async def _transfer_all(self) -> dict[str, TransferResult]:
+        """As `finish`, but the caller closes `_masters`."""
         guard.check_sources(self._plan)
         if self._plan.direction is Direction.PULL and not self._plan.options.dry_run:
             os.makedirs(command.local_path(self._plan.destination), exist_ok=True)
         with self._fanout.deadline(self._timeout):
-            async with ControlMasters(self._settings, self._ask) as masters:
-                await self._fanout.run(self._nodes, lambda node: self._run_node(node, masters), serial=self._width == 1)
+            await self._fanout.run(self._nodes, self._run_node, serial=self._width == 1)
         return self._fanout.finish()
 
-    async def _run_node(self, node: Node, masters: ControlMasters) -> TransferResult:
+    async def _run_node(self, node: Node) -> TransferResult:
         async with self._logins.acquire(_SLOW_LOGIN) as turn:
             self._fanout.raise_if_halted()
             started = time.monotonic()
             self._report(TransferProgress(node.name, TransferStage.CONNECTING))
             if self._plan.direction is Direction.PUSH or self._plan.options.dry_run:
-                result = await self._transfer(node, masters, turn)
+                result = await self._transfer(node, turn)
             else:
-                result = await self._pull_with_lock(node, masters, turn)
+                result = await self._pull_with_lock(node, turn)
             return replace(result, seconds=time.monotonic() - started)
 
-    async def _pull_with_lock(self, node: Node, masters: ControlMasters, turn: HeldSlot) -> TransferResult:
+    async def _pull_with_lock(self, node: Node, turn: HeldSlot) -> TransferResult:
         directory = command.pull_directory(self._plan, node.name)
         try:
             os.makedirs(directory, mode=0o755, exist_ok=True)
@@ -119,13 +124,13 @@ class TransferRun:
                     return TransferResult(
                         node.name, TransferStatus.FAILED, error=f"another transfer to {clean(directory)} is running"
                     )
-            return await self._transfer(node, masters, turn)
+            return await self._transfer(node, turn)
         finally:
             os.close(handle)
             with contextlib.suppress(OSError):
                 os.rmdir(directory)  # only if empty, as after a failed login
 
-    async def _transfer(self, node: Node, masters: ControlMasters, turn: HeldSlot) -> TransferResult:
+    async def _transfer(self, node: Node, turn: HeldSlot) -> TransferResult:
         if node.problem:
             return TransferResult(node.name, TransferStatus.UNREACHABLE, layer="icmp", error=node.problem)
         # rsync's ssh would show an encrypted address or user among its arguments.
@@ -137,18 +142,18 @@ class TransferRun:
                 result = await self._run_sftp(node)
             return result if result.ok else replace(result, error=f"{result.error}; {problem}")
         try:
-            await self._login(node, masters)
+            await self._login(node)
             turn.keep()
             async with self._slots:
                 # Reconnects if the connection was lost while waiting for a slot.
-                return await self._run_rsync(node, await self._login(node, masters))
+                return await self._run_rsync(node, await self._login(node))
         except SshError as error:
             reason = str(error).removeprefix(f"{node.name}: ")
             return TransferResult(node.name, TransferStatus.UNREACHABLE, layer=error.layer, error=reason)
 
-    async def _login(self, node: Node, masters: ControlMasters) -> MasterConnection:
+    async def _login(self, node: Node) -> MasterConnection:
         async with self._fanout.interruptible():
-            return await masters.open(node)
+            return await self._masters.open(node)
 
     async def _run_rsync(self, node: Node, link: MasterConnection) -> TransferResult:
         async def run_command(text: str, input: bytes) -> bytes:
@@ -160,11 +165,13 @@ class TransferRun:
                 if self._plan.options.sudo:
                     self._passwords[node.name] = await self._sudo.verify(node, run_command, "rsync --version")
                 password = self._passwords.get(node.name)
-                kept = (
-                    await precheck.find_kept_directories(self._sources, run_command, password=password)
-                    if is_push
-                    else ()
-                )
+                kept: frozenset[str] = frozenset()
+                if is_push:
+                    avoid_aes = partial(self._masters.avoid_aes, link)
+                    kept = await precheck.find_kept_directories(
+                        self._sources, run_command, password=password, on_no_aes=avoid_aes
+                    )
+                    link = await self._masters.open(node)
                 names = await self._sources.build_file_list(kept) if kept else None
         except TimeoutError:
             return TransferResult(

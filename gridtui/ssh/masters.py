@@ -75,6 +75,8 @@ class MasterConnection:
     """Whether the login shell prints text before commands (see `preamble`)."""
     at_session_limit: bool = False
     """Whether the server refused another session (MaxSessions), so that ssh logged in separately."""
+    prefers_aes: bool = False
+    """Whether we have changed ssh's order of ciphers."""
 
     @property
     def host(self) -> str:
@@ -125,10 +127,16 @@ class MasterConnection:
 
 
 class ControlMasters:
-    """Masters by node. Use it within one event loop, as a context manager or with `close`. `ask` is as for `Pool`."""
+    """Masters by node. Use it within one event loop, as a context manager or with `close`. `ask` is as for `Pool`.
 
-    def __init__(self, settings: SshSettings, ask: PassphrasePrompt | None = None) -> None:
+    With `aes`, masters prefer AES-GCM unless the user has chosen ciphers. With AES instructions at both ends, it needs a third of the CPU of
+    ssh's default. Without them it is slower, so the caller must ask each node, and call `avoid_aes`.
+    """
+
+    def __init__(self, settings: SshSettings, ask: PassphrasePrompt | None = None, *, aes: bool = False) -> None:
         self._settings, self._ask = settings, ask
+        self._aes = aes and platform.has_aes()
+        self._without_aes: set[object] = set()
         self._pool: Pool | None = None
         """For logins that need a person."""
         self._gate = LoginThrottle(settings.logins, settings.logins_per_host)
@@ -147,10 +155,23 @@ class ControlMasters:
     async def open(self, node: Node) -> MasterConnection:
         """Return the node's live master connection, logging in if necessary. Raises SshError."""
         task = self._links.get(login_key(node))
-        if task is None or (task.done() and (task.cancelled() or task.exception() or task.result().lost())):
+        if task is None or (task.done() and not self.find(node)):
             task = asyncio.create_task(self._login(node), name=f"master {node.name}")
             self._links[login_key(node)] = task
         return await asyncio.shield(task)
+
+    def find(self, node: Node) -> MasterConnection | None:
+        """Return the node's live master connection, without logging in."""
+        task = self._links.get(login_key(node))
+        if task and task.done() and not (task.cancelled() or task.exception() or task.result().lost()):
+            return task.result()
+        return None
+
+    def avoid_aes(self, link: MasterConnection) -> None:
+        """Let the next `open` log in with ssh's own cipher. The old master stays until `close`: another name of the node may be using it."""
+        if link.prefers_aes and (key := login_key(link.node)) not in self._without_aes:
+            self._without_aes.add(key)
+            self._links.pop(key, None)
 
     async def drop(self, node: Node) -> None:
         """Terminate the node's master and its sessions, if any. The next `open` logs in again."""
@@ -235,7 +256,8 @@ class ControlMasters:
         control = folder / str(self._count)
         # In a thread, because jump hosts need further `ssh -G` calls.
         link = MasterConnection(node, await asyncio.to_thread(system.base_argv, node, self._settings, control, config))
-        words = await asyncio.to_thread(system.master_argv, node, self._settings, control, config, unlocked)
+        aes = link.prefers_aes = self._aes and "ciphers" not in config and login_key(node) not in self._without_aes
+        words = await asyncio.to_thread(system.master_argv, node, self._settings, control, config, unlocked, aes)
         try:
             link.process = process = await children.start(words)
         except OSError as error:

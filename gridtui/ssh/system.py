@@ -19,6 +19,7 @@ from ..settings import SshSettings
 from . import config as ssh_config
 from . import shared
 from .config import Options, quote_path
+from .config.query import list_default_ciphers
 from .route import DEFAULT_KEYS, USER_KNOWN_HOSTS, RouteCache, build_jump_node, list_service_keys
 
 ALIVE = 5
@@ -60,9 +61,12 @@ def base_argv(
 
 
 def master_argv(
-    node: Node, settings: SshSettings, control: Path, config: Options | None = None, agent: str = ""
+    node: Node, settings: SshSettings, control: Path, config: Options | None = None, agent: str = "", aes: bool = False
 ) -> list[str]:
-    """Return the argv for a master that logs in, listens on `control`, prints a line and keeps running. Raises ResolveError."""
+    """Return the argv for a master that logs in, listens on `control`, prints a line and keeps running. Raises ResolveError.
+
+    With `aes`, it prefers AES-GCM. That overrides ssh_config.
+    """
     options = [
         *agent_options(agent),
         ("ControlMaster", "yes"),
@@ -73,6 +77,9 @@ def master_argv(
         ("LocalCommand", "echo ready"),
         ("LogLevel", "INFO"),
     ]
+    if aes:  # the whole list, because `^` needs OpenSSH 8.1
+        ciphers = sorted(list_default_ciphers(), key=lambda name: name != "aes128-gcm@openssh.com")
+        options.append(("Ciphers", ",".join(ciphers)))
     return [*_batch_argv(node, settings, options, config), "-N", host(node)]
 
 

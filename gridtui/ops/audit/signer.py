@@ -30,6 +30,12 @@ class SshSigner:
         self._identities = identities
         self._working: tuple[Path | str, bool] | None = None
 
+    def needs_login(self) -> bool:
+        """Whether only a login can tell which key to use."""
+        if self.key or self.login_keys:
+            return False
+        return bool(os.environ.get("SSH_AUTH_SOCK")) or len(_find_files([*self._identities, *_DEFAULT_FILES])) > 1
+
     def sign(self, data: bytes) -> str:
         """Return the signature in base64, or "" if no key can sign."""
         for key, use_agent in chain([self._working] if self._working else [], self._list_choices()):

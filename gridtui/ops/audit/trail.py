@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Protocol
 
+from ..._base.lazy import import_in_steps
 from ...errors import GridtuiError, StateError
 from ...model import Node
 from ...settings import Settings
@@ -17,6 +18,7 @@ from .signer import DISABLED, SshSigner
 
 if TYPE_CHECKING:
     from ...ssh import Connection, Pool
+    from ...ssh.masters import ControlMasters, MasterConnection
     from .verification import AuditReport, LogReport
 
 _NOT_REACHED = ("unreachable", "skipped", "cancelled", "timeout", "locked-out", "lost", "unknown")
@@ -49,11 +51,18 @@ class AuditTrail:
 
     @contextlib.asynccontextmanager
     async def record(
-        self, kind: str, what: str, nodes: Sequence[Node], *, witness: bool = True
+        self,
+        kind: str,
+        what: str,
+        nodes: Sequence[Node],
+        *,
+        witness: bool = True,
+        _masters: ControlMasters | None = None,
     ) -> AsyncIterator[dict[str, object]]:
         """Record a change before and after the block, which puts each node's status in the yielded mapping.
 
         The first entry remains if this process is killed. It is not signed, because the second one's signature covers it.
+        `_masters` are the logins of the change, if it does not use the pool.
         """
         statuses: dict[str, object] = dict.fromkeys((node.name for node in nodes), "unknown")
         if not nodes:
@@ -67,19 +76,27 @@ class AuditTrail:
         def describe() -> list[AuditRecord]:
             return [AuditRecord(kind, what, group_by_status(statuses), start=start.number if start else 0)]
 
+        will_log_in = _masters and self._fleet.settings.audit.witness and self._signer.needs_login()
+        loading = asyncio.create_task(_load_pool()) if will_log_in else None
         try:
             yield statuses
         except BaseException:
             await self._append(describe())
             raise
-        await self.add(describe(), [node for node in nodes if witness and statuses[node.name] not in _NOT_REACHED])
+        finally:
+            if loading:
+                loading.cancel()
+        reached = [node for node in nodes if witness and statuses[node.name] not in _NOT_REACHED]
+        await self.add(describe(), reached, _masters)
 
-    async def add(self, records: Sequence[AuditRecord], nodes: Sequence[Node] = ()) -> bool:
+    async def add(
+        self, records: Sequence[AuditRecord], nodes: Sequence[Node] = (), _masters: ControlMasters | None = None
+    ) -> bool:
         """Record changes that have happened, with some of `nodes` as witnesses. Return whether they were stored."""
         async with contextlib.AsyncExitStack() as stack:
             try:
                 # First, because a push has logged in only through ssh, and the key of our own login signs.
-                connections = await self._connect_witnesses(nodes, stack)
+                connections = await self._connect_witnesses(nodes, stack, _masters)
             finally:
                 head = await self._append(records)
             if head:
@@ -135,10 +152,20 @@ class AuditTrail:
         return head
 
     async def _connect_witnesses(
-        self, nodes: Sequence[Node], stack: contextlib.AsyncExitStack
-    ) -> list[Connection | None]:
+        self, nodes: Sequence[Node], stack: contextlib.AsyncExitStack, masters: ControlMasters | None
+    ) -> list[Connection | MasterConnection | None]:
+        async def connect(node: Node, may_reuse: bool) -> Connection | MasterConnection | None:
+            if may_reuse and masters and (link := masters.find(node)):
+                return link
+            return await witnesses.connect(await stack.enter_async_context(self._fleet.hold_connections()), node)
+
         nodes = [node for node in nodes if node.name in self._fleet.nodes]  # the inventory may have been reloaded
-        if not self._fleet.settings.audit.witness or not (chosen := witnesses.choose_witnesses(nodes)):
-            return []
-        pool = await stack.enter_async_context(self._fleet.hold_connections())
-        return await asyncio.gather(*(witnesses.connect(pool, node) for node in chosen))
+        chosen = witnesses.choose_witnesses(nodes) if self._fleet.settings.audit.witness else []
+        has_key = not (masters and self._signer.needs_login())
+        return await asyncio.gather(*(connect(node, has_key or node is not chosen[0]) for node in chosen))
+
+
+async def _load_pool() -> None:
+    """Import what a login needs, while the change waits for its own."""
+    await asyncio.sleep(0.05)
+    await import_in_steps("asyncssh", "gridtui.ssh.pool")

@@ -14,6 +14,7 @@ from .entries import LogHead
 
 if TYPE_CHECKING:
     from ...ssh import Connection, Pool
+    from ...ssh.masters import MasterConnection
 
 PER_CHANGE = 3
 STORE_TIMEOUT = 3.0
@@ -23,7 +24,7 @@ MAX_BYTES = 16 << 20
 """Per node: the latest 40,000 heads with Ed25519 signatures."""
 
 _FILE = ".local/state/gridtui/witness"
-_STORE = f'umask 077; f="$HOME/{_FILE}"; mkdir -p "${{f%/*}}" && cat >>"$f"'
+_STORE = f'umask 077; f="$HOME/{_FILE}"; [ -f "$f" ] || mkdir -p "${{f%/*}}" && exec cat >>"$f"'
 # Root also reads what other logins have stored.
 _READ = (
     f'own="$HOME/{_FILE}"; for f in /root/{_FILE} /home/*/{_FILE}; do [ "$f" = "$own" ] || [ ! -f "$f" ] || set -- "$@" "$f"; done; '
@@ -46,11 +47,11 @@ async def connect(pool: Pool, node: Node) -> Connection | None:
     return None
 
 
-async def store_heads(connection: Connection | None, heads: Sequence[LogHead]) -> None:
+async def store_heads(connection: Connection | MasterConnection | None, heads: Sequence[LogHead]) -> None:
     """Append the heads to the node's file."""
     from ...ssh import portable
 
-    with contextlib.suppress(SshError):
+    with contextlib.suppress(SshError, OSError):
         if connection:
             lines = b"".join(head.encode() for head in heads)
             await connection.run(f"exec {portable(_STORE)}", input=lines, timeout=STORE_TIMEOUT, limit=1024)

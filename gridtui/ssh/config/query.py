@@ -193,6 +193,11 @@ def query_control_path(node: Node, settings: SshSettings, template: str = "") ->
     return found.get("controlpath", ("",))[0]
 
 
+def list_default_ciphers() -> list[str]:
+    """Return those of OpenSSH without any configuration, in its order. Blocks. Raises ResolveError."""
+    return ",".join(_defaults().get("ciphers", ())).split(",")
+
+
 def has_other_home() -> bool:
     """Whether HOME differs from the home directory that OpenSSH uses."""
     return not _is_home(os.path.expanduser("~"))
