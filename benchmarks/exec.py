@@ -27,8 +27,15 @@ from benchmarks.openssh import FANOUT, FLOOR, Farm, farm, measure_floor
 from gridtui.fleet import Fleet
 
 BIN = Path(sys.executable).parent
-SSH, CLUSH = "ssh, defaults", "clush"
+SCRIPT, CLUSH = "asyncssh script", "clush"
 
+_ASYNCSSH = """
+import asyncio, sys, asyncssh
+async def main(config, command):
+    async with asyncssh.connect("n1", config=[config]) as connection:
+        print((await connection.run(command, check=True)).stdout)
+asyncio.run(main(*sys.argv[1:]))
+"""
 _PARALLEL_SSH = """
 import json, sys, time
 from gevent import monkey; monkey.patch_all()
@@ -66,15 +73,16 @@ def cold(work: Farm, command: str, options: argparse.Namespace) -> None:
     runs["clush, defaults"] = partial(run, *work.build_clush(work.default_config, command))
     if work.count == 1:
         runs["ssh"] = partial(run, "ssh", "-F", work.ssh_config, "n1", command)
-        runs[SSH] = partial(run, "ssh", "-F", work.default_config, "n1", command)
+        runs["ssh, defaults"] = partial(run, "ssh", "-F", work.default_config, "n1", command)
+        runs[SCRIPT] = partial(run, sys.executable, "-c", _ASYNCSSH, work.ssh_config, command)
     costs = measure.interleave(runs, options.runs * (3 if work.count == 1 else 1))
     if not options.no_ansible:
         words = "-i", work.inventory, "all", "-m", "raw", "-f", FANOUT, "-a", command
         costs["ansible -m raw"] = run(BIN / "ansible", *words, env=work.environment | peers.tune_ansible(persist="no"))
-    against = SSH if work.count == 1 else CLUSH
+    against = SCRIPT if work.count == 1 else CLUSH
     measure.table(f"cold, `{command}` on {work.node_set}", costs, against)
     gridtui, peer = costs["gridtui"], costs[against]
-    limit = 1.5 if work.count == 1 else 1.0
+    limit = 1.2 if work.count == 1 else 1.0
     measure.check_target(f"wall against {against}", gridtui.wall / peer.wall, limit, costs[FLOOR].wall / peer.wall)
     if work.count > 1:
         measure.check_target("CPU against clush", gridtui.cpu / peer.cpu, 0.5)
@@ -131,7 +139,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, nargs="+", default=[1, 50, 200])
     parser.add_argument("--commands", nargs="+", default=["true", "seq 1000"])
-    parser.add_argument("--runs", type=int, default=3)
+    parser.add_argument("--runs", type=int, default=5)
     parser.add_argument("--no-ansible", action="store_true", help="leave out the slowest peer")
     options = parser.parse_args()
     print(f"exec; {measure.machine()}")
