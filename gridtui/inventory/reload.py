@@ -13,6 +13,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import NamedTuple
 
+from .._base.ticks import wait_for_tick
 from ..errors import InventoryError, UnknownNodeError
 from ..model import Node, login_key
 from .contents import Inventory, localhost
@@ -20,6 +21,8 @@ from .identity import find_move, find_origin
 from .loader import list_vars_directories, load
 from .names import fold
 
+IDLE_POLLS = 4
+"""While nothing changes, `follow` waits this many intervals."""
 POLL_INTERVAL = 0.5
 """Seconds per 1,000 files."""
 PATIENCE = 6
@@ -61,7 +64,9 @@ class InventoryWatch:
                 reloaded = time.monotonic()
                 if get_inventory().dynamic:  # a script may write its cache beside itself
                     await asyncio.to_thread(self.skip)
-            await asyncio.sleep(self.interval)
+            await (
+                wait_for_tick(IDLE_POLLS * self.interval) if self._seen == self._known else asyncio.sleep(self.interval)
+            )
 
     def poll(self, sources: tuple[Path, ...]) -> bool:
         """Whether files have changed, and have since stopped changing. Reports each change once."""

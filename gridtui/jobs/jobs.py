@@ -496,7 +496,7 @@ class Jobs:
 
     def has_active_jobs(self) -> bool:
         """Whether any job has not ended."""
-        return any(count for state, count in self._queue.counts().items() if state not in ENDED)
+        return self._queue.has_active_jobs()
 
     @asynccontextmanager
     async def drained(

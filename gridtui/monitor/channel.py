@@ -31,6 +31,8 @@ BATCH_SLOT = 0.1
 
 Requests that also measure the round trip are not batched.
 """
+SHARED_SLOTS = (2.0, 1.0)
+"""Seconds. In a fleet that is too small to fill those slots, all nodes are asked at once: at the first of these that divides their interval."""
 MAX_BATCH = 64
 """Replies that are processed without a pause: about 10 ms."""
 
@@ -55,6 +57,7 @@ class ProbeBatch:
 
     def __init__(self) -> None:
         self.enabled = False
+        """Whether the fleet is large enough to fill the slots."""
         self._loop = asyncio.get_running_loop()
         self._replied: list[ProbeChannel] = []
         self._slots: dict[int, tuple[asyncio.TimerHandle, list[Callable[[], None]]]] = {}
@@ -71,9 +74,10 @@ class ProbeBatch:
         for callback in self._slots.pop(number)[1]:
             run_callback(self._loop, callback)
 
-    def add_reply(self, channel: ProbeChannel) -> None:
+    def add_reply(self, channel: ProbeChannel, is_shared: bool) -> None:
+        """`is_shared`: other nodes were asked at the same time."""
         self._replied.append(channel)
-        if not self.enabled or len(self._replied) >= MAX_BATCH:
+        if not (self.enabled or is_shared) or len(self._replied) >= MAX_BATCH:
             self.flush()
         elif len(self._replied) == 1:
             self.find_slot(self._loop.time() + BATCH_SLOT)
@@ -118,7 +122,7 @@ class ProbeChannel:
         self._gpus = False
         self._is_first = True
         self._refresh_timer: asyncio.TimerHandle | None = None
-        self._refresh_wanted = self._refresh_sent = False
+        self._refresh_wanted = self._refresh_sent = self._is_shared = False
         self._opened_at = self._loop.time()
 
     async def follow(self, connection: Connection) -> None:
@@ -206,8 +210,11 @@ class ProbeChannel:
         interval = watch.node.interval or intervals.fast
         # Keep the pace despite late timers, but do not catch up on missed samples.
         self._due = self._due + interval if abs(now - self._due) < interval / 2 else now + interval
-        self._timer = self._slot = None
-        if self._batch.enabled and interval >= 10 * BATCH_SLOT and watch.method is not PingMethod.SSH:
+        was_batched, self._timer, self._slot = self._slot is not None, None, None
+        shared = next((slot for slot in SHARED_SLOTS if not interval % slot), None)
+        if (self._batch.enabled or shared) and interval >= 10 * BATCH_SLOT and watch.method is not PingMethod.SSH:
+            if shared and not self._batch.enabled:
+                self._due = round(self._due / shared) * shared + BATCH_SLOT / 2
             self._slot = self._batch.find_slot(self._due)
             self._slot.append(self._on_timer)
         else:
@@ -235,6 +242,7 @@ class ProbeChannel:
             self._request(probes.Tier.GPU)
         else:
             self._request(probes.Tier.FAST)
+        self._is_shared = was_batched
 
     def _request(self, tier: probes.Tier) -> None:
         if self._reply:
@@ -243,7 +251,7 @@ class ProbeChannel:
             self._refresh_timer.cancel()
             self._refresh_timer = None
         if self._channel:
-            self._refresh_sent, self._refresh_wanted = self._refresh_wanted, False
+            self._refresh_sent, self._refresh_wanted, self._is_shared = self._refresh_wanted, False, False
             if self._refresh_sent:
                 tier = probes.Tier.SLOW
             self._pending = tier, self._loop.time(), time.time()
@@ -254,7 +262,7 @@ class ProbeChannel:
         pending, self._pending = self._pending, None
         self._round_trip = now - pending[1] if pending else 0.0
         self._reply = block, pending[2] if pending else block.ended
-        self._batch.add_reply(self)
+        self._batch.add_reply(self, self._is_shared)
         if self._refresh_wanted:
             self.refresh()
 

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from .._base.ticks import wait_for_tick
 from ..errors import StateError
 from ..events import MessageLogged
 from ..model import Node, duration
@@ -17,10 +18,12 @@ from .posture_schedule import PostureDigest, PostureSchedule
 if TYPE_CHECKING:
     from .monitor import Monitor
 
-POLL_INTERVAL = 0.5
+POLL_INTERVAL = 1.0
 """Seconds for each hundred nodes. News is saved at the next poll."""
-IDLE_POLLS = 120
+IDLE_POLLS = 60
 """Polls after which the memory is saved without news."""
+POSTURE_POLLS = 4
+"""Polls after which posture reports are read without news."""
 
 
 class MemorySync:
@@ -63,16 +66,18 @@ class MemorySync:
         saved, polls = None, 0
         try:
             while True:
-                await asyncio.sleep(POLL_INTERVAL * max(1, len(monitor.nodes) / 100))
+                await wait_for_tick(POLL_INTERVAL * max(1, len(monitor.nodes) / 100))
                 if is_attached() or monitor.is_catching_up:  # others know better
                     continue
+                polls += 1
+                complete = sum(monitor.watch(name).is_complete for name in monitor.nodes)
+                version = monitor.bus.count, complete, polls // IDLE_POLLS
+                if version == saved and polls % POSTURE_POLLS:
+                    continue
                 memory = await asyncio.to_thread(self.load)
-                watches = list(map(monitor.watch, monitor.nodes))
-                for watch in watches:
+                for watch in map(monitor.watch, monitor.nodes):
                     if (digest := self._posture.summaries.get(watch.node.name)) is not watch.posture:
                         watch.set_posture(digest)
-                polls += 1
-                version = monitor.bus.count, sum(watch.is_complete for watch in watches), polls // IDLE_POLLS
                 if version != saved:
                     saved = version
                     await _save(memory, monitor, True)

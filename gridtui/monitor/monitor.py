@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from .._base.ticks import wait_for_tick
 from ..errors import StateError
 from ..events import Event, MessageLogged, VerdictChanged
 from ..model import NOTHING, Node, PingMethod, State, Status, Verdict, duration, login_key
@@ -437,14 +438,14 @@ class Monitor:
             if problem := self.mutes.error:
                 self.mutes.error = None
                 self.emit(MessageLogged(time.time(), None, str(problem)))
-            await asyncio.sleep(HEARTBEAT)
+            await wait_for_tick(HEARTBEAT)
 
     # ---- tasks ----
 
     async def _run_heartbeat(self) -> None:
         """Evaluate the controller, and detect a suspend by the jump of the wall clock."""
         while True:
-            await asyncio.sleep(HEARTBEAT)
+            await wait_for_tick(HEARTBEAT)
             before, self._beat_at = self._beat_at, time.time()
             if (late := self._beat_at - before - HEARTBEAT) > SUSPEND_THRESHOLD:
                 self._resumed_at = self._beat_at

@@ -24,6 +24,7 @@ from textual.types import CSSPathType
 from textual.widgets import Input
 
 from .._base.terminals import require_terminal
+from .._base.ticks import wait_for_tick
 from ..errors import GridtuiError, SettingsError, StateError
 from .actions import BY_NAME, REGISTRY, Handlers, bindings
 from .alerts.controls import MuteControls
@@ -52,7 +53,9 @@ if TYPE_CHECKING:
 
 TICK_INTERVAL = 1.0
 """Seconds between updates of the clock and round-trip times when no event arrives."""
-BLURRED_INTERVAL = 2.0
+TICK_DELAY = 0.15
+"""Seconds after a tick of the monitor, by which the samples of a small fleet have arrived."""
+BLURRED_INTERVAL = 6.0
 """Seconds between updates of numbers while the terminal has no focus. States are shown at once."""
 
 
@@ -151,11 +154,17 @@ class Dashboard(BaseApp):
         self.run_worker(self.context.posture.load_stored(), group="posture")
         self.run_worker(preload_screens(), group="preload")
         self.run_worker(asyncio.to_thread(self.context.selection_index.warm), group="preload")
-        self.set_interval(TICK_INTERVAL, self._tick)
+        self.run_worker(self._follow_ticks(), group="ticks")
 
-    def _tick(self) -> None:
-        if time.time() // TICK_INTERVAL != self._updated_at // TICK_INTERVAL:
-            self.post_message(DataChanged())
+    async def _follow_ticks(self) -> None:
+        while True:
+            await wait_for_tick(TICK_INTERVAL, TICK_DELAY)
+            age = abs(time.time() - self._updated_at) / TICK_INTERVAL
+            if age > 1.5 or (age > 0.5 and self.app_focus and not self._update_clock()):
+                self.post_message(DataChanged())
+
+    def _update_clock(self) -> bool:
+        return self.screen is self.fleet_screen and not self.suspended and self.fleet_screen.update_clock()
 
     async def _run_feed(self) -> None:
         try:
@@ -191,7 +200,7 @@ class Dashboard(BaseApp):
         if changed and self.initial_replay is None:
             self._first_start.changed.set()
             context.notifier.update(map(feed.live_status, feed.fleet.nodes), controller=feed.fleet.controller)
-        if not (changed or self.app_focus) and time.time() // BLURRED_INTERVAL == self._updated_at // BLURRED_INTERVAL:
+        if not (changed or self.app_focus) and abs(time.time() - self._updated_at) < BLURRED_INTERVAL - 0.5:
             return
         self._updated_at = time.time()
         page = next((screen for screen in reversed(self.screen_stack) if isinstance(screen, Page)), None)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Container
 from dataclasses import fields, replace
 from typing import TYPE_CHECKING, Any, cast
 
+from .._base.ticks import wait_for_tick
 from ..errors import GridtuiError
 from ..settings import Settings
 from .context import DashboardContext
@@ -29,7 +30,7 @@ async def follow_settings(context: DashboardContext, home: FleetScreen, load: Ca
     seen: Settings | str = await asyncio.to_thread(_try, load)
     applied = seen if isinstance(seen, Settings) else context.feed.fleet.settings
     while True:
-        await asyncio.sleep(INTERVAL)
+        await wait_for_tick(INTERVAL)
         if (found := await asyncio.to_thread(_try, load)) == seen:
             continue
         seen = found

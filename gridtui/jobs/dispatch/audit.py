@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
+from ..._base.ticks import wait_for_tick
 from ...errors import StateError
 from ...ops.audit import AuditRecord
 from ..model import AttemptKey
@@ -28,7 +29,7 @@ class AuditStep:
 
     async def run(self) -> None:
         while True:
-            await asyncio.sleep(INTERVAL)
+            await wait_for_tick(INTERVAL)
             await self.record()
 
     async def record(self) -> None:

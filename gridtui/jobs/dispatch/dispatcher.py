@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from ..._base.fanout import Stop
 from ..._base.store.database import is_damaged
+from ..._base.ticks import wait_for_tick
 from ...errors import EngineError, GridtuiError, SshError, StateError, UsageError
 from ..engines.guarded import WarningCallback
 from ..files.logs import JobLogStore
@@ -48,6 +49,8 @@ if TYPE_CHECKING:
 VISIT_TICK = 0.1
 TICK = 1.0
 """Seconds between checks of unresponsive nodes and of jobs that found no node."""
+IDLE_TICKS = 5
+"""After this many ticks without jobs or wake-ups, only each such tick does any work."""
 PRUNE_BATCH = 500
 """Submissions deleted per transaction."""
 TIME_SLICE, MAX_YIELD = 0.03, 0.25
@@ -86,6 +89,7 @@ class Dispatcher:
         self._restored = self._drains_forwarded = False
         self._queue_failed_at: float | None = None
         self._queue_warned = False
+        self._idle_ticks = 0
         self._is_paused: Callable[[str], bool] | None = None
         """During a visit: whether an engine must not start jobs."""
 
@@ -336,11 +340,12 @@ class Dispatcher:
                             )
                     tried, tried_at = requests, self._loop.time()
             self._drains_forwarded = True
-            await asyncio.sleep(TICK)
+            await wait_for_tick(TICK)
 
     async def _watch_wakeups(self) -> None:
         while True:
             if await self._waker.wait():
+                self._idle_ticks = 0
                 for engine_loop in self._engine_loops.values():
                     engine_loop.requests_pending = True
                 self._has_work.set()
@@ -351,11 +356,16 @@ class Dispatcher:
             if self._loop.time() - pruned >= PRUNE_INTERVAL and not await self._prune():
                 pruned = self._loop.time()
             asleep = self._loop.time()
-            await asyncio.sleep(TICK)
-            stalled = self._loop.time() - asleep - TICK
+            await wait_for_tick(TICK)
+            stalled = max(0.0, self._loop.time() - asleep - TICK)
             self._queue.update_heartbeat()
+            self._idle_ticks += 1
+            if self._idle_ticks > IDLE_TICKS and self._idle_ticks % IDLE_TICKS:
+                continue
             try:
                 with self._queue.nonblocking():
+                    if self._queue.has_active_jobs():
+                        self._idle_ticks = 0
                     for engine_loop in self._engine_loops.values():
                         engine_loop.tick(TICK, stalled)
                     stored = (jobs for loop in self._engine_loops.values() for jobs in loop.list_stored())

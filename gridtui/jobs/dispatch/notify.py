@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from ..._base.ticks import wait_for_tick
 from ...errors import GridtuiError
 from ...model import State, duration
 from ...settings import NotifySettings
@@ -24,7 +25,7 @@ class NotifyStep:
 
     async def run(self) -> None:
         while True:
-            await asyncio.sleep(INTERVAL)
+            await wait_for_tick(INTERVAL)
             await self.announce()
 
     async def announce(self, last: bool = False) -> None:

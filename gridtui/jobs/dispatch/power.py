@@ -12,6 +12,7 @@ import time
 from collections.abc import Sequence
 from typing import Protocol, cast
 
+from ..._base.ticks import wait_for_tick
 from ...errors import GridtuiError, SshError
 from ...model import Layer, Node, duration
 from ...monitor.network import Machine
@@ -55,7 +56,7 @@ class PowerStep:
 
     async def run(self) -> None:
         while True:
-            await asyncio.sleep(INTERVAL)
+            await wait_for_tick(INTERVAL)
             if self.is_paused:
                 continue
             self._wake_holders()

@@ -19,6 +19,7 @@ from ..._base.store import files
 from ..._base.store.database import Database
 from ...model import clean
 from ..model import (
+    ENDED,
     After,
     Attempt,
     AttemptKey,
@@ -274,6 +275,9 @@ class Queue:
         """Make calls in this context raise StateError if the file stays locked for `seconds`."""
         with self._database.busy_timeout(seconds):
             yield
+
+    def has_active_jobs(self) -> bool:
+        return any(count for state, count in self.counts().items() if state not in ENDED)
 
     def update_heartbeat(self) -> None:
         """Update the dispatcher's heartbeat. Call every few seconds."""

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ..._base import store
+from ..._base.ticks import wait_for_tick
 from ..._base.watch_socket import identify
 from ...errors import GridtuiError, LockedError, SettingsError
 from ...events import MessageLogged
@@ -107,9 +108,10 @@ class LiveNotifier:
         self._reported: set[str] = set()
 
     async def run(self) -> None:
+        self._has_work = True
         with self._lock:
             while True:
-                await asyncio.sleep(POLL_INTERVAL)
+                await wait_for_tick(POLL_INTERVAL * (1 if self._has_work else 4))
                 try:
                     await self._poll()
                 except Exception as error:  # whatever the cause, later alerts must be tried
@@ -126,7 +128,8 @@ class LiveNotifier:
     async def _poll(self) -> None:
         settings, monitor = self._settings.notify, self._monitor
         configured = bool(settings.file) or await asyncio.to_thread(settings.path.exists)
-        if not (configured or self._settings.policies):
+        self._has_work = configured or bool(self._settings.policies)
+        if not self._has_work:
             return
         inventory = self._inventory()
         verdicts = {name: monitor.verdict(name) for name in monitor.nodes} | {CONTROLLER: monitor.controller}

@@ -27,8 +27,8 @@ from .node_view import NodeView
 from .order import GroupHeader, total_nodes
 from .table import FleetTable, TableHeader
 
-REORDER_INTERVAL = 2.0
-"""Minimum seconds between reorderings while only numbers change, so that rows stay readable."""
+REORDER_INTERVAL = 1.9
+"""Minimum seconds between reorderings while only numbers change, so that rows stay readable. Just under the time between samples."""
 BACKOFF_FACTOR = 60
 """Work that took t seconds waits at least this many times t before it repeats, and so uses under 2 % of a core."""
 OTHER_LINES, MIN_TABLE_LINES = 8, 4
@@ -144,18 +144,25 @@ class FleetScreen(Page):
         due = self.nodes.ordered_at + max(
             0.0 if self._order_outdated else REORDER_INTERVAL, BACKOFF_FACTOR * self.nodes.order_seconds
         )
-        # Never total and sort in the same update: each takes about 20 ms with 5,000 nodes.
-        if self._pending_totals is None and now >= self._totals_at + max(
+        are_totals_due = self._pending_totals is None and now >= self._totals_at + max(
             REORDER_INTERVAL, BACKOFF_FACTOR * self._totals_seconds
-        ):
+        )
+        if are_totals_due:
             self._start_totals()
-        elif now >= due and not self.nodes.reordering:
+        # Never total and sort a large fleet in the same update: each takes about 20 ms with 5,000 nodes.
+        if now >= due and not self.nodes.reordering and not (are_totals_due and len(self.context.fleet.nodes) > 500):
             self._order_outdated = False
             self.nodes.reorder()
             return
         self.nodes.pane.update_lines()
         self.update_summary()
         self.update_detail()
+
+    def update_clock(self) -> bool:
+        """Update only the clock and return True, if nothing else on the screen changes between two samples."""
+        nodes = self.nodes
+        is_still = nodes.layout == "table" and nodes.table.visible_columns.isdisjoint(("rtt", "trips", "loss"))
+        return is_still and not self.status_chunks()
 
     def reload_nodes(self) -> None:
         """Follow a changed `fleet.nodes`. Call it before anything is drawn, and after the feed knows the new nodes."""

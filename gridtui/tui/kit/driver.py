@@ -11,6 +11,7 @@ import signal
 import termios
 import threading
 import time
+import weakref
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
@@ -141,8 +142,10 @@ class TerminalInput:
         self._pasting = self._escaped = False
 
     @property
-    def timeout(self) -> float:
-        """Seconds without input after which `expire` is due."""
+    def timeout(self) -> float | None:
+        """Seconds without input after which `expire` is due; None if nothing is unfinished."""
+        if not self._held and self._parser._timeout_time is None:
+            return None
         return {"": 0.1, "\x1b": ESCAPE_DELAY}.get(self._held, SEQUENCE_TIMEOUT)
 
     def feed(self, data: bytes) -> Iterator[Message]:
@@ -170,6 +173,28 @@ class TerminalInput:
         yield from self._parser.tick()
 
 
+class _SelectableEvent(threading.Event):
+    """An event that `select` can wait for, so that the input thread need not poll it."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._reader, self._writer = os.pipe()
+        os.set_blocking(self._reader, False)
+        weakref.finalize(self, lambda *ends: list(map(os.close, ends)), self._reader, self._writer)
+
+    def fileno(self) -> int:
+        return self._reader
+
+    def set(self) -> None:
+        super().set()
+        os.write(self._writer, b"x")
+
+    def clear(self) -> None:
+        with contextlib.suppress(BlockingIOError):
+            os.read(self._reader, 4096)
+        super().clear()
+
+
 def terminal_size() -> tuple[int, int]:
     """The size from COLUMNS and LINES, or of the terminal on standard error. 80 by 24 if it has none, like many serial consoles."""
     columns = lines = 0
@@ -186,6 +211,7 @@ class TerminalDriver(LinuxDriver):
     def __init__(self, app: App[Any], *, size: tuple[int, int] | None = None, **options: Any) -> None:
         # Without a size, Textual lays out twice: for Rich's estimate, then for its own measurement.
         super().__init__(app, size=size or terminal_size(), **options)
+        self.exit_event = self._exit = _SelectableEvent()
         self._output = TerminalOutput(2)
         self._file = self._output  # type: ignore[assignment]
         self._guard: ExitGuard | None = getattr(app, "guard", None)
@@ -290,7 +316,7 @@ class TerminalDriver(LinuxDriver):
         source = TerminalInput(self.painter.note_reply)
         with contextlib.suppress(OSError):
             while not self.exit_event.is_set():
-                if not select.select([self.fileno], [], [], source.timeout)[0]:
+                if self.fileno not in select.select([self.fileno, self._exit], [], [], source.timeout)[0]:
                     messages = source.expire()
                 elif data := os.read(self.fileno, 4096):
                     messages = source.feed(data)
