@@ -5,7 +5,7 @@
 Each child runs in a pseudo-terminal of 160x50 whose output is read as fast as it comes.
 
 *fleet*: the real program with 25 simulated nodes at 120x40. Its first screen is compared with an empty Textual app, and its CPU with
-btop for this machine, also while the terminal has no focus.
+btop for this machine, in turn with and without the terminal's focus, once for each of `--starts`.
 
 *streams*: fake nodes each emit a sample every 2 s; the feed's own CPU is subtracted. Key latency ends with the frame that shows
 the moved cursor. The peer is Textual's `DataTable` with `update_cell`, for visible rows and for all rows.
@@ -42,6 +42,7 @@ WARM = 5.0
 STEPS = 20
 """Lines to move down before reversing."""
 DOWN, UP = b"\x1b[B", b"\x1b[A"
+FOCUS, BLUR = b"\x1b[I", b"\x1b[O"
 _EMPTY_APP = """
 from textual.app import App
 from textual.widgets import Label
@@ -102,21 +103,28 @@ async def _fleet(options: argparse.Namespace, count: int = 25) -> None:
                 with start(ours) as program:
                     first = program.until(lambda screen: "web01" in screen.text()) - program.started
                     times.append((empty, first, program.until(has_values) - program.started))
-            with start(ours) as program:
-                program.rest(WARM)
-                focused = program.load(options.seconds, tree=True)
-                program.send(b"\x1b[O")
-                program.rest(WARM)
-                blurred = program.load(options.seconds, tree=True)
-        with start(["btop", "--utf-force"]) as program:
-            program.rest(WARM)
-            btop = max(0.05, program.load(options.seconds))
+            with start(ours) as program, start(["btop", "--utf-force"]) as btop:
+                _measure_beside(program, btop, 4 * WARM)
+                loads: dict[bytes, list[tuple[float, float]]] = {FOCUS: [], BLUR: []}
+                for event in [FOCUS, BLUR] * options.starts:
+                    program.send(event)
+                    _measure_beside(program, btop, 1)
+                    loads[event].append(_measure_beside(program, btop, 30))  # with one slow sample of each node
     empty, first, values = map(statistics.median, zip(*times, strict=True))
     print(f"\n{count} nodes: first screen {first:.2f} s, all values {values:.2f} s; an empty Textual app {empty:.2f} s")
-    print(f"  CPU {focused:.1f} %, without focus {blurred:.1f} %; btop {btop:.2f} %")
     measure.check_target("first screen against the empty app", first / empty, 1.3)
-    measure.check_target("CPU against btop", focused / btop, 4)
-    measure.check_target("CPU without focus against btop", blurred / btop, 2)
+    for event, title, limit in ((FOCUS, "CPU", 3), (BLUR, "CPU without focus", 2)):
+        own, peer = map(statistics.median, zip(*loads[event], strict=True))
+        measure.check_target(f"{title}, {own:.2f} % against btop's {peer:.2f} %", own / peer, limit)
+
+
+def _measure_beside(program: Program, peer: Program, seconds: float) -> tuple[float, float]:
+    """Return the per cent of a core of both, in the same seconds."""
+    own, other, began = program.cpu, peer.cpu, time.monotonic()
+    while (elapsed := time.monotonic() - began) < seconds:
+        program.rest(0.05)
+        peer.rest(0.05)
+    return 100 * (program.cpu - own) / elapsed, 100 * (peer.cpu - other) / elapsed
 
 
 # ---- many nodes ----

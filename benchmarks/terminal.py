@@ -251,9 +251,7 @@ class Program:
     @property
     def cpu(self) -> float:
         """Seconds of CPU so far, without its children."""
-        with open(f"/proc/{self.pid}/stat", "rb") as file:
-            fields = file.read().rpartition(b")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+        return time.clock_gettime(~self.pid << 3 | 2)  # clock_getcpuclockid(3); /proc has steps of 10 ms
 
     @property
     def memory(self) -> int:

@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from .replay import Replay
 
 TICK_INTERVAL = 1.0
-"""Seconds between updates of the clock and round-trip times when no event arrives."""
+"""Seconds between updates of a page when no event arrives. The fleet table waits for a second tick, and only shows the time."""
 TICK_DELAY = 0.15
 """Seconds after a tick of the monitor, by which the samples of a small fleet have arrived."""
 BLURRED_INTERVAL = 6.0

@@ -95,10 +95,12 @@ class StatusFeed:
             self._statuses[name] = self.fleet.status(name)
         self._changed = True
         loop = asyncio.get_running_loop()
-        drained = asyncio.Event()
+        drained, posted_at = asyncio.Event(), 0.0
 
         def on_drained() -> None:
             # Runs once this task waits, that is, when the queue is drained.
+            nonlocal posted_at
+            posted_at = loop.time()
             drained.set()
             self._post(DataChanged())
 
@@ -108,7 +110,7 @@ class StatusFeed:
             # Pause after draining the queue; meanwhile it keeps the latest event per node. Otherwise each of 2,500 events per second would
             # wake this task.
             if drained.is_set():
-                await asyncio.sleep(READ_INTERVAL)
+                await asyncio.sleep(posted_at + READ_INTERVAL - loop.time())
                 drained.clear()
                 loop.call_soon(on_drained)
 

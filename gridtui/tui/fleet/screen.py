@@ -159,10 +159,8 @@ class FleetScreen(Page):
         self.update_detail()
 
     def update_clock(self) -> bool:
-        """Update only the clock and return True, if nothing else on the screen changes between two samples."""
-        nodes = self.nodes
-        is_still = nodes.layout == "table" and nodes.table.visible_columns.isdisjoint(("rtt", "trips", "loss"))
-        return is_still and not self.status_chunks()
+        """Update only the clock, between two samples. Returns False if that is not enough: the board and the map may show each ping."""
+        return self.nodes.layout == "table" and not self.status_chunks()
 
     def reload_nodes(self) -> None:
         """Follow a changed `fleet.nodes`. Call it before anything is drawn, and after the feed knows the new nodes."""
