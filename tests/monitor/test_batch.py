@@ -38,3 +38,12 @@ async def test_batched_nodes_are_refreshed_and_rescheduled(tmp_path: Path, monke
             slots = monitor._source._batch._slots
             assert sum(len(callbacks) for _, callbacks in slots.values()) == 3, "one timer per node"
     assert not slots
+
+
+@pytest.mark.timeout(300)
+async def test_a_small_fleet_is_sampled_at_once(tmp_path: Path) -> None:
+    async with sim.serve(3, tmp_path, calm=True):
+        fleet = Fleet.open([tmp_path / "inventory.yaml"], Settings(intervals=Intervals(fast=1)))
+        async with watching(fleet) as watched:
+            await watched.until(lambda: all(len(fleet.history(name, "mem")) > 3 for name in fleet.nodes), 90, "samples")
+            assert max(len(callbacks) for _, callbacks in fleet.monitor._source._batch._slots.values()) == 3

@@ -14,6 +14,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from gridtui._base import platform
 from gridtui.errors import UsageError
 from gridtui.model import Node
 from gridtui.push import (
@@ -25,6 +26,7 @@ from gridtui.push import (
     TransferRun,
     TransferStatus,
     command,
+    precheck,
     summary,
 )
 from gridtui.ssh import Pool
@@ -380,3 +382,26 @@ async def test_the_destination_keeps_its_mode_and_all_else_is_as_with_rsync(serv
         for top in (ours, theirs)
     ]
     assert listings[0] == listings[1] and ours.stat().st_mode & 0o777 == 0o711
+
+
+@pytest.mark.parametrize(
+    ("here", "there", "chosen", "cipher"),
+    [
+        (True, True, "", "aes128-gcm@openssh.com"),
+        (False, True, "", "chacha20-poly1305@openssh.com"),
+        (True, False, "", "chacha20-poly1305@openssh.com"),
+        (True, True, "aes256-ctr,aes128-gcm@openssh.com", "aes256-ctr"),
+    ],
+)
+async def test_aes_is_preferred_if_both_ends_have_it(fresh, tmp_path, monkeypatch, here, there, chosen, cipher):
+    server, cpuinfo = fresh("LogLevel DEBUG1"), tmp_path / "cpuinfo"
+    cpuinfo.write_text(f"Features\t: fp asimd evtstrm {'aes ' * there}crc32 cpuid\n")
+    script = precheck._load_script().replace("/proc/cpuinfo", str(cpuinfo))
+    monkeypatch.setattr(precheck, "_load_script", lambda: script)
+    monkeypatch.setattr(platform, "has_aes", lambda: here)
+    node = server.node("n")
+    node = replace(node, ssh_options={**node.ssh_options, **({"ciphers": chosen} if chosen else {})})
+    plan = TransferPlan((str(cpuinfo),), str(tmp_path / "copy"))
+    assert (await TransferRun(plan, [node], server.settings()).finish())["n"].ok
+    *_, last_login = server.log().split("client->server cipher: ")
+    assert last_login.startswith(f"{cipher} ") and "Starting session" in last_login

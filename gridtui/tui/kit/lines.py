@@ -40,8 +40,8 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("list")]
     HEADER_LINES: ClassVar[int] = 0
     """The number of fixed lines above the list."""
-    LINES_PER_FRAME: ClassVar[int] = 16
-    """The size of a background repaint: about 3 ms, including Textual's work."""
+    LINES_PER_FRAME: ClassVar[int] = 32
+    """The size of a background repaint: about 5 ms, including Textual's work."""
 
     class Moved(Message):
         """The cursor moved to another line."""

@@ -16,6 +16,7 @@ import pytest
 from gridtui.model import Sample, Unsupported
 from gridtui.monitor.probes import COMMAND, Block, Decoder, Sampler, Tier, new_nonce, script
 from gridtui.monitor.probes.filesystems import FileSystem, find_unmeasured
+from gridtui.monitor.probes.oom import OomKills
 from tests.programs import need
 from tests.waiting import until
 
@@ -32,12 +33,12 @@ class Node:
     """A loop that runs here."""
 
     def __init__(
-        self, process: subprocess.Popen[bytes], change: Callable[[bytes], bytes], skip: frozenset[str]
+        self, process: subprocess.Popen[bytes], change: Callable[[bytes], bytes], skip: frozenset[str], counters=None
     ) -> None:
         self.process = process
         self.decoder = Decoder(nonce := new_nonce())
-        self.reading = Sampler("here")
-        self.write(change(script(nonce, skip)))
+        self.reading = Sampler("here", counters)
+        self.write(change(script(nonce, skip, self.reading.findings)))
 
     def write(self, data: bytes) -> None:
         assert self.process.stdin is not None
@@ -65,12 +66,13 @@ def node(
     change: Callable[[bytes], bytes] = bytes,
     skip: frozenset[str] = frozenset(),
     env: dict[str, str] | None = None,
+    counters=None,
 ) -> Iterator[Node]:
     process = subprocess.Popen(
         command or ("sh", "-c", LOOP), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=env
     )
     try:
-        yield Node(process, change, skip)
+        yield Node(process, change, skip, counters)
     finally:
         out, err = process.communicate(timeout=10)
         assert (out, err, process.returncode) == (b"", b"", 0)
@@ -526,3 +528,98 @@ def test_a_virtual_function_is_counted_by_its_master(tmp_path: Path) -> None:
         (tmp_path / name).mkdir(parents=True)
     with node(change=replaced((b"/sys/class/net", bytes(tmp_path)))) as here:
         assert re.findall(rb"net (.*)", here.block(Tier.FAST)[0].sections["devices"]) == [b"bonded", b"eth0"]
+
+
+@pytest.mark.parametrize("dd", ["", "dd bs=7 count=1 of=/dev/stdout", "missing"])
+def test_the_loop_arrives_whole_however_much_dd_reads(dd: str) -> None:
+    with node(change=lambda text: re.sub(rb"dd bs=\d+ count=1", dd.encode(), text) if dd else text) as here:
+        assert "disk" in here.ask(Tier.SLOW).metrics
+
+
+class Checks:
+    """Runs one loop after the other, as `check` does, on made-up files. Its programs note their calls."""
+
+    def __init__(self, folder: Path, shell: tuple[str, ...], *paths: str) -> None:
+        self.folder, self.shell, self.counters = folder, shell, None
+        self.change = replaced(
+            (b"PATH=/usr/sbin", b"PATH=" + bytes(folder) + b":/usr/sbin"),
+            *((path.encode(), bytes(folder / Path(path).name)) for path in paths),
+        )
+
+    def run(self, part: str):
+        (calls := self.folder / "calls").write_text("")
+        with node(*self.shell, "-c", LOOP, change=self.change, counters=self.counters) as here:
+            value = here.ask(Tier.SLOW).parts[part]
+        self.counters = here.reading.counters()
+        return value, calls.read_text().split()
+
+
+def set_age(path: Path, seconds: float) -> None:
+    os.utime(path, (time.time() - seconds,) * 2, follow_symlinks=False)
+
+
+ORDINARY_SHELLS = [shell for shell in SHELLS if "busybox" not in shell.id]  # it prefers its own programs
+
+
+@pytest.mark.parametrize("shell", ORDINARY_SHELLS)
+def test_the_package_database_is_searched_again_after_a_change(shell: tuple[str, ...], tmp_path: Path) -> None:
+    checks, status = Checks(tmp_path, shell, "/var/lib/dpkg/status"), tmp_path / "status"
+    program(tmp_path, "apt-get", "")
+    program(
+        tmp_path,
+        "grep",
+        f'case "$*" in *dpkg*) exit 1;; *Status*) echo grep >>{tmp_path}/calls;; esac; exec /bin/grep "$@"',
+    )
+    for state, age, broken, searches in [
+        ("installed", 90, (), [True, False]),
+        ("unpacked", 60, ("vim",), [True, True]),
+        ("installed", -60, (), [True, True]),  # a further change could have the same time
+    ]:
+        status.write_text(f"Package: vim\nStatus: install ok {state}\n")
+        set_age(status, age)
+        results = [checks.run("packages") for _ in searches]
+        assert [(value.broken, bool(calls)) for value, calls in results] == [(broken, was) for was in searches]
+
+
+@pytest.mark.parametrize("shell", ORDINARY_SHELLS)
+def test_systemd_is_asked_about_a_start_until_it_was_no_restart(shell: tuple[str, ...], tmp_path: Path) -> None:
+    checks = Checks(tmp_path, shell, "/run/systemd/units")
+    checks.change = lambda text, change=checks.change: change(text).replace(
+        b"-d /run/systemd/system", b"-d /" + b" " * 18
+    )
+    (tmp_path / "units").mkdir()
+    reply = f'for i; do case $i in *.service) echo $i >>{tmp_path}/calls; printf "Id=$i\\n"; cat {tmp_path}/state;; esac; done'
+    program(tmp_path, "systemctl", reply)
+
+    def start(name: str, age: float, restarts: int) -> None:
+        (link := tmp_path / f"units/invocation:{name}.service").symlink_to("0" * 32)
+        set_age(link, age)
+        (tmp_path / "state").write_text(f"NRestarts={restarts}\nActiveState=active\n\n")
+
+    start("old", 400, 0)
+    start("new", 60, 0)
+    assert [checks.run("restarts")[1] for _ in range(2)] == [["new.service"], []]
+    start("looping", 0, 3)
+    for _ in range(2):
+        assert checks.run("restarts")[0]["units.restarts"]["looping.service"].value == 3
+
+
+@pytest.mark.parametrize("shell", ORDINARY_SHELLS)
+def test_cgroups_are_searched_again_after_a_kill(shell: tuple[str, ...], tmp_path: Path) -> None:
+    checks = Checks(tmp_path, shell, "/proc/vmstat", "/tmp/gridtui-oom-")
+    checks.change = lambda text, change=checks.change: change(text).replace(b"G=/sys/fs/cgroup", b"G=/none/fs/cgroup")
+    program(tmp_path, "find", f"echo find >>{tmp_path}/calls; cat {tmp_path}/rows")
+    job = "/sys/fs/cgroup/gridtui-1/memory.events"
+    for total, rows, by_jobs, searches in [
+        (0, "", 0, [0]),
+        (1, "/sys/fs/cgroup/user.slice/memory.events:oom_kill 1\n", 0, [1, 0]),
+        (2, f"{job}:oom 1\n{job}:oom_kill 1\n", 1, [1, 1]),
+    ]:
+        (tmp_path / "vmstat").write_text(f"oom_kill {total}\n")
+        (tmp_path / "rows").write_text(rows)
+        results = [checks.run("oom") for _ in searches]
+        assert [(value, len(calls)) for value, calls in results] == [(OomKills(total, by_jobs), n) for n in searches]
+
+
+def test_the_findings_of_a_node_are_no_commands() -> None:
+    assert b"reboot now" not in script("0" * 32, findings="KO=;reboot now KP= KR=")

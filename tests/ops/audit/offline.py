@@ -11,5 +11,5 @@ class OfflineTrail(AuditTrail):
         self._fleet, self._signer, self._warning = fleet, SshSigner(DISABLED), ""
         self._list_login_keys, self.written = dict, set()
 
-    async def _connect_witnesses(self, nodes, stack):
+    async def _connect_witnesses(self, nodes, stack, masters):
         return []

@@ -121,8 +121,20 @@ def test_an_unwritable_log_is_reported_and_stops_nothing(grid):
     assert done.status == 0 and done.stderr.count("change missing from the audit log") == 1
 
 
+def test_a_push_is_signed_and_witnessed_without_further_logins(grid, tmp_path):
+    program, *servers = grid
+    program.env["PYTHONPROFILEIMPORTTIME"] = "1"
+    done = program.run("push", str(tmp_path / "key.pub"), str(tmp_path / "copy"))
+    assert done.status == 0 and " asyncssh\n" not in done.stderr
+    del program.env["PYTHONPROFILEIMPORTTIME"]
+    signature = program.run("audit", "export").stdout.splitlines()[-1].split("\t")[1]
+    assert b64decode(public(servers[0].identity).split()[1]) in b64decode(signature)
+    assert all(signature in (server.home / WITNESS).read_text() for server in servers)
+
+
+@pytest.mark.parametrize("change", ["exec", "push"])
 @pytest.mark.parametrize("prompting", ["other", "login"])
-def test_signing_uses_the_login_key_and_opens_no_dialog(grid, tmp_path, monkeypatch, prompting):
+def test_signing_uses_the_login_key_and_opens_no_dialog(grid, tmp_path, monkeypatch, prompting, change):
     program, a, _ = grid
     askpass = tmp_path / "askpass"
     askpass.write_text(f"#!/bin/sh\necho >>{tmp_path}/dialogs\n")
@@ -135,10 +147,11 @@ def test_signing_uses_the_login_key_and_opens_no_dialog(grid, tmp_path, monkeypa
             agent.add(*["-c"] * (name == prompting), key)
         a.identity.unlink()
         program.env["SSH_AUTH_SOCK"] = str(agent.socket)
-        assert program.run("exec", "-w", "a", "--", "true").status == 0
+        words = ("true",) if change == "exec" else (str(askpass), str(tmp_path / "copy"))
+        assert program.run(change, "-w", "a", "--", *words).status == 0
         dialogs = len((tmp_path / "dialogs").read_text())
         signature = program.run("audit", "export").stdout.splitlines()[-1].split("\t")[1]
     if prompting == "login":
-        assert (dialogs, signature) == (1, "-")  # only the login asked
+        assert (dialogs, signature) == (1 + (change == "push"), "-")  # only logins asked
     else:
         assert dialogs == 0 and b64decode(public(a.identity).split()[1]) in b64decode(signature)
