@@ -28,8 +28,8 @@ _BATCH_RATE: Final = 25.0
 _BATCH_SLOT: Final = 0.1
 """Above `_BATCH_RATE`, echoes are sent at multiples of this many seconds, so that the loop wakes less often."""
 
-_SMALL_SLOT: Final = 1.0
-"""The same at lower rates, where one burst is still only a few kB."""
+_SMALL_SLOT: Final = 0.25
+"""The same at lower rates, where a burst is still only a few packets."""
 
 _MAX_DELAY: Final = 0.25
 """Echoes that are more seconds late are skipped, to avoid a burst after the loop was blocked."""
@@ -152,10 +152,9 @@ class Pinger:
         watch = _PingWatch(key, parse_target(host), interval, timeout, on_echo, port)
         self._watches[key] = watch
         self._phase = (self._phase + _GOLDEN) % 1.0
-        is_batched = interval >= 10 * _BATCH_SLOT and self.method is not PingMethod.TCP
-        slot = is_batched * (_BATCH_SLOT if self._rate > _BATCH_RATE else _SMALL_SLOT)
-        watch.next = loop.time() + self._phase * (interval - slot)
-        if slot:
+        watch.next = loop.time() + self._phase * interval
+        if interval >= 10 * _BATCH_SLOT and self.method is not PingMethod.TCP:
+            slot = _BATCH_SLOT if self._rate > _BATCH_RATE else _SMALL_SLOT
             watch.next += slot - watch.next % slot - TICK / 2
         self._wheel.add(watch.next, self._send_due, watch, None)
         self._rate += 1 / interval
