@@ -38,7 +38,7 @@ def parse(text: bytes) -> Packages | Unsupported:
         return Unsupported("neither apt nor dnf")
     if not (head := re.match(rb"(apt|dnf) (\d{1,11})\S*\n", text)):
         return malformed(text)
-    times = [int(time) for time in re.findall(rb"^\d{1,11}$", text, re.M)]
+    times = [int(time) for time in re.findall(rb"^(\d{1,11})(?: \d+)?$", text, re.M)]
     age = max(0, int(head[2]) - min(times[1], max(times[2:]))) if times[2:] else None
     names = [clean(name, 100) for name in re.findall(rb"^Package: (\S+)", text, re.M)]
     names = names or ["an interrupted installation"] * (b"\ninterrupted" in text)
@@ -51,7 +51,7 @@ def metrics(value: Packages) -> Mapping[str, float]:
 
 
 # Third parties' lists say nothing about the distribution's, so those with its security updates come first. $d is the time.
-# $KP is the time of a database without such packages. It must be over, or a change could have the same.
+# $KP is the ctime of a database without such packages: a restored copy can keep its mtime. That second must be over.
 SETUP = (
     """pb() { r=1; if [ "${KP:--}" != "$c" ]; then KP=; """
     "grep -B 3 -E '^Status: [a-z]+ (reinstreq|ok (half-|unpacked|triggers-))' /var/lib/dpkg/status; r=$?; "
@@ -59,7 +59,8 @@ SETUP = (
     'for i in /var/lib/dpkg/updates/[0-9]*; do if [ -e "$i" ]; then echo interrupted; return; fi; done; return $r; }; '
     "pk() { set +f; if [ -s /var/lib/dpkg/status ] && command -v apt-get >/dev/null; then x=/var/lib/apt/lists; "
     'set -- $x/*security*Release; [ -e "$1" ] || set -- $x/*Release; [ -e "$1" ] || set -- $x/*Packages*; '
-    'x=$(stat -L -c %Y /var/lib/dpkg/status $x "$@" $x/gridtui-refreshed); c=${x%%[!0-9]*}; printf "apt $d\\n%s\\n" "$x"; '
+    'x=$(stat -L -c "%Y %Z" /var/lib/dpkg/status $x "$@" $x/gridtui-refreshed); printf "apt $d\\n%s\\n" "$x"; '
+    "c=${x#* }; c=${c%%[!0-9]*}; "
     'if pb >/dev/null; then if grep -qx dpkg /proc/[0-9]*/comm || grep -q ":$(stat -c %i /var/lib/dpkg/lock-frontend) " /proc/locks; '
     "then echo busy; else pb | grep -e ^Package: -e ^interrupted | sed 200q; fi; fi; "
     'elif command -v dnf >/dev/null; then echo "dnf $d"; '

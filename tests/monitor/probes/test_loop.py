@@ -576,7 +576,8 @@ def test_the_package_database_is_searched_again_after_a_change(shell: tuple[str,
         ("installed", -60, (), [True, True]),  # a further change could have the same time
     ]:
         status.write_text(f"Package: vim\nStatus: install ok {state}\n")
-        set_age(status, age)
+        times = f"s/%Y/1700000000/; s/%Z/{time.time() - age:.0f}/"  # as after `cp -p`
+        program(tmp_path, "stat", f'[ "$1" = -L ] || exec /bin/stat "$@"; echo "$3" | sed "{times}"')
         results = [checks.run("packages") for _ in searches]
         assert [(value.broken, bool(calls)) for value, calls in results] == [(broken, was) for was in searches]
 
