@@ -200,10 +200,11 @@ class Dashboard(BaseApp):
         if changed and self.initial_replay is None:
             self._first_start.changed.set()
             context.notifier.update(map(feed.live_status, feed.fleet.nodes), controller=feed.fleet.controller)
-        if not (changed or self.app_focus) and abs(time.time() - self._updated_at) < BLURRED_INTERVAL - 0.5:
+        page = next((screen for screen in reversed(self.screen_stack) if isinstance(screen, Page)), None)
+        is_urgent = changed or self.app_focus or (page is not None and page.is_outdated)
+        if not is_urgent and abs(time.time() - self._updated_at) < BLURRED_INTERVAL - 0.5:
             return
         self._updated_at = time.time()
-        page = next((screen for screen in reversed(self.screen_stack) if isinstance(screen, Page)), None)
         if page is not None and page.is_mounted and self.is_running:
             with self.batch_update():
                 page.update_view(changed)

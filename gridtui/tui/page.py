@@ -108,6 +108,8 @@ class Page(Screen[None]):
 
     _breadcrumbs_visible = True
     plots: PagePlots | None = None
+    is_outdated = False
+    """Whether `update_view` has postponed a part of a change of state."""
 
     @property
     def context(self) -> DashboardContext:

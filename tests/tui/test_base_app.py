@@ -391,3 +391,6 @@ async def test_without_focus_numbers_wait_and_states_do_not(monkeypatch: pytest.
         app.context.feed.invalidate()
         app.on_data_changed()
         assert updates == [True]
+        app.fleet_screen.is_outdated = True  # the sort was postponed
+        app.on_data_changed()
+        assert updates == [True, False]

@@ -31,6 +31,8 @@ REORDER_INTERVAL = 1.9
 """Minimum seconds between reorderings while only numbers change, so that rows stay readable. Just under the time between samples."""
 BACKOFF_FACTOR = 60
 """Work that took t seconds waits at least this many times t before it repeats, and so uses under 2 % of a core."""
+LARGE_FLEET = 500
+"""Nodes above which one update does not both total and sort: each takes about 20 ms with 5,000 nodes."""
 OTHER_LINES, MIN_TABLE_LINES = 8, 4
 """The lines around the table, including an empty one below it, and the least that the plots leave to it."""
 
@@ -53,7 +55,6 @@ class FleetScreen(Page):
         self._total = GroupHeader("", {})
         self._pending_totals: SlicedWork[GroupHeader] | None = None
         self._totals_at = self._totals_seconds = 0.0
-        self._order_outdated = False
 
     @property
     def breadcrumb(self) -> str:
@@ -140,18 +141,21 @@ class FleetScreen(Page):
         now = time.monotonic()
         self._arrange_plots(changed)
         self._survey_usage()
-        self._order_outdated = self._order_outdated or changed
+        self.is_outdated = self.is_outdated or changed
         due = self.nodes.ordered_at + max(
-            0.0 if self._order_outdated else REORDER_INTERVAL, BACKOFF_FACTOR * self.nodes.order_seconds
+            0.0 if self.is_outdated else REORDER_INTERVAL, BACKOFF_FACTOR * self.nodes.order_seconds
         )
         are_totals_due = self._pending_totals is None and now >= self._totals_at + max(
             REORDER_INTERVAL, BACKOFF_FACTOR * self._totals_seconds
         )
         if are_totals_due:
             self._start_totals()
-        # Never total and sort a large fleet in the same update: each takes about 20 ms with 5,000 nodes.
-        if now >= due and not self.nodes.reordering and not (are_totals_due and len(self.context.fleet.nodes) > 500):
-            self._order_outdated = False
+        if (
+            now >= due
+            and not self.nodes.reordering
+            and not (are_totals_due and len(self.context.fleet.nodes) > LARGE_FLEET)
+        ):
+            self.is_outdated = False
             self.nodes.reorder()
             return
         self.nodes.pane.update_lines()
