@@ -260,9 +260,8 @@ class NodeWatcher(MonitoredNode):
             self.method = pinger.method
             intervals = self._host.intervals
             every = self.node.ping_interval or intervals.ping
-            pinger.watch(
-                self.node.name, self._address, every, intervals.ping_timeout, self._on_ping, self._endpoint.port
-            )
+            timeout, port = intervals.ping_timeout, self._endpoint.port
+            pinger.watch(self.node.name, self._address, every, timeout, self._on_ping, port, _together=True)
 
     async def _on_connect_error(self, error: SshError) -> None:
         self._failures += 1

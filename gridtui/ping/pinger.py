@@ -139,6 +139,7 @@ class Pinger:
         timeout: float,
         on_echo: Callable[[str, float | None], None],
         port: int = 22,
+        _together: bool = False,
     ) -> None:
         """Ping an IP address every `interval` seconds until `unwatch`. Replaces an earlier watch with this key.
 
@@ -155,6 +156,8 @@ class Pinger:
         watch.next = loop.time() + self._phase * interval
         if interval >= 10 * _BATCH_SLOT and self.method is not PingMethod.TCP:
             slot = _BATCH_SLOT if self._rate > _BATCH_RATE else _SMALL_SLOT
+            if _together and self._rate <= _BATCH_RATE:  # one burst, with the other work of that second
+                watch.next, slot = watch.next - self._phase, 1.0
             watch.next += slot - watch.next % slot - TICK / 2
         self._wheel.add(watch.next, self._send_due, watch, None)
         self._rate += 1 / interval
