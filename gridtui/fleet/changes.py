@@ -120,6 +120,7 @@ async def transfer(
     changes. `ask` prompts for the sudo password.
     """
     from ..push import FANOUT, Direction, SftpMode, TransferRun
+    from ..push.run import create_masters
 
     if changes := plan.direction is Direction.PUSH and not plan.options.dry_run:
         self.require_writable()
@@ -140,6 +141,7 @@ async def transfer(
     async with AsyncExitStack() as stack:
         if via_peers:
             return await _audited(self, "push", what, nodes if changes else (), send_via_peers)
+        masters = await stack.enter_async_context(create_masters(plan, self.settings.ssh, self.ask))
         run = TransferRun(
             plan,
             nodes,
@@ -149,14 +151,13 @@ async def transfer(
             timeout=timeout,
             rate=rate,
             sftp=sftp or SftpMode.AUTO,
-            ask=self.ask,
             ask_sudo=ask or self._ask_sudo,
             on_progress=on_progress,
             on_result=on_result,
             stop=stop,
+            _masters=masters,
         )
-        masters = await stack.enter_async_context(run._masters)
-        return await _audited(self, "push", what, nodes if changes else (), run._transfer_all, masters)
+        return await _audited(self, "push", what, nodes if changes else (), run.finish, masters)
 
 
 def build_shell_command(self: FleetCore, name: str, command: str = "", *, job_login: bool = False) -> list[str]:

@@ -48,6 +48,11 @@ class SftpMode(StrEnum):
     ONLY = "only"
 
 
+def create_masters(plan: TransferPlan, settings: SshSettings, ask: PassphrasePrompt | None) -> ControlMasters:
+    """The logins of a transfer. Only a push prefers AES, because a pull has no precheck that could ask the node."""
+    return ControlMasters(settings, ask, aes=plan.direction is Direction.PUSH)
+
+
 class TransferRun:
     """One plan on many nodes. Call `finish` once.
 
@@ -71,11 +76,13 @@ class TransferRun:
         stop: Stop | None = None,
         ask: PassphrasePrompt | None = None,
         ask_sudo: Ask | None = None,
+        _masters: ControlMasters | None = None,
     ) -> None:
         self._sudo = SudoPassword(ask_sudo)
         self._passwords: dict[str, str | None] = {}
         self._plan, self._nodes, self._pool, self._sftp = plan, nodes, pool, sftp
-        self._masters = ControlMasters(settings, ask, aes=plan.direction is Direction.PUSH)  # a pull has no precheck
+        self._masters = _masters or create_masters(plan, settings, ask)
+        self._own_masters = contextlib.nullcontext() if _masters else self._masters
         self._sources = PushSources(plan)
         self._width = max(1, min(fanout, len(nodes)))
         self._logins, self._slots = SlotLimiter(self._width + _EXTRA_LOGINS), asyncio.Semaphore(self._width)
@@ -86,16 +93,12 @@ class TransferRun:
 
     async def finish(self) -> dict[str, TransferResult]:
         """Run the transfers and return the results in node order. Raises UsageError if a source is missing."""
-        async with self._masters:
-            return await self._transfer_all()
-
-    async def _transfer_all(self) -> dict[str, TransferResult]:
-        """As `finish`, but the caller closes `_masters`."""
         guard.check_sources(self._plan)
         if self._plan.direction is Direction.PULL and not self._plan.options.dry_run:
             os.makedirs(command.local_path(self._plan.destination), exist_ok=True)
         with self._fanout.deadline(self._timeout):
-            await self._fanout.run(self._nodes, self._run_node, serial=self._width == 1)
+            async with self._own_masters:
+                await self._fanout.run(self._nodes, self._run_node, serial=self._width == 1)
         return self._fanout.finish()
 
     async def _run_node(self, node: Node) -> TransferResult:

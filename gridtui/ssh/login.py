@@ -25,11 +25,11 @@ from . import failures, patches, refusals
 from .failures import LoginStage
 from .hostkeys import HostKeyVerifier
 from .keys import HARDWARE_KEY, AgentBinding, KeyOffer, Keyring, bind_agent, negotiate_signature
-from .route import Route
+from .route import AES_GCM, Route
 from .throttle import LoginThrottle
 from .transport import Dialer, ProxyProcess
 
-CIPHERS = "^aes128-gcm@openssh.com"
+CIPHERS = f"^{AES_GCM}"
 """Preferred because it needs less CPU per packet than asyncssh's default, ChaCha20."""
 
 KEX = "^" + ",".join(

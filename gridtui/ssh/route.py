@@ -21,6 +21,7 @@ from .config import PORT, Options, home, local_user
 
 _GLOBAL_KNOWN_HOSTS = ("/etc/ssh/ssh_known_hosts", "/etc/ssh/ssh_known_hosts2")
 USER_KNOWN_HOSTS = ("~/.ssh/known_hosts", "~/.ssh/known_hosts2")
+AES_GCM = "aes128-gcm@openssh.com"
 DEFAULT_KEYS = ("id_rsa", "id_ecdsa", "id_ecdsa_sk", "id_ed25519", "id_ed25519_sk", "id_dsa")
 """Tried when no IdentityFile is named, in ssh's order: a server ends a login after a few keys (MaxAuthTries)."""
 _FAMILIES = {"inet": socket.AF_INET, "inet6": socket.AF_INET6}

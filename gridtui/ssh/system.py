@@ -20,7 +20,7 @@ from . import config as ssh_config
 from . import shared
 from .config import Options, quote_path
 from .config.query import list_default_ciphers
-from .route import DEFAULT_KEYS, USER_KNOWN_HOSTS, RouteCache, build_jump_node, list_service_keys
+from .route import AES_GCM, DEFAULT_KEYS, USER_KNOWN_HOSTS, RouteCache, build_jump_node, list_service_keys
 
 ALIVE = 5
 """Keepalive interval in seconds."""
@@ -78,7 +78,7 @@ def master_argv(
         ("LogLevel", "INFO"),
     ]
     if aes:  # the whole list, because `^` needs OpenSSH 8.1
-        ciphers = sorted(list_default_ciphers(), key=lambda name: name != "aes128-gcm@openssh.com")
+        ciphers = sorted(list_default_ciphers(), key=lambda name: name != AES_GCM)
         options.append(("Ciphers", ",".join(ciphers)))
     return [*_batch_argv(node, settings, options, config), "-N", host(node)]
 
