@@ -39,6 +39,8 @@ if TYPE_CHECKING:
 
 INTERVAL = 60.0
 """Seconds between runs of a command without an interval of its own, in a monitor."""
+DORMANT_INTERVAL = 1800.0
+"""Seconds between questions to a Docker without a socket. It is asked at once when the socket appears."""
 OOM_WINDOW = 600.0
 """Seconds for which a kill is a problem."""
 SUDO_PAUSE = 86400.0
@@ -209,7 +211,7 @@ class NodeCommands:
             values |= filesystems.metrics(slow["filesystems"] if isinstance(slow["filesystems"], tuple) else ())
         stamp = f"{queries.stamp} {rules.sudo}"
         self._commands = [
-            _Command(name, rule, 1800.0, stamp=f"{stamp} dormant")
+            _Command(name, rule, DORMANT_INTERVAL, stamp=f"{stamp} dormant")
             if name == "containers" and queries.is_dormant
             else _Command(name, rule, interval, stamp=stamp)
             for name, (rule, interval) in _QUERIES.items()

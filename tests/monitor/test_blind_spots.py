@@ -136,6 +136,14 @@ async def test_a_container_is_gone_only_if_its_own_list_is_complete():
     assert await checks.run(hidden + "@complete", boot="2") == ([], [])
 
 
+async def test_a_dormant_docker_is_asked_rarely_and_at_once_when_it_starts():
+    checks = Checks()
+    for needed, after, calls in [("dormant", 1, 1), ("dormant", 60, 1), ("dormant", 1800, 2), ("", 1, 3), ("", 60, 4)]:
+        checks.needed = f"containers\n{needed}"
+        await checks.run("@source root-docker\n@complete", after=after)
+        assert len(checks.calls) == calls
+
+
 async def test_a_full_drive_that_turns_private_is_not_unplugged():
     mounts = b"8:1 ext4 rw /\n8:2 ext4 rw /media/a\\040b"
     parts = {"mounts": mounts, "filesystems": filesystems.parse(mounts, b"4096 9 9 9 9 9 /")}

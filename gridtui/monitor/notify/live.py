@@ -37,6 +37,8 @@ if TYPE_CHECKING:
     from ..precedence import Precedence
 
 POLL_INTERVAL = 1.0
+IDLE_POLLS = 4
+"""Without services and policies, the notifier waits this many intervals."""
 SETTLE_TIME, MAX_DELAY = 3.0, 30.0
 """Seconds without a change after which a message is composed, so that a failing rack causes one; and the longest wait for that."""
 IDLE_INTERVAL = 5.0
@@ -106,12 +108,12 @@ class LiveNotifier:
         self._changed_at = self._unsent_since = self._looked_at = 0.0
         self._delivery: asyncio.Task[None] | None = None
         self._reported: set[str] = set()
+        self._has_work = True
 
     async def run(self) -> None:
-        self._has_work = True
         with self._lock:
             while True:
-                await wait_for_tick(POLL_INTERVAL * (1 if self._has_work else 4))
+                await wait_for_tick(POLL_INTERVAL * (1 if self._has_work else IDLE_POLLS))
                 try:
                     await self._poll()
                 except Exception as error:  # whatever the cause, later alerts must be tried

@@ -49,6 +49,8 @@ FAST_FILES: tuple[str, ...] = tuple(path for probe in PROBES for path in probe.f
 """The files of the fast section, in order."""
 
 
+_UNREAD = 100
+"""Bytes of the loop that dd leaves to `read`."""
 FINDINGS = re.compile(r"KO=[\w.-]{0,64} KP=\d{0,11} KR=\d{0,11}", re.A)
 """The last section of a slow block. Each variable names a state in which `oom`, `packages` or `restarts` has searched and found nothing.
 
@@ -80,7 +82,7 @@ def script(nonce: str, skip: AbstractSet[str] = frozenset(), findings: str = "")
     ]
     loop = "; ".join(parts)
     # `read` makes a system call for each byte, which costs more than all probes. dd makes one, and stops before the end of the line.
-    start = f's=$(command -p dd bs={len(loop) - 100} count=1 2>/dev/null); IFS= read -r r; eval "$s$r"'
+    start = f's=$(command -p dd bs={len(loop) - _UNREAD} count=1 2>/dev/null); IFS= read -r r; eval "$s$r"'
     return f"{start}\n{loop}\n".encode("ascii")
 
 

@@ -73,7 +73,7 @@ _SETUP = (
     'set +f; r=; for i in /dev/sd*[a-z] /dev/nvme?; do if [ -e "$i" ]; then r=$r$i; fi; done; '
     'if command -v smartctl >/dev/null; then r=$r+; fi; if [ "$r" ]; then echo disks; x=1; fi; '
     "if command -v podman >/dev/null; then echo containers; x=1; elif command -v docker >/dev/null || [ -x /snap/bin/docker ]; then "
-    'echo containers; x=1; [ -e /run/docker.sock ] || [ -e "$XDG_RUNTIME_DIR/docker.sock" ] || echo dormant; fi; '
+    'echo containers; x=1; [ -e /run/docker.sock ] || [ -e "$XDG_RUNTIME_DIR/docker.sock" ] || [ "$DOCKER_HOST" ] || echo dormant; fi; '
     """if [ "$x" ]; then echo "stamp $HOME:$r${GRIDTUI_MOUNTINFO:+ service}"; TZ=UTC0 stat -c 'stamp %z' /etc/sudoers* /etc/sudoers.d/* """
     "/usr/libexec/gridtui-visibility; fi; set -f; qh; }"
 )

@@ -131,6 +131,15 @@ async def test_jobs_run_and_their_logs_are_stored(queue: Queue, world: World, gr
     assert not any(machine.spool for machine in world.machines.values()), "attempts are removed from the nodes"
 
 
+async def test_an_idle_dispatcher_finds_a_job_whose_wake_up_was_lost(queue, world, grid, monkeypatch):
+    async with dispatching(queue, world, grid) as idle:
+        await async_until(lambda: idle._idle_ticks > 2 * dispatcher.IDLE_TICKS)
+        monkeypatch.setattr(queue, "wake", lambda: None)
+        number = queue.submit(Spec("true"))
+        await async_until(lambda: ended(queue))
+    assert state(queue, number) is JobState.SUCCEEDED
+
+
 async def test_outputs_are_fetched_before_a_job_ends(
     queue: Queue, world: World, grid: FakeFleet, tmp_path: Path
 ) -> None:
