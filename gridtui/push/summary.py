@@ -10,12 +10,19 @@ from .model import TransferProgress, TransferResult, TransferStage, TransferStat
 
 
 def format_headline(outcomes: Sequence[TransferResult], seconds: float) -> str:
-    """Return `3 nodes in 1.2 s: 2 ok, 1 failed; 40 files, 1.2 MB, 1.1 MB over the wire`."""
-    files = sum(outcome.files for outcome in outcomes)
-    content = sum(outcome.size for outcome in outcomes)
-    wire = sum(outcome.bytes for outcome in outcomes)
-    transferred = f"{files} file{'' if files == 1 else 's'}, {size(content)}, {size(wire)} over the wire"
-    return f"{fanout.format_headline(outcomes, seconds)}; {transferred}"
+    """Return `3 nodes in 1.2 s: 2 ok, 1 failed; 40 files, 1.2 MB, 1.1 MB over the wire; 1 partial transfer not counted`.
+
+    rsync counts files that it could not write, and nothing after a signal, so only complete transfers are added up.
+    """
+    parts = [fanout.format_headline(outcomes, seconds)]
+    if complete := [outcome for outcome in outcomes if outcome.ok]:
+        files = sum(outcome.files for outcome in complete)
+        content = sum(outcome.size for outcome in complete)
+        wire = sum(outcome.bytes for outcome in complete)
+        parts.append(f"{files} file{'s' * (files != 1)}, {size(content)}, {size(wire)} over the wire")
+    if partial := sum(not outcome.ok and bool(outcome.exit or outcome.bytes) for outcome in outcomes):
+        parts.append(f"{partial} partial transfer{'s' * (partial != 1)} not counted")
+    return "; ".join(parts)
 
 
 def format_failures(outcomes: Iterable[TransferResult], fold: fanout.Fold) -> list[tuple[TransferStatus, str]]:
