@@ -1,6 +1,6 @@
 """Ping against fping on the same loopback addresses, in the same run: wall, CPU, and the quality of the round trips.
 
-    python -m benchmarks.ping [--hosts 1000,5000] [--runs 3]
+    python -m benchmarks.ping [--hosts 1000,5000] [--runs 5]
 
 Needs root or CAP_NET_RAW (or unprivileged ICMP sockets) and fping. Aim: no slower than `fping -i1` for the
 `gridtui ping` command with its interpreter; and for 1,000 watched nodes at one echo a second a few per cent of a core.
@@ -34,7 +34,7 @@ print(alive, "alive")
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--hosts", default="1000,5000", help="comma-separated host counts")
-    parser.add_argument("--runs", type=int, default=3, help="take the median of this many runs")
+    parser.add_argument("--runs", type=int, default=5, help="take the median of this many runs")
     parser.add_argument("--seconds", type=float, default=10, help="how long to watch 1,000 nodes")
     parser.add_argument("--library", action="store_true", help="leave the `gridtui ping` command out")
     options = parser.parse_args()
@@ -74,17 +74,14 @@ def against_fping(count: int, runs: int, command: bool) -> None:
         return cost
 
     trips: list[float] = []
-    costs = {
-        "fping -i1": measure.median(fping, runs),
-        "gridtui.ping, in process": measure.median(library, runs),
-        "gridtui.ping, own interpreter": measure.median(program, runs),
-    }
-    if command:
-        with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as folder:
+        methods = {"fping -i1": fping, "gridtui.ping, in process": library, "gridtui.ping, own interpreter": program}
+        if command:
             inventory = Path(folder, "inventory.ini")
             inventory.write_text("\n".join(hosts) + "\n")
             words = (sys.executable, "-m", "gridtui", "-i", inventory, "ping", "-c", "1")
-            costs["gridtui ping"] = measure.median(lambda: measure.command(*words), runs)
+            methods["gridtui ping"] = lambda: measure.command(*words)
+        costs = measure.interleave(methods, runs)
     measure.table(f"{count} loopback addresses, one echo each", costs, against="fping -i1")
     theirs = [float(number) / 1000 for number in re.findall(r"max = [\d.]+/([\d.]+)/", costs["fping -i1"].output)]
     print(
