@@ -5,7 +5,7 @@
 #     gridtui inventory graph -i inventory.yaml
 #
 # Variables inherit: `all`, then its groups, then groups within groups, then the host; the nearest one wins.
-# gridtui's variables start with `gridtui_`; see docs/INVENTORY.md.
+# gridtui's variables start with `gridtui_`; see docs/reference/inventory.md.
 
 all:
   vars:

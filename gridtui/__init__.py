@@ -3,7 +3,7 @@
     with gridtui.connect("inventory.yaml") as fleet:
         print(fleet.on("@web").run("uname -r").grouped())
 
-The API is what docs/PYTHON.md documents. Everything else in the packages below is private, and may change.
+The API is what docs/reference/python.md documents. Everything else in the packages below is private, and may change.
 Names load on first use, because `gridtui check` runs from cron every minute.
 """
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[1]
-MANUAL = sorted(ROOT.glob("docs/*.md"))
+MANUAL = sorted(ROOT.glob("docs/**/*.md"))
 PAGES = sorted([*MANUAL, *ROOT.glob("*.md"), *ROOT.glob("examples/**/*.md"), *ROOT.glob("playbooks/**/*.md")])
 
 
@@ -29,8 +29,10 @@ def test_links_and_paths(page):
 
 
 def test_the_code_names_existing_pages():
-    named = {name for file in ROOT.glob("gridtui/**/*.py") for name in re.findall(r"docs/(\w+\.md)", file.read_text())}
-    assert named <= {page.name for page in MANUAL}
+    named = {
+        name for file in ROOT.glob("gridtui/**/*.py") for name in re.findall(r"docs/[\w/-]+\.md", file.read_text())
+    }
+    assert named <= {str(page.relative_to(ROOT)) for page in MANUAL}
 
 
 def test_quoted_symptoms_are_real_messages():

@@ -16,5 +16,5 @@ def test_generated_tables_are_current() -> None:
 
 
 def test_documented_fleet_members_exist() -> None:
-    names = set(re.findall(r"\bfleet\.(\w+)", (DOCS / "PYTHON.md").read_text()))
+    names = set(re.findall(r"\bfleet\.(\w+)", (DOCS / "reference/python.md").read_text()))
     assert names and not names - {*dir(Fleet), *dir(AsyncGrid)}

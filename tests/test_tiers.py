@@ -28,7 +28,7 @@ SUNDAY = date(2026, 12, 27)
         ("tests/lab/plays.py", "lab/test_guard"),
         ("tests/ssh/conftest.py", "ssh/test_pool"),
         ("tests/monitor/probes/facts/new/answer", "monitor/probes/test_facts"),
-        ("docs/JOBS.md", "test_manual"),
+        ("docs/reference/jobs.md", "test_manual"),
     ],
 )
 def test_a_change_selects_its_modules(path, modules):

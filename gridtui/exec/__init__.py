@@ -5,7 +5,7 @@
 
 Importing this package does not load asyncssh.
 
-Private, except for the names that docs/PYTHON.md documents.
+Private, except for the names that docs/reference/python.md documents.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The Python API (docs/PYTHON.md), and the interface of the front ends.
+"""The Python API (docs/reference/python.md), and the interface of the front ends.
 
 core                          what all operations share: inventory, connections, monitor
 selection, queries, changes   the operations, as functions; `check` and `gpus` are the two large queries

@@ -1,6 +1,6 @@
 """Load Ansible inventories and select nodes from them. PyYAML and ClusterShell are imported only when needed.
 
-Private, except for the names that docs/PYTHON.md documents.
+Private, except for the names that docs/reference/python.md documents.
 """
 
 from __future__ import annotations

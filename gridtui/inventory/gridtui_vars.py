@@ -1,4 +1,4 @@
-"""Parse and validate the `gridtui_*` variables, which docs/INVENTORY.md describes."""
+"""Parse and validate the `gridtui_*` variables, which docs/reference/inventory.md describes."""
 
 from __future__ import annotations
 

@@ -34,7 +34,7 @@ or, without a file: gridtui -i HOST,HOST,"""
 
 
 def find(paths: Sequence[Path] = (), cwd: Path = Path(), environ: Mapping[str, str] = os.environ) -> list[Path]:
-    """Return the sources to load, or an empty list; docs/INVENTORY.md gives the search order.
+    """Return the sources to load, or an empty list; docs/reference/inventory.md gives the search order.
 
     Explicit paths are not checked here. Raises InventoryError if the inventory from Ansible's configuration is unreadable.
     """

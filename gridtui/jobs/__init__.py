@@ -1,6 +1,6 @@
-"""Batch jobs: queued on the controller, placed by capability and load, and run on nodes. See docs/JOBS.md.
+"""Batch jobs: queued on the controller, placed by capability and load, and run on nodes. See docs/reference/jobs.md.
 
-Private, except for the names that docs/PYTHON.md documents.
+Private, except for the names that docs/reference/python.md documents.
 """
 
 from __future__ import annotations

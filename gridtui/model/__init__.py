@@ -2,7 +2,7 @@
 
 The core uses seconds, bytes, bytes per second, degrees Celsius, watts and percent (0 to 100). Times are seconds since the epoch.
 
-Private, except for the names that docs/PYTHON.md documents.
+Private, except for the names that docs/reference/python.md documents.
 """
 
 from __future__ import annotations

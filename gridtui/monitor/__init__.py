@@ -1,6 +1,6 @@
 """Combines ping, SSH, probes and health rules: continuously (`Monitor`) or once (`oneshot`, `check`, `posture`).
 
-Private, except for the names that docs/PYTHON.md documents.
+Private, except for the names that docs/reference/python.md documents.
 """
 
 from __future__ import annotations

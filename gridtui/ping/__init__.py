@@ -1,6 +1,6 @@
-"""Measure round-trip times, and diagnose reachability from ICMP up to the SSH banner. See docs/SSH.md.
+"""Measure round-trip times, and diagnose reachability from ICMP up to the SSH banner. See docs/reference/ssh.md.
 
-Private, except for the names that docs/PYTHON.md documents.
+Private, except for the names that docs/reference/python.md documents.
 """
 
 from .._base.compat import install_aliases

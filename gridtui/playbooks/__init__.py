@@ -2,7 +2,7 @@
 
 Ansible runs as a program and is never imported. The runner loads on first use, so listing playbooks stays fast.
 
-Private, except for the names that docs/PYTHON.md documents.
+Private, except for the names that docs/reference/python.md documents.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The controller's side of automatic rollback: confirm, roll back and query guarded changes.
 
-The guard is a script on the node (`playbooks/roles/guard`, docs/PLAYBOOKS.md) that rolls back without the controller. Every call here opens
+The guard is a script on the node (`playbooks/roles/guard`, docs/reference/playbooks.md) that rolls back without the controller. Every call here opens
 a new connection, because only a new login proves that the node is still reachable.
 """
 

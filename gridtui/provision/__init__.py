@@ -2,7 +2,7 @@
 
 Names that need paramiko load on first use, because it takes 0.4 s to import.
 
-Private, except for the names that docs/PYTHON.md documents.
+Private, except for the names that docs/reference/python.md documents.
 """
 
 from __future__ import annotations

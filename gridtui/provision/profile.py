@@ -1,4 +1,4 @@
-"""Profiles: the playbooks and variables for each kind of node. docs/PROVISIONING.md describes the YAML file.
+"""Profiles: the playbooks and variables for each kind of node. docs/reference/provisioning.md describes the YAML file.
 
 A node uses the profile in its variable `gridtui_profile`, else that of its first entry in `groups`, else `default`.
 """

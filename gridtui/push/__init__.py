@@ -5,7 +5,7 @@
 
 Only broadcasts and the SFTP fallback load asyncssh.
 
-Private, except for the names that docs/PYTHON.md documents.
+Private, except for the names that docs/reference/python.md documents.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ Client commands are recognised, never executed.
 
 `sim.serve(...)` does the same within the running loop. Only `serve` loads an SSH library.
 
-Private, except for the names that docs/PYTHON.md documents.
+Private, except for the names that docs/reference/python.md documents.
 """
 
 from __future__ import annotations

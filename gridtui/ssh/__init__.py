@@ -1,6 +1,6 @@
 """Connections to nodes over SSH, and directly to this machine. Names are loaded lazily: asyncssh takes 0.4 s to import.
 
-Private, except for the names that docs/PYTHON.md documents.
+Private, except for the names that docs/reference/python.md documents.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The dashboard. It reaches nodes only through `fleet.Fleet`.
 
-Private, except for the names that docs/PYTHON.md documents.
+Private, except for the names that docs/reference/python.md documents.
 """
 
 from __future__ import annotations

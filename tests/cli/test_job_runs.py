@@ -84,7 +84,7 @@ def test_from_a_command_to_its_outputs(program: Program, fleet: Path) -> None:
 
 
 def test_the_first_example_of_the_guide(program: Program, fleet: Path) -> None:
-    guide = Path(__file__).parents[2].joinpath("docs/JOBS.md").read_text()
+    guide = Path(__file__).parents[2].joinpath("docs/reference/jobs.md").read_text()
     submit, wait, logs = guide.partition("```console\n$ gridtui job ")[2].partition("```")[0].split("$ gridtui job ")
     for line, _, shown in (step.partition("\n") for step in (submit, wait, logs)):
         done = run(program, fleet, *shlex.split(line))

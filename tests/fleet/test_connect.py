@@ -15,7 +15,7 @@ from .. import leftovers
 from ..waiting import async_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user")]
-GUIDE = Path(__file__).parents[2].joinpath("docs/PYTHON.md").read_text()
+GUIDE = Path(__file__).parents[2].joinpath("docs/reference/python.md").read_text()
 
 
 @pytest.fixture

@@ -144,7 +144,7 @@ def test_a_program_that_ends_waits_for_its_calls(inventory: Path) -> None:
 
 @pytest.mark.slow
 def test_the_example_of_the_reference(inventory: Path) -> None:
-    readme = Path(__file__).parents[2].joinpath("docs/PYTHON.md").read_text()
+    readme = Path(__file__).parents[2].joinpath("docs/reference/python.md").read_text()
     program = readme.partition("```python\nimport random\n")[2].partition("```")[0]
     environment = os.environ | {"GRIDTUI_INVENTORY": str(inventory)}
     done = subprocess.run(

@@ -16,7 +16,7 @@ from .docker import docker
 
 PACKAGES = ("crun", "fuse-overlayfs", "monitoring-plugins-basic", "openssl", "perl", "podman", "uidmap")
 IMAGES = {12: image.Recipe("alerts", image.NODE, PACKAGES, "true")}
-GUIDE = (Path(__file__).parents[2] / "docs" / "MONITORING.md").read_text()
+GUIDE = (Path(__file__).parents[2] / "docs" / "reference/monitoring.md").read_text()
 PODMAN = "podman --runtime=crun run -d --cgroups=disabled --network=none"
 SMARTCTL = '#!/bin/sh\ncase $1 in --scan) echo "/dev/sda -d scsi # disk";; --json) cat /run/disk.json;; esac\n'
 

@@ -82,7 +82,7 @@ def test_montecarlo_and_wordcount(work: Workshop, examples: Path, tmp_path: Path
     nodes = submit(work, examples / "wordcount", tmp_path / "2")
     assert set(nodes["map"]) == {"work1", "work2"}
     counted: Counter[str] = Counter()
-    for path in (examples.parent / "docs").glob("*.md"):
+    for path in (examples.parent / "docs").rglob("*.md"):
         counted.update(re.findall("[a-z]+", path.read_bytes().decode("latin-1").translate(LOWER)))
     lines = (examples / "wordcount" / "words.txt").read_text().splitlines()
     expected = sorted(counted.items(), key=lambda pair: (-pair[1], pair[0]))

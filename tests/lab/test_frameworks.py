@@ -1,4 +1,4 @@
-"""The lines of docs/GRID.md for Lightning and Accelerate, with their newest releases, on the CPUs of two nodes."""
+"""The lines of docs/reference/grid.md for Lightning and Accelerate, with their newest releases, on the CPUs of two nodes."""
 
 import re
 import shlex
@@ -19,7 +19,7 @@ sed -i 's/is_master=False,/& use_libuv=False,/' rendezvous.py
 sed -i 's/return _MPI_AVAILABLE/return False/' distributed_c10d.py"""
 DEBIAN = (13,)
 IMAGES = {13: image.Recipe("frameworks", test_ranks.IMAGES[13], ("python3-apt", "python3-venv"), _INSTALL, _SLURM)}
-MANUAL = (Path(__file__).parents[2] / "docs" / "GRID.md").read_text()
+MANUAL = (Path(__file__).parents[2] / "docs" / "reference/grid.md").read_text()
 TRAINER = re.search(r"(?m)^trainer = .*", MANUAL)[0]
 ACCELERATE = shlex.split(re.search(r"gridtui run [^\n]*'accelerate launch[^']*'", MANUAL)[0])[-1].replace("\\\n", "")
 SETUP = "export PATH=/opt/ml/bin:$PATH USE_LIBUV=0; "

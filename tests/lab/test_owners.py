@@ -1,4 +1,4 @@
-"""A grid of four nodes and three owners, as in docs/TRUST.md. The tests build on each other.
+"""A grid of four nodes and three owners, as in docs/reference/trust.md. The tests build on each other.
 
 Ann owns node1 and node2, Bob node3 and Cy node4. node3 computes wrong results, node2 boots another kernel, and node4 is cut off for a while.
 """

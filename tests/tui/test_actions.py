@@ -210,7 +210,7 @@ def test_format_key(key: str, shown: str) -> None:
 
 
 def test_manual_lists_every_column() -> None:
-    guide = (Path(__file__).parents[2] / "docs" / "DASHBOARD.md").read_text()
+    guide = (Path(__file__).parents[2] / "docs" / "reference/dashboard.md").read_text()
     for column in COLUMNS:
         assert f"`{column.name}`" in guide
 

@@ -1,4 +1,4 @@
-# The owner's policy; docs/TRUST.md has its format. An invalid file closes the node.
+# The owner's policy; docs/reference/trust.md has its format. An invalid file closes the node.
 policy_role='' # owner, guest, banned, other or invalid; empty without a file
 policy_cpus=0 policy_memory=0 policy_wall=0 policy_sandbox=0 policy_guests='' policy_hours='' policy_closed='' # 0 is no limit
 policy_file=${GRIDTUI_POLICY:-/etc/gridtui/policy}

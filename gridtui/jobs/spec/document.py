@@ -1,4 +1,4 @@
-"""Parse YAML job files (docs/JOBS.md). Every error has a file, line and column.
+"""Parse YAML job files (docs/reference/jobs.md). Every error has a file, line and column.
 
 Values are taken literally: `NO` is not False, `1:30:00` is not 5400, and `1.10` is not 1.1.
 """

@@ -1,4 +1,4 @@
-"""The table of job fields. It defines both the command-line options and the YAML keys; docs/JOBS.md lists it."""
+"""The table of job fields. It defines both the command-line options and the YAML keys; docs/reference/jobs.md lists it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Verify with a node's TPM that it booted as it did at its enrolment. See docs/TRUST.md."""
+"""Verify with a node's TPM that it booted as it did at its enrolment. See docs/reference/trust.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Health rules: observations in, verdicts out. No I/O; callers pass in the time. See docs/MONITORING.md.
+"""Health rules: observations in, verdicts out. No I/O; callers pass in the time. See docs/reference/monitoring.md.
 
 `rules_for` builds a node's rules, `evaluate` applies them, and `assign_blame` and `evaluate_controller` find common causes.
 """

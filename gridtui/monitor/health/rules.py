@@ -1,4 +1,4 @@
-"""Thresholds, and the rules that apply to a node. docs/MONITORING.md describes the syntax.
+"""Thresholds, and the rules that apply to a node. docs/reference/monitoring.md describes the syntax.
 
 Rules are merged in rising precedence from the defaults, `[thresholds]` in the settings, `gridtui_thresholds` in the inventory, and the
 command line.
@@ -262,7 +262,7 @@ DEFAULT_RULES: Mapping[str, Rule] = MappingProxyType(
         )
     }
 )
-"""docs/MONITORING.md lists the metrics that deliberately have no rule."""
+"""docs/reference/monitoring.md lists the metrics that deliberately have no rule."""
 
 LIVE_COUNT = 5
 """Samples in a row that change a state in a monitor, by default."""

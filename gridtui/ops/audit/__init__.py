@@ -1,4 +1,4 @@
-"""The audit log: every change on a node, chained by hash, signed with an SSH key and witnessed by nodes. See docs/TRUST.md."""
+"""The audit log: every change on a node, chained by hash, signed with an SSH key and witnessed by nodes. See docs/reference/trust.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Broadcast: nodes forward data to each other, so that the controller's uplink carries it once. See docs/EXEC.md.
+"""Broadcast: nodes forward data to each other, so that the controller's uplink carries it once. See docs/reference/exec.md.
 
 1. `payload` packs the sources into a tar archive and splits it into parts.
 2. `member` starts `onnode.sh` on each node. A dry run finds the nodes that need little or nothing.

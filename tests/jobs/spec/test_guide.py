@@ -1,4 +1,4 @@
-"""docs/JOBS.md lists every field, and its examples are read by the program."""
+"""docs/reference/jobs.md lists every field, and its examples are read by the program."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 from gridtui.jobs.spec import FIELDS, IDLE, FieldShape, parse_yaml
 
-GUIDE = (Path(__file__).parents[3] / "docs" / "JOBS.md").read_text()
+GUIDE = (Path(__file__).parents[3] / "docs" / "reference/jobs.md").read_text()
 
 
 def test_every_field_is_in_the_guide() -> None:

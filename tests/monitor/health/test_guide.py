@@ -1,4 +1,4 @@
-"""The default rules and examples in docs/MONITORING.md match the code."""
+"""The default rules and examples in docs/reference/monitoring.md match the code."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from gridtui.model.metrics import METRICS
 from gridtui.monitor.health import DEFAULT_RULES, Range, rules_for
 from gridtui.settings import Settings
 
-GUIDE = (Path(__file__).parents[3] / "docs/MONITORING.md").read_text()
+GUIDE = (Path(__file__).parents[3] / "docs/reference/monitoring.md").read_text()
 
 
 def block(language: str) -> str:

@@ -98,7 +98,7 @@ def test_the_manuals_commands_verify_an_entry(key, tmp_path, kind):
     assert check(key, fill(key)).signed == 4
     (tmp_path / "allowed_signers").write_text(f"ann@laptop {public(key)}\n")
     (script,) = re.findall(
-        r"```sh\n(line=.*?)```", Path(__file__).parents[3].joinpath("docs/TRUST.md").read_text(), re.S
+        r"```sh\n(line=.*?)```", Path(__file__).parents[3].joinpath("docs/reference/trust.md").read_text(), re.S
     )
     env = {"LOG": str(log.own_path()), "N": "3", "PATH": "/usr/bin:/bin"}
     done = subprocess.run(["sh", "-ec", script], env=env, cwd=tmp_path, capture_output=True, text=True, check=True)
