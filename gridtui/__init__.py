@@ -9,7 +9,9 @@ Names load on first use, because `gridtui check` runs from cron every minute.
 
 from __future__ import annotations
 
-from ._base.compat import install_module_aliases
+import sys
+
+from ._base.compat import MovedModuleFinder
 from ._base.lazy import export_lazily
 
 TYPE_CHECKING = False  # importing `typing` takes a sixth of a check that the background monitor answers
@@ -57,4 +59,4 @@ export_lazily(
         "fleet.sync": "SyncFleet",
     },
 )
-install_module_aliases(__path__)
+sys.meta_path.insert(0, MovedModuleFinder())

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field, fields, is_dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, get_type_hints
 
-from ._base.compat import install_aliases
+from ._base.compat import install_aliases, renamed_keywords
 from .errors import SettingsError, UsageError
 from .model import amounts
 
@@ -347,6 +347,7 @@ def describe_monitoring(settings: Settings) -> str:
     return repr([getattr(settings, name) for name in parts])
 
 
+@renamed_keywords(warning="on_warning")
 def load(path: Path | None = None, on_warning: WarningCallback = lambda text: None) -> Settings:
     """Load the settings. Only an explicitly named file must exist. Raises SettingsError.
 

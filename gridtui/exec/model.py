@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
 
-from .._base.compat import install_aliases
+from .._base.compat import renamed_members
 from ..errors import LayerName, UsageError
 from ..model.amounts import invalid, parse_share
 
@@ -117,6 +117,7 @@ class NodeCount:
         return f"{self.value}%" if self.percent else str(self.value)
 
 
+@renamed_members(tolerated="allowed_failures")
 @dataclass(frozen=True, slots=True)
 class ExecPlan:
     """Concurrency, batches and limits of a run."""
@@ -160,6 +161,3 @@ def parse_batches(text: str) -> tuple[NodeCount, ...]:
     if any(size.value == 0 for size in sizes):
         raise invalid("share", text, "a batch needs a node")
     return sizes
-
-
-install_aliases(__name__)

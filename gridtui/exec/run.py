@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from .._base.compat import install_aliases
+from .._base.compat import renamed_keywords
 from .._base.fanout import FanOut, Stop
 from ..errors import SshError
 from ..model import Node
@@ -22,6 +22,7 @@ TOTAL_OUTPUT_LIMIT = 256 << 20
 """Bytes of output stored per run, over all nodes."""
 
 
+@renamed_keywords(lines="on_lines", ended="on_result")
 class ExecRun:
     """One task on many nodes. Call `finish` once.
 
@@ -90,6 +91,3 @@ class ExecRun:
 
 def _skipped(node: str, reason: str) -> ExecResult:
     return ExecResult(node, ExecStatus.SKIPPED, error=reason)
-
-
-install_aliases(__name__)

@@ -9,7 +9,7 @@ import re
 from dataclasses import dataclass
 from enum import StrEnum
 
-from .._base.compat import install_aliases
+from .._base.compat import renamed_members
 from ..errors import UsageError
 from ..model import clean
 from ..ssh import portable
@@ -56,6 +56,7 @@ class SignalStatus(StrEnum):
     """No connection, no sudo, or no reply."""
 
 
+@renamed_members(fate="status")
 @dataclass(frozen=True, slots=True)
 class SignalResult:
     """The result of sending a signal, with a one-line description."""
@@ -94,6 +95,3 @@ def parse_result(outcome: ExecResult) -> SignalResult:
         return SignalResult(*_REPLIES[last])
     reason = outcome.error or clean(outcome.stderr, 200) or "the node did not answer"
     return SignalResult(SignalStatus.FAILED, f"{'result unknown' if outcome.left else 'not sent'}: {reason}")
-
-
-install_aliases(__name__)

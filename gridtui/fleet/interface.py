@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from .._base.compat import install_aliases
+from .._base.compat import renamed_keywords, renamed_members
 from ..model import (
     NOTHING,
     Mute,
@@ -35,6 +35,16 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 
+@renamed_members(
+    recording_trouble="recording_error",
+    here="controller",
+    watching="monitoring",
+    grounds="explain_verdict",
+    known_posture="stored_posture",
+    equip="prepare_environments",
+    allow_changes="require_writable",
+    holding="hold_connections",
+)
 class Fleet(FleetCore):
     """The nodes of one inventory. As an async context manager it monitors them; one-shot methods such as `check` need no start.
 
@@ -48,28 +58,30 @@ class Fleet(FleetCore):
     _files: NodeFiles | None = None
     _forwards: Forwards | None = None
 
-    choose = selection.choose
-    examine = selection.examine
+    choose = renamed_keywords(leave="exclude")(selection.choose)
+    examine = renamed_keywords(leave="exclude", seen="on_result")(selection.examine)
     _find_sudo_password = selection.find_sudo_password
-    check = queries.check
-    facts = queries.read_facts
-    posture = queries.scan_posture
-    attest = queries.attest
-    stored_posture = queries.read_stored_posture
-    ping = queries.ping
-    logs = queries.stream_logs
+    check = renamed_keywords(leave="exclude", seen="on_result", problem="on_error", warning="on_warning")(queries.check)
+    facts = renamed_keywords(leave="exclude", seen="on_result")(queries.read_facts)
+    posture = renamed_keywords(leave="exclude", seen="on_result", problem="on_error")(queries.scan_posture)
+    attest = renamed_keywords(leave="exclude")(queries.attest)
+    stored_posture = renamed_keywords(problem="on_error")(queries.read_stored_posture)
+    ping = renamed_keywords(leave="exclude")(queries.ping)
+    logs = renamed_keywords(leave="exclude", told="on_notice")(queries.stream_logs)
     top = queries.list_processes
     _list_uses = queries.list_uses
     journal = queries.read_journal
     containers = queries.list_containers
-    exec = changes.run_task
+    exec = renamed_keywords(leave="exclude", lines="on_lines", ended="on_result")(changes.run_task)
     signal = changes.send_signal
-    push = changes.transfer
+    push = renamed_keywords(leave="exclude", say="on_notice", told="on_progress", ended="on_result")(changes.transfer)
     shell = changes.build_shell_command
-    playbook = changes.run_playbooks
-    confirm_playbook = changes.confirm_playbook
-    rollback_playbook = changes.rollback_playbook
-    provision = changes.provision
+    playbook = renamed_keywords(leave="exclude", told="on_progress", ended="on_result")(changes.run_playbooks)
+    confirm_playbook = renamed_keywords(leave="exclude", told="on_progress")(changes.confirm_playbook)
+    rollback_playbook = renamed_keywords(leave="exclude", told="on_progress")(changes.rollback_playbook)
+    provision = renamed_keywords(leave="exclude", told="on_progress", ended="on_result", vouch="confirm_host_keys")(
+        changes.provision
+    )
 
     async def close(self) -> None:
         """Stop dispatching and monitoring, and close all forwards and connections."""
@@ -219,6 +231,3 @@ class Fleet(FleetCore):
         """Wait for the results of calls that any process submitted, by submission number."""
         futures = [future for number in numbers for future in self.calls.find(number, trust=trust)]
         return list(await asyncio.gather(*futures, return_exceptions=return_exceptions))
-
-
-install_aliases(__name__)

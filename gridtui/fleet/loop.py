@@ -168,10 +168,11 @@ def blocking(method: Callable[Concatenate[T, P], Awaitable[R]]) -> Callable[Conc
 
     @functools.wraps(method)
     def call(self: Proxy, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        given, stop = signature.bind(self, *args, **kwargs), None
+        given, stop = signature.bind_partial(self, *args), None
         if "stop" in signature.parameters:  # cancelling the task would leave commands running on the nodes
-            stop = given.arguments["stop"] = given.arguments.get("stop") or Stop()
-        return self._thread.run(lambda: method(self._target(), *given.args[1:], **given.kwargs), stop)
+            arguments: dict[str, Any] = given.arguments if "stop" in given.arguments else kwargs
+            stop = arguments["stop"] = arguments.get("stop") or Stop()
+        return self._thread.run(lambda: method(self._target(), *given.args[1:], **kwargs), stop)
 
     return call
 

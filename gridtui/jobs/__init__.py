@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from .._base.compat import install_aliases, install_module_aliases
+from .._base.compat import install_aliases
 from .._base.lazy import export_lazily
 from .model import (
     After,
@@ -53,7 +53,6 @@ __all__ = [
 
 
 export_lazily(__name__, jobs="Jobs")
-install_module_aliases(__path__)
 
 
 install_aliases(__name__)

@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
-from .._base.compat import install_aliases
+from .._base.compat import renamed_keywords, renamed_members
 from .._base.fanout import Stop
 from .._base.store import database
 from ..errors import LockedError, StateError, UsageError
@@ -97,6 +97,13 @@ def queue_exists() -> bool:
     return (state_folder() / f"{NAME}.db").exists()
 
 
+@renamed_members(
+    leave="stop_dispatcher",
+    standing="node_restrictions",
+    holder="dispatcher_info",
+    live="has_active_jobs",
+    hear="on_warning",
+)
 class Jobs:
     """The current user's job queue on this machine.
 
@@ -498,6 +505,7 @@ class Jobs:
         """Whether any job has not ended."""
         return self._queue.has_active_jobs()
 
+    @renamed_keywords(say="on_progress")
     @asynccontextmanager
     async def drained(
         self, names: Sequence[str], on_progress: Callable[[str], None], stop: Stop, *, _patience: float | None = None
@@ -561,6 +569,7 @@ class Jobs:
             for placed in self._queue.placed()
         )
 
+    @renamed_keywords(told="on_progress")
     async def wait(
         self, ids: Sequence[JobId] = (), on_progress: ProgressCallback | None = None, stop: Stop | None = None
     ) -> Sequence[Job]:
@@ -630,6 +639,7 @@ class Jobs:
         async with self._open_engines() as engines:
             return await forward_drain(self._fleet, self._queue, engines, list_names(names), drained, why)
 
+    @renamed_keywords(silent="on_unreachable")
     async def logs(
         self,
         id: JobId,
@@ -716,6 +726,3 @@ class Jobs:
             return engine
 
         return EngineSet(create, fleet.settings.jobs.engine, self._warn, borrowed)
-
-
-install_aliases(__name__)

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from enum import IntEnum, StrEnum
 from types import MappingProxyType
 
-from .._base.compat import install_aliases
+from .._base.compat import install_aliases, renamed_keywords, renamed_members
 from ..errors import UsageError
 from ..model import NOTHING, clean
 from ..model.amounts import is_within_hours
@@ -468,6 +468,8 @@ class Cause(StrEnum):
     """The engine can never run the job as specified. It fails without retries."""
 
 
+@renamed_members(silent="no_output")
+@renamed_keywords(silent="no_output")
 @dataclass(frozen=True, slots=True)
 class AttemptReport:
     """An engine's report on one attempt. Text is sanitised."""

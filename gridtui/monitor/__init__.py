@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from .._base.compat import install_aliases, install_module_aliases
+from .._base.compat import install_aliases
 from .._base.lazy import export_lazily
 
 if TYPE_CHECKING:
@@ -20,4 +20,3 @@ __all__ = ["PLOTTED_METRICS", "Examination", "Monitor", "examine"]
 
 export_lazily(__name__, history="PLOTTED_METRICS", monitor="Monitor", oneshot="Examination examine")
 install_aliases(__name__)
-install_module_aliases(__path__)

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from .. import ping
-from .._base.compat import install_aliases
+from .._base.compat import renamed_members
 from ..errors import NameServerError, PingError, ProbeError, ShellError, SshError
 from ..model import NOTHING, Facts, Layer, Node, PingMethod, Reach, RoundTrips, Sample
 from . import health, probes
@@ -40,6 +40,7 @@ SAMPLE_TIMEOUT = 10.0
 """Seconds."""
 
 
+@renamed_members(way="route")
 @dataclass(frozen=True, slots=True)
 class Examination:
     """The result of examining one node."""
@@ -353,6 +354,3 @@ class _SampleReceiver:
         if not self._answer.done():
             self._answer.set_exception(error)
             self._answer.exception()  # mark it as retrieved; there may be no waiter
-
-
-install_aliases(__name__)

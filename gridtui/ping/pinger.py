@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
-from .._base.compat import install_aliases
+from .._base.compat import renamed_keywords, renamed_members
 from ..errors import PingError
 from ..model import PingMethod
 from . import icmp
@@ -50,6 +50,7 @@ class _PingWatch:
     reason: str = ""
 
 
+@renamed_members(ask="echo_with_reason", hurry="read_promptly", strained="overflows", why="fallback_reason", mend="fix")
 class Pinger:
     """Pings any number of hosts over one socket per address family. Bound to the first event loop that uses it."""
 
@@ -189,6 +190,7 @@ class Pinger:
             if not self._closed:
                 self._update_read_mode()
 
+    @renamed_keywords(aim="target")
     def launch(self, target: PingTarget, timeout: float, port: int, key: Any, deliver: EchoCallback) -> None:
         """Send one echo now. The callback gets the key, the round trip and the reason for a loss, which may be `SUSPENDED`."""
         loop = self._start()
@@ -262,6 +264,3 @@ class Pinger:
         if watch.live and reason is not SUSPENDED:
             watch.reason = reason
             watch.on_echo(watch.key, rtt)
-
-
-install_aliases(__name__)

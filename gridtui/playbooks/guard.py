@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
-from .._base.compat import install_aliases
+from .._base.compat import renamed_members
 from ..errors import LoginError, SshError
 from ..model import Node, clean
 from ..settings import SshSettings
@@ -68,6 +68,7 @@ class GuardVerdict(StrEnum):
     """The node is reachable, but the guard command failed. An armed change still rolls back."""
 
 
+@renamed_members(fate="status")
 @dataclass(frozen=True, slots=True)
 class GuardResult:
     """The result of confirming or rolling back on one node."""
@@ -455,6 +456,3 @@ def _add_rollback_result(failed: PlaybookOutcome, result: GuardResult) -> Playbo
             return replace(failed, error=f"{failed.error}; cannot roll back: {result.error}")
         case _:
             return failed
-
-
-install_aliases(__name__)

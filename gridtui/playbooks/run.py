@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from .._base import platform
-from .._base.compat import install_aliases
+from .._base.compat import renamed_keywords
 from .._base.fanout import FanOut, Stop, until_stopped
 from .._base.store import lock
 from ..errors import LockedError, SshError, StateError, UsageError
@@ -65,6 +65,7 @@ _REBOOT_ACTIONS = ("reboot", "ansible.builtin.reboot", "ansible.legacy.reboot")
 _FAILURES = (PlaybookStatus.FAILED, PlaybookStatus.UNREACHABLE, PlaybookStatus.ROLLED_BACK, PlaybookStatus.LOCKED_OUT)
 
 
+@renamed_keywords(told="on_progress", ended="on_result")
 class PlaybookRun:
     """One playbook run. Call `finish` once.
 
@@ -613,6 +614,3 @@ def _group_playbooks(playbooks: Sequence[Playbook]) -> list[tuple[Playbook, ...]
         else:
             parts.append([playbook])
     return [tuple(part) for part in parts]
-
-
-install_aliases(__name__)

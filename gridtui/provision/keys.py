@@ -17,7 +17,7 @@ from typing import Any
 import paramiko
 from paramiko.agent import AgentSSH
 
-from .._base.compat import install_aliases
+from .._base.compat import renamed_members
 from ..errors import UsageError
 from ..model import clean
 from ..ssh.keys import DEFAULTS
@@ -29,6 +29,7 @@ AGENT_TIMEOUT = 20.0
 _PUBLIC = re.compile(r"(?P<kind>[a-z0-9@.-]{4,64}) (?P<blob>[A-Za-z0-9+/=]{40,16384})(?: (?P<comment>.*))?")
 
 
+@renamed_members(words="without_comment", opens="can_sign")
 @dataclass(frozen=True, slots=True)
 class ControllerKey:
     """A key pair. `public` is a line for authorized_keys, with a sanitised comment."""
@@ -171,6 +172,3 @@ class _AgentClient(AgentSSH):
         except BaseException:
             conn.close()
             raise
-
-
-install_aliases(__name__)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 
-from .._base.compat import install_aliases
+from .._base.compat import renamed_members
 
 MAX_REFUSALS = 2
 """faillock(8) locks an account at the third failure by default."""
@@ -19,6 +19,7 @@ class PasswordUnavailable(Exception):
     """The password is missing or must not be sent to this node."""
 
 
+@renamed_members(unclear="abandon")
 class Password:
     """A thread-safe password. `take` blocks while another node is verifying it.
 
@@ -101,6 +102,3 @@ class Password:
         if self._holder == node:
             self._holder = ""
         self._turn.notify_all()
-
-
-install_aliases(__name__)

@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from .. import playbooks
-from .._base.compat import install_aliases
+from .._base.compat import renamed_keywords
 from .._base.fanout import STOPPED, Stop
 from .._base.store import lock
 from ..errors import GridtuiError, SshError, UsageError
@@ -48,6 +48,7 @@ from .steps import STEPS, BootstrapSession, StepResult, become_root, log_in
 _READY_TIMEOUT = 60.0
 
 
+@renamed_keywords(told="on_progress", ended="on_result", vouch="confirm_host_keys")
 class ProvisionRun:
     """One provisioning run. Call `finish` once. Raises UsageError for an invalid profile or unknown playbook.
 
@@ -312,6 +313,3 @@ def _grid_user(node: Node) -> str:
 def _named_python(node_run: NodeProvisioning) -> str:
     value = {**node_run.node.vars, **node_run.profile.vars}.get("ansible_python_interpreter")
     return value if isinstance(value, str) and not value.startswith("auto") and "{" not in value else ""
-
-
-install_aliases(__name__)

@@ -14,7 +14,7 @@ from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING
 
-from .._base.compat import install_aliases
+from .._base.compat import renamed_keywords
 from .._base.fanout import FanOut, HaltedError, Stop
 from ..errors import InputError, SshError
 from ..inventory.become import Ask, NoPasswordError, SudoPassword
@@ -53,6 +53,7 @@ def create_masters(plan: TransferPlan, settings: SshSettings, ask: PassphrasePro
     return ControlMasters(settings, ask, aes=plan.direction is Direction.PUSH)
 
 
+@renamed_keywords(told="on_progress", ended="on_result")
 class TransferRun:
     """One plan on many nodes. Call `finish` once.
 
@@ -256,6 +257,3 @@ async def _lock_directory(handle: int, wait: float) -> bool:
             await asyncio.sleep(LOCK_RETRY)
         else:
             return True
-
-
-install_aliases(__name__)

@@ -20,7 +20,7 @@ from pathlib import Path
 import asyncssh
 
 from .._base import descriptors
-from .._base.compat import install_aliases
+from .._base.compat import renamed_members
 from ..ssh import preamble
 from ..ssh.patches import disable_ignore_packets, disable_packet_log
 from . import files as files
@@ -187,6 +187,7 @@ class SimHost:
             connection.abort()
 
 
+@renamed_members(people="profiles")
 class Simulation:
     """The running servers of all simulated nodes."""
 
@@ -307,6 +308,3 @@ def _bind(address: str, port: int) -> socket.socket:
         sock.close()
         raise
     return sock
-
-
-install_aliases(__name__)

@@ -70,6 +70,10 @@ def words(thing):
     ]
 
 
+def find_renamed_keywords(thing):
+    return getattr(thing.__init__ if inspect.isclass(thing) else thing, "renamed_keywords", {})
+
+
 def _fields(schema, definitions, path=""):
     if "$ref" in schema:
         others = dict(definitions)  # a type that contains itself is listed once
@@ -84,9 +88,8 @@ def _fields(schema, definitions, path=""):
 
 def names():
     """All public names of today."""
-    moved = dict(pair.split("=") for pair in compat.MOVED.split())
     for package in PACKAGES:
-        home = f"gridtui.{moved.get(package, package)}".rstrip(".")
+        home = f"gridtui.{compat.MOVED.get(package, package)}".rstrip(".")
         module, prefix = importlib.import_module(home), f"python {package}." if package else "python "
         for name in getattr(module, "__all__", None) or dir(module):
             thing = getattr(module, name, None)

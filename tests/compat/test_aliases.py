@@ -1,10 +1,13 @@
-"""Old names, keywords and module paths work, silently. Importing gridtui changes nothing in the program that does it."""
+"""Old names, keywords and module paths work, silently. Importing gridtui changes nothing else in the program that does it."""
 
-import dataclasses
 import importlib
-import pickle
+import inspect
+import pkgutil
+import pydoc
+import re
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -13,55 +16,40 @@ from gridtui._base import compat
 from gridtui.jobs.engines.guarded import GuardedEngine
 from gridtui.jobs.engines.ssh import SshEngine
 
+HERE = Path(__file__).parent
+
 pytestmark = [pytest.mark.invariant, pytest.mark.filterwarnings("error")]
 
 
-def run_python(code):
-    done = subprocess.run([sys.executable, "-W", "error", "-c", code], capture_output=True, text=True)
+def run_python(code, **options):
+    done = subprocess.run([sys.executable, "-W", "error", "-c", code], capture_output=True, text=True, **options)
     assert (done.returncode, done.stderr) == (0, "")
     return done.stdout
 
 
-@pytest.mark.parametrize("module", compat.RENAMED)
-def test_each_old_name_is_there(module):
-    home = importlib.import_module(f"gridtui.{module}")
-    for entry in compat.RENAMED[module].split():
-        value = home
-        for part in entry.partition("(")[0].partition("=")[0].split("."):
-            value = getattr(value, part)
-
-
-@pytest.mark.parametrize(("old", "new"), [pair.split("=") for pair in compat.MOVED.split()])
-def test_an_old_path_has_the_same_objects(old, new):
-    old, new = importlib.import_module(f"gridtui.{old}"), importlib.import_module(f"gridtui.{new}")
-    assert all(getattr(old, name) is value for name, value in list(vars(new).items()) if isinstance(value, type))
-
-
 @pytest.mark.slow
-def test_modules_of_a_moved_package_are_loaded_once():
-    code = """
-import gridtui.health.rules, gridtui.monitor.health.rules, pickle
-from gridtui.store import database
-from gridtui.jobs.cluster.launcher import MAX_ARRAY
-from gridtui.logs import LogQuery
-from gridtui.exec import *
-import gridtui._base.store.database
-assert gridtui.health.rules is gridtui.monitor.health.rules and database is gridtui._base.store.database
-assert Plan is ExecPlan and pickle.loads(pickle.dumps(LogQuery())) == LogQuery()
-"""
-    run_python(code)
-    assert pickle.loads(b"cgridtui.health\nReport\n.").__name__ == "CheckReport"
+@pytest.mark.parametrize("path", sorted(HERE.glob("*/program.py")), ids=lambda path: path.parent.name)
+def test_a_program_written_against_a_release(tmp_path, path):
+    (tmp_path / "inventory.yaml").write_text("all: {vars: {ansible_connection: local}, hosts: {a: {}, b: {}}}\n")
+    run_python(path.read_text(), cwd=tmp_path)
+
+
+@pytest.mark.parametrize("old", compat.MOVED)
+def test_an_old_path_is_the_module_itself_and_hides_none(old):
+    module = importlib.import_module(f"gridtui.{old}")
+    assert module is sys.modules[module.__name__] and module.__spec__.name == module.__name__ != f"gridtui.{old}"
+    path = HERE.parents[1].joinpath("gridtui", *old.split("."))
+    assert not path.with_suffix(".py").exists() and not (path / "__init__.py").exists()
+    # Importing a module sets an attribute of its package, which must not replace an export.
+    modules = {found.name for found in pkgutil.iter_modules(getattr(module, "__path__", ()))}
+    assert all(inspect.ismodule(vars(module)[name]) for name in modules & set(vars(module)))
     with pytest.raises(ModuleNotFoundError):
-        importlib.import_module("gridtui.health.nothing")
+        importlib.import_module(f"gridtui.{old}.nothing")
 
 
-async def test_old_keywords(tmp_path):
-    (tmp_path / "hosts").write_text("a ansible_connection=local\nb ansible_connection=local\n")
-    fleet, lines, ended = Fleet.open(tmp_path / "hosts"), [], []
-    results = await fleet.exec("echo hi", leave="b", lines=lambda *line: lines.append(line), ended=ended.append)
-    assert (list(results.values()), lines) == (ended, [("a", "stdout", [b"hi"])])
-    report = await fleet.check(leave="b", keep=False)
-    assert dataclasses.replace(report, here=report.nodes[0]).here is report.nodes[0]
+def test_help_shows_only_the_new_keywords():
+    text = pydoc.render_doc(Fleet.push)
+    assert "on_progress" in text and not re.search(r"\b(leave|say|told)\b", text)
 
 
 @pytest.mark.parametrize("base", [object, SshEngine])
@@ -105,7 +93,7 @@ async def main():
     async with gridtui.Fleet.open({str(tmp_path / "hosts")!r}) as fleet:
         await fleet.exec("true")
         assert describe() == before
-        assert not [finder for finder in sys.meta_path if "gridtui" in type(finder).__module__]
+        assert sys.meta_path[0].find_spec("health", None) is None and gridtui.__path__[1:] == []
 asyncio.run(main())
 """
     run_python(code)

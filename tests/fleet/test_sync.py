@@ -15,7 +15,6 @@ from pathlib import Path
 import pytest
 
 from gridtui import Fleet, SyncFleet
-from gridtui._base.compat import RENAMED
 from gridtui.errors import InventoryError, SelectionError, UsageError
 from gridtui.fleet.sync import SyncAlerts, SyncJobs
 from gridtui.jobs import JobId, JobState
@@ -73,7 +72,7 @@ def test_every_coroutine_and_iterator_has_a_blocking_form(original: type, twin: 
         name
         for name, method in inspect.getmembers(original)
         if not name.startswith("_")
-        and f".{name}=" not in str(RENAMED)
+        and name == method.__name__  # not an old name
         and (inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method))
     }
     names.discard("when_unlocked")  # the blocking changes wait by themselves

@@ -43,13 +43,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from ..._base.compat import install_aliases
+from ..._base.compat import install_aliases, renamed_engine_members, renamed_keywords, renamed_members
 from ...model import Node, duration, size
 from ...settings import Settings
 from ...ssh import Pool
 from ..model import AttemptKey, AttemptReport, EngineNode, JobLimits, SandboxLevel, Spec, StartRequest, UnfetchedFiles
 
 
+@renamed_members(holding="hold_connections")
 class NodeSource(Protocol):
     """The part of `Fleet` that an engine may use."""
 
@@ -124,6 +125,7 @@ class NodeCapabilities:
     limits: JobLimits | None = None
 
 
+@renamed_engine_members
 class Engine(Protocol):
     """Runs attempts. `node` is where they were placed; it is empty until a self-placing engine has reported a node."""
 
@@ -200,6 +202,7 @@ class ClusterEngine(Protocol):
 class ReservingEngine(Protocol):
     """Optional, for engines that report other queues in `NodeCapabilities.reserved`."""
 
+    @renamed_keywords(room="reservation")
     async def reserve(self, node: str, reservation: Reservation) -> None:
         """Reserve resources for waiting jobs for a few seconds, and refresh the reservations that `capabilities` returns.
 

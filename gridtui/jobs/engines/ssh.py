@@ -20,7 +20,7 @@ from operator import countOf
 from pathlib import Path
 from typing import ClassVar
 
-from ..._base.compat import install_aliases
+from ..._base.compat import renamed_engine_members, renamed_keywords
 from ...errors import ConnectError, EngineError, GridtuiError, InputError, OutputError, SshError, StagingError
 from ...model import Node, clean, login_key
 from ...monitor.network import MachineStore
@@ -60,6 +60,7 @@ LOG_MARGIN = 4096
 """Bytes by which a log may exceed its limit, for the line that reports the truncation."""
 
 
+@renamed_engine_members
 class SshEngine:
     """Runs attempts on inventory nodes. Use it within one event loop, and call `close` at the end."""
 
@@ -476,6 +477,7 @@ class SshEngine:
         await self._by_login(node, keys, lambda runner, own: runner.keep(own))
         await self._release(node, keys)
 
+    @renamed_keywords(room="reservation")
     async def reserve(self, node: str, reservation: Reservation) -> None:
         with contextlib.suppress(SshError):
             async with self.open_runner(node) as runner:
@@ -570,6 +572,3 @@ class SshEngine:
 
 def _open_checkpoints(key: AttemptKey) -> CheckpointStore:
     return CheckpointStore(JobLogStore(key.queue).checkpoints(key.of_rank(0)))
-
-
-install_aliases(__name__)

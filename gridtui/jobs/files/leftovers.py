@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, cast
 
-from ..._base.compat import install_aliases
+from ..._base.compat import install_aliases, renamed_members
 from ...errors import GridtuiError, SshError, StagingError
 from ...model import clean
 from ..dispatch.engine_set import EngineSet
@@ -36,6 +36,7 @@ from .running import DEFAULT_DIRECTORY, fetch_running, find_taken
 _ALL_FILES = ("**/*", "**/.*")
 
 
+@renamed_members(brought="fetched", left="remaining")
 @dataclass(frozen=True, slots=True)
 class LeftoverResult:
     """The result of fetching or discarding one attempt's files."""

@@ -15,7 +15,7 @@ from bisect import bisect_right
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
-from ..._base.compat import install_aliases
+from ..._base.compat import renamed_keywords, renamed_members
 from ...model import Layer, Node, Sample, Status, duration
 from ...monitor.mutes import REBOOT_LEAD
 from ...monitor.network import Machine, split_interfaces
@@ -147,6 +147,8 @@ class NetworkPlace:
     blocked: frozenset[str] = frozenset()
 
 
+@renamed_members(room="job_slots")
+@renamed_keywords(room="job_slots")
 @dataclass(frozen=True, slots=True)
 class NodeOffer:
     """One node's resources and availability."""
@@ -231,6 +233,7 @@ def tolerated_load(cpus: float) -> float:
     return max(0.5, cpus / 20)
 
 
+@renamed_keywords(ground="capabilities")
 def build_offer(
     status: Status,
     shares: Iterable[Allocation] = (),
@@ -411,6 +414,3 @@ def _owner_activity(sample: Sample | None, capabilities: NodeCapabilities | None
         # A user without an idle time may be active in a graphical session.
         idle = None if users else math.inf
     return OwnerActivity(idle, bool(sample.metrics.get("battery.on", 0.0)), opt_out)
-
-
-install_aliases(__name__)

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from ..._base.compat import install_aliases
+from ..._base.compat import renamed_keywords
 from ...errors import SelectionError, SpecError, UsageError
 from ...model import clean
 from ..model import AfterCondition, Idle
@@ -33,6 +33,7 @@ _OTHER_KEYS = ("each", "grid", "arguments", "idle")
 WarningCallback = Callable[[str], None]
 
 
+@renamed_keywords(warning="on_warning")
 def parse_yaml(
     text: str, source: str, folder: Path | None = None, on_warning: WarningCallback = lambda text: None
 ) -> list[Submission]:
@@ -54,6 +55,7 @@ def parse_yaml(
     return submissions
 
 
+@renamed_keywords(warning="on_warning")
 def read_yaml(path: Path, on_warning: WarningCallback = lambda text: None) -> list[Submission]:
     """Read and parse a job file. Raises SpecError, UsageError."""
     shown = clean(str(path), 200)
@@ -365,6 +367,3 @@ def read_items(path: Path) -> tuple[str, ...]:
         return submission.decode_items(path.read_bytes(), shown)
     except OSError as error:
         raise UsageError(f"cannot read items from {shown}: {(error.strerror or '').lower()}") from None
-
-
-install_aliases(__name__)

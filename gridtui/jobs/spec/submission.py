@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any
 
-from ..._base.compat import install_aliases
+from ..._base.compat import renamed_keywords
 from ...errors import SpecError, UsageError
 from ...model import clean
 from ..model import (
@@ -56,6 +56,7 @@ class Submission:
     sbatch: tuple[SbatchOption, ...] = ()
     """Options of sbatch without an equivalent, until `for_engine` resolves them."""
 
+    @renamed_keywords(warning="on_warning")
     def for_engine(self, engine: str, on_warning: Callable[[str], None]) -> Submission:
         """Turn `sbatch` into engine options for Slurm, and into warnings for other engines. Raises UsageError."""
         if not self.sbatch:
@@ -361,6 +362,3 @@ def check_items(found: Sequence[str]) -> None:
 def build_idle(values: Mapping[str, Any]) -> Idle:
     """Build the idle policy from values of `fields.IDLE`."""
     return Idle(**{name: value for name, value in values.items() if value is not None})
-
-
-install_aliases(__name__)

@@ -20,7 +20,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from ..._base.compat import install_aliases
+from ..._base.compat import renamed_members
 from ...errors import InputError, StagingError
 from ...model import Node, clean, login_key
 from ...settings import SshSettings
@@ -44,6 +44,7 @@ InputSource = tuple[Input, ...] | str
 """Live inputs, or a snapshot id."""
 
 
+@renamed_members(bring="send_inputs")
 class Stage:
     """Use it within one event loop, as a context manager or with `close`.
 
@@ -266,6 +267,3 @@ def _consume_exception(scan: asyncio.Task[Manifest]) -> None:
     """Avoid asyncio's warning if all callers were cancelled before the scan failed."""
     if not scan.cancelled():
         scan.exception()
-
-
-install_aliases(__name__)

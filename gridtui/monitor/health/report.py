@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from ..._base.compat import install_aliases
+from ..._base.compat import renamed_keywords, renamed_members
 from ...errors import SshError
 from ...model import NOTHING, Layer, PingMethod, Reach, Reason, State, Verdict, worst
 from ..reboots import Reboot
@@ -79,6 +79,8 @@ class NodeReport:
         return self.reach.method if self.reach else None
 
 
+@renamed_members(here="controller")
+@renamed_keywords(here="controller")
 @dataclass(frozen=True, slots=True)
 class CheckReport:
     """The result of one check."""
@@ -209,6 +211,3 @@ def group_alerts(verdicts: Iterable[Verdict]) -> AlertGroups:
         tuple(alert for alert in alerts if alert.verdict.alert),
         tuple(alert for alert in alerts if not alert.verdict.alert),
     )
-
-
-install_aliases(__name__)

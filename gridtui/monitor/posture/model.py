@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
 
-from ..._base.compat import install_aliases
+from ..._base.compat import renamed_members
 from ...model import NOTHING, Unsupported
 
 
@@ -35,6 +35,7 @@ class Grade(StrEnum):
     F = "F"
 
 
+@renamed_members(world="public")
 @dataclass(frozen=True, slots=True)
 class ListeningPort:
     """A TCP listener, or a bound UDP socket without a peer."""
@@ -150,6 +151,7 @@ class SettingChange:
         return f"{self.name}: {self.before or 'none'} → {self.after or 'none'}"
 
 
+@renamed_members(mended="resolved")
 @dataclass(frozen=True, slots=True)
 class PostureDrift:
     """Changes since the previous scan. Values unknown in either scan are ignored."""
@@ -190,6 +192,3 @@ class PostureReport:
     """True if just scanned, False if stored."""
     seconds: float = 0.0
     bytes: int = 0
-
-
-install_aliases(__name__)

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import ClassVar
 
 from ...._base.cancellation import time_limit
-from ...._base.compat import install_aliases
+from ...._base.compat import renamed_engine_members
 from ...._base.store import write
 from ....errors import EngineError, InputError, OutputError, SshError, UsageError
 from ....model import clean
@@ -53,6 +53,7 @@ class _CondorRejectionError(EngineError):
     """HTCondor responded, and did not accept a request."""
 
 
+@renamed_engine_members
 class HtcondorEngine:
     """Implements `Engine`, `ClusterEngine` and `FileStoringEngine`."""
 
@@ -322,6 +323,3 @@ def _name_batch() -> str:
 
 def _cluster_of(report: AttemptReport) -> str:
     return report.engine_id.partition(".")[0]
-
-
-install_aliases(__name__)

@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from ...._base.cancellation import time_limit
-from ...._base.compat import install_aliases
+from ...._base.compat import renamed_engine_members
 from ....errors import ConnectError, EngineError, InputError, OutputError, UsageError
 from ....model import clean
 from ...model import (
@@ -43,6 +43,7 @@ def _is_temporary(error: Exception) -> bool:
     return isinstance(error, OutputError) or "exceeded quota" in str(error) or "status unknown for quota" in str(error)
 
 
+@renamed_engine_members
 class KubernetesEngine:
     """Runs attempts as pods of indexed Jobs."""
 
@@ -331,6 +332,3 @@ class KubernetesEngine:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         await self._api.close()
-
-
-install_aliases(__name__)

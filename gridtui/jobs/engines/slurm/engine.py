@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import ClassVar, Literal
 
 from ...._base.cancellation import time_limit
-from ...._base.compat import install_aliases
+from ...._base.compat import renamed_engine_members
 from ....errors import EngineError, SshError
 from ....model import clean
 from ...model import AttemptKey, AttemptReport, EngineNode, Phase, Spec, StartRequest, UnfetchedFiles
@@ -32,6 +32,7 @@ _FREEZE = ("scancel --batch --signal=URG", "scancel --signal=STOP")
 """`batch.sh` stops the job. Slurm stops its steps, and shows it as STOPPED."""
 
 
+@renamed_engine_members
 class SlurmEngine:
     """Use it within one event loop, and call `close` at the end."""
 
@@ -222,6 +223,3 @@ class SlurmEngine:
         await self._tracker.close()
         await self._commands.login.close()
         await self._journal.close()
-
-
-install_aliases(__name__)
