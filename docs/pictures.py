@@ -10,8 +10,8 @@ from pathlib import Path
 
 from textual.pilot import Pilot
 
-from gridtui.cli.demo_fleet import DemoFleet
-from gridtui.fleet import Fleet
+from gridtui.cli.demo_fleet import open_demo
+from gridtui.fleet.core import FleetCore
 from gridtui.jobs import Needs, Spec
 from gridtui.model import MuteKind
 from gridtui.settings import Settings
@@ -37,8 +37,7 @@ async def main() -> None:
         os.environ["XDG_STATE_HOME"] = str(Path(folder, "state"))  # a separate job queue
         os.environ["LOGNAME"] = "ada"
         async with start_process(NODES, Path(folder), seed=1) as simulated:
-            fleet = DemoFleet.open([simulated.inventory], Settings())
-            fleet.seed = 1
+            fleet = open_demo(simulated.inventory, Settings(), 1)
             await _queue(fleet)
             app = Dashboard(fleet, f"DEMO: {NODES} simulated nodes")
             try:
@@ -62,7 +61,7 @@ async def _layouts(app: Dashboard, pilot: Pilot[int]) -> None:
         app.fleet_screen.nodes.command_group("")
     await _press(pilot)
     _save(app, "board")
-    up = [name for name in app.context.fleet.nodes if app.context.fleet.status(name).reach.up]
+    up = [name for name in app.context.fleet.nodes if app.context.fleet.live.status(name).reach.up]
     app.context.marks.set(up[:3])
     await _press(pilot, "1", "equals_sign")
     _save(app, "compare")
@@ -79,9 +78,9 @@ async def _screens(app: Dashboard, pilot: Pilot[int]) -> None:
     _save(app, "week")
     await _press(pilot, "plus", "plus", "plus")
     fleet = app.context.fleet
-    ill = [name for name in fleet.nodes if fleet.status(name).verdict.alert]
-    await fleet.mute(ill[:1], MuteKind.ACKNOWLEDGED, why="a new disk is on its way")
-    await fleet.mute(ill[1:2], MuteKind.SILENCED, seconds=7200, why="replacing the fans")
+    ill = [name for name in fleet.nodes if fleet.live.status(name).verdict.alert]
+    await fleet.alerts.mute(ill[:1], MuteKind.ACKNOWLEDGED, comment="a new disk is on its way")
+    await fleet.alerts.mute(ill[1:2], MuteKind.SILENCED, seconds=7200, comment="replacing the fans")
     await _press(pilot, "escape", "a")
     _save(app, "alerts")
     await _press(pilot, "escape", "J")
@@ -97,7 +96,7 @@ async def _administration(app: Dashboard, pilot: Pilot[int]) -> None:
     _save(app, "menu")
     await _press(pilot, "escape", "S")
     _save(app, "services")
-    app.context.marks.set(app.context.fleet.select("role=web"))
+    app.context.marks.set(app.context.fleet.selector.select("role=web"))
     await _press(pilot, "escape", "L")
     await pilot.pause(3)
     _save(app, "logs")
@@ -124,15 +123,15 @@ async def _until(pilot: Pilot[int], done: Callable[[], bool]) -> None:
     raise TimeoutError("the screen did not reach the expected state")
 
 
-async def _queue(fleet: Fleet) -> None:
+async def _queue(fleet: FleetCore) -> None:
     """Submit jobs that simulated nodes can run."""
     render = Spec("blender -b scene.blend -f $GRIDTUI_INDEX", name="frames", where="role=render", needs=Needs(cpus=8))
-    await fleet.submit(render, array=range(1, 241))
-    await fleet.submit(Spec("python3 pi.py --seed $GRIDTUI_INDEX", name="monte-carlo"), array=range(1, 1001))
-    await fleet.submit(Spec("python3 train.py", name="training", needs=Needs(cpus=4, gpus=1), priority=20))
-    await fleet.submit(Spec("sleep 6; exit 3", name="import", retries=1), array=range(1, 6))
-    await fleet.submit(Spec("restic backup /srv", name="backup", where="role=storage"), held=True)
-    await fleet.submit(Spec("python3 fold.py", name="folding", needs=Needs(memory=2 << 40)))
+    await fleet.jobs.submit(render, array=range(1, 241))
+    await fleet.jobs.submit(Spec("python3 pi.py --seed $GRIDTUI_INDEX", name="monte-carlo"), array=range(1, 1001))
+    await fleet.jobs.submit(Spec("python3 train.py", name="training", needs=Needs(cpus=4, gpus=1), priority=20))
+    await fleet.jobs.submit(Spec("sleep 6; exit 3", name="import", retries=1), array=range(1, 6))
+    await fleet.jobs.submit(Spec("restic backup /srv", name="backup", where="role=storage"), held=True)
+    await fleet.jobs.submit(Spec("python3 fold.py", name="folding", needs=Needs(memory=2 << 40)))
 
 
 def _save(app: Dashboard, name: str) -> None:

@@ -1,4 +1,4 @@
-"""The command line: a thin front end over `Fleet`. Only the commands that open the dashboard load Textual.
+"""The command line: a thin front end over `FleetCore`. Only the commands that open the dashboard load Textual.
 
 Private, except for the names that docs/reference/python.md documents.
 """

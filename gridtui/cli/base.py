@@ -18,7 +18,7 @@ from ..model import amounts, clean
 from . import exits, output
 
 if TYPE_CHECKING:
-    from ..fleet import Fleet
+    from ..fleet.core import FleetCore
     from ..settings import Settings
 
 Body = TypeVar("Body", bound=Callable[..., Any])
@@ -54,25 +54,25 @@ class CliContext:
             settings = replace(settings, guard=replace(settings.guard, read_only=True))
         return settings if self.monitor_source is None else _apply_source(settings, self.monitor_source)
 
-    def fleet(self, *, warn: bool = True, need_nodes: bool = True, explain: bool = True, **options: Any) -> Fleet:
+    def fleet(self, *, warn: bool = True, need_nodes: bool = True, explain: bool = True, **options: Any) -> FleetCore:
         """Open the fleet and, with `warn`, print its warnings. With `need_nodes`, raise if Prometheus cannot list them.
 
         With `explain`, say how to add machines if there is no inventory.
         """
-        from ..fleet import Fleet
+        from ..fleet.core import FleetCore
         from ..inventory import identity
 
         settings = self.settings()
-        fleet = Fleet.open(self._follow_move() or self.sources, settings, **options)
+        fleet = FleetCore.open(self._follow_move() or self.sources, settings, **options)
         identity.find_origin(fleet.inventory, lambda error: self.warnings.append(str(error)))
         if self.follows_move and (copy := identity.find_differing_copy(fleet.inventory)):
             old = fleet.inventory.sources
             text = f"using {old[0]}, but its copy {copy[0]} has other nodes; fix: keep only the copy"
             if identity.claim_notice(old, "copied") or output.live():
                 output.warning(clean(text))
-        fleet.note = lambda node, text: output.note(clean(f"{node}: {text}" if node else text))
-        fleet.warnings = (*self.warnings, *fleet.warnings)
-        for text in fleet.warnings if warn else ():
+        fleet.access.note = lambda node, text: output.note(clean(f"{node}: {text}" if node else text))
+        fleet.access.warnings = (*self.warnings, *fleet.access.warnings)
+        for text in fleet.access.warnings if warn else ():
             output.warning(text)
         if fleet.prometheus and need_nodes:
             fleet.prometheus.require_nodes()

@@ -15,15 +15,18 @@ from typing import Any
 
 from ..errors import UsageError
 from ..events import NodeRebooted, VerdictChanged
-from ..fleet import Fleet
-from ..inventory import Inventory
-from ..inventory.identity import find_origin
+from ..fleet.changes import Changes
+from ..fleet.core import FleetCore
+from ..fleet.upgrades import Updates
 from ..model import Layer, Reach, Reason, State, Status, Verdict
 from ..monitor.history import PingBuffer
-from ..monitor.recorder import codec, path_for
+from ..monitor.recorder import codec
 from ..monitor.recorder.schema import COARSE, DAY, FINE, StorageTier
 from ..monitor.recorder.writer import ADD_PIECE, RecordingWriter, WriteBatch
+from ..nodes.access import NodeAccess
+from ..nodes.live import LiveState
 from ..playbooks.model import PlaybookOutcome, PlaybookPlan, PlaybookResult, PlaybookStatus
+from ..settings import Settings
 from ..sim import proc
 from ..sim.machine import Machine
 from ..sim.population import NodeProfile, SimFault, generate_population
@@ -36,19 +39,54 @@ VARIANTS = 4
 """Nodes of one role beyond this number repeat the values of an earlier one, so that a large demo starts quickly."""
 
 
-class DemoFleet(Fleet):
-    seed = 0
+def open_demo(inventory: Path, settings: Settings, seed: int) -> FleetCore:
+    fleet = FleetCore.open([inventory], settings)
+    access = fleet.access
+    access.inventory = replace(access.inventory, nodes=dict(sorted(access.nodes.items())))
+    fleet.live = _DemoState(access, seed)
+    fleet.changes = _DemoChanges(access, fleet.live, fleet.selector, fleet.audit, lambda: fleet.jobs)
+    fleet.updates = _DemoUpdates(access, fleet.live, fleet.audit, fleet.reboots)
+    return fleet
 
-    def __init__(self, inventory: Inventory, *arguments: Any) -> None:
-        super().__init__(replace(inventory, nodes=dict(sorted(inventory.nodes.items()))), *arguments)
+
+class _DemoChanges(Changes):
+    async def playbook(self, plan: PlaybookPlan, *selection: str, **options: Any) -> PlaybookResult:
+        """Simulated nodes cannot run Ansible. They only reboot."""
+        names = options.get("names") or await self._selector.choose(*selection)
+        if not (simulated := _list_simulated(self._access, names)):
+            return await super().playbook(plan, *selection, **options)
+        if plan.check or not all(playbook.reboots for playbook in plan.playbooks):
+            raise UsageError("simulated nodes cannot run playbooks")
+        for name in simulated:
+            await self._access.create_runner().run(self._access.nodes[name], "", "gridtui-reboot", "now")
+        return PlaybookResult("", Path(), {name: PlaybookOutcome(name, PlaybookStatus.CHANGED) for name in simulated})
+
+
+class _DemoUpdates(Updates):
+    async def list(self, names: Sequence[str], **options: Any) -> Any:
+        return await super().list(_list_simulated(self.access, names), **options)
+
+    async def apply(self, names: Sequence[str], options: Any, **hooks: Any) -> Any:
+        return await super().apply(_list_simulated(self.access, names), options, **hooks)
+
+
+def _list_simulated(access: NodeAccess, names: Sequence[str]) -> list[str]:
+    """The demo never upgrades or reboots this machine."""
+    return [name for name in names if not access.nodes[name].local]
+
+
+class _DemoState(LiveState):
+    def __init__(self, access: NodeAccess, seed: int) -> None:
+        super().__init__(access)
+        self.seed = seed
 
     @cached_property
     def _profiles(self) -> dict[str, NodeProfile]:
-        count = sum(not node.local for node in self.nodes.values())
+        count = sum(not node.local for node in self._access.nodes.values())
         return {profile.name: profile for profile in generate_population(count, self.seed)}
 
     async def _start_monitoring(self, attach: bool) -> None:
-        if self.settings.history.on and not self.recording:
+        if self._access.settings.history.on and not self.recording:
             await asyncio.to_thread(self._invent_week, time.time())
         await super()._start_monitoring(attach)
         for name, profile in self._profiles.items():
@@ -62,35 +100,10 @@ class DemoFleet(Fleet):
         base, last = _find_distance(profile), trips.last and _add_distance(profile, trips.last)
         return replace(status, trips=replace(trips, last=last, min=base, avg=1.2 * base, max=2 * base, jitter=base / 4))
 
-    async def playbook(self, plan: PlaybookPlan, *selection: str, **options: Any) -> PlaybookResult:
-        """Simulated nodes cannot run Ansible. They only reboot."""
-        names = options.get("names") or await self.choose(*selection)
-        if all(self.nodes[name].local for name in names):
-            return await super().playbook(plan, *selection, **options)
-        if plan.check or not all(playbook.reboots for playbook in plan.playbooks):
-            raise UsageError("simulated nodes cannot run playbooks")
-        for name in self._list_simulated(names):
-            await self._create_runner().run(self.nodes[name], "", "gridtui-reboot", "now")
-        return PlaybookResult(
-            "", Path(), {name: PlaybookOutcome(name, PlaybookStatus.CHANGED) for name in self._list_simulated(names)}
-        )
-
-    async def _list_updates(self, names: Sequence[str], **options: Any) -> Any:
-        return await super()._list_updates(self._list_simulated(names), **options)
-
-    async def _upgrade(self, names: Sequence[str], options: Any, **hooks: Any) -> Any:
-        return await super()._upgrade(self._list_simulated(names), options, **hooks)
-
-    def _list_simulated(self, names: Sequence[str]) -> list[str]:
-        """The demo never upgrades or reboots this machine."""
-        return [name for name in names if not self.nodes[name].local]
-
     def _invent_week(self, now: float) -> None:
-        nodes = [self.nodes[name] for name in self._profiles]
-        with closing(
-            RecordingWriter(path_for(find_origin(self.inventory), self.nodes), self.settings.history)
-        ) as writer:
-            writer.store_nodes(self.nodes.values(), ())
+        nodes = [self._access.nodes[name] for name in self._profiles]
+        with closing(RecordingWriter(self._access.locate_recording(), self._access.settings.history)) as writer:
+            writer.store_nodes(self._access.nodes.values(), ())
             for since, until in ((now - WEEK, now - UNWATCHED[0]), (now - UNWATCHED[1], now)):
                 writer.add_segment(self._profiles, since)
                 states = [(since, node.name, (Verdict(node.name, State.OK, since), Reach(since))) for node in nodes]

@@ -20,7 +20,7 @@ from . import output
 from .base import CliContext, run
 
 if TYPE_CHECKING:
-    from ..fleet import Fleet
+    from ..fleet.core import FleetCore
 
 PATH = "/usr/bin:/bin"
 """Cron's default, see crontab(5)."""
@@ -51,7 +51,7 @@ def build_install_command(argv: Sequence[str], *words: str) -> str:
     return shlex.join(["gridtui", *("NEW_PATH" if word in missing else word for word in options), *words, "--install"])
 
 
-def open_service_fleet(context: CliContext, installed: Sequence[str]) -> Fleet:
+def open_service_fleet(context: CliContext, installed: Sequence[str]) -> FleetCore:
     """Open the fleet of a service whose command line is `installed`. It keeps its inventory if none is named or found."""
     from ..inventory import find
 
@@ -65,7 +65,7 @@ def open_service_fleet(context: CliContext, installed: Sequence[str]) -> Fleet:
     return fleet
 
 
-def build_argv(context: CliContext, fleet: Fleet) -> list[str]:
+def build_argv(context: CliContext, fleet: FleetCore) -> list[str]:
     """Return the program and its global options, independent of the current directory."""
     argv = find_program()
     for source in fleet.inventory.sources:
@@ -98,7 +98,7 @@ def require_printable(word: str, place: str) -> None:
         raise UsageError(f"cannot put `{clean(word, 100)}` in {place}: it contains control characters")
 
 
-def note_locked_keys(fleet: Fleet, caller: str) -> None:
+def note_locked_keys(fleet: FleetCore, caller: str) -> None:
     """Print a note if a node has no key that works without the agent of this login."""
     if not fleet.prometheus and (locked := run(_find_locked_nodes(fleet))):
         output.note(
@@ -107,7 +107,7 @@ def note_locked_keys(fleet: Fleet, caller: str) -> None:
         )
 
 
-async def _find_locked_nodes(fleet: Fleet) -> list[str]:
+async def _find_locked_nodes(fleet: FleetCore) -> list[str]:
     if not (remote := [node for node in fleet.nodes.values() if not node.local]):
         return []
     from ..ssh.keys import Keyring

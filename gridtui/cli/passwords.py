@@ -11,7 +11,7 @@ from ..errors import UsageError
 from .base import Body, run
 
 if TYPE_CHECKING:
-    from ..fleet import Fleet
+    from ..fleet.core import FleetCore
 
 _MAX_BYTES = 1024
 
@@ -68,7 +68,7 @@ def ask_password(name: str, question: str, hint: str) -> str:
     return text
 
 
-def offer_prompt(fleet: Fleet, ask: bool = False, descriptor: int | None = None) -> str | None:
+def offer_prompt(fleet: FleetCore, ask: bool = False, descriptor: int | None = None) -> str | None:
     """Give the fleet the password of `sudo_options`, which is returned. Without one, it asks on a terminal when a node needs it."""
     from ..inventory.become import SudoPrompt, answer_with
     from . import output, prompts
@@ -78,9 +78,9 @@ def offer_prompt(fleet: Fleet, ask: bool = False, descriptor: int | None = None)
         return await prompts.read_secret(question)
 
     if password := read_sudo_password(ask, descriptor):
-        fleet._ask_sudo = SudoPrompt(answer_with(password), tries=1)
+        fleet.access.ask_sudo = SudoPrompt(answer_with(password), tries=1)
     elif prompts.has_terminal():
-        fleet._ask_sudo = SudoPrompt(read)
+        fleet.access.ask_sudo = SudoPrompt(read)
     return password
 
 

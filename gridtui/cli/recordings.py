@@ -48,7 +48,7 @@ def period_options(since: str) -> Callable[[Body], Body]:
 
 def find_recording(context: CliContext) -> Path:
     """Return the path of the inventory's recording. Raises StateError if there is none."""
-    path = context.fleet(need_nodes=False).recording
+    path = context.fleet(need_nodes=False).live.recording
     if path is None:
         raise StateError(_NO_RECORDING, hint=_HINT)
     return path
@@ -65,7 +65,7 @@ def open_or_empty(context: CliContext, source: Path | None) -> Recording:
     """Like `open_recording`, but print a note and return an empty recording if the inventory has none."""
     from ..monitor.recorder import Recording
 
-    if source is None and (fleet := context.fleet(need_nodes=False)).recording is None:
+    if source is None and (fleet := context.fleet(need_nodes=False)).live.recording is None:
         output.note(f"{_NO_RECORDING}; {_HINT}")
         return Recording.empty(fleet.nodes)
     return open_recording(context, source)

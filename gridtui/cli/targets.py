@@ -15,11 +15,11 @@ from .base import CliContext
 
 if TYPE_CHECKING:
     from .._base.fanout import Stop
-    from ..fleet import Fleet
+    from ..fleet.core import FleetCore
     from ..playbooks import PlaybookLoss
 
 
-def reject_misplaced(context: CliContext, fleet: Fleet, words: Sequence[str], *, is_script: bool = False) -> None:
+def reject_misplaced(context: CliContext, fleet: FleetCore, words: Sequence[str], *, is_script: bool = False) -> None:
     """Raise UsageError, with the corrected line, if a selection is among the `words` that end the command line."""
     from ..exec.misplaced import find_misplaced
 
@@ -40,14 +40,14 @@ def reject_misplaced(context: CliContext, fleet: Fleet, words: Sequence[str], *,
         )
 
 
-def announce_nodes(fleet: Fleet, names: Sequence[str], *, is_selected: bool) -> None:
+def announce_nodes(fleet: FleetCore, names: Sequence[str], *, is_selected: bool) -> None:
     """On a terminal, name the nodes of a change that has no selection."""
     if not is_selected and sys.stderr.isatty():
         whole = "all " * (1 < len(names) == len(fleet.nodes))
         output.note(f"on {whole}{len(names)} node{'s' * (len(names) > 1)}: {fleet.fold(names)}")
 
 
-def confirm_nodes(fleet: Fleet, names: Sequence[str], action: str, *, is_selected: bool, yes: bool) -> bool:
+def confirm_nodes(fleet: FleetCore, names: Sequence[str], action: str, *, is_selected: bool, yes: bool) -> bool:
     """Announce the nodes of a change, or ask if they are many. Return whether to continue."""
     if yes or len(names) <= fleet.settings.guard.confirm_above or not prompts.has_terminal():
         announce_nodes(fleet, names, is_selected=is_selected)
@@ -55,7 +55,7 @@ def confirm_nodes(fleet: Fleet, names: Sequence[str], action: str, *, is_selecte
     return prompts.confirm(f"{action} {len(names)} nodes ({fleet.fold(names)})?")
 
 
-async def confirm_losses(losses: Sequence[PlaybookLoss], *, fleet: Fleet, stop: Stop, ask: bool) -> bool:
+async def confirm_losses(losses: Sequence[PlaybookLoss], *, fleet: FleetCore, stop: Stop, ask: bool) -> bool:
     """Print what hardening takes away. With `ask` and a terminal, let the user decide."""
     from ..playbooks.losses import format_losses
     from .progress import ProgressBoard

@@ -27,7 +27,7 @@ from . import exits, invocation, output
 from .service.trial import MAX_RUNTIME, Service, start_process
 
 if TYPE_CHECKING:
-    from ..fleet import Fleet
+    from ..fleet.core import FleetCore
     from .base import CliContext
 
 FOLDER = Path("/etc/systemd/system")
@@ -171,7 +171,7 @@ def manage_jobs_unit(context: CliContext, action: str) -> int:
     }
     if action == "print":
         return _print(units, user=True)
-    fleet.require_writable()
+    fleet.access.require_writable()
     _require_own(name, user=True)
     _write_and_start(units, user=True)
     invocation.note_locked_keys(fleet, "the unit")
@@ -184,7 +184,7 @@ def _get_folder(user: bool) -> Path:
     return (Path(base) if base.startswith("/") else Path.home() / ".config") / "systemd/user" if user else FOLDER
 
 
-def _describe_process(context: CliContext, fleet: Fleet, args: list[str], variables: dict[str, str]) -> list[str]:
+def _describe_process(context: CliContext, fleet: FleetCore, args: list[str], variables: dict[str, str]) -> list[str]:
     """Return the lines that run a command with the inventory, settings and state of this invocation."""
     program, *options = invocation.build_argv(context, fleet)
     # systemd expands variables in arguments, but not in the program's path.
@@ -209,7 +209,7 @@ def _name_unit(purpose: str, kind: str) -> str:
 
 
 def _build_service(
-    context: CliContext, fleet: Fleet, title: str, args: list[str], behaviour: str, user: bool = False
+    context: CliContext, fleet: FleetCore, title: str, args: list[str], behaviour: str, user: bool = False
 ) -> str:
     from ..settings import state_folder
 
@@ -256,7 +256,7 @@ def _quote(word: str) -> str:
     return '"' + word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%") + '"'
 
 
-def _find_known_hosts(fleet: Fleet) -> list[Path]:
+def _find_known_hosts(fleet: FleetCore) -> list[Path]:
     """Return the files to which new host keys are added."""
     if fleet.settings.ssh.host_keys != "accept-new":
         return []
@@ -276,7 +276,7 @@ def _print(units: dict[str, str], user: bool = False) -> int:
 
 
 def _install(
-    context: CliContext, fleet: Fleet, units: dict[str, str], words: list[str], url: str | None, user: bool = False
+    context: CliContext, fleet: FleetCore, units: dict[str, str], words: list[str], url: str | None, user: bool = False
 ) -> int:
     """Try the first unit, which is the service, and install all. `words` are the installing command and its options."""
     from .._base.store import ensure_state_dir

@@ -1,10 +1,10 @@
 """The Python API (docs/reference/python.md), and the interface of the front ends.
 
-core                          what all operations share: inventory, connections, monitor
-selection, queries, changes   the operations, as functions; `check` and `gpus` are the two large queries
+core                          `FleetCore` creates the objects below and those of `nodes`, `ops` and `jobs`; the front ends use them
+queries, changes              the operations; `check` and `gpus` are the two large queries
+upgrades, reboots             the two changes that go from node to node
 grid, job, results            `connect_async`; `blocking` makes `connect` of it, with the thread of `loop`
-interface, sync               `Fleet` and `SyncFleet`: all operations, with all options
-job_view                      the nodes as the job login sees them, for placement
+interface, sync               `Fleet` and `SyncFleet`, the adapters for programs of the first releases
 executor, joblib              Python functions as jobs
 """
 
@@ -16,13 +16,13 @@ from .._base.compat import install_aliases
 from .._base.lazy import export_lazily
 
 if TYPE_CHECKING:
-    from .core import SecretPrompt
+    from ..nodes.access import SecretPrompt
     from .interface import Fleet
     from .queries import NodePing
 
 __all__ = ["Fleet", "NodePing", "SecretPrompt"]
 
-export_lazily(__name__, core="SecretPrompt", interface="Fleet", queries="NodePing")
+export_lazily(__name__, interface="Fleet SecretPrompt", queries="NodePing")
 
 
 install_aliases(__name__)

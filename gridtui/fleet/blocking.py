@@ -21,7 +21,7 @@ def connect(inventory: PathLike | Sequence[PathLike] = (), *, settings: PathLike
 
     async def open_grid() -> AsyncGrid:
         fleet = await asyncio.to_thread(open_fleet, inventory, settings)
-        await thread.cleanup.enter_async_context(fleet.hold_connections())
+        await thread.cleanup.enter_async_context(fleet.access.hold_connections())
         thread.cleanup.push_async_callback(fleet.close)
         return AsyncGrid(fleet)
 

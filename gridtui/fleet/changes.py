@@ -1,7 +1,4 @@
-"""Operations that change nodes. Each is refused in read-only mode, unless it is a dry run, and is written to the audit log.
-
-The functions that take `self` are also methods of `Fleet`.
-"""
+"""Operations that change nodes. Each is refused in read-only mode, unless it is a dry run, and is written to the audit log."""
 
 from __future__ import annotations
 
@@ -14,18 +11,19 @@ from typing import TYPE_CHECKING, TypeVar
 from .. import inventory as inventories
 from ..errors import UsageError
 from ..events import MessageLogged
-from ..model import (
-    Node,
-)
+from ..model import Node
+from ..nodes.access import NodeAccess, SecretPrompt
+from ..nodes.live import LiveState
+from ..nodes.selector import NodeSelector
 from ..settings import state_folder
-from .core import FleetCore, SecretPrompt
-from .selection import choose, find_sudo_password, resolve_nodes, unlock_sudo_passwords
 
 if TYPE_CHECKING:
     from .._base.fanout import Stop
     from ..exec import ExecPlan, ExecResult, OnLines, Task
     from ..exec.signals import SignalResult
+    from ..jobs.jobs import Jobs
     from ..monitor.probes import Process
+    from ..ops.audit import AuditTrail
     from ..playbooks import BatchWrapper, PlaybookCallback, PlaybookOutcome, PlaybookPlan, PlaybookResult
     from ..playbooks.guard import GuardResult
     from ..playbooks.model import ConfirmLosses
@@ -38,343 +36,357 @@ _Result = TypeVar("_Result", bound="ExecResult | TransferResult | PlaybookOutcom
 _Outcome = TypeVar("_Outcome", bound="ExecResult | TransferResult | ProvisionOutcome")
 
 
-async def run_task(
-    self: FleetCore,
-    task: Task | str,
-    where: str = "",
-    exclude: str = "",
-    *,
-    names: Iterable[str] | None = None,
-    plan: ExecPlan | None = None,
-    on_lines: OnLines | None = None,
-    on_result: Callable[[ExecResult], None] | None = None,
-    ask: SecretPrompt | None = None,
-    stop: Stop | None = None,
-) -> dict[str, ExecResult]:
-    """Run a command on the selected nodes. Raises SelectionError or UsageError.
+class Changes:
+    """Nodes are selected as in `Queries`. `on_result` gets each node's result, and `stop` ends a run early."""
 
-    `on_lines` gets output as it arrives, and `ask` prompts for the sudo password.
-    """
-    from ..exec import ExecPlan, ExecRun, Task
+    def __init__(
+        self,
+        access: NodeAccess,
+        live: LiveState,
+        selector: NodeSelector,
+        audit: AuditTrail,
+        get_jobs: Callable[[], Jobs],
+    ) -> None:
+        self._access, self._live, self._selector, self._audit, self._get_jobs = access, live, selector, audit, get_jobs
 
-    task = Task(task) if isinstance(task, str) else task
-    self.require_writable()
-    on_result = _with_refresh(self, on_result)
-    nodes = await resolve_nodes(self, names, where, exclude)
-    nodes, ask = await unlock_sudo_passwords(self, nodes) if task.sudo else nodes, ask or self._ask_sudo
-    async with self.hold_connections() as pool:
-        run = ExecRun(task, nodes, pool, plan or ExecPlan(), on_lines=on_lines, on_result=on_result, ask=ask, stop=stop)
-        kind, text, succeeded = task.summary or ("exec", task.command, lambda _: True)
-        async with self.audit.record(kind, f"sudo {text}" if task.sudo else text, nodes) as statuses:
-            results = await run.finish()
-            for name, result in results.items():
-                statuses[name] = "failed" if result.ok and not succeeded(result) else result.status
-            return results
+    async def exec(
+        self,
+        task: Task | str,
+        where: str = "",
+        exclude: str = "",
+        *,
+        names: Iterable[str] | None = None,
+        plan: ExecPlan | None = None,
+        on_lines: OnLines | None = None,
+        on_result: Callable[[ExecResult], None] | None = None,
+        ask: SecretPrompt | None = None,
+        stop: Stop | None = None,
+    ) -> dict[str, ExecResult]:
+        """Run a command on the selected nodes. Raises SelectionError or UsageError.
 
+        `on_lines` gets output as it arrives, and `ask` prompts for the sudo password.
+        """
+        from ..exec import ExecPlan, ExecRun, Task
 
-async def send_signal(
-    self: FleetCore, name: str, process: Process, signal: str, *, sudo: bool = False, ask: SecretPrompt | None = None
-) -> SignalResult:
-    """Send `TERM`, `KILL`, `HUP`, `INT`, `STOP` or `CONT` to a process from `top`, and log the result. Raises UsageError.
-
-    A process that has reused the pid is never signalled. `ask` prompts for the sudo password.
-    """
-    from ..exec import Task, signals
-    from ..exec.model import TaskSummary
-
-    self.require_writable()
-    command = signals.build_command(process.pid, process.started, process.boot, signal)
-    task = Task(command, sudo=sudo, timeout=signals.TIMEOUT_SUDO if sudo else signals.TIMEOUT, limit=4096)
-    text = f"kill -{signal} {process.pid} ({process.name} of {process.user})"
-    summary = TaskSummary("signal", text, lambda result: signals.parse_result(result).ok)
-    outcomes = await run_task(self, replace(task, summary=summary), names=[name], ask=ask)
-    done = signals.parse_result(outcomes[name])
-    through = " through sudo" if sudo else ""
-    if self.monitor:
-        text = f"SIG{signal} to {process.pid} {process.name} of {process.user}{through}: {done.text}"
-        self.monitor.emit(MessageLogged(time.time(), name, text))
-    return done
-
-
-async def transfer(
-    self: FleetCore,
-    plan: TransferPlan,
-    where: str = "",
-    exclude: str = "",
-    *,
-    names: Iterable[str] | None = None,
-    fanout: int | None = None,
-    timeout: float | None = None,
-    rate: int | None = None,
-    sftp: SftpMode | None = None,
-    via_peers: bool = False,
-    on_notice: Callable[[str], None] | None = None,
-    on_progress: OnTransferProgress | None = None,
-    on_result: Callable[[TransferResult], None] | None = None,
-    stop: Stop | None = None,
-    ask: SecretPrompt | None = None,
-) -> dict[str, TransferResult]:
-    """Copy files to or from the selected nodes. Raises SelectionError or UsageError.
-
-    `rate` limits all nodes together. With `via_peers`, nodes forward the data to each other, and `on_notice` gets a line when the topology
-    changes. `ask` prompts for the sudo password.
-    """
-    from ..push import FANOUT, Direction, SftpMode, TransferRun
-    from ..push.run import create_masters
-
-    if changes := plan.direction is Direction.PUSH and not plan.options.dry_run:
-        self.require_writable()
-        on_result = _with_refresh(self, on_result)
-    nodes = await resolve_nodes(self, names, where, exclude)
-    nodes = await unlock_sudo_passwords(self, nodes) if plan.options.sudo else nodes
-
-    async def send_via_peers() -> dict[str, TransferResult]:
-        from ..push.peers import broadcast
-
-        pool, ssh = await stack.enter_async_context(self.hold_connections()), self.settings.ssh
-        done = await broadcast(
-            plan, nodes, pool, ssh, on_progress, on_result=on_result, on_notice=on_notice, stop=stop, timeout=timeout
+        task = Task(task) if isinstance(task, str) else task
+        self._access.require_writable()
+        on_result = self._with_refresh(on_result)
+        nodes = await self._selector.resolve_nodes(names, where, exclude)
+        nodes, ask = (
+            await self._access.unlock_sudo_passwords(nodes) if task.sudo else nodes,
+            ask or self._access.ask_sudo,
         )
-        return {outcome.node: outcome for outcome in done}
+        async with self._access.hold_connections() as pool:
+            run = ExecRun(
+                task, nodes, pool, plan or ExecPlan(), on_lines=on_lines, on_result=on_result, ask=ask, stop=stop
+            )
+            kind, text, succeeded = task.summary or ("exec", task.command, lambda _: True)
+            async with self._audit.record(kind, f"sudo {text}" if task.sudo else text, nodes) as statuses:
+                results = await run.finish()
+                for name, result in results.items():
+                    statuses[name] = "failed" if result.ok and not succeeded(result) else result.status
+                return results
 
-    what = f"{' '.join(plan.sources)} → {plan.destination}{' (--delete)' if plan.options.delete else ''}"
-    async with AsyncExitStack() as stack:
-        if via_peers:
-            return await _audited(self, "push", what, nodes if changes else (), send_via_peers)
-        masters = await stack.enter_async_context(create_masters(plan, self.settings.ssh, self.ask))
-        run = TransferRun(
+    async def signal(
+        self, name: str, process: Process, signal: str, *, sudo: bool = False, ask: SecretPrompt | None = None
+    ) -> SignalResult:
+        """Send `TERM`, `KILL`, `HUP`, `INT`, `STOP` or `CONT` to a process from `top`, and log the result. Raises UsageError.
+
+        A process that has reused the pid is never signalled. `ask` prompts for the sudo password.
+        """
+        from ..exec import Task, signals
+        from ..exec.model import TaskSummary
+
+        self._access.require_writable()
+        command = signals.build_command(process.pid, process.started, process.boot, signal)
+        task = Task(command, sudo=sudo, timeout=signals.TIMEOUT_SUDO if sudo else signals.TIMEOUT, limit=4096)
+        text = f"kill -{signal} {process.pid} ({process.name} of {process.user})"
+        summary = TaskSummary("signal", text, lambda result: signals.parse_result(result).ok)
+        outcomes = await self.exec(replace(task, summary=summary), names=[name], ask=ask)
+        done = signals.parse_result(outcomes[name])
+        through = " through sudo" if sudo else ""
+        if self._live.monitor:
+            text = f"SIG{signal} to {process.pid} {process.name} of {process.user}{through}: {done.text}"
+            self._live.monitor.emit(MessageLogged(time.time(), name, text))
+        return done
+
+    async def push(
+        self,
+        plan: TransferPlan,
+        where: str = "",
+        exclude: str = "",
+        *,
+        names: Iterable[str] | None = None,
+        fanout: int | None = None,
+        timeout: float | None = None,
+        rate: int | None = None,
+        sftp: SftpMode | None = None,
+        via_peers: bool = False,
+        on_notice: Callable[[str], None] | None = None,
+        on_progress: OnTransferProgress | None = None,
+        on_result: Callable[[TransferResult], None] | None = None,
+        stop: Stop | None = None,
+        ask: SecretPrompt | None = None,
+    ) -> dict[str, TransferResult]:
+        """Copy files to or from the selected nodes. Raises SelectionError or UsageError.
+
+        `rate` limits all nodes together. With `via_peers`, nodes forward the data to each other, and `on_notice` gets a line when the topology
+        changes. `ask` prompts for the sudo password.
+        """
+        from ..push import FANOUT, Direction, SftpMode, TransferRun
+        from ..push.run import create_masters
+
+        if changes := plan.direction is Direction.PUSH and not plan.options.dry_run:
+            self._access.require_writable()
+            on_result = self._with_refresh(on_result)
+        nodes = await self._selector.resolve_nodes(names, where, exclude)
+        nodes = await self._access.unlock_sudo_passwords(nodes) if plan.options.sudo else nodes
+
+        async def send_via_peers() -> dict[str, TransferResult]:
+            from ..push.peers import broadcast
+
+            pool, ssh = await stack.enter_async_context(self._access.hold_connections()), self._access.settings.ssh
+            done = await broadcast(
+                plan,
+                nodes,
+                pool,
+                ssh,
+                on_progress,
+                on_result=on_result,
+                on_notice=on_notice,
+                stop=stop,
+                timeout=timeout,
+            )
+            return {outcome.node: outcome for outcome in done}
+
+        what = f"{' '.join(plan.sources)} → {plan.destination}{' (--delete)' if plan.options.delete else ''}"
+        async with AsyncExitStack() as stack:
+            if via_peers:
+                return await self._audited("push", what, nodes if changes else (), send_via_peers)
+            masters = await stack.enter_async_context(create_masters(plan, self._access.settings.ssh, self._access.ask))
+            run = TransferRun(
+                plan,
+                nodes,
+                self._access.settings.ssh,
+                pool=lambda: stack.enter_async_context(self._access.hold_connections()),
+                fanout=fanout or FANOUT,
+                timeout=timeout,
+                rate=rate,
+                sftp=sftp or SftpMode.AUTO,
+                ask_sudo=ask or self._access.ask_sudo,
+                on_progress=on_progress,
+                on_result=on_result,
+                stop=stop,
+                _masters=masters,
+            )
+            return await self._audited("push", what, nodes if changes else (), run.finish, masters)
+
+    def shell(self, name: str, command: str = "", *, job_login: bool = False) -> list[str]:
+        """Return the arguments for an interactive shell or `command` on a node. Raises KeyError, ResolveError or UsageError.
+
+        Uses the system's `ssh` with gridtui's route, identity and host keys, or the local shell. May read files.
+        """
+        from ..ssh import system
+
+        self._access.require_writable()
+        node = self._access.nodes[name]
+        argv = system.session_argv(node.for_jobs() if job_login else node, self._access.settings.ssh, command)
+        self._audit.add_shell(name, "inside a job" if job_login else command or "login shell")
+        return argv
+
+    async def playbook(
+        self,
+        plan: PlaybookPlan,
+        where: str = "",
+        exclude: str = "",
+        *,
+        names: Iterable[str] | None = None,
+        on_progress: PlaybookCallback | None = None,
+        on_result: Callable[[PlaybookOutcome], None] | None = None,
+        ask: SecretPrompt | None = None,
+        stop: Stop | None = None,
+        confirm_losses: ConfirmLosses | None = None,
+        confirm_pause: ConfirmPause | None = None,
+    ) -> PlaybookResult:
+        """Run playbooks on the selected nodes. `ask` prompts for the sudo password.
+
+        `confirm_losses` sees what hardening would take away, and can decline. `confirm_pause` answers `pause` tasks.
+
+        Raises SelectionError, UsageError, LockedError or StateError.
+        """
+        from ..playbooks import PlaybookRun
+
+        if self._access.prometheus and not self._access.inventory.sources:
+            fix = f"fix: gridtui --source prometheus={self._access.prometheus.url} inventory import > inventory.yaml"
+            raise UsageError("cannot run playbooks without an inventory file", hint=fix)
+        if not plan.check:
+            self._access.require_writable()
+            on_result = self._with_refresh(on_result)
+        nodes = await self._selector.resolve_nodes(names, where, exclude)
+        run = PlaybookRun(
             plan,
-            nodes,
-            self.settings.ssh,
-            pool=lambda: stack.enter_async_context(self.hold_connections()),
-            fanout=fanout or FANOUT,
-            timeout=timeout,
-            rate=rate,
-            sftp=sftp or SftpMode.AUTO,
-            ask_sudo=ask or self._ask_sudo,
+            [_apply_login(node, plan) for node in await self._access.unlock_sudo_passwords(nodes)],
+            self._access.inventory.sources,
+            self._access.settings,
+            self._access.hold_connections,
             on_progress=on_progress,
             on_result=on_result,
+            ask=ask or self._access.ask_sudo,
+            passphrase=self._access.ask,
             stop=stop,
-            _masters=masters,
+            around=self._get_drain_hook(plan),
+            inventory=self._access.inventory,
+            confirm_losses=confirm_losses,
+            confirm_pause=confirm_pause,
         )
-        return await _audited(self, "push", what, nodes if changes else (), run.finish, masters)
+        if plan.undo and not plan.check:
+            _forget_provisioning(nodes, [playbook.name for playbook in plan.playbooks])
+        # The values of variables may be secrets.
+        words = [
+            *(playbook.name for playbook in plan.playbooks),
+            *["--undo"] * plan.undo,
+            *(f"-e {name}" for name in plan.extra),
+        ]
+        async with self._audit.record("playbook", " ".join(words), () if plan.check else nodes) as statuses:
+            result = await run.finish()
+            statuses.update((name, outcome.status) for name, outcome in result.outcomes.items())
+            return result
 
+    def _get_drain_hook(self, plan: PlaybookPlan) -> BatchWrapper | None:
+        """Return a hook that lets jobs finish before a reboot, if one is needed."""
+        from ..jobs.jobs import queue_exists
 
-def build_shell_command(self: FleetCore, name: str, command: str = "", *, job_login: bool = False) -> list[str]:
-    """Return the arguments for an interactive shell or `command` on a node. Raises KeyError, ResolveError or UsageError.
+        if plan.check or not any(playbook.reboots for playbook in plan.playbooks):
+            return None
+        return self._get_jobs().drained if queue_exists() and self._get_jobs().has_active_jobs() else None
 
-    Uses the system's `ssh` with gridtui's route, identity and host keys, or the local shell. May read files.
-    """
-    from ..ssh import system
+    async def confirm_playbook(
+        self,
+        run: str = "",
+        where: str = "",
+        exclude: str = "",
+        *,
+        password: str | None = None,
+        on_progress: PlaybookCallback | None = None,
+    ) -> dict[str, GuardResult]:
+        """Confirm a run's guarded changes through a new login to each node. `run` is an id or prefix; the default is the last run.
 
-    self.require_writable()
-    node = self.nodes[name]
-    argv = system.session_argv(node.for_jobs() if job_login else node, self.settings.ssh, command)
-    self.audit.add_shell(name, "inside a job" if job_login else command or "login shell")
-    return argv
+        Raises SelectionError, StateError, or UsageError for an unknown or unguarded run.
+        """
+        return await self._decide("confirm", run, where, exclude, password, on_progress)
 
-
-async def run_playbooks(
-    self: FleetCore,
-    plan: PlaybookPlan,
-    where: str = "",
-    exclude: str = "",
-    *,
-    names: Iterable[str] | None = None,
-    on_progress: PlaybookCallback | None = None,
-    on_result: Callable[[PlaybookOutcome], None] | None = None,
-    ask: SecretPrompt | None = None,
-    stop: Stop | None = None,
-    confirm_losses: ConfirmLosses | None = None,
-    confirm_pause: ConfirmPause | None = None,
-) -> PlaybookResult:
-    """Run playbooks on the selected nodes. `ask` prompts for the sudo password.
-
-    `confirm_losses` sees what hardening would take away, and can decline. `confirm_pause` answers `pause` tasks.
-
-    Raises SelectionError, UsageError, LockedError or StateError.
-    """
-    from ..playbooks import PlaybookRun
-
-    if self.prometheus and not self.inventory.sources:
-        fix = f"fix: gridtui --source prometheus={self.prometheus.url} inventory import > inventory.yaml"
-        raise UsageError("cannot run playbooks without an inventory file", hint=fix)
-    if not plan.check:
-        self.require_writable()
-        on_result = _with_refresh(self, on_result)
-    nodes = await resolve_nodes(self, names, where, exclude)
-    run = PlaybookRun(
-        plan,
-        [_apply_login(node, plan) for node in await unlock_sudo_passwords(self, nodes)],
-        self.inventory.sources,
-        self.settings,
-        self.hold_connections,
-        on_progress=on_progress,
-        on_result=on_result,
-        ask=ask or self._ask_sudo,
-        passphrase=self.ask,
-        stop=stop,
-        around=_get_drain_hook(self, plan),
-        inventory=self.inventory,
-        confirm_losses=confirm_losses,
-        confirm_pause=confirm_pause,
-    )
-    if plan.undo and not plan.check:
-        _forget_provisioning(nodes, [playbook.name for playbook in plan.playbooks])
-    # The values of variables may be secrets.
-    words = [
-        *(playbook.name for playbook in plan.playbooks),
-        *["--undo"] * plan.undo,
-        *(f"-e {name}" for name in plan.extra),
-    ]
-    async with self.audit.record("playbook", " ".join(words), () if plan.check else nodes) as statuses:
-        result = await run.finish()
-        statuses.update((name, outcome.status) for name, outcome in result.outcomes.items())
-        return result
-
-
-def _get_drain_hook(fleet: FleetCore, plan: PlaybookPlan) -> BatchWrapper | None:
-    """Return a hook that lets jobs finish before a reboot, if one is needed."""
-    from ..jobs.jobs import queue_exists
-
-    if plan.check or not any(playbook.reboots for playbook in plan.playbooks):
-        return None
-    return fleet.jobs.drained if queue_exists() and fleet.jobs.has_active_jobs() else None
-
-
-async def confirm_playbook(
-    self: FleetCore,
-    run: str = "",
-    where: str = "",
-    exclude: str = "",
-    *,
-    password: str | None = None,
-    on_progress: PlaybookCallback | None = None,
-) -> dict[str, GuardResult]:
-    """Confirm a run's guarded changes through a new login to each node. `run` is an id or prefix; the default is the last run.
-
-    Raises SelectionError, StateError, or UsageError for an unknown or unguarded run.
-    """
-    return await _decide(self, "confirm", run, where, exclude, password, on_progress)
-
-
-async def rollback_playbook(
-    self: FleetCore,
-    run: str = "",
-    where: str = "",
-    exclude: str = "",
-    *,
-    password: str | None = None,
-    on_progress: PlaybookCallback | None = None,
-) -> dict[str, GuardResult]:
-    """Roll back a run's guarded changes, even if they were confirmed. Raises like `confirm_playbook`."""
-    self.require_writable()
-    results = await _decide(self, "rollback", run, where, exclude, password, on_progress)
-    self.refresh(results)
-    return results
-
-
-async def _decide(
-    fleet: FleetCore,
-    verb: str,
-    run: str,
-    where: str,
-    exclude: str,
-    password: str | None,
-    on_progress: PlaybookCallback | None,
-) -> dict[str, GuardResult]:
-    from ..playbooks import artefacts, guard
-    from ..playbooks.guard import GuardAccess
-
-    stored = artefacts.find_guarded(run)
-    chosen = await choose(fleet, where, exclude) if where or exclude else list(fleet.nodes)
-    nodes = [fleet.nodes[name] for name in chosen if name in stored.nodes]
-    if password is None and fleet._ask_sudo:
-        password = await find_sudo_password(fleet, nodes)
-    if verb == "rollback":
-        _forget_provisioning(nodes, stored.playbooks)
-    async with fleet.audit.record(
-        "playbook", f"{verb} {', '.join(stored.playbooks)} ({stored.run})", nodes
-    ) as statuses:
-        access = GuardAccess(fleet.settings.ssh, password, fleet.ask)
-        results = await guard.confirm_or_roll_back(verb, nodes, stored.changes, access, on_progress)
-        statuses.update((name, result.status) for name, result in results.items())
+    async def rollback_playbook(
+        self,
+        run: str = "",
+        where: str = "",
+        exclude: str = "",
+        *,
+        password: str | None = None,
+        on_progress: PlaybookCallback | None = None,
+    ) -> dict[str, GuardResult]:
+        """Roll back a run's guarded changes, even if they were confirmed. Raises like `confirm_playbook`."""
+        self._access.require_writable()
+        results = await self._decide("rollback", run, where, exclude, password, on_progress)
+        self._live.refresh(results)
         return results
 
+    async def _decide(
+        self,
+        verb: str,
+        run: str,
+        where: str,
+        exclude: str,
+        password: str | None,
+        on_progress: PlaybookCallback | None,
+    ) -> dict[str, GuardResult]:
+        from ..playbooks import artefacts, guard
+        from ..playbooks.guard import GuardAccess
 
-async def provision(
-    self: FleetCore,
-    plan: ProvisionPlan,
-    where: str = "",
-    exclude: str = "",
-    *,
-    names: Iterable[str] | None = None,
-    on_progress: StepCallback | None = None,
-    on_result: Callable[[ProvisionOutcome], None] | None = None,
-    confirm_host_keys: ConfirmHostKeys | None = None,
-    stop: Stop | None = None,
-    confirm_losses: ConfirmLosses | None = None,
-) -> dict[str, ProvisionOutcome]:
-    """Provision the selected nodes; idempotent. `confirm_host_keys` asks the user to confirm all unknown host keys at once.
+        stored = artefacts.find_guarded(run)
+        chosen = await self._selector.choose(where, exclude) if where or exclude else list(self._access.nodes)
+        nodes = [self._access.nodes[name] for name in chosen if name in stored.nodes]
+        if password is None and self._access.ask_sudo:
+            password = await self._access.find_sudo_password(nodes)
+        if verb == "rollback":
+            _forget_provisioning(nodes, stored.playbooks)
+        async with self._audit.record(
+            "playbook", f"{verb} {', '.join(stored.playbooks)} ({stored.run})", nodes
+        ) as statuses:
+            access = GuardAccess(self._access.settings.ssh, password, self._access.ask)
+            results = await guard.confirm_or_roll_back(verb, nodes, stored.changes, access, on_progress)
+            statuses.update((name, result.status) for name, result in results.items())
+            return results
 
-    `confirm_losses` sees what hardening would take away, and can decline.
+    async def provision(
+        self,
+        plan: ProvisionPlan,
+        where: str = "",
+        exclude: str = "",
+        *,
+        names: Iterable[str] | None = None,
+        on_progress: StepCallback | None = None,
+        on_result: Callable[[ProvisionOutcome], None] | None = None,
+        confirm_host_keys: ConfirmHostKeys | None = None,
+        stop: Stop | None = None,
+        confirm_losses: ConfirmLosses | None = None,
+    ) -> dict[str, ProvisionOutcome]:
+        """Provision the selected nodes; idempotent. `confirm_host_keys` asks the user to confirm all unknown host keys at once.
 
-    Raises SelectionError, UsageError, LockedError or StateError.
-    """
-    from ..provision import ProvisionRun
+        `confirm_losses` sees what hardening would take away, and can decline.
 
-    if not plan.dry_run:
-        self.require_writable()
-    nodes = await resolve_nodes(self, names, where, exclude)
-    run = ProvisionRun(
-        plan,
-        nodes,
-        self.inventory.sources,
-        self.settings,
-        on_progress=on_progress,
-        on_result=on_result,
-        confirm_host_keys=confirm_host_keys,
-        ask=self.ask,
-        stop=stop,
-        confirm_losses=confirm_losses,
-    )
-    what = f"profile {plan.profile or 'default'}"
-    return await _audited(self, "provision", what, () if plan.dry_run else nodes, run.finish)
+        Raises SelectionError, UsageError, LockedError or StateError.
+        """
+        from ..provision import ProvisionRun
 
+        if not plan.dry_run:
+            self._access.require_writable()
+        nodes = await self._selector.resolve_nodes(names, where, exclude)
+        run = ProvisionRun(
+            plan,
+            nodes,
+            self._access.inventory.sources,
+            self._access.settings,
+            on_progress=on_progress,
+            on_result=on_result,
+            confirm_host_keys=confirm_host_keys,
+            ask=self._access.ask,
+            stop=stop,
+            confirm_losses=confirm_losses,
+        )
+        what = f"profile {plan.profile or 'default'}"
+        return await self._audited("provision", what, () if plan.dry_run else nodes, run.finish)
 
-async def run_as_job_user(fleet: FleetCore, task: Task, where: str) -> Mapping[str, ExecResult]:
-    """Run a command as the job login on all candidates of a selection."""
-    from ..exec import ExecPlan, ExecRun
+    async def run_as_job_user(self, task: Task, where: str) -> Mapping[str, ExecResult]:
+        """Run a command as the job login on all candidates of a selection."""
+        from ..exec import ExecPlan, ExecRun
 
-    fleet.require_writable()
-    names = fleet.candidates(inventories.combine_selections(where, "", fleet.inventory))
-    nodes = [fleet.nodes[name].for_jobs() for name in names]
-    async with fleet.hold_connections() as pool:
-        run = ExecRun(task, nodes, pool, ExecPlan())
-        return await _audited(fleet, "job", "prepare a Python environment", nodes, run.finish)
+        self._access.require_writable()
+        names = self._selector.candidates(inventories.combine_selections(where, "", self._access.inventory))
+        nodes = [self._access.nodes[name].for_jobs() for name in names]
+        async with self._access.hold_connections() as pool:
+            run = ExecRun(task, nodes, pool, ExecPlan())
+            return await self._audited("job", "prepare a Python environment", nodes, run.finish)
 
+    async def _audited(
+        self,
+        kind: str,
+        what: str,
+        nodes: Sequence[Node],
+        change: Callable[[], Awaitable[dict[str, _Outcome]]],
+        masters: ControlMasters | None = None,
+    ) -> dict[str, _Outcome]:
+        async with self._audit.record(kind, what, nodes, _masters=masters) as statuses:
+            results = await change()
+            statuses.update((name, result.status) for name, result in results.items())
+            return results
 
-async def _audited(
-    fleet: FleetCore,
-    kind: str,
-    what: str,
-    nodes: Sequence[Node],
-    change: Callable[[], Awaitable[dict[str, _Outcome]]],
-    masters: ControlMasters | None = None,
-) -> dict[str, _Outcome]:
-    async with fleet.audit.record(kind, what, nodes, _masters=masters) as statuses:
-        results = await change()
-        statuses.update((name, result.status) for name, result in results.items())
-        return results
+    def _with_refresh(self, on_result: Callable[[_Result], None] | None) -> Callable[[_Result], None]:
+        def refresh(result: _Result) -> None:
+            self._live.refresh([result.node])
+            if on_result:
+                on_result(result)
 
-
-def _with_refresh(fleet: FleetCore, on_result: Callable[[_Result], None] | None) -> Callable[[_Result], None]:
-    def refresh(result: _Result) -> None:
-        fleet.refresh([result.node])
-        if on_result:
-            on_result(result)
-
-    return refresh
+        return refresh
 
 
 def _apply_login(node: Node, plan: PlaybookPlan) -> Node:

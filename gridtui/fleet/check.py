@@ -25,9 +25,10 @@ from ..monitor.prometheus import PrometheusError, require_fields
 from ..monitor.reboots import list_reboots, take_unreported
 from ..monitor.rejections import LoginBackoff
 from ..monitor.state import copy_metrics, trip_metrics
+from ..nodes.access import NodeAccess
+from ..nodes.live import LiveState
+from ..nodes.selector import NodeSelector
 from .check_state import CheckState
-from .core import FleetCore, identify_check
-from .selection import examine
 
 if TYPE_CHECKING:
     from ..monitor.posture_scans import PostureRound
@@ -37,7 +38,9 @@ _POSTURE_MARGIN = 5.0
 
 
 async def run_check(
-    fleet: FleetCore,
+    access: NodeAccess,
+    live: LiveState,
+    selector: NodeSelector,
     where: str,
     exclude: str,
     warn: Mapping[str, health.Range | None],
@@ -49,37 +52,36 @@ async def run_check(
     keep: bool,
     damp: bool,
 ) -> health.CheckReport:
-    """Implement `Fleet.check`."""
-    inventory, on_error = fleet.inventory, _report_each_cause_once(on_error or _ignore)
-    outage = fleet.prometheus.discovery_error if fleet.prometheus else None
-    names = [] if outage else fleet.candidates(inventories.combine_selections(where, exclude, inventory))
-    rules = health.rules_by_node((inventory.nodes[name] for name in names), fleet.settings, warn, crit)
-    bind_policies(fleet.settings, inventory)  # fail before any node is contacted
-    if fleet.prometheus:
+    """Implement `Queries.check`."""
+    inventory, on_error = access.inventory, _report_each_cause_once(on_error or _ignore)
+    outage = access.prometheus.discovery_error if access.prometheus else None
+    names = [] if outage else selector.candidates(inventories.combine_selections(where, exclude, inventory))
+    rules = health.rules_by_node((inventory.nodes[name] for name in names), access.settings, warn, crit)
+    bind_policies(access.settings, inventory)  # fail before any node is contacted
+    if access.prometheus:
         require_fields(name for name, limit in (*warn.items(), *crit.items()) if limit is not None)
     started = time.time()
-    with CheckState.open(identify_check(fleet, where, exclude), on_error, keep) as stored:
+    with CheckState.open(access.identify_check(where, exclude), on_error, keep) as stored:
         keep = keep and stored.path is not None
-        nodes, memory = [inventory.nodes[name] for name in names], FleetMemory(identify_check(fleet), on_error)
+        nodes, memory = [inventory.nodes[name] for name in names], FleetMemory(access.identify_check(), on_error)
         memory.load()
         known = {node.name: recalled for node in nodes if (recalled := memory.recall(node))}
         stored.counters |= {name: recalled.counters for name, recalled in known.items()}
-        backoff = LoginBackoff(fleet.settings.ssh, keep and damp and fleet.ask is None, on_error)
-        for text in fleet.warnings:
+        backoff = LoginBackoff(access.settings.ssh, keep and damp and access.ask is None, on_error)
+        for text in access.warnings:
             if on_warning and stored.is_new(text):
                 on_warning(text)
         if outage:
             stored.warnings |= stored.previous_warnings
             return _report_outage(started, outage, names, stored, damp)
         posture = (
-            None if fleet.prometheus else plan_posture(fleet, stored, names if keep else (), max_runtime, on_error)
+            None if access.prometheus else plan_posture(access, stored, names if keep else (), max_runtime, on_error)
         )
         also, last = posture.build_queries() if posture else {}, stored.list_hung()
         # Hold back connection notices: cron must not mail those that are old or already in the report.
         notes: list[tuple[str, str]] = []
         try:
-            exams = await examine(
-                fleet,
+            exams = await selector.examine(
                 where,
                 exclude,
                 counters=stored.counters,
@@ -88,33 +90,35 @@ async def run_check(
                 also=also,
                 last=last,
                 rules=rules,
-                on_notice=None if fleet.monitor else lambda node, text: notes.append((node, text)),
+                on_notice=None if live.monitor else lambda node, text: notes.append((node, text)),
                 _rejected=backoff.list_paused(nodes),
             )
         except PrometheusError as error:
             return _report_outage(started, error, names, stored, damp)
         reported = {exam.reach.error for exam in exams.values() if exam}
         for node, text in notes:
-            if fleet.note and text not in reported and stored.is_new(text):
-                fleet.note(node, text)
+            if access.note and text not in reported and stored.is_new(text):
+                access.note(node, text)
         if posture:
             replies = {name: exam.also for name, exam in exams.items() if exam}
             try:
-                await posture.store_replies(replies, stored.posture, started, fleet.settings.posture.every)
+                await posture.store_replies(replies, stored.posture, started, access.settings.posture.every)
             except (StateError, LockedError) as error:
                 on_error(StateError(str(error)))
         states = {name: recalled.health for name, recalled in known.items()}
         own = {split_key(key)[0] for key in (*warn, *crit)}
-        controller = stored.states.get(health.CONTROLLER)
-        report = conclude_check(fleet, started, exams, rules, stored, states, own, damp, keep, on_error, on_warning)
+        controller, mutes = stored.states.get(health.CONTROLLER), live.alerts.store
+        report = conclude_check(
+            access, mutes, started, exams, rules, stored, states, own, damp, keep, on_error, on_warning
+        )
         if keep:
             shared = stored
             if own:  # the memory gets the verdicts without these thresholds
                 shared = CheckState(None, counters=stored.counters, posture=stored.posture)
-                usual = health.rules_by_node(nodes, fleet.settings)
-                build_report(started, exams, usual, _list_parents(fleet), shared, fleet.alerts.store, states=states)
+                usual = health.rules_by_node(nodes, access.settings)
+                build_report(started, exams, usual, _list_parents(access), shared, mutes, states=states)
             backoff.record(exams.values())
-            await asyncio.to_thread(_remember, fleet, memory, shared, report, controller, on_error)
+            await asyncio.to_thread(_remember, access, memory, shared, report, controller, on_error)
         return report
 
 
@@ -131,7 +135,7 @@ def _report_each_cause_once(on_error: Callable[[StateError], None]) -> Callable[
 
 
 def _remember(
-    fleet: FleetCore,
+    access: NodeAccess,
     memory: FleetMemory,
     stored: CheckState,
     report: health.CheckReport,
@@ -139,15 +143,15 @@ def _remember(
     on_error: Callable[[StateError], None],
 ) -> None:
     """Store the confirmed states in the memory, and their changes and the metrics in the history. `controller` is its previous state."""
-    observed, is_partial = {}, len(report.nodes) < len(fleet.nodes)
+    observed, is_partial = {}, len(report.nodes) < len(access.nodes)
     for name in (node.name for node in report.nodes):
-        state, old = stored.states[name], memory.recall(fleet.nodes[name])
+        state, old = stored.states[name], memory.recall(access.nodes[name])
         if is_partial and old and state.verdict.layer and not state.verdict.blamed:  # the cause may not be selected
             state = replace(state, verdict=replace(state.verdict, blamed=old.health.verdict.blamed))
         observed[name] = NodeMemory(state, stored.counters.get(name, {}))
-    if (events := memory.save(fleet.nodes, observed)) is None or not fleet.settings.history.on:
+    if (events := memory.save(access.nodes, observed)) is None or not access.settings.history.on:
         return
-    from ..monitor.recorder import checks, path_for
+    from ..monitor.recorder import checks
 
     after = stored.states.get(health.CONTROLLER) or health.HealthState(
         Verdict(health.CONTROLLER, State.OK, report.time)
@@ -156,29 +160,30 @@ def _remember(
         events.append(describe_controller(after.verdict, report.time))
     confirmed = tuple(replace(node, verdict=observed[node.name].health.verdict) for node in report.nodes)
     try:
-        path = path_for(find_origin(fleet.inventory), fleet.prometheus.identity if fleet.prometheus else fleet.nodes)
-        checks.record_check(path, fleet.settings.history, fleet.inventory, replace(report, nodes=confirmed), events)
+        path = access.locate_recording()
+        checks.record_check(path, access.settings.history, access.inventory, replace(report, nodes=confirmed), events)
     except StateError as error:
         on_error(error)
 
 
-async def read_history(fleet: FleetCore) -> dict[str, Any]:
+async def read_history(access: NodeAccess) -> dict[str, Any]:
     """Return the remembered `NodeCommands.to_json` by node."""
-    memory = FleetMemory(identify_check(fleet), _ignore)
+    memory = FleetMemory(access.identify_check(), _ignore)
     await asyncio.to_thread(memory.load)
     return {
         name: commands
-        for name, node in fleet.nodes.items()
+        for name, node in access.nodes.items()
         if (known := memory.recall(node)) and isinstance(commands := known.counters.get("commands"), dict)
     }
 
 
-def _list_parents(fleet: FleetCore) -> dict[str, str | None]:
-    return {name: node.parent for name, node in fleet.nodes.items()}
+def _list_parents(access: NodeAccess) -> dict[str, str | None]:
+    return {name: node.parent for name, node in access.nodes.items()}
 
 
 def conclude_check(
-    fleet: FleetCore,
+    access: NodeAccess,
+    mutes: MuteStore,
     started: float,
     exams: Mapping[str, Examination | None],
     rules: Mapping[str, health.Rules],
@@ -191,7 +196,7 @@ def conclude_check(
     on_warning: Callable[[str], None] | None,
 ) -> health.CheckReport:
     """Build the report, with mutes and policies. `states` are the last known; `own_metrics` have thresholds of this check."""
-    inventory, mutes = fleet.inventory, fleet.alerts.store
+    inventory = access.inventory
     mutes.refresh()
     stored.has_thresholds = bool(own_metrics)
     if own_metrics:
@@ -199,7 +204,7 @@ def conclude_check(
     if absent := stored.announced.keys() - inventory.nodes.keys() - {health.CONTROLLER}:
         for gone in absent - list_node_names(inventory):
             del stored.announced[gone]
-    report = build_report(started, exams, rules, _list_parents(fleet), stored, mutes, damp, states)
+    report = build_report(started, exams, rules, _list_parents(access), stored, mutes, damp, states)
     try:
         if stored.ended and keep and not own_metrics:
             mutes.end(stored.ended)
@@ -209,8 +214,8 @@ def conclude_check(
         mutes.error = error
     if mutes.error:
         on_error(mutes.error)
-    members, warnings = bind_policies(fleet.settings, inventory)
-    if fleet.prometheus and any(other.checks for other in rules.values()):
+    members, warnings = bind_policies(access.settings, inventory)
+    if access.prometheus and any(other.checks for other in rules.values()):
         warnings.append("gridtui_checks do not run with Prometheus as the source")
     for text in warnings:
         if on_warning and stored.is_new(text):
@@ -239,14 +244,14 @@ def _report_outage(
 
 
 def plan_posture(
-    fleet: FleetCore,
+    access: NodeAccess,
     stored: CheckState,
     names: Sequence[str],
     max_runtime: float | None,
     on_error: Callable[[StateError], None],
 ) -> PostureRound | None:
     """Plan the posture queries of this check. Returns None if none is due, which costs one stat(2)."""
-    settings, inventory, started = fleet.settings.posture, fleet.inventory, time.monotonic()
+    settings, inventory, started = access.settings.posture, access.inventory, time.monotonic()
     if not settings.check:
         stored.posture.summaries.clear()
         return None

@@ -27,7 +27,7 @@ from ..jobs.functions.on_node import call_initialised
 from ..jobs.model import JobId, JobState
 from ..jobs.spec.parsers import suggest_name
 from ..settings import Settings
-from .interface import Fleet
+from .core import FleetCore
 from .loop import LoopThread
 
 P = ParamSpec("P")
@@ -97,7 +97,7 @@ class Executor(concurrent.futures.Executor):
             inventory = ()
         if max_workers is not None and max_workers <= 0:
             raise ValueError("max_workers must be greater than 0")
-        self._fleet = Fleet.open(inventory or (), settings)
+        self._fleet = FleetCore.open(inventory or (), settings)
         self._options = {"trust": False} | ({"at_once": max_workers} if max_workers else {}) | options
         self._initializer = partial(initializer, *initargs) if initializer else None
         self._lock = threading.Lock()

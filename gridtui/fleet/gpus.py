@@ -16,10 +16,10 @@ from ..monitor.gpus import IdleCards, get_gpus, restore_idle, track_idle
 from ..monitor.probes.gpus import Gpu, GpuProcess, is_filled
 from ..ops.audit.masking import mask_secrets
 from ..settings import state_folder
-from .selection import examine
 
 if TYPE_CHECKING:
-    from .core import FleetCore
+    from ..nodes.access import NodeAccess
+    from ..nodes.selector import NodeSelector
 
 CardState = Literal["free", "busy", "idle", "broken", "integrated"]
 HIDDEN = "(hidden)"
@@ -135,16 +135,20 @@ def list_cards(node: str, parts: Mapping[str, Any], *histories: IdleCards) -> li
     return cards
 
 
-async def read_board(fleet: FleetCore, where: str, exclude: str, max_runtime: float | None = None) -> Board:
+async def read_board(
+    access: NodeAccess, selector: NodeSelector, where: str, exclude: str, max_runtime: float | None = None
+) -> Board:
     """Sample the selected nodes. Idle times continue from earlier boards, from `check` and from the background monitor."""
     from .check import read_history
 
-    exams, checked = await asyncio.gather(examine(fleet, where, exclude, max_runtime=max_runtime), read_history(fleet))
+    exams, checked = await asyncio.gather(
+        selector.examine(where, exclude, max_runtime=max_runtime), read_history(access)
+    )
     samples = {name: exam.sample for name, exam in exams.items() if exam and exam.sample}
     unreachable = {
         name: (exam.reach.error or "no sample") if exam else "not reached in time"
         for name, exam in exams.items()
-        if name not in samples and not fleet.inventory.nodes[name].ping_only
+        if name not in samples and not access.nodes[name].ping_only
     }
     return Board(time.time(), await asyncio.to_thread(_continue_history, samples, checked), unreachable)
 

@@ -19,10 +19,9 @@ from ..inventory import combine_selections
 from ..inventory.become import answer_with
 from ..jobs import JobId
 from ..model import State, amounts, find_nodes, list_names
+from ..nodes.access import SecretPrompt
 from ..settings import load
-from . import changes, queries, selection
-from .core import SecretPrompt
-from .interface import Fleet
+from .core import FleetCore
 from .job import AsyncJob
 from .results import OnEvent, Progress, Result, Results
 
@@ -47,15 +46,15 @@ async def connect_async(
     """Like `connect`, for `async with`."""
     fleet = await asyncio.to_thread(open_fleet, inventory, settings)
     try:
-        async with fleet.hold_connections():
+        async with fleet.access.hold_connections():
             yield AsyncGrid(fleet)
     finally:
         await fleet.close()
 
 
-def open_fleet(inventory: PathLike | Sequence[PathLike], settings: PathLike | None) -> Fleet:
+def open_fleet(inventory: PathLike | Sequence[PathLike], settings: PathLike | None) -> FleetCore:
     paths = [_expand(path) for path in _list_paths(inventory)]
-    return Fleet.open(paths, load(Path(_expand(settings))) if settings else None)
+    return FleetCore.open(paths, load(Path(_expand(settings))) if settings else None)
 
 
 class AsyncNodeGroup:
@@ -64,7 +63,9 @@ class AsyncNodeGroup:
     A node that fails is in the results. Errors are raised only for invalid arguments, in read-only mode, or for unusable state files.
     """
 
-    def __init__(self, fleet: Fleet, where: str = "", exclude: str = "", names: Sequence[str] | None = None) -> None:
+    def __init__(
+        self, fleet: FleetCore, where: str = "", exclude: str = "", names: Sequence[str] | None = None
+    ) -> None:
         """Use `on`."""
         self._fleet, self._where, self._exclude = fleet, where, exclude
         self._names = None if names is None else self._require(names)
@@ -80,11 +81,11 @@ class AsyncNodeGroup:
 
     async def _resolve(self) -> Self:
         if self._names is None:
-            self._names = self._require(await selection.choose(self._fleet, self._where, self._exclude, ping_only=True))
+            self._names = self._require(await self._fleet.selector.choose(self._where, self._exclude, ping_only=True))
         return self
 
     async def _list_logins(self) -> list[str]:
-        return selection.keep_logins(self._fleet, (await self).names)
+        return self._fleet.selector.keep_logins((await self).names)
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -125,8 +126,7 @@ class AsyncNodeGroup:
                 report.emit(Progress(node, stream, sanitise_line(line)))
 
         return await report.run(
-            lambda stop: changes.run_task(
-                self._fleet,
+            lambda stop: self._fleet.changes.exec(
                 task,
                 names=names,
                 plan=plan,
@@ -188,8 +188,7 @@ class AsyncNodeGroup:
             raise UsageError("; ".join(dangers), hint="if you mean that, use `gridtui push --delete --yes-delete`")
         names, report = await self._list_logins(), _Reporter(on_event, _describe_transfer)
         return await report.run(
-            lambda stop: changes.transfer(
-                self._fleet,
+            lambda stop: self._fleet.changes.push(
                 plan,
                 names=names,
                 on_progress=lambda step: report.emit(
@@ -205,7 +204,7 @@ class AsyncNodeGroup:
         """Check the health of the nodes. The status is `ok`, `warning`, `critical` or `unknown`. Nothing is stored, so cron's checks are not affected."""
         seconds = None if timeout is None else amounts.parse_positive_duration(str(timeout))
         where, report = self._format_selection((await self).names), _Reporter(on_event, _describe_health)
-        health = await queries.check(self._fleet, where, max_runtime=seconds, keep=False)
+        health = await self._fleet.queries.check(where, max_runtime=seconds, keep=False)
         for node in health.nodes:
             report.on_result(node)
         return report.collect({node.name: node for node in health.nodes})
@@ -223,7 +222,7 @@ class AsyncNodeGroup:
         """Run a playbook, by name or path. Nodes roll back a change that cuts the link. What they will lose is sent to `on_event` first."""
         from ..playbooks import PlaybookPlan
 
-        playbook = self._fleet.playbooks().find(os.fspath(name))
+        playbook = self._fleet.queries.playbooks().find(os.fspath(name))
         if undo and not playbook.undoable:
             raise UsageError(f"cannot undo {playbook.name}: not marked as undoable")
         plan = PlaybookPlan(
@@ -232,8 +231,7 @@ class AsyncNodeGroup:
         names, report = await self._list_logins(), _Reporter(on_event, _describe_playbook)
 
         async def run(stop: Stop) -> Mapping[str, PlaybookOutcome]:
-            result = await changes.run_playbooks(
-                self._fleet,
+            result = await self._fleet.changes.playbook(
                 plan,
                 names=names,
                 on_progress=report.on_playbook_event,
@@ -270,9 +268,9 @@ class AsyncNodeGroup:
         names, ask = await self._list_logins(), _answer(sudo_password)
         if apply:
             report = _Reporter(on_event, _describe_upgrade)
-            return await report.run_in_turn(partial(self._fleet._upgrade, names, options, ask=ask))
+            return await report.run_in_turn(partial(self._fleet.updates.apply, names, options, ask=ask))
         report = _Reporter(on_event, partial(_describe_updates, security=security))
-        reports = await self._fleet._list_updates(names, refresh=refresh, ask=ask)
+        reports = await self._fleet.updates.list(names, refresh=refresh, ask=ask)
         for updates in reports.values():
             report.on_result(updates)
         return report.collect(reports)
@@ -288,7 +286,7 @@ class AsyncNodeGroup:
     ) -> Results:
         """Reboot the nodes in turn without asking, like `gridtui reboot`. A node that is in use has the status `in-use`."""
         reboot = partial(
-            self._fleet._reboot, when_free=when_free, force=force, dry_run=dry_run, ask=_answer(sudo_password)
+            self._fleet.reboots.run, when_free=when_free, force=force, dry_run=dry_run, ask=_answer(sudo_password)
         )
         return await _Reporter(on_event, _describe_reboot).run_in_turn(partial(reboot, await self._list_logins()))
 
@@ -323,8 +321,7 @@ class AsyncNodeGroup:
             report.emit(Progress(step.node, "step", text, step))
 
         return await report.run(
-            lambda stop: changes.provision(
-                self._fleet,
+            lambda stop: self._fleet.changes.provision(
                 plan,
                 names=names,
                 on_progress=on_step,
@@ -354,7 +351,7 @@ class AsyncNodeGroup:
 class AsyncGrid(AsyncNodeGroup):
     """All nodes of an inventory. It connects to a node when an operation needs it, and then keeps the connection."""
 
-    def __init__(self, fleet: Fleet) -> None:
+    def __init__(self, fleet: FleetCore) -> None:
         """Use `connect_async`."""
         super().__init__(fleet)
         self._names = tuple(fleet.nodes) or None
@@ -365,7 +362,7 @@ class AsyncGrid(AsyncNodeGroup):
     @property
     def warnings(self) -> Sequence[str]:
         """What may be wrong in the inventory, one line each."""
-        return self._fleet.warnings
+        return self._fleet.access.warnings
 
     def on(self, nodes: Nodes = "", *, exclude: Nodes = "") -> AsyncNodeGroup:
         """Select nodes, as in `on("@web", exclude="web3")` or `on(results.failed)`. Raises SelectionError if there are none."""
@@ -377,7 +374,7 @@ class AsyncGrid(AsyncNodeGroup):
         if not where and not isinstance(nodes, str):  # an empty list must not mean all nodes
             return AsyncNodeGroup(fleet, names=())
         chosen = combine_selections(where, without, fleet.inventory)
-        return AsyncNodeGroup(fleet, where, without, None if chosen.needs else fleet.candidates(chosen))
+        return AsyncNodeGroup(fleet, where, without, None if chosen.needs else fleet.selector.candidates(chosen))
 
     def job(self, id: int | str) -> AsyncJob:
         """Return a job that any process has submitted: `12`, or `"12.7"` in an array. Raises UsageError if it is unknown."""

@@ -1,38 +1,52 @@
-"""`Fleet`: everything that the front ends can do with an inventory. Scripts have the smaller `gridtui.connect`."""
+"""`Fleet`: the API of the first releases, as an adapter for the objects of `FleetCore`. It gets no new members; `gridtui.connect` does."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import partial
+import functools
+import inspect
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
 from .._base.compat import renamed_keywords, renamed_members
-from ..model import (
-    NOTHING,
-    Mute,
-    MuteKind,
-    Verdict,
-)
-from . import changes, queries, selection
+from ..events import Event
+from ..model import NOTHING, Mute, MuteKind, PingMethod, Verdict
+from ..nodes.access import NodeAccess, SecretPrompt
+from ..nodes.live import LiveState
+from ..nodes.selector import NodeSelector
+from ..settings import Settings
+from .changes import Changes
 from .core import FleetCore
+from .queries import Queries
 
 if TYPE_CHECKING:
-    from ..exec.services import Services
-    from ..jobs.functions import Environment, FunctionCalls, JobFuture
+    from ..inventory import Inventory
+    from ..jobs.functions import Environment, JobFuture
     from ..jobs.model import Spec
-    from ..jobs.spec import Submission
-    from ..ops.files.access import NodeFiles
-    from ..ops.forwards import Forwards
-    from ..ops.updates import NodeUpdates
-    from ..playbooks import Catalogue
-    from ..playbooks.artefacts import StoredRun
-    from .reboots import RebootResult
-    from .upgrades import UpgradeOptions, UpgradeResult
 
+P = ParamSpec("P")
 T = TypeVar("T")
 R = TypeVar("R")
+
+
+def _method(part: str, method: Callable[Concatenate[T, P], R], **renamed: str) -> Callable[Concatenate[Fleet, P], R]:
+    """Return a method that calls `method` of one of the fleet's objects. `renamed` has its old keywords."""
+
+    def call(self: Fleet, /, *arguments: P.args, **keywords: P.kwargs) -> R:
+        return method(getattr(self, part), *arguments, **keywords)
+
+    async def await_call(*arguments: Any, **keywords: Any) -> Any:
+        return await call(*arguments, **keywords)  # type: ignore[misc]
+
+    adapter: Any = functools.wraps(method)(await_call if inspect.iscoroutinefunction(method) else call)
+    return renamed_keywords(**renamed)(adapter) if renamed else adapter  # type: ignore[no-any-return]
+
+
+def _attribute(part: str, name: str) -> Any:
+    return property(
+        lambda self: getattr(getattr(self, part), name), lambda self, value: setattr(getattr(self, part), name, value)
+    )
 
 
 @renamed_members(
@@ -53,69 +67,70 @@ class Fleet(FleetCore):
     In read-only mode, methods that change nodes raise UsageError, except for dry runs.
     """
 
-    _services: Services | None = None
-    _calls: FunctionCalls | None = None
-    _files: NodeFiles | None = None
-    _forwards: Forwards | None = None
+    inventory: Inventory = _attribute("access", "inventory")
+    settings: Settings = _attribute("access", "settings")
+    configured: Settings = _attribute("access", "configured")
+    warnings: Sequence[str] = _attribute("access", "warnings")
+    ask: SecretPrompt | None = _attribute("access", "ask")
+    note: Callable[[str, str], None] | None = _attribute("access", "note")
+    alarm = _method("access", NodeAccess.alarm)
+    hold_connections = _method("access", NodeAccess.hold_connections)
+    require_writable = _method("access", NodeAccess.require_writable)
 
-    choose = renamed_keywords(leave="exclude")(selection.choose)
-    examine = renamed_keywords(leave="exclude", seen="on_result")(selection.examine)
-    _find_sudo_password = selection.find_sudo_password
-    check = renamed_keywords(leave="exclude", seen="on_result", problem="on_error", warning="on_warning")(queries.check)
-    facts = renamed_keywords(leave="exclude", seen="on_result")(queries.read_facts)
-    posture = renamed_keywords(leave="exclude", seen="on_result", problem="on_error")(queries.scan_posture)
-    attest = renamed_keywords(leave="exclude")(queries.attest)
-    stored_posture = renamed_keywords(problem="on_error")(queries.read_stored_posture)
-    ping = renamed_keywords(leave="exclude")(queries.ping)
-    logs = renamed_keywords(leave="exclude", told="on_notice")(queries.stream_logs)
-    top = queries.list_processes
-    _list_uses = queries.list_uses
-    journal = queries.read_journal
-    containers = queries.list_containers
-    exec = renamed_keywords(leave="exclude", lines="on_lines", ended="on_result")(changes.run_task)
-    signal = changes.send_signal
-    push = renamed_keywords(leave="exclude", say="on_notice", told="on_progress", ended="on_result")(changes.transfer)
-    shell = changes.build_shell_command
-    playbook = renamed_keywords(leave="exclude", told="on_progress", ended="on_result")(changes.run_playbooks)
-    confirm_playbook = renamed_keywords(leave="exclude", told="on_progress")(changes.confirm_playbook)
-    rollback_playbook = renamed_keywords(leave="exclude", told="on_progress")(changes.rollback_playbook)
-    provision = renamed_keywords(leave="exclude", told="on_progress", ended="on_result", vouch="confirm_host_keys")(
-        changes.provision
+    attached: bool = _attribute("live", "attached")
+    notifies: bool = _attribute("live", "notifies")
+    on_members_changed = _attribute("live", "on_members_changed")
+    monitor = _attribute("live", "monitor")
+    controller: Verdict | None = _attribute("live", "controller")
+    ping_method: PingMethod = _attribute("live", "ping_method")
+    recording: Path | None = _attribute("live", "recording")
+    recording_error: str = _attribute("live", "recording_error")
+    start = _method("live", LiveState.start)
+    monitoring = _method("live", LiveState.monitoring)
+    reload = _method("live", LiveState.reload)
+    refresh = _method("live", LiveState.refresh)
+    retry = _method("live", LiveState.retry)
+    status = _method("live", LiveState.status)
+    build_status = _method("live", LiveState.build_status)
+    explain_verdict = _method("live", LiveState.explain_verdict)
+    history = _method("live", LiveState.history)
+    log = _method("live", LiveState.log)
+
+    select = _method("selector", NodeSelector.select)
+    candidates = _method("selector", NodeSelector.candidates)
+    choose = _method("selector", NodeSelector.choose, leave="exclude")
+    examine = _method("selector", NodeSelector.examine, leave="exclude", seen="on_result")
+
+    check = _method(
+        "queries", Queries.check, leave="exclude", seen="on_result", problem="on_error", warning="on_warning"
+    )
+    facts = _method("queries", Queries.facts, leave="exclude", seen="on_result")
+    posture = _method("queries", Queries.posture, leave="exclude", seen="on_result", problem="on_error")
+    stored_posture = _method("queries", Queries.stored_posture, problem="on_error")
+    attest = _method("queries", Queries.attest, leave="exclude")
+    ping = _method("queries", Queries.ping, leave="exclude")
+    logs = _method("queries", Queries.logs, leave="exclude", told="on_notice")
+    top = _method("queries", Queries.top)
+    journal = _method("queries", Queries.journal)
+    containers = _method("queries", Queries.containers)
+    playbooks = _method("queries", Queries.playbooks)
+    playbook_runs = _method("queries", Queries.playbook_runs)
+
+    exec = _method("changes", Changes.exec, leave="exclude", lines="on_lines", ended="on_result")
+    push = _method("changes", Changes.push, leave="exclude", say="on_notice", told="on_progress", ended="on_result")
+    signal = _method("changes", Changes.signal)
+    shell = _method("changes", Changes.shell)
+    playbook = _method("changes", Changes.playbook, leave="exclude", told="on_progress", ended="on_result")
+    confirm_playbook = _method("changes", Changes.confirm_playbook, leave="exclude", told="on_progress")
+    rollback_playbook = _method("changes", Changes.rollback_playbook, leave="exclude", told="on_progress")
+    provision = _method(
+        "changes", Changes.provision, leave="exclude", told="on_progress", ended="on_result", vouch="confirm_host_keys"
     )
 
-    async def close(self) -> None:
-        """Stop dispatching and monitoring, and close all forwards and connections."""
-        if self._forwards:
-            await self._forwards.close()
-        if self._calls:
-            await self._calls.close()
-            self._calls = None
-        await super().close()
-
-    @property
-    def services(self) -> Services:
-        """The systemd units of the nodes, while the fleet is started."""
-        from ..exec.services import Services
-
-        self._services = self._services or Services(self, self._connect_admin)
-        return self._services
-
-    async def _list_updates(self, names: Sequence[str], **options: Any) -> dict[str, NodeUpdates]:
-        from .upgrades import list_updates
-
-        return await list_updates(self, names, **options)
-
-    async def _upgrade(
-        self, names: Sequence[str], options: UpgradeOptions, **hooks: Any
-    ) -> dict[str, UpgradeResult] | None:
-        from .upgrades import UpgradeRun
-
-        return await UpgradeRun(self, names, options, play=self.playbook, **hooks).finish()
-
-    async def _reboot(self, names: Sequence[str], **options: Any) -> dict[str, RebootResult] | None:
-        from .reboots import reboot_nodes
-
-        return await reboot_nodes(self, names, play=self.playbook, **options)
+    async def events(self, *, statuses: bool = True) -> AsyncIterator[Event]:
+        """Yield new events until `close`. Each caller has its own bounded queue; updates of `statuses` coalesce per node."""
+        async for event in self.live.events(statuses=statuses):
+            yield event
 
     def mutes(self) -> Sequence[Mute]:
         """Alias of `alerts.mutes`."""
@@ -137,57 +152,11 @@ class Fleet(FleetCore):
         """Alias of `alerts.unmute`."""
         return await self.alerts.unmute(names, *hushes)
 
-    @property
-    def files(self) -> NodeFiles:
-        """The dashboard's access to files on nodes."""
-        from ..ops.files.access import NodeFiles
-
-        self._files = self._files or NodeFiles(self)
-        return self._files
-
-    @property
-    def forwards(self) -> Forwards:
-        """Local ports that are forwarded to nodes."""
-        if self._forwards is None:
-            from ..ops.forwards import Forwards
-
-            self._forwards = Forwards(lambda: self.nodes, self.hold_connections, self.require_writable)
-        return self._forwards
-
-    def playbooks(self) -> Catalogue:
-        """Return the bundled playbooks and those in `playbooks.paths`."""
-        from ..playbooks import read
-
-        return read(self.settings.playbooks.paths)
-
-    def playbook_runs(self) -> Sequence[StoredRun]:
-        """Return the stored playbook runs, oldest first. Raises StateError."""
-        from ..playbooks import artefacts
-
-        return artefacts.runs()
-
     async def submit(self, spec: Spec | str, **options: Any) -> int:
         """Queue a job specification or command, and return its number. Options and errors are those of `Jobs.submit`."""
         from ..jobs.model import Spec
 
         return await self.jobs.submit(Spec(spec) if isinstance(spec, str) else spec, **options)
-
-    async def prepare_environments(self, submissions: Iterable[Submission]) -> Sequence[Submission]:
-        """Create the Python environments that submissions require, before `Jobs.submit_all`. Raises like `environment`."""
-        return [
-            await self.calls.prepare(submission) if submission.requirements else submission
-            for submission in submissions
-        ]
-
-    @property
-    def calls(self) -> FunctionCalls:
-        """This fleet's pending function calls."""
-        from ..jobs.functions import FunctionCalls
-
-        self._calls = self._calls or FunctionCalls(
-            self.jobs, partial(changes.run_as_job_user, self), probed=not self.prometheus
-        )
-        return self._calls
 
     async def environment(self, requirements: str | Path | Sequence[str], where: str = "") -> Environment:
         """Create or reuse a Python environment on all reachable nodes, from a file or list. Raises UsageError if it fails everywhere."""

@@ -1,7 +1,4 @@
-"""Questions to nodes, which change nothing.
-
-The functions that take `self` are also methods of `Fleet`.
-"""
+"""Questions to nodes, which change nothing."""
 
 from __future__ import annotations
 
@@ -14,13 +11,10 @@ from typing import TYPE_CHECKING
 
 from ..errors import SshError, StateError
 from ..inventory.identity import find_origin
-from ..model import (
-    NOTHING,
-    Node,
-    RoundTrips,
-)
-from .core import FleetCore
-from .selection import examine, find_sudo_password, resolve_nodes, select_once, unlock_sudo_passwords
+from ..model import NOTHING, Node, RoundTrips
+from ..nodes.access import NodeAccess
+from ..nodes.live import LiveState
+from ..nodes.selector import NodeSelector
 
 if TYPE_CHECKING:
     from ..monitor import Examination
@@ -29,6 +23,8 @@ if TYPE_CHECKING:
     from ..monitor.posture import PostureReport
     from ..monitor.probes import Containers, Journal, Process
     from ..ops.logs import LogLine, LogNotice, LogQuery
+    from ..playbooks import Catalogue
+    from ..playbooks.artefacts import StoredRun
     from ..playbooks.uses import NodeUse
 
 
@@ -41,187 +37,204 @@ class NodePing:
     error: str = ""
 
 
-async def check(
-    self: FleetCore,
-    where: str = "",
-    exclude: str = "",
-    *,
-    warn: Mapping[str, Range | None] = NOTHING,
-    crit: Mapping[str, Range | None] = NOTHING,
-    max_runtime: float | None = None,
-    on_result: Callable[[Examination], None] | None = None,
-    on_error: Callable[[StateError], None] | None = None,
-    on_warning: Callable[[str], None] | None = None,
-    keep: bool = True,
-    damp: bool = False,
-) -> CheckReport:
-    """Run one health check. Raises SelectionError, SettingsError, or LockedError if the same check is running.
+class Queries:
+    """`where` selects nodes and `exclude` leaves some out; `names` overrides both. Questions to a single node need a running monitor."""
 
-    Nodes not reached within `max_runtime` seconds are UNKNOWN. With `damp`, a state changes only when consecutive runs agree. Without
-    `keep`, the check stores nothing, takes no lock and skips posture. Callbacks: `on_result` gets each node's result, `on_error` non-fatal
-    storage errors, and `on_warning` the `warnings` that are new since the previous run.
-    """
-    from .check import run_check
+    def __init__(self, access: NodeAccess, live: LiveState, selector: NodeSelector) -> None:
+        self._access, self._live, self._selector = access, live, selector
 
-    return await run_check(self, where, exclude, warn, crit, max_runtime, on_result, on_error, on_warning, keep, damp)
+    async def check(
+        self,
+        where: str = "",
+        exclude: str = "",
+        *,
+        warn: Mapping[str, Range | None] = NOTHING,
+        crit: Mapping[str, Range | None] = NOTHING,
+        max_runtime: float | None = None,
+        on_result: Callable[[Examination], None] | None = None,
+        on_error: Callable[[StateError], None] | None = None,
+        on_warning: Callable[[str], None] | None = None,
+        keep: bool = True,
+        damp: bool = False,
+    ) -> CheckReport:
+        """Run one health check. Raises SelectionError, SettingsError, or LockedError if the same check is running.
 
+        Nodes not reached within `max_runtime` seconds are UNKNOWN. With `damp`, a state changes only when consecutive runs agree. Without
+        `keep`, the check stores nothing, takes no lock and skips posture. Callbacks: `on_result` gets each node's result, `on_error` non-fatal
+        storage errors, and `on_warning` the `warnings` that are new since the previous run.
+        """
+        from .check import run_check
 
-async def read_facts(
-    self: FleetCore,
-    where: str = "",
-    exclude: str = "",
-    *,
-    max_runtime: float | None = None,
-    on_result: Callable[[Examination], None] | None = None,
-) -> dict[str, Examination | None]:
-    """Return each selected node's facts, or the layer that failed. Raises SelectionError."""
-    from ..monitor.network import MachineStore
+        options = where, exclude, warn, crit, max_runtime, on_result, on_error, on_warning, keep, damp
+        return await run_check(self._access, self._live, self._selector, *options)
 
-    exams = await examine(self, where, exclude, sample=False, facts=True, max_runtime=max_runtime, on_result=on_result)
-    observed = [(exam.node, exam.facts) for exam in exams.values() if exam]
-    await asyncio.to_thread(MachineStore().remember, observed)
-    return {name: exam for name, exam in exams.items() if not self.nodes[name].ping_only}
+    async def facts(
+        self,
+        where: str = "",
+        exclude: str = "",
+        *,
+        max_runtime: float | None = None,
+        on_result: Callable[[Examination], None] | None = None,
+    ) -> dict[str, Examination | None]:
+        """Return each selected node's facts, or the layer that failed. Raises SelectionError."""
+        from ..monitor.network import MachineStore
 
+        exams = await self._selector.examine(
+            where, exclude, sample=False, facts=True, max_runtime=max_runtime, on_result=on_result
+        )
+        observed = [(exam.node, exam.facts) for exam in exams.values() if exam]
+        await asyncio.to_thread(MachineStore().remember, observed)
+        return {name: exam for name, exam in exams.items() if not self._access.nodes[name].ping_only}
 
-async def scan_posture(
-    self: FleetCore,
-    where: str = "",
-    exclude: str = "",
-    *,
-    names: Iterable[str] | None = None,
-    every: float = 0.0,
-    sudo: bool | None = None,
-    password: str | None = None,
-    on_result: Callable[[PostureReport], None] | None = None,
-    on_error: Callable[[StateError], None] | None = None,
-) -> dict[str, PostureReport]:
-    """Return and store a posture report for each selected node. Raises SelectionError.
+    async def posture(
+        self,
+        where: str = "",
+        exclude: str = "",
+        *,
+        names: Iterable[str] | None = None,
+        every: float = 0.0,
+        sudo: bool | None = None,
+        password: str | None = None,
+        on_result: Callable[[PostureReport], None] | None = None,
+        on_error: Callable[[StateError], None] | None = None,
+    ) -> dict[str, PostureReport]:
+        """Return and store a posture report for each selected node. Raises SelectionError.
 
-    Reports younger than `every` seconds are reused. `sudo` defaults to the setting. With `password`, non-root logins use sudo, and a
-    rejection is that node's `error`. Callbacks: `on_result` gets each new report, `on_error` non-fatal storage errors.
-    """
-    from ..exec.posture import SudoPosture
-    from ..monitor import posture_scans
+        Reports younger than `every` seconds are reused. `sudo` defaults to the setting. With `password`, non-root logins use sudo, and a
+        rejection is that node's `error`. Callbacks: `on_result` gets each new report, `on_error` non-fatal storage errors.
+        """
+        from ..exec.posture import SudoPosture
+        from ..monitor import posture_scans
 
-    nodes = await resolve_nodes(self, names, where, exclude)
-    stored = posture_scans.open_store(self.nodes, find_origin(self.inventory), on_error)
-    settings = self.settings.posture if sudo is None else replace(self.settings.posture, sudo=sudo)
-    if self._ask_sudo and settings.sudo and not (password or every):
-        password = await find_sudo_password(self, nodes)
-    gate = asyncio.Semaphore(posture_scans.MAX_CONCURRENT)
-    as_root = SudoPosture(password, gate).ask if password and sudo is not False else None
-    return await posture_scans.collect_reports(
-        nodes, stored, every, settings, self.hold_connections, gate, as_root, on_result, on_error
-    )
+        nodes = await self._selector.resolve_nodes(names, where, exclude)
+        stored = posture_scans.open_store(self._access.nodes, find_origin(self._access.inventory), on_error)
+        settings = self._access.settings.posture if sudo is None else replace(self._access.settings.posture, sudo=sudo)
+        if self._access.ask_sudo and settings.sudo and not (password or every):
+            password = await self._access.find_sudo_password(nodes)
+        gate = asyncio.Semaphore(posture_scans.MAX_CONCURRENT)
+        as_root = SudoPosture(password, gate).ask if password and sudo is not False else None
+        return await posture_scans.collect_reports(
+            nodes, stored, every, settings, self._access.hold_connections, gate, as_root, on_result, on_error
+        )
 
+    async def attest(
+        self, where: str = "", exclude: str = "", *, names: Iterable[str] | None = None, enrol: bool = False
+    ) -> dict[str, Attestation]:
+        """Verify a fresh TPM quote of each selected node, as its job login. `enrol` makes it the baseline. Raises SelectionError."""
+        from ..monitor.attestation import Attestation, AttestationStatus, attest_node
 
-async def attest(
-    self: FleetCore, where: str = "", exclude: str = "", *, names: Iterable[str] | None = None, enrol: bool = False
-) -> dict[str, Attestation]:
-    """Verify a fresh TPM quote of each selected node, as its job login. `enrol` makes it the baseline. Raises SelectionError."""
-    from ..monitor.attestation import Attestation, AttestationStatus, attest_node
+        async def attest(node: Node) -> Attestation:
+            try:
+                return await attest_node(node.name, await pool.connect(node.for_jobs()), enrol=enrol)
+            except SshError as error:
+                return Attestation(node.name, AttestationStatus.UNREACHABLE, str(error))
 
-    async def attest(node: Node) -> Attestation:
-        try:
-            return await attest_node(node.name, await pool.connect(node.for_jobs()), enrol=enrol)
-        except SshError as error:
-            return Attestation(node.name, AttestationStatus.UNREACHABLE, str(error))
+        nodes = await self._selector.resolve_nodes(names, where, exclude)
+        async with self._access.hold_connections() as pool:
+            return {result.node: result for result in await asyncio.gather(*map(attest, nodes))}
 
-    nodes = await resolve_nodes(self, names, where, exclude)
-    async with self.hold_connections() as pool:
-        return {result.node: result for result in await asyncio.gather(*map(attest, nodes))}
+    async def stored_posture(
+        self, on_error: Callable[[StateError], None] | None = None
+    ) -> AsyncIterator[PostureReport]:
+        """Yield the stored posture reports without contacting any node. Each takes 1 ms, so other tasks run in between."""
+        from ..monitor import posture_scans
 
+        record = posture_scans.open_store(self._access.nodes, find_origin(self._access.inventory), on_error)
+        for name in self._access.nodes:
+            if record.answer(name):
+                yield record.build_report(name)
+                await asyncio.sleep(0)
 
-async def read_stored_posture(
-    self: FleetCore, on_error: Callable[[StateError], None] | None = None
-) -> AsyncIterator[PostureReport]:
-    """Yield the stored posture reports without contacting any node. Each takes 1 ms, so other tasks run in between."""
-    from ..monitor import posture_scans
+    async def ping(
+        self, where: str = "", exclude: str = "", *, count: int = 3, interval: float = 1.0, timeout: float = 1.0
+    ) -> dict[str, NodePing]:
+        """Ping the selected nodes. Raises SelectionError or PingError."""
+        from ..monitor import queries
 
-    record = posture_scans.open_store(self.nodes, find_origin(self.inventory), on_error)
-    for name in self.nodes:
-        if record.answer(name):
-            yield record.build_report(name)
-            await asyncio.sleep(0)
+        nodes = [self._access.nodes[name] for name in await self._selector.select_once(where, exclude)]
+        results = await queries.ping_nodes(nodes, self._access.settings, count, interval, timeout)
+        return {node.name: NodePing(node, *results[node.name]) for node in nodes}
 
+    async def logs(
+        self,
+        query: LogQuery,
+        where: str = "",
+        exclude: str = "",
+        *,
+        names: Iterable[str] | None = None,
+        on_notice: Callable[[LogNotice], None] | None = None,
+    ) -> AsyncGenerator[Sequence[LogLine], None]:
+        """Yield batches of log lines, merged by time. Uses sudo like `journal`. Raises SelectionError or UsageError.
 
-async def ping(
-    self: FleetCore, where: str = "", exclude: str = "", *, count: int = 3, interval: float = 1.0, timeout: float = 1.0
-) -> dict[str, NodePing]:
-    """Ping the selected nodes. Raises SelectionError or PingError."""
-    from ..monitor import queries
+        Failing nodes are reported only to `on_notice`. Close the generator (`contextlib.aclosing`) to stop following.
+        """
+        from ..inventory.become import RunCommand, SudoPassword
+        from ..ops.logs.stream import LogStream
 
-    nodes = [self.nodes[name] for name in await select_once(self, where, exclude)]
-    results = await queries.ping_nodes(nodes, self.settings, count, interval, timeout)
-    return {node.name: NodePing(node, *results[node.name]) for node in nodes}
+        nodes, password = await self._selector.resolve_nodes(names, where, exclude), SudoPassword(self._access.ask_sudo)
+        chosen = [node.name for node in nodes]
+        # Only when it is needed, because it may ask for the vault's password.
+        unlock = cache(lambda: asyncio.ensure_future(self._access.unlock_sudo_passwords(nodes)))
 
+        async def verify(node: Node, run: RunCommand) -> str | None:
+            return await password.verify((await asyncio.shield(unlock()))[chosen.index(node.name)], run)
 
-async def stream_logs(
-    self: FleetCore,
-    query: LogQuery,
-    where: str = "",
-    exclude: str = "",
-    *,
-    names: Iterable[str] | None = None,
-    on_notice: Callable[[LogNotice], None] | None = None,
-) -> AsyncGenerator[Sequence[LogLine], None]:
-    """Yield batches of log lines, merged by time. Uses sudo like `journal`. Raises SelectionError or UsageError.
+        async with self._access.hold_connections() as pool:
+            stream = LogStream(
+                query, chosen, lambda: self._access.nodes, pool, self._access.settings.posture.sudo, on_notice, verify
+            )
+            async with aclosing(stream.batches()) as batches:
+                async for batch in batches:
+                    yield batch
 
-    Failing nodes are reported only to `on_notice`. Close the generator (`contextlib.aclosing`) to stop following.
-    """
-    from ..inventory.become import RunCommand, SudoPassword
-    from ..ops.logs.stream import LogStream
+    async def top(self, name: str, count: int = 20) -> tuple[Process, ...]:
+        """Return the `count` busiest processes of a node. Raises SshError or ProbeError."""
+        from ..monitor import queries
 
-    nodes, password = await resolve_nodes(self, names, where, exclude), SudoPassword(self._ask_sudo)
-    chosen = [node.name for node in nodes]
-    # Only when it is needed, because it may ask for the vault's password.
-    unlock = cache(lambda: asyncio.ensure_future(unlock_sudo_passwords(self, nodes)))
+        return await queries.list_processes(await self._live.connect_admin(name), count)
 
-    async def verify(node: Node, run: RunCommand) -> str | None:
-        return await password.verify((await asyncio.shield(unlock()))[chosen.index(node.name)], run)
+    async def list_uses(self, name: str) -> Sequence[NodeUse]:
+        """Return who or what uses a node, as far as the login can see. Raises SshError."""
+        from ..playbooks.uses import read_uses
 
-    async with self.hold_connections() as pool:
-        stream = LogStream(query, chosen, lambda: self.nodes, pool, self.settings.posture.sudo, on_notice, verify)
-        async with aclosing(stream.batches()) as batches:
-            async for batch in batches:
-                yield batch
+        return await read_uses(await self._live.connect_admin(name))
 
+    async def journal(self, name: str, unit: str, lines: int = 300) -> Journal:
+        """Return a unit's result and latest journal lines, with sudo if needed and allowed by `posture.sudo`. Raises like `top`."""
+        from ..monitor import probes, queries
 
-async def list_processes(self: FleetCore, name: str, count: int = 20) -> tuple[Process, ...]:
-    """Return the `count` busiest processes of a node. Raises SshError or ProbeError."""
-    from ..monitor import queries
+        journal = await queries.read_journal(
+            await self._live.connect_admin(name), unit, lines, self._access.settings.posture.sudo
+        )
+        if journal.barred and self._access.ask_sudo and self._access.settings.posture.sudo:
+            async with self._access.run_scripts([node := self._access.nodes[name]]) as runner:
+                done = await runner.run(node, probes.journal_command(unit, lines), root=True)
+            if done.ok:
+                return probes.parse_journal(unit, 0, done.stdout, done.stderr)
+            return replace(journal, error=f"{journal.error}; {done.error}")
+        return journal
 
-    return await queries.list_processes(await self._connect_admin(name), count)
+    async def containers(self, name: str) -> Containers:
+        """Return a node's Docker and Podman containers, with sudo if needed and allowed by `posture.sudo`. Raises SshError."""
+        from ..exec.containers import add_root_containers
+        from ..monitor import queries
 
+        containers = await queries.list_containers(
+            await self._live.connect_admin(name), self._access.settings.posture.sudo
+        )
+        if containers.is_partial and self._access.ask_sudo and self._access.settings.posture.sudo:
+            async with self._access.run_scripts([node := self._access.nodes[name]]) as runner:
+                return await add_root_containers(containers, node, runner)
+        return containers
 
-async def list_uses(self: FleetCore, name: str) -> Sequence[NodeUse]:
-    """Return who or what uses a node, as far as the login can see. Raises SshError."""
-    from ..playbooks.uses import read_uses
+    def playbooks(self) -> Catalogue:
+        """Return the bundled playbooks and those in `playbooks.paths`."""
+        from ..playbooks import read
 
-    return await read_uses(await self._connect_admin(name))
+        return read(self._access.settings.playbooks.paths)
 
+    def playbook_runs(self) -> Sequence[StoredRun]:
+        """Return the stored playbook runs, oldest first. Raises StateError."""
+        from ..playbooks import artefacts
 
-async def read_journal(self: FleetCore, name: str, unit: str, lines: int = 300) -> Journal:
-    """Return a unit's result and latest journal lines, with sudo if needed and allowed by `posture.sudo`. Raises like `top`."""
-    from ..monitor import probes, queries
-
-    journal = await queries.read_journal(await self._connect_admin(name), unit, lines, self.settings.posture.sudo)
-    if journal.barred and self._ask_sudo and self.settings.posture.sudo:
-        async with self._run_scripts([node := self.nodes[name]]) as runner:
-            done = await runner.run(node, probes.journal_command(unit, lines), root=True)
-        if done.ok:
-            return probes.parse_journal(unit, 0, done.stdout, done.stderr)
-        return replace(journal, error=f"{journal.error}; {done.error}")
-    return journal
-
-
-async def list_containers(self: FleetCore, name: str) -> Containers:
-    """Return a node's Docker and Podman containers, with sudo if needed and allowed by `posture.sudo`. Raises SshError."""
-    from ..exec.containers import add_root_containers
-    from ..monitor import queries
-
-    containers = await queries.list_containers(await self._connect_admin(name), self.settings.posture.sudo)
-    if containers.is_partial and self._ask_sudo and self.settings.posture.sudo:
-        async with self._run_scripts([node := self.nodes[name]]) as runner:
-            return await add_root_containers(containers, node, runner)
-    return containers
+        return artefacts.runs()

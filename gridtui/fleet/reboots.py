@@ -8,23 +8,28 @@ import math
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
 
 from .._base.fanout import STOPPED, Stop, until_stopped
 from ..errors import GridtuiError, LockedError, SshError
 from ..exec import ExecStatus
 from ..exec.containers import add_root_containers
 from ..exec.scripts import ScriptRunner
+from ..inventory import fold
 from ..model import Node, find_nodes
 from ..monitor.probes import Containers
-from ..playbooks import PlaybookLoss, PlaybookNotice, PlaybookPlan, PlaybookResult, catalogue, invocation, losses, uses
+from ..nodes.access import NodeAccess, SecretPrompt
+from ..ops.audit import AuditTrail
+from ..playbooks import PlaybookLoss, PlaybookNotice, PlaybookPlan, catalogue, invocation, losses, uses
 from ..ssh.route import RouteCache
-from . import queries
-from .core import FleetCore, SecretPrompt
+from .changes import Changes
+from .queries import Queries
+
+if TYPE_CHECKING:
+    from ..jobs.jobs import Jobs
 
 OnStep = Callable[[str, str], None]
 """Gets a node, and what happens there now."""
-RunPlaybook = Callable[..., Awaitable[PlaybookResult]]
-"""`Fleet.playbook`."""
 
 POLL = 20.0
 """Seconds between looks at a node that is in use."""
@@ -62,15 +67,15 @@ class RebootResult:
         return "; ".join(filter(None, (head or ": ".join(filter(None, (self.status, self.error))), self.warning)))
 
 
-async def find_dependents(fleet: FleetCore, nodes: Sequence[Node]) -> dict[str, set[str]]:
+async def find_dependents(access: NodeAccess, nodes: Sequence[Node]) -> dict[str, set[str]]:
     """Return those of `nodes` that are reached through each of them: by `gridtui_parent`, ProxyJump or ProxyCommand."""
-    routes, hops, aliases = RouteCache(fleet.settings.ssh), dict[str, set[str]](), dict[str, set[str]]()
+    routes, hops, aliases = RouteCache(access.settings.ssh), dict[str, set[str]](), dict[str, set[str]]()
     for node in nodes:
         hops[node.name], aliases[node.name] = set(), {node.name, node.address}
         parent = node.parent
-        while parent and parent in fleet.nodes:
+        while parent and parent in access.nodes:
             hops[node.name].add(parent)
-            parent = fleet.nodes[parent].parent
+            parent = access.nodes[parent].parent
         with contextlib.suppress(SshError):
             route = await routes.find(node)
             aliases[node.name].add(route.endpoint.host)
@@ -82,20 +87,20 @@ async def find_dependents(fleet: FleetCore, nodes: Sequence[Node]) -> dict[str, 
     return {name: {other for other in hops if other != name and hops[other] & aliases[name]} for name in hops}
 
 
-async def list_problems(fleet: FleetCore, name: str) -> dict[str, str]:
+async def list_problems(queries: Queries, name: str) -> dict[str, str]:
     """Check a node over a new login, and return the text of each problem by its key."""
-    report = await queries.check(fleet, fleet.fold([name]), keep=False)
+    report = await queries.check(fold([name]), keep=False)
     reasons = (reason for node in report.nodes for reason in node.verdict.reasons)
     return {
         f"{reason.rule}:{reason.object}": reason.text for reason in reasons if not reason.rule.startswith(_TRANSIENT)
     }
 
 
-async def find_new_problems(fleet: FleetCore, name: str, before: Mapping[str, str]) -> str:
+async def find_new_problems(queries: Queries, name: str, before: Mapping[str, str]) -> str:
     """Return the lasting problems that a node did not have `before`, or ""."""
     for pause in (0.0, *SETTLE):
         await asyncio.sleep(pause)
-        if not (texts := [text for key, text in (await list_problems(fleet, name)).items() if key not in before]):
+        if not (texts := [text for key, text in (await list_problems(queries, name)).items() if key not in before]):
             break
     return "; ".join(texts)
 
@@ -104,19 +109,13 @@ class Rebooter:
     """Reboots one node at a time. With `force`, also those that are in use."""
 
     def __init__(
-        self,
-        fleet: FleetCore,
-        runner: ScriptRunner,
-        play: RunPlaybook,
-        on_step: OnStep,
-        stop: Stop,
-        force: bool = False,
+        self, reboots: Reboots, runner: ScriptRunner, on_step: OnStep, stop: Stop, force: bool = False
     ) -> None:
         invocation.find_ansible()
-        self._fleet, self._runner, self._on_step, self._stop, self._force = fleet, runner, on_step, stop, force
+        self._reboots, self._runner, self._on_step, self._stop, self._force = reboots, runner, on_step, stop, force
         self._turn = asyncio.Lock()
         self._boots: dict[str, list[str]] = {}
-        self._play, self._failed = play, ""
+        self._failed = ""
 
     async def inspect(self, node: Node, *, after_upgrade: bool = False) -> RebootResult:
         """Return `planned` if the node can be rebooted now, or after an upgrade has configured its packages."""
@@ -160,11 +159,11 @@ class Rebooter:
                 return result
             async with self._drained(node, 0 if self._force else None):
                 try:
-                    before = await list_problems(self._fleet, node.name)
+                    before = await list_problems(self._reboots.queries, node.name)
                     if prepare and (error := await prepare()):
                         raise GridtuiError(error)
                     result = await self._run_playbook(node, result)
-                    if result.ok and (problems := await find_new_problems(self._fleet, node.name, before)):
+                    if result.ok and (problems := await find_new_problems(self._reboots.queries, node.name, before)):
                         raise GridtuiError(f"rebooted, but has a new problem: {problems}")
                 except GridtuiError as error:
                     result = replace(result, status="failed", error=str(error))
@@ -186,7 +185,7 @@ class Rebooter:
         plan = PlaybookPlan((catalogue.read().find("reboot"),), extra={"reboot_force": True})
         while True:
             try:
-                result = await self._play(
+                result = await self._reboots.changes.playbook(
                     plan,
                     names=[node.name],
                     on_progress=on_progress,
@@ -225,7 +224,7 @@ class Rebooter:
 
         async with contextlib.AsyncExitStack() as stack:
             if patience or queue_exists():
-                drained = self._fleet.jobs.drained(
+                drained = self._reboots.get_jobs().drained(
                     [node.name], lambda text: self._on_step(node.name, text), self._stop, _patience=patience
                 )
                 await stack.enter_async_context(drained)
@@ -247,47 +246,57 @@ class Rebooter:
             return result
 
 
-async def reboot_nodes(
-    fleet: FleetCore,
-    names: Sequence[str],
-    *,
-    play: RunPlaybook,
-    when_free: bool = False,
-    force: bool = False,
-    dry_run: bool = False,
-    confirm: Callable[[Sequence[RebootResult]], Awaitable[bool]],
-    on_step: OnStep,
-    on_result: Callable[[RebootResult], None],
-    ask: SecretPrompt | None = None,
-    stop: Stop,
-) -> dict[str, RebootResult] | None:
-    """Return the results in the order of the reboots, or None if `confirm` declines the plan. Raises UsageError in read-only mode."""
-    if not dry_run:
-        fleet.require_writable()
-    nodes = find_nodes(fleet.nodes, names)
-    async with fleet._run_scripts(nodes, ask) as runner:
-        rebooter, dependents = Rebooter(fleet, runner, play, on_step, stop, force), await find_dependents(fleet, nodes)
-        nodes = sorted(nodes, key=lambda node: len(dependents[node.name]))
-        plans = await until_stopped(asyncio.gather(*map(rebooter.inspect, nodes)), stop)
-        if plans is None or not await confirm(plans):
-            return None
-        results = {plan.node: plan for plan in plans}
-        due = [node for node in nodes if results[node.name].is_due(when_free)]
-        if dry_run:
-            return results
+@dataclass(frozen=True, slots=True)
+class Reboots:
+    access: NodeAccess
+    audit: AuditTrail
+    queries: Queries
+    changes: Changes
+    get_jobs: Callable[[], Jobs]
 
-        async def take_turn(node: Node) -> None:
-            behind = [asyncio.shield(tasks[name]) for name in tasks.keys() & dependents[node.name]]
-            result = await (rebooter.reboot_when_free(node, behind) if when_free else rebooter.reboot(node))
-            results[node.name], statuses[node.name] = (
-                result,
-                {"rebooted": "ok", "in-use": "skipped"}.get(result.status, result.status),
+    async def run(
+        self,
+        names: Sequence[str],
+        *,
+        when_free: bool = False,
+        force: bool = False,
+        dry_run: bool = False,
+        confirm: Callable[[Sequence[RebootResult]], Awaitable[bool]],
+        on_step: OnStep,
+        on_result: Callable[[RebootResult], None],
+        ask: SecretPrompt | None = None,
+        stop: Stop,
+    ) -> dict[str, RebootResult] | None:
+        """Return the results in the order of the reboots, or None if `confirm` declines the plan. Raises UsageError in read-only mode."""
+        if not dry_run:
+            self.access.require_writable()
+        nodes = find_nodes(self.access.nodes, names)
+        async with self.access.run_scripts(nodes, ask) as runner:
+            rebooter, dependents = (
+                Rebooter(self, runner, on_step, stop, force),
+                await find_dependents(self.access, nodes),
             )
-            on_result(result)
+            nodes = sorted(nodes, key=lambda node: len(dependents[node.name]))
+            plans = await until_stopped(asyncio.gather(*map(rebooter.inspect, nodes)), stop)
+            if plans is None or not await confirm(plans):
+                return None
+            results = {plan.node: plan for plan in plans}
+            due = [node for node in nodes if results[node.name].is_due(when_free)]
+            if dry_run:
+                return results
 
-        async with fleet.audit.record("reboot", "reboot" + " --force" * force, due, witness=False) as statuses:
-            tasks: dict[str, asyncio.Task[None]] = {}
-            async with asyncio.TaskGroup() as group:
-                for node in due:
-                    tasks[node.name] = group.create_task(take_turn(node))
-        return results
+            async def take_turn(node: Node) -> None:
+                behind = [asyncio.shield(tasks[name]) for name in tasks.keys() & dependents[node.name]]
+                result = await (rebooter.reboot_when_free(node, behind) if when_free else rebooter.reboot(node))
+                results[node.name], statuses[node.name] = (
+                    result,
+                    {"rebooted": "ok", "in-use": "skipped"}.get(result.status, result.status),
+                )
+                on_result(result)
+
+            async with self.audit.record("reboot", "reboot" + " --force" * force, due, witness=False) as statuses:
+                tasks: dict[str, asyncio.Task[None]] = {}
+                async with asyncio.TaskGroup() as group:
+                    for node in due:
+                        tasks[node.name] = group.create_task(take_turn(node))
+            return results

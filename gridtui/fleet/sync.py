@@ -16,8 +16,8 @@ from ..jobs.functions import JobFuture
 from ..jobs.jobs import Jobs
 from ..model import Node
 from ..monitor.mutes import FleetAlerts
+from ..nodes.access import SecretPrompt
 from ..settings import Settings
-from .core import SecretPrompt
 from .executor import GridFuture
 from .interface import Fleet
 from .loop import LoopThread, Proxy, blocking, blocking_context, blocking_iterator, plain

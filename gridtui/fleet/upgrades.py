@@ -6,16 +6,18 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from typing import Any
 
 from .._base.fanout import STOPPED, Fold, Stop, until_stopped
 from ..errors import GridtuiError
 from ..model import Node, find_nodes
 from ..monitor.probes.updates import PackageUpdate
+from ..nodes.access import NodeAccess, SecretPrompt
+from ..nodes.live import LiveState
 from ..ops import audit
 from ..ops.updates import NodeUpdates, PackageChange, ScriptError, Updater, Upgrade, UpgradePlan
 from ..playbooks import batches
-from .core import FleetCore, SecretPrompt
-from .reboots import OnStep, Rebooter, RebootResult, RunPlaybook, find_dependents, find_new_problems, list_problems
+from .reboots import OnStep, Rebooter, RebootResult, Reboots, find_dependents, find_new_problems, list_problems
 
 BATCHES = ("1", "25%")
 AUDIT_TAIL = 4 << 20
@@ -109,28 +111,41 @@ def _find_lost_nodes() -> set[str]:
     return lost
 
 
-async def list_updates(
-    fleet: FleetCore, names: Sequence[str], *, refresh: bool = False, ask: SecretPrompt | None = None
-) -> dict[str, NodeUpdates]:
-    """With `refresh`, download the package lists first, as root. That raises UsageError in read-only mode."""
-    if refresh:
-        fleet.require_writable()
-    nodes = find_nodes(fleet.nodes, names)
-    async with fleet._run_scripts(nodes if refresh else (), ask) as runner:
-        return await _list(fleet, Updater(runner), nodes, refresh)
+@dataclass(frozen=True, slots=True)
+class Updates:
+    access: NodeAccess
+    live: LiveState
+    audit: audit.AuditTrail
+    reboots: Reboots
+
+    async def list(
+        self, names: Sequence[str], *, refresh: bool = False, ask: SecretPrompt | None = None
+    ) -> dict[str, NodeUpdates]:
+        """With `refresh`, download the package lists first, as root. That raises UsageError in read-only mode."""
+        if refresh:
+            self.access.require_writable()
+        nodes = find_nodes(self.access.nodes, names)
+        async with self.access.run_scripts(nodes if refresh else (), ask) as runner:
+            return await _list(self, Updater(runner), nodes, refresh)
+
+    async def apply(
+        self, names: Sequence[str], options: UpgradeOptions, **hooks: Any
+    ) -> dict[str, UpgradeResult] | None:
+        """Install the updates. The hooks and the result are those of `UpgradeRun`."""
+        return await UpgradeRun(self, names, options, **hooks).finish()
 
 
-async def _list(fleet: FleetCore, updater: Updater, nodes: Sequence[Node], refresh: bool) -> dict[str, NodeUpdates]:
+async def _list(updates: Updates, updater: Updater, nodes: Sequence[Node], refresh: bool) -> dict[str, NodeUpdates]:
     slots = asyncio.Semaphore(MAX_REFRESHES if refresh else len(nodes))
 
     async def read(node: Node) -> NodeUpdates:
         async with slots:
             return await updater.list(node, refresh=refresh)
 
-    async with fleet.audit.record("updates", "refresh the package lists", nodes if refresh else ()) as statuses:
+    async with updates.audit.record("updates", "refresh the package lists", nodes if refresh else ()) as statuses:
         reports = {report.node: report for report in await asyncio.gather(*map(read, nodes))}
         statuses.update((name, report.status) for name, report in reports.items())
-    fleet.refresh(reports if refresh else ())
+    updates.live.refresh(reports if refresh else ())
     return reports
 
 
@@ -190,32 +205,31 @@ class UpgradeRun:
 
     def __init__(
         self,
-        fleet: FleetCore,
+        updates: Updates,
         names: Sequence[str],
         options: UpgradeOptions,
         *,
-        play: RunPlaybook,
         confirm: Callable[[Sequence[UpgradeResult]], Awaitable[bool]],
         on_step: OnStep,
         on_result: Callable[[UpgradeResult], None],
         ask: SecretPrompt | None = None,
         stop: Stop,
     ) -> None:
-        self._fleet, self._options, self._play, self._ask = fleet, options, play, ask
-        self._nodes = {node.name: node for node in find_nodes(fleet.nodes, names)}
+        self._updates, self._options, self._ask = updates, options, ask
+        self._nodes = {node.name: node for node in find_nodes(updates.access.nodes, names)}
         self._confirm, self._on_step, self._on_result, self._stop = confirm, on_step, on_result, stop
         self._results: dict[str, UpgradeResult] = {}
         self._rebooter: Rebooter | None = None
 
     async def finish(self) -> dict[str, UpgradeResult] | None:
         """Return the results in node order, or None if the plan was declined. Raises UsageError in read-only mode."""
-        fleet, options, nodes = self._fleet, self._options, list(self._nodes.values())
+        updates, options, nodes = self._updates, self._options, list(self._nodes.values())
         batches.split((), options.batches)
         if options.refresh or not options.dry_run:
-            fleet.require_writable()
-        async with fleet._run_scripts(nodes, self._ask) as runner:
+            updates.access.require_writable()
+        async with updates.access.run_scripts(nodes, self._ask) as runner:
             self._updater = Updater(runner)
-            self._rebooter = Rebooter(fleet, runner, self._play, self._on_step, self._stop) if options.reboot else None
+            self._rebooter = Rebooter(updates.reboots, runner, self._on_step, self._stop) if options.reboot else None
             if await until_stopped(self._plan_all(nodes), self._stop) is None:
                 return None
             due = await self._order()
@@ -223,7 +237,7 @@ class UpgradeRun:
                 return None
             if not options.dry_run:
                 what = "apply" + " --security" * options.security + " --reboot" * options.reboot
-                async with fleet.audit.record("updates", what, [self._nodes[name] for name in due]) as statuses:
+                async with updates.audit.record("updates", what, [self._nodes[name] for name in due]) as statuses:
                     await self._upgrade_all(due)
                     for name in due:
                         statuses[name] = {"upgraded": "ok", "running": "unknown"}.get(
@@ -241,7 +255,7 @@ class UpgradeRun:
                     reports[node.name] = NodeUpdates(node.name, error.status, error.message)
 
         refresh = self._options.refresh or not self._options.dry_run
-        reports = await _list(self._fleet, self._updater, nodes, refresh)
+        reports = await _list(self._updates, self._updater, nodes, refresh)
         await asyncio.gather(*map(wait, nodes))
         plans = await asyncio.gather(*(self._plan(node, reports[node.name]) for node in nodes))
         self._results = {result.node: result for result in plans}
@@ -265,7 +279,7 @@ class UpgradeRun:
     async def _order(self) -> list[str]:
         """Return the nodes that have work. Those on which the last upgrade went wrong come first, so that a fault does not spread."""
         due = [result for result in self._results.values() if result.is_due]
-        dependents = await find_dependents(self._fleet, [self._nodes[result.node] for result in due])
+        dependents = await find_dependents(self._updates.access, [self._nodes[result.node] for result in due])
         is_any_down = any(result.status == "unreachable" for result in self._results.values())
         lost = await asyncio.to_thread(_find_lost_nodes) if is_any_down else ()
         for name, result in self._results.items():
@@ -307,7 +321,7 @@ class UpgradeRun:
             for name in batch:
                 if self._rebooter and not failed and not await self._reboot(self._nodes[name], self._rebooter):
                     failed = name
-                self._fleet.refresh([name])
+                self._updates.live.refresh([name])
                 self._on_result(self._results[name])
 
     def _update(self, name: str, **values: object) -> None:
@@ -320,11 +334,11 @@ class UpgradeRun:
         if plan and plan.has_only_drivers:
             self._update(node.name, status="ok")
             return True
-        before = await list_problems(self._fleet, node.name)
+        before = await list_problems(self._updates.reboots.queries, node.name)
         if not await self._install(node, drivers=False):
             return False
         self._on_step(node.name, "checking its health")
-        if problems := await find_new_problems(self._fleet, node.name, before):
+        if problems := await find_new_problems(self._updates.reboots.queries, node.name, before):
             self._update(node.name, status="failed", error=f"upgraded, but has a new problem: {problems}")
         elif self._results[node.name].outcome.failed_units and (units := (await self._updater.list(node)).blamed_units):
             self._update(node.name, status="failed", error=_describe_blame(units))

@@ -19,7 +19,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from .._base.compat import renamed_keywords, renamed_members
 from .._base.fanout import Stop
@@ -49,22 +49,14 @@ from .spec.submission import Submission
 if TYPE_CHECKING:
     # Imported lazily: `gridtui job submit` must not wait for asyncssh.
     from . import placement
-    from .dispatch.context import MonitoredFleet
     from .dispatch.dispatcher import Dispatcher
     from .dispatch.engine_set import EngineSet
     from .dispatch.survey import NodeSurvey
     from .engines import Engine
     from .files.leftovers import LeftoverFiles, LeftoverResult
     from .replicas import Adoption, Replicas
+    from .view import JobView
     from .visits import Handover, NodeVisit
-
-    class JobsFleet(MonitoredFleet, Protocol):
-        """The part of `Fleet` that `Jobs` uses."""
-
-        def require_writable(self) -> None: ...
-
-        def alarm(self, node: str | None, text: str) -> None:
-            """Publish a warning about a node, or about this machine if `node` is None."""
 
 
 POLL_INTERVAL = 0.2
@@ -112,8 +104,8 @@ class Jobs:
     On an event loop, they and `drain` wait only briefly for a locked queue; `when_unlocked` waits longer.
     """
 
-    def __init__(self, fleet: JobsFleet) -> None:
-        self._fleet: JobsFleet = getattr(fleet, "_job_view", fleet)  # callers may pass a whole `Fleet`
+    def __init__(self, fleet: JobView) -> None:
+        self._fleet: JobView = getattr(fleet, "job_view", fleet)  # callers may pass a whole `Fleet`
         self._opened: Queue | None = None
         self.on_warning: Callable[[str], None] = lambda text: None
         """Receives one-line warnings from the dispatcher and about engines, for callers that do not read the fleet's events."""
@@ -314,8 +306,7 @@ class Jobs:
 
     @property
     def _sources(self) -> Sequence[Path]:
-        inventory = getattr(self._fleet, "inventory", None)
-        return inventory.sources if inventory else ()
+        return self._fleet.access.inventory.sources
 
     async def when_unlocked(self, change: Callable[[], R]) -> R:
         """Make one change, such as `lambda: jobs.cancel(ids)`. If the queue is locked, wait up to 10 s without blocking the event loop."""

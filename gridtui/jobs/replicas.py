@@ -40,7 +40,7 @@ from .queue import Queue, lease
 from .staging.sessions import StagingSessions, run_script
 
 if TYPE_CHECKING:
-    from .dispatch.context import MonitoredFleet
+    from .view import JobView
 
 INTERVAL, CHECK_INTERVAL, RETRY_AFTER = 1.0, 10.0, 60.0
 """Seconds between looks for changes, between checks of the epoch, and before a failed replica is tried again."""
@@ -51,7 +51,7 @@ _NUMBER_GAP = 1000
 _SCRIPT = Path(__file__).with_name("replicas.sh").read_text("utf-8")
 
 
-def _find_replicas(fleet: MonitoredFleet) -> list[Node]:
+def _find_replicas(fleet: JobView) -> list[Node]:
     """Raises UsageError or SelectionError."""
     if not (where := fleet.settings.jobs.replicas.strip()):
         raise UsageError("the setting jobs.replicas is empty", hint="set it as on the previous controller")
@@ -64,11 +64,11 @@ def _find_replicas(fleet: MonitoredFleet) -> list[Node]:
 class Replicas:
     """Writes the copies of one queue. Call `aclose` at the end."""
 
-    def __init__(self, fleet: MonitoredFleet, queue: Queue, on_warning: WarningCallback) -> None:
+    def __init__(self, fleet: JobView, queue: Queue, on_warning: WarningCallback) -> None:
         """Raises UsageError or SelectionError for an invalid `jobs.replicas`."""
         self._fleet, self._queue, self._on_warning = fleet, queue, on_warning
         _find_replicas(fleet)
-        self._sessions = StagingSessions(fleet.settings.ssh, ask=getattr(fleet, "ask", None))
+        self._sessions = StagingSessions(fleet.settings.ssh, ask=fleet.ask)
         self._copied: dict[str, tuple[int, str]] = {}
         """By node: the change number of its copy, and its directory."""
         self._failed_at: dict[str, float] = {}
@@ -248,10 +248,10 @@ class _NodeReplies:
     errors: dict[str, str] = field(default_factory=dict)
 
 
-async def adopt(fleet: MonitoredFleet, wanted: str = "", force: bool = False) -> Adoption:
+async def adopt(fleet: JobView, wanted: str = "", force: bool = False) -> Adoption:
     """Replace this machine's queue with the newest copy; with `force`, even if that may be outdated. Raises GridtuiError."""
     replicas, state = _find_replicas(fleet), store.ensure_state_dir()
-    sessions = StagingSessions(fleet.settings.ssh, ask=getattr(fleet, "ask", None))
+    sessions = StagingSessions(fleet.settings.ssh, ask=fleet.ask)
     name = re.sub(r"[^\w.@-]", "_", f"{getpass.getuser()}@{socket.gethostname()}", flags=re.ASCII)[:80]
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(sessions.close)
@@ -402,7 +402,7 @@ def _choose_queue(found: set[str], wanted: str, own: Queue, errors: Mapping[str,
     return id
 
 
-async def _ask_nodes(fleet: MonitoredFleet, replicas: Sequence[Node], verb: str, id: str, *more: str) -> _NodeReplies:
+async def _ask_nodes(fleet: JobView, replicas: Sequence[Node], verb: str, id: str, *more: str) -> _NodeReplies:
     """Run `inspect` or `claim` on the replicas, and on all nodes that may have jobs."""
     nodes = {node.name: node.for_jobs() for node in fleet.nodes.values() if accepts_engine(node, "ssh")}
     replies = _NodeReplies()

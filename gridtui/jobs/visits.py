@@ -21,11 +21,11 @@ from .engines.ssh import SshEngine
 from .model import AttemptKey, JobId, JobState
 
 if TYPE_CHECKING:
-    from .dispatch.context import MonitoredFleet
     from .dispatch.dispatcher import Dispatcher
     from .queue import Queue
     from .queue.lease import DispatcherInfo
     from .replicas import Replicas
+    from .view import JobView
 
 GLANCE_TIMEOUT, VISIT_TIMEOUT = 5.0, 15.0
 """Seconds that a query, and a change, wait for nodes. Transfers of a handover have no limit."""
@@ -50,7 +50,7 @@ class NodeVisit:
 
     def __init__(
         self,
-        fleet: MonitoredFleet,
+        fleet: JobView,
         queue: Queue,
         open_dispatcher: Callable[[Stop], contextlib.AbstractAsyncContextManager[Dispatcher]],
         open_replicas: Callable[[], contextlib.AbstractAsyncContextManager[Replicas | None]],

@@ -80,7 +80,7 @@ async def examine_nodes(
     on_result: Callable[[Examination], None] | None,
     rules: Mapping[str, health.Rules] = NOTHING,
 ) -> dict[str, Examination | None]:
-    """Implement `Fleet.examine`. `make_pool` takes the deadline on the loop's clock."""
+    """Implement `NodeSelector.examine`. `make_pool` takes the deadline on the loop's clock."""
     results: dict[str, Examination | None] = {node.name: None for node in nodes}
     until = math.inf if max_runtime is None else asyncio.get_running_loop().time() + max_runtime - DEADLINE_MARGIN
     pinger = None

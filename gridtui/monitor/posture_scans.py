@@ -235,7 +235,7 @@ async def collect_reports(
     on_result: Callable[[PostureReport], None] | None,
     on_error: Callable[[StateError], None] | None,
 ) -> dict[str, PostureReport]:
-    """Implement `Fleet.posture`. `as_root` queries through a sudo that needs a password, and also returns the `exec` result."""
+    """Implement `Queries.posture`. `as_root` queries through a sudo that needs a password, and also returns the `exec` result."""
     reports = {
         node.name: answers.build_report(node.name) for node in nodes if answers.is_newer_than(node.name, max_age)
     }
@@ -270,7 +270,7 @@ class PostureRound:
         self._answers, self._names, self._sudo, self._until = answers, tuple(names), sudo, until
 
     def build_queries(self) -> dict[str, Callable[[Node, Connection], Awaitable[PostureReply | None]]]:
-        """Return the `also` argument for `Fleet.examine`."""
+        """Return the `also` argument for `NodeSelector.examine`."""
         return dict.fromkeys(self._names, self._query)
 
     async def _query(self, node: Node, connection: Connection) -> PostureReply | None:

@@ -1,4 +1,4 @@
-"""The dashboard. It reaches nodes only through `fleet.Fleet`.
+"""The dashboard. It reaches nodes only through the objects of a `FleetCore`.
 
 Private, except for the names that docs/reference/python.md documents.
 """

@@ -124,10 +124,10 @@ class Dashboard(BaseApp):
             CustomControls(context),
             self,
         )
-        if fleet.ask is None:
-            fleet.ask = context.prompter.ask_secret
+        if fleet.access.ask is None:
+            fleet.access.ask = context.prompter.ask_secret
         if not context.is_guest:
-            fleet._ask_sudo = context.ask_sudo
+            fleet.access.ask_sudo = context.ask_sudo
 
     @property
     def read_only(self) -> bool:
@@ -199,7 +199,7 @@ class Dashboard(BaseApp):
         changed = feed.take_changed()
         if changed and self.initial_replay is None:
             self._first_start.changed.set()
-            context.notifier.update(map(feed.live_status, feed.fleet.nodes), controller=feed.fleet.controller)
+            context.notifier.update(map(feed.live_status, feed.fleet.nodes), controller=feed.fleet.live.controller)
         page = next((screen for screen in reversed(self.screen_stack) if isinstance(screen, Page)), None)
         is_urgent = changed or self.app_focus or (page is not None and page.is_outdated)
         if not is_urgent and abs(time.time() - self._updated_at) < BLURRED_INTERVAL - 0.5:
@@ -426,6 +426,6 @@ def run(fleet: FleetSource, banner: str = "") -> int:
     """Show the dashboard until the user quits. Return the exit status, 128 + n after signal n.
 
     `banner` is always visible, e.g. `SIMULATED NODES`. Starts and closes `fleet`. Raises SettingsError for an unknown key or theme,
-    UsageError without a usable terminal, and any error of `Fleet.start`. The terminal is restored first.
+    UsageError without a usable terminal, and any error of `LiveState.start`. The terminal is restored first.
     """
     return asyncio.run(serve(Dashboard(fleet, banner)))

@@ -120,10 +120,10 @@ class CommandRunner:
         self._navigator.open_posture(name)
 
     def command_shell(self, selection: str) -> None:
-        self._context.shells.open(self._context.fleet.select(selection))
+        self._context.shells.open(self._context.fleet.selector.select(selection))
 
     def command_panes(self, selection: str) -> None:
-        self._context.shells.open_panes(self._context.fleet.select(selection))
+        self._context.shells.open_panes(self._context.fleet.selector.select(selection))
 
     def action_submit(self) -> None:
         self.command_submit("")
@@ -165,12 +165,13 @@ def _argument_sources(context: DashboardContext) -> ArgumentSources:
         "metric": lambda: [(metric.name, metric.title) for metric in METRICS],
         "view": lambda: ((name, describe_view(view)) for name, view in context.views.all().items()),
         "playbook": lambda: [
-            (playbook.name, clean(playbook.title, 80)) for playbook in context.fleet.playbooks().playbooks.values()
+            (playbook.name, clean(playbook.title, 80))
+            for playbook in context.fleet.queries.playbooks().playbooks.values()
         ],
         "custom": lambda: ((command.name, command.summary) for command in context.custom.all()),
         "duration": lambda: DURATIONS,
         "time": lambda: ((duration, f"{about} ago") for duration, about in (*DURATIONS, ("7d", "1 week"))),
         "range": lambda: [(name, RANGE_LABELS[seconds]) for name, seconds in RANGES.items()],
-        "reason": lambda: dict.fromkeys((mute.why, "used before") for mute in context.fleet.mutes() if mute.why),
+        "reason": lambda: dict.fromkeys((mute.why, "used before") for mute in context.fleet.alerts.mutes() if mute.why),
         "command": lambda: ((command, "") for command in reversed(context.activity.commands())),
     }

@@ -173,7 +173,7 @@ class DashboardContext:
             return True
         if action in BY_NAME and BY_NAME[action].changes:
             try:
-                self.fleet.require_writable()
+                self.fleet.access.require_writable()
             except GridtuiError as error:
                 self.app.warn(error)
                 return True
@@ -189,7 +189,7 @@ class DashboardContext:
         fleet = self.fleet
         waiting = [other for other in fleet.nodes if self.feed.status(other).reach.needs_login]
         for other in waiting if name in waiting else [name]:  # one answer may serve all, as for a jump host
-            fleet.retry(other)
+            fleet.live.retry(other)
         self.app.notify(f"retrying {name}", timeout=3)
 
     async def close(self) -> None:

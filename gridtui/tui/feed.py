@@ -17,14 +17,14 @@ from ..events import Event, StatusUpdated
 from ..model import Status
 
 if TYPE_CHECKING:
-    from ..fleet import Fleet
+    from ..fleet.core import FleetCore
     from .replay import Replay
 
 READ_INTERVAL = 0.5
 """Seconds between reads of the event queue, and so the minimum time between repaints of values."""
 
 
-FleetSource: TypeAlias = "Fleet | Replay"
+FleetSource: TypeAlias = "FleetCore | Replay"
 """What the dashboard shows. The type check makes sure that a replay has all that the screens use."""
 
 
@@ -44,7 +44,7 @@ class StatusFeed:
         self.fleet = fleet
         self.wall_clock = clock
         self._post = post
-        self._statuses = {name: fleet.status(name) for name in fleet.nodes}
+        self._statuses = {name: fleet.live.status(name) for name in fleet.nodes}
         self._changed = False
         self.replay: Replay | None = None
         """Shown instead of the fleet, whose events are still read."""
@@ -59,7 +59,7 @@ class StatusFeed:
 
     def reload_nodes(self) -> None:
         """Follow a changed `fleet.nodes`. Removed nodes keep a status, because open screens may still show them."""
-        self._statuses = {name: self.fleet.status(name) for name in {*self._statuses, *self.fleet.nodes}}
+        self._statuses = {name: self.fleet.live.status(name) for name in {*self._statuses, *self.fleet.nodes}}
         if self.replay is not None:
             self.replay.set_nodes(self.fleet.nodes)
         self._changed = True
@@ -79,7 +79,7 @@ class StatusFeed:
         """The current status, including round trips. Use it for visible nodes only."""
         if self.replay is not None:
             return self.replay.status(name)
-        status = self._statuses[name] = self.fleet.status(name)
+        status = self._statuses[name] = self.fleet.live.status(name)
         return status
 
     def take_changed(self) -> bool:
@@ -88,11 +88,11 @@ class StatusFeed:
         return changed
 
     async def run(self, started: Callable[[], None] = lambda: None) -> None:
-        """Start the fleet and read its events until it is closed. Raises any error of `Fleet.start`."""
-        await self.fleet.start()
+        """Start the fleet and read its events until it is closed. Raises any error of `LiveState.start`."""
+        await self.fleet.live.start()
         started()
         for name in self._statuses:
-            self._statuses[name] = self.fleet.status(name)
+            self._statuses[name] = self.fleet.live.status(name)
         self._changed = True
         loop = asyncio.get_running_loop()
         drained, posted_at = asyncio.Event(), 0.0
@@ -105,7 +105,7 @@ class StatusFeed:
             self._post(DataChanged())
 
         loop.call_soon(on_drained)
-        async for event in self.fleet.events():
+        async for event in self.fleet.live.events():
             self._apply(event)
             # Pause after draining the queue; meanwhile it keeps the latest event per node. Otherwise each of 2,500 events per second would
             # wake this task.
@@ -131,4 +131,4 @@ class StatusFeed:
             return
         self._changed = True
         if event.node is not None and event.node in self._statuses:
-            self._statuses[event.node] = self.fleet.status(event.node)
+            self._statuses[event.node] = self.fleet.live.status(event.node)

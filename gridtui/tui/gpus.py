@@ -97,7 +97,7 @@ class GpusScreen(TablePage[Card]):
     def update_view(self, changed: bool) -> None:
         fleet, cards, down = self.context.fleet, [], {}
         for name in fleet.nodes:
-            status = fleet.status(name)
+            status = fleet.live.status(name)
             if status.sample and (found := list_cards(name, status.sample.parts)):
                 if status.reach.up:
                     cards += found

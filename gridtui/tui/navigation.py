@@ -288,7 +288,7 @@ class Navigator:
         from .network import NetworkScreen
 
         fleet = self._context.fleet
-        names = self._context.marks.targets(name for name in fleet.nodes if fleet.status(name).reach.up)
+        names = self._context.marks.targets(name for name in fleet.nodes if fleet.live.status(name).reach.up)
         self.show(NetworkScreen([name for name in names if not fleet.nodes[name].ping_only]))
 
     # ---- exec, push and playbooks ----

@@ -9,7 +9,7 @@ from typing import ClassVar
 from textual import work
 from textual.binding import BindingType
 
-from ..fleet import Fleet
+from ..fleet.core import FleetCore
 from ..ops.network.links import MAX_MATRIX, Link, build_table, measure_links
 from .actions import bindings
 from .kit import text
@@ -55,8 +55,8 @@ class NetworkScreen(TablePage[Row]):
     @work
     async def _measure(self) -> None:
         fleet, links = self.context.fleet, []
-        if isinstance(fleet, Fleet) and all(name in fleet.nodes for name in self._names):
-            async with fleet.hold_connections() as pool:
+        if isinstance(fleet, FleetCore) and all(name in fleet.nodes for name in self._names):
+            async with fleet.access.hold_connections() as pool:
                 links = await measure_links(pool, [fleet.nodes[name].for_jobs() for name in self._names], 5)
         self.set_links(links)
 

@@ -35,10 +35,16 @@ Result = TypeVar("Result")
 class Replay:
     """A recording with a current position. `start` opens it, and `seek` moves the position."""
 
+    attached, prometheus = False, None
+    ask: Any = None
+    ask_sudo: Any = None
+    on_members_changed: Any = None
+
     def __init__(self, path: Path, settings: Settings, nodes: Mapping[str, Node] | None = None) -> None:
         """`nodes` defaults to all nodes in the recording."""
         self.path = path
-        self.ask: Callable[[str], Awaitable[str | None]] | None = None
+        self.access = self.live = self.selector = self.queries = self.alerts = self
+        """The screens use a replay in place of a `FleetCore`, and of these objects of it."""
         self.time = 0.0
         """The displayed time."""
         self.target = 0.0
@@ -177,7 +183,7 @@ class Replay:
         """Values up to the current position, `step` seconds apart."""
         return self._stretch.history(name, metric, self.time, PAST_VALUES) if self._stretch else ()
 
-    def _copy_histories(self, names: Iterable[str], wanted: Container[str]) -> dict[str, LiveHistory]:
+    def copy_histories(self, names: Iterable[str], wanted: Container[str]) -> dict[str, LiveHistory]:
         return {}  # plots read the recording
 
     def log(self) -> Sequence[Event]:
@@ -231,31 +237,16 @@ class Replay:
     def jobs(self) -> Any:
         return self.require_writable()
 
-    audit = services = files = forwards = jobs
+    audit = services = files = forwards = changes = updates = reboots = jobs
 
-    def retry(self, name: str) -> None:
+    def _refuse(self, *_: Any, **__: Any) -> Any:
         self.require_writable()
 
-    def shell(self, name: str, command: str = "") -> list[str]:
+    async def _refuse_later(self, *_: Any, **__: Any) -> Any:
         self.require_writable()
 
-    def playbooks(self) -> Any:
-        self.require_writable()
-
-    def playbook_runs(self) -> Any:
-        self.require_writable()
-
-    def logs(self, *_: Any, **__: Any) -> Any:
-        self.require_writable()
-
-    async def _refuse(self, *_: Any, **__: Any) -> Any:
-        self.require_writable()
-
-    _create_runner = playbooks
-    _ask_sudo: Any = None
-    _upgrade = _reboot = _list_updates = _find_sudo_password = _refuse
-    top = _list_uses = journal = containers = signal = exec = push = _refuse
-    reload = playbook = rollback_playbook = mute = unmute = posture = _refuse
+    retry = playbooks = playbook_runs = logs = create_runner = _refuse
+    top = list_uses = journal = containers = posture = reload = mute = unmute = find_sudo_password = _refuse_later
 
 
 def _without_intervals(node: Node) -> Node:

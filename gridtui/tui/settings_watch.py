@@ -18,7 +18,7 @@ from .kit.completion import suggest
 from .kit.text import plain
 
 if TYPE_CHECKING:
-    from ..fleet import Fleet
+    from ..fleet.core import FleetCore
 
 INTERVAL = 2.0
 _LIVE = ("theme", "columns", "views", "shell")
@@ -55,17 +55,17 @@ def _try(load: Callable[[], Settings]) -> Settings | str:
 
 def _apply(context: DashboardContext, home: FleetScreen, old: Settings, new: Settings) -> list[str]:
     """Return the changed settings that need a restart. Raises GridtuiError before anything changes."""
-    app, fleet, wanted = context.app, cast("Fleet", context.feed.fleet), new.dashboard
+    app, fleet, wanted = context.app, cast("FleetCore", context.feed.fleet), new.dashboard
     validate_columns(wanted.columns)
     if wanted.theme not in app.available_themes:
         raise GridtuiError(
             f"dashboard.theme: unknown theme `{wanted.theme}`", hint=suggest(wanted.theme, app.available_themes)
         )
     views, live = ViewStore(wanted.views, context.storage), ["dashboard"]
-    if new.thresholds != old.thresholds and fleet._set_thresholds(new.thresholds):
+    if new.thresholds != old.thresholds and fleet.live.set_thresholds(new.thresholds):
         live.append("thresholds")
     own = replace(fleet.settings.dashboard, **{name: getattr(wanted, name) for name in _LIVE})
-    fleet.settings, context.views = replace(fleet.settings, dashboard=own), views
+    fleet.access.settings, context.views = replace(fleet.settings, dashboard=own), views
     if wanted.theme != old.dashboard.theme:
         app.theme = wanted.theme
     if wanted.columns != old.dashboard.columns:

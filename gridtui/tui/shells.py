@@ -75,7 +75,7 @@ class Shells:
             self._app.warn(NEEDS_TERMINAL)
             return
         try:
-            self._feed.source.require_writable()
+            self._feed.source.access.require_writable()
         except GridtuiError as error:
             self._app.warn(error)
             return
@@ -92,7 +92,7 @@ class Shells:
         """Open shells side by side with synchronised input, after confirmation if some nodes are unreachable."""
         fleet = self._feed.source
         usable = (None, Layer.EXPORTER)
-        down = [name for name in names if name not in fleet.nodes or fleet.status(name).reach.failed not in usable]
+        down = [name for name in names if name not in fleet.nodes or fleet.live.status(name).reach.failed not in usable]
         up = [name for name in names if name not in down]
         limit = tmux.count_fitting_panes(*self._app.size)
         if not up:
@@ -145,7 +145,7 @@ class Shells:
             if is_simulated(self._feed.source.nodes[name]):
                 raise UsageError("simulated nodes have no shell")
             # In a thread: this may read ssh_config and run its `Match exec` commands.
-            return await asyncio.to_thread(self._feed.source.shell, name)
+            return await asyncio.to_thread(self._feed.source.changes.shell, name)
         except GridtuiError as error:
             self._notify(f"{name}: {error}", "warning")
         except KeyError:
@@ -157,7 +157,7 @@ class Shells:
 
     def _end(self, shell: ShellSession, status: int | None = None) -> None:
         shell.status, shell.ended = status, self._feed.now()
-        self._feed.fleet.refresh([shell.node])
+        self._feed.fleet.live.refresh([shell.node])
 
     # ---- tmux windows ----
 

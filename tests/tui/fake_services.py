@@ -9,8 +9,9 @@ from collections.abc import Callable, Iterable
 from types import SimpleNamespace
 from typing import Any
 
-from gridtui.exec import ExecResult, ExecStatus, Task
 from gridtui.exec.services import Services
+
+from gridtui.exec import ExecResult, ExecStatus, Task
 from gridtui.exec.sudo import Ask
 from gridtui.sim.services import SimUnit, simulate_systemctl
 from gridtui.ssh.connection import Completed

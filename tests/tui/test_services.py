@@ -6,10 +6,10 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from gridtui.exec.services import _parse_result
 from textual.pilot import Pilot
 
 from gridtui.exec import ExecResult, ExecStatus
-from gridtui.exec.services import _parse_result
 from gridtui.model import Layer
 from gridtui.monitor.probes.services import Service
 from gridtui.tui.kit.dialogs import SecretScreen

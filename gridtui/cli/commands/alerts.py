@@ -14,7 +14,7 @@ from .. import exits, output
 from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
     from ...monitor.health.report import Alert, AlertGroups
 
 
@@ -40,7 +40,7 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, max_ru
     def on_error(error: StateError) -> None:
         output.warning(f"{error}; continuing without stored state")
 
-    report = run(fleet.check(where, exclude, max_runtime=max_runtime, on_error=on_error, keep=False))
+    report = run(fleet.queries.check(where, exclude, max_runtime=max_runtime, on_error=on_error, keep=False))
     grouped = group_alerts(node.verdict for node in report.all)
     names = {node.name for node in report.nodes}
     mutes = [mute for mute in fleet.alerts.mutes() if mute.node in names]
@@ -86,7 +86,7 @@ def _encode_mutes(mutes: Sequence[Mute]) -> dict[str, Any]:
     return {"mutes": entries, "said": entries}
 
 
-def _print_table(fleet: Fleet, grouped: AlertGroups, mutes: list[Mute], now: float) -> None:
+def _print_table(fleet: FleetCore, grouped: AlertGroups, mutes: list[Mute], now: float) -> None:
     from ...monitor.health import describe_mute
 
     rows = []
@@ -190,15 +190,15 @@ def _change_mutes(
     if not where.strip():  # muting the whole fleet must be explicit
         raise UsageError("the selection is empty", hint="give SEL or -w SEL; `@*` selects all nodes")
     fleet = context.fleet()
-    fleet.require_writable()
+    fleet.access.require_writable()
     if kind is MuteKind.ACKNOWLEDGED and not end:
-        report = run(fleet.check(where, exclude, keep=False))
+        report = run(fleet.queries.check(where, exclude, keep=False))
         if report.controller and report.controller.verdict.state is State.UNKNOWN:
             raise GridtuiError(report.controller.verdict.reasons[0].text)
         verdicts = {node.name: node.verdict for node in report.nodes}
         names = list(verdicts)
     else:
-        verdicts, names = {}, run(fleet.choose(where, exclude, ping_only=True))
+        verdicts, names = {}, run(fleet.selector.choose(where, exclude, ping_only=True))
     if not names:
         output.warning("nothing is selected")
         return exits.NOTHING

@@ -36,7 +36,7 @@ def command(context: CliContext, where: str, exclude: str, enrol: bool, forget: 
     if forget and (enrol or not where):
         raise UsageError("--forget needs -w, and cannot be combined with --enrol")
     fleet = context.fleet(ask=passphrase_prompt())
-    if not (names := run(fleet.choose(where, exclude))):
+    if not (names := run(fleet.selector.choose(where, exclude))):
         output.warning("nothing is selected")
         return exits.NOTHING
     if forget:
@@ -45,7 +45,7 @@ def command(context: CliContext, where: str, exclude: str, enrol: bool, forget: 
             output.document({"schema": 1, "forgotten": forgotten})
         output.note(clean(f"forgotten: {fleet.fold(forgotten) or 'none of these nodes was enrolled'}"))
         return exits.OK
-    results = run(fleet.attest(names=names, enrol=enrol)).values()
+    results = run(fleet.queries.attest(names=names, enrol=enrol)).values()
     if as_json:
         nodes = [
             {

@@ -57,7 +57,7 @@ def list_changes(context: CliContext, where: str, exclude: str, as_json: bool, *
     from ...inventory import fold
     from ...ops.audit import read_records
 
-    names = set(run(context.fleet().choose(where, exclude))) if where or exclude else None
+    names = set(run(context.fleet().selector.choose(where, exclude))) if where or exclude else None
     since = time.time() - filters["since"] if filters["since"] else 0.0
     records = [
         record
@@ -111,7 +111,7 @@ def verify(context: CliContext, where: str, exclude: str, offline: bool, as_json
 
     async def check() -> AuditReport:
         return await fleet.audit.verify(
-            [] if offline else [fleet.nodes[name] for name in await fleet.choose(where, exclude)]
+            [] if offline else [fleet.nodes[name] for name in await fleet.selector.choose(where, exclude)]
         )
 
     report = run(check())

@@ -21,7 +21,7 @@ from .. import output
 from ..base import CliContext, Duration, run, selection_options, subcommand
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
     from ...monitor.health import CheckReport, NodeReport
     from ...monitor.notify import Outbox
 
@@ -145,7 +145,7 @@ def _require_own_files(timeout: float) -> None:
         raise StateError(f"{folder} hangs: no reply within {timeout:g} s", hint="check its file server")
 
 
-def _check(context: CliContext, options: CheckOptions) -> tuple[Fleet, CheckReport]:
+def _check(context: CliContext, options: CheckOptions) -> tuple[FleetCore, CheckReport]:
     from ...monitor import health
     from ...ssh.startup import import_asyncssh
     from ..prompts import passphrase_prompt
@@ -153,7 +153,7 @@ def _check(context: CliContext, options: CheckOptions) -> tuple[Fleet, CheckRepo
     started = time.process_time()
     timeout = max(MIN_RUNTIME, options.max_runtime - _get_process_age() - 1)  # a second for the report
     fleet = context.fleet(ask=passphrase_prompt(), warn=False, need_nodes=False, timeout=timeout)
-    fleet.warnings = (*fleet.warnings, *options.warnings)
+    fleet.access.warnings = (*fleet.access.warnings, *options.warnings)
     reserve = RESERVE_FACTOR * (time.process_time() - started)
     done = 0
 
@@ -169,11 +169,11 @@ def _check(context: CliContext, options: CheckOptions) -> tuple[Fleet, CheckRepo
     def on_error(error: StateError) -> None:
         output.warning(f"{error}; continuing without stored state")
 
-    fleet.note = on_notice
+    fleet.access.note = on_notice
     if not fleet.prometheus:
         import_asyncssh()
     report = run(
-        fleet.check(
+        fleet.queries.check(
             options.where,
             options.exclude,
             warn=health.parse_thresholds(options.warn, "--warn"),
@@ -190,7 +190,12 @@ def _check(context: CliContext, options: CheckOptions) -> tuple[Fleet, CheckRepo
 
 
 def render_report(
-    report: CheckReport, options: CheckOptions, context: CliContext, fleet: Fleet, named: Sequence[Path], colour: bool
+    report: CheckReport,
+    options: CheckOptions,
+    context: CliContext,
+    fleet: FleetCore,
+    named: Sequence[Path],
+    colour: bool,
 ) -> str:
     """`named` are the inventory's sources, if the user gave them."""
     from ..formats import render
@@ -242,7 +247,7 @@ def start_heartbeat(outbox: Outbox, on_warning: Callable[[str], None]) -> None:
 
 
 def notify_report(
-    outbox: Outbox, fleet: Fleet, report: CheckReport, options: CheckOptions, on_warning: Callable[[str], None]
+    outbox: Outbox, fleet: FleetCore, report: CheckReport, options: CheckOptions, on_warning: Callable[[str], None]
 ) -> None:
     """Send what is due, then the heartbeat: `failure` if the check is UNKNOWN or its messages do not arrive."""
     from ...monitor.notify.live import add_report
@@ -270,7 +275,9 @@ def _get_process_age() -> float:
     return max(0.0, platform.read_boot_clock() - started)
 
 
-def _build_accept_command(context: CliContext, fleet: Fleet, named: Sequence[Path], where: str, exclude: str) -> str:
+def _build_accept_command(
+    context: CliContext, fleet: FleetCore, named: Sequence[Path], where: str, exclude: str
+) -> str:
     """Return the command that accepts all unknown host keys of this check, or '' if they are already accepted."""
     if fleet.settings.ssh.host_keys == "accept-new":
         return ""

@@ -17,7 +17,7 @@ from ..targets import confirm_nodes
 
 if TYPE_CHECKING:
     from ...exec import Task
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
 
 
 @subcommand("clean")
@@ -36,7 +36,7 @@ def command(context: CliContext, where: str, exclude: str, dry_run: bool, force:
     """
     fleet = context.fleet(ask=passphrase_prompt())
     if not dry_run:
-        fleet.require_writable()
+        fleet.access.require_writable()
     return run(_clean(fleet, force, where, exclude, dry_run, yes, as_json))
 
 
@@ -61,11 +61,13 @@ def _build_task(dry_run: bool, force: bool, unselected: set[str]) -> Task:
     return Task("exec /bin/sh", stdin=f"set -- {quote(*words)}\n{script}".encode())
 
 
-async def _clean(fleet: Fleet, force: bool, where: str, exclude: str, dry_run: bool, yes: bool, as_json: bool) -> int:
+async def _clean(
+    fleet: FleetCore, force: bool, where: str, exclude: str, dry_run: bool, yes: bool, as_json: bool
+) -> int:
     from ...exec import ExecPlan, ExecRun, gather
     from .. import exec_output
 
-    names = await fleet.choose(where, exclude)
+    names = await fleet.selector.choose(where, exclude)
     if not names:
         output.warning("nothing is selected")
         return exits.NOTHING
@@ -75,7 +77,7 @@ async def _clean(fleet: Fleet, force: bool, where: str, exclude: str, dry_run: b
     task = _build_task(dry_run, force, fleet.nodes.keys() - names)
     nodes, timestamp, start = [fleet.nodes[name] for name in names], time.time(), time.monotonic()
     recording = fleet.audit.record("clean", "files of jobs and the audit log", () if dry_run else nodes, witness=False)
-    async with fleet.hold_connections() as pool, recording as statuses:
+    async with fleet.access.hold_connections() as pool, recording as statuses:
         results = await ExecRun(task, [node.for_jobs() for node in nodes], pool, ExecPlan()).finish()
         admins = [node for node in nodes if node.job_user and results[node.name].ok]
         for name, result in (await ExecRun(task, admins, pool, ExecPlan()).finish()).items():

@@ -12,7 +12,7 @@ from .. import exits, output
 from ..base import run
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
     from ..base import CliContext
 
 
@@ -20,7 +20,7 @@ def dashboard(context: CliContext) -> int:
     """Open the dashboard over the inventory."""
     require_terminal()
     fleet = context.fleet(explain=False)
-    fleet.notifies = True
+    fleet.live.notifies = True
     context.warn_of_network_state()
     banner, notice = "", inventory.notice(context.sources)
     if fleet.prometheus:
@@ -42,7 +42,7 @@ def dashboard(context: CliContext) -> int:
     return status
 
 
-async def show(fleet: Fleet, banner: str = "", notice: str = "", context: CliContext | None = None) -> int:
+async def show(fleet: FleetCore, banner: str = "", notice: str = "", context: CliContext | None = None) -> int:
     """Run the dashboard, close the fleet and return the exit status. `notice` is shown at startup."""
     from ... import tui
 

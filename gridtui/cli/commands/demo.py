@@ -16,7 +16,7 @@ from ..base import CliContext, run, subcommand
 from .dashboard import show
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
 
 
 @subcommand("demo")
@@ -33,7 +33,7 @@ def command(context: CliContext, nodes: int, seed: int) -> int:
 
 async def _run_demo(context: CliContext, nodes: int, seed: int) -> int:
     from ...sim import start_process
-    from ..demo_fleet import DemoFleet
+    from ..demo_fleet import open_demo
 
     output.progress(f"starting {nodes} simulated nodes")
     with tempfile.TemporaryDirectory(prefix="gridtui-demo-", ignore_cleanup_errors=True) as folder:
@@ -42,15 +42,14 @@ async def _run_demo(context: CliContext, nodes: int, seed: int) -> int:
             os.environ["XDG_STATE_HOME"] = str(Path(folder, "state"))
             settings = replace(context, monitor_source="ssh").settings()
             settings = replace(settings, dashboard=replace(settings.dashboard, dispatch=True))
-            fleet = DemoFleet.open([running.inventory], settings)
-            fleet.seed = seed
+            fleet = open_demo(running.inventory, settings, seed)
             if not settings.guard.read_only:
                 await _submit_sample_jobs(fleet)
             output.progress("")
             return await show(fleet, f"DEMO: {nodes} simulated nodes, 1 real")
 
 
-async def _submit_sample_jobs(fleet: Fleet) -> None:
+async def _submit_sample_jobs(fleet: FleetCore) -> None:
     """Submit sample jobs in every state, to simulated nodes only.
 
     Most go to one rack, so that most nodes stay idle in a fleet of any size.
@@ -70,9 +69,9 @@ async def _submit_sample_jobs(fleet: Fleet) -> None:
     checksums = Spec("sleep 1; echo ok", name="checksums", where="@simulated & role=db")
     broken = Spec("echo 'measurements.csv: no such file'; exit 3", name="import", where="@simulated & role=db")
     backup = Spec("restic backup /srv", name="backup", where="@simulated & role=storage")
-    await fleet.submit(checksums, array=range(1, 13))
-    await fleet.submit(broken)
-    await fleet.submit(climate)
-    await fleet.submit(frames, array=range(1, 481))
-    await fleet.submit(training)
-    await fleet.submit(backup, held=True)
+    await fleet.jobs.submit(checksums, array=range(1, 13))
+    await fleet.jobs.submit(broken)
+    await fleet.jobs.submit(climate)
+    await fleet.jobs.submit(frames, array=range(1, 481))
+    await fleet.jobs.submit(training)
+    await fleet.jobs.submit(backup, held=True)

@@ -25,7 +25,7 @@ from ..base import CliContext, as_json, run, subcommand
 from ..fixes import complete_hint, format_command
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
     from ...model import Node
     from ...monitor.prometheus.reader import PrometheusReader
     from ...settings import Settings
@@ -100,10 +100,10 @@ def _check_setup(context: CliContext) -> Iterator[SetupFinding]:
     except GridtuiError as error:
         yield SetupFinding("settings", False, str(error), "edit the file, or pass another with -c")
     try:
-        from ...fleet import Fleet
+        from ...fleet.core import FleetCore
         from ...settings import Settings
 
-        fleet = Fleet.open(context.sources, settings or Settings())
+        fleet = FleetCore.open(context.sources, settings or Settings())
         nodes = len(fleet.nodes)
         route = _route(fleet)
         if fleet.inventory.sources:
@@ -135,13 +135,13 @@ def _check_setup(context: CliContext) -> Iterator[SetupFinding]:
         yield from _check_blind_spots(context, fleet)
 
 
-def _check_blind_spots(context: CliContext, fleet: Fleet) -> Iterator[SetupFinding]:
+def _check_blind_spots(context: CliContext, fleet: FleetCore) -> Iterator[SetupFinding]:
     from ...monitor.blind_spots import diagnose
 
     if fleet.prometheus:
         return
     try:
-        findings = list(diagnose(run(fleet.check(keep=False, max_runtime=NODE_TIMEOUT)), fleet.fold))
+        findings = list(diagnose(run(fleet.queries.check(keep=False, max_runtime=NODE_TIMEOUT)), fleet.fold))
     except GridtuiError as error:
         findings = [(False, f"not checked: {error}", "gridtui check")]
     for ok, text, fix in findings:
@@ -159,7 +159,7 @@ def _check_libraries() -> Iterator[SetupFinding]:
             yield SetupFinding(name, False, f"this version is not tested: {loss}", fix, needed=False)
 
 
-async def _check_job_limits(context: CliContext, fleet: Fleet) -> list[SetupFinding]:
+async def _check_job_limits(context: CliContext, fleet: FleetCore) -> list[SetupFinding]:
     """Ask each node which limits its job login can get. Nothing is installed."""
     import asyncio
 
@@ -178,7 +178,7 @@ async def _check_job_limits(context: CliContext, fleet: Fleet) -> list[SetupFind
 
     nodes = [node for node in fleet.nodes.values() if accepts_engine(node, "ssh") and not fleet.prometheus]
     groups: dict[str, list[str]] = {}
-    async with fleet.hold_connections() as pool:
+    async with fleet.access.hold_connections() as pool:
         for node, answer in zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True):
             groups.setdefault(answer, []).append(node.name)
     findings = []
@@ -189,7 +189,7 @@ async def _check_job_limits(context: CliContext, fleet: Fleet) -> list[SetupFind
     return findings
 
 
-def _check_engines(fleet: Fleet) -> list[SetupFinding]:
+def _check_engines(fleet: FleetCore) -> list[SetupFinding]:
     """Ask each configured engine other than `ssh` for its nodes."""
     import asyncio
 
@@ -209,7 +209,7 @@ def _check_engines(fleet: Fleet) -> list[SetupFinding]:
         return SetupFinding(name, ready > 0, text, "gridtui job nodes", needed=False)
 
     async def check_all() -> list[SetupFinding]:
-        fleet.ask = passphrase_prompt()
+        fleet.access.ask = passphrase_prompt()
         with contextlib.closing(fleet.jobs):
             return await asyncio.gather(*map(check, engines))
 
@@ -257,7 +257,7 @@ def _install_command(package: str) -> str:
     return f"install the package {package}"
 
 
-def _route(fleet: Fleet) -> Route | None:
+def _route(fleet: FleetCore) -> Route | None:
     """Return the first remote node's route, which lists the configured keys."""
     from ...ssh.route import RouteCache
 

@@ -18,7 +18,7 @@ from ..base import CliContext, as_json, run, selection_options, subcommand
 from ..fixes import format_command
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
     from ...ops.space import SpaceReport
 
 MAX_ROWS = 10
@@ -86,7 +86,7 @@ def command(
 
 
 async def _measure(
-    fleet: Fleet, where: str, exclude: str, path: str | None, sudo: bool, reports: list[SpaceReport]
+    fleet: FleetCore, where: str, exclude: str, path: str | None, sudo: bool, reports: list[SpaceReport]
 ) -> None:
     import asyncio
 
@@ -98,14 +98,14 @@ async def _measure(
         text = f"{report.node}:{report.path}: {size(report.top.bytes)} so far: {largest}"
         output.progress(clean(f"{running} nodes at work; " * (running > 1) + text))
 
-    nodes = [fleet.nodes[name] for name in await fleet.choose(where, exclude)]
-    exams = {} if path else await fleet.examine(names=[node.name for node in nodes])
+    nodes = [fleet.nodes[name] for name in await fleet.selector.choose(where, exclude)]
+    exams = {} if path else await fleet.selector.examine(names=[node.name for node in nodes])
     for node in nodes:
         exam = exams.get(node.name)
         reports.append(report := SpaceReport(node.name, path or find_fullest(exam.sample if exam else None)))
         if exam and not exam.reach.up:
             report.status, report.error = "unreachable", exam.reach.error
-    async with fleet._run_scripts(nodes if sudo else ()) as runner, asyncio.TaskGroup() as group:
+    async with fleet.access.run_scripts(nodes if sudo else ()) as runner, asyncio.TaskGroup() as group:
         for node, report in zip(nodes, reports, strict=True):
             if not report.error:
                 group.create_task(measure_space(report, node, runner, root=sudo, on_change=partial(show, report)))

@@ -24,7 +24,7 @@ from ..targets import confirm_nodes, reject_misplaced
 
 if TYPE_CHECKING:
     from ...exec import ExecPlan, ExecResult, Task
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
 
 _MAX_INPUT = 256 << 20
 """Bytes. Standard input is held in memory."""
@@ -125,7 +125,7 @@ def command(
         timeout = timeout or last.timeout
     limit = 0 if mode.streamed else LIMIT
     fleet = context.fleet(ask=passphrases())
-    fleet.require_writable()
+    fleet.access.require_writable()
     if last:
         _compare_inventories(last.command, last._sources, fleet.inventory.sources)
     reject_misplaced(context, fleet, words)
@@ -155,7 +155,7 @@ def _compare_inventories(last_command: str, last_sources: Sequence[str], sources
 
 
 async def _exec(
-    fleet: Fleet,
+    fleet: FleetCore,
     task: Task,
     plan: ExecPlan,
     mode: _ExecOutputMode,
@@ -203,7 +203,7 @@ async def _exec(
     )
     timestamp, start = time.time(), time.monotonic()
     prompt = answer_with(password) if password else SudoPrompt(ask) if prompts.has_terminal() else None
-    outcomes = await fleet.exec(
+    outcomes = await fleet.changes.exec(
         task, names=names, plan=plan, on_lines=lines, on_result=on_result, ask=prompt, stop=stop
     )
     seconds = time.monotonic() - start
@@ -221,7 +221,12 @@ async def _exec(
 
 
 def _print_output(
-    task: Task, outcomes: dict[str, ExecResult], mode: _ExecOutputMode, fleet: Fleet, timestamp: float, seconds: float
+    task: Task,
+    outcomes: dict[str, ExecResult],
+    mode: _ExecOutputMode,
+    fleet: FleetCore,
+    timestamp: float,
+    seconds: float,
 ) -> None:
     from ...exec import gather
     from .. import exec_output
@@ -237,14 +242,14 @@ def _print_output(
     output.flush()
 
 
-async def _select_nodes(fleet: Fleet, where: str, exclude: str, retry: Sequence[str] | None) -> list[str]:
+async def _select_nodes(fleet: FleetCore, where: str, exclude: str, retry: Sequence[str] | None) -> list[str]:
     """Return the selected nodes. For a retry, only those that failed and are still in the inventory."""
     if retry is None:
-        return await fleet.choose(where, exclude)
+        return await fleet.selector.choose(where, exclude)
     if gone := [name for name in retry if name not in fleet.nodes]:
         output.warning(f"no longer in the inventory: {fleet.fold(gone)}")
     wanted = frozenset(retry)
-    chosen = await fleet.choose(where, exclude) if where or exclude else fleet.nodes
+    chosen = await fleet.selector.choose(where, exclude) if where or exclude else fleet.nodes
     return [name for name in chosen if name in wanted]
 
 

@@ -15,7 +15,7 @@ from .. import exits, output
 from ..base import CliContext, run, selection_options, subcommand
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
 
 
 def _parse_address(_: click.Context, __: click.Parameter, value: str) -> tuple[str, int]:
@@ -78,11 +78,11 @@ def command(
     return _write_targets(fleet, where, exclude, file_sd, target_port)
 
 
-def _write_targets(fleet: Fleet, where: str, exclude: str, file: str, port: int) -> int:
+def _write_targets(fleet: FleetCore, where: str, exclude: str, file: str, port: int) -> int:
     from ..._base import store
     from ...servers.exporter.file_sd import list_targets
 
-    nodes = [fleet.nodes[name] for name in run(fleet.choose(where, exclude))]
+    nodes = [fleet.nodes[name] for name in run(fleet.selector.choose(where, exclude))]
     if not (targets := list(list_targets(nodes, port, fleet.settings.ssh, output.warning))):
         output.warning("no node has a usable address" if nodes else "nothing is selected")
         return exits.FAILED if nodes else exits.NOTHING
@@ -93,14 +93,14 @@ def _write_targets(fleet: Fleet, where: str, exclude: str, file: str, port: int)
     return exits.OK
 
 
-async def _serve(fleet: Fleet, where: str, exclude: str, host: str, port: int) -> int:
+async def _serve(fleet: FleetCore, where: str, exclude: str, host: str, port: int) -> int:
     from ...inventory import combine_selections
 
     require_extra()
     from ...servers.exporter.server import FleetExporter
 
     selection = combine_selections(where, exclude, fleet.inventory)
-    if not fleet.candidates(selection):
+    if not fleet.selector.candidates(selection):
         output.warning("nothing is selected")
         return exits.NOTHING
     exporter = FleetExporter(fleet, selection, output.warning)

@@ -25,7 +25,7 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool) -> int
     from ..prompts import passphrase_prompt
 
     fleet = context.fleet(ask=passphrase_prompt())
-    results = run(fleet.facts(where, exclude))
+    results = run(fleet.queries.facts(where, exclude))
     if not results:
         output.warning("nothing is selected")
         return exits.NOTHING

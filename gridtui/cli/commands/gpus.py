@@ -33,7 +33,7 @@ def command(context: CliContext, where: str, exclude: str, free: bool, form: str
     from ..prompts import passphrase_prompt
 
     fleet = context.fleet(ask=passphrase_prompt())
-    board = run(gpus.read_board(fleet, where, exclude))
+    board = run(gpus.read_board(fleet.access, fleet.selector, where, exclude))
     cards = [card for card in board.cards if not free or card.state == "free"]
     if as_json or form == "json":
         output.document(

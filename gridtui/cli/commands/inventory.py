@@ -265,10 +265,10 @@ def _selected(loaded: inventory.Inventory, where: str, exclude: str) -> list[str
             "this selection needs live data, but this command only reads the inventory",
             hint="select by name, @group or label",
         )
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
     from ...settings import Settings
 
-    return Fleet(loaded, Settings()).candidates(chosen)
+    return FleetCore(loaded, Settings()).selector.candidates(chosen)
 
 
 for part in (list_nodes, show, validate, import_inventory, discover, graph):

@@ -23,7 +23,7 @@ from ..fixes import print_node_fixes
 from ..prompts import passphrase_prompt
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
 
 _NODE_COLOURS = (36, 32, 35, 33, 34, 96, 92, 95, 93, 94)
 """SGR codes. Red is for errors."""
@@ -127,11 +127,17 @@ def _compile(text: str) -> re.Pattern[str]:
 
 
 async def _print_logs(
-    context: CliContext, fleet: Fleet, query: LogQuery, where: str, exclude: str, patterns: _LogPatterns, as_json: bool
+    context: CliContext,
+    fleet: FleetCore,
+    query: LogQuery,
+    where: str,
+    exclude: str,
+    patterns: _LogPatterns,
+    as_json: bool,
 ) -> int:
     import asyncio
 
-    names = await fleet.choose(where, exclude)
+    names = await fleet.selector.choose(where, exclude)
     if not names:
         output.warning("nothing is selected")
         return exits.NOTHING
@@ -159,7 +165,9 @@ def _is_pipe_closed() -> bool:
 class _LogPrinter:
     """Prints lines on standard output and notices on standard error."""
 
-    def __init__(self, fleet: Fleet, names: list[str], query: LogQuery, patterns: _LogPatterns, as_json: bool) -> None:
+    def __init__(
+        self, fleet: FleetCore, names: list[str], query: LogQuery, patterns: _LogPatterns, as_json: bool
+    ) -> None:
         self._fleet, self._names, self._query, self._patterns, self._json = fleet, names, query, patterns, as_json
         self._colours = {name: _NODE_COLOURS[at % len(_NODE_COLOURS)] for at, name in enumerate(names)}
         self._coloured = output.coloured()
@@ -172,7 +180,9 @@ class _LogPrinter:
         document = self._json and not self._query.follow
         collected: list[LogLine] = []
         read = shown = 0
-        async with aclosing(self._fleet.logs(self._query, names=self._names, on_notice=self._on_notice)) as batches:
+        async with aclosing(
+            self._fleet.queries.logs(self._query, names=self._names, on_notice=self._on_notice)
+        ) as batches:
             async for batch in batches:
                 lines = [line for line in batch if self._patterns.accepts(line.text)]
                 read, shown = read + len(batch), shown + len(lines)

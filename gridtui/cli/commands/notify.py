@@ -55,7 +55,7 @@ def _preview(context: CliContext, outbox: Outbox) -> int:
     from ..prompts import passphrase_prompt
 
     fleet = context.fleet(ask=passphrase_prompt())
-    messages = add_report(outbox, fleet.inventory, run(fleet.check(keep=False)))
+    messages = add_report(outbox, fleet.inventory, run(fleet.queries.check(keep=False)))
     for message in messages:
         receivers = ", ".join(service.label for service in outbox.list_receivers(message))
         output.data(f"To: {receivers}\nTitle: {message.title}\n\n{message.body}\n\n")

@@ -13,7 +13,8 @@ from .. import exits, output
 from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet, NodePing
+    from ...fleet import NodePing
+    from ...fleet.core import FleetCore
 
 
 @subcommand("ping", short_help="Measure packet loss and round-trip times.")
@@ -68,7 +69,7 @@ def command(
         fleet = context.fleet(ask=passphrase_prompt())
         return run(_ping_between(fleet, where, exclude, count, interval, timeout, bandwidth, as_json))
     fleet = context.fleet()
-    results = run(fleet.ping(where, exclude, count=count, interval=interval, timeout=timeout))
+    results = run(fleet.queries.ping(where, exclude, count=count, interval=interval, timeout=timeout))
     if not results:
         output.warning("nothing is selected")
         return exits.NOTHING
@@ -90,16 +91,23 @@ def command(
 
 
 async def _ping_between(
-    fleet: Fleet, where: str, exclude: str, count: int, interval: float, timeout: float, bandwidth: bool, as_json: bool
+    fleet: FleetCore,
+    where: str,
+    exclude: str,
+    count: int,
+    interval: float,
+    timeout: float,
+    bandwidth: bool,
+    as_json: bool,
 ) -> int:
     from ...ops.network.links import MAX_MATRIX, build_table, measure_links
 
-    nodes = [fleet.nodes[name].for_jobs() for name in await fleet.choose(where, exclude)]
+    nodes = [fleet.nodes[name].for_jobs() for name in await fleet.selector.choose(where, exclude)]
     if len(nodes) < 2:
         output.warning("--between needs two nodes, but only one is selected" if nodes else "nothing is selected")
         return exits.NOTHING
     output.progress(f"measuring between {len(nodes)} nodes")
-    async with fleet.hold_connections() as pool:
+    async with fleet.access.hold_connections() as pool:
         links = await measure_links(pool, nodes, count, interval, timeout, bandwidth)
     output.progress("")
     for link in links:

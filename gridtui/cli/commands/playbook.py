@@ -22,7 +22,7 @@ from ..prompts import passphrase_prompt as passphrases
 from ..targets import announce_nodes, confirm_losses, confirm_nodes
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
     from ...playbooks import PlaybookPlan
     from ...playbooks.guard import GuardResult
 
@@ -193,7 +193,7 @@ def run_playbooks(
         )
     fleet = context.fleet(ask=passphrases())
     if not plan.check:
-        fleet.require_writable()
+        fleet.access.require_writable()
     limit = set(ansible_cli.list_hosts(fleet.inventory.sources, values["limit"])) if values["limit"] else None
     plan = replace(plan, with_localhost=bool(limit and "localhost" in limit - fleet.nodes.keys()))
     passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
@@ -201,7 +201,7 @@ def run_playbooks(
 
 
 async def _run(
-    fleet: Fleet,
+    fleet: FleetCore,
     plan: PlaybookPlan,
     display: _PlaybookDisplay,
     where: str,
@@ -212,7 +212,7 @@ async def _run(
     from ...playbooks.model import DECLINED
     from .. import playbook_output, prompts
 
-    names = [name for name in await fleet.choose(where, exclude) if limit is None or name in limit]
+    names = [name for name in await fleet.selector.choose(where, exclude) if limit is None or name in limit]
     if not names:
         output.warning("nothing is selected")
         return exits.NOTHING
@@ -234,7 +234,7 @@ async def _run(
         return await prompts.confirm_in_run(f"{prompt}\nContinue?", stop)
 
     try:
-        result = await fleet.playbook(
+        result = await fleet.changes.playbook(
             plan,
             names=names,
             on_progress=board.on_progress,
@@ -323,7 +323,7 @@ async def _confirm_or_roll_back(
     passwords.offer_prompt(fleet)
     names = [name for name in artefacts.find_guarded(run_id).nodes if name in fleet.nodes]
     announce_nodes(fleet, names, is_selected=bool(where or exclude))
-    action = fleet.confirm_playbook if verb == "confirm" else fleet.rollback_playbook
+    action = fleet.changes.confirm_playbook if verb == "confirm" else fleet.changes.rollback_playbook
     guard_results: Mapping[str, GuardResult] = await action(run_id, where, exclude, password=password)
     if as_json:
         results = [

@@ -102,14 +102,14 @@ def command(
             raise UsageError("cannot use --every with --known")
 
         async def load_stored() -> dict[str, PostureReport]:
-            reports = {report.node: report async for report in fleet.stored_posture(on_error)}
-            return {name: reports[name] for name in await fleet.choose(where, exclude) if name in reports}
+            reports = {report.node: report async for report in fleet.queries.stored_posture(on_error)}
+            return {name: reports[name] for name in await fleet.selector.choose(where, exclude) if name in reports}
 
         reports = run(load_stored())
     else:
         sudo = False if no_sudo else None
         reports = run(
-            fleet.posture(
+            fleet.queries.posture(
                 where, exclude, every=every, sudo=sudo, password=password, on_result=on_report, on_error=on_error
             )
         )
@@ -119,7 +119,7 @@ def command(
         return exits.NOTHING
     _check_accepted(fleet.nodes, reports)
     # Where the scan did not get root by itself, a playbook does not either.
-    has_password = bool(password or (fleet._ask_sudo and fleet._ask_sudo.is_known))
+    has_password = bool(password or (fleet.access.ask_sudo and fleet.access.ask_sudo.is_known))
     locked = {
         name for name, report in reports.items() if has_password or not (report.posture and report.posture.privileged)
     }

@@ -90,19 +90,19 @@ def _switch(
 
     fleet = context.fleet(ask=passphrase_prompt())
     if not dry_run:
-        fleet.require_writable()
+        fleet.access.require_writable()
     passwords.offer_prompt(fleet, ask_become_pass, become_password_fd)
 
     async def switch_all() -> int:
-        if not (names := await fleet.choose(where, exclude)):
+        if not (names := await fleet.selector.choose(where, exclude)):
             output.warning("nothing is selected")
             return exits.NOTHING
         if question and not confirm_nodes(fleet, names, question, is_selected=True, yes=dry_run):
             return exits.INTERRUPTED
         await asyncio.to_thread(fleet.alerts.store.refresh)
-        async with fleet._run_scripts() as runner:
-            switch, results = PowerSwitch(fleet, runner.pool, timeout, dry_run), {}
-            switch.runner = runner if fleet._ask_sudo else None
+        async with fleet.access.run_scripts() as runner:
+            switch, results = PowerSwitch(fleet.access, fleet.alerts, fleet.audit, runner.pool, timeout, dry_run), {}
+            switch.runner = runner if fleet.access.ask_sudo else None
             output.progress(f"waiting for {fleet.fold(names)}")
             for done in asyncio.as_completed([act(switch, fleet.nodes[name], names) for name in names]):
                 result = await done

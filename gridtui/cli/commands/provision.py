@@ -18,7 +18,7 @@ from ..targets import confirm_losses, confirm_nodes
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
     from ...provision import PresentedHostKey, ProvisionPlan
 
 
@@ -78,20 +78,20 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, yes: b
     fleet = context.fleet(ask=passphrases())
     if settings_host_keys:
         ssh = replace(fleet.settings.ssh, host_keys=settings_host_keys)
-        fleet.settings = replace(fleet.settings, ssh=ssh)
+        fleet.access.settings = replace(fleet.settings, ssh=ssh)
     if not values["dry_run"]:
-        fleet.require_writable()
+        fleet.access.require_writable()
     return run(_provision(fleet, _build_plan(values), where, exclude, as_json, yes, context.verbosity))
 
 
 async def _provision(
-    fleet: Fleet, plan: ProvisionPlan, where: str, exclude: str, as_json: bool, yes: bool, verbosity: int
+    fleet: FleetCore, plan: ProvisionPlan, where: str, exclude: str, as_json: bool, yes: bool, verbosity: int
 ) -> int:
     from ... import provision
     from ...playbooks.model import DECLINED
     from .. import prompts, provision_output
 
-    names = await fleet.choose(where, exclude)
+    names = await fleet.selector.choose(where, exclude)
     if not names:
         output.warning("nothing is selected")
         return exits.NOTHING
@@ -113,7 +113,7 @@ async def _provision(
     interrupts = InterruptHandler(stop, "waiting for the current step to finish", board.clear)
     began, start = time.time(), time.monotonic()
     try:
-        outcomes = await fleet.provision(
+        outcomes = await fleet.changes.provision(
             plan,
             names=names,
             on_progress=board.on_progress,

@@ -21,7 +21,7 @@ from ..prompts import passphrase_prompt as passphrases
 from ..targets import confirm_nodes
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
     from ...push import TransferOptions, TransferPlan
 
 Body = TypeVar("Body", bound=Callable[..., Any])
@@ -176,7 +176,7 @@ def command(
     )
     fleet = context.fleet(ask=passphrases())
     if not options.dry_run:
-        fleet.require_writable()
+        fleet.access.require_writable()
     _reject_node_in_destination(context, fleet, paths, is_selected=bool(where))
     guard.check_sources(plan)
     if yes_delete or _confirm_delete(plan):
@@ -185,7 +185,9 @@ def command(
     return run(run_transfer(context, fleet, plan, run_options, where, exclude))
 
 
-def _reject_node_in_destination(context: CliContext, fleet: Fleet, paths: Sequence[str], *, is_selected: bool) -> None:
+def _reject_node_in_destination(
+    context: CliContext, fleet: FleetCore, paths: Sequence[str], *, is_selected: bool
+) -> None:
     """Raise UsageError for `push file web1:/srv` and `push file /srv web1`, which would create such a name on every node."""
     from ...exec.misplaced import names_nodes
 
@@ -216,14 +218,14 @@ def _confirm_delete(plan: TransferPlan) -> bool:
 
 
 async def run_transfer(
-    context: CliContext, fleet: Fleet, plan: TransferPlan, run_options: TransferRunOptions, where: str, exclude: str
+    context: CliContext, fleet: FleetCore, plan: TransferPlan, run_options: TransferRunOptions, where: str, exclude: str
 ) -> int:
     """Run a plan, show progress and results, and return the exit status."""
     from ...push import Direction, SftpMode, Stop
     from ...push.command import NODE_FIXES
     from .. import fixes, transfer_output
 
-    names = await fleet.choose(where, exclude)
+    names = await fleet.selector.choose(where, exclude)
     if not names:
         output.warning("nothing is selected")
         return exits.NOTHING
@@ -239,7 +241,7 @@ async def run_transfer(
     interrupts = InterruptHandler(stop, "repeat the command to resume the transfer", board.clear, signals)
     timestamp, start = time.time(), time.monotonic()
     try:
-        outcomes = await fleet.push(
+        outcomes = await fleet.changes.push(
             plan,
             names=names,
             fanout=run_options.fanout,

@@ -27,7 +27,7 @@ from ..jobs import projects, shell, submit, visits, wait
 from ..jobs.live import LivePrinter, follow_job
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
 
 _SYNC_INTERVAL = 5.0
 """Seconds between the fetches of --sync."""
@@ -92,7 +92,7 @@ def command(
     if tty and not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise UsageError("--tty needs a terminal", hint="for a pipe, use --stdin")
     fleet = context.fleet(ask=passphrase_prompt())
-    fleet.require_writable()
+    fleet.access.require_writable()
     import_asyncssh()
     if submission is None:
         return run(_follow(fleet, arrays.parse_ids([attach or ""]), ports, sync, raw))
@@ -159,7 +159,13 @@ def _read_arguments(args: Sequence[str], values: dict[str, Any]) -> Submission:
 
 
 async def _follow(
-    fleet: Fleet, ids: Sequence[JobId], ports: Sequence[str], sync: Sequence[str], raw: bool, *, is_own: bool = False
+    fleet: FleetCore,
+    ids: Sequence[JobId],
+    ports: Sequence[str],
+    sync: Sequence[str],
+    raw: bool,
+    *,
+    is_own: bool = False,
 ) -> int:
     """Print the output of each job in turn, and return the first failure's status. `is_own` is False for --attach."""
     jobs, board, signals = fleet.jobs, wait.JobWaitBoard(), list[int]()
@@ -276,7 +282,7 @@ async def _follow(
     return (failed[0].exit or exits.FAILED) if failed else exits.OK
 
 
-def _find_logins(fleet: Fleet, attempt: Attempt, spec: Spec) -> tuple[str, str]:
+def _find_logins(fleet: FleetCore, attempt: Attempt, spec: Spec) -> tuple[str, str]:
     """Return the login that runs a job, and the user's own if that is another. Either may be unknown."""
     if attempt.engine != "ssh" or (node := fleet.nodes.get(attempt.node)) is None:
         return "", ""

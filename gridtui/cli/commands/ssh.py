@@ -21,11 +21,11 @@ def command(context: CliContext, node: str, words: Sequence[str]) -> int:
     NODE is a name, or a selection of one node. The exit status is that of ssh.
     """
     fleet = context.fleet()
-    names = [node] if node in fleet.nodes else run(fleet.choose(node))
+    names = [node] if node in fleet.nodes else run(fleet.selector.choose(node))
     if len(names) != 1:
         hint = "name one node, or use `gridtui exec`"
         raise UsageError(clean(f"`{node}` selects {fleet.fold(names) or 'no node'}", 300), hint=hint)
-    argv = fleet.shell(names[0], " ".join(words))
+    argv = fleet.changes.shell(names[0], " ".join(words))
     try:
         os.execvp(argv[0], argv)  # noqa: S606 - a fixed program
     except OSError as error:

@@ -19,7 +19,7 @@ from ..fixes import format_command
 from ..interrupts import InterruptHandler
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
     from ...fleet.reboots import RebootResult
     from ...fleet.upgrades import UpgradeOptions, UpgradeResult
     from ...ops.updates import NodeUpdates
@@ -58,13 +58,13 @@ def updates_command(context: CliContext, where: str, exclude: str, as_json: bool
     passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
 
     async def work() -> int:
-        if not (nodes := await fleet.choose(where, exclude)):
+        if not (nodes := await fleet.selector.choose(where, exclude)):
             output.warning("nothing is selected")
             return exits.NOTHING
         output.progress(f"asking {fleet.fold(nodes)}")
         if values["apply"]:
             return await _apply(fleet, nodes, options, _Dialogue(options.dry_run, values["yes"], as_json))
-        reports = await upgrades.list_updates(fleet, nodes, refresh=options.refresh)
+        reports = await fleet.updates.list(nodes, refresh=options.refresh)
         output.progress("")
         if as_json:
             _print_document([_encode_updates(report, options.security) for report in reports.values()])
@@ -102,7 +102,7 @@ def reboot_command(
     passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
 
     async def work() -> int:
-        if not (nodes := await fleet.choose(where, exclude)):
+        if not (nodes := await fleet.selector.choose(where, exclude)):
             output.warning("nothing is selected")
             return exits.NOTHING
         dialogue = _Dialogue(values["dry_run"], values["yes"], as_json)
@@ -112,7 +112,7 @@ def reboot_command(
             lines = [f"{plan.node}: {plan.describe_plan(when_free)}" for plan in plans]
             return await dialogue.confirm(lines, f"Reboot {fleet.fold(due)}" * bool(due))
 
-        results = await fleet._reboot(
+        results = await fleet.reboots.run(
             nodes,
             when_free=when_free,
             force=force,
@@ -188,7 +188,7 @@ class _Dialogue:
         )
 
 
-async def _apply(fleet: Fleet, nodes: Sequence[str], options: UpgradeOptions, dialogue: _Dialogue) -> int:
+async def _apply(fleet: FleetCore, nodes: Sequence[str], options: UpgradeOptions, dialogue: _Dialogue) -> int:
     from ...fleet.upgrades import describe_plans
 
     async def confirm(plans: Sequence[UpgradeResult]) -> bool:
@@ -199,7 +199,7 @@ async def _apply(fleet: Fleet, nodes: Sequence[str], options: UpgradeOptions, di
             lines, f"Upgrade {'and reboot ' * options.reboot}{fleet.fold(due)}{first}" * bool(due)
         )
 
-    results = await fleet._upgrade(
+    results = await fleet.updates.apply(
         nodes,
         options,
         confirm=confirm,
@@ -258,7 +258,7 @@ def _encode_result(result: UpgradeResult) -> dict[str, object]:
     }
 
 
-def _print_updates(context: CliContext, fleet: Fleet, reports: Mapping[str, NodeUpdates], security: bool) -> None:
+def _print_updates(context: CliContext, fleet: FleetCore, reports: Mapping[str, NodeUpdates], security: bool) -> None:
     from ...fleet.upgrades import group_packages
 
     packages = [

@@ -33,8 +33,8 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, **valu
     passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
 
     async def read() -> list[NodeAccounts]:
-        nodes = [fleet.nodes[name] for name in await fleet.choose(where, exclude)]
-        async with fleet._run_scripts(nodes) as runner:
+        nodes = [fleet.nodes[name] for name in await fleet.selector.choose(where, exclude)]
+        async with fleet.access.run_scripts(nodes) as runner:
             return list(await asyncio.gather(*(read_accounts(node, runner) for node in nodes)))
 
     if not (reports := run(read())):

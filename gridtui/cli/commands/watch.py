@@ -21,7 +21,8 @@ from ..base import CliContext, run, subcommand
 if TYPE_CHECKING:
     import asyncio
 
-    from ...fleet import Fleet, SecretPrompt
+    from ...fleet import SecretPrompt
+    from ...fleet.core import FleetCore
     from ...servers.watch.server import Reply, WatchServer
 
 SETTINGS_INTERVAL = 2.0
@@ -105,7 +106,7 @@ def _log(text: str) -> None:
         output.note(clean(text))
 
 
-async def _watch(context: CliContext, fleet: Fleet, root: click.Group, jobs: bool, export: bool) -> None:
+async def _watch(context: CliContext, fleet: FleetCore, root: click.Group, jobs: bool, export: bool) -> None:
     import asyncio
 
     from ...servers.watch.server import WatchServer
@@ -116,7 +117,7 @@ async def _watch(context: CliContext, fleet: Fleet, root: click.Group, jobs: boo
         on_hangup = partial(signal.raise_signal, signal.SIGTERM) if any(map(os.isatty, (0, 1, 2))) else hangup.set
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, on_hangup)
     while True:
-        fleet.notifies = True
+        fleet.live.notifies = True
         successor = asyncio.create_task(_await_successor(context, fleet, hangup, jobs))
         try:
             await WatchServer(fleet, partial(_answer_check, root), _log, jobs=jobs, export=export).run(successor)
@@ -125,7 +126,7 @@ async def _watch(context: CliContext, fleet: Fleet, root: click.Group, jobs: boo
         fleet = successor.result()
 
 
-def _open_fleet(context: CliContext, ask: SecretPrompt | None) -> Fleet:
+def _open_fleet(context: CliContext, ask: SecretPrompt | None) -> FleetCore:
     """Raises GridtuiError for everything that would prevent monitoring."""
     from ...monitor import health
     from ...monitor.health.policies import bind_policies
@@ -136,7 +137,7 @@ def _open_fleet(context: CliContext, ask: SecretPrompt | None) -> Fleet:
     return fleet
 
 
-async def _await_successor(context: CliContext, fleet: Fleet, hangup: asyncio.Event, jobs: bool) -> Fleet:
+async def _await_successor(context: CliContext, fleet: FleetCore, hangup: asyncio.Event, jobs: bool) -> FleetCore:
     """Return a new fleet after `hangup`, a change of the settings or a move of the inventory. An invalid one never ends the running one."""
     import asyncio
 
@@ -145,13 +146,13 @@ async def _await_successor(context: CliContext, fleet: Fleet, hangup: asyncio.Ev
 
     origin = find_origin(fleet.inventory)
 
-    def reopen(forced: bool) -> Fleet | None:
+    def reopen(forced: bool) -> FleetCore | None:
         if find_move(fleet.inventory.sources) or find_origin(fleet.inventory) != origin:
             context.sources, forced = fleet.inventory.sources, True
-        new, old = context.settings(), fleet.configured
+        new, old = context.settings(), fleet.access.configured
         changed = describe_monitoring(new) != describe_monitoring(old)
         changed |= jobs and (new.jobs, new.guard) != (old.jobs, old.guard)
-        return _open_fleet(context, fleet.ask) if forced or changed else None
+        return _open_fleet(context, fleet.access.ask) if forced or changed else None
 
     reported = ""
     while True:
@@ -189,7 +190,7 @@ async def _answer_check(root: click.Group, server: WatchServer, request: Any, re
     context.config = cwd / config if config else None
     if options.direct or not await asyncio.to_thread(is_same_inventory, sources, fleet.inventory):
         raise CheckDeclined
-    if describe_monitoring(context.settings()) != describe_monitoring(fleet.configured):
+    if describe_monitoring(context.settings()) != describe_monitoring(fleet.access.configured):
         raise CheckDeclined("it has other settings")
     warnings: list[str] = []
     outbox = check.open_outbox(context, options)

@@ -18,7 +18,7 @@ from . import formats
 
 if TYPE_CHECKING:
     from ..._base.fanout import Stop
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
 
 _INTERVAL = 1.0
 """Seconds between status updates, and between attempts to take the lease."""
@@ -47,12 +47,12 @@ def dispatch_command(
 
     fleet = context.fleet(ask=passphrase_prompt())
     context.warn_of_network_state()
-    fleet.require_writable()
-    fleet._job_view.judges_health = not until_done  # a service records history; a single run needs only the job login
+    fleet.access.require_writable()
+    fleet.job_view.judges_health = not until_done  # a service records history; a single run needs only the job login
     return run(_dispatch(fleet, until_done, standby))
 
 
-async def _dispatch(fleet: Fleet, until_done: bool, standby: bool) -> int:
+async def _dispatch(fleet: FleetCore, until_done: bool, standby: bool) -> int:
     from ..._base.fanout import Stop
 
     stop = Stop()
@@ -85,7 +85,7 @@ async def _dispatch(fleet: Fleet, until_done: bool, standby: bool) -> int:
     return interrupts.status if stop.count else exits.OK
 
 
-async def _run_dispatcher(fleet: Fleet, stop: Stop, until_done: bool, standby: bool) -> None:
+async def _run_dispatcher(fleet: FleetCore, stop: Stop, until_done: bool, standby: bool) -> None:
     """Run the dispatcher. With `standby`, wait for the lease first."""
     reported = False
     while not stop.count:
@@ -103,12 +103,12 @@ async def _run_dispatcher(fleet: Fleet, stop: Stop, until_done: bool, standby: b
         await asyncio.sleep(_INTERVAL)
 
 
-def _describe_dispatcher(fleet: Fleet) -> str:
+def _describe_dispatcher(fleet: FleetCore) -> str:
     holder = fleet.jobs.dispatcher_info()
     return "" if holder is None else clean(f"process {holder.pid} on {holder.host} is already dispatching")
 
 
-async def _warn_session_bound(fleet: Fleet) -> None:
+async def _warn_session_bound(fleet: FleetCore) -> None:
     """Warn once about each node whose jobs do not outlive this process."""
     reported: set[str] = set()
     while True:
@@ -118,7 +118,7 @@ async def _warn_session_bound(fleet: Fleet) -> None:
         await asyncio.sleep(_INTERVAL)
 
 
-async def _show_counts(fleet: Fleet) -> None:
+async def _show_counts(fleet: FleetCore) -> None:
     """Show job counts on a terminal."""
     while output.live():
         counts = fleet.jobs.counts()

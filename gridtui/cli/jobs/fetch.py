@@ -17,7 +17,7 @@ from .. import exits, output
 from ..base import CliContext, as_json, run, subcommand
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
     from ...jobs.files.leftovers import LeftoverResult
 
 _MAX_LISTED_JOBS = 3
@@ -73,13 +73,15 @@ def discard_command(context: CliContext, as_json: bool, words: Sequence[str]) ->
     return _report(results, words, as_json)
 
 
-def _open_fleet(context: CliContext) -> Fleet:
+def _open_fleet(context: CliContext) -> FleetCore:
     from ..prompts import passphrase_prompt
 
     return context.fleet(ask=passphrase_prompt())
 
 
-async def _run_and_close(fleet: Fleet, work: Coroutine[Any, Any, Sequence[LeftoverResult]]) -> Sequence[LeftoverResult]:
+async def _run_and_close(
+    fleet: FleetCore, work: Coroutine[Any, Any, Sequence[LeftoverResult]]
+) -> Sequence[LeftoverResult]:
     try:
         return await work
     finally:

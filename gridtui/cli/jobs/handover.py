@@ -15,7 +15,7 @@ from ..base import CliContext, as_json, run, subcommand
 from .visits import open_visit, warn_of_ranks
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
 
 _MAX_LINES = 10
 
@@ -34,7 +34,7 @@ def handover_command(context: CliContext, as_json: bool) -> int:
     return run(hand_over(context.fleet(ask=passphrase_prompt()), as_json))
 
 
-async def hand_over(fleet: Fleet, as_json: bool = False) -> int:
+async def hand_over(fleet: FleetCore, as_json: bool = False) -> int:
     try:
         async with open_visit(fleet, "handing the jobs over"):
             result = await fleet.jobs.hand_over()

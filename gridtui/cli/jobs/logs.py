@@ -20,7 +20,7 @@ from . import open_queue, visits
 from .live import LivePrinter
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
 
 
 @subcommand("logs")
@@ -59,7 +59,9 @@ def _expand_arrays(context: CliContext, ids: Sequence[JobId], *, follow: bool) -
     return job_ids
 
 
-async def _print_interruptibly(fleet: Fleet, ids: Sequence[JobId], attempt: int | None, follow: bool, raw: bool) -> int:
+async def _print_interruptibly(
+    fleet: FleetCore, ids: Sequence[JobId], attempt: int | None, follow: bool, raw: bool
+) -> int:
     task = asyncio.create_task(_print_logs(fleet, ids, attempt, follow, raw))
     # Only a dispatcher learns that a node has started or ended the job.
     must_dispatch = (
@@ -91,7 +93,7 @@ async def _print_interruptibly(fleet: Fleet, ids: Sequence[JobId], attempt: int 
     return exits.OK
 
 
-async def _print_logs(fleet: Fleet, ids: Sequence[JobId], attempt: int | None, follow: bool, raw: bool) -> None:
+async def _print_logs(fleet: FleetCore, ids: Sequence[JobId], attempt: int | None, follow: bool, raw: bool) -> None:
     from ...exec.lines import LineSplitter, sanitise_lines
 
     printer = LivePrinter(sys.stdout, raw)
@@ -101,7 +103,7 @@ async def _print_logs(fleet: Fleet, ids: Sequence[JobId], attempt: int | None, f
             printer.end_line()
         output.note(text)
 
-    async with fleet.hold_connections():
+    async with fleet.access.hold_connections():
         for id in ids:
             lines, title = LineSplitter(), f"--- {id}" if len(ids) > 1 else ""
             async for chunk in fleet.jobs.logs(id, attempt, follow, note):

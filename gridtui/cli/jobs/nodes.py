@@ -23,7 +23,7 @@ from . import formats, open_queue
 from .visits import deliver_change
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
     from ...jobs.placement import NodeOffer
     from ...jobs.queue.model import PlacedAttempt
 
@@ -58,7 +58,7 @@ def _set_drained(context: CliContext, selection: Sequence[str], as_json: bool, *
     if not where.strip():
         raise UsageError("the selection is empty", hint="`@*` selects all nodes")
     fleet = context.fleet(ask=passphrase_prompt())
-    fleet.require_writable()
+    fleet.access.require_writable()
     names, engines, refusals = run(_apply_drain(fleet, where, drained, clean(reason, 200)))
     if not names:
         output.warning("no nodes selected")
@@ -76,7 +76,7 @@ def _set_drained(context: CliContext, selection: Sequence[str], as_json: bool, *
 
 
 async def _apply_drain(
-    fleet: Fleet, where: str, drained: bool, reason: str
+    fleet: FleetCore, where: str, drained: bool, reason: str
 ) -> tuple[list[str], dict[str, list[str]], Mapping[str, str]]:
     """Return the selected nodes, those that each engine now shows in the wanted state, and the refusals by node."""
     with contextlib.closing(fleet.jobs) as jobs:
@@ -91,18 +91,18 @@ async def _apply_drain(
         return names, engines, refusals
 
 
-async def _list_engine_nodes(fleet: Fleet) -> Sequence[EngineNode]:
+async def _list_engine_nodes(fleet: FleetCore) -> Sequence[EngineNode]:
     fleet.jobs.on_warning = output.warning
     return await fleet.jobs.engine_nodes() if set(fleet.jobs.engine_names()) - {"ssh"} else ()
 
 
-async def _select_nodes(fleet: Fleet, where: str) -> list[str]:
+async def _select_nodes(fleet: FleetCore, where: str) -> list[str]:
     """Select from the inventory. If that fails or finds nothing, add the nodes that only an engine or the queue knows."""
     from ...inventory import select
 
     failure = None
     try:
-        if names := await fleet.choose(where):
+        if names := await fleet.selector.choose(where):
             return names
     except SelectionError as error:
         failure = error
@@ -219,7 +219,7 @@ def _fetch_nodes(context: CliContext, engine: str) -> tuple[dict[str, NodeOffer]
         return (await jobs.offers(), ()) if engine == "ssh" else ((), await jobs.engine_nodes(engine))
 
     async def ask_and_measure() -> tuple[dict[str, NodeOffer], Sequence[EngineNode], dict[str, int]]:
-        async with fleet.hold_connections() as pool:
+        async with fleet.access.hold_connections() as pool:
             offers, listed = await ask()
             logins = [fleet.nodes[offer.node].for_jobs() for offer in offers if offer.levels]
             return {offer.node: offer for offer in offers}, listed, await measure_workspaces(pool, logins)

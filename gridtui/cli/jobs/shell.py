@@ -32,7 +32,7 @@ from .submit import SubmitCommand, add_field_options, resolve_sbatch_options
 from .wait import JobWaitBoard
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
     from ...jobs.queue import SubmissionProgress
     from ...ssh import Pool
 
@@ -98,7 +98,7 @@ def shell_command(context: CliContext, words: Sequence[str], **values: Any) -> i
 shell_command.allow_interspersed_args = False
 
 
-async def _run_session(fleet: Fleet, submission: Submission, command: str) -> int:
+async def _run_session(fleet: FleetCore, submission: Submission, command: str) -> int:
     jobs, board = fleet.jobs, JobWaitBoard()
     running = asyncio.Event()
 
@@ -139,9 +139,9 @@ async def _run_session(fleet: Fleet, submission: Submission, command: str) -> in
     return status
 
 
-async def _visit_job(fleet: Fleet, id: JobId, command: str) -> int:
+async def _visit_job(fleet: FleetCore, id: JobId, command: str) -> int:
     try:
-        fleet.require_writable()
+        fleet.access.require_writable()
         job = fleet.jobs.show(id).job
         if job.state is not JobState.RUNNING or job.engine != "ssh":
             reason = f"it is {job.state}" if job.state is not JobState.RUNNING else f"its engine is {job.engine}"
@@ -151,7 +151,7 @@ async def _visit_job(fleet: Fleet, id: JobId, command: str) -> int:
         await fleet.close()
 
 
-async def enter_job(fleet: Fleet, id: JobId, command: str, waiting: asyncio.Task[Any] | None) -> int:
+async def enter_job(fleet: FleetCore, id: JobId, command: str, waiting: asyncio.Task[Any] | None) -> int:
     """Run a command or a shell in a running job, and return its exit status.
 
     With `waiting`, the job exists for this session, and each ends with the other.
@@ -161,12 +161,12 @@ async def enter_job(fleet: Fleet, id: JobId, command: str, waiting: asyncio.Task
 
     jobs, messages = fleet.jobs, list[str]()
     (request,) = jobs._queue.orders([AttemptKey(jobs.queue_id, id, jobs.show(id).job.attempt)])
-    async with fleet.hold_connections() as pool:
+    async with fleet.access.hold_connections() as pool:
         login, remote = await _prepare_session(fleet, pool, request, command, waiting is not None)
         argv = await asyncio.to_thread(system.session_argv, login, fleet.settings.ssh, remote)
         await asyncio.to_thread(fleet.audit.add_shell, login.name, "inside a job")
-        before = jobs.on_warning, fleet.note
-        jobs.on_warning, fleet.note = messages.append, None  # postpone messages while the shell uses the screen
+        before = jobs.on_warning, fleet.access.note
+        jobs.on_warning, fleet.access.note = messages.append, None  # postpone messages while the shell uses the screen
         shell = asyncio.create_task(_run_in_foreground(argv))
         beat = installer.build_heartbeat_command(request.key)
         heartbeats = asyncio.create_task(_send_heartbeats(pool, login, beat)) if waiting else shell
@@ -177,14 +177,14 @@ async def enter_job(fleet: Fleet, id: JobId, command: str, waiting: asyncio.Task
             heartbeats.cancel()
             shell.cancel()
             await asyncio.wait({shell})
-            jobs.on_warning, fleet.note = before
+            jobs.on_warning, fleet.access.note = before
     for text in messages:
         output.note(clean(text))
     return exits.FAILED if shell.cancelled() else shell.result()
 
 
 async def _prepare_session(
-    fleet: Fleet, pool: Pool, request: StartRequest, command: str, is_owner: bool
+    fleet: FleetCore, pool: Pool, request: StartRequest, command: str, is_owner: bool
 ) -> tuple[Node, str]:
     """Return the job's login, and the command that enters it. Connects, so that a passphrase is asked for before the shell starts."""
     from ...jobs.engines.channels import JobLogins

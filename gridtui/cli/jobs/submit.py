@@ -24,7 +24,7 @@ from ..base import CliContext, Subcommand, as_json, run, subcommand
 from . import visits
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
 
 Body = TypeVar("Body", bound=Callable[..., Any])
 
@@ -120,11 +120,11 @@ class SubmitCommand(Subcommand):
         return header_args
 
 
-def resolve_sbatch_options(fleet: Fleet, submissions: Sequence[Submission]) -> list[Submission]:
+def resolve_sbatch_options(fleet: FleetCore, submissions: Sequence[Submission]) -> list[Submission]:
     """Add the options that `SubmitCommand` could not translate, and apply them for each job's engine. Raises UsageError."""
     from ...jobs.dispatch.routing import EngineRouter
 
-    given, router = click.get_current_context().meta.get(_SBATCH, ()), EngineRouter(fleet)
+    given, router = click.get_current_context().meta.get(_SBATCH, ()), EngineRouter(fleet.job_view)
     return [
         replace(submission, sbatch=(*submission.sbatch, *given)).for_engine(
             router.engine_for(submission.spec), output.warning
@@ -228,7 +228,7 @@ def submit_command(
         _warn_if_normalised(submissions)
         packages = any(submission.requirements for submission in submissions)
         fleet = context.fleet(ask=passphrase_prompt() if wait or packages or visits.is_interactive() else None)
-        fleet.require_writable()
+        fleet.access.require_writable()
         if args[1:] and args[0] != COMMAND_MARKER and not values["where"]:
             reject_misplaced(context, fleet, [word for word in args if word != COMMAND_MARKER], is_script=True)
         submissions = resolve_sbatch_options(fleet, submissions)
@@ -348,14 +348,14 @@ def _read_each(each: str) -> tuple[str, ...]:
 
 
 async def _submit(
-    fleet: Fleet, submissions: Sequence[Submission], numbers: list[int], wait: bool, as_json: bool
+    fleet: FleetCore, submissions: Sequence[Submission], numbers: list[int], wait: bool, as_json: bool
 ) -> int:
     """Submit, and append the numbers to `numbers` once they are printed."""
     import asyncio
 
     from ...jobs.dispatch.routing import EngineRouter
 
-    jobs, router = fleet.jobs, EngineRouter(fleet)
+    jobs, router = fleet.jobs, EngineRouter(fleet.job_view)
     jobs.on_warning = output.warning
     no_dispatcher = jobs.dispatcher_info() is None
     detach = no_dispatcher and not wait and visits.is_interactive()
@@ -390,7 +390,7 @@ async def _submit(
     return await wait_for(fleet, [JobId(number) for number in found], as_json=as_json, is_live=is_single)
 
 
-async def install_requirements(fleet: Fleet, submissions: Sequence[Submission]) -> Sequence[Submission]:
+async def install_requirements(fleet: FleetCore, submissions: Sequence[Submission]) -> Sequence[Submission]:
     if not any(submission.requirements for submission in submissions):
         return submissions
     if any(

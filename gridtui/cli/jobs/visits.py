@@ -18,7 +18,7 @@ from ..base import CliContext, run
 from . import open_queue
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
     from ...jobs.jobs import Jobs
     from ...jobs.visits import Handover, NodeVisit
 
@@ -48,7 +48,7 @@ class UnattendedJobs:
 
 
 @contextlib.asynccontextmanager
-async def open_visit(fleet: Fleet, activity: str) -> AsyncIterator[NodeVisit]:
+async def open_visit(fleet: FleetCore, activity: str) -> AsyncIterator[NodeVisit]:
     unattended, warnings = UnattendedJobs(fleet.jobs), set[str]()
 
     def on_warning(text: str) -> None:
@@ -60,14 +60,14 @@ async def open_visit(fleet: Fleet, activity: str) -> AsyncIterator[NodeVisit]:
     fleet.jobs.on_warning = on_warning
     output.progress(activity)
     try:
-        async with fleet.hold_connections():
+        async with fleet.access.hold_connections():
             yield fleet.jobs._prepare_visit()
     finally:
         output.progress("")
     unattended.print_deliveries()
 
 
-def open_fleet(context: CliContext) -> Fleet:
+def open_fleet(context: CliContext) -> FleetCore:
     """Use the queue's own inventory. In another one, the same names may be other machines."""
     from ..prompts import passphrase_prompt
 
@@ -90,7 +90,7 @@ def refresh_states(context: CliContext, ids: Sequence[JobId]) -> bool:
         ):
             return False
 
-    async def ask(fleet: Fleet) -> None:
+    async def ask(fleet: FleetCore) -> None:
         try:
             async with open_visit(fleet, "asking the nodes") as visit:
                 silent = await visit.collect()
@@ -113,7 +113,7 @@ def refresh_states(context: CliContext, ids: Sequence[JobId]) -> bool:
     return True
 
 
-async def collect_project(fleet: Fleet, project: str) -> None:
+async def collect_project(fleet: FleetCore, project: str) -> None:
     """Fetch the finished jobs of a project, so that the next snapshot has their files."""
     queue = fleet.jobs._queue
     attempts = [placed.attempt for placed in queue.placed()]
@@ -128,14 +128,16 @@ async def collect_project(fleet: Fleet, project: str) -> None:
             output.warning(clean(f"no answer from {fleet.fold(silent)}: this run lacks the results of the jobs there"))
 
 
-def warn_of_ranks(fleet: Fleet, numbers: Iterable[int]) -> None:
+def warn_of_ranks(fleet: FleetCore, numbers: Iterable[int]) -> None:
     if any(spec.nodes > 1 and fleet.jobs.engine_for(spec) == "ssh" for spec in map(fleet.jobs._queue.spec, numbers)):
         output.warning(
             "if one rank fails, the others keep their CPUs and GPUs until `gridtui job wait` or the dashboard runs; --wall limits that"
         )
 
 
-async def detach(fleet: Fleet, numbers: Sequence[int], *, starts: bool = True, omitted: Collection[str] = ()) -> None:
+async def detach(
+    fleet: FleetCore, numbers: Sequence[int], *, starts: bool = True, omitted: Collection[str] = ()
+) -> None:
     """Hand submissions over, and say what runs without this machine. The caller has spoken of the `omitted` nodes."""
     result, obstacle = None, "the handover was interrupted"
     try:
@@ -152,7 +154,7 @@ async def detach(fleet: Fleet, numbers: Sequence[int], *, starts: bool = True, o
         )
 
 
-def _describe_handover(fleet: Fleet, numbers: Sequence[int], result: Handover) -> str:
+def _describe_handover(fleet: FleetCore, numbers: Sequence[int], result: Handover) -> str:
     from ...jobs.summaries import format_counts
 
     counts = Counter[JobState]()
@@ -186,7 +188,7 @@ def _count_jobs(count: int) -> str:
     return f"{count:,} job{'s' * (count != 1)}"
 
 
-def deliver_pending(context: CliContext, fleet: Fleet) -> int:
+def deliver_pending(context: CliContext, fleet: FleetCore) -> int:
     """Deliver the orders that a closed dashboard has not got to the nodes, and return the exit status."""
     with open_queue(context) as queue:
         if not (handed := queue.handovers.read()) and not queue.engines.active():
@@ -194,7 +196,7 @@ def deliver_pending(context: CliContext, fleet: Fleet) -> int:
         from ...jobs.dispatch.backlog import find_closed
 
         jobs = [placed for placed in queue.placed() if placed.attempt.engine == "ssh"]
-        closed = find_closed(fleet._job_view, queue, {placed.attempt.node for placed in jobs if placed.is_in_backlog})
+        closed = find_closed(fleet.job_view, queue, {placed.attempt.node for placed in jobs if placed.is_in_backlog})
         ready = {submission.number for submission in queue.ready_jobs(time.time())}
     ids = [
         placed.attempt.key.id for placed in jobs if placed.cancelled or placed.held != (placed.state is JobState.FROZEN)
@@ -237,7 +239,7 @@ def deliver_change(
     if not (is_on_nodes or numbers or may_share or context.settings().jobs.replicas):
         return exits.OK  # works without a readable inventory
 
-    async def deliver(fleet: Fleet) -> int:
+    async def deliver(fleet: FleetCore) -> int:
         try:
             async with open_visit(fleet, "telling the nodes") as visit:
                 await visit.copy_queue()

@@ -27,7 +27,7 @@ from .fetch import describe_remaining_files, format_fetch_hint
 from .live import LivePrinter, follow_job, report_retries
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
     from ...jobs.queue import SubmissionProgress
 
 _BLOCKED_DELAY = 5.0
@@ -53,7 +53,7 @@ def wait_command(context: CliContext, as_json: bool, words: Sequence[str]) -> in
     return run(wait(fleet, read_ids(words), as_json=as_json))
 
 
-async def wait(fleet: Fleet, ids: Sequence[JobId], *, as_json: bool = False, is_live: bool = False) -> int:
+async def wait(fleet: FleetCore, ids: Sequence[JobId], *, as_json: bool = False, is_live: bool = False) -> int:
     """Wait for jobs, show progress and the summary, and return the exit status. `is_live` also shows the first job's output."""
     board, stop = JobWaitBoard(), Stop()
     resume = " ".join(["gridtui job wait", *map(str, ids[:5])]) if len(ids) <= 5 else "gridtui job wait"

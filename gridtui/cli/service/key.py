@@ -14,7 +14,7 @@ import asyncssh
 
 from ..._base import store
 from ...errors import GridtuiError, SshError
-from ...fleet import Fleet
+from ...fleet.core import FleetCore
 from ...inventory import fold, localhost
 from ...model import Node, clean
 from ...settings import SERVICE_VARIABLE, get_service_key
@@ -32,7 +32,7 @@ _STORED_OPTIONS = ("config", "proxyjump", "userknownhostsfile", "hostkeyalias", 
 """Others, such as ProxyCommand, may contain secrets."""
 
 
-def offer_key(fleet: Fleet, logins: Mapping[str, Node], interactive: bool) -> dict[str, str]:
+def offer_key(fleet: FleetCore, logins: Mapping[str, Node], interactive: bool) -> dict[str, str]:
     """Add the key to these logins, if the user agrees or has agreed for this inventory's nodes. Return each one's error, or ''."""
     if fleet.settings.guard.read_only:
         output.note("no dedicated key is offered in read-only mode")
@@ -71,10 +71,10 @@ def remove_key(context: CliContext) -> None:
         record, known = _read_record(), dict[str, Node]()
         for sources in [*record["inventories"], context.sources]:
             with suppress(GridtuiError):
-                logins = list_logins(Fleet.open(sources, settings), jobs=True)
+                logins = list_logins(FleetCore.open(sources, settings), jobs=True)
                 known |= {repr(_describe_login(node)): node for node in logins.values()}
         nodes = [known.get(repr(entry)) or Node(**entry) for entry in record["logins"]]
-        errors = run(_change_logins(Fleet(localhost(), settings), nodes, False))
+        errors = run(_change_logins(FleetCore(localhost(), settings), nodes, False))
         record["logins"] = [entry for entry, error in zip(record["logins"], errors, strict=True) if error]
         if record["logins"]:
             store.write_json(path.with_suffix(".json"), record)
@@ -100,7 +100,10 @@ def _describe_login(node: Node) -> dict[str, Any]:
 
 
 async def _change_logins(
-    fleet: Fleet, nodes: Sequence[Node], add: bool, on_connected: Callable[[Sequence[Node]], None] = lambda nodes: None
+    fleet: FleetCore,
+    nodes: Sequence[Node],
+    add: bool,
+    on_connected: Callable[[Sequence[Node]], None] = lambda nodes: None,
 ) -> list[str]:
     """Add or remove the key, print the result, and return each login's error, or ''."""
     try:
@@ -131,9 +134,9 @@ async def _change_logins(
         return "" if done.exit_status == 0 else clean(done.stderr.strip(), 200) or "cannot edit authorized_keys"
 
     verb, place = ("add", "to") if add else ("remove", "from")
-    fleet.ask = prompts.passphrase_prompt()
+    fleet.access.ask = prompts.passphrase_prompt()
     recording = fleet.audit.record("exec", f"{verb} the dedicated key", nodes, witness=False)
-    async with fleet.hold_connections() as pool, recording as statuses:
+    async with fleet.access.hold_connections() as pool, recording as statuses:
         # All logins come first, because nodes that share a home lose the key together.
         errors = await asyncio.gather(*map(connect, nodes))
         on_connected([node for node, error in zip(nodes, errors, strict=True) if not error])

@@ -15,14 +15,14 @@ from ..base import run
 from .trial import JUMP_HOST, NO_FORWARDING, UNKNOWN_HOST, Service, list_logins, run_trial
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
 
 _CHOICES = """\
 Where should alerts go? For your phone, subscribe to a secret topic in the app ntfy, and enter ntfys://TOPIC.
 URLs for mail and chat: https://github.com/caronc/apprise"""
 
 
-def prepare_service(fleet: Fleet, service: Service, url: str | None) -> int:
+def prepare_service(fleet: FleetCore, service: Service, url: str | None) -> int:
     """Store the URL, run a trial, offer the key and report. This precedes the service's first run, whose logins would be rejected.
 
     Return the exit status. A script that passes no URL gets only warnings, and sends no message each time it runs.

@@ -22,7 +22,7 @@ from ...settings import get_service_key
 from ..base import CliContext, run
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
 
 TIMEOUT = 60.0
 """Seconds for a command on a node."""
@@ -133,7 +133,7 @@ def answer_trial(context: CliContext, path: Path) -> None:
     store.write_json(path, asdict(result))
 
 
-def list_logins(fleet: Fleet, jobs: bool) -> dict[str, Node]:
+def list_logins(fleet: FleetCore, jobs: bool) -> dict[str, Node]:
     """Return the logins that a service needs, by a name for messages: jump hosts, nodes and, with `jobs`, job logins."""
     from ...monitor.attestation import is_enrolled
     from ...ssh.route import RouteCache, build_jump_node
@@ -153,7 +153,7 @@ def list_logins(fleet: Fleet, jobs: bool) -> dict[str, Node]:
     return logins
 
 
-async def _try_logins(fleet: Fleet, logins: Mapping[str, Node]) -> dict[str, tuple[str, str]]:
+async def _try_logins(fleet: FleetCore, logins: Mapping[str, Node]) -> dict[str, tuple[str, str]]:
     from ...ssh import Pool
     from ...ssh.interactive import _has_ticket
     from ...ssh.route import RouteCache, build_jump_node

@@ -14,7 +14,7 @@ from ...ops.audit import AuditRecord
 from ..model import AttemptKey
 from ..queue import Queue
 from ..summaries import summarise_command
-from .context import MonitoredFleet
+from ..view import JobView
 
 INTERVAL = 10.0
 """Seconds between batches."""
@@ -23,7 +23,7 @@ _MAX_IDS = 10
 
 
 class AuditStep:
-    def __init__(self, queue: Queue, fleet: MonitoredFleet) -> None:
+    def __init__(self, queue: Queue, fleet: JobView) -> None:
         self._queue, self._fleet = queue, fleet
         self._lock = asyncio.Lock()
 

@@ -21,7 +21,8 @@ from ..placement.backlog import find_central_option
 from ..queue import Queue
 from ..queue.transitions import is_due
 from ..runner.wire import BacklogEntry
-from .context import DispatchContext, MonitoredFleet, TrackedAttempt, loop_time
+from ..view import JobView
+from .context import DispatchContext, TrackedAttempt, loop_time
 from .poll import poll_attempts
 
 JOBS_PER_ROUND = 32
@@ -30,7 +31,7 @@ RETRY_DELAY = 5.0
 """Seconds before a node that has not started a job is asked to start another of that submission."""
 
 
-def find_closed(fleet: MonitoredFleet, queue: Queue, names: Iterable[str]) -> set[str]:
+def find_closed(fleet: JobView, queue: Queue, names: Iterable[str]) -> set[str]:
     """Return those of the nodes that must have no backlog."""
     restrictions, now = queue.node_restrictions(), time.time()
     return {

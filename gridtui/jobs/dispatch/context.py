@@ -10,47 +10,24 @@ import asyncio
 import contextlib
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from ... import settings as settings_
 from ...errors import EngineError, SshError, StateError
-from ...events import Event
-from ...inventory import Selection
-from ...model import Status
-from ...ops.audit import AuditTrail
 from ..engines.guarded import GuardedEngine, WarningCallback
-from ..engines.protocol import NodeSource
 from ..model import AttemptKey, AttemptReport, JobState, Phase, StartRequest, UnfetchedFiles
 from ..placement import Allocation, LoadTrace
 from ..queue import PlacedAttempt, Queue
 from ..queue.handovers import HandedSubmission
 from ..queue.verification import VerificationResult
+from ..view import JobView
 
 FINAL_PHASES = (Phase.ENDED, Phase.LOST)
 LOCK_RETRY = 0.1
 
 _Result = TypeVar("_Result")
-
-
-class SelectableFleet(NodeSource, Protocol):
-    def candidates(self, chosen: Selection) -> list[str]: ...
-
-
-class MonitoredFleet(SelectableFleet, Protocol):
-    """The part of `Fleet` that the dispatcher uses."""
-
-    attached: bool
-
-    @property
-    def audit(self) -> AuditTrail: ...
-    def status(self, name: str) -> Status: ...
-    def select(self, text: str) -> list[str]: ...
-    def monitoring(self) -> contextlib.AbstractAsyncContextManager[None]: ...
-    def events(self) -> AsyncIterator[Event]: ...
-    def sample_for(self, selections: Iterable[str]) -> None:
-        """Make `status` and `select` valid for jobs with these selections. Repeat it while there are such jobs."""
 
 
 @dataclass(slots=True, eq=False)
@@ -328,7 +305,7 @@ class DispatchContext:
 
     queue: Queue
     engine: GuardedEngine
-    fleet: MonitoredFleet
+    fleet: JobView
     settings: settings_.JobSettings
     on_warning: WarningCallback
     tracker: AttemptTracker

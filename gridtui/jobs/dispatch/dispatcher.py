@@ -26,6 +26,7 @@ from ..model import AttemptKey, Phase, ReadyJobs
 from ..queue import Queue, WakeSocket
 from ..queue.queue import DAY
 from ..staging import snapshots
+from ..view import JobView
 from . import poll
 from .audit import AuditStep
 from .cluster.drains import forward_drain
@@ -34,7 +35,6 @@ from .context import (
     DispatchContext,
     DispatchInbox,
     DispatchTasks,
-    MonitoredFleet,
 )
 from .engine_loop import EngineLoop
 from .engine_set import EngineSet
@@ -72,7 +72,7 @@ class Dispatcher:
         queue: Queue,
         waker: WakeSocket,
         engines: EngineSet,
-        fleet: MonitoredFleet,
+        fleet: JobView,
         on_warning: WarningCallback,
         replicas: Replicas | None = None,
     ) -> None:

@@ -25,7 +25,8 @@ from ..placement.fairness import MAX_RESERVED_NODES
 from ..placement.offers import IN_MAINTENANCE, other_reservations, running_cpus
 from ..placement.rules import LicencePool, array_allowance, is_too_small
 from ..queue import NodeRestriction, Queue
-from .context import AttemptTracker, MonitoredFleet
+from ..view import JobView
+from .context import AttemptTracker
 from .routing import accepts_engine
 
 _EXHAUSTED = -1
@@ -37,7 +38,7 @@ class PlaceStep:
     """Builds offers from live data and plans placements."""
 
     def __init__(
-        self, engine: Engine, fleet: MonitoredFleet, tracker: AttemptTracker, licences: Mapping[str, int] = NOTHING
+        self, engine: Engine, fleet: JobView, tracker: AttemptTracker, licences: Mapping[str, int] = NOTHING
     ) -> None:
         """`licences` has the configured units of each licence."""
         self._engine, self._fleet, self._tracker, self._licences = engine, fleet, tracker, licences
@@ -224,7 +225,7 @@ class WaitReasons:
     """Stores in the queue why ready jobs have not started, at a limited rate and oldest reason first."""
 
     def __init__(
-        self, queue: Queue, fleet: MonitoredFleet, explain: Callable[[Sequence[ReadyJobs]], Mapping[int, str]]
+        self, queue: Queue, fleet: JobView, explain: Callable[[Sequence[ReadyJobs]], Mapping[int, str]]
     ) -> None:
         self._queue, self._fleet, self._explain = queue, fleet, explain
         self._ready_since: dict[int, float] = {}

@@ -143,7 +143,7 @@ class PollStep:
                 pass
             elif node in self._used:
                 # A dashboard that uses the background monitor opens no connections by itself.
-                if is_due and (is_connected or self._tracker or self.wanted or not self._fleet.attached):
+                if is_due and (is_connected or self._tracker or self.wanted or not self._fleet.live.attached):
                     record.polling, record.polled_at = True, now
                     self._context.spawn(self._sweep(node))
             elif is_connected:

@@ -10,18 +10,18 @@ import contextlib
 import math
 import time
 from collections.abc import Sequence
-from typing import Protocol, cast
 
 from ..._base.ticks import wait_for_tick
 from ...errors import GridtuiError, SshError
 from ...model import Layer, Node, duration
 from ...monitor.network import Machine
-from ...ops.network.power import PowerFleet, PowerSwitch
+from ...ops.network.power import PowerSwitch
+from ...ssh import Pool
 from ..model import Needs, ReadyJobs
 from ..placement import PENDING_REASONS, limit_obstacle
 from ..placement.offers import configured_slots
 from ..placement.rules import array_allowance, find_obstacles, hours_obstacle
-from .context import DispatchContext, MonitoredFleet, loop_time
+from .context import DispatchContext, loop_time
 from .place import PlaceStep
 from .routing import accepts_engine, find_candidates
 
@@ -32,14 +32,10 @@ RETRY_AFTER = 1800.0
 _MAX_SUBMISSIONS = 100
 
 
-class _SwitchedFleet(MonitoredFleet, PowerFleet, Protocol):
-    def retry(self, name: str) -> None: ...
-
-
 class PowerStep:
     def __init__(self, context: DispatchContext, place_step: PlaceStep) -> None:
         self._context, self._place_step, self._machines = context, place_step, place_step.machines
-        self._fleet = cast(_SwitchedFleet, context.fleet)
+        self._fleet = context.fleet
         self.ready: Sequence[ReadyJobs] = ()
         self._waited: set[int] = set()
         self._considered: set[int | str] = set()
@@ -147,10 +143,13 @@ class PowerStep:
         is_due = loop_time() >= self._not_before.get(node.name, 0) and node.name not in self._place_step.falling_asleep
         return is_due and status.reach.failed in (Layer.ICMP, Layer.TCP) and not status.verdict.maintenance
 
+    def _create_switch(self, pool: Pool) -> PowerSwitch:
+        return PowerSwitch(self._fleet.access, self._fleet.live.alerts, self._fleet.audit, pool)
+
     async def _wake(self, node: Node) -> None:
         try:
             async with self._fleet.hold_connections() as pool:
-                switch = PowerSwitch(self._fleet, pool)
+                switch = self._create_switch(pool)
                 result = await switch.wake(node)
                 self._not_before[node.name] = loop_time() + (30 if result.ok else RETRY_AFTER)
                 if not result.ok:
@@ -160,7 +159,7 @@ class PowerStep:
                     await asyncio.to_thread(self._machines.update, [(node, {"woken": await switch.read_period(node)})])
                     self._woken.add(node.name)
                 self._used.pop(node.name, None)
-                self._fleet.retry(node.name)
+                self._fleet.live.retry(node.name)
                 await asyncio.sleep(3 * INTERVAL)  # until the monitor has it
         finally:
             self._waking.discard(node.name)
@@ -179,7 +178,7 @@ class PowerStep:
     async def _sleep(self, node: Node) -> None:
         try:
             async with self._fleet.hold_connections() as pool:
-                switch, woken = PowerSwitch(self._fleet, pool), self._machines.get(node).woken
+                switch, woken = self._create_switch(pool), self._machines.get(node).woken
                 if await switch.read_period(node) == woken:  # otherwise someone else has woken it since
                     others = [other.name for other in self._fleet.nodes.values() if self._machines.get(other).woken]
                     # A node that has never been suspended was off.

@@ -17,7 +17,7 @@ from ..model import Spec
 
 if TYPE_CHECKING:
     from ..queue import Queue
-    from .context import SelectableFleet
+    from ..view import JobView
 
 SCHEDULERS = ("slurm", "htcondor", "kubernetes")
 
@@ -32,18 +32,18 @@ def accepts_engine(node: Node | None, engine: str) -> bool:
     return node is None or (assigned_engine(node) in ("", engine) and not node.ping_only)
 
 
-def find_candidates(fleet: SelectableFleet, where: str) -> list[str]:
+def find_candidates(fleet: JobView, where: str) -> list[str]:
     """Return the nodes that a selection may match, whatever their facts and metrics. Raises SelectionError."""
     return fleet.candidates(inventory.select(where)) if where.strip() else list(fleet.nodes)
 
 
-def find_owners(fleet: SelectableFleet, where: str) -> set[str]:
+def find_owners(fleet: JobView, where: str) -> set[str]:
     """Return the owners of the nodes on which gridtui may place a job. Raises SelectionError."""
     nodes = (fleet.nodes[name] for name in find_candidates(fleet, where))
     return {node.owner for node in nodes if accepts_engine(node, "ssh")}
 
 
-def engines_in_use(fleet: SelectableFleet, queue: Queue | None) -> list[str]:
+def engines_in_use(fleet: JobView, queue: Queue | None) -> list[str]:
     """Return the configured engines, the default first, then those of active attempts and of forwarded drains."""
     stored = sorted({*queue.engines.active(), *queue.engines.own_drains()} - {""}) if queue else []
     return list(dict.fromkeys([*configured_engines(fleet.settings.jobs, fleet.nodes), *stored]))
@@ -52,7 +52,7 @@ def engines_in_use(fleet: SelectableFleet, queue: Queue | None) -> list[str]:
 class EngineRouter:
     """Finds the engines of jobs, resolving each selection once per inventory."""
 
-    def __init__(self, fleet: SelectableFleet) -> None:
+    def __init__(self, fleet: JobView) -> None:
         self._fleet = fleet
         self._nodes: Mapping[str, Node] = {}
         self._any_assigned = False

@@ -12,8 +12,9 @@ from .. import placement
 from ..engines.guarded import GuardedEngine
 from ..model import EngineNode, JobId, ReadyJobs, Spec
 from ..queue import Queue
+from ..view import JobView
 from .cluster.constraints import NodeConstraints, is_checked, is_live
-from .context import AttemptTracker, MonitoredFleet
+from .context import AttemptTracker
 from .engine_set import EngineSet
 from .place import PlaceStep
 from .routing import EngineRouter, accepts_engine, engines_in_use, find_candidates
@@ -25,7 +26,7 @@ NODE_TIMEOUT = 15.0
 class NodeSurvey:
     """Implements the methods of `Jobs` with the same names."""
 
-    def __init__(self, fleet: MonitoredFleet, queue: Queue, engines: EngineSet, reserved: Mapping[int, str]) -> None:
+    def __init__(self, fleet: JobView, queue: Queue, engines: EngineSet, reserved: Mapping[int, str]) -> None:
         """`reserved` has the node that this process's dispatcher reserves for each large submission."""
         self._fleet, self._queue, self._engines, self._reserved = fleet, queue, engines, reserved
 

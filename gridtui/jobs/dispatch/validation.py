@@ -19,7 +19,7 @@ from ..spec.submission import Submission, check_licences
 from .routing import SCHEDULERS, EngineRouter, accepts_engine, find_candidates, find_owners
 
 if TYPE_CHECKING:
-    from .context import MonitoredFleet
+    from ..view import JobView
     from .engine_set import EngineSet
 
 ENGINE_TIMEOUT = 15.0
@@ -28,7 +28,7 @@ ENGINE_TIMEOUT = 15.0
 
 async def validate_submissions(
     submissions: Sequence[Submission],
-    fleet: MonitoredFleet,
+    fleet: JobView,
     open_engines: Callable[[], EngineSet],
     on_warning: Callable[[str], None],
 ) -> list[Submission]:
@@ -97,7 +97,7 @@ def _check_options(submission: Submission, spec: Spec, engine: str) -> None:
             raise UsageError(f"the data {clean(path, 200)} does not exist")
 
 
-def _check_ranks(spec: Spec, engine: str, fleet: MonitoredFleet) -> None:
+def _check_ranks(spec: Spec, engine: str, fleet: JobView) -> None:
     option = "--nodes" if spec.nodes > 1 else "--mpi"
     if engine not in ("ssh", "slurm"):
         raise UsageError(f"cannot use {option} with the engine {engine}", hint="use --engine ssh or --engine slurm")
@@ -142,7 +142,7 @@ def _describe_requirements(spec: Spec) -> object:
     )
 
 
-def _build_order(submission: Submission, engine: str, fleet: MonitoredFleet) -> StartRequest:
+def _build_order(submission: Submission, engine: str, fleet: JobView) -> StartRequest:
     spec, index = submission.spec, submission.array[0] if submission.array else 1 if submission.each else None
     names = find_candidates(fleet, spec.where) if spec.where.strip() else ()
     allowed = tuple(name for name in names if accepts_engine(fleet.nodes[name], engine))
@@ -157,10 +157,12 @@ def _build_order(submission: Submission, engine: str, fleet: MonitoredFleet) -> 
     )
 
 
-def _validate(submission: Submission, fleet: MonitoredFleet, engine: str) -> Spec:
+def _validate(submission: Submission, fleet: JobView, engine: str) -> Spec:
     """Validate a submission and return its specification with absolute paths."""
     if submission.requirements:
-        raise UsageError("the job's Python environment is missing", hint="submit the result of `Fleet.equip`")
+        raise UsageError(
+            "the job's Python environment is missing", hint="submit the result of `Fleet.prepare_environments`"
+        )
     spec = with_absolute_paths(submission.spec)
     check_licences(spec.licences, fleet.settings.jobs.licences)
     if spec.project:

@@ -21,7 +21,8 @@ from ...model import clean
 from ..files.logs import JobLogStore
 from ..model import FUNCTION_OUTPUTS, AttemptKey, ResultVerdict, Spec, Verification
 from ..queue.verification import VerificationResult, Vote
-from .context import DispatchContext, MonitoredFleet, TrackedAttempt
+from ..view import JobView
+from .context import DispatchContext, TrackedAttempt
 from .routing import find_owners
 
 COMPARE_TIMEOUT = 600.0
@@ -117,7 +118,7 @@ class VerifyStep:
             return replace(verification, note=f"{verification.note}; compare: {error_text}")
         return verification
 
-    def _find_owners(self, fleet: MonitoredFleet, where: str) -> set[str]:
+    def _find_owners(self, fleet: JobView, where: str) -> set[str]:
         if self._owners[0] is not fleet.nodes:
             self._owners = fleet.nodes, {}
         known = self._owners[1]

@@ -54,7 +54,8 @@ from ..model import AttemptKey, AttemptReport, EngineNode, JobLimits, SandboxLev
 class NodeSource(Protocol):
     """The part of `Fleet` that an engine may use."""
 
-    settings: Settings
+    @property
+    def settings(self) -> Settings: ...
 
     @property
     def nodes(self) -> Mapping[str, Node]:

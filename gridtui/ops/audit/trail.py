@@ -5,46 +5,36 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
+from ..._base.compat import renamed_keywords
 from ..._base.lazy import import_in_steps
 from ...errors import GridtuiError, StateError
 from ...model import Node
-from ...settings import Settings
 from . import log, witnesses
 from .entries import STARTED, UNSIGNED, AuditRecord, LogHead, group_by_status
 from .signer import DISABLED, SshSigner
 
 if TYPE_CHECKING:
-    from ...ssh import Connection, Pool
+    from ...nodes.access import NodeAccess
+    from ...ssh import Connection
     from ...ssh.masters import ControlMasters, MasterConnection
     from .verification import AuditReport, LogReport
 
 _NOT_REACHED = ("unreachable", "skipped", "cancelled", "timeout", "locked-out", "lost", "unknown")
 
 
-class AuditedFleet(Protocol):
-    """The part of `Fleet` that the audit log uses."""
-
-    settings: Settings
-
-    @property
-    def nodes(self) -> Mapping[str, Node]: ...
-    def hold_connections(self) -> AbstractAsyncContextManager[Pool]: ...
-    def alarm(self, node: str | None, text: str) -> None: ...
-
-
+@renamed_keywords(fleet="access")
 class AuditTrail:
     """This user's audit log. A log that cannot be written is reported, but stops no change: it may be the repair."""
 
     for_agent = False
     """Mark entries as an AI agent's, and refuse a change that cannot be recorded."""
 
-    def __init__(self, fleet: AuditedFleet, list_login_keys: Callable[[], Mapping[str, bool]] = dict) -> None:
-        self._fleet, self._list_login_keys = fleet, list_login_keys
-        identities = (node.identity for node in fleet.nodes.values() if "identity" not in node.encrypted)
-        self._signer = SshSigner(fleet.settings.audit.key, list(filter(None, dict.fromkeys(identities)))[:3])
+    def __init__(self, access: NodeAccess, list_login_keys: Callable[[], Mapping[str, bool]] = dict) -> None:
+        self._access, self._list_login_keys = access, list_login_keys
+        identities = (node.identity for node in access.nodes.values() if "identity" not in node.encrypted)
+        self._signer = SshSigner(access.settings.audit.key, list(filter(None, dict.fromkeys(identities)))[:3])
         self._warning = ""
         self.written: set[int] = set()
         """The numbers of the last entry of each of this process's writes."""
@@ -76,7 +66,7 @@ class AuditTrail:
         def describe() -> list[AuditRecord]:
             return [AuditRecord(kind, what, group_by_status(statuses), start=start.number if start else 0)]
 
-        will_log_in = _masters and self._fleet.settings.audit.witness and self._signer.needs_login()
+        will_log_in = _masters and self._access.settings.audit.witness and self._signer.needs_login()
         loading = asyncio.create_task(_load_pool()) if will_log_in else None
         try:
             yield statuses
@@ -116,8 +106,8 @@ class AuditTrail:
         """
         from .verification import verify_logs
 
-        settings = self._fleet.settings
-        async with self._fleet.hold_connections() as pool:
+        settings = self._access.settings
+        async with self._access.hold_connections() as pool:
             store = settings.audit.witness and not settings.guard.read_only
             return await verify_logs(settings.audit, self._signer, pool, nodes, store)
 
@@ -125,7 +115,7 @@ class AuditTrail:
         """Verify another user's log and store a copy. Blocks. Raises UsageError, StateError or SettingsError."""
         from .verification import import_log
 
-        return import_log(data, self._fleet.settings.audit, self._signer)
+        return import_log(data, self._access.settings.audit, self._signer)
 
     def export_log(self) -> bytes:
         """Sign this user's log up to its end if necessary, and return it. Blocks. Raises StateError."""
@@ -148,7 +138,7 @@ class AuditTrail:
             warning = f"change missing from the audit log: {error}"
         if warning and warning != self._warning:
             self._warning = warning
-            self._fleet.alarm(None, warning)
+            self._access.alarm(None, warning)
         return head
 
     async def _connect_witnesses(
@@ -157,10 +147,10 @@ class AuditTrail:
         async def connect(node: Node, may_reuse: bool) -> Connection | MasterConnection | None:
             if may_reuse and masters and (link := masters.find(node)):
                 return link
-            return await witnesses.connect(await stack.enter_async_context(self._fleet.hold_connections()), node)
+            return await witnesses.connect(await stack.enter_async_context(self._access.hold_connections()), node)
 
-        nodes = [node for node in nodes if node.name in self._fleet.nodes]  # the inventory may have been reloaded
-        chosen = witnesses.choose_witnesses(nodes) if self._fleet.settings.audit.witness else []
+        nodes = [node for node in nodes if node.name in self._access.nodes]  # the inventory may have been reloaded
+        chosen = witnesses.choose_witnesses(nodes) if self._access.settings.audit.witness else []
         has_key = not (masters and self._signer.needs_login())
         return await asyncio.gather(*(connect(node, has_key or node is not chosen[0]) for node in chosen))
 

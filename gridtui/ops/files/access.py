@@ -6,41 +6,29 @@ import asyncio
 import re
 import secrets
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Callable, Iterable
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple
 
 from ...errors import SshError
 from ...exec import ExecResult, ExecStatus, Task
 from ...exec.execution import Execution, OutputBudget
 from ...exec.sudo import Ask, SudoPassword
-from ...model import Layer, Node, Status, clean, size
+from ...model import Layer, Node, clean, size
+from ...nodes.access import NodeAccess
+from ...nodes.live import LiveState
 from ...ssh import portable
 from . import model
 from .model import DirectoryListing, FileContent, FileError, FileVersion, hash_content
 
 if TYPE_CHECKING:
-    from ...ssh import Pool
     from ..audit import AuditTrail
 
 TIMEOUT = 90.0
 MAX_REPLY = 64 << 20
 MAX_PATH = 4096
 MAX_UNDO = 50
-
-
-class FileHost(Protocol):
-    """The part of `Fleet` that file operations need."""
-
-    @property
-    def nodes(self) -> Mapping[str, Node]: ...
-    @property
-    def audit(self) -> AuditTrail: ...
-    def status(self, name: str) -> Status: ...
-    def require_writable(self) -> None: ...
-    def hold_connections(self) -> AbstractAsyncContextManager[Pool]: ...
 
 
 class SavedEdit(NamedTuple):
@@ -70,8 +58,8 @@ def load_script(name: str) -> str:
 class NodeFiles:
     """The files of a fleet's nodes. Operations on one node raise FileError. Relative paths start at the home directory."""
 
-    def __init__(self, fleet: FileHost) -> None:
-        self._fleet = fleet
+    def __init__(self, access: NodeAccess, live: LiveState, audit: AuditTrail) -> None:
+        self._access, self._live, self._audit = access, live, audit
         self.edits: deque[SavedEdit] = deque(maxlen=MAX_UNDO)
         """Oldest first. In memory only, because files may contain secrets."""
 
@@ -99,15 +87,15 @@ class NodeFiles:
 
         Raises UsageError in read-only mode.
         """
-        self._fleet.require_writable()
+        self._access.require_writable()
         before.require_editable()
         if len(data) > model.PART_SIZE:
             raise FileError("large", f"larger than {size(model.PART_SIZE)}")
         entry, edit = before.entry, SavedEdit(before, model.short_hash(data))
         attributes = f"{entry.mode:x}/{entry.links}/{entry.owner}/{entry.group}"
         arguments = ["write", before.path, hash_content(before.data), attributes, hash_content(data)]
-        nodes = [self._fleet.nodes[before.node]] if before.node in self._fleet.nodes else []
-        async with self._fleet.audit.record("file", f"{'sudo ' if sudo else ''}write {before.path}", nodes) as statuses:
+        nodes = [self._access.nodes[before.node]] if before.node in self._access.nodes else []
+        async with self._audit.record("file", f"{'sudo ' if sudo else ''}write {before.path}", nodes) as statuses:
             try:
                 reply = await self._request(before.node, arguments, data, sudo)
             except FileError as error:
@@ -145,14 +133,14 @@ class NodeFiles:
         verb, path = arguments[:2]
         if "\0" in path or len(path) > MAX_PATH:
             raise FileError("failed", f"invalid path: more than {MAX_PATH} characters, or a NUL character")
-        if node not in self._fleet.nodes:
+        if node not in self._access.nodes:
             raise FileError("unreachable", f"{node} is no longer in the inventory")
-        if (reach := self._fleet.status(node).reach).failed not in (None, Layer.EXPORTER):
+        if (reach := self._live.status(node).reach).failed not in (None, Layer.EXPORTER):
             raise FileError("unreachable", reach.error or f"{node} is down")
         command = portable(load_script("write" if verb == "write" else "read"), "gridtui-files", *arguments)
         task = Task(f"exec {command}", data, sudo is not None, TIMEOUT, MAX_REPLY if verb == "open" else 1 << 16)
         # Taken before the first wait: concurrent requests share one password, so that a wrong one is tried only once.
-        result = await self._execute(self._fleet.nodes[node], task, sudo.password if sudo else None)
+        result = await self._execute(self._access.nodes[node], task, sudo.password if sudo else None)
         model.raise_reported_error(result.stdout)
         if result.stdout.startswith(b"saved\0") if verb == "write" else result.ok and not result.truncated:
             return result.stdout
@@ -166,7 +154,7 @@ class NodeFiles:
         raise FileError("unreachable" if result.status is ExecStatus.UNREACHABLE else "failed", reason)
 
     async def _execute(self, node: Node, task: Task, password: SudoPassword | None) -> ExecResult:
-        async with self._fleet.hold_connections() as pool:
+        async with self._access.hold_connections() as pool:
             try:
                 connection = await pool.connect(node)
             except SshError as error:

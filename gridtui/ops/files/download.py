@@ -21,7 +21,7 @@ from .access import NodeFiles, SudoSession
 from .model import DirectoryListing, FileContent, FileError
 
 Pull = Callable[..., Awaitable[Mapping[str, push.TransferResult]]]
-"""`Fleet.push`."""
+"""`Changes.push`."""
 
 
 @dataclass(slots=True)

@@ -1,4 +1,4 @@
-"""The logs of many nodes as one stream: see `Fleet.logs`.
+"""The logs of many nodes as one stream: see `Queries.logs`.
 
 `stream` connects and reconnects, and `merge` orders lines by time. `readers` (journal, containers) and `files` remember their position in a
 source. They call the functions of `node.sh` through `shell`. `timestamps` finds the time in a line.

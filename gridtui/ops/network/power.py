@@ -8,19 +8,19 @@ import os
 import re
 import signal
 import socket
-from collections.abc import Collection, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from functools import cache
 from ipaddress import ip_address
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 from ... import ping
 from ..._base.cancellation import time_limit
 from ...errors import GridtuiError, LoginError, SshError
 from ...model import MuteKind, Node, clean, duration
 from ...monitor.network import Interface, Machine, MachineStore, read_listing, split_interfaces
+from ...nodes.access import NodeAccess
 from ...ssh import Pool, portable
 from ..audit import AuditRecord, AuditTrail
 
@@ -36,16 +36,6 @@ _MAX_ASKED, _MAX_RELAYS, _MAX_REASONS = 32, 3, 5
 _GUEST_NETWORK = re.compile("docker|br-[0-9a-f]{12}|virbr|podman|cni|lxc|lxd|incus|veth")
 
 
-class PowerFleet(Protocol):
-    @property
-    def nodes(self) -> Mapping[str, Node]: ...
-    @property
-    def alerts(self) -> FleetAlerts: ...
-    @property
-    def audit(self) -> AuditTrail: ...
-    def hold_connections(self) -> AbstractAsyncContextManager[Pool]: ...
-
-
 @dataclass(frozen=True, slots=True)
 class PowerResult:
     node: str
@@ -57,8 +47,17 @@ class PowerResult:
 class PowerSwitch:
     """Use it within `hold_connections`. A failure is a result."""
 
-    def __init__(self, fleet: PowerFleet, pool: Pool, timeout: float = TIMEOUT, dry_run: bool = False) -> None:
-        self._fleet, self._pool, self._timeout, self._dry_run = fleet, pool, timeout, dry_run
+    def __init__(
+        self,
+        access: NodeAccess,
+        alerts: FleetAlerts,
+        audit: AuditTrail,
+        pool: Pool,
+        timeout: float = TIMEOUT,
+        dry_run: bool = False,
+    ) -> None:
+        self._access, self._alerts, self._audit = access, alerts, audit
+        self._pool, self._timeout, self._dry_run = pool, timeout, dry_run
         self.machines = MachineStore()
         self.runner: ScriptRunner | None = None
         """Set where sudo may ask for a password."""
@@ -112,8 +111,8 @@ class PowerSwitch:
             try:
                 state = (await self._run(node, "inspect")).stdout.splitlines()
             except SshError:
-                await asyncio.to_thread(self._fleet.alerts.store.refresh)
-                if any(mute.kind is MuteKind.ASLEEP and mute.node == node.name for mute in self._fleet.alerts.mutes()):
+                await asyncio.to_thread(self._alerts.store.refresh)
+                if any(mute.kind is MuteKind.ASLEEP and mute.node == node.name for mute in self._alerts.mutes()):
                     return PowerResult(node.name, True, "already asleep")
                 raise
             machine = await self._learn(node)
@@ -166,7 +165,7 @@ class PowerSwitch:
             await self._find_senders(node, cards, others)
 
     async def _switch_off(self, node: Node, verb: str, how: str) -> None:
-        await self._fleet.alerts.mute([node.name], MuteKind.ASLEEP)  # first, so that no monitor raises an alert
+        await self._alerts.mute([node.name], MuteKind.ASLEEP)  # first, so that no monitor raises an alert
         try:
             async with time_limit(self._timeout):
                 if node.sleep_command:
@@ -222,11 +221,11 @@ class PowerSwitch:
                 return is_neighbour(await self._learn(other))
             return False
 
-        asleep = {mute.node for mute in self._fleet.alerts.mutes() if mute.kind is MuteKind.ASLEEP}
-        known = {other.name: self.machines.get(other) for other in self._fleet.nodes.values()}
+        asleep = {mute.node for mute in self._alerts.mutes() if mute.kind is MuteKind.ASLEEP}
+        known = {other.name: self.machines.get(other) for other in self._access.nodes.values()}
         asked = [
             other
-            for other in self._fleet.nodes.values()
+            for other in self._access.nodes.values()
             if other.name != node.name and other.name not in others and not (other.ping_only or other.local)
             if is_neighbour(known[other.name]) or not (known[other.name].interfaces or is_near)
         ]
@@ -272,10 +271,10 @@ class PowerSwitch:
 
     async def _clear_asleep(self, node: Node) -> None:
         with contextlib.suppress(GridtuiError):
-            await self._fleet.alerts.unmute([node.name], MuteKind.ASLEEP)
+            await self._alerts.unmute([node.name], MuteKind.ASLEEP)
 
     async def _record(self, kind: str, how: str, node: Node) -> None:
-        await self._fleet.audit.add([AuditRecord(kind, how, {"requested": [node.name]})], [])
+        await self._audit.add([AuditRecord(kind, how, {"requested": [node.name]})], [])
 
 
 @cache

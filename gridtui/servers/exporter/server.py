@@ -14,7 +14,7 @@ from prometheus_client.registry import Collector
 
 from ...errors import GridtuiError, SelectionError
 from ...events import MessageLogged
-from ...fleet import Fleet
+from ...fleet.core import FleetCore
 from ...inventory.reload import InventoryWatch
 from ...inventory.selections import Selection
 from ...model import Status
@@ -31,10 +31,10 @@ NODES_PER_STEP = 100
 class FleetExporter(Collector):
     """The metrics of the selected nodes. Create it on the event loop; `warn` gets alarms and inventory errors."""
 
-    def __init__(self, fleet: Fleet, selection: Selection, warn: Callable[[str], None]) -> None:
+    def __init__(self, fleet: FleetCore, selection: Selection, warn: Callable[[str], None]) -> None:
         self._fleet, self._selection, self._warn = fleet, selection, warn
         self._loop = asyncio.get_running_loop()
-        self._names = selection.resolve(fleet.inventory, fleet.status)
+        self._names = selection.resolve(fleet.inventory, fleet.live.status)
         self._selection_error = ""
         for text in bind_policies(fleet.settings, fleet.inventory)[1]:
             warn(text)
@@ -63,7 +63,7 @@ class FleetExporter(Collector):
         """Report the started fleet's alarms and reload its inventory, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._follow_inventory())
-            async for event in self._fleet.events(statuses=False):
+            async for event in self._fleet.live.events(statuses=False):
                 if isinstance(event, MessageLogged) and event.alarm:
                     self._warn(f"{event.node}: {event.text}" if event.node else event.text)
 
@@ -73,7 +73,7 @@ class FleetExporter(Collector):
 
     async def _reload(self) -> None:
         try:
-            await self._fleet.reload()
+            await self._fleet.live.reload()
         except GridtuiError as error:
             self._warn(f"inventory not reloaded: {error}")
 
@@ -94,10 +94,10 @@ class FleetExporter(Collector):
         fleet, started, nodes = self._fleet, time.time(), []
         for count, name in enumerate(self._select(), 1):
             if name in fleet.nodes:
-                nodes.append(_report_node(fleet.status(name)))
+                nodes.append(_report_node(fleet.live.status(name)))
             if count % NODES_PER_STEP == 0:
                 await asyncio.sleep(0)
-        controller = NodeReport(verdict) if (verdict := fleet.controller) else None
+        controller = NodeReport(verdict) if (verdict := fleet.live.controller) else None
         members, _ = bind_policies(fleet.settings, fleet.inventory)
         policies = tuple(evaluate_policies(members, {node.name: node.verdict for node in nodes}))
         return CheckReport(started, time.time() - started, tuple(nodes), controller, fleet.inventory.left_out, policies)
@@ -105,7 +105,10 @@ class FleetExporter(Collector):
     def _select(self) -> list[str]:
         """Return the selected names, or the previous ones if a reload removed a name that the selection uses."""
         try:
-            self._names, self._selection_error = self._selection.resolve(self._fleet.inventory, self._fleet.status), ""
+            self._names, self._selection_error = (
+                self._selection.resolve(self._fleet.inventory, self._fleet.live.status),
+                "",
+            )
         except SelectionError as error:
             if str(error) != self._selection_error:
                 self._selection_error = str(error)

@@ -1,4 +1,4 @@
-"""A Model Context Protocol server that offers `Fleet` to AI agents as typed tools.
+"""A Model Context Protocol server that offers the fleet to AI agents as typed tools.
 
 access      what the user allows: visible nodes, grants, files and playbooks
 redaction   removes secrets and control characters from text

@@ -16,7 +16,7 @@ from ...model import Node
 from ...ops.logs import LogQuery
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
     from ...playbooks import Playbook
 
 KINDS = ("exec", "push", "jobs")
@@ -49,7 +49,7 @@ class AccessOptions:
 class AgentAccess:
     """A fleet and the limits of its use. Raises UsageError or SelectionError for invalid options."""
 
-    def __init__(self, fleet: Fleet, options: AccessOptions, warn: Callable[[str], None]) -> None:
+    def __init__(self, fleet: FleetCore, options: AccessOptions, warn: Callable[[str], None]) -> None:
         self.fleet, self.grid = fleet, AsyncGrid(fleet)
         visible = _resolve_fixed(options.where, options.exclude, fleet.inventory)
         if not visible:
@@ -63,7 +63,9 @@ class AgentAccess:
             self._add_grant(text, options.allow_local, warn)
         self.push_root = _find_push_root(options.push_from) if "push" in self.grants else None
         self.log_files = LogQuery(files=options.log_files).files
-        self.playbooks: Mapping[str, Playbook] = {name: fleet.playbooks().find(name) for name in options.playbooks}
+        self.playbooks: Mapping[str, Playbook] = {
+            name: fleet.queries.playbooks().find(name) for name in options.playbooks
+        }
         if self.grants and fleet.settings.guard.read_only:
             warn("--allow is ignored in read-only mode")
             self.grants = {}
@@ -91,14 +93,14 @@ class AgentAccess:
     async def choose(self, where: str) -> list[str]:
         """Return the selected visible nodes. Raises SelectionError, or UsageError if there are none."""
         self.validate(where)
-        names = [name for name in await self.fleet.choose(where, self.hidden) if name in self.inventory.nodes]
+        names = [name for name in await self.fleet.selector.choose(where, self.hidden) if name in self.inventory.nodes]
         if not names:
             raise UsageError(f"no node matches `{where}`")
         return names
 
     def require(self, kind: str, names: Collection[str] = ()) -> None:
         """Raise UsageError unless this kind of tool may change all of these nodes."""
-        self.fleet.require_writable()
+        self.fleet.access.require_writable()
         if kind not in self.grants:
             fix = f"only the user can allow it, with `gridtui mcp --allow {kind}=SEL`"
             raise UsageError(f"cannot use {kind}: not allowed", hint=fix)

@@ -42,7 +42,7 @@ async def _query(
             return [kind(error=str(error) or "no reply in time")]
 
     names = await access.choose(where)
-    async with access.fleet.hold_connections() as pool:
+    async with access.fleet.access.hold_connections() as pool:
         return _summarise(dict(zip(names, await asyncio.gather(*map(ask, names)), strict=True)))
 
 
@@ -143,7 +143,7 @@ async def disk_usage(access: AgentAccess, arguments: Selected) -> Findings[DiskE
     """Read the size and use of local file systems, fullest first."""
     entries: dict[str, Sequence[DiskEntry]] = {}
     for name, exam in (
-        await access.fleet.examine(names=await access.choose(arguments.where), max_runtime=MAX_RUNTIME)
+        await access.fleet.selector.examine(names=await access.choose(arguments.where), max_runtime=MAX_RUNTIME)
     ).items():
         found = exam.sample.parts.get("filesystems") if exam and exam.sample else None
         if isinstance(found, tuple):

@@ -52,7 +52,7 @@ def _describe(job: Job) -> JobEntry:
 def _find_nodes(access: AgentAccess, job: Job) -> list[str]:
     """Return the nodes on which a job may run; none if it belongs to another inventory."""
     with contextlib.suppress(SelectionError):
-        return find_candidates(access.fleet, access.fleet.jobs.show(job.id).spec.where)
+        return find_candidates(access.fleet.job_view, access.fleet.jobs.show(job.id).spec.where)
     return []
 
 

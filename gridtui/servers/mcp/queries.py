@@ -86,7 +86,7 @@ async def check(access: AgentAccess, arguments: Selected) -> Findings[Health]:
 async def _check(access: AgentAccess, where: str) -> CheckReport:
     access.validate(where)
     # Without `keep`, an agent's check does not use up the state change that the next check from cron reports.
-    report = await access.fleet.check(where, access.hidden, max_runtime=MAX_RUNTIME, keep=False)
+    report = await access.fleet.queries.check(where, access.hidden, max_runtime=MAX_RUNTIME, keep=False)
     if not report.all:
         raise UsageError(f"no node matches `{where}`")
     return report
@@ -159,7 +159,9 @@ async def facts(access: AgentAccess, arguments: Selected) -> Findings[NodeFacts]
     """Read the operating system, hardware and capabilities of nodes."""
     access.validate(arguments.where)
     entries = {}
-    for name, exam in (await access.fleet.facts(arguments.where, access.hidden, max_runtime=MAX_RUNTIME)).items():
+    for name, exam in (
+        await access.fleet.queries.facts(arguments.where, access.hidden, max_runtime=MAX_RUNTIME)
+    ).items():
         if exam is None or (found := exam.facts) is None:
             error = exam.reach.error.removeprefix(f"{name}: ") if exam else "not reached in time"
             entries[name] = NodeFacts(error=error or "no facts")
@@ -199,7 +201,7 @@ class GpuEntry(NodeEntry):
 async def gpus(access: AgentAccess, arguments: GpuArguments) -> Findings[GpuEntry]:
     """List each GPU with its load, memory and processes: who uses which card, and which is free or broken."""
     access.validate(arguments.where)
-    board = await read_board(access.fleet, arguments.where, access.hidden, MAX_RUNTIME)
+    board = await read_board(access.fleet.access, access.fleet.selector, arguments.where, access.hidden, MAX_RUNTIME)
     entries = [(name, GpuEntry(problem=f"not reached: {reason}")) for name, reason in board.unreachable.items()]
     for card in map(drop_arguments, board.cards):
         if card.state == "free" or not arguments.free:
@@ -232,7 +234,7 @@ class PostureFinding(NodeEntry):
 async def posture(access: AgentAccess, arguments: PostureArguments) -> Findings[PostureFinding]:
     """Audit the security of nodes: a grade from A to F, and each finding with its fix. Worst first."""
     every = 0.0 if arguments.fresh else access.fleet.settings.posture.every
-    reports = await access.fleet.posture(names=await access.choose(arguments.where), every=every)
+    reports = await access.fleet.queries.posture(names=await access.choose(arguments.where), every=every)
     found: list[tuple[int, str, PostureFinding]] = []
     first: dict[str, PostureFinding] = {}
     grades = {}
@@ -281,7 +283,7 @@ async def logs(access: AgentAccess, arguments: LogArguments) -> Findings[LogEntr
     count = min(arguments.lines, max(1, MAX_LOG_LINES // len(names)))
     query = LogQuery(arguments.units, arguments.files, arguments.containers, arguments.priority, since, count)
     notices: list[LogNotice] = []
-    async with aclosing(access.fleet.logs(query, names=names, on_notice=notices.append)) as batches:
+    async with aclosing(access.fleet.queries.logs(query, names=names, on_notice=notices.append)) as batches:
         lines = [line async for batch in batches for line in batch]
     same: dict[tuple[str, str], list[tuple[float, str]]] = {}
     for line in reversed(lines):
@@ -316,7 +318,7 @@ async def history(access: AgentAccess, arguments: HistoryArguments) -> Findings[
         raise UsageError(f"unknown metric `{arguments.metric}`", hint=f"use one of {', '.join(RECORDED)}")
     since = amounts.parse_time(arguments.since, time.time())
     names = await access.choose(arguments.where)
-    if (path := access.fleet.recording) is None:
+    if (path := access.fleet.live.recording) is None:
         raise UsageError("no recording for this inventory yet", hint="`check`, `watch` and the dashboard record")
     return await asyncio.to_thread(_read_history, path, names, since, arguments.metric)
 
@@ -383,7 +385,7 @@ async def playbook_dry_run(access: AgentAccess, arguments: PlaybookArguments) ->
             changed[event.node].append(event.task)
 
     plan = PlaybookPlan((access.playbooks[arguments.playbook],), check=True)
-    result = await access.fleet.playbook(plan, names=changed, on_progress=collect)
+    result = await access.fleet.changes.playbook(plan, names=changed, on_progress=collect)
     if result.error:
         raise UsageError(f"cannot run playbook {arguments.playbook}: {result.error}")
     entries = {

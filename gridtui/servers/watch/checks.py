@@ -17,7 +17,7 @@ from ..._base import store
 from ...errors import HostKeyError, LockedError, LoginError, StateError
 from ...fleet.check import conclude_check, plan_posture
 from ...fleet.check_state import CheckState
-from ...fleet.core import identify_check
+from ...fleet.core import FleetCore
 from ...model import Node, Sample, Status, split_key
 from ...monitor import health
 from ...monitor.monitor import MAX_SAMPLE_AGE
@@ -26,7 +26,7 @@ from ...monitor.rejections import PAUSES, LoginBackoff
 from ...monitor.state import MonitoredNode, get_eager_metrics
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
     from ...monitor import Monitor
 
 MAX_DIRECT = 50
@@ -58,7 +58,7 @@ class _CachedState:
 
 
 class LiveChecks:
-    def __init__(self, fleet: Fleet, monitor: Monitor, on_error: Callable[[StateError], None]) -> None:
+    def __init__(self, fleet: FleetCore, monitor: Monitor, on_error: Callable[[StateError], None]) -> None:
         self._fleet, self._monitor, self._on_error = fleet, monitor, on_error
         self._states: dict[str, _CachedState] = {}
         self._closing = asyncio.Event()
@@ -70,7 +70,7 @@ class LiveChecks:
     def retry_logins(self, by_hand: bool = False) -> None:
         """Repeat the rejected logins whose pause is over. `by_hand` allows the second attempt at once, and then the shortest pause."""
         now, before, self._rejections = time.monotonic(), self._rejections, {}
-        if self._fleet.ask or self._fleet.prometheus:  # nobody may be there to answer a prompt
+        if self._fleet.access.ask or self._fleet.prometheus:  # nobody may be there to answer a prompt
             return
         for name in self._fleet.nodes:
             watch = self._monitor.watch(name)
@@ -79,7 +79,7 @@ class LiveChecks:
                 pauses = PAUSES[:2] if by_hand else PAUSES[1:]
                 if now - last >= pauses[min(count, len(pauses)) - 1]:
                     last, count = now, count + 1
-                    self._fleet.retry(name)
+                    self._fleet.live.retry(name)
                 self._rejections[name] = last, count
 
     def has_other_keys(self, names: Iterable[str], agent: str) -> bool:
@@ -103,10 +103,10 @@ class LiveChecks:
         warnings: Sequence[str],
         on_warning: Callable[[str], None],
     ) -> health.CheckReport:
-        """Like `Fleet.check`. Without `all_metrics`, the costly ones are left out unless they have a rule. Raises CheckDeclined."""
+        """Like `Queries.check`. Without `all_metrics`, the costly ones are left out unless they have a rule. Raises CheckDeclined."""
         fleet, inventory, started = self._fleet, self._fleet.inventory, time.time()
         chosen = inventories.combine_selections(where, exclude, inventory)
-        names, own = fleet.candidates(chosen), {split_key(key)[0] for key in (*warn, *crit)}
+        names, own = fleet.selector.candidates(chosen), {split_key(key)[0] for key in (*warn, *crit)}
         watches = list(map(self._monitor.watch, names))
         rules = {watch.node.name: watch.rules for watch in watches}
         if own:
@@ -128,7 +128,7 @@ class LiveChecks:
             backoff = LoginBackoff(fleet.settings.ssh, is_unattended, self._on_error)
             paused = await asyncio.to_thread(backoff.list_paused, [inventory.nodes[name] for name in direct])
             counters = {name: {"commands": self._monitor.watch(name).describe_commands()} for name in direct}
-            exams |= await fleet.examine(
+            exams |= await fleet.selector.examine(
                 names=direct, facts=facts, counters=counters, max_runtime=max_runtime, rules=rules, _rejected=paused
             )
             await asyncio.to_thread(backoff.record, [exams[name] for name in direct])
@@ -136,9 +136,9 @@ class LiveChecks:
                 raise CheckDeclined
             for name in direct:
                 if (exam := exams[name]) and exam.reach.up and self._monitor.watch(name).reach.failed:
-                    fleet.retry(name)
+                    fleet.live.retry(name)
         if chosen.needs:
-            statuses: dict[str, Status] = {name: fleet.build_status(name, exam) for name, exam in exams.items()}
+            statuses: dict[str, Status] = {name: fleet.live.build_status(name, exam) for name, exam in exams.items()}
             exams = {name: exams[name] for name in chosen.resolve(inventory, statuses.get) if name in exams}
         cached = self._get_state(where, exclude)
         stored = cached.state
@@ -147,7 +147,18 @@ class LiveChecks:
         for text in filter(stored.is_new, warnings):
             on_warning(text)
         report = conclude_check(
-            fleet, started, exams, rules, stored, states, own, damp, True, self._on_error, on_warning
+            fleet.access,
+            fleet.alerts.store,
+            started,
+            exams,
+            rules,
+            stored,
+            states,
+            own,
+            damp,
+            True,
+            self._on_error,
+            on_warning,
         )
         if report.reboots or any(node.changed for node in report.all):  # the next check may be a direct one
             await self._write(cached)
@@ -157,7 +168,7 @@ class LiveChecks:
 
     def _get_state(self, where: str, exclude: str) -> _CachedState:
         """Return the state of a selection, reading it only if a direct check has replaced the file."""
-        path = CheckState.locate(identify_check(self._fleet, where, exclude))
+        path = CheckState.locate(self._fleet.access.identify_check(where, exclude))
         cached = self._states.pop(path.name, None)
         if cached is None or cached.stamp != _read_stamp(path):
             cached = _CachedState(CheckState(path), _read_stamp(path))
@@ -194,10 +205,10 @@ class LiveChecks:
     async def scan_posture(self) -> None:
         """Run the posture queries that are due. Checks do not wait for them."""
         fleet, started = self._fleet, time.time()
-        names = [name for name in fleet.nodes if fleet.status(name).reach.up]
+        names = [name for name in fleet.nodes if fleet.live.status(name).reach.up]
         posture = await asyncio.to_thread(
             plan_posture,
-            fleet,
+            fleet.access,
             replace(self._get_state("", "").state, posture=self._posture),
             names,
             None,
@@ -205,7 +216,7 @@ class LiveChecks:
         )
         if posture:
             queries = posture.build_queries()
-            exams = await fleet.examine(
+            exams = await fleet.selector.examine(
                 names=[name for name in queries if name in fleet.nodes], sample=False, also=queries
             )
             replies = {name: exam.also for name, exam in exams.items() if exam}

@@ -17,7 +17,7 @@ from ..._base.cancellation import time_limit
 from ..._base.store.files import translate_errors
 from ...errors import GridtuiError, LockedError, StateError
 from ...events import MessageLogged, NodeRebooted, VerdictChanged
-from ...fleet import Fleet
+from ...fleet.core import FleetCore
 from ...inventory import combine_selections
 from ...inventory.identity import find_origin
 from ...inventory.reload import InventoryWatch
@@ -68,7 +68,7 @@ class WatchServer:
 
     def __init__(
         self,
-        fleet: Fleet,
+        fleet: FleetCore,
         on_check: CheckHandler,
         log: Callable[[str], None],
         *,
@@ -102,10 +102,10 @@ class WatchServer:
                 holder = error.message.partition(self.name)[2]
                 raise LockedError(f"a background monitor is already running for this inventory{holder}") from None
             try:
-                fleet._is_background = True
-                await fleet.start(attach=False)
-                assert fleet.monitor
-                self.checks = LiveChecks(fleet, fleet.monitor, lambda error: self.log(str(error)))
+                fleet.live.is_background = True
+                await fleet.live.start(attach=False)
+                assert fleet.live.monitor
+                self.checks = LiveChecks(fleet, fleet.live.monitor, lambda error: self.log(str(error)))
                 end = _bind(path)
                 stack.callback(path.unlink, missing_ok=True)
                 server = await asyncio.start_unix_server(lambda *ends: self._spawn(self._serve(*ends)), sock=end)
@@ -148,7 +148,7 @@ class WatchServer:
         def report(text: str, alarm: bool = False) -> None:
             if self._reported.get(role) != text:
                 self._reported[role] = text
-                self.fleet.alarm(None, text) if alarm else self.log(text)
+                self.fleet.access.alarm(None, text) if alarm else self.log(text)
                 notify_systemd(f"STATUS={clean('; '.join(['monitoring', *self._reported.values()]), 1000)}")
 
         while True:
@@ -189,7 +189,7 @@ class WatchServer:
             await asyncio.Future()
 
     async def _log_events(self) -> None:
-        async for event in self.fleet.events(statuses=False):
+        async for event in self.fleet.live.events(statuses=False):
             if isinstance(event, MessageLogged):
                 self.log(f"{event.node}: {event.text}" if event.node else event.text)
             elif isinstance(event, NodeRebooted):
@@ -206,7 +206,7 @@ class WatchServer:
     async def _reload(self) -> None:
         async with self._reloading:
             try:
-                await self.fleet.reload()
+                await self.fleet.live.reload()
                 self._invalid = ""
             except GridtuiError as error:
                 if str(error) != self._invalid:
@@ -241,7 +241,7 @@ class WatchServer:
             writer.write(watch_socket.encode(None))
             await writer.drain()
             try:
-                if self.fleet.monitor and self.fleet.monitor.is_catching_up:
+                if self.fleet.live.monitor and self.fleet.live.monitor.is_catching_up:
                     raise CheckDeclined("it was suspended until a moment ago")
                 if build != self._build:
                     raise CheckDeclined("it runs another installation of gridtui; restart it")
@@ -265,8 +265,8 @@ class WatchServer:
 
     async def _attach(self, request: tuple[str, str], reply: Reply, link: WorkerLink) -> None:
         fleet, (settings, agent) = self.fleet, request
-        assert fleet.monitor
-        if settings != describe_monitoring(fleet.configured) or self.checks.has_other_keys(fleet.nodes, agent):
+        assert fleet.live.monitor
+        if settings != describe_monitoring(fleet.access.configured) or self.checks.has_other_keys(fleet.nodes, agent):
             raise CheckDeclined
-        await reply((fleet.monitor.method.value,))
-        await share_nodes(fleet.monitor, link)
+        await reply((fleet.live.monitor.method.value,))
+        await share_nodes(fleet.live.monitor, link)

@@ -76,12 +76,12 @@ class MuteControls:
         self._app.run_worker(report(), group="mutes")
 
     async def _mute(self, names: Sequence[str], kind: MuteKind, seconds: float | None, reason: str) -> str:
-        if mutes := await self._context.fleet.mute(names, kind, seconds=seconds, why=reason):
+        if mutes := await self._context.fleet.alerts.mute(names, kind, seconds=seconds, comment=reason):
             return self._record(describe_mute(mutes[0], self._context.clock()), mutes)
         return "no alert to acknowledge"
 
     async def _unmute(self, names: Sequence[str]) -> str:
-        if mutes := await self._context.fleet.unmute(names):
+        if mutes := await self._context.fleet.alerts.unmute(names):
             return self._record(f"unmuted (was {', '.join(sorted({str(mute.kind) for mute in mutes}))})", mutes)
         return "nothing to unmute"
 

@@ -46,7 +46,7 @@ class EventsScreen(TablePage[Event]):
         if not changed and self.rows:
             self.show()
             return
-        events = list(filter(is_alarm if self._alarms else event_text.is_listed, self.context.fleet.log()))
+        events = list(filter(is_alarm if self._alarms else event_text.is_listed, self.context.fleet.live.log()))
         follow = self.table.cursor >= self.table.count - 1
         empty = "no alerts in the log" if self._alarms else "no events yet: changes of state and reboots appear here"
         self.set_rows(events, empty, len(events) if follow else None)

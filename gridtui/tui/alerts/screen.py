@@ -206,17 +206,17 @@ class AlertsScreen(Page):
     def update_view(self, changed: bool) -> None:
         context = self.context
         now = context.clock()
-        mutes = [mute for mute in context.fleet.mutes() if mute.kind is not MuteKind.ASLEEP]
+        mutes = [mute for mute in context.fleet.alerts.mutes() if mute.kind is not MuteKind.ASLEEP]
         if changed or mutes != self._mutes:
             status = context.feed.status
-            controller = context.fleet.controller
+            controller = context.fleet.live.controller
             self._alerts = grouped(
                 [*([controller] if controller else []), *(status(name).verdict for name in context.fleet.nodes)]
             )
             self._mutes = mutes
             self._resolved = [
                 alert
-                for alert in text.find_resolved(context.fleet.log())
+                for alert in text.find_resolved(context.fleet.live.log())
                 if alert.node in context.fleet.nodes or alert.node == CONTROLLER
             ]
             self.rows.set_alerts(self._alerts, mutes, self._resolved, now)

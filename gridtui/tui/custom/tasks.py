@@ -108,10 +108,14 @@ async def run_in_terminal(context: DashboardContext, task: CustomTask, pause: bo
         # The outer shell survives Ctrl+C to report it: ssh exits with 255 after any signal.
         line = "exec " + portable(f"trap : INT; {'sudo -- ' * task.sudo}{script}; exit $?")
         try:
-            context.fleet.require_writable()
+            context.fleet.access.require_writable()
             if not task.local and name not in context.fleet.nodes:
                 raise UsageError("no longer in the inventory")
-            argv = ["/bin/sh", "-c", line] if task.local else await asyncio.to_thread(context.fleet.shell, name, line)
+            argv = (
+                ["/bin/sh", "-c", line]
+                if task.local
+                else await asyncio.to_thread(context.fleet.changes.shell, name, line)
+            )
             banner = plain(f"{THIS_MACHINE if task.local else name} ❯ {task.previews[name]}")
             status = await context.shells.run_foreground([*wrapper, banner, *argv])
         except GridtuiError as error:
@@ -122,7 +126,7 @@ async def run_in_terminal(context: DashboardContext, task: CustomTask, pause: bo
             break
         if status:
             errors[name] = f"exit {status}"
-    context.fleet.refresh(started)
+    context.fleet.live.refresh(started)
     context.activity.record_change(task.command, started, errors, kind=ActivityKind.CUSTOM, audited=not task.local)
     if errors:
         context.app.warn(plain(f"{context.fleet.fold(errors)}: {'; '.join(dict.fromkeys(errors.values()))}"))

@@ -30,7 +30,7 @@ def ask_destination(context: DashboardContext, node: str, marked: Sequence[str],
     def create_run(values: FormValues) -> DownloadRun:
         nodes = marked if values.get("from") == "marked" else [node]
         destination, fleet = os.path.abspath(os.path.expanduser(values["to"])), context.feed.fleet
-        return DownloadRun(fleet.files, fleet.push, nodes, path, destination, sudo.session)
+        return DownloadRun(fleet.files, fleet.changes.push, nodes, path, destination, sudo.session)
 
     async def preview(values: FormValues) -> list[Span]:
         run = create_run(values)

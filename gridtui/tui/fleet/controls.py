@@ -181,7 +181,7 @@ class MarkControls:
         if not query.strip():
             self.action_mark()
         else:
-            self.context.marks.add(self.context.fleet.select(query))
+            self.context.marks.add(self.context.fleet.selector.select(query))
             self.redraw()
 
     def action_mark_range(self) -> None:
@@ -222,7 +222,7 @@ class MarkControls:
 
     def command_compare(self, query: str) -> None:
         """Raises SelectionError."""
-        self._compare(self.context.fleet.select(query) if query.strip() else self.context.marks.names)
+        self._compare(self.context.fleet.selector.select(query) if query.strip() else self.context.marks.names)
 
     def _compare(self, names: Sequence[str]) -> None:
         from . import compare

@@ -38,7 +38,7 @@ class FleetGraphs(Horizontal):
 
     def arrange_plots(self, fleet: FleetSource, width: int, lines: int) -> None:
         """`lines` is the free height."""
-        has_pings = fleet.ping_method not in (PingMethod.LOCAL, PingMethod.NONE)
+        has_pings = fleet.live.ping_method not in (PingMethod.LOCAL, PingMethod.NONE)
         names = [name for name in _METRICS if has_pings or name != "rtt"][: max(1, width // MIN_WIDTH)]
         self.display = lines >= MIN_HEIGHT and width >= MIN_WIDTH and bool(fleet.nodes)
         self.request = PlotRequest()

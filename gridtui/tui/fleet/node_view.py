@@ -164,7 +164,7 @@ class NodeView:
             "labels": any(key.startswith("label:") for key in self._groups),
         }
         hidden = {name for name in self.table.hidden_columns - {"rtt"} if not filled.get(name)}
-        self.table.hide_columns(hidden | {"rtt"} if self.context.fleet.ping_method is PingMethod.NONE else hidden)
+        self.table.hide_columns(hidden | {"rtt"} if self.context.fleet.live.ping_method is PingMethod.NONE else hidden)
 
     def _is_far(self, name: str) -> bool:
         return (self.context.feed.status(name).trips.avg or 0.0) >= 0.001
@@ -187,7 +187,7 @@ class NodeView:
     def check_filter(self, query: str) -> None:
         """Raises SelectionError for an invalid selection. Search words are always valid."""
         if query and self.search.is_selection(query):
-            self.context.fleet.select(query)
+            self.context.fleet.selector.select(query)
 
     def filtered(self) -> Work[list[str]]:
         """The matching nodes in inventory order, or all nodes if the selection has become invalid."""
@@ -195,7 +195,7 @@ class NodeView:
             return (yield from self.search.find(self.selection))
         if self.selection:
             try:
-                names = self.context.fleet.select(self.selection)
+                names = self.context.fleet.selector.select(self.selection)
             except SelectionError as error:
                 self.filter_error = error  # e.g. a group that no longer exists
             else:
@@ -227,7 +227,7 @@ class NodeView:
 
     def history(self, name: str, metric: str) -> Sequence[float]:
         """Looks up the fleet on each call, because a replay replaces it."""
-        return self.context.fleet.history(name, metric)
+        return self.context.fleet.live.history(name, metric)
 
     def set_layout(self, layout: LayoutName) -> None:
         """Switch the layout and keep the selected node."""
@@ -238,7 +238,7 @@ class NodeView:
         if layout != "table" and layout not in self._metric_panes:
             pane = self._metric_panes[layout] = self.create_pane(layout)
             self._page.mount(cast("Widget", pane), after="#table")
-            if layout == "board" and self.context.fleet.ping_method is PingMethod.NONE:
+            if layout == "board" and self.context.fleet.live.ping_method is PingMethod.NONE:
                 pane.set_metric(find_metric("cpu"))
         self.table.display = self._page.query_one(TableHeader).display = layout == "table"
         for name, pane in self._metric_panes.items():

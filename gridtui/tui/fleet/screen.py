@@ -224,14 +224,14 @@ class FleetScreen(Page):
         if not self.has_class("-tall"):
             first = [*chosen, *first]  # the second line is not shown
         second = [
-            *summary.controller_warning(context.fleet.controller),
+            *summary.controller_warning(context.fleet.live.controller),
             *self._running_operations(),
-            *summary.recording_warning(context.fleet.recording_error),
+            *summary.recording_warning(context.fleet.live.recording_error),
             *chosen,
             *summary.format_marked(len(context.marks)),
             *summary.format_totals(self._total, wide),
             # Only the fallback is worth a notice. The node page always names the method.
-            *(summary.format_ping(PingMethod.TCP, wide) if context.fleet.ping_method is PingMethod.TCP else ()),
+            *(summary.format_ping(PingMethod.TCP, wide) if context.fleet.live.ping_method is PingMethod.TCP else ()),
         ]
         order = summary.format_order(self.nodes.sort, self.nodes.descending, self.nodes.grouping)
         self.query_one("#summary", TextLine).show((first, self.status_chunks()), (second, order))

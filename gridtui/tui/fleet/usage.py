@@ -99,9 +99,9 @@ class UsageSurvey:
     def update(self, is_asked: bool, is_shown: bool) -> None:
         """Unless the user has asked, a large fleet is left alone, and so is one that the background monitor watches."""
         fleet, now = self._feed.fleet, time.monotonic()
-        if self._feed.replay is not None or fleet.ping_method is PingMethod.NONE:
+        if self._feed.replay is not None or fleet.live.ping_method is PingMethod.NONE:
             return
-        is_cheap = len(fleet.nodes) <= MAX_UNASKED_NODES and not getattr(fleet, "attached", False)
+        is_cheap = len(fleet.nodes) <= MAX_UNASKED_NODES and not fleet.live.attached
         if (is_asked or (is_shown and is_cheap)) and now >= self._checked_at + len(fleet.nodes) / 500:
             self._checked_at, now, queued_at = now, self._feed.wall_clock(), _read_queue_time()
 
@@ -123,7 +123,7 @@ class UsageSurvey:
     async def _ask(self, name: str) -> None:
         asked_at, uses = self._feed.wall_clock(), None
         with suppress(GridtuiError, KeyError):  # the node is down or removed, which the table shows
-            uses = await self._feed.fleet._list_uses(name)
+            uses = await self._feed.fleet.queries.list_uses(name)
         if not self._is_current(name) or uses != self._answers[name][1]:
             self._feed.invalidate()
         self._answers[name] = asked_at, uses

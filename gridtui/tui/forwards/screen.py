@@ -100,7 +100,9 @@ class ForwardsScreen(TablePage[PortForward]):
 
     def action_add_forward(self) -> None:
         async def submit(values: FormValues) -> None:
-            await self._add(self.context.fleet.select(values["nodes"]) if values["nodes"] else (), values["port"])
+            await self._add(
+                self.context.fleet.selector.select(values["nodes"]) if values["nodes"] else (), values["port"]
+            )
 
         fields = (
             FormField("port", hint="PORT, LOCAL:PORT or LOCAL:HOST:PORT"),

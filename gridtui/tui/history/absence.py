@@ -62,7 +62,9 @@ class Absence:
                 self.save()
             if self._reads:
                 with suppress(GridtuiError):  # the recorder and the queue report their own errors
-                    chunks = await asyncio.to_thread(_read_absence, fleet, list(fleet.nodes), fleet.log(), *period, now)
+                    chunks = await asyncio.to_thread(
+                        _read_absence, fleet, list(fleet.nodes), fleet.live.log(), *period, now
+                    )
                     self.chunks = chunks if self._reads else ()
                 self._reads = max(0, self._reads - 1)
             seen = now
@@ -76,7 +78,7 @@ def _read_absence(
     from ...monitor.recorder.timeline import read_timeline
 
     window = Window(1, 1, since)  # one bucket, from `since` until decades later
-    timeline = read_timeline(fleet.recording, window, names, frozenset(), now, log=log, each_node=True)
+    timeline = read_timeline(fleet.live.recording, window, names, frozenset(), now, log=log, each_node=True)
     return describe_absence(timeline, until, count_ended_jobs(since, names))
 
 

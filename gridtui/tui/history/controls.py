@@ -169,7 +169,7 @@ class ReplayControls:
         from ..replay import Replay
 
         try:
-            path = self._feed.source.recording
+            path = self._feed.source.live.recording
         except GridtuiError as error:
             self._app.warn(error)
             return

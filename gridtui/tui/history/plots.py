@@ -75,20 +75,20 @@ class PagePlots:
         view, fleet, now = context.time_view, context.fleet, context.clock()
         live: dict[str, LiveHistory] = {}
         window = Window.ending(view.until or now, view.seconds, request.cells, request.split)
-        has_jobs, log, started = context.feed.replay is None, fleet.log(), time.process_time()
+        has_jobs, log, started = context.feed.replay is None, fleet.live.log(), time.process_time()
 
         def read(has_files: bool) -> Timeline:
             from ...jobs.queue.timeline import list_job_marks  # too slow for the first paint
             from ...monitor.recorder.timeline import read_timeline
 
-            path = fleet.recording if has_files else None
+            path = fleet.live.recording if has_files else None
             timeline = read_timeline(path, window, request.nodes, request.series, now, live, log)
             jobs = list_job_marks(window, request.nodes) if has_files and has_jobs else []
             return replace(timeline, marks=[*timeline.marks, *jobs])
 
         try:
             for names in batches(request.nodes):
-                live |= fleet._copy_histories(names, request.series)
+                live |= fleet.live.copy_histories(names, request.series)
                 await asyncio.sleep(0)
             self.timeline, self._error = await asyncio.to_thread(read, True), ""
         except GridtuiError as error:

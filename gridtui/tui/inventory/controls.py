@@ -37,9 +37,8 @@ class InventoryControls:
         self._written: list[tuple[InventoryPatch, Sequence[str]]] = []
         self._discovered = False
         """Whether the nodes are the targets of Prometheus."""
-        if hasattr(self._fleet, "on_members_changed"):  # not in a replay
-            self._fleet.on_members_changed = self.reload
-        if (reader := getattr(self._fleet, "prometheus", None)) and reader.inventory:  # a replay has no source
+        self._fleet.live.on_members_changed = self.reload
+        if (reader := self._fleet.prometheus) and reader.inventory:
             self._discovered, reader.reload = True, self.reload
 
     # ---- reloading ----
@@ -57,7 +56,7 @@ class InventoryControls:
         async with self._reloading:
             before = self._fleet.inventory
             try:
-                changes = await self._fleet.reload(sources)
+                changes = await self._fleet.live.reload(sources)
             except GridtuiError as error:
                 if always_report or str(error) != str(self._error):
                     text = f"{plain(str(error))}\n{context.key('edit_inventory')} opens the file."
@@ -137,7 +136,7 @@ class InventoryControls:
         from ...inventory.edit import plan_removal
 
         page = self._navigator.page
-        names = self._fleet.select(selection) if selection else page.targets if page else []
+        names = self._fleet.selector.select(selection) if selection else page.targets if page else []
 
         async def remove() -> None:
             if len(names) * len(self._fleet.nodes) > 2000:  # takes about a second or more

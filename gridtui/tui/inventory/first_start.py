@@ -16,7 +16,7 @@ from ..context import DashboardContext
 from ..kit.text import plain, plural
 
 if TYPE_CHECKING:
-    from ...fleet import Fleet
+    from ...fleet.core import FleetCore
     from ...ssh.hostkeys import NewHostKey
 
 POLL_INTERVAL = 0.5
@@ -27,7 +27,7 @@ MAX_WAIT = 6
 class FirstStart:
     def __init__(self, context: DashboardContext, reload: Callable[[Sequence[Path]], Awaitable[None]]) -> None:
         self._context, self._app, self._reload = context, context.app, reload
-        self._fleet = cast("Fleet", context.feed.fleet)
+        self._fleet = cast("FleetCore", context.feed.fleet)
         self._asked: set[NewHostKey] = set()
         self.changed = asyncio.Event()
         """The app sets it when the state of a node has changed."""
@@ -80,12 +80,12 @@ class FirstStart:
         """Return the unknown keys with the nodes that wait for each. That of a jump host holds up several."""
         keys: dict[NewHostKey, list[str]] = {}
         for name in names:
-            if isinstance(error := self._fleet._get_setup_error(name), HostKeyUnknown) and error.new_key:
+            if isinstance(error := self._fleet.live.get_setup_error(name), HostKeyUnknown) and error.new_key:
                 keys.setdefault(error.new_key, []).append(name)
         return keys
 
     def _name_host(self, key: NewHostKey, node: str) -> str:
-        jump = re.match(r"jump host (\S+): ", self._fleet.status(node).reach.error)
+        jump = re.match(r"jump host (\S+): ", self._fleet.live.status(node).reach.error)
         return key.host if (name := jump[1] if jump else node) == key.host else f"{name} ({key.host})"
 
     def ask_again(self, name: str) -> bool:
@@ -101,7 +101,7 @@ class FirstStart:
             sizes = await asyncio.to_thread(lambda: {key.file.stat().st_size for key in keys if key.file.exists()})
             if before not in (None, sizes):
                 for name in self._fleet.nodes.keys() & set().union(*keys.values()):
-                    self._fleet.retry(name)
+                    self._fleet.live.retry(name)
             before = sizes
             await asyncio.sleep(4 * POLL_INTERVAL)
 
@@ -113,7 +113,7 @@ class FirstStart:
         self._asked.update(keys)
         self._app.run_worker(self._follow_known_hosts(), group="known-hosts", exclusive=True)
         note = "Compare each with `ssh-keygen -lf /etc/ssh/ssh_host_TYPE_key.pub` on the node's console."
-        if changed := [name for name in fleet.nodes if isinstance(fleet._get_setup_error(name), HostKeyChanged)]:
+        if changed := [name for name in fleet.nodes if isinstance(fleet.live.get_setup_error(name), HostKeyChanged)]:
             note += f" The key of {fleet.fold(changed)} has CHANGED, and cannot be accepted here."
         rows = [(self._name_host(key, names[0]), f"{key.kind} {key.fingerprint}") for key, names in keys.items()]
         title = f"Trust {plural(len(rows), 'new host key')}?"
@@ -124,4 +124,4 @@ class FirstStart:
             except GridtuiError as error:
                 self._app.warn(plain(str(error)))
             for name in fleet.nodes.keys() & keys[key]:
-                fleet.retry(name)
+                fleet.live.retry(name)

@@ -46,7 +46,7 @@ def confirm_change(
 ) -> None:
     """Ask for confirmation, call `change`, and record the message that it returns in the activity log, for the nodes `names`."""
     try:
-        context.fleet.require_writable()
+        context.fleet.access.require_writable()
     except GridtuiError as error:
         on_message(str(error), "critical")
         return

@@ -132,7 +132,7 @@ class SubmitForm:
 
     async def _describe_nodes(self, spec: Spec) -> list[Span]:
         fleet = self._context.fleet
-        if spec.where and not fleet.select(spec.where):
+        if spec.where and not fleet.selector.select(spec.where):
             return [(f"no node matches `{spec.where}` now: the job would wait", "warning")]
         jobs = self._context.queue.jobs
         try:

@@ -130,7 +130,7 @@ class LogsScreen(DetailPage):
         try:
             if query.files and (reason := self.context.browser_refusal("follow_file")):
                 raise UsageError(reason)
-            async with aclosing(fleet.logs(query, names=self.names, on_notice=self._on_notice)) as batches:
+            async with aclosing(fleet.queries.logs(query, names=self.names, on_notice=self._on_notice)) as batches:
                 async for batch in batches:
                     self.buffer.add(batch)
                     self._stale = True
@@ -182,7 +182,7 @@ class LogsScreen(DetailPage):
             if notice.text
         }
         silent = set(self.names) - {node for node, _ in self._states}
-        down = {name for name in silent if name in fleet.nodes and fleet.status(name).reach.failed}
+        down = {name for name in silent if name in fleet.nodes and fleet.live.status(name).reach.failed}
         problems: dict[str, set[str]] = {}
         self._problems = sorted(found | {(name, "unreachable") for name in down})
         for node, text in self._problems:
@@ -327,7 +327,7 @@ class LogsScreen(DetailPage):
     def action_log_source(self) -> None:
         async def submit(values: FormValues) -> None:
             query, selection = sources.parse_fields(values, self.context.clock()), values["nodes"]
-            names = self.names if selection in ("", self._node_set) else self.context.fleet.select(selection)
+            names = self.names if selection in ("", self._node_set) else self.context.fleet.selector.select(selection)
             if not names:
                 raise UsageError(f"no node matches `{selection}`")
             count_backlog(query, len(names))

@@ -55,7 +55,7 @@ class Rollout:
             return await self._confirm(verb, [plan.node for plan in plans if plan.is_due], lines, reboots)
 
         fleet = self._context.feed.fleet
-        self._start("upgrade", names, lambda **hooks: fleet._upgrade(names, options, confirm=confirm, **hooks))
+        self._start("upgrade", names, lambda **hooks: fleet.updates.apply(names, options, confirm=confirm, **hooks))
 
     def reboot(self, names: Sequence[str], *, when_free: bool = False) -> None:
         async def confirm(plans: Sequence[RebootResult]) -> bool:
@@ -65,7 +65,7 @@ class Rollout:
 
         fleet = self._context.feed.fleet
         self._start(
-            "reboot", names, lambda **hooks: fleet._reboot(names, when_free=when_free, confirm=confirm, **hooks)
+            "reboot", names, lambda **hooks: fleet.reboots.run(names, when_free=when_free, confirm=confirm, **hooks)
         )
 
     async def _confirm(

@@ -89,7 +89,7 @@ class SpaceScreen(TablePage[SpaceRow]):
                 if self.node not in fleet.nodes:
                     raise GridtuiError("no longer in the inventory")
                 await measure_space(
-                    report, fleet.nodes[self.node], fleet._create_runner(), root=self._sudo, on_change=on_change
+                    report, fleet.nodes[self.node], fleet.access.create_runner(), root=self._sudo, on_change=on_change
                 )
             except GridtuiError as error:
                 report.status, report.error = "failed", str(error)

@@ -99,7 +99,7 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
 
     async def fetch(self, node: str) -> NodeUpdates:
         fleet = self.context.fleet
-        report = await Updater(fleet._create_runner()).list(fleet.nodes[node])
+        report = await Updater(fleet.access.create_runner()).list(fleet.nodes[node])
         if report.pending is None:
             raise GridtuiError(report.error)
         return report
@@ -165,7 +165,7 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
     def action_download_lists(self) -> None:
         async def download() -> None:
             try:
-                reports = await self.context.feed.fleet._list_updates(nodes, refresh=True)
+                reports = await self.context.feed.fleet.updates.list(nodes, refresh=True)
             except GridtuiError as error:
                 self.show_message(str(error))
                 return

@@ -64,7 +64,7 @@ class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
         self.reload(self.replies)  # a playbook may have run
 
     async def fetch(self, node: str) -> NodeAccounts:
-        self._runner = self._runner or self.context.fleet._create_runner()  # one question for all nodes
+        self._runner = self._runner or self.context.fleet.access.create_runner()  # one question for all nodes
         report = await read_accounts(self.context.fleet.nodes[node], self._runner)
         if not report.accounts:
             raise GridtuiError(report.error)
@@ -110,7 +110,7 @@ class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
         """The playbook's screen starts with a dry run."""
         context = self.context
         try:
-            plan = PlaybookPlan((context.fleet.playbooks().find("users"),))
+            plan = PlaybookPlan((context.fleet.queries.playbooks().find("users"),))
         except GridtuiError as error:
             context.app.warn(error)
         else:

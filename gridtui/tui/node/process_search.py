@@ -73,7 +73,7 @@ class ProcessSearchScreen(SurveyPage[NodeProcess, ProcessReply]):
         return f"{row.node} {processes.search_text(row.process)}"
 
     async def fetch(self, node: str) -> ProcessReply:
-        return await asyncio.to_thread(self._limit, node, await self.context.fleet.top(node, MAX_PROCESSES))
+        return await asyncio.to_thread(self._limit, node, await self.context.fleet.queries.top(node, MAX_PROCESSES))
 
     def _limit(self, node: str, found: Sequence[Process]) -> ProcessReply:
         quota, words = max(1, MAX_ROWS // len(self.nodes)), search_words(self.filter)

@@ -199,7 +199,7 @@ class SignalScreen(Dialog[str | None]):
 def ask_signal(context: DashboardContext, node: str, process: Process, on_sent: Callable[[], object]) -> None:
     """Let the user select and confirm a signal, send it and show the result."""
     try:
-        context.fleet.require_writable()
+        context.fleet.access.require_writable()
     except GridtuiError as error:
         context.app.warn(error)
         return
@@ -226,7 +226,7 @@ def ask_signal(context: DashboardContext, node: str, process: Process, on_sent: 
         try:
             if node not in context.fleet.nodes:
                 raise UsageError("not sent: the node is no longer in the inventory")
-            done = await context.fleet.signal(
+            done = await context.fleet.changes.signal(
                 node, process, signal, sudo=not process.ours, ask=None if process.ours else context.ask_sudo
             )
         except GridtuiError as error:

@@ -133,7 +133,7 @@ class NodeScreen(Page):
         context, node = self.context, self.node
         status = context.feed.fresh_status(node)
         if changed:
-            log = context.fleet.log()
+            log = context.fleet.live.log()
             self._events = tuple(
                 event for event in log if getattr(event, "node", "") == node and event_text.is_listed(event)
             )
@@ -169,7 +169,7 @@ class NodeScreen(Page):
         return PanelData(
             status,
             self.context.clock(),
-            tuple(self.context.fleet.explain_verdict(self.node)),
+            tuple(self.context.fleet.live.explain_verdict(self.node)),
             self._events,
             tuple(queue.on_node),
             queue.availability.get(self.node),
@@ -342,19 +342,21 @@ class NodeScreen(Page):
                 feed.replay is None
                 and status.reach.up
                 and status.sample is not None
-                and feed.fleet.ping_method is not PingMethod.NONE
+                and feed.fleet.live.ping_method is not PingMethod.NONE
             )
         if not (is_due or self._processes.active or feed.replay):
             self._processes.result = self.context.processes.get(self.node)
         if is_due:
             self._query_processes()
             if not self._uses.active or time.monotonic() >= self._uses.rested_at + USES_PAUSE:
-                self._start_query(self._uses, lambda: self.context.fleet._list_uses(self.node))
+                self._start_query(self._uses, lambda: self.context.fleet.queries.list_uses(self.node))
 
     def _query_processes(self) -> None:
         node = self.node
         self._processes.result = self._processes.result or LOADING  # in time for the first paint
-        self._start_query(self._processes, lambda: self.context.fleet.top(node, MAX_PROCESSES), "no processes reported")
+        self._start_query(
+            self._processes, lambda: self.context.fleet.queries.top(node, MAX_PROCESSES), "no processes reported"
+        )
 
     def action_containers(self) -> None:
         if self._expanded and self._expanded[-1] == "containers":
@@ -368,13 +370,13 @@ class NodeScreen(Page):
     def _query_containers(self) -> None:
         node = self.node
         self._containers.reset()
-        self._start_query(self._containers, lambda: self.context.fleet.containers(node))
+        self._start_query(self._containers, lambda: self.context.fleet.queries.containers(node))
 
     def _read_journal(self, unit: str) -> None:
         node = self.node
         self._unit = unit
         self._journal.reset()
-        self._start_query(self._journal, lambda: self.context.fleet.journal(node, unit))
+        self._start_query(self._journal, lambda: self.context.fleet.queries.journal(node, unit))
 
     # ---- processes ----
 

@@ -148,7 +148,7 @@ class PostureScreen(TablePage[Finding]):
             self.show_message(finding.advice or "no playbook fixes this finding", "text")
             return
         try:
-            playbook = self.context.fleet.playbooks().find(finding.playbook)
+            playbook = self.context.fleet.queries.playbooks().find(finding.playbook)
             plan = PlaybookPlan((playbook,), diff=True, extra=dict(finding.variables))
             self.context.navigator.open_playbook(plan, [self.node], dry=True)
         except GridtuiError as error:

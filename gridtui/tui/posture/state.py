@@ -57,13 +57,13 @@ class PostureCache:
 
     async def load_stored(self) -> None:
         """Load the stored reports, without replacing newer ones that arrived in the meantime."""
-        async for report in self._feed.source.stored_posture(lambda error: self._app.notify(str(error))):
+        async for report in self._feed.source.queries.stored_posture(lambda error: self._app.notify(str(error))):
             self._reports.setdefault(report.node, report)
         self._app.post_message(DataChanged())
 
     async def check(self, names: Sequence[str]) -> None:
         """Check nodes now. A node that does not answer keeps its previous posture. Raises GridtuiError."""
-        for name, report in (await self._feed.source.posture(names=names)).items():
+        for name, report in (await self._feed.source.queries.posture(names=names)).items():
             before = self.posture(name)
             self._stale.discard(name)
             self._reports[name] = report if report.posture is not None else replace(report, posture=before)

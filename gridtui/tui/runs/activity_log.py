@@ -172,7 +172,7 @@ class ActivityLog:
         return changed
 
     def _read_files(self) -> tuple[Sequence[joblog.LoggedRun], Sequence[tuple[Path, Activity]], Sequence[Activity]]:
-        logged, runs = joblog.read_all(), self._feed.source.playbook_runs()
+        logged, runs = joblog.read_all(), self._feed.source.queries.playbook_runs()
         old = [
             *((item.path, _log_entry(item)) for item in logged),
             *((item.folder, stored_run_entry(item)) for item in runs),

@@ -215,7 +215,7 @@ class PlaybooksScreen(DetailPage):
 
     def _read(self) -> None:
         try:
-            catalogue = self.context.fleet.playbooks()
+            catalogue = self.context.fleet.queries.playbooks()
         except GridtuiError as error:
             self.set_message(str(error))
             return

@@ -296,7 +296,7 @@ class ExecScreen(RunScreen):
         self.show()
         fleet = self.context.fleet
         try:
-            await (self._exec_locally if _is_local(task) else fleet.exec)(
+            await (self._exec_locally if _is_local(task) else fleet.changes.exec)(
                 task,
                 names=names,
                 on_lines=lambda node, stream, lines: results.on_output(node, lines),
@@ -316,7 +316,7 @@ class ExecScreen(RunScreen):
             self.set_message(f"{error}; `gridtui exec --retry-failed` cannot retry this run", "warning")
 
     async def _exec_locally(self, task: Task, *, names: Sequence[str], **callbacks: Any) -> dict[str, ExecResult]:
-        self.context.fleet.require_writable()
+        self.context.fleet.access.require_writable()
         nodes = [Node(name, "localhost", local=True) for name in names]
         async with Pool(self.context.fleet.settings.ssh) as pool:
             return await ExecRun(task, nodes, pool, ExecPlan(LOCAL_FANOUT), **callbacks).finish()

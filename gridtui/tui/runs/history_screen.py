@@ -54,7 +54,7 @@ class RunsScreen(TablePage[Activity]):
 
     def on_screen_resume(self) -> None:
         try:
-            entries = [stored_run_entry(run) for run in reversed(self.context.fleet.playbook_runs())]
+            entries = [stored_run_entry(run) for run in reversed(self.context.fleet.queries.playbook_runs())]
             self.set_rows(entries, "no stored runs: every playbook run and dry run is listed here")
         except GridtuiError as error:
             self.show_message(str(error))

@@ -148,7 +148,7 @@ class PlaybookScreen(RunScreen):
             )
 
         try:
-            result = await self.context.fleet.playbook(
+            result = await self.context.fleet.changes.playbook(
                 plan,
                 names=names,
                 on_progress=run_state.on_progress,
@@ -424,7 +424,7 @@ class PlaybookScreen(RunScreen):
         if self.plan is not None and self.plan.become_password:
             password = await context.ask_sudo(QUESTION)
         where = context.fleet.fold(names)
-        settled = await context.fleet.rollback_playbook(
+        settled = await context.fleet.changes.rollback_playbook(
             run, where, password=password, on_progress=run_state.on_progress
         )
         for name, result in settled.items():

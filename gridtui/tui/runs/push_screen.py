@@ -246,7 +246,7 @@ class PushScreen(RunScreen):
         self._table.move_cursor(0)
         self.show()
         operation.done = dict(
-            await self.context.fleet.push(
+            await self.context.fleet.changes.push(
                 plan,
                 names=names,
                 via_peers=peers and not operation.dry,

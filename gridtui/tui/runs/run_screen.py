@@ -324,7 +324,7 @@ class RunScreen(NodeListPage):
 
     def _allowed(self) -> bool:
         try:
-            self.context.fleet.require_writable()
+            self.context.fleet.access.require_writable()
         except GridtuiError as error:
             self.set_message(str(error))
             return False

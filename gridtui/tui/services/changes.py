@@ -7,8 +7,8 @@ from typing import Any
 
 from ...errors import GridtuiError
 from ...exec import containers
-from ...exec.services import ServiceResult
 from ...monitor.probes.services import CONTAINER, MISSING, Service
+from ...ops.services import ServiceResult
 from ..context import DashboardContext
 from ..kit.text import Span, plural
 from ..node.survey import SurveyPage, group_nodes
@@ -65,7 +65,7 @@ class HiddenContainers:
         async def unlock() -> None:
             fleet, nodes = self._context.feed.fleet, self.nodes
             try:
-                await fleet._find_sudo_password([fleet.nodes[node] for node in nodes])
+                await fleet.access.find_sudo_password([fleet.nodes[node] for node in nodes])
             except GridtuiError as error:
                 self._page.show_message(str(error))
             self._page.reload(nodes)

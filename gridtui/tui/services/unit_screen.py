@@ -8,8 +8,8 @@ from typing import ClassVar, NamedTuple
 
 from textual.binding import BindingType
 
-from ...exec.services import INVERSE, ServiceChange, ServiceResult
 from ...monitor.probes.services import CONTAINER, MISSING, Service, unit_name
+from ...ops.services import INVERSE, ServiceChange, ServiceResult
 from ..actions import bindings
 from ..kit import text
 from ..kit.dialogs import confirm

@@ -12,7 +12,7 @@ from ...model import EngineNode, Needs, Spec
 from ...placement import NodeExplanation
 from ...placement.rules import format_cpus
 from ...queue import Queue
-from ..context import MonitoredFleet
+from ...view import JobView
 from ..routing import accepts_engine, find_candidates
 
 
@@ -34,7 +34,7 @@ def is_checked(status: Status) -> bool:
 class NodeConstraints:
     """The nodes that one engine's jobs may use at this moment."""
 
-    def __init__(self, engine: str, fleet: MonitoredFleet, queue: Queue) -> None:
+    def __init__(self, engine: str, fleet: JobView, queue: Queue) -> None:
         self._engine, self._fleet = engine, fleet
         self._allowed: dict[str, tuple[str, ...]] = {}
         now = time.time()

@@ -8,7 +8,7 @@ from ....errors import EngineError, SshError
 from ....model import clean
 from ...engines.guarded import GuardedEngine
 from ...queue import Queue
-from ..context import MonitoredFleet
+from ...view import JobView
 from ..engine_set import EngineSet
 from ..routing import accepts_engine, engines_in_use
 
@@ -17,7 +17,7 @@ MARK = "gridtui"
 
 
 async def forward_drain(
-    fleet: MonitoredFleet, queue: Queue, engines: EngineSet, names: Sequence[str], drained: bool, why: str
+    fleet: JobView, queue: Queue, engines: EngineSet, names: Sequence[str], drained: bool, why: str
 ) -> dict[str, str]:
     """Return refusals by node. The stored requests for an unavailable engine remain, for the dispatcher. Raises StateError."""
     refusals: dict[str, str] = {}

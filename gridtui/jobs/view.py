@@ -16,6 +16,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from .. import inventory as inventories
+from .._base.compat import renamed_members
 from ..errors import SelectionError
 from ..events import Event, StatusUpdated, VerdictChanged
 from ..model import Layer, Node, Status
@@ -24,6 +25,11 @@ from ..model.metrics import FROM_COMMANDS
 if TYPE_CHECKING:
     from ..monitor import Monitor
     from ..monitor.bus import EventBus
+    from ..nodes.access import NodeAccess, SecretPrompt
+    from ..nodes.live import LiveState
+    from ..nodes.selector import NodeSelector
+    from ..ops.audit import AuditTrail
+    from ..settings import Settings
 
 IDLE_AFTER = 300.0
 """Seconds without jobs after which a monitored fleet closes its job logins."""
@@ -39,37 +45,56 @@ def _tests_health(where: str) -> bool:
     return False
 
 
+@renamed_members(holding="hold_connections")
 class JobView:
-    """A `JobsFleet`. Everything that does not depend on the login is passed on to the `FleetCore`."""
+    """What `Jobs`, the dispatcher and the engines know about the nodes. It is the engines' `NodeSource`."""
 
-    def __init__(self, fleet: Any) -> None:
-        self._fleet = fleet
+    def __init__(
+        self, access: NodeAccess, live: LiveState, selector: NodeSelector, get_audit: Callable[[], AuditTrail]
+    ) -> None:
+        self.access, self.live, self._selector, self._get_audit = access, live, selector, get_audit
+        self.hold_connections, self.require_writable = access.hold_connections, access.require_writable
+        self.candidates = selector.candidates
         self.judges_health = False
         """Whether `monitoring` also starts the fleet's own monitor if placement does not need it."""
-        self._monitor: Monitor | None = None
         self._bus: EventBus | None = None
         self._tasks: dict[object, asyncio.Task[None]] = {}
         """By the method that each runs."""
         self._users = 0
         self._needed_at = 0.0
-        self.set_nodes(fleet.nodes)
+        self._logins: tuple[object, bool] = None, False
+        """The nodes that `_has_logins` has last seen, and its answer."""
 
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._fleet, name)
+    @property
+    def nodes(self) -> Mapping[str, Node]:
+        return self.access.nodes
 
-    def set_nodes(self, nodes: Mapping[str, Node]) -> None:
-        self._has_logins = not self._fleet.prometheus and any(node.for_jobs() is not node for node in nodes.values())
-        if self._monitor:
-            self._monitor.set_nodes(nodes)
+    @property
+    def settings(self) -> Settings:
+        return self.access.settings
+
+    @property
+    def ask(self) -> SecretPrompt | None:
+        return self.access.ask
+
+    @property
+    def audit(self) -> AuditTrail:
+        return self._get_audit()
+
+    @property
+    def _has_logins(self) -> bool:
+        if self._logins[0] is not self.nodes:
+            self._logins = self.nodes, any(node.for_jobs() is not node for node in self.nodes.values())
+        return self._logins[1] and not self.access.prometheus
 
     @asynccontextmanager
     async def monitoring(self) -> AsyncIterator[None]:
         async with AsyncExitStack() as stack:
-            if self._fleet.monitor or self.judges_health or not self._has_logins:
-                await stack.enter_async_context(self._fleet.monitoring())
+            if self.live.monitor or self.judges_health or not self._has_logins:
+                await stack.enter_async_context(self.live.monitoring())
             self._users += 1
             try:
-                if not self._fleet.monitor:
+                if not self.live.monitor:
                     self.sample_for([""])
                 yield
             finally:
@@ -78,6 +103,7 @@ class JobView:
                     await self.close()
 
     def sample_for(self, selections: Iterable[str]) -> None:
+        """Make `status` and `select` valid for jobs with these selections. Repeat it while there are such jobs."""
         if self._has_logins and self._users and (distinct := set(selections)):
             self._needed_at = time.monotonic()
             self._start(self._sample_job_logins)
@@ -91,32 +117,31 @@ class JobView:
             self._tasks.pop(work).result()  # raises
 
     async def close(self) -> None:
-        tasks, self._tasks, self._monitor = self._tasks.values(), {}, None
+        tasks, self._tasks, self.live.job_monitor = self._tasks.values(), {}, None
         for task in tasks:
             task.cancel()
         if tasks:
             await asyncio.wait(tasks)
 
     async def _monitor_health(self) -> None:
-        async with self._fleet.monitoring():
+        async with self.live.monitoring():
             await asyncio.Future()
 
     async def _sample_job_logins(self) -> None:
         from ..monitor.job_logins import JobLoginMonitor
 
-        fleet = self._fleet
-        async with fleet.hold_connections() as pool, AsyncExitStack() as stack, asyncio.TaskGroup() as group:
-            monitor = self._monitor = JobLoginMonitor(fleet.nodes, fleet.settings, pool, fleet.alerts.store)
+        async with self.hold_connections() as pool, AsyncExitStack() as stack, asyncio.TaskGroup() as group:
+            monitor = self.live.job_monitor = JobLoginMonitor(self.nodes, self.settings, pool, self.live.alerts.store)
             stack.push_async_callback(monitor.close)
             await monitor.start()
             parts = [self._forward(monitor.events()), self._report_failed_logins(monitor)]
-            parts += [] if fleet.monitor else fleet._list_upkeep(monitor)
+            parts += [] if self.live.monitor else self.live.list_upkeep(monitor)
             tasks = list(map(group.create_task, parts))
-            while not fleet.monitor or time.monotonic() - self._needed_at < IDLE_AFTER:  # noqa: ASYNC110
+            while not self.live.monitor or time.monotonic() - self._needed_at < IDLE_AFTER:  # noqa: ASYNC110
                 await asyncio.sleep(IDLE_AFTER / 10)
-            self._monitor = None
+            self.live.job_monitor = None
             del self._tasks[self._sample_job_logins]
-            pool.retire(login for node in fleet.nodes.values() if (login := node.for_jobs()) is not node)
+            pool.retire(login for node in self.nodes.values() if (login := node.for_jobs()) is not node)
             for task in tasks:
                 task.cancel()
 
@@ -127,48 +152,41 @@ class JobView:
                 self.alarm(event.node, f"cannot start jobs: {status.reach.error}")
 
     def alarm(self, node: str | None, text: str) -> None:
-        if self._fleet.monitor or not self._users:  # else it would be printed beside `Jobs.on_warning`
-            self._fleet.alarm(node, text)
-
-    def apply_mutes(self) -> None:
-        if self._monitor:
-            self._monitor.apply_mutes()
-
-    def retry_login(self, name: str) -> None:
-        if self._monitor:
-            self._monitor.watch(name).retry()
+        """Publish a warning about a node, or about this machine if `node` is None."""
+        if self.live.monitor or not self._users:  # else it would be printed beside `Jobs.on_warning`
+            self.access.alarm(node, text)
 
     def status(self, name: str) -> Status:
-        fleet = self._fleet
-        status: Status
         try:
-            if self._monitor:
-                status = self._monitor.status(name)
+            if self.live.job_monitor:
+                status = self.live.job_monitor.status(name)
             else:
-                status = fleet.build_status(name) if self._sample_job_logins in self._tasks else fleet.status(name)
+                status = (
+                    self.live.build_status(name) if self._sample_job_logins in self._tasks else self.live.status(name)
+                )
         except KeyError:  # removed from the inventory before sampling began
-            status = fleet.status(name)
-        if self._monitor_health in self._tasks and name in fleet.nodes:
-            watch = fleet.monitor and fleet.monitor.watch(name)
+            status = self.live.status(name)
+        if self._monitor_health in self._tasks and name in self.nodes:
+            watch = self.live.monitor and self.live.monitor.watch(name)
             if not watch or watch.reach.pending or (watch.reach.up and not watch.is_complete):
                 return replace(status, sample=None)  # or `! state=critical` would match too early
         return status
 
     def select(self, text: str) -> list[str]:
         def read_health(name: str) -> Status:
-            status: Status = self._fleet.status(name)
+            status = self.live.status(name)
             return replace(status, facts=self.status(name).facts)
 
-        chosen = inventories.select(text, self._fleet.inventory)
-        self._fleet._validate_selection(chosen)
-        return chosen.resolve(self._fleet.inventory, read_health if _tests_health(text) else self.status)
+        chosen = inventories.select(text, self.access.inventory)
+        self._selector.validate(chosen)
+        return chosen.resolve(self.access.inventory, read_health if _tests_health(text) else self.status)
 
     async def events(self) -> AsyncIterator[Event]:
         """Yield the updates of `status`."""
         from ..monitor.bus import EventBus
 
         self._bus = self._bus or EventBus(self.status)
-        forwarding = asyncio.create_task(self._forward(self._fleet.events()))
+        forwarding = asyncio.create_task(self._forward(self.live.events()))
         try:
             async for event in self._bus.read():
                 yield event

@@ -3,44 +3,27 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
-from typing import Protocol
 
 from ..errors import GridtuiError, ProbeError, UsageError
-from ..inventory.become import SudoPrompt
-from ..model import Node, clean
+from ..exec import containers
+from ..exec.model import ExecResult, ExecStatus, Task, TaskSummary
+from ..exec.scripts import ScriptRunner
+from ..exec.sudo import Ask
+from ..model import clean
 from ..monitor import queries
 from ..monitor.probes import Containers, services
 from ..monitor.probes.services import CONTAINER, MISSING, VERBS, Service, unit_name
-from ..settings import Settings
+from ..nodes.access import NodeAccess
 from ..ssh import Connection, portable, quote
-from . import containers
-from .model import ExecResult, ExecStatus, Task, TaskSummary
-from .scripts import ScriptRunner
-from .sudo import Ask
 
 READ_TIMEOUT = 30.0
 CHANGE_TIMEOUT = 200.0
 """Seconds. By default, systemd allows a unit 90 to stop and 90 to start."""
 INVERSE = {"start": "stop", "restart": "stop", "stop": "start", "enable": "disable", "disable": "enable"}
-
-
-class ServiceFleet(Protocol):
-    """The part of `fleet.Fleet` that `Services` uses."""
-
-    settings: Settings
-    _ask_sudo: SudoPrompt | None
-
-    def _create_runner(self) -> ScriptRunner: ...
-    @property
-    def nodes(self) -> Mapping[str, Node]: ...
-    def require_writable(self) -> None: ...
-    async def exec(
-        self, task: Task, *, names: Iterable[str], on_result: Callable[[ExecResult], None], ask: Ask | None
-    ) -> object: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,8 +67,11 @@ def _command(*arguments: str) -> str:
 class Services:
     """The units of a started fleet. Reading needs no privileges and raises SshError or ProbeError."""
 
-    def __init__(self, fleet: ServiceFleet, connect: Callable[[str], Awaitable[Connection]]) -> None:
-        self._fleet, self._connect = fleet, connect
+    def __init__(
+        self, access: NodeAccess, connect: Callable[[str], Awaitable[Connection]], run: Callable[..., Awaitable[object]]
+    ) -> None:
+        """`run` is `Changes.exec`."""
+        self._access, self._connect, self._run = access, connect, run
         self._changes: dict[str, list[ServiceChange]] = {}
         self.hidden: set[str] = set()
         """The nodes whose last list lacked root's containers."""
@@ -123,14 +109,14 @@ class Services:
 
     async def _list_containers(self, node: str) -> Containers:
         """Never asks for the sudo password, but uses it while the dashboard remembers it."""
-        fleet, may_sudo = self._fleet, self._fleet.settings.posture.sudo
+        access, may_sudo = self._access, self._access.settings.posture.sudo
         listed = await queries.list_containers(await self._connect(node), may_sudo and node not in self._needs_password)
-        if not (may_sudo and fleet._ask_sudo and fleet._ask_sudo.is_known):
+        if not (may_sudo and access.ask_sudo and access.ask_sudo.is_known):
             self._runner = None
         elif listed.is_partial:
-            self._runner = self._runner or fleet._create_runner()  # it remembers which nodes refuse the password
+            self._runner = self._runner or access.create_runner()  # it remembers which nodes refuse the password
             self._needs_password.add(node)
-            listed = await containers.add_root_containers(listed, fleet.nodes[node], self._runner)
+            listed = await containers.add_root_containers(listed, access.nodes[node], self._runner)
         (self.hidden.add if listed.is_partial else self.hidden.discard)(node)
         self._needs_password |= self.hidden
         return listed
@@ -156,7 +142,7 @@ class Services:
 
         `targets` maps nodes to their result of `show`, which resolves aliases: `sshd` is `ssh.service` on Debian.
         """
-        self._fleet.require_writable()
+        self._access.require_writable()
         is_container = unit_name(unit).startswith(CONTAINER)
         if verb not in (verbs := containers.VERBS if is_container else VERBS):
             raise UsageError(f"unknown service action `{clean(verb, 40)}`", hint=f"use one of {', '.join(verbs)}")
@@ -192,10 +178,10 @@ class Services:
             on_result(node, result)
 
         async def run(task: Task, nodes: Sequence[str]) -> None:
-            known = [node for node in nodes if node in self._fleet.nodes]
+            known = [node for node in nodes if node in self._access.nodes]
             for node in {*nodes} - {*known}:
                 record(ExecResult(node, ExecStatus.SKIPPED, error="no longer in the inventory"))
-            await self._fleet.exec(task, names=known, on_result=record, ask=ask)
+            await self._run(task, names=known, on_result=record, ask=ask)
 
         await asyncio.gather(*(run(task, nodes) for task, nodes in groups.items()))
         await asyncio.gather(*readers)
