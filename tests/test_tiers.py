@@ -23,7 +23,7 @@ SUNDAY = date(2026, 12, 27)
         ("playbooks/roles/sandbox/defaults/main.yml", "lab/test_sandboxes lab/test_node_setup"),
         ("playbooks/reboot.yml", "lab/test_updates"),
         ("gridtui/jobs/runner/serve.sh", "jobs/runner/test_once lab/test_runner lab/test_jobs jobs/engines/test_ssh"),
-        ("gridtui/tui/alerts/screen.py", "tui/test_alerts tui/test_every_screen lab/test_dashboard"),
+        ("gridtui/tui/alerts/screen.py", "tui/alerts/test_screen tui/test_every_screen lab/test_dashboard"),
         ("gridtui/_base/fanout.py", "_base/test_fanout"),
         ("tests/lab/plays.py", "lab/test_guard"),
         ("tests/ssh/conftest.py", "ssh/test_pool"),
@@ -56,7 +56,7 @@ def test_ci_runs_the_smoke_set_then_the_newest_changes_then_the_rest():
 
 def test_distant_modules_of_a_new_change_do_not_displace_the_closest_of_an_older_one():
     order = selector.order_modules([["gridtui/jobs/runner/keeper.sh"], ["gridtui/tui/alerts/screen.py"]], {}, SUNDAY)
-    modules = "tests/jobs/runner/test_once.py", "tests/tui/test_alerts.py", "tests/lab/test_jobs.py"
+    modules = "tests/jobs/runner/test_once.py", "tests/tui/alerts/test_screen.py", "tests/lab/test_jobs.py"
     assert sorted(modules, key=order.index) == list(modules)
 
 

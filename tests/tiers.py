@@ -77,7 +77,7 @@ def pytest_collection_modifyitems(items):
 def _is_slow(item):
     if LAB in item.path.parents or any(map(item.get_closest_marker, ("repeat", "other_shell"))):
         return True
-    starts_dashboard = item.path.parent.name == "tui" and inspect.iscoroutinefunction(item.function)
+    starts_dashboard = TESTS / "tui" in item.path.parents and inspect.iscoroutinefunction(item.function)
     return (starts_dashboard or "program" in item.fixturenames) and not item.get_closest_marker("quick")
 
 

@@ -64,13 +64,13 @@ from gridtui.tui.runs.push_screen import PushScreen
 from gridtui.tui.services.screen import ServicesScreen
 from gridtui.tui.services.unit_screen import UnitScreen
 
-from .fake import FakeFleet, mixed_fleet
-from .fake_chores import CHORE_SCENES, CHORE_SCREENS
-from .fake_inventory import form_scene, patch_scene
-from .fake_jobs import CLUSTERS, fill_queue
-from .fake_services import show_processes, show_services, show_unit
-from .recorded import OUTAGE, recording
-from .scenes_files import FILE_SCENES, FILE_SCREENS
+from .fakes.chores import CHORE_SCENES, CHORE_SCREENS
+from .fakes.fleet import FakeFleet, mixed_fleet
+from .fakes.inventory import form_scene, patch_scene
+from .fakes.jobs import CLUSTERS, fill_queue
+from .fakes.recording import OUTAGE, recording
+from .fakes.services import show_processes, show_services, show_unit
+from .files.scenes import FILE_SCENES, FILE_SCREENS
 from .screens import screen_text, until, wait_for_start
 
 Scene = Callable[[Dashboard, "Pilot[int]"], Awaitable[None]]

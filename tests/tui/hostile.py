@@ -16,7 +16,7 @@ from gridtui.monitor.probes.units import Unit
 from gridtui.monitor.probes.users import LoginSession
 from gridtui.settings import GuardSettings, Settings
 
-from .fake import GIB, FakeFleet
+from .fakes.fleet import GIB, FakeFleet
 from .gallery import gallery_fleet
 
 TEXTS = {

@@ -24,7 +24,7 @@ from benchmarks.terminal import Screen
 from tests.waiting import until
 
 ROOT = Path(__file__).parents[2]
-LIVE = (sys.executable, "-m", "tests.tui.live")
+LIVE = (sys.executable, "-m", "tests.tui.programs.live")
 """The dashboard over 12 made-up nodes."""
 LEFT_OUT = ("COLUMNS", "LINES", "TERM", "COLORTERM", "INSIDE_EMACS", "TMUX")
 

@@ -13,7 +13,7 @@ from gridtui.tui.app import Dashboard
 from gridtui.tui.fleet.table import FleetTable
 from tests.waiting import async_until
 
-from .fake import FakeFleet, mixed_fleet
+from .fakes.fleet import FakeFleet, mixed_fleet
 
 WIDE = (160, 50)
 ROUNDS = 20

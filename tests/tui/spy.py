@@ -7,7 +7,7 @@ from typing import Any
 
 from gridtui.settings import GuardSettings
 
-from .fake import FakeFleet
+from .fakes.fleet import FakeFleet
 
 FLEET = ("exec", "push", "signal", "shell", "rollback_playbook", "mute", "unmute")
 JOBS = ("cancel", "retry", "hold", "release", "prioritise", "drain", "undrain", "dispatch", "submit_all", "fetch")

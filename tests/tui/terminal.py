@@ -29,7 +29,7 @@ class Terminal:
         command = ["tmux", "-S", str(self._socket), *words]
         return subprocess.run(command, capture_output=True, text=True, check=True, env=environment).stdout
 
-    def run(self, *arguments: str, environment: str = "", module: str = "tests.tui.live") -> None:
+    def run(self, *arguments: str, environment: str = "", module: str = "tests.tui.programs.live") -> None:
         """Start a module as a program, the dashboard over a made-up fleet unless another is named."""
         command = f"{environment} {sys.executable} -m {module} {' '.join(arguments)}"
         # `exec` in a child shell, whose process id is then the program's.

@@ -59,9 +59,9 @@ from gridtui.tui.services.changes import HiddenContainers, ServiceKeys
 from gridtui.tui.services.screen import ServicesScreen
 from gridtui.tui.services.unit_screen import UnitScreen
 
-from .fake import FakeFleet
-from .fake_chores import CHORE_SCREENS
-from .scenes_files import FILE_SCREENS
+from .fakes.chores import CHORE_SCREENS
+from .fakes.fleet import FakeFleet
+from .files.scenes import FILE_SCREENS
 from .screens import until
 
 OWNERS = {

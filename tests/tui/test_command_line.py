@@ -27,8 +27,8 @@ from gridtui.tui.node.screen import NodeScreen
 from gridtui.tui.page import CommandLine, Page
 from gridtui.tui.posture.screen import PostureScreen
 
-from .fake import FakeFleet, mixed_fleet
-from .fake_jobs import fill_queue
+from .fakes.fleet import FakeFleet, mixed_fleet
+from .fakes.jobs import fill_queue
 from .screens import WIDE, make_dashboard, notifications, screen_text, table, until, wait_for_start
 from .test_actions import OWNERS, implementers
 

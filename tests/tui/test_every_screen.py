@@ -30,8 +30,8 @@ from gridtui.tui.page import CommandLine, Page
 from gridtui.tui.runs.activity_screen import ActivityScreen
 
 from .checks import Checks
-from .fake import FakeFleet
-from .fake_inventory import survive_reloads
+from .fakes.fleet import FakeFleet
+from .fakes.inventory import survive_reloads
 from .gallery import DIALOG_SCENES, SCENES, SCREEN_CLASSES, gallery_app, gallery_fleet, open_scene, settle
 from .hostile import lines
 from .screens import notifications, screen_text, until

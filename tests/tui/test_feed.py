@@ -9,7 +9,7 @@ from textual.message import Message
 from gridtui.model import Layer
 from gridtui.tui.feed import DataChanged, StatusFeed
 
-from .fake import FakeFleet
+from .fakes.fleet import FakeFleet
 from .screens import until
 
 

@@ -20,7 +20,7 @@ from gridtui.tui.kit.text import StyledText, width
 from gridtui.tui.node import resource_panels, system_panels
 from gridtui.tui.node.panel_text import PanelData
 
-from .fake import START, mixed_fleet
+from .fakes.fleet import START, mixed_fleet
 
 Formatter = Callable[[Status, int], Sequence[StyledText]]
 

@@ -12,7 +12,7 @@ from gridtui.tui.kit import text
 from gridtui.tui.page import CommandLine, Page
 
 from .checks import Checks
-from .fake import FakeFleet
+from .fakes.fleet import FakeFleet
 from .gallery import DIALOG_SCENES, SCENES, gallery_app, open_scene, settle
 from .hostile import TEXTS, forbidden, hostile_fleet, lines, width
 from .screens import screen_text, until

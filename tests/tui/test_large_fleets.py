@@ -11,7 +11,7 @@ from gridtui.model import Layer, Node, PingMethod, Reach, RoundTrips, State, Sta
 from gridtui.tui.actions import BY_NAME
 from gridtui.tui.feed import DataChanged
 
-from .fake import FakeFleet, mixed_fleet
+from .fakes.fleet import FakeFleet, mixed_fleet
 from .gallery import settle
 from .screens import make_dashboard, screen_text, table, until, wait_for_start
 

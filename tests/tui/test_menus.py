@@ -12,7 +12,7 @@ from gridtui.tui.kit.forms import FormField, FormScreen, MenuLines, MenuScreen
 from gridtui.tui.kit.table import GAP, TableColumn, fit_columns
 from gridtui.tui.services.screen import ServicesScreen
 
-from .fake import FakeFleet
+from .fakes.fleet import FakeFleet
 from .gallery import open_scene
 from .host import StyledHost
 from .screens import make_dashboard, notices, screen_text, table, until, wait_for_start

@@ -17,7 +17,7 @@ from gridtui.tui.kit.bars import KeyBar
 from gridtui.tui.kit.output import OutputLines
 
 from .checks import Checks
-from .fake import FakeFleet, mixed_fleet
+from .fakes.fleet import FakeFleet, mixed_fleet
 from .gallery import gallery_app, gallery_fleet, open_scene
 from .screens import WIDE, make_dashboard, notifications, screen_text, until, wait_for_start
 from .spy import read_only, record_changes

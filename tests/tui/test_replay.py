@@ -18,8 +18,8 @@ from gridtui.tui.fleet.latency_board import LatencyBoard
 from gridtui.tui.history.controls import SPEEDS, Playhead, draw_timeline, timeline_cell
 from gridtui.tui.replay import Replay
 
-from .fake import START, FakeFleet
-from .recorded import OUTAGE, recording
+from .fakes.fleet import START, FakeFleet
+from .fakes.recording import OUTAGE, recording
 from .screens import WIDE, make_dashboard, notices, screen_text, table, until, wait_for_start
 
 

@@ -23,7 +23,7 @@ from gridtui.tui.kit.keys import format_key
 from gridtui.tui.kit.lines import Lines
 from gridtui.tui.node.screen import NodeScreen
 
-from .fake import FakeFleet, mixed_fleet
+from .fakes.fleet import FakeFleet, mixed_fleet
 from .screens import WIDE, make_dashboard, screen_text, table, until, wait_for_start
 
 

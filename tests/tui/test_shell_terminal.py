@@ -15,7 +15,7 @@ from gridtui.tui.kit import tmux
 from tests import waiting
 from tests.ssh.openssh import Sshd, descendants
 
-from .fake import mixed_fleet
+from .fakes.fleet import mixed_fleet
 from .screens import make_dashboard, notifications, until, wait_for_start
 from .terminal import Terminal
 

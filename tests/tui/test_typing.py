@@ -35,7 +35,7 @@ PROMPTS = [
 def terminal(tmp_path: Path) -> Iterator[Terminal]:
     made = Terminal(tmp_path, 120, 40)
     made.start()
-    made.run(module="tests.tui.restless", environment=f"XDG_STATE_HOME={tmp_path}/state")
+    made.run(module="tests.tui.programs.restless", environment=f"XDG_STATE_HOME={tmp_path}/state")
     made.wait_for("12 nodes", gone="pending")
     yield made
     made.close()

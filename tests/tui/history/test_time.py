@@ -1,0 +1,160 @@
+"""Zooming, panning and pointing at plots, and the line after an absence."""
+
+import random
+from contextlib import asynccontextmanager
+
+import pytest
+
+from gridtui.model import Layer
+from gridtui.monitor.history import Presence
+from gridtui.monitor.timeline import Mark, MarkKind, NodeTimeline, Period, Timeline, Window
+from gridtui.tui.history.absence import describe_absence
+from gridtui.tui.history.time_view import RANGE_LABELS, RANGES, TimeView
+from gridtui.tui.kit.plot import Plot
+
+from ..fakes.fleet import START, FakeFleet
+from ..fakes.recording import OUTAGE, recording
+from ..gallery import SCENES, gallery_fleet
+from ..screens import make_dashboard, screen_text, until, wait_for_start
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_the_cursor_stays_in_view_and_out_of_the_future(seed):
+    rng, view, now = random.Random(seed), TimeView(), START
+    for _ in range(200):
+        now += rng.choice((0, 2, 4000))
+        match rng.randrange(4):
+            case 0:
+                view.zoom(rng.choice(list(RANGES.values())), now)
+            case 1:
+                view.pan(rng.choice((-1, 1)), now)
+            case 2:
+                view.point_at((view.cursor or now) + rng.uniform(-1, 1) * view.seconds, now)
+            case 3 if rng.random() < 0.2:
+                view.resume()
+        assert view.until is None or view.until <= now
+        assert view.cursor is None or view.until - view.seconds <= view.cursor <= view.until
+
+
+@asynccontextmanager
+async def show_recorded(tmp_path, fleet=None):
+    fleet = fleet or FakeFleet(3)
+    fleet.advance(5)
+    fleet.recording = recording(tmp_path / "a.db", fleet.nodes)
+    app = make_dashboard(fleet)
+    async with app.run_test(size=(160, 40)) as pilot:
+        await wait_for_start(app, pilot)
+        yield app, pilot
+    await app.history.close_sources()
+
+
+def read_bar(app):
+    return app.screen.plots.bar.render_line(0).text if app.screen.plots.bar.display else ""
+
+
+@pytest.mark.parametrize("scene", ["fleet", "node", "board", "compare", "gpus"])
+async def test_one_key_zooms_all_plots_of_a_screen(scene, tmp_path):
+    async with show_recorded(tmp_path, gallery_fleet()) as (app, pilot):
+        await SCENES[scene](app, pilot)
+        for seconds, label in list(RANGE_LABELS.items())[1:]:
+            await pilot.press("minus")
+            await until(pilot, lambda label=label: label in read_bar(app))
+            window = app.screen.plots.timeline.window
+            assert window.until - window.since == pytest.approx(seconds)
+            windows = {plot._axis.window for plot in app.screen.query(Plot) if plot.region}
+            assert windows == (set() if scene == "board" else {window})
+        await pilot.press("plus", "left_curly_bracket")
+        await until(pilot, lambda: "7 days  until Fri Sep 18" in read_bar(app))
+        await pilot.press("right_curly_bracket")
+        await until(pilot, lambda: "until" not in read_bar(app))
+
+
+async def test_the_cursor_reads_values_and_opens_the_logs_and_the_replay(tmp_path):
+    async with show_recorded(tmp_path) as (app, pilot):
+        app.navigator.open_node("db01")
+        await pilot.press("colon", *"zoom 1h", "enter")
+        await until(pilot, lambda: "up 89.7%  watched 83%  × down  · nobody watched  ! alert" in read_bar(app))
+        await pilot.press("left_parenthesis")
+        await until(pilot, lambda: "13:23:20  down  ! db01: tcp: connection refused" in read_bar(app))
+        await pilot.press("L")
+        await until(pilot, lambda: app.context.fleet.logs.calls)
+        ((query, names),) = app.context.fleet.logs.calls
+        assert (query.until, query.follow, names) == (OUTAGE + 30, False, ["db01"])
+        await pilot.press("escape")
+        await pilot.click("#plot-cpu", offset=(9, 2))
+        await until(pilot, lambda: "CPU 52% " in screen_text(app))  # it rose from 0 to 100 in two hours
+        cursor = app.context.time_view.cursor
+        assert cursor == pytest.approx(START - 3600, abs=180)
+        await pilot.press("H")
+        await until(pilot, lambda: app.history.replay and app.history.replay.time == cursor)
+        await pilot.press("comma")  # now the replay's key
+        await until(pilot, lambda: app.history.replay.time < cursor)
+        assert app.context.time_view.cursor is None
+
+
+async def test_escape_returns_to_the_present_before_it_leaves(tmp_path):
+    async with show_recorded(tmp_path) as (app, pilot):
+        await pilot.press("enter", "comma", "comma")
+        page, view = app.screen, app.context.time_view
+        assert view.cursor
+        await pilot.press("escape")
+        assert (app.screen, view.until) == (page, None)
+        await pilot.press("escape", "comma", "enter", "escape")  # the fleet's cursor survives a visit to a node
+        assert app.screen is app.fleet_screen and view.cursor
+
+
+async def test_a_damaged_recording_is_named_and_leaves_the_recent_values(tmp_path):
+    async with show_recorded(tmp_path) as (app, pilot):
+        (tmp_path / "a.db").write_text("not a database")
+        await pilot.press("minus")
+        await until(pilot, lambda: "1 hour" in read_bar(app))
+        assert "a.db" in read_bar(app) and app.screen.plots.timeline.track("db01", "cpu").means
+
+
+async def test_the_plots_follow_a_node_that_moves_under_the_cursor(tmp_path):
+    async with show_recorded(tmp_path, fleet := FakeFleet(3)) as (app, pilot):
+        app.screen.plots.command_zoom("1h")  # after a key, the cursor would follow its node
+        await until(pilot, lambda: "db01 up" in read_bar(app))
+        app.screen.plots.update = lambda changed=False: None  # no load is due
+        fleet.fail("web03", Layer.TCP, "refused")
+        await until(pilot, lambda: app.screen.nodes.node == "web03" and "web03 up" in read_bar(app))
+
+
+async def test_the_screen_goes_on_behind_a_dialog():
+    app = make_dashboard(fleet := FakeFleet(3))
+    fleet.advance(5)
+    async with app.run_test(size=(160, 40)) as pilot:
+        await wait_for_start(app, pilot)
+        await SCENES["secret"](app, pilot)
+        fleet.fail("web03", Layer.TCP, "connection refused")
+        await until(pilot, lambda: "down: tcp" in screen_text(app) and "Passphrase" in screen_text(app))
+
+
+async def test_the_second_start_says_what_happened_meanwhile(tmp_path):
+    (earlier := FakeFleet(3)).now = OUTAGE - 1800
+    async with show_recorded(tmp_path, earlier) as (app, pilot):
+        assert "since" not in screen_text(app)
+    await app.context.close()
+    (tmp_path / "a.db").unlink()
+    async with show_recorded(tmp_path) as (app, pilot):
+        line = "since Mon 12:53: db01 down for 5 min; 1 alert on db01; nobody watched for 10 min"
+        await until(pilot, lambda: line in screen_text(app))
+        await pilot.press("escape")
+        await until(pilot, lambda: "since" not in screen_text(app))
+
+
+@pytest.mark.parametrize(
+    ("seconds", "periods", "marks", "jobs", "line"),
+    [
+        (300, [], [], (0, 0), ""),
+        (300, [], [MarkKind.REBOOT], (0, 0), "a rebooted; nobody watched"),
+        (7200, [], [], (0, 0), "nobody watched"),
+        (7200, [(0, 7200, Presence.UP)], [], (0, 0), "no outage, reboot or alert"),
+        (7200, [(0, 7200, Presence.OFF)], [], (3, 1), "1 job failed; 3 jobs succeeded"),
+    ],
+)
+def test_the_line_after_an_absence(seconds, periods, marks, jobs, line):
+    node = NodeTimeline({}, [Period(START + since, START + until, presence) for since, until, presence in periods])
+    timeline = Timeline(Window(1, 1, START), {"a": node}, [Mark(START + 1, kind, "a", "") for kind in marks])
+    chunks = describe_absence(timeline, START + seconds, jobs)
+    assert "".join(part for chunk in chunks for part, _ in chunk[1:]) == line

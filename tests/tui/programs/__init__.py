@@ -1,0 +1,1 @@
+"""Dashboards that tests start as processes in a real terminal."""

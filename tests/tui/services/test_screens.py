@@ -1,0 +1,157 @@
+"""The unit list and the page of one unit."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from gridtui.exec.services import _parse_result
+from textual.pilot import Pilot
+
+from gridtui.exec import ExecResult, ExecStatus
+from gridtui.model import Layer
+from gridtui.monitor.probes.services import Service
+from gridtui.tui.kit.dialogs import SecretScreen
+from gridtui.tui.services import unit_screen
+from gridtui.tui.services.changes import preview_change
+
+from ..fakes.fleet import FakeFleet
+from ..fakes.services import wait_for_replies
+from ..screens import WIDE, make_dashboard, notices, screen_text, until, wait_for_start
+
+UNIT = "nginx.service"
+
+
+@pytest.fixture
+def fleet(monkeypatch: pytest.MonkeyPatch) -> FakeFleet:
+    """db04, db01 (without systemd), gpu02, and web03 (where nginx has failed)."""
+    monkeypatch.setattr(unit_screen, "PREVIEW_WAIT", 600)
+    fleet = FakeFleet(4)
+    fleet.advance(1)
+    fleet.services.states["web03"][UNIT].state = "failed"
+    return fleet
+
+
+def states(fleet: FakeFleet) -> list[str]:
+    return [fleet.services.states[node][UNIT].state for node in ("db04", "gpu02", "web03")]
+
+
+async def press(pilot: Pilot[int], keys: str, *expected: str) -> None:
+    await pilot.press(*keys.split())
+    await until(pilot, lambda: all(text in screen_text(pilot.app) for text in expected))
+
+
+async def test_stop_on_all_nodes_and_undo(fleet: FakeFleet) -> None:
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        await press(pilot, "S", "on 3 of 4 nodes", "no systemd: db01")
+        await wait_for_replies(pilot)
+        assert "✖ failed nginx.service 1 2 enabled" in " ".join(screen_text(app).split())
+        await press(pilot, "K", f"Stop {UNIT} on 2 nodes?", "active → inactive: db04,gpu02", "skipped, failed: web03")
+        await press(pilot, "n * K", f"Stop {UNIT} on 2 nodes?")
+        assert states(fleet) == ["active", "active", "failed"]
+        await press(pilot, "y", "2 inactive", "stop: done", "u undo")
+        assert states(fleet) == ["inactive", "inactive", "failed"]
+        await press(pilot, "escape", "inactive db04,gpu02")
+        await press(pilot, "enter", "u undo")
+        await press(pilot, "u", f"Undo: start {UNIT} on 2 nodes?")
+        await press(pilot, "y", "2 active", "start: done")
+        assert states(fleet) == ["active", "active", "failed"]
+        await press(pilot, "A", f"stop {UNIT}", f"start {UNIT}")
+
+
+async def test_the_selected_node_is_changed_with_sudo(fleet: FakeFleet) -> None:
+    fleet.services.uid = 1000
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        app.commands.run(app.commands.parse("services nginx"))
+        await wait_for_replies(pilot)
+        assert "K stop" not in screen_text(app)
+        await pilot.press("K", "u")
+        await until(pilot, lambda: f"cannot stop {UNIT}: failed\nnothing to undo" in notices(app))
+        for password, outcome, state in (
+            ("x", "sudo: the password was refused", "failed"),
+            ("r i g h t", "done", "active"),
+        ):
+            await press(pilot, "r", f"Restart {UNIT} on web03?", "sudo systemctl restart")
+            await pilot.press("y")
+            await until(pilot, lambda: isinstance(app.screen, SecretScreen))
+            await press(pilot, f"{password} enter", f"restart: {outcome}")
+            assert states(fleet)[2] == state
+        await press(pilot, "u", f"Undo: stop {UNIT} on web03?", "sudo systemctl stop")
+        await press(pilot, "n", "u undo")
+        app.navigator.open_services(["db04"], UNIT)
+        assert not (await wait_for_replies(pilot)).applies("undo_change")
+
+
+@pytest.mark.quick
+async def test_frozen_unreachable_and_removed_nodes_are_skipped(fleet: FakeFleet) -> None:
+    fleet.services.frozen.add("db04")
+    fleet.fail("gpu02", Layer.TCP, "refused")
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        await press(pilot, "S", "no reply yet: db04", "unreachable: gpu02", UNIT)
+        await press(pilot, "a", "exit 4", "no systemd")
+        await press(pilot, "* a", f"Start {UNIT} on web03?", "skipped, no reply yet: db04")
+        await press(pilot, "y", "start: done")
+        await press(pilot, "K", f"Stop {UNIT} on web03?")
+        del fleet.nodes["web03"]
+        await press(pilot, "y", "stop: no longer in the inventory", "4 unknown")
+        assert states(fleet)[2] == "active"
+
+
+async def test_the_node_page_opens_the_selected_unit_or_container(monkeypatch: pytest.MonkeyPatch) -> None:
+    app = make_dashboard()
+    opened: list[object] = []
+    monkeypatch.setattr(
+        app.navigator, "open_logs", lambda nodes, unit, container="": opened.append((nodes, unit, container))
+    )
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        app.navigator.open_node("web03")
+        await press(pilot, "", "Failed units")
+        app.screen.set_focus(app.screen.query_one("#panel-units"))
+        await press(pilot, "L S", "web03 › certbot.service", "1 inactive")
+        await press(pilot, "enter escape c", "nginx:1.27")
+        await pilot.press("L")
+        await until(
+            pilot, lambda: opened == [(["web03"], "certbot.service", "")] * 2 + [(["web03"], "", "web-[b]1[/]")]
+        )
+
+
+@pytest.mark.parametrize(
+    ("verb", "fields", "warning"),
+    [
+        ("stop", {"affects_access": True}, "may cut SSH access"),
+        ("stop", {"dependants": ("b.service",)}, "Also stops dependent units: b.service"),
+        ("stop", {"triggers": ("a.socket",)}, "a.socket can start it again"),
+        ("stop", {"boot": "transient"}, "cannot be undone"),
+        ("disable", {"linked": True}, "cannot be undone"),
+    ],
+)
+def test_warnings(verb: str, fields: dict[str, Any], warning: str) -> None:
+    plain = Service("a.service", "active", boot="enabled")
+    assert warning not in str(preview_change(verb, {"a": plain}, {}, ",".join))
+    assert warning in str(preview_change(verb, {"a": plain, "b": replace(plain, **fields)}, {}, ",".join))
+
+
+def test_success_is_reported_only_if_observed() -> None:
+    show = b"Id=a.service\nActiveState=activating\nSubState=auto-restart\n"
+    crashed = ExecResult("a", ExecStatus.OK, 0, show + b"@\n0\n@\n" + show + b"@end\n")
+    assert _parse_result("start", crashed).error == "the unit exited after the start (auto-restart)"
+    lost = ExecResult("a", ExecStatus.UNREACHABLE, stdout=show + b"@\n", error="connection lost")
+    assert _parse_result("stop", lost).error == "result unknown: connection lost"
+
+
+async def test_containers_are_listed_and_a_stop_warns_of_removal(fleet):
+    fleet.services.containers["web03"] = "0123456789ab\tscratch\tnginx:1\tUp 2 hours\t\n= 0123456789ab true no\n"
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        await press(pilot, "S", "1 container", "container:scratch", "nginx:1")
+        await wait_for_replies(pilot)
+        await press(pilot, "/ s c r a t enter K", "Stop container:scratch on web03?", "This removes the container")
