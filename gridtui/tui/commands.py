@@ -235,10 +235,10 @@ def complete(
     indent = line[: len(line) - len(line.lstrip())]
     word, blank, rest = line[len(indent) :].partition(" ")
     if not blank:
-        found = best_matches(
+        matches = best_matches(
             word.replace("-", "_"), ((command.name, command.help) for command in commands.values()), MAX_COMPLETIONS
         )
-        return [_complete_name(indent, commands[name], description) for name, description in found]
+        return [_complete_name(indent, commands[name], description) for name, description in matches]
     command = find_command(word, commands)
     if command is None or not command.args:
         return []

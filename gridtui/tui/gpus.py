@@ -98,9 +98,9 @@ class GpusScreen(TablePage[Card]):
         fleet, cards, down = self.context.fleet, [], {}
         for name in fleet.nodes:
             status = fleet.live.status(name)
-            if status.sample and (found := list_cards(name, status.sample.parts)):
+            if status.sample and (node_cards := list_cards(name, status.sample.parts)):
                 if status.reach.up:
-                    cards += found
+                    cards += node_cards
                 else:  # the last sample says nothing about now
                     down[name] = status.reach.error
         if (board := Board(0.0, cards, down)) != self._board or not self.rows:

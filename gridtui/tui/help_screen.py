@@ -78,8 +78,8 @@ def build_sections(
     current: Sequence[Scope], keys: Mapping[str, str], known: Iterable[commands.CommandSpec]
 ) -> list[HelpSection]:
     """All sections, those of the current scopes first."""
-    order = [*current, *(scope for scope in TITLES if scope not in current)]
-    pressed = [_key_sections(scope, keys) for scope in order if scope in TITLES]
+    scopes = [*current, *(scope for scope in TITLES if scope not in current)]
+    pressed = [_key_sections(scope, keys) for scope in scopes if scope in TITLES]
     typed = tuple(HelpRow(f":{commands.usage(command)}", "", command.help) for command in known)
     selections = tuple(HelpRow(example, "", text) for example, text in _SELECTIONS)
     signs = tuple(

@@ -71,10 +71,10 @@ class NetworkScreen(TablePage[Row]):
     def default_detail(self) -> list[StyledText]:
         if (row := self.table.selected) is None:
             return []
-        own = [link for link in self._links if link.source == row[0] and (self._is_matrix or link.target == row[1])]
-        if error := next((link.error for link in own if link.error), ""):
+        links = [link for link in self._links if link.source == row[0] and (self._is_matrix or link.target == row[1])]
+        if error := next((link.error for link in links if link.error), ""):
             return [((text.plain(error), "warning"),)]
-        worst = max(own, key=lambda link: (link.loss or 0, link.avg or 0))
+        worst = max(links, key=lambda link: (link.loss or 0, link.avg or 0))
         return [((text.plain(f"worst: to {worst.target} at {worst.address}: {worst.format_latency()}"), "dim"),)]
 
     @property

@@ -41,10 +41,10 @@ class NodeAndCommandProvider(Provider):
         if not isinstance(page := self.screen, Page):
             return
         for command in context.commands.available(page).values():
-            found = rank(typed, command.name) if command.args else None
-            if found is not None:
+            name_rank = rank(typed, command.name) if command.args else None
+            if name_rank is not None:
                 open_line = partial(page.open_command_line, f"{command.name} ")
-                yield Hit(_SCORES[found], Content(f":{usage(command)}"), open_line, command.name, command.help)
+                yield Hit(_SCORES[name_rank], Content(f":{usage(command)}"), open_line, command.name, command.help)
 
 
 class PaletteScreen(CommandPalette):

@@ -213,8 +213,8 @@ class Replay:
         self, on_error: Callable[[StateError], None] | None = None
     ) -> AsyncIterator[PostureReport]:
         none: tuple[PostureReport, ...] = ()
-        for look in none:
-            yield look
+        for report in none:
+            yield report
 
     @property
     def recording(self) -> Path | None:

@@ -31,13 +31,13 @@ async def follow_settings(context: DashboardContext, home: FleetScreen, load: Ca
     applied = seen if isinstance(seen, Settings) else context.feed.fleet.settings
     while True:
         await wait_for_tick(INTERVAL)
-        if (found := await asyncio.to_thread(_try, load)) == seen:
+        if (loaded := await asyncio.to_thread(_try, load)) == seen:
             continue
-        seen = found
+        seen = loaded
         try:
-            if isinstance(found, str):
-                raise GridtuiError(found)
-            waiting, applied = _apply(context, home, applied, found), found
+            if isinstance(loaded, str):
+                raise GridtuiError(loaded)
+            waiting, applied = _apply(context, home, applied, loaded), loaded
         except GridtuiError as error:
             context.app.notify(plain(str(error)), title="Settings not reloaded", severity="error", timeout=10)
         else:

@@ -225,9 +225,9 @@ class Shells:
             shell = self._stopped(name)
             argv: Sequence[str] = ()
             if shell is None:
-                if (found := await self._command(name)) is None:
+                if (command := await self._command(name)) is None:
                     continue
-                argv = found
+                argv = command
                 shell = ShellSession(name, self._feed.now(), "here")
                 self.opened.append(shell)
             progress = f" ({at + 1} of {len(names)})" if len(names) > 1 else ""

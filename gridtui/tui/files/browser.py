@@ -159,17 +159,17 @@ class FilesScreen(TablePage[FileEntry]):
         async def run() -> None:
             files, sudo = self.context.fleet.files, self._sudo
             try:
-                found = await files.open(self._node, path, sudo.session)
+                opened = await files.open(self._node, path, sudo.session)
             except GridtuiError as error:
                 if not self._listing.path:
                     self.set_rows((), explain_error(self.context, error, sudo))
                 raise
-            if isinstance(found, DirectoryListing):
-                await self._show_listing(found, select)
+            if isinstance(opened, DirectoryListing):
+                await self._show_listing(opened, select)
                 return
-            name = path if path.startswith("/") else found.path
+            name = path if path.startswith("/") else opened.path
             if self.is_active:
-                self.app.push_screen(FileScreen(found, name, sudo))
+                self.app.push_screen(FileScreen(opened, name, sudo))
             directory, selected = posixpath.split(name)
             self._wanted = directory
             if directory != self._listing.path:

@@ -140,12 +140,12 @@ class TextPage(DetailPage):
         view = self.view
         if not view.needle:
             return
-        found = view.page.find(view.needle, view.cursor, step, including)
-        if found is None:
-            found = view.page.find(view.needle, 0 if step > 0 else view.count - 1, step, including=True)
-        self.show_message(f"no match for `{view.needle}`" if found is None else "", "warning")
-        if found is not None:
-            view.show_match(found)
+        line = view.page.find(view.needle, view.cursor, step, including)
+        if line is None:
+            line = view.page.find(view.needle, 0 if step > 0 else view.count - 1, step, including=True)
+        self.show_message(f"no match for `{view.needle}`" if line is None else "", "warning")
+        if line is not None:
+            view.show_match(line)
 
     def action_back(self) -> None:
         if self.is_active:

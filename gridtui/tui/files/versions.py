@@ -86,9 +86,9 @@ class FileVersionsScreen(TablePage[VersionRow]):
         return row.names if (row := self.table.selected) else ()
 
     def summary(self) -> list[StyledText]:
-        found = [len(row.names) for row in self.rows if row.first.digest]
-        result = f"{text.plural(len(found), 'version')} on {sum(found)} of {text.plural(len(self._names), 'node')}"
-        role = "ok" if found == [len(self._names)] else "text"
+        counts = [len(row.names) for row in self.rows if row.first.digest]
+        result = f"{text.plural(len(counts), 'version')} on {sum(counts)} of {text.plural(len(self._names), 'node')}"
+        role = "ok" if counts == [len(self._names)] else "text"
         return [format_location("", self._path, self.size.width), *self._sudo.chunks(), ((result, role),)]
 
     def default_detail(self) -> list[StyledText]:

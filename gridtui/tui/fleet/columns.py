@@ -155,7 +155,7 @@ def _history_column(name: str, priority: int, default_from: int, *metrics: str, 
 
     def cell(data: CellData, width: int) -> StyledText:
         series = [data.history(metric)[-width:] for metric in metrics]
-        values = series[0] if len(series) == 1 else [sum(some) for some in zip(*series, strict=False)]
+        values = series[0] if len(series) == 1 else [sum(samples) for samples in zip(*series, strict=False)]
         line = text.ticks(values, width, None if least else 100.0, least)
         return ((_flatten(line), "faint" if data.stale else "flow0"),)
 

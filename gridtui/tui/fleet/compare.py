@@ -115,12 +115,12 @@ def value_rows(
     for metric in METRICS:
         if metric.name == "state":
             continue
-        found = [
+        values = [
             scores[at] if metric.name == "posture" else None if state.no_data else metric.value(status, None)
             for at, (status, state) in enumerate(zip(statuses, states, strict=True))
         ]
-        if any(found) or (metric.name != "loss" and 0 in found):
-            lines.append(_row(metric, found, column))
+        if any(values) or (metric.name != "loss" and 0 in values):
+            lines.append(_row(metric, values, column))
     return lines
 
 
@@ -135,13 +135,13 @@ def _header(statuses: Sequence[Status], column: int, chosen: int) -> StyledText:
     return tuple(parts)
 
 
-def _row(metric: DisplayMetric, found: Sequence[float | None], column: int) -> StyledText:
-    known = [value for value in found if value is not None]
+def _row(metric: DisplayMetric, values: Sequence[float | None], column: int) -> StyledText:
+    known = [value for value in values if value is not None]
     median = statistics.median(known)
     best = _best(metric, known)
     parts: list[Span] = [(text.fit(metric.title, LABEL_WIDTH), "dim")]
     width = min(_VALUE_WIDTH, column - 1)
-    for value in found:
+    for value in values:
         shown = text.fit(metric.form(value), width, right=True)
         parts.append((shown, "faint" if value is None else "text"))
         words, role = "", "dim"
@@ -197,8 +197,8 @@ def fact_rows(statuses: Sequence[Status], width: int) -> list[StyledText]:
     lines: list[StyledText] = []
     same: list[str] = []
     for title, read in _FACTS:
-        found = [text.plain(read(status.facts)) if status.facts is not None else "" for status in statuses]
-        _add_fact(lines, same, title, found, column, words=title == "supports")
+        values = [text.plain(read(status.facts)) if status.facts is not None else "" for status in statuses]
+        _add_fact(lines, same, title, values, column, words=title == "supports")
     _add_fact(lines, same, "groups", [" ".join(status.node.groups) for status in statuses], column, words=True)
     names = dict.fromkeys(name for status in statuses for name in status.node.labels)
     for name in names:
@@ -212,21 +212,21 @@ def fact_rows(statuses: Sequence[Status], width: int) -> list[StyledText]:
 
 
 def _add_fact(
-    lines: list[StyledText], same: list[str], title: str, found: Sequence[str], column: int, words: bool = False
+    lines: list[StyledText], same: list[str], title: str, values: Sequence[str], column: int, words: bool = False
 ) -> None:
-    known = [value for value in found if value]
+    known = [value for value in values if value]
     if not known:
         return
-    if len(known) == len(found) and len(set(found)) == 1:
+    if len(known) == len(values) and len(set(values)) == 1:
         same.append(title)
         return
     common, times = Counter(known).most_common(1)[0]
-    shown = list(found)
+    shown = list(values)
     if words:
         everywhere = set.intersection(*({*value.split()} for value in known))
-        shown = [" ".join(word for word in value.split() if word not in everywhere) for value in found]
+        shown = [" ".join(word for word in value.split() if word not in everywhere) for value in values]
     parts: list[Span] = [(text.fit(title, LABEL_WIDTH), "dim")]
-    for value, detail in zip(found, shown, strict=True):
+    for value, detail in zip(values, shown, strict=True):
         if not value:
             parts.append((text.fit(text.UNKNOWN, column), "faint"))
         elif value == common and times > 1:

@@ -99,12 +99,12 @@ class SelectionIndex:
     @cached_property
     def labels(self) -> Mapping[str, Mapping[str, int]]:
         """The node count for each value of each label."""
-        found: dict[str, Counter[str]] = {}
+        counts: dict[str, Counter[str]] = {}
         for node in self._nodes.values():
             for label, value in node.labels.items():
                 if _LABEL.fullmatch(label) and value:
-                    found.setdefault(label, Counter())[value] += 1
-        return {label: _count(found[label].elements()) for label in sorted(found)}
+                    counts.setdefault(label, Counter())[value] += 1
+        return {label: _count(counts[label].elements()) for label in sorted(counts)}
 
     @cached_property
     def sets(self) -> Mapping[str, int]:
@@ -230,9 +230,9 @@ def complete(text: str, index: SelectionIndex) -> list[Completion]:
         ]
     if end.kind == "value":
         typed = end.typed.lstrip("\"'")
-        found = best_matches(typed, _values(end.field, index))
+        matches = best_matches(typed, _values(end.field, index))
         return [
-            Completion(before + quoted, word, description) for word, description in found if (quoted := quote(word))
+            Completion(before + quoted, word, description) for word, description in matches if (quoted := quote(word))
         ]
     if end.kind == "operator":
         completions: list[Completion] = []
@@ -269,21 +269,21 @@ def _operands(typed: str, index: SelectionIndex) -> list[tuple[str, str, bool]]:
     if typed.startswith("@"):
         groups = best_matches(typed[1:], ((word[1:], description) for word, description in _groups(index)))
         return [(f"@{word}", description, True) for word, description in groups]
-    found = best_matches(typed, words())
+    matches = best_matches(typed, words())
     # A group is also found by its bare name.
     bare = [
         (f"@{word}", description)
         for word, description in best_matches(typed, ((name, _format_count(n)) for name, n in index.groups.items()))
     ]
     if typed:
-        found = [*bare[:4], *(suggestion for suggestion in found if suggestion not in bare)]
+        matches = [*bare[:4], *(suggestion for suggestion in matches if suggestion not in bare)]
     exact = typed if _is_field(typed, index) else ""
     comparing = (
         [(f"{typed}{op}", description, False) for op, description in _comparisons(typed, index).items()]
         if exact
         else []
     )
-    rest = [(word, description, ends.get(word, True)) for word, description in found]
+    rest = [(word, description, ends.get(word, True)) for word, description in matches]
     given = {word for word, _, _ in comparing}
     return [*comparing, *(suggestion for suggestion in rest if suggestion[0] not in given)][:MAX_COMPLETIONS]
 

@@ -84,10 +84,10 @@ class FilterControls:
 
     def _show(self, query: str) -> None:
         """Apply a filter and select its first match. Clearing the filter keeps the selected node."""
-        found = self._nodes.pane.node if self._nodes.selection else None
+        selected = self._nodes.pane.node if self._nodes.selection else None
         self._nodes.selection = query
         self._nodes.order()
-        self._nodes.go_to_match(found)
+        self._nodes.go_to_match(selected)
         self._page.show_breadcrumbs()
 
     def action_clear(self) -> None:

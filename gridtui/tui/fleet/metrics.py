@@ -49,8 +49,8 @@ class DisplayMetric:
 
 def _sampled(name: str) -> Callable[[Status, Posture | None], float | None]:
     def value(status: Status, posture: Posture | None) -> float | None:
-        found = None if status.sample is None else status.sample.metrics.get(name)
-        return None if found is None or found != found else found
+        number = None if status.sample is None else status.sample.metrics.get(name)
+        return None if number is None or number != number else number
 
     return value
 

@@ -204,13 +204,13 @@ class NodeView:
                 return names
         return list(self.context.fleet.nodes)
 
-    def go_to_match(self, found: str | None = None) -> None:
-        """Select the first match, or `found` if there is no filter."""
+    def go_to_match(self, node: str | None = None) -> None:
+        """Select the first match, or `node` if there is no filter."""
         if self.selection:
-            found = self.search.first(self.selection, self.shown)
+            node = self.search.first(self.selection, self.shown)
             self.pane.pin_cursor()
-        if found is not None:
-            self.pane.seek(found)
+        if node is not None:
+            self.pane.seek(node)
         self.on_change()
 
     # ---- table, map or board ----

@@ -55,11 +55,11 @@ Line = str | GroupHeader
 
 
 def count_states(names: Sequence[str], status: Callable[[str], Status]) -> Work[Mapping[StateKind, int]]:
-    found: Counter[StateKind] = Counter()
+    counts: Counter[StateKind] = Counter()
     for batch in batches(names):
-        found.update([display_state(status(name)).kind for name in batch])
+        counts.update([display_state(status(name)).kind for name in batch])
         yield
-    return found
+    return counts
 
 
 class _GroupTotals:

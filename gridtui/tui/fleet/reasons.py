@@ -23,8 +23,8 @@ _ABBREVIATIONS = (
 
 def format_cause(reason: str) -> str:
     """A reason without the layer and the address, which its row already shows."""
-    progress, found, cause = reason.partition(" (was: ")
-    if found and cause.endswith(")"):  # start with the cause
+    progress, separator, cause = reason.partition(" (was: ")
+    if separator and cause.endswith(")"):  # start with the cause
         return f"was: {_LAYER.sub('', text.strip_address(cause[:-1]))} ({text.plain(progress)})"
     return _LAYER.sub("", text.strip_address(reason))
 

@@ -54,7 +54,7 @@ class NodeSearch:
     def find(self, words: str) -> Work[list[str]]:
         """The nodes that match every word, in inventory order."""
         phrases = self._phrases(search_words(words))
-        texts, found = self._texts, []
+        texts, names = self._texts, []
         # The name of a column shows it for all nodes, unless the inventory uses that word.
         titles = [
             word for word in phrases if word in _TITLES and not any(f"\n{word}" in text for text in texts.values())
@@ -71,12 +71,12 @@ class NodeSearch:
                 status = self._status(name) if missing else None
                 matches = list(takewhile(bool, (self._match(status, word) for word in missing))) if status else []
                 if len(matches) == len(missing):
-                    found.append(name)
+                    names.append(name)
                     columns.update(matches)
             yield
         self.columns = tuple(sorted(columns - {"why"}))
         self.names_column = bool(titles)
-        return found
+        return names
 
     def _match(self, status: Status, word: str) -> str:
         """Return the column in which a word matches, or ''."""

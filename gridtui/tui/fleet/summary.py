@@ -140,7 +140,7 @@ def describe_node(status: Status, now: float) -> list[StyledText]:
     if status.facts is not None and not verdict.reasons:
         facts = status.facts
         about = (facts.os_name, facts.kernel, f"{facts.cpus} CPUs" if facts.cpus else "", facts.cpu_model)
-        chunks += [((text.plain(content), "dim"),) for content in about if content]
+        chunks += [((text.plain(fact), "dim"),) for fact in about if fact]
     return chunks
 
 
@@ -163,11 +163,11 @@ def describe_group(header: GroupHeader, worst: Status | None, now: float) -> lis
     return chunks
 
 
-def describe_empty(content: str, key: str, awaited: Sequence[str] = ()) -> StyledText:
-    """The placeholder of a pane without nodes. `key` clears the filter `content`, which `awaited` nodes may yet match."""
+def describe_empty(query: str, key: str, awaited: Sequence[str] = ()) -> StyledText:
+    """The placeholder of a pane without nodes. `key` clears the filter `query`, which `awaited` nodes may yet match."""
     if awaited:
         nodes = plural(len(awaited), "node") if awaited[1:] else text.plain(awaited[0])
         return ((f"asking {nodes} who works there…", "dim"),)
-    if not content:
+    if not query:
         return (("the inventory has no nodes", "strong"),)
-    return ((f'no node matches "{text.plain(content)}"', "strong"), (f"   {key} shows all nodes", "dim"))
+    return ((f'no node matches "{text.plain(query)}"', "strong"), (f"   {key} shows all nodes", "dim"))

@@ -113,8 +113,8 @@ class PagePlots:
     def build_axis(self, nodes: Sequence[str], selected: str | None = None) -> TimeAxis:
         """Return the axis with the outages of these nodes, or of the `selected` one, and describe it in the bar."""
         timeline = self.timeline
-        own = [timeline.list_presence(name) for name in ([selected] if selected else nodes)]
-        presence = [max(bucket) for bucket in zip(*own, strict=True)] or [Presence.UNSEEN] * timeline.window.length
+        by_node = [timeline.list_presence(name) for name in ([selected] if selected else nodes)]
+        presence = [max(bucket) for bucket in zip(*by_node, strict=True)] or [Presence.UNSEEN] * timeline.window.length
         axis = TimeAxis(timeline.window, presence, timeline.marks, self._context.time_view.cursor)
         self.bar.show((self._describe(axis, nodes, selected), self._list_hints()))
         return axis

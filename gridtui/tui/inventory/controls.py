@@ -67,7 +67,7 @@ class InventoryControls:
             else:
                 # No await before these calls: nothing may be drawn with the old nodes.
                 context.feed.reload_nodes()
-                context.marks.set_order(self._fleet.nodes)
+                context.marks.set_nodes(self._fleet.nodes)
                 self._navigator.home.reload_nodes()
                 if self._error or not (before.sources or self._discovered):  # their notices are outdated
                     self._app.clear_notifications()

@@ -102,9 +102,9 @@ def _format_label(label: tuple[str, str]) -> str:
 
 def _complete(words: Iterable[str], typed: str) -> list[Completion]:
     head, space, last = typed.rpartition(" ")
-    found = sorted(word for word in words if word.startswith(last) and word not in head.split())
-    del found[MAX_COMPLETIONS:-1]  # the last one limits the common prefix
-    return [Completion(head + space + word, word) for word in found]
+    matches = sorted(word for word in words if word.startswith(last) and word not in head.split())
+    del matches[MAX_COMPLETIONS:-1]  # the last one limits the common prefix
+    return [Completion(head + space + word, word) for word in matches]
 
 
 def format_patch(patch: InventoryPatch) -> list[Span]:

@@ -160,7 +160,7 @@ def format_requirements(spec: Spec, width: int, engine: str = "") -> list[Styled
         sandbox = [f"decided by {engine}"]
         lines += _labelled_lines("engine", f"{engine} {format_options(spec.engine_options)}".rstrip(), width)
     sandbox += [f"image {box.image}"] if box.image else []
-    sandbox += [f"{item.path}{' (writable)' if item.writable else ''}" for item in box.mounts]
+    sandbox += [f"{mount.path}{' (writable)' if mount.writable else ''}" for mount in box.mounts]
     lines += _labelled_lines("sandbox", ", ".join(sandbox), width)
     if spec.idle is not None:
         lines += _labelled_lines("idle only", _idle(spec.idle), width)
@@ -188,12 +188,12 @@ def _input(name: str, path: str) -> str:
 
 
 def _idle(idle: Idle) -> str:
-    content = [f"no user activity for {text.age(idle.after)}", f"load per core below {idle.load:g}"]
+    conditions = [f"no user activity for {text.age(idle.after)}", f"load per core below {idle.load:g}"]
     if idle.hours is not None:
         begin, end = idle.hours.begin, idle.hours.end
-        content.append(f"{begin // 60:02}:{begin % 60:02} to {end // 60:02}:{end % 60:02}")
-    content += ["also on battery"] if idle.battery else []
-    return ", ".join(content)
+        conditions.append(f"{begin // 60:02}:{begin % 60:02} to {end // 60:02}:{end % 60:02}")
+    conditions += ["also on battery"] if idle.battery else []
+    return ", ".join(conditions)
 
 
 def format_command(spec: Spec, item: str, width: int) -> list[StyledText]:

@@ -143,14 +143,14 @@ class ElementSource(JobListSource):
         size = self.size(segment)
         if first > size // 2:
             # Count from the end: skipping rows is slow, and users often jump to the end.
-            found = jobs.list(
+            elements = jobs.list(
                 numbers=[self.number], states=[segment], limit=count, skip=max(0, size - first - count), newest=True
             )[::-1]
         else:
-            found = jobs.list(numbers=[self.number], states=[segment], limit=count, skip=first)
-        if found and not self.command:  # the same for all elements
-            self.command = text.plain(" ".join(jobs.show(found[0].id).spec.command[:1000].split()))
-        return found
+            elements = jobs.list(numbers=[self.number], states=[segment], limit=count, skip=first)
+        if elements and not self.command:  # the same for all elements
+            self.command = text.plain(" ".join(jobs.show(elements[0].id).spec.command[:1000].split()))
+        return elements
 
     def id(self, row: Any) -> JobId:
         job: Job = row
@@ -246,9 +246,9 @@ def filter_suggestions(jobs: Jobs) -> list[Word]:
                     continue  # pruned in the meantime
                 for label, value in spec.labels.items():
                     labels.setdefault(f"{label}={value}", "label")
-    found = {**{state.value: "state" for state in JobState}, **users, **names, **labels}
+    descriptions = {**{state.value: "state" for state in JobState}, **users, **names, **labels}
     # Leave out words with spaces or control characters, which cannot be typed.
-    return [(word, about) for word, about in found.items() if word and word == clean(word) and " " not in word]
+    return [(word, about) for word, about in descriptions.items() if word and word == clean(word) and " " not in word]
 
 
 class JobLines(NodeLines):

@@ -254,14 +254,14 @@ class JobScreen(JobPage):
         if not lines.needle:
             self.show_message("no search text", "text")
             return
-        found = page.find(lines.needle, lines.cursor, step, including)
-        if found is None:
-            found = page.find(lines.needle, 0 if step > 0 else page.count - 1, step, including=True)
-        if found is None:
+        line = page.find(lines.needle, lines.cursor, step, including)
+        if line is None:
+            line = page.find(lines.needle, 0 if step > 0 else page.count - 1, step, including=True)
+        if line is None:
             self.show_message(f"{lines.needle!r} not found", "warning")
             return
         self._following = False
-        lines.move_cursor(found)
+        lines.move_cursor(line)
         self.show_message("")
 
     def action_back(self) -> None:

@@ -52,14 +52,14 @@ STOP_TIMEOUT = 5.0
 
 def free_cpus(statuses: Iterable[Status]) -> float:
     """The CPUs of all reachable nodes, minus their load."""
-    found = 0.0
+    free = 0.0
     for status in statuses:
         sample, facts = status.sample, status.facts
         if status.reach.up and sample is not None and facts is not None and facts.cpus:
             load = sample.metrics.get("load")
             if load is not None:
-                found += max(0.0, facts.cpus - load)
-    return found
+                free += max(0.0, facts.cpus - load)
+    return free
 
 
 class CpuUsageHistory:

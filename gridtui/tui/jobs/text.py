@@ -299,10 +299,10 @@ def run_time(job: Job, now: float) -> float | None:
 # ---- summary lines ----
 
 
-def format_counts(found: Mapping[JobState, int]) -> list[StyledText]:
+def format_counts(counts: Mapping[JobState, int]) -> list[StyledText]:
     """`▸ 12 running  ○ 400 queued  ✖ 2 failed`, as chunks."""
     return [
-        ((f"{glyph} {found[state]:,} {state}", ROLES[state]),) for state, glyph in GLYPHS.items() if found.get(state)
+        ((f"{glyph} {counts[state]:,} {state}", ROLES[state]),) for state, glyph in GLYPHS.items() if counts.get(state)
     ]
 
 

@@ -76,8 +76,8 @@ class Breadcrumbs(Widget):
         wanted = _path_width([(0, _truncate(part)) for part in self._parts], width(SEPARATOR))
         end = fit_right(self._status, cells - 2, wanted) if y == 0 else []
         space = cells - 2 - total_width(end)
-        found = fit_path(self._parts, max(1, space)) if y == 0 and self._parts else []
-        for number, (at, part) in enumerate(found):
+        path = fit_path(self._parts, max(1, space)) if y == 0 and self._parts else []
+        for number, (at, part) in enumerate(path):
             if number:
                 segments.append(Segment(SEPARATOR, colours.style("faint", "raised")))
             role = "strong" if at == here else "faint" if at < 0 else "accent"

@@ -214,7 +214,7 @@ def list_ticks(since: float, step: float, cells: int) -> list[tuple[int, str]]:
 def join_cells(chars: Sequence[str], roles: Sequence[str]) -> list[Span]:
     """Blank cells join the previous span: fewer spans paint faster."""
     role = "track"
-    owners = [role := role if char == " " else own for char, own in zip(chars, roles, strict=True)]
+    owners = [role := role if char == " " else cell_role for char, cell_role in zip(chars, roles, strict=True)]
     spans, text, start = [], "".join(chars), 0
     for role, group in groupby(owners):
         spans.append((text[start : (start := start + len(list(group)))], role))

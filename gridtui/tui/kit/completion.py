@@ -73,10 +73,10 @@ def best_matches(typed: str, words: Iterable[Word], limit: int = MAX_COMPLETIONS
     """The matching words, best first. Ties keep their order."""
     ranks: tuple[list[Word], ...] = ([], [], [], [], [])
     for word in words:
-        found = rank(typed, word[0])
-        if found is not None:
-            ranks[found].append(word)
-            if found <= 1 and len(ranks[1]) >= limit:
+        word_rank = rank(typed, word[0])
+        if word_rank is not None:
+            ranks[word_rank].append(word)
+            if word_rank <= 1 and len(ranks[1]) >= limit:
                 break
     return [word for same in ranks for word in same][:limit]
 

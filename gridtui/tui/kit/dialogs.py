@@ -90,9 +90,9 @@ class SecretScreen(Dialog[str | None]):
     def _submitted(self, event: Input.Submitted) -> None:
         event.stop()
         box = self.query_one(SecretInput)
-        content, box.value = box.value, ""
+        secret, box.value = box.value, ""
         if self.is_active:
-            self.dismiss(content or None)
+            self.dismiss(secret or None)
 
     def action_decline(self) -> None:
         if self.is_active:
@@ -164,9 +164,9 @@ class SecretPrompter:
             await self._app.wait_for_typing_pause()  # otherwise the rest of that line would become the answer
             answer: asyncio.Future[AnswerT | None] = asyncio.get_running_loop().create_future()
 
-            def answered(content: AnswerT | None) -> None:
+            def answered(value: AnswerT | None) -> None:
                 if not answer.done():
-                    answer.set_result(content)
+                    answer.set_result(value)
 
             screen = create()
 

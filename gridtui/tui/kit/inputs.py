@@ -309,10 +309,10 @@ class Prompt(PrintableInput):
         self._at = 0
         self._draft = ""
 
-    def load_history(self, text: Sequence[str]) -> None:
+    def load_history(self, lines: Sequence[str]) -> None:
         """Prepend lines from earlier sessions, oldest first."""
         known = set(self._history)
-        older = [entry for entry in text if entry not in known and entry.isprintable()]
+        older = [entry for entry in lines if entry not in known and entry.isprintable()]
         self._history[:0] = older
         self._at += len(older)
 

@@ -166,10 +166,10 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         """The new position of the cursor's line, or the top if the user has not used the list yet."""
         if self._last_input is None:
             return self.top()
-        if self._cursor_key is None or (found := self.find(self._cursor_key)) is None:
+        if self._cursor_key is None or (index := self.find(self._cursor_key)) is None:
             return self._cursor
         idle = self.scroll_offset.y == 0 and time.monotonic() - self._last_input >= IDLE_TIMEOUT
-        return self.top() if idle and not self._in_view(found) else found
+        return self.top() if idle and not self._in_view(index) else index
 
     def _in_view(self, index: int) -> bool:
         first, last = self._visible()
@@ -225,8 +225,8 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
             self._paint()
 
     def _paint(self) -> None:
-        some = list(self._unpainted)[: self.LINES_PER_FRAME]
-        for index in some:
+        batch = list(self._unpainted)[: self.LINES_PER_FRAME]
+        for index in batch:
             del self._unpainted[index]
             self.repaint_line(index)
         self._painting = bool(self._unpainted)

@@ -8,15 +8,15 @@ from .text import plain
 
 
 class Marks:
-    """`order` lists all nodes in inventory order."""
+    """`nodes` lists all nodes in inventory order."""
 
-    def __init__(self, order: Collection[str] = ()) -> None:
-        self._order = order
+    def __init__(self, nodes: Collection[str] = ()) -> None:
+        self._nodes = nodes
         self._names: set[str] = set()
 
-    def set_order(self, order: Collection[str]) -> None:
+    def set_nodes(self, nodes: Collection[str]) -> None:
         """Follow a reloaded inventory. Removed nodes lose their marks."""
-        self._order = order
+        self._nodes = nodes
         self.set(self._names)
 
     def __contains__(self, name: object) -> bool:
@@ -32,18 +32,18 @@ class Marks:
     @property
     def names(self) -> list[str]:
         """The marked nodes, in the inventory's order."""
-        return [name for name in self._order if name in self._names] if self._names else []
+        return [name for name in self._nodes if name in self._names] if self._names else []
 
     def toggle(self, name: str) -> bool:
         """Toggle a mark and return the new state."""
         if name in self._names:
             self._names.discard(name)
-        elif name in self._order:
+        elif name in self._nodes:
             self._names.add(name)
         return name in self._names
 
     def set(self, names: Iterable[str]) -> None:
-        self._names = {name for name in names if name in self._order}
+        self._names = {name for name in names if name in self._nodes}
 
     def add(self, names: Iterable[str]) -> None:
         self.set(self._names.union(names))
@@ -66,6 +66,6 @@ class Marks:
         """`web07`, `12 nodes`, `3 marked nodes` or `all 40 nodes`."""
         if len(names) == 1:
             return plain(names[0])
-        if names and len(names) == len(self._order):
+        if names and len(names) == len(self._nodes):
             return f"all {len(names)} nodes"
         return f"{len(names)} {'marked ' if names and list(names) == self.names else ''}nodes"

@@ -95,11 +95,11 @@ def _highlight(shown: str, needle: str, role: str) -> Iterable[Span]:
     if len(searched) != len(shown):
         searched = shown  # lower-casing changed the offsets
     at = 0
-    while (found := searched.find(needle, at)) >= 0:
-        if found > at:
-            yield shown[at:found], role
-        at = found + len(needle)
-        yield shown[found:at], "match"
+    while (start := searched.find(needle, at)) >= 0:
+        if start > at:
+            yield shown[at:start], role
+        at = start + len(needle)
+        yield shown[start:at], "match"
     if at < len(shown):
         yield shown[at:], role
 

@@ -79,19 +79,19 @@ def place_panels(
     `before` keeps panels in their previous columns, so that they do not jump when heights change.
     """
     ends = [0] * count
-    found: list[tuple[int, int]] = []
+    places: list[tuple[int, int]] = []
     for index, (height, span) in enumerate(zip(heights, spans, strict=True)):
         if span:
             line = max(ends)
-            found.append((0, line))
+            places.append((0, line))
             if height:
                 ends = [line + height + gap] * count
             continue
         column = before[index] if before else ends.index(min(ends))
-        found.append((column, ends[column]))
+        places.append((column, ends[column]))
         if height:
             ends[column] += height + gap
-    return found
+    return places
 
 
 class _Masonry(Layout):
@@ -116,8 +116,8 @@ class _Masonry(Layout):
         key = (count, *(child for child, height in zip(children, heights, strict=True) if height))
         gap = GAP if viewport.height >= MIN_AIRY_HEIGHT else 0
         is_steady = key == self._key and sum(map(operator.ne, heights, self._heights)) <= MAX_STEADY_CHANGES
-        found = place_panels(heights, spans, count, self._columns if is_steady else None, gap)
-        self._key, self._columns, self._heights = key, [column for column, _ in found], heights
+        places = place_panels(heights, spans, count, self._columns if is_steady else None, gap)
+        self._key, self._columns, self._heights = key, [column for column, _ in places], heights
         return [
             WidgetPlacement(
                 Region(column * (cells + GAP), line, size.width if span else cells, height),
@@ -125,7 +125,7 @@ class _Masonry(Layout):
                 NULL_SPACING,
                 child,
             )
-            for child, height, span, (column, line) in zip(children, heights, spans, found, strict=True)
+            for child, height, span, (column, line) in zip(children, heights, spans, places, strict=True)
         ]
 
 

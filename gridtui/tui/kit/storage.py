@@ -76,13 +76,13 @@ class DashboardStorage:
             path = _path(name)
             if path.exists() and path.stat().st_size > MAX_FILE_BYTES:
                 raise StateError(f"cannot read {path}: file too large", hint="move or delete the file")
-            found = files.read_json(path)
+            document = files.read_json(path)
         except StateError as error:
             self.report_error(name, error)
             return {}
         except OSError:
             return {}  # deleted in the meantime
-        return {key: value for key, value in found.items() if key != "schema"} if isinstance(found, dict) else {}
+        return {key: value for key, value in document.items() if key != "schema"} if isinstance(document, dict) else {}
 
     def report_error(self, name: str, error: GridtuiError) -> None:
         """Report an error, once per document."""

@@ -176,7 +176,7 @@ class LogsScreen(DetailPage):
     def _show_problems(self) -> int:
         """Return the number of nodes that are still connecting."""
         fleet = self.context.fleet
-        found = {
+        reported = {
             (notice.node, f"unreachable: {strip_address(notice.text)}" if notice.kind == "unreachable" else notice.text)
             for notice in self._states.values()
             if notice.text
@@ -184,7 +184,7 @@ class LogsScreen(DetailPage):
         silent = set(self.names) - {node for node, _ in self._states}
         down = {name for name in silent if name in fleet.nodes and fleet.live.status(name).reach.failed}
         problems: dict[str, set[str]] = {}
-        self._problems = sorted(found | {(name, "unreachable") for name in down})
+        self._problems = sorted(reported | {(name, "unreachable") for name in down})
         for node, text in self._problems:
             problems.setdefault("unreachable" if text.startswith("unreachable") else text, set()).add(node)
         rows: list[list[StyledText]] = []

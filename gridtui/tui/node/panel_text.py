@@ -206,9 +206,9 @@ def format_gauge(
 
 def wrap_pair(name: str, words: Iterable[str], width: int, label: int = 10) -> list[StyledText]:
     """Wrap words into lines, with the name before the first line."""
-    found: list[str] = [""]
+    lines: list[str] = [""]
     for word in map(text.plain, words):
-        if found[-1] and text.width(found[-1]) + text.width(word) + 1 > width - label:
-            found.append("")
-        found[-1] = f"{found[-1]} {word}".strip()
-    return [format_pair(name if not index else "", line, label=label) for index, line in enumerate(found)]
+        if lines[-1] and text.width(lines[-1]) + text.width(word) + 1 > width - label:
+            lines.append("")
+        lines[-1] = f"{lines[-1]} {word}".strip()
+    return [format_pair(name if not index else "", line, label=label) for index, line in enumerate(lines)]

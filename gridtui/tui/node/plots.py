@@ -38,8 +38,8 @@ def build_curves(timeline: NodeTimeline, name: str) -> list[Curve]:
             for part, role in zip(_PAIRS[name], ("flow3", "second"), strict=True)
         ]
     if name == "gpu" and len(cards := _list_objects(timeline, "gpu")) > 1:
-        order = sorted(cards, key=lambda label: (len(label), label))
-        return [Curve("", cards[label], f"curve{at % 6}", label[-1]) for at, label in enumerate(order)]
+        labels = sorted(cards, key=lambda label: (len(label), label))
+        return [Curve("", cards[label], f"curve{at % 6}", label[-1]) for at, label in enumerate(labels)]
     if name == "filesystems":
         mounts = _list_objects(timeline, "disk")
         fullest = sorted(mounts, key=lambda mount: (-mounts[mount].summarise()[1], mount))[:MAX_MOUNTS]

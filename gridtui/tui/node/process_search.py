@@ -75,9 +75,9 @@ class ProcessSearchScreen(SurveyPage[NodeProcess, ProcessReply]):
     async def fetch(self, node: str) -> ProcessReply:
         return await asyncio.to_thread(self._limit, node, await self.context.fleet.queries.top(node, MAX_PROCESSES))
 
-    def _limit(self, node: str, found: Sequence[Process]) -> ProcessReply:
+    def _limit(self, node: str, matches: Sequence[Process]) -> ProcessReply:
         quota, words = max(1, MAX_ROWS // len(self.nodes)), search_words(self.filter)
-        rows = [NodeProcess(node, process) for process in processes.sort_processes(found, *self._order)]
+        rows = [NodeProcess(node, process) for process in processes.sort_processes(matches, *self._order)]
         if len(rows) <= quota:
             return ProcessReply(rows, True)
         rows = [row for row in rows if has_words(self.search_text(row), words)]

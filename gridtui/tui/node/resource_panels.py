@@ -36,19 +36,19 @@ def format_cpu(status: Status, width: int, expanded: bool = False) -> list[Style
     return lines + format_cores(value.cores, width, expanded)
 
 
-def format_cores(found: Sequence[Any], width: int, expanded: bool = False) -> list[StyledText]:
+def format_cores(cores: Sequence[Any], width: int, expanded: bool = False) -> list[StyledText]:
     """Bars in as many columns as fit, or one glyph per core if there are too many."""
-    if not found:
+    if not cores:
         return []
     columns = max(1, min(8 if expanded else 4, width // _CORE_WIDTH))
-    rows = -(-len(found) // columns)
+    rows = -(-len(cores) // columns)
     if rows > MAX_BAR_LINES and not expanded:
-        return _core_blocks(found, width)
+        return _core_blocks(cores, width)
     cell = width // columns
     lines: list[StyledText] = []
     for row in range(rows):
         parts: list[Span] = []
-        for core in found[row::rows]:
+        for core in cores[row::rows]:
             filled, rest = text.bar(core.share, max(3, cell - 11))
             parts += [(f"{core.number:>3} ", "dim"), (filled, usage_role(core.share)), (rest, "track")]
             parts.append((text.fit(text.percent(core.share), 5, right=True) + "  ", "text"))
@@ -56,12 +56,12 @@ def format_cores(found: Sequence[Any], width: int, expanded: bool = False) -> li
     return lines
 
 
-def _core_blocks(found: Sequence[Any], width: int) -> list[StyledText]:
+def _core_blocks(cores: Sequence[Any], width: int) -> list[StyledText]:
     """`  0 ▁▁▃▇▁▁▁▂ ▁▁▁▁▁▅▁▁`: each line starts with the number of its first core."""
-    each = max(1, (width - 5) // 9) * 8
+    per_line = max(1, (width - 5) // 9) * 8
     lines: list[StyledText] = []
-    for start in range(0, len(found), each):
-        line = found[start : start + each]
+    for start in range(0, len(cores), per_line):
+        line = cores[start : start + per_line]
         glyphs = [(("" if at % 8 else " ") + _core_glyph(core), usage_role(core.share)) for at, core in enumerate(line)]
         lines.append(((f"{line[0].number:>4}", "dim"), *glyphs))
     return lines

@@ -233,9 +233,9 @@ def users_rows(data: PanelData, width: int) -> list[PanelRow]:
 
 def _format_reason(reason: Reason, width: int) -> list[StyledText]:
     role = STATE_ROLES[reason.state]
-    found = wrap_pair("", reason.text.split(), width, label=2)
+    lines = wrap_pair("", reason.text.split(), width, label=2)
     glyph = f"{_STATE_GLYPHS[reason.state]} "
-    return [((glyph if not index else "  ", role), (parts[-1][0], role)) for index, parts in enumerate(found)]
+    return [((glyph if not index else "  ", role), (parts[-1][0], role)) for index, parts in enumerate(lines)]
 
 
 def problem_rows(data: PanelData, width: int) -> list[PanelRow]:

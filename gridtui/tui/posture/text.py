@@ -22,9 +22,9 @@ def _format_severity(finding: Finding) -> Span:
 
 COLUMNS: Sequence[TableColumn[Finding]] = (
     TableColumn("SEVERITY", _format_severity),
-    TableColumn("FINDING", lambda item: (item.title, "dim" if item.accepted else "text"), min_width=36),
-    TableColumn("POINTS", lambda item: ("" if item.accepted else str(-item.weight), "dim"), right=True, optional=True),
-    TableColumn("PLAYBOOK", lambda item: ("" if item.accepted else item.playbook or "", "accent"), optional=True),
+    TableColumn("FINDING", lambda row: (row.title, "dim" if row.accepted else "text"), min_width=36),
+    TableColumn("POINTS", lambda row: ("" if row.accepted else str(-row.weight), "dim"), right=True, optional=True),
+    TableColumn("PLAYBOOK", lambda row: ("" if row.accepted else row.playbook or "", "accent"), optional=True),
 )
 
 
@@ -39,7 +39,8 @@ def format_summary(report: PostureReport, now: float) -> list[StyledText]:
             chunks.append((("no score", "dim"),))
         findings = posture.counted
         counts = {
-            severity: sum(item.severity is severity for item in findings) for severity in sorted(Severity, reverse=True)
+            severity: sum(finding.severity is severity for finding in findings)
+            for severity in sorted(Severity, reverse=True)
         }
         chunks += [
             ((f"{GLYPHS[severity]} {count} {severity.word}", ROLES[severity]),)
@@ -63,14 +64,14 @@ def format_fleet_summary(reports: Sequence[PostureReport]) -> str:
     """`posture of 40 nodes: 12 with high findings, 2 did not answer`."""
     high = sum(report.posture is not None and report.posture.high > 0 for report in reports)
     unanswered = sum(bool(report.error) for report in reports)
-    content = [f"{high} with high findings" if high else "no high findings"]
-    content += [f"{unanswered} did not answer"] if unanswered else []
-    return f"posture of {plural(len(reports), 'node')}: {', '.join(content)}"
+    parts = [f"{high} with high findings" if high else "no high findings"]
+    parts += [f"{unanswered} did not answer"] if unanswered else []
+    return f"posture of {plural(len(reports), 'node')}: {', '.join(parts)}"
 
 
 def format_details(finding: Finding, width: int) -> list[StyledText]:
     """A finding's evidence and fix."""
-    lines: list[StyledText] = [((item, "text"),) for item in text.wrap(text.plain(finding.seen), width)]
+    lines: list[StyledText] = [((line, "text"),) for line in text.wrap(text.plain(finding.seen), width)]
     if finding.accepted:
         lines.append((("accepted in the inventory", "dim"),))
     if finding.playbook:
@@ -79,7 +80,7 @@ def format_details(finding: Finding, width: int) -> list[StyledText]:
             ((f"  {text.plain(name)}: {text.plain(str(value))}", "dim"),) for name, value in finding.variables.items()
         ]
     elif finding.advice:
-        lines += [((item, "accent"),) for item in text.wrap(text.plain(finding.advice), width)]
+        lines += [((line, "accent"),) for line in text.wrap(text.plain(finding.advice), width)]
     lines.append((("id ", "faint"), (text.plain(finding.id), "faint")))
     return lines
 
@@ -95,13 +96,13 @@ def format_drift(report: PostureReport, now: float, width: int) -> list[StyledTe
     if not drift:
         return [((f"none; {since}", "dim"),)]
     lines: list[StyledText] = [((since, "dim"),)]
-    lines += [(("+ ", "critical"), (text.plain(item.title), "text")) for item in drift.appeared]
-    lines += [(("✔ ", "ok"), (text.plain(item.title), "text"), (" fixed", "dim")) for item in drift.resolved]
+    lines += [(("+ ", "critical"), (text.plain(finding.title), "text")) for finding in drift.appeared]
+    lines += [(("✔ ", "ok"), (text.plain(finding.title), "text"), (" fixed", "dim")) for finding in drift.resolved]
     lines += [
-        (("+ ", "warning" if item.public else "dim"), (f"{text.plain(str(item))} opened", "text"))
-        for item in drift.opened
+        (("+ ", "warning" if port.public else "dim"), (f"{text.plain(str(port))} opened", "text"))
+        for port in drift.opened
     ]
-    lines += [(("- ", "dim"), (f"{text.plain(str(item))} closed", "text")) for item in drift.closed]
+    lines += [(("- ", "dim"), (f"{text.plain(str(port))} closed", "text")) for port in drift.closed]
     for change in drift.changed:
         first, *rest = text.wrap(text.plain(str(change)), max(8, width - 2)) or [""]
         lines += [(("~ ", "accent"), (first, "text")), *((("  " + part, "text"),) for part in rest)]
@@ -111,9 +112,9 @@ def format_drift(report: PostureReport, now: float, width: int) -> list[StyledTe
 def format_unknowns(posture: Posture, width: int) -> list[StyledText]:
     """The checks that could not run, with the reasons."""
     lines: list[StyledText] = []
-    for item in posture.unknowns:
-        more = " (needs root)" if item.permission and "root" not in item.why else ""
-        content = f"{text.plain(item.title)}: {text.plain(item.why)}{more}"
+    for unknown in posture.unknowns:
+        more = " (needs root)" if unknown.permission and "root" not in unknown.why else ""
+        content = f"{text.plain(unknown.title)}: {text.plain(unknown.why)}{more}"
         lines += [((part, "dim"),) for part in text.wrap(content, width)]
     return lines
 
@@ -123,8 +124,8 @@ def format_ports(posture: Posture, width: int) -> list[StyledText]:
     if not isinstance(posture.ports, tuple):
         return [((text.plain(posture.ports.why) or "unknown", "faint"),)]
     lines: list[StyledText] = []
-    ports: list[ListeningPort] = sorted(posture.ports, key=lambda item: (not item.public, item.protocol, item.port))
-    for item in ports[:24]:
-        content = f"{text.plain(str(item))}{f'  {text.plain(item.unit)}' if item.unit else ''}"
-        lines.append(((text.fit(content, width), "text" if item.public else "dim"),))
+    ports: list[ListeningPort] = sorted(posture.ports, key=lambda port: (not port.public, port.protocol, port.port))
+    for port in ports[:24]:
+        content = f"{text.plain(str(port))}{f'  {text.plain(port.unit)}' if port.unit else ''}"
+        lines.append(((text.fit(content, width), "text" if port.public else "dim"),))
     return lines + ([((f"and {len(ports) - 24} more", "faint"),)] if len(ports) > 24 else [])

@@ -109,14 +109,14 @@ TABS = ("all", "running", *map(str, ActivityKind))
 
 def select_entries(entries: Iterable[Activity], tab: str) -> list[Activity]:
     """The entries of a tab: running, waiting, then ended ones, each newest first."""
-    activities = [item for item in entries if tab == "all" or (item.running if tab == "running" else item.kind == tab)]
-    return sorted(activities, key=lambda item: (not item.running, not item.waiting, -item.started))
+    shown = [entry for entry in entries if tab == "all" or (entry.running if tab == "running" else entry.kind == tab)]
+    return sorted(shown, key=lambda entry: (not entry.running, not entry.waiting, -entry.started))
 
 
-def count_statuses(content: Iterable[str]) -> tuple[tuple[str, int], ...]:
+def count_statuses(statuses: Iterable[str]) -> tuple[tuple[str, int], ...]:
     """Each status with its count, failures first."""
-    found = Counter(content)
-    return tuple(sorted(found.items(), key=lambda pair: (pair[0] in OK_STATUSES, -pair[1], pair[0])))
+    counts = Counter(statuses)
+    return tuple(sorted(counts.items(), key=lambda pair: (pair[0] in OK_STATUSES, -pair[1], pair[0])))
 
 
 # ---- list ----
@@ -234,22 +234,22 @@ def format_details(
     entry: Activity, fold: Callable[[Iterable[str]], str], groups: Mapping[str, Sequence[str]], width: int
 ) -> list[StyledText]:
     """The description, time, user and results of an entry. `groups` maps each status to its nodes."""
-    lines: list[StyledText] = [((item, "strong"),) for item in text.wrap(text.plain(entry.description), width)[:4]]
+    lines: list[StyledText] = [((line, "strong"),) for line in text.wrap(text.plain(entry.description), width)[:4]]
     stamp = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(entry.started))
     when = f"{entry.kind}, {'since' if entry.running or entry.waiting else 'at'} {stamp}{f', by {text.plain(entry.user)}' if entry.user else ''}"
     lines.append(((text.fit(when, min(width, text.width(when))), "dim"),))
     if not groups and entry.status_counts:
         lines.append(tuple(format_counts(entry)))
     if entry.note:
-        lines += [((item, "dim" if entry.ok else "warning"),) for item in text.wrap(text.plain(entry.note), width)]
-    order = sorted(groups, key=lambda status: (status in OK_STATUSES, -len(groups[status])))
-    for status in order:
+        lines += [((line, "dim" if entry.ok else "warning"),) for line in text.wrap(text.plain(entry.note), width)]
+    statuses = sorted(groups, key=lambda status: (status in OK_STATUSES, -len(groups[status])))
+    for status in statuses:
         glyph, role = STATUS_STYLES.get(status, ("✖", "critical"))
         head = f"{glyph} {len(groups[status])} {status} "
         space = max(8, width - text.width(head))
         first, *rest = text.wrap(text.plain(fold(groups[status])), space) or [""]
         lines.append(((head, role), (first, "accent")))
-        lines += [((" " * text.width(head), "text"), (item, "accent")) for item in rest[:3]]
+        lines += [((" " * text.width(head), "text"), (line, "accent")) for line in rest[:3]]
     if not groups and entry.names:
         content = text.fit(text.plain(fold(entry.names)), width - 3)
         lines.append((("on ", "dim"), (content, "accent")))
@@ -280,8 +280,8 @@ def load_entries() -> list[Activity]:
     except FileNotFoundError:
         return []
     document = files.read_json(path)
-    found = document.get("deeds") if isinstance(document, dict) else None
-    return [entry for item in found if (entry := _from_json(item)) is not None] if isinstance(found, list) else []
+    stored = document.get("deeds") if isinstance(document, dict) else None
+    return [entry for item in stored if (entry := _from_json(item)) is not None] if isinstance(stored, list) else []
 
 
 def store_entries(entries: Sequence[Activity]) -> None:

@@ -84,7 +84,7 @@ class ActivityLog:
         if operation in self._operations:
             self._operations.remove(operation)
         self._operations.append(operation)
-        running = [item for item in self._operations[:-MAX_ENTRIES] if item.running]
+        running = [operation for operation in self._operations[:-MAX_ENTRIES] if operation.running]
         self._operations = [*running, *self._operations[-MAX_ENTRIES:]]
         self._trim_output()
 
@@ -161,7 +161,7 @@ class ActivityLog:
 
     async def _read(self) -> bool:
         queue = self._feed.source.jobs
-        jobs = [item for group in SubmissionStage for item in queue.progress(group=group, limit=MAX_SUBMISSIONS)]
+        jobs = [row for group in SubmissionStage for row in queue.progress(group=group, limit=MAX_SUBMISSIONS)]
         state = await asyncio.to_thread(self._file_state)
         changed = jobs != self._jobs or state != self._state
         self._jobs = jobs
@@ -174,27 +174,27 @@ class ActivityLog:
     def _read_files(self) -> tuple[Sequence[joblog.LoggedRun], Sequence[tuple[Path, Activity]], Sequence[Activity]]:
         logged, runs = joblog.read_all(), self._feed.source.queries.playbook_runs()
         old = [
-            *((item.path, _log_entry(item)) for item in logged),
-            *((item.folder, stored_run_entry(item)) for item in runs),
+            *((logged_run.path, _log_entry(logged_run)) for logged_run in logged),
+            *((run.folder, stored_run_entry(run)) for run in runs),
         ]
         return logged, old, activity.load_entries()
 
     def _file_state(self) -> tuple[object, ...]:
         """A value that changes whenever there is something new to read."""
-        found: list[object] = []
+        state: list[object] = []
         for folder in (joblog.log_directory(), joblog.log_directory().parent / "playbooks"):
             try:
                 with os.scandir(folder) as entries:
                     names = sorted(entry.name for entry in entries)
             except OSError:
                 continue
-            found.append(tuple(names))
-            found += [(folder / name / "outcomes.json").exists() for name in names if (folder / name).is_dir()]
+            state.append(tuple(names))
+            state += [(folder / name / "outcomes.json").exists() for name in names if (folder / name).is_dir()]
         with contextlib.suppress(FileNotFoundError):
-            found.append(activity.storage_path().stat().st_mtime_ns)
+            state.append(activity.storage_path().stat().st_mtime_ns)
         with contextlib.suppress(FileNotFoundError):
-            found += [path.stat().st_size for path in audit_log.list_logs()]
-        return tuple(found)
+            state += [path.stat().st_size for path in audit_log.list_logs()]
+        return tuple(state)
 
     # ---- entries ----
 
@@ -219,7 +219,7 @@ class ActivityLog:
                 or entry.started + (entry.seconds or 0) < since
             )
         ]
-        return entries + [_submission_entry(item) for item in self._jobs]
+        return entries + [_submission_entry(submission) for submission in self._jobs]
 
     def _own_entries(self) -> list[Activity]:
         entries = [operation.to_activity() for operation in self._operations]
@@ -232,8 +232,8 @@ class ActivityLog:
             entry.kind is ActivityKind.PLAYBOOK
             and not entry.status_counts
             and any(
-                isinstance(item, PlaybookOperation) and item.running and set(entry.names) == set(item.names)
-                for item in self._operations
+                isinstance(live, PlaybookOperation) and live.running and set(entry.names) == set(live.names)
+                for live in self._operations
             )
         )
 
@@ -243,34 +243,34 @@ class ActivityLog:
         if isinstance(source, Operation):
             statuses = source.statuses()
         elif isinstance(source, joblog.LoggedRun):
-            statuses = {item.node: str(item.status) for item in source.outcomes}
+            statuses = {outcome.node: str(outcome.status) for outcome in source.outcomes}
         elif isinstance(source, AuditRecord):
             return source.results
         elif entry.kind is ActivityKind.PLAYBOOK:
             statuses = _stored_statuses(cast("StoredRun", source))
         elif dict(entry.status_counts).keys() == {"done", "failed"}:
             statuses = dict.fromkeys(entry.names, "done") | dict.fromkeys(entry.failed, "failed")
-        found: dict[str, list[str]] = {}
+        nodes: dict[str, list[str]] = {}
         for name, status in statuses.items():
-            found.setdefault(status, []).append(name)
-        return found
+            nodes.setdefault(status, []).append(name)
+        return nodes
 
     # ---- history ----
 
     def commands(self) -> list[str]:
         """Earlier commands without duplicates, most recently used last."""
-        commands = [item.command for item in self._logged]
+        commands = [run.command for run in self._logged]
         commands += [
-            item.task.command
-            for item in self._operations
-            if isinstance(item, ExecOperation) and not isinstance(item.task, CustomTask)
+            operation.task.command
+            for operation in self._operations
+            if isinstance(operation, ExecOperation) and not isinstance(operation.task, CustomTask)
         ]
         return list(dict.fromkeys(reversed(commands)))[::-1]
 
     def find_operation(self, run: StoredRun) -> PlaybookOperation | None:
         """The operation that produced a stored run, if this dashboard started it."""
         return next(
-            (item for item in self._operations if isinstance(item, PlaybookOperation) and item.folder == run.folder),
+            (live for live in self._operations if isinstance(live, PlaybookOperation) and live.folder == run.folder),
             None,
         )
 
@@ -288,14 +288,14 @@ class ActivityLog:
         operation = PlaybookOperation(
             plan, run_state, run_state.names, run.time, stored=True, guarded=bool(run.changes)
         )
-        operation.duration = max((item.seconds for item in run_state.outcomes.values()), default=0.0)
+        operation.duration = max((outcome.seconds for outcome in run_state.outcomes.values()), default=0.0)
         return operation
 
 
 def operation_from_log(logged: joblog.LoggedRun) -> ExecOperation:
     """Rebuild an operation from the joblog, which has no output."""
     task = Task(logged.command, sudo=logged.sudo, timeout=logged.timeout)
-    operation = ExecOperation(task, [item.node for item in logged.outcomes], logged.time)
+    operation = ExecOperation(task, [outcome.node for outcome in logged.outcomes], logged.time)
     for outcome in logged.outcomes:
         operation.results.add(outcome)
     operation.duration = _longest(logged)
@@ -365,7 +365,7 @@ def _identify_change(source: object) -> Hashable:
 
 
 def _longest(logged: joblog.LoggedRun) -> float:
-    return max((item.seconds for item in logged.outcomes), default=0.0)
+    return max((outcome.seconds for outcome in logged.outcomes), default=0.0)
 
 
 def _log_entry(logged: joblog.LoggedRun) -> Activity:
@@ -429,7 +429,7 @@ def _submission_entry(submission: SubmissionProgress) -> Activity:
         if submission.ended is not None and submission.started is not None
         else None
     )
-    order = list(text.GLYPHS)
+    states = list(text.GLYPHS)
     return Activity(
         ("job", submission.number),
         ActivityKind.JOB,
@@ -440,7 +440,7 @@ def _submission_entry(submission: SubmissionProgress) -> Activity:
         None if unfinished else took,
         running,
         text.percent_ended(submission.counts) if running else None,
-        tuple((str(state), submission.counts[state]) for state in sorted(submission.counts, key=order.index)),
+        tuple((str(state), submission.counts[state]) for state in sorted(submission.counts, key=states.index)),
         (),
         submission.user,
         source=submission,

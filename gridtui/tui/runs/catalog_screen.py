@@ -205,8 +205,8 @@ class PlaybooksScreen(DetailPage):
         if self.is_mounted and self.is_active:
             self.show()
 
-    def command_playbooks(self, content: str) -> None:
-        self.seek(content)
+    def command_playbooks(self, name: str) -> None:
+        self.seek(name)
 
     # ---- display ----
 

@@ -373,13 +373,13 @@ class ExecScreen(RunScreen):
         self.set_message("")
         if not lines.needle:
             self.set_message("no search text", "text")
-        elif (found := lines.page.find(lines.needle, lines.cursor, step, including)) is not None:
-            lines.move_cursor(found)
+        elif (line := lines.page.find(lines.needle, lines.cursor, step, including)) is not None:
+            lines.move_cursor(line)
         elif (match := self._find_in_groups(step)) is not None:
-            key, found = match
+            key, line = match
             self._groups.seek(key)
             self._show_output()
-            lines.move_cursor(found)
+            lines.move_cursor(line)
             self.set_message("in another group", "text")
         else:
             self.set_message(f"{lines.needle!r} not found", "warning")
@@ -393,7 +393,7 @@ class ExecScreen(RunScreen):
             group = groups[(at + step * distance) % len(groups)]
             compared = common if self._diff and common is not group and group.ran else None
             page = self._page(group, compared)
-            found = page.find(self._search.output.needle, 0 if step > 0 else page.count - 1, step, including=True)
-            if found is not None:
-                return group.key, found
+            line = page.find(self._search.output.needle, 0 if step > 0 else page.count - 1, step, including=True)
+            if line is not None:
+                return group.key, line
         return None

@@ -229,7 +229,7 @@ def plan_title(plan: PlaybookPlan) -> str:
     """`firewall, ssh (dry run)`."""
     kind = "dry run" if plan.check else ""
     content = ", ".join(word for word in (kind, "undo" if plan.undo else "") if word)
-    return ", ".join(item.name for item in plan.playbooks) + (f" ({content})" if content else "")
+    return ", ".join(playbook.name for playbook in plan.playbooks) + (f" ({content})" if content else "")
 
 
 def format_options(plan: PlaybookPlan) -> list[StyledText]:
@@ -237,7 +237,7 @@ def format_options(plan: PlaybookPlan) -> list[StyledText]:
     chunks: list[StyledText] = []
     if plan.undo:
         chunks.append((("undo", "warning"),))
-    if any(item.cuts for item in plan.playbooks):
+    if any(playbook.cuts for playbook in plan.playbooks):
         chunks.append((("window ", "dim"), (f"{plan.window:g} s", "text")))
     if plan.batches:
         chunks.append((("batches ", "dim"), (",".join(plan.batches), "text")))
@@ -253,20 +253,20 @@ def format_options(plan: PlaybookPlan) -> list[StyledText]:
 
 def format_counts(run_state: PlaybookRunState) -> list[StyledText]:
     """`▸ 3 running  ■ 5 changed  ✖ 1 failed`, as chunks."""
-    found = dict.fromkeys(PlaybookStatus, 0)
+    counts = dict.fromkeys(PlaybookStatus, 0)
     running = waiting = 0
     for name in run_state.names:
         status = run_state.status(name)
         if status is not None:
-            found[status] += 1
+            counts[status] += 1
         elif run_state.is_waiting(name):
             waiting += 1
         else:
             running += 1
     chunks: list[StyledText] = [((f"{RUNNING} {running} running", "accent"),)] if running else []
     chunks += [
-        ((f"{GLYPHS[item]} {count} {status_label(item, run_state.dry)}", ROLES[item]),)
-        for item, count in found.items()
+        ((f"{GLYPHS[status]} {count} {status_label(status, run_state.dry)}", ROLES[status]),)
+        for status, count in counts.items()
         if count
     ]
     return chunks + ([((f"{WAITING} {waiting} waiting", "dim"),)] if waiting else [])
@@ -274,13 +274,13 @@ def format_counts(run_state: PlaybookRunState) -> list[StyledText]:
 
 def format_guards(run_state: PlaybookRunState) -> list[StyledText]:
     """`guards  ◔ 2 armed, 41 s left  ✔ 3 confirmed`; empty without guards."""
-    found = run_state.guards()
+    counts = run_state.guards()
     chunks: list[StyledText] = []
-    for item, (glyph, role) in _GUARDS.items():
-        if count := found.get(item, 0):
-            left = run_state.seconds_to_rollback() if item is GuardState.ARMED else None
+    for state, (glyph, role) in _GUARDS.items():
+        if count := counts.get(state, 0):
+            left = run_state.seconds_to_rollback() if state is GuardState.ARMED else None
             more = f", {left:.0f} s left" if left is not None else ""
-            chunks.append(((f"{glyph} {count} {item}{more}", role),))
+            chunks.append(((f"{glyph} {count} {state}{more}", role),))
     return [(("guards", "dim"),), *chunks] if chunks else []
 
 
@@ -297,25 +297,25 @@ def task_line(run_state: PlaybookRunState, column: int) -> list[StyledText]:
     return chunks + [
         (
             (
-                f"{TASK_GLYPHS[item]} {count} {status_label(item, run_state.dry)}",
-                TASK_ROLES[item] if item is not TaskState.SKIPPED else "dim",
+                f"{TASK_GLYPHS[state]} {count} {status_label(state, run_state.dry)}",
+                TASK_ROLES[state] if state is not TaskState.SKIPPED else "dim",
             ),
         )
-        for item, count in run_state.task_counts(column).items()
+        for state, count in run_state.task_counts(column).items()
         if count
     ]
 
 
 def format_headline(run_state: PlaybookRunState, seconds: float) -> str:
     """`12 nodes in 31.0 s: 10 ok, 2 failed`."""
-    found: dict[PlaybookStatus, int] = {}
+    counts: dict[PlaybookStatus, int] = {}
     for name in run_state.names:
         if (status := run_state.status(name)) is not None:
-            found[status] = found.get(status, 0) + 1
+            counts[status] = counts.get(status, 0) + 1
     elapsed = format_elapsed(seconds)
     count = len(run_state.names)
-    parts = ", ".join(f"{found[item]} {status_label(item, run_state.dry)}" for item in PlaybookStatus if item in found)
-    return f"{plural(count, 'node')} in {elapsed}: {parts or 'nothing was run'}"
+    parts = [f"{counts[status]} {status_label(status, run_state.dry)}" for status in PlaybookStatus if status in counts]
+    return f"{plural(count, 'node')} in {elapsed}: {', '.join(parts) or 'nothing was run'}"
 
 
 # ---- pages ----
@@ -397,11 +397,11 @@ def node_page(run_state: PlaybookRunState, name: str) -> OutputText:
     sections: list[Section] = []
     output = run_state.node_output(name)
     for column, code in enumerate(run_state.cells(run_state.row(name))):
-        item = STATES[code]
-        if item is None:
+        state = STATES[code]
+        if state is None:
             continue
-        label = status_label(item, run_state.dry)
-        sections.append((TASK_ROLES[item], [f"{TASK_GLYPHS[item]} {label:<12} {run_state.tasks[column].title}"]))
+        label = status_label(state, run_state.dry)
+        sections.append((TASK_ROLES[state], [f"{TASK_GLYPHS[state]} {label:<12} {run_state.tasks[column].title}"]))
         message, diff = output.get(column, ("", ""))
         sections += [("text", [f"    {line}" for line in message.splitlines()]), ("diff", diff.splitlines())]
     outcome = run_state.outcomes.get(name)

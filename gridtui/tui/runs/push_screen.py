@@ -177,8 +177,8 @@ class PushScreen(RunScreen):
     async def _list_remote(self, directory: str) -> list[str]:
         if (name := self._sample_node()) is None:
             raise UsageError("no target is reachable")
-        found = await self.context.fleet.files.open(name, directory)
-        entries = found.entries if isinstance(found, DirectoryListing) else ()
+        opened = await self.context.fleet.files.open(name, directory)
+        entries = opened.entries if isinstance(opened, DirectoryListing) else ()
         return [entry.name + "/" * entry.is_directory for entry in entries]
 
     def default_detail(self) -> list[StyledText]:
@@ -250,7 +250,7 @@ class PushScreen(RunScreen):
                 plan,
                 names=names,
                 via_peers=peers and not operation.dry,
-                on_notice=lambda content: self.set_message(content, "dim"),
+                on_notice=lambda notice: self.set_message(notice, "dim"),
                 on_progress=operation.on_progress,
                 on_result=operation.on_result,
                 stop=stop,

@@ -163,11 +163,11 @@ def status_label(outcome: ExecResult) -> str:
 
 def format_counts(statuses: Iterable[str], running: int) -> list[StyledText]:
     """`▸ 12 running  ● 40 ok  ✖ 2 failed`, as chunks."""
-    found = dict.fromkeys(map(str, ExecStatus), 0)
+    counts = dict.fromkeys(map(str, ExecStatus), 0)
     for status in statuses:
-        found[str(status)] += 1
+        counts[str(status)] += 1
     chunks: list[StyledText] = [((f"{RUNNING} {running} running", "accent"),)] if running else []
-    return chunks + [((f"{GLYPHS[value]} {count} {value}", ROLES[value]),) for value, count in found.items() if count]
+    return chunks + [((f"{GLYPHS[value]} {count} {value}", ROLES[value]),) for value, count in counts.items() if count]
 
 
 class ResultGroupLines(NodeLines):

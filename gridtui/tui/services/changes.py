@@ -113,8 +113,8 @@ def preview_change(
     services = targets.values()
 
     def join(names: Iterable[str]) -> str:
-        found = sorted({*names})
-        return ", ".join(found[:3]) + (f" and {len(found) - 3} more" if found[3:] else "")
+        unique = sorted({*names})
+        return ", ".join(unique[:3]) + (f" and {len(unique) - 3} more" if unique[3:] else "")
 
     sudo = "sudo " if any(service.needs_sudo for service in services) else ""
     program = join(service.engine or "systemctl" for service in services)
